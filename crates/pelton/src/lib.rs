@@ -132,7 +132,7 @@ pub use consumer::{
 pub use engine::{Builder, Engine};
 pub use message::{Message, Messages};
 pub use pending::Pending;
-pub use producer::{Producer, ProducerBuilder, Receipt, SharedProducer};
+pub use producer::{Producer, ProducerBuilder, Receipt, Sender, SenderBuilder, SharedProducer};
 pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
 
 #[doc(inline)]

@@ -329,6 +329,7 @@ impl<'a> Message<'a> {
 }
 
 impl<'a> From<&'a [u8]> for Message<'a> {
+    #[inline]
     fn from(payload: &'a [u8]) -> Message<'a> {
         Message::new(payload)
     }
@@ -341,12 +342,28 @@ impl<'a> From<&Message<'a>> for Message<'a> {
 }
 
 impl<'a, const N: usize> From<&'a [u8; N]> for Message<'a> {
+    #[inline]
     fn from(payload: &'a [u8; N]) -> Message<'a> {
         Message::new(payload)
     }
 }
 
+impl<'a> From<&'a Vec<u8>> for Message<'a> {
+    #[inline]
+    fn from(payload: &'a Vec<u8>) -> Message<'a> {
+        Message::new(payload)
+    }
+}
+
+impl<'a> From<&'a String> for Message<'a> {
+    #[inline]
+    fn from(payload: &'a String) -> Message<'a> {
+        Message::new(payload.as_bytes())
+    }
+}
+
 impl<'a> From<&'a str> for Message<'a> {
+    #[inline]
     fn from(payload: &'a str) -> Message<'a> {
         Message::new(payload.as_bytes())
     }
@@ -449,6 +466,11 @@ impl std::iter::FusedIterator for Messages<'_> {}
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u32 {
     u32::from(crate::port::key_hash(key))
+}
+
+/// Returns the partition of a key, as the `Murmur3_32Hash` scheme of Pulsar clients does.
+pub(crate) fn partition_of(key: &[u8], partitions: usize) -> usize {
+    (crate::port::murmur3_32(key) & 0x7fff_ffff) as usize % partitions
 }
 
 #[cfg(test)]

@@ -28,4 +28,4 @@ pub(crate) use pelton_shard::port::{
     on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
-pub(crate) use pelton_shard::{Flag, Owners, delete_topics, nanos, partition};
+pub(crate) use pelton_shard::{Flag, Owners, PerThread, delete_topics, nanos, partition};

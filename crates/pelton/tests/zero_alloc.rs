@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use pelton::SubscriptionKind::KeyShared;
-use pelton::{Consumer, Engine, Idle, Message, Producer, SubscribeBuilder, Verdict};
+use pelton::{Consumer, Durability, Engine, Idle, Message, Producer, SubscribeBuilder, Verdict};
 use pelton_sys::alloc::{Counted, Counting};
 
 #[global_allocator]
@@ -152,6 +152,31 @@ fn asynchronous() -> Counted {
     })
 }
 
+/// Counts allocations of a sender. On a non-persistent topic, every message goes through its queue.
+fn sent(durability: Durability) -> Counted {
+    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let topic = driver
+        .run_until(engine.topic("t").durability(durability).begin())
+        .unwrap();
+    let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+    let sender = driver.run_until(topic.sender().begin()).unwrap();
+    let mut transfer = || {
+        for _ in 0..JOBS / BURST {
+            (0..BURST).for_each(|_| drop(sender.send(&BODY).unwrap()));
+            while driver.run_once().items > 0 {}
+            consumer
+                .messages()
+                .take(BURST as usize)
+                .for_each(|it| it.unwrap().ack());
+        }
+    };
+    transfer();
+    ALLOCATOR.arm();
+    transfer();
+    ALLOCATOR.disarm()
+}
+
 /// Counts allocations of requests, ten in flight, and of their replies.
 fn requests() -> Counted {
     let (clock, _manual_clock) = pelton::Clock::manual();
@@ -279,6 +304,8 @@ fn a_million_messages_allocate_nothing() {
         assert_eq!(by_message, Counted::default(), "batches of {batch}");
     }
 
+    assert_eq!(sent(Durability::Memory), Counted::default());
+    assert_eq!(sent(Durability::NonPersistent), Counted::default());
     assert_eq!(leased(), Counted::default());
     assert_eq!(asynchronous(), Counted::default());
     assert_eq!(requests(), Counted::default());

@@ -96,9 +96,10 @@ pub use pelton_broker::fake::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
     AnchoredPath, Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, Flag, HeldDescriptors,
-    HostReport, Kv, KvWrite, ManualClock, MappedWords, Verdict as FactVerdict, create_private_dir,
-    disable_huge_pages, fork, format_cpu_list, host_report, log, logging, make_absolute, nanos,
-    parallelism, parse_cpu_list, raise_open_files, spawn_named, start_threads, text,
+    HostReport, Kv, KvWrite, ManualClock, MappedWords, PerThread, Verdict as FactVerdict,
+    create_private_dir, disable_huge_pages, fork, format_cpu_list, host_report, log, logging,
+    make_absolute, nanos, parallelism, parse_cpu_list, raise_open_files, spawn_named,
+    start_threads, text,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

@@ -69,7 +69,7 @@ pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Execute, Fill, SegmentId};
 pub use options::{Options, PublishTime};
 pub use page::{PAGE_BYTES, PageBuf};
 pub use pelton_rings::LentMemory;
-pub use position::Position;
+pub use position::{ParsePositionError, Position};
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
 pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};

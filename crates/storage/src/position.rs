@@ -1,11 +1,20 @@
 //! The durable address of an entry.
 
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
 /// The address of an entry: a ledger id and an entry number within that ledger.
 ///
 /// Ledger ids increase with gaps, and entry numbers are consecutive within a ledger. Within a
 /// topic, positions compare in publish order. Adding 1 to the entry number does not always give the
 /// next entry, because that may be the first of another ledger.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+///
+/// Its text form is `LEDGER:ENTRY`, as in `3:17`. With serde, it is a struct of the two fields.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Position {
     /// Ledger id, unique within the log; never 0 for a stored entry.
     pub ledger: u64,
@@ -54,3 +63,28 @@ impl Position {
         })
     }
 }
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("{}:{}", self.ledger, self.entry))
+    }
+}
+
+impl FromStr for Position {
+    type Err = ParsePositionError;
+
+    fn from_str(text: &str) -> Result<Position, ParsePositionError> {
+        let parts = text.split_once(':');
+        match parts.map(|(ledger, entry)| (ledger.parse(), entry.parse())) {
+            Some((Ok(ledger), Ok(entry))) => Ok(Position { ledger, entry }),
+            _ => Err(ParsePositionError(text.chars().take(64).collect())),
+        }
+    }
+}
+
+/// An error parsing a [`Position`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "parsing the position {0:?} failed: it is not two unsigned 64-bit numbers; write LEDGER:ENTRY, as in 3:17"
+)]
+pub struct ParsePositionError(String);

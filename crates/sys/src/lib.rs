@@ -28,6 +28,7 @@ mod fs;
 #[cfg(test)]
 mod hooks;
 mod host;
+mod per_thread;
 mod send;
 mod syscall;
 #[cfg(test)]
@@ -78,4 +79,5 @@ pub use host::{
     Fact, HostReport, Verdict, disable_huge_pages, host_report, release_arena_end,
     release_free_memory,
 };
+pub use per_thread::PerThread;
 pub use send::{SendLimit, check_writable, send};

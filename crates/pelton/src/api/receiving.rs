@@ -9,6 +9,9 @@
 //! | a [`ReceivedMessage`] | [`recv_message`](Consumer::recv_message) | [`try_recv_message`](Consumer::try_recv_message) | [`recv_message_async`](Consumer::recv_message_async) |
 //! | a [`Delivery`] | [`recv`](Consumer::recv) | [`try_recv`](Consumer::try_recv) | [`recv_async`](Consumer::recv_async) |
 //!
+//! [`Consumer::messages`] is a loop over the first row, and [`Consumer::into_message_stream`] its async form.
+//! Pools, partitioned consumers, readers and a [`Select`] have both too.
+//!
 //! To **settle** a delivery is to finish it with an [ack](Delivery::ack), a [nack](Delivery::nack), a
 //! [release](Delivery::release) or a [reject](Delivery::reject). [`OnDrop`] decides what happens to one
 //! that is dropped unsettled.
@@ -32,7 +35,8 @@
 use crate::*;
 
 pub use crate::consumer::{
-    IntoMessages, LastPosition, OnDrop, Recv, Selectable, WINDOW_MESSAGES_MAX,
+    IntoMessages, LastPosition, MessageSource, MessageStream, OnDrop, Recv, Selectable,
+    SelectedMessages, WINDOW_MESSAGES_MAX,
 };
 
 #[doc(inline)]

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::held::Held;
+use super::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use super::received::Tally;
 use super::take::Next;
 use super::{Consumer, Delivery, IntoMessages, ReceivedMessage};
@@ -32,6 +33,40 @@ enum Found {
 }
 
 impl Consumer {
+    /// Returns an iterator that blocks for each [message](Consumer::recv_message).
+    ///
+    /// It ends when the topic is [terminated](crate::Topic::terminate) and every message is acknowledged, so
+    /// settle messages as they come. An error is its last item, except for [`RecvError::Undecodable`]. If you
+    /// leave the loop early, the next one continues with the next message, also within a batch.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let mut consumer = topic.subscribe("billing").open()?;
+    /// topic.sender().open()?.store("order 1")?;
+    /// topic.terminate()?;
+    ///
+    /// for message in consumer.messages() {
+    ///     let message = message?;
+    ///     assert_eq!(message.payload(), b"order 1");
+    ///     message.ack();
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline]
+    pub fn messages(&mut self) -> impl Iterator<Item = Result<ReceivedMessage, RecvError>> {
+        iterate(
+            #[inline(always)]
+            || self.recv_message(),
+        )
+    }
+
+    /// The async form of [`Consumer::messages`].
+    pub fn into_message_stream(self) -> MessageStream<Consumer> {
+        MessageStream::new(self)
+    }
+
     /// Receives the next message, blocking until one is available.
     ///
     /// Unlike [`Consumer::recv`], this returns the messages of a batch one by one, and an ack
@@ -245,5 +280,18 @@ impl Consumer {
             }
             self.batch.rest = Some(IntoMessages::new(delivery, &mut self.batch.tally));
         }
+    }
+}
+
+impl Sealed for Consumer {
+    type Item = Received;
+
+    fn poll_item(
+        &mut self,
+        context: &mut Context<'_>,
+        is_over: &mut bool,
+    ) -> Poll<Option<Received>> {
+        self.poll_recv_message(context)
+            .map(|it| to_item(it, is_over))
     }
 }

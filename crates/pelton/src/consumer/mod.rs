@@ -11,6 +11,7 @@ mod entry;
 mod handler;
 mod held;
 mod key_check;
+pub(crate) mod messages;
 mod numbering;
 mod outbox;
 mod pacer;
@@ -21,6 +22,7 @@ mod rewind;
 mod screen;
 mod select;
 mod selectable;
+mod selected;
 pub(crate) mod shared;
 mod stage;
 mod stage_builder;
@@ -56,20 +58,22 @@ pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
 pub use delivery::Delivery;
 pub use entry::Entry;
 pub use handler::{HandlerDelivery, HandlerGuard};
+pub use messages::{MessageSource, MessageStream};
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 pub use received::{IntoMessages, ReceivedMessage};
 pub use select::Select;
 pub(crate) use select::Take;
 pub use selectable::Selectable;
+pub use selected::SelectedMessages;
 pub use shared::SharedConsumer;
 pub use stage::{Stage, StageDelivery};
 pub use stage_builder::StageBuilder;
 
 /// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///
-/// [`recv_message`](Consumer::recv_message) returns one message at a time. [`recv`](Consumer::recv)
-/// returns a whole entry, which is faster but may be a batch.
+/// [`messages`](Consumer::messages) and [`recv_message`](Consumer::recv_message) return one message at a time.
+/// [`recv`](Consumer::recv) returns a whole entry, which is faster but may be a batch.
 ///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
 /// control](crate::receiving#flow-control). To process entries in parallel, use a [pool](SharedConsumer).
@@ -551,6 +555,14 @@ impl Consumer {
         self.flush_acks()
     }
 
+    /// The async form of [`Consumer::close`]. Dropping the future closes the consumer too.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::close`].
+    pub async fn close_async(mut self) -> Result<(), AckError> {
+        self.begin_flush_acks().await
+    }
+
     fn recv_at_most(&mut self, timeout: Option<Duration>) -> Result<Option<Delivery>, RecvError> {
         // A seek from another thread can revoke the entry that ended the wait.
         loop {
@@ -714,7 +726,7 @@ impl Future for Recv<'_> {
 }
 
 /// Yields deliveries until a receive fails. Call [`Consumer::try_recv`] afterwards to get the
-/// error.
+/// error. A delivery may be a batch; [`Consumer::into_message_stream`] yields single messages.
 #[cfg(feature = "stream")]
 impl futures_core::Stream for Consumer {
     type Item = Delivery;

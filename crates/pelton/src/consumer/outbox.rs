@@ -25,7 +25,7 @@ use super::numbering::Numbering;
 use crate::error::{ForwardError, StageError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
 use crate::port::{ConsumerSignal, Forwarding, OutputId, ProducerState};
-use crate::producer::{Destination, Forwarder, Offered, Output, Receipt, Sender};
+use crate::producer::{Destination, Forwarder, Offered, Outlet, Output, Receipt};
 use crate::{Obstacle, Position};
 
 /// The most outputs of one input, and their most bytes.
@@ -45,7 +45,7 @@ pub(super) struct Outbox<T> {
     /// The encoded bodies of `staged`, one after the other.
     bodies: Vec<u8>,
     /// The destinations that have been used since the last [`Outbox::advance`].
-    senders: Vec<Sender>,
+    outlets: Vec<Outlet>,
     /// Set while the staged outputs are committed, and wait for room.
     blocked: Option<Blocked<T>>,
     /// The receipts of queued outputs in the order of sending. Each input is listed after its own
@@ -69,7 +69,7 @@ struct Blocked<T> {
 }
 
 struct Staged {
-    /// The index in [`Outbox::senders`].
+    /// The index in [`Outbox::outlets`].
     to: usize,
     body: Range<usize>,
     messages: u32,
@@ -89,7 +89,7 @@ impl Staged {
 }
 
 /// A note that a handler has forwarded its input unchanged, and nothing else so far. Holds the
-/// destination's index in [`Outbox::senders`].
+/// destination's index in [`Outbox::outlets`].
 ///
 /// Staging would copy the body twice: into the outbox, and from there to the destination. But the
 /// input stays readable until the call ends, so [`Outbox::relay_to_tail`] can copy it directly. If
@@ -127,7 +127,7 @@ impl<T> Outbox<T> {
             staged: Vec::new(),
             sent: 0,
             bodies: Vec::new(),
-            senders: Vec::new(),
+            outlets: Vec::new(),
             blocked: None,
             unstored: VecDeque::new(),
             is_incomplete: false,
@@ -146,7 +146,7 @@ impl<T> Outbox<T> {
     ) -> Result<(), ForwardError> {
         let is_key_valid = message.key.is_none_or(|key| key.len() <= KEY_BYTES_MAX);
         self.check(to, message.framed_bytes(), is_key_valid)?;
-        let (to, start) = (self.sender_of(to), self.bodies.len());
+        let (to, start) = (self.outlet_of(to), self.bodies.len());
         frame(&mut self.bodies, message);
         self.push(to, start, 1, message.key.map_or(0, key_hash));
         Ok(())
@@ -162,7 +162,7 @@ impl<T> Outbox<T> {
         }
         // A decompressed or reassembled entry can exceed the limit.
         self.check(to, entry.body().len(), true)?;
-        let to = self.sender_of(to);
+        let to = self.outlet_of(to);
         self.stage_relay(Relay(to), entry);
         Ok(())
     }
@@ -184,7 +184,7 @@ impl<T> Outbox<T> {
             true => entry.key_hash(),
             false => first.key.map_or(0, key_hash),
         };
-        let (to, start, mut messages) = (self.sender_of(to), self.bodies.len(), 0);
+        let (to, start, mut messages) = (self.outlet_of(to), self.bodies.len(), 0);
         for message in entry.messages() {
             frame(&mut self.bodies, &message);
             messages += 1;
@@ -195,7 +195,7 @@ impl<T> Outbox<T> {
 
     /// Returns a [`Relay`] if `entry` can be forwarded without staging it: it is the first output
     /// of its input, is whole and within the size limit, and the destination is already in
-    /// `senders`. Otherwise the caller uses [`Outbox::stage_entry`], which also reports errors.
+    /// `outlets`. Otherwise the caller uses [`Outbox::stage_entry`], which also reports errors.
     #[inline(always)]
     pub(super) fn plan_relay(&self, to: &Forwarder, entry: &Entry<'_>) -> Option<Relay> {
         let fits = entry.body().len() <= to.destination.topic.entry_limit.bytes;
@@ -222,19 +222,19 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    /// A forwarder remembers its index in `senders`, which saves a search for each output. The
+    /// A forwarder remembers its index in `outlets`, which saves a search for each output. The
     /// index can be out of date, because `advance` clears the list and another outbox may use the
     /// same forwarder.
     #[inline(always)]
     fn is_hint_valid(&self, to: &Forwarder) -> bool {
-        let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, &to.destination);
-        self.senders.get(to.index_hint).is_some_and(is_it)
+        let is_it = |outlet: &Outlet| Arc::ptr_eq(&outlet.destination, &to.destination);
+        self.outlets.get(to.index_hint).is_some_and(is_it)
     }
 
     #[inline(always)]
-    fn sender_of(&mut self, to: &mut Forwarder) -> usize {
+    fn outlet_of(&mut self, to: &mut Forwarder) -> usize {
         if !self.is_hint_valid(to) {
-            to.index_hint = self.find_sender(&to.destination);
+            to.index_hint = self.find_outlet(&to.destination);
         }
         to.index_hint
     }
@@ -250,11 +250,11 @@ impl<T> Outbox<T> {
     }
 
     #[cold]
-    fn find_sender(&mut self, to: &Arc<Destination>) -> usize {
-        let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, to);
-        self.senders.iter().position(is_it).unwrap_or_else(|| {
-            self.senders.push(Sender::new(to));
-            self.senders.len() - 1
+    fn find_outlet(&mut self, to: &Arc<Destination>) -> usize {
+        let is_it = |outlet: &Outlet| Arc::ptr_eq(&outlet.destination, to);
+        self.outlets.iter().position(is_it).unwrap_or_else(|| {
+            self.outlets.push(Outlet::new(to));
+            self.outlets.len() - 1
         })
     }
 
@@ -296,7 +296,7 @@ impl<T> Outbox<T> {
         let ([staged], None) = (&self.staged[..], &self.numbering) else {
             return false;
         };
-        let is_stored = self.senders[staged.to].append(&staged.output(&self.bodies, None));
+        let is_stored = self.outlets[staged.to].append(&staged.output(&self.bodies, None));
         if is_stored {
             self.clear();
         }
@@ -312,7 +312,7 @@ impl<T> Outbox<T> {
             key_hash: entry.key_hash(),
             id: None,
         };
-        self.numbering.is_none() && self.senders[to].append(&output)
+        self.numbering.is_none() && self.outlets[to].append(&output)
     }
 
     /// Starts to send the staged outputs of `input`, the entry at `position`.
@@ -350,29 +350,29 @@ impl<T> Outbox<T> {
     /// the other results, nothing is staged any more.
     ///
     /// A full destination wakes `waker` when it may have room. With `wakes`, the readers of a
-    /// shared tail are woken after each output, rather than when the sender is released.
+    /// shared tail are woken after each output, rather than when the outlet is released.
     #[inline(always)]
     fn send(&mut self, waker: Option<&Waker>, wakes: bool) -> Sent {
         while let Some(staged) = self.staged.get(self.sent) {
-            let sender = &mut self.senders[staged.to];
+            let outlet = &mut self.outlets[staged.to];
             let numbering = self.numbering.as_ref();
             // An exactly-once destination drops an output whose id is not above all that it has
             // stored. Two forwarders to one topic have separate queues, so an output in the second
             // could overtake one in the first, which would then be dropped as a repeat. Before
             // changing forwarders, wait until all earlier outputs are stored. `collect` registers
             // the waker for that.
-            if numbering.is_some_and(|it| it.changes_producer(&sender.destination))
+            if numbering.is_some_and(|it| it.changes_producer(&outlet.destination))
                 && !self.unstored.is_empty()
             {
                 return Sent::Full;
             }
-            let id = numbering.map(|it| it.next(&sender.destination));
+            let id = numbering.map(|it| it.next(&outlet.destination));
             let output = staged.output(&self.bodies, id);
-            let offered = sender.offer(&output, waker);
+            let offered = outlet.offer(&output, waker);
             if wakes {
-                sender.wake_readers();
+                outlet.wake_readers();
             }
-            let to = &sender.destination;
+            let to = &outlet.destination;
             match offered {
                 // The shared tail has taken it, so there is no receipt to wait for.
                 Offered::Stored => {}
@@ -433,11 +433,11 @@ impl<T> Outbox<T> {
             self.collect(waker, &mut ack);
         }
         // Give the producers back to their forwarders, which also wakes readers and notifies the
-        // shards. Dropping a sender does that too. But unsent outputs refer to their senders by
+        // shards. Dropping an outlet does that too. But unsent outputs refer to their outlets by
         // index, so the list has to stay while there are any.
         match self.blocked.is_some() {
-            true => self.senders.iter_mut().for_each(Sender::release),
-            false => self.senders.clear(),
+            true => self.outlets.iter_mut().for_each(Outlet::release),
+            false => self.outlets.clear(),
         }
         self.report()
     }
@@ -471,7 +471,7 @@ impl<T> Outbox<T> {
     /// has failed or takes no entries is the most useful to name, then that of the oldest receipt,
     /// then one that is merely full.
     fn report(&mut self) -> Forwarding {
-        let full = (self.staged.get(self.sent)).map(|it| &self.senders[it.to].destination);
+        let full = (self.staged.get(self.sent)).map(|it| &self.outlets[it.to].destination);
         let oldest = match self.unstored.front() {
             Some(Unstored::Output(_, to)) => Some(to),
             _ => None,

@@ -1,9 +1,10 @@
 //! Querying and moving a subscription's cursor.
 
+use crate::InitialPosition::{Earliest, Latest, Since};
 use crate::context::TopicContext;
 use crate::error::{Failure, PositionError};
 use crate::pending::Pending;
-use crate::port::{Request, ShardCall, SubscriptionOp};
+use crate::port::{Request, ShardCall, SubscriptionOp, partition};
 use crate::{Cancellation, Position, SeekTo};
 
 /// The end of a topic and a subscription's progress, returned by
@@ -46,6 +47,27 @@ impl<'a> Cursor<'a> {
             SubscriptionOp::Seek(to),
         );
         self.topic.command(request, self.to_error())
+    }
+
+    /// Refuses a target that cannot be applied to each of several partitions.
+    pub(crate) fn check_for_partitions(&self, to: &SeekTo) -> Result<(), PositionError> {
+        match to {
+            SeekTo::Start(Earliest | Latest | Since(_)) => Ok(()),
+            _ => Err(self.not_possible(
+                "is partitioned, and a position belongs to one partition; use Topic::seek on that",
+            )),
+        }
+    }
+
+    /// Returns an error that names the whole topic of this partition.
+    pub(crate) fn not_possible(&self, why: &'static str) -> PositionError {
+        let name = self.topic.name.as_str();
+        let topic = partition::parse(name).map_or(name, |it| it.0).to_owned();
+        PositionError::NotPossible {
+            topic,
+            subscription: self.subscription.to_owned(),
+            why,
+        }
     }
 
     pub(crate) fn cancel(

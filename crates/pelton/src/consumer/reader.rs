@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use super::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use super::position::{Cursor, End, LastPosition};
-use super::{Consumer, Delivery, OnDrop, SubscribeBuilder};
+use super::{Consumer, Delivery, OnDrop, ReceivedMessage, SubscribeBuilder};
 use crate::context::TopicContext;
 use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
@@ -160,6 +161,23 @@ impl Reader {
         self.consumer.subscription()
     }
 
+    /// Like [`Consumer::messages`]. The messages need no ack.
+    ///
+    /// The rest of a batch waits for the next iterator or stream, so do not mix them with the methods that
+    /// read whole entries.
+    #[inline]
+    pub fn messages(&mut self) -> impl Iterator<Item = Result<ReceivedMessage, RecvError>> {
+        iterate(|| {
+            let received = self.consumer.recv_message();
+            self.mark_message_read(received)
+        })
+    }
+
+    /// The async form of [`Reader::messages`].
+    pub fn into_message_stream(self) -> MessageStream<Reader> {
+        MessageStream::new(self)
+    }
+
     /// Reads the next entry, blocking until one is available.
     ///
     /// # Errors
@@ -230,17 +248,37 @@ impl Reader {
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn has_message_available(&mut self) -> Result<bool, PositionError> {
-        if self.consumer.has_entry() {
+        if self.has_prefetched() {
             return Ok(true);
         }
-        let Consumer {
-            topic,
-            subscription,
-            ..
-        } = &self.consumer;
-        let cursor = Cursor::new(topic, subscription);
-        let LastPosition { last, mark_delete } =
-            cursor.wait(|it| it.last_position(End::Deliverable))?;
+        let end = self
+            .cursor()
+            .wait(|it| it.last_position(End::Deliverable))?;
+        Ok(self.is_before(end))
+    }
+
+    /// The async form of [`Reader::has_message_available`]. It is cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the engine is closed.
+    pub async fn has_message_available_async(&mut self) -> Result<bool, PositionError> {
+        if self.has_prefetched() {
+            return Ok(true);
+        }
+        let end = self.cursor().last_position(End::Deliverable).await?;
+        Ok(self.is_before(end))
+    }
+
+    fn has_prefetched(&mut self) -> bool {
+        self.consumer.open_batch().is_some() || self.consumer.has_entry()
+    }
+
+    fn cursor(&self) -> Cursor<'_> {
+        Cursor::new(&self.consumer.topic, &self.consumer.subscription)
+    }
+
+    /// Returns whether there is more to read, given the end that the shard has just reported.
+    fn is_before(&mut self, LastPosition { last, mark_delete }: LastPosition) -> bool {
         // The shard's `mark_delete` may lag, because the reader's acks may not have reached it yet.
         // So also use the last position that was read, unless a seek has happened since.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
@@ -250,7 +288,7 @@ impl Reader {
         // If the topic ends with the first chunks of a message, the rest may never come. Count
         // those as read, or the caller would block in `read`.
         let chunk = self.consumer.converter.last_waiting();
-        Ok(has_entry || last > mark_delete.max(read).max(chunk))
+        has_entry || last > mark_delete.max(read).max(chunk)
     }
 
     /// Moves the reader, so that the next entry comes from the new position.
@@ -277,19 +315,40 @@ impl Reader {
         self.consumer.seek(to)
     }
 
+    /// The non-blocking form of [`Reader::seek`].
+    pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
+        self.consumer.begin_seek(to)
+    }
+
     /// Returns `true` if the topic is terminated and every entry has been read.
     pub fn reached_end(&mut self) -> bool {
-        self.consumer.reached_end() && !self.is_at_gap()
+        self.consumer.reached_end() && !self.is_at_gap() && self.consumer.open_batch().is_none()
     }
 
     fn is_at_gap(&self) -> bool {
         self.consumer.handle.signal().at_gap()
     }
 
-    /// An entry that cannot be decoded counts as read too.
     fn mark_read(&mut self, result: Result<Delivery, RecvError>) -> Result<Delivery, RecvError> {
+        self.mark(result, Delivery::position)
+    }
+
+    /// An entry is read with its last message.
+    fn mark_message_read(&mut self, result: Received) -> Received {
+        match self.consumer.open_batch() {
+            Some(_) => result,
+            None => self.mark(result, ReceivedMessage::position),
+        }
+    }
+
+    /// An entry that cannot be decoded counts as read too.
+    fn mark<T>(
+        &mut self,
+        result: Result<T, RecvError>,
+        position_of: impl Fn(&T) -> Position,
+    ) -> Result<T, RecvError> {
         let position = match &result {
-            Ok(delivery) => delivery.position(),
+            Ok(item) => position_of(item),
             Err(RecvError::Undecodable { position, .. }) => *position,
             Err(_) => return result,
         };
@@ -309,5 +368,18 @@ impl fmt::Debug for Reader {
             .field("topic", &self.topic())
             .field("read", &self.read)
             .finish_non_exhaustive()
+    }
+}
+
+impl Sealed for Reader {
+    type Item = Received;
+
+    fn poll_item(
+        &mut self,
+        context: &mut Context<'_>,
+        is_over: &mut bool,
+    ) -> Poll<Option<Received>> {
+        let polled = self.consumer.poll_recv_message(context);
+        polled.map(|it| to_item(self.mark_message_read(it), is_over))
     }
 }

@@ -16,14 +16,14 @@ use crate::port::{AckSet, Data, DeliveryOp, Settlement};
 
 /// One received message. Returned by [`Consumer::recv_message`](crate::Consumer::recv_message).
 ///
-/// Settle it, from any thread, with [`ack`](ReceivedMessage::ack), [`nack`](ReceivedMessage::nack)
-/// or [`reject`](ReceivedMessage::reject). Dropping it unsettled nacks it by default; see
-/// [`OnDrop`](crate::OnDrop).
+/// Settle it, from any thread, with [`ack`](ReceivedMessage::ack), [`nack`](ReceivedMessage::nack),
+/// [`release`](ReceivedMessage::release) or [`reject`](ReceivedMessage::reject). Dropping it unsettled nacks
+/// it by default; see [`OnDrop`](crate::OnDrop).
 ///
 /// # Batches
 /// An ack covers only this message, and takes effect at once. The other outcomes take effect when
 /// every message of the batch is settled, and apply to all of its unacknowledged messages together.
-/// If they differ, a nack takes precedence over a drop, and a drop over a reject, so no message is
+/// If they differ, the order of precedence is nack, release, drop and reject, so no message is
 /// discarded because another was rejected.
 #[must_use = "a message that is dropped without an ack is redelivered by default"]
 pub struct ReceivedMessage(
@@ -50,8 +50,9 @@ const ACK: Outcome = 0;
 const REJECT: Outcome = 1;
 const UNSTARTED: Outcome = 2;
 const DROP: Outcome = 3;
-const NACK: Outcome = 4;
-const NACK_AFTER: Outcome = 5;
+const RELEASE: Outcome = 4;
+const NACK: Outcome = 5;
+const NACK_AFTER: Outcome = 6;
 
 /// Combines the outcomes of a batch. A nack for each message would redeliver those that are still
 /// being processed, and raise the redelivery count several times.
@@ -82,6 +83,7 @@ fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
         Some(REJECT) => held.reject(),
         Some(UNSTARTED) => held.acker().apply(held.id(), DeliveryOp::Unstarted),
         Some(DROP) => held.abandon(),
+        Some(RELEASE) => held.release(),
         Some(NACK) => held.nack(None),
         Some(outcome) => held.nack(Some((outcome - NACK_AFTER) as u32)),
     }
@@ -289,6 +291,11 @@ impl ReceivedMessage {
         self.settle(NACK_AFTER + u64::from(delay_ms(delay)));
     }
 
+    /// Has this message redelivered without raising its redelivery count. See [`Delivery::release`].
+    pub fn release(mut self) {
+        self.settle(RELEASE);
+    }
+
     /// Sends this message to the dead-letter topic. See [`Delivery::reject`].
     ///
     /// # Examples
@@ -487,8 +494,7 @@ impl Drop for IntoMessages {
 impl Delivery {
     /// Splits the delivery into its unacknowledged messages, each of which is settled on its own.
     ///
-    /// [`Consumer::recv_message`](crate::Consumer::recv_message) does this for you. Use it with a
-    /// [`Reader`](crate::Reader).
+    /// [`Consumer::messages`](crate::Consumer::messages) does this for you.
     pub fn into_messages(self) -> IntoMessages {
         IntoMessages::new(self, &mut None)
     }

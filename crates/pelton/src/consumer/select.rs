@@ -135,7 +135,7 @@ impl Select {
         poll_fn(|context| self.poll_in_task(waiting.0, context, take_entry)).await
     }
 
-    fn poll_in_task<C: Selectable, T>(
+    pub(super) fn poll_in_task<C: Selectable, T>(
         &mut self,
         consumers: &mut [C],
         context: &mut Context<'_>,

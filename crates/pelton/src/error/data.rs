@@ -125,7 +125,7 @@ pub enum SendError {
     },
     /// The queue is full, and waiting would deadlock because this thread runs a shard.
     #[error(
-        "sending to {topic:?} would deadlock: the queue is full and this thread drives the \
+        "sending to {topic:?} would deadlock: the queue is full or not open yet, and this thread drives the \
          engine; call Driver::run_once, or try_send"
     )]
     WouldBlock {
@@ -159,18 +159,28 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// A [`SharedProducer`](crate::SharedProducer) was given a message with a sequence id.
+    /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) was given a message with a sequence id.
     #[error(
-        "sending to {topic:?} failed: the clones of a shared producer have no common order, which \
+        "sending to {topic:?} failed: a sender or shared producer has no single order, which \
          sequence ids need; send those with a Producer"
     )]
     SharedSequence {
         /// The topic.
         topic: String,
     },
-    /// A clone of a [`SharedProducer`](crate::SharedProducer) could not open its queue.
+    /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) could not open another queue.
     #[error(transparent)]
     NotOpened(Box<ProducerError>),
+    /// A send of a [`Sender`](crate::Sender) has called a waker, which has used the same sender.
+    #[error(
+        "sending to {topic:?} failed: this thread is inside another send of the same sender; do not \
+         send from a waker"
+    )]
+    #[non_exhaustive]
+    Nested {
+        /// The topic.
+        topic: String,
+    },
 }
 
 impl SendError {
@@ -188,6 +198,7 @@ impl SendError {
 
 /// An error returned by [`Producer::try_send`](crate::Producer::try_send) and
 /// [`Producer::send_timeout`](crate::Producer::send_timeout). Every variant contains the unsent payload.
+/// A [`Sender`](crate::Sender) only borrows its payload, and returns `()` instead.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TrySendError<T> {

@@ -3,7 +3,8 @@
 //! Each message is one line that names the operation, the cause and a remedy.
 //!
 //! A send can fail at two points. A [`SendError`] means that the message was not queued. A
-//! [`ReceiptError`] comes later, from the [`Receipt`](crate::Receipt) of a message that was.
+//! [`ReceiptError`] comes later, from the [`Receipt`](crate::Receipt) of a message that was. A
+//! [`StoreError`] is either.
 //!
 //! Many errors have a `WouldBlock` variant for a [blocking call on a thread that runs a
 //! shard](crate::threading#blocking-and-async-calls), and a `Forked` variant for a handle that is used in a
@@ -16,6 +17,7 @@ mod reply;
 mod request;
 mod returns;
 mod stage;
+mod store;
 mod subscription;
 mod topic;
 mod workers;
@@ -31,6 +33,7 @@ pub use reply::ReplyError;
 pub(crate) use request::{FORKED, Failure};
 pub use returns::ReturnError;
 pub use stage::StageError;
+pub use store::StoreError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{
     DeleteError, PolicyError, ProducerError, ReserveError, TerminateError, TopicError,
@@ -40,6 +43,8 @@ pub use write::{WriteError, WriterError};
 
 #[doc(inline)]
 pub use pelton_codec::DecodeError;
+#[doc(inline)]
+pub use pelton_shard::broker::storage::ParsePositionError;
 #[doc(inline)]
 pub use pelton_shard::port::MoveError;
 #[doc(inline)]

@@ -55,24 +55,35 @@ impl Producer {
     pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         let mut waits_for_drain = false;
         self.cooperate(|producer, context| {
-            loop {
-                // If the queue was full and the shared tail is open, wait until the queue is empty.
-                // Taking each slot as it becomes free would keep the queue filled, and a producer
-                // can return to the tail only from an empty queue.
-                if waits_for_drain && !producer.poll_drained(Some(context.waker())) {
-                    return Poll::Pending;
-                }
-                match producer.try_send_message(message) {
-                    Ok(receipt) => return Poll::Ready(Ok(receipt)),
-                    Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
-                    Err(TrySendError::Full(_)) => {
-                        waits_for_drain = !message.needs_shard();
-                        ready!(producer.poll_ready(context))?;
-                    }
-                }
-            }
+            producer.poll_send(message, &mut waits_for_drain, context)
         })
         .await
+    }
+
+    /// One poll of an async send. `waits_for_drain` is its state, and starts as `false`.
+    #[inline]
+    pub(super) fn poll_send(
+        &mut self,
+        message: Message<'_>,
+        waits_for_drain: &mut bool,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Receipt, SendError>> {
+        loop {
+            // If the queue was full and the shared tail is open, wait until the queue is empty.
+            // Taking each slot as it becomes free would keep the queue filled, and a producer
+            // can return to the tail only from an empty queue.
+            if *waits_for_drain && !self.poll_drained(Some(context.waker())) {
+                return Poll::Pending;
+            }
+            match self.try_send_message(message) {
+                Ok(receipt) => return Poll::Ready(Ok(receipt)),
+                Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
+                Err(TrySendError::Full(_)) => {
+                    *waits_for_drain = !message.needs_shard();
+                    ready!(self.poll_ready(context))?;
+                }
+            }
+        }
     }
 
     /// Like [`Producer::send_batch`], but waits asynchronously while the queue is full.

@@ -114,15 +114,15 @@ pub(crate) enum Offered {
 }
 
 /// A stage's access to a destination.
-pub(crate) struct Sender {
+pub(crate) struct Outlet {
     pub(crate) destination: Arc<Destination>,
-    /// Kept from the first output to [`Sender::release`], so that a run takes it only once.
+    /// Kept from the first output to [`Outlet::release`], so that a run takes it only once.
     port: Option<Box<Port>>,
 }
 
-impl Sender {
-    pub(crate) fn new(destination: &Arc<Destination>) -> Sender {
-        Sender {
+impl Outlet {
+    pub(crate) fn new(destination: &Arc<Destination>) -> Outlet {
+        Outlet {
             destination: Arc::clone(destination),
             port: None,
         }
@@ -155,7 +155,7 @@ impl Sender {
     }
 
     /// Tries to append an output without an id to the destination's shared tail, and returns
-    /// whether it did. It fails for the first output of a run, because only [`Sender::offer`] takes
+    /// whether it did. It fails for the first output of a run, because only [`Outlet::offer`] takes
     /// the port.
     #[inline(always)]
     pub(crate) fn append(&mut self, output: &Output<'_>) -> bool {
@@ -173,7 +173,7 @@ impl Sender {
         }
     }
 
-    /// Wakes the readers of the stored outputs ahead of [`Sender::release`].
+    /// Wakes the readers of the stored outputs ahead of [`Outlet::release`].
     pub(crate) fn wake_readers(&mut self) {
         if let Some(port) = &mut self.port {
             port.producer.handle.wake_readers();
@@ -192,7 +192,7 @@ impl Sender {
     }
 }
 
-impl Drop for Sender {
+impl Drop for Outlet {
     fn drop(&mut self) {
         self.release();
     }

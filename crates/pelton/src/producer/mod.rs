@@ -18,6 +18,7 @@ mod forwarder;
 mod pending_reply;
 mod receipt;
 mod request;
+mod sender;
 mod shared;
 mod tail;
 mod timeout;
@@ -43,10 +44,11 @@ use crate::{Clock, Durability};
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
 pub use forwarder::Forwarder;
-pub(crate) use forwarder::{Destination, Offered, Output, Sender};
+pub(crate) use forwarder::{Destination, Offered, Outlet, Output};
 pub use pending_reply::PendingReply;
 pub use receipt::Receipt;
 pub(crate) use receipt::refusal_error;
+pub use sender::{Sender, SenderBuilder};
 pub use shared::SharedProducer;
 
 /// [`Producer::try_send_each`] makes its entries visible in groups of this size, so that a shard
@@ -59,7 +61,7 @@ const BURST_ENTRIES: usize = 32;
 /// A send copies the message into a bounded queue and returns a [`Receipt`] without waiting for
 /// storage. On a memory topic it usually appends the message itself, and the receipt is complete.
 /// In steady state, sending a plain message does not allocate, and makes a system call only to wake
-/// a parked thread. To publish from several threads, open one for each, or a [`SharedProducer`].
+/// a parked thread. To publish from several threads or tasks, use a [`Sender`].
 ///
 /// Entries that are still queued when the producer is dropped are published. An open that depends on
 /// them (for exclusive access or [`Producer::last_sequence`]) and a deletion of the topic wait for
@@ -93,7 +95,7 @@ pub struct Producer {
     /// Whether a send has already waited for the queue to drain, and the queue has been long ever
     /// since. See [`Producer::drain_long_queue`].
     has_waited: bool,
-    /// Whether it belongs to a [`SharedProducer`].
+    /// Whether it belongs to a [`Sender`] or a [`SharedProducer`].
     is_shared: bool,
     /// Created by the first request.
     mailbox: Option<Box<Mailbox>>,

@@ -45,6 +45,15 @@ impl Receipt {
         Receipt(Outcome::Stored(position))
     }
 
+    /// Returns the page of an entry that was queued, and the entry's index there.
+    #[inline(always)]
+    pub(super) fn place(&self) -> Option<(&Arc<ReceiptPage>, u8)> {
+        match &self.0 {
+            Outcome::Stored(_) => None,
+            Outcome::Paged { page, index, .. } => Some((page, *index)),
+        }
+    }
+
     /// Returns the outcome if it is known, without blocking.
     ///
     /// A later send that bypasses the queue can have its outcome a moment sooner. Use
@@ -302,14 +311,14 @@ fn states(
     (index(sequences.start)..index(sequences.end)).map(|index| page.get(index as u8))
 }
 
-fn is_complete(page: &ReceiptPage, end: u64) -> bool {
+pub(super) fn is_complete(page: &ReceiptPage, end: u64) -> bool {
     // Newest first, because it is the most likely to be pending.
     states(page, 0..end)
         .rev()
         .all(|state| state != ReceiptState::Pending)
 }
 
-fn first_failure(page: &ReceiptPage, sequences: Range<u64>) -> Option<ReceiptError> {
+pub(super) fn first_failure(page: &ReceiptPage, sequences: Range<u64>) -> Option<ReceiptError> {
     if page.no_failure() {
         return None;
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
+use super::timeout::flush_within;
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::Clock;
 use crate::error::{ProducerError, ReceiptError, ReplyError, SendError, TrySendError};
@@ -21,6 +22,9 @@ use crate::wait::Waiter;
 
 /// A producer that can be cloned for other threads and tasks. Opened with
 /// [`ProducerBuilder::open_shared`].
+///
+/// It keeps a queue for each clone that is in use at the same time. Prefer a [`Sender`](crate::Sender), which
+/// keeps one for each thread, unless the clones need batches, claims or requests.
 ///
 /// Cloning is cheap. A clone's first send takes over the queue of a dropped clone, or else waits
 /// for the shard to open one. From then on it is as fast as a [`Producer`], and never waits for
@@ -237,12 +241,16 @@ impl SharedProducer {
     /// # Errors
     /// Same as [`Producer::flush`]. The failure may be one that a dropped clone has not flushed.
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
+        self.flush_timeout(Duration::MAX).map(drop)
+    }
+
+    /// Like [`SharedProducer::flush`], but returns `Ok(false)` after `timeout`. The call can be repeated.
+    ///
+    /// # Errors
+    /// Same as [`SharedProducer::flush`].
+    pub fn flush_timeout(&mut self, timeout: Duration) -> Result<bool, ReceiptError> {
         let mut waiter = Waiter::new(self.pool.options.topic().wait_policy());
-        let flushed = match waiter.may_block() {
-            true => waiter.wait(None, |waker| self.try_flush(waker)),
-            false => self.try_flush(None),
-        };
-        flushed.unwrap_or(Err(ReceiptError::WouldBlock))
+        flush_within(&mut waiter, timeout, |waker| self.try_flush(waker))
     }
 
     /// Like [`SharedProducer::flush`], but waits asynchronously. It is cancel safe.

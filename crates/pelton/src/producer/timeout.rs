@@ -72,13 +72,25 @@ impl Producer {
     /// # Errors
     /// Same as [`Producer::flush`].
     pub fn flush_timeout(&mut self, timeout: Duration) -> Result<bool, ReceiptError> {
-        let mut outcome = self.try_flush(None);
-        if outcome.is_none() && !timeout.is_zero() {
-            if !self.waiter.may_block() {
-                return Err(ReceiptError::WouldBlock);
-            }
-            outcome = Waiter::wait_in(self, |it| &mut it.waiter, Some(timeout), Self::try_flush);
-        }
-        Ok(outcome.transpose()?.is_some())
+        let mut waiter = self.waiter.clone();
+        let flushed = flush_within(&mut waiter, timeout, |waker| self.try_flush(waker));
+        self.waiter = waiter;
+        flushed
     }
+}
+
+/// Repeats `try_flush` until it has an outcome. Returns `Ok(false)` after `timeout`.
+pub(super) fn flush_within(
+    waiter: &mut Waiter,
+    timeout: Duration,
+    mut try_flush: impl FnMut(Option<&Waker>) -> Option<Result<(), ReceiptError>>,
+) -> Result<bool, ReceiptError> {
+    let mut outcome = try_flush(None);
+    if outcome.is_none() && !timeout.is_zero() {
+        if !waiter.may_block() {
+            return Err(ReceiptError::WouldBlock);
+        }
+        outcome = waiter.wait(Some(timeout), try_flush);
+    }
+    Ok(outcome.transpose()?.is_some())
 }

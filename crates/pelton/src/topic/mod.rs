@@ -6,6 +6,7 @@ mod compaction;
 mod follower;
 mod partitioned;
 mod partitioned_consumer;
+mod partitioned_operations;
 mod partitioned_pool;
 mod partitioned_producer;
 mod policy;
@@ -23,7 +24,7 @@ use crate::error::{
 };
 use crate::pending::Pending;
 use crate::port::{Request, SubscriptionOp, TopicOp};
-use crate::producer::{Forwarder, ProducerBuilder};
+use crate::producer::{Forwarder, ProducerBuilder, SenderBuilder};
 use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
 pub use builder::TopicBuilder;
@@ -68,7 +69,13 @@ impl Topic {
         self.inner.shard().index() as usize
     }
 
-    /// Returns a builder for a [`Producer`](crate::Producer).
+    /// Returns a builder for a [`Sender`](crate::Sender), through which any thread or task can send.
+    pub fn sender(&self) -> SenderBuilder {
+        SenderBuilder::new(self.name(), vec![self.producer()])
+    }
+
+    /// Returns a builder for a [`Producer`](crate::Producer), which has one owner. It adds batches, claims,
+    /// requests, sequence ids and exclusive access.
     ///
     /// # Examples
     /// ```

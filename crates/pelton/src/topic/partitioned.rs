@@ -6,8 +6,9 @@ use std::time::Duration;
 use super::Topic;
 use crate::context::TopicContext;
 use crate::error::{Failure, PolicyError, SubscribeError};
+use crate::message::partition_of;
 use crate::pending::Pending;
-use crate::port::{ShardCall, TopicId, block_on, murmur3_32, partition};
+use crate::port::{ShardCall, TopicId, block_on, partition};
 use crate::wait::WaitPolicy;
 use crate::{DeduplicationLimits, Durability, InitialPosition, Policy};
 
@@ -29,9 +30,9 @@ use crate::{DeduplicationLimits, Durability, InitialPosition, Policy};
 /// # let engine = pelton::Engine::in_memory().open()?;
 /// let orders = engine.topic("orders").open_partitioned(4)?;
 /// let mut consumer = orders.subscribe("billing", |builder| builder.window(100))?;
-/// let mut producer = orders.producer(|builder| builder.name("shop"))?;
+/// let sender = orders.sender().open()?;
 ///
-/// producer.send_message(pelton::Message::from("order 1").key(b"customer-7"))?;
+/// sender.send(pelton::Message::from("order 1").key(b"customer-7"))?;
 ///
 /// let (partition, message) = consumer.recv_message()?;
 /// assert_eq!(partition, orders.partition_of(b"customer-7"));
@@ -231,7 +232,9 @@ impl PartitionedTopic {
         self.first().name.clone()
     }
 
-    pub(super) fn name(&self) -> &str {
+    /// Returns the topic's name, without the suffix of a partition.
+    #[must_use]
+    pub fn name(&self) -> &str {
         let parsed = partition::parse(&self.first().name);
         parsed.expect("the name of a partition").0
     }
@@ -247,8 +250,4 @@ impl PartitionedTopic {
             Failure::WouldBlock,
         )
     }
-}
-
-pub(super) fn partition_of(key: &[u8], partitions: usize) -> usize {
-    (murmur3_32(key) & 0x7fff_ffff) as usize % partitions
 }

@@ -9,6 +9,7 @@ use pelton_shard::Sleepers;
 
 use super::follower::Follower;
 use super::partitioned::PartitionedTopic;
+use crate::consumer::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder, Take};
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, RecvError, SubscribeError};
@@ -203,6 +204,18 @@ impl PartitionedConsumer {
         self.poll(context, Consumer::take_or_end)
     }
 
+    /// Like [`Consumer::messages`], over all partitions. To learn the partition of a message, use
+    /// [`PartitionedConsumer::recv_message`].
+    #[inline]
+    pub fn messages(&mut self) -> impl Iterator<Item = Result<ReceivedMessage, RecvError>> {
+        iterate(|| self.recv_message().map(|(_, message)| message))
+    }
+
+    /// The async form of [`PartitionedConsumer::messages`].
+    pub fn into_message_stream(self) -> MessageStream<PartitionedConsumer> {
+        MessageStream::new(self)
+    }
+
     /// Like [`Consumer::recv_message`], and also returns the index of the message's partition.
     ///
     /// # Errors
@@ -368,5 +381,18 @@ impl futures_core::Stream for PartitionedConsumer {
             this.last = this.last.checked_sub(1).unwrap_or(this.consumers.len() - 1);
         });
         Poll::Ready(received.ok())
+    }
+}
+
+impl Sealed for PartitionedConsumer {
+    type Item = Received;
+
+    fn poll_item(
+        &mut self,
+        context: &mut Context<'_>,
+        is_over: &mut bool,
+    ) -> Poll<Option<Received>> {
+        let polled = self.poll(context, Consumer::take_message_or_end);
+        polled.map(|it| to_item(it.map(|(_, message)| message), is_over))
     }
 }

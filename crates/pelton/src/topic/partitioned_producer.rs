@@ -1,12 +1,24 @@
 //! Sending to all partitions of a topic.
 
-use super::partitioned::{PartitionedTopic, partition_of};
+use std::time::Duration;
+
+use super::{PartitionedTopic, Topic};
+use crate::Clock;
 use crate::error::{ProducerError, ReceiptError, SendError};
-use crate::message::Message;
+use crate::message::{Message, partition_of};
 use crate::pending::Pending;
-use crate::producer::{Producer, ProducerBuilder, Receipt};
+use crate::producer::{Producer, ProducerBuilder, Receipt, SenderBuilder};
 
 impl PartitionedTopic {
+    /// Returns a builder for a [`Sender`](crate::Sender) to the handle's
+    /// [partitions](PartitionedTopic::partitions).
+    pub fn sender(&self) -> SenderBuilder {
+        SenderBuilder::new(
+            self.name(),
+            self.partitions.iter().map(Topic::producer).collect(),
+        )
+    }
+
     /// Opens a producer on each of the handle's [partitions](PartitionedTopic::partitions),
     /// configured by `with`. Blocks until all are attached.
     ///
@@ -91,13 +103,24 @@ impl PartitionedProducer {
     /// # Errors
     /// Returns the first error, after flushing all partitions.
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
+        self.flush_timeout(Duration::MAX).map(drop)
+    }
+
+    /// Like [`PartitionedProducer::flush`], but returns `Ok(false)` after `timeout`. The call can be repeated.
+    ///
+    /// # Errors
+    /// Same as [`PartitionedProducer::flush`].
+    pub fn flush_timeout(&mut self, timeout: Duration) -> Result<bool, ReceiptError> {
+        let clock = Clock::new();
+        let start_ns = clock.now_ns();
         for producer in &mut self.producers {
-            match producer.flush() {
-                Err(ReceiptError::WouldBlock) => return Err(ReceiptError::WouldBlock),
+            let waited = Duration::from_nanos(clock.now_ns().saturating_sub(start_ns));
+            match producer.flush_timeout(timeout.saturating_sub(waited)) {
+                unfinished @ (Ok(false) | Err(ReceiptError::WouldBlock)) => return unfinished,
                 flushed => self.failure = self.failure.take().or(flushed.err()),
             }
         }
-        self.failure.take().map_or(Ok(()), Err)
+        self.failure.take().map_or(Ok(true), Err)
     }
 
     /// Like [`PartitionedProducer::flush`], but waits asynchronously.

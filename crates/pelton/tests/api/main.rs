@@ -20,6 +20,7 @@ mod lossy;
 #[path = "../../../../tests/mappable.rs"]
 mod mappable;
 mod message_ids;
+mod message_loops;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
 
@@ -65,6 +66,7 @@ mod partitions;
 mod partitions_added;
 mod partitions_async;
 mod partitions_deleted;
+mod partitions_operated;
 mod paths;
 mod permits;
 mod policies;
@@ -84,6 +86,7 @@ mod retention;
 mod returns;
 mod rewinds;
 mod select;
+mod senders;
 mod shared_producers;
 mod shared_tail;
 mod shedding;

@@ -171,3 +171,36 @@ fn reader_availability_is_correct_after_any_seek() {
     }
     assert_eq!(rest(&mut topic.reader(Latest).open().unwrap()), b"");
 }
+
+#[test]
+fn a_position_has_a_text_form_and_a_serde_form() {
+    use pelton::Position;
+    let (at, json) = (
+        Position {
+            ledger: 3,
+            entry: 17,
+        },
+        r#"{"ledger":3,"entry":17}"#,
+    );
+    assert_eq!(format!("{at}|{at:>5}"), "3:17| 3:17");
+    assert_eq!(serde_json::to_string(&at).unwrap(), json);
+    assert_eq!(serde_json::from_str::<Position>(json).unwrap(), at);
+    for position in [at, Position::NOWHERE] {
+        assert_eq!(position.to_string().parse(), Ok(position));
+    }
+    for text in [
+        "",
+        "3",
+        "3:",
+        "3:1:2",
+        "-1:0",
+        "3: 1",
+        "18446744073709551616:0",
+    ] {
+        let error = text.parse::<Position>().unwrap_err().to_string();
+        assert!(
+            error.contains(text) && error.contains("LEDGER:ENTRY"),
+            "{error}"
+        );
+    }
+}

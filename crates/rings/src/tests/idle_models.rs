@@ -54,8 +54,9 @@ struct Pool {
     fault: Option<Fault>,
 }
 
-fn wake(is_woken: &AtomicBool) {
+pub(super) fn wake(is_woken: &AtomicBool) -> bool {
     is_woken.store(true, Ordering::Relaxed);
+    true
 }
 
 impl Pool {

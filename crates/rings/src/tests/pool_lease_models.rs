@@ -7,6 +7,7 @@ use std::sync::Arc as StdArc;
 
 use loom::thread;
 
+use super::idle_models::wake;
 use super::loom_mutants::check_each;
 use super::models::check;
 use super::offer_models::{First, publish, take};
@@ -61,10 +62,6 @@ struct Pool {
     /// Whether each worker has been woken.
     idle: IdleSet<AtomicBool>,
     fault: Option<Fault>,
-}
-
-fn wake(is_woken: &AtomicBool) {
-    is_woken.store(true, Ordering::Relaxed);
 }
 
 impl Pool {

@@ -12,10 +12,10 @@ use std::time::Duration;
 use self::claimer::Claimer;
 use self::parts::{Owner, Parts};
 use super::key_check::KeyCheck;
+use super::messages::{MessageStream, iterate};
 use super::position::Cursor;
 use super::received::Tally;
 use super::{Delivery, IntoMessages, ReceivedMessage};
-use crate::InitialPosition::{Earliest, Latest, Since};
 use crate::SeekTo;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, PositionError, RecvError};
@@ -55,15 +55,15 @@ use crate::wait::{WaitPolicy, Waiter};
 /// ```
 /// # let engine = pelton::Engine::in_memory().open()?;
 /// # let jobs = engine.topic("jobs").open()?;
-/// # let mut producer = jobs.producer().open()?;
+/// # let sender = jobs.sender().open()?;
 /// let pool = jobs.subscribe("workers").open_shared()?;
-/// producer.send("job 1")?.wait()?;
+/// sender.store("job 1")?;
 /// jobs.terminate()?;
 ///
 /// std::thread::scope(|scope| {
 ///     for mut worker in vec![pool.clone(); 4] {
 ///         scope.spawn(move || {
-///             while let Ok(job) = worker.recv_message() {
+///             for job in worker.messages().flatten() {
 ///                 println!("{:?}", job.payload());
 ///                 job.ack();
 ///             }
@@ -129,6 +129,21 @@ impl SharedConsumer {
     #[must_use]
     pub fn subscription(&self) -> &str {
         &self.parts.subscription
+    }
+
+    /// Like [`Consumer::messages`](crate::Consumer::messages), for this worker. After
+    /// [`stop`](SharedConsumer::stop), its last item is [`RecvError::Closed`].
+    #[inline]
+    pub fn messages(&mut self) -> impl Iterator<Item = Result<ReceivedMessage, RecvError>> {
+        iterate(|| self.recv_message())
+    }
+
+    /// The async form of [`SharedConsumer::messages`].
+    ///
+    /// A pool cannot tell whether a stream is still being polled, so a message may wake all of its idle
+    /// streams. With many workers, [`SharedConsumer::recv_message_async`] is cheaper.
+    pub fn into_message_stream(self) -> MessageStream<SharedConsumer> {
+        MessageStream::new(self)
     }
 
     /// Receives the next message, blocking until one is available.
@@ -260,14 +275,11 @@ impl SharedConsumer {
     /// The non-blocking form of [`SharedConsumer::seek`].
     pub fn begin_seek(&self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
         let to = to.into();
-        if self.parts.count() > 1 && !matches!(to, SeekTo::Start(Earliest | Latest | Since(_))) {
-            let (topic, subscription) = self.parts.names();
-            let why = "has several partitions, and a position belongs to one partition; use Topic::seek on that";
-            return Pending::ready(Err(PositionError::NotPossible {
-                topic,
-                subscription,
-                why,
-            }));
+        let first = Cursor::new(&self.parts.first().topic, self.subscription());
+        if self.parts.count() > 1
+            && let Err(error) = first.check_for_partitions(&to)
+        {
+            return Pending::ready(Err(error));
         }
         let seeks = self
             .parts

@@ -2,13 +2,14 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::SharedConsumer;
 use super::claimer::Claimer;
 use crate::SubscriptionKind;
 use crate::consumer::held::Held;
+use crate::consumer::messages::{Received, Sealed, to_item};
 use crate::consumer::{Delivery, IntoMessages, ReceivedMessage};
 use crate::error::RecvError;
 use crate::wait::Waiter;
@@ -176,13 +177,38 @@ impl SharedConsumer {
         }
 
         let waiting = Waiting(self);
-        let this = &mut *waiting.0;
-        poll_fn(|context| {
-            ready!(this.coop.poll_proceed(context));
-            let found = take(this).or_else(|| take(this.register(Some(context.waker()))));
-            this.coop
-                .record(context, found.map_or(Poll::Pending, Poll::Ready))
-        })
-        .await
+        poll_fn(|context| waiting.0.poll_take(context, take)).await
+    }
+
+    fn poll_take<T>(&mut self, context: &Context<'_>, take: Take<T>) -> Poll<Result<T, RecvError>> {
+        ready!(self.coop.poll_proceed(context));
+        let found = take(self).or_else(|| take(self.register(Some(context.waker()))));
+        self.coop
+            .record(context, found.map_or(Poll::Pending, Poll::Ready))
+    }
+
+    /// Must precede each poll by a stream, which may be left in the middle of its wait.
+    pub(in crate::consumer) fn begin_stream_poll(&self) {
+        self.seat.set_may_be_away(true);
+    }
+}
+
+impl Sealed for SharedConsumer {
+    type Item = Received;
+
+    fn poll_item(
+        &mut self,
+        context: &mut Context<'_>,
+        is_over: &mut bool,
+    ) -> Poll<Option<Received>> {
+        self.begin_stream_poll();
+        let received = ready!(self.poll_take(context, Self::take_message));
+        self.end_stream();
+        Poll::Ready(to_item(received, is_over))
+    }
+
+    fn end_stream(&mut self) {
+        self.end_wait();
+        self.seat.set_may_be_away(false);
     }
 }

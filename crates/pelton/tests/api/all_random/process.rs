@@ -70,9 +70,13 @@ impl OpenTopic {
         process.finish(policy).unwrap();
         let compaction = topic.begin_set_compaction(plan.is_compacted);
         process.finish(compaction).unwrap();
+        let handles = [
+            Handle::Producer(Box::new(process.finish(topic.producer().begin()).unwrap())),
+            Handle::Sender(process.finish(topic.sender().begin()).unwrap()),
+        ];
         OpenTopic {
-            senders: [(); 2].map(|()| Sender {
-                producer: process.finish(topic.producer().begin()).unwrap(),
+            senders: handles.map(|handle| Sender {
+                handle,
                 waiting: VecDeque::new(),
                 stored: 0,
             }),
@@ -85,8 +89,13 @@ impl OpenTopic {
     }
 }
 
+enum Handle {
+    Producer(Box<Producer>),
+    Sender(pelton::Sender),
+}
+
 pub(super) struct Sender {
-    producer: Producer,
+    handle: Handle,
     /// The sends without an outcome.
     pub(super) waiting: VecDeque<(Receipt, Sent)>,
     pub(super) stored: usize,
@@ -95,7 +104,20 @@ pub(super) struct Sender {
 impl Sender {
     /// Sends nothing if the queue or the disk is full.
     pub(super) fn send(&mut self, message: Message<'_>, sent: Sent) {
-        match self.producer.try_send_message(message) {
+        match &mut self.handle {
+            Handle::Producer(it) => {
+                let outcome = it.try_send_message(message);
+                self.enter(outcome, sent);
+            }
+            Handle::Sender(it) => {
+                let outcome = it.try_send(message);
+                self.enter(outcome, sent);
+            }
+        }
+    }
+
+    fn enter<T>(&mut self, outcome: Result<Receipt, TrySendError<T>>, sent: Sent) {
+        match outcome {
             Ok(receipt) => self.waiting.push_back((receipt, sent)),
             Err(TrySendError::Full(_)) => {}
             Err(TrySendError::Failed {
@@ -107,9 +129,12 @@ impl Sender {
     }
 
     pub(super) fn send_batch(&mut self, message: Message<'_>, sent: Sent) {
+        let Handle::Producer(producer) = &mut self.handle else {
+            return self.send(message, sent);
+        };
         // This call would block if the queue had no room.
         if self.waiting.is_empty() {
-            match self.producer.send_batch([message; 3]) {
+            match producer.send_batch([message; 3]) {
                 Ok(receipt) => self.waiting.push_back((receipt, sent)),
                 Err(SendError::DiskFull { .. } | SendError::WouldBlock { .. }) => {}
                 Err(error) => panic!("{error}"),
@@ -132,6 +157,14 @@ impl Sender {
                 Err(error) => panic!("a send fails: {error}"),
             }
             self.waiting.pop_front();
+        }
+        if let Handle::Sender(sender) = &self.handle {
+            let is_pending = sender.flush_timeout(Duration::ZERO) == Ok(false);
+            assert_eq!(
+                is_pending,
+                !self.waiting.is_empty(),
+                "a flush disagrees with the receipts"
+            );
         }
     }
 }

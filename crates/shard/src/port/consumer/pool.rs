@@ -30,8 +30,17 @@ const _: () = assert!(crate::partition::PARTITIONS_MAX <= 1 << (64 - PARTITION_S
 struct Worker {
     /// The entry that the worker has claimed last, or is about to claim.
     job: AtomicU64,
+    may_be_away: AtomicBool,
     on_offer: UserWaker,
     on_interruption: UserWaker,
+}
+
+impl Worker {
+    /// Returns whether it is certain to look for an entry, or to pass the wake-up on.
+    fn wake(&self) -> bool {
+        self.on_offer.wake();
+        !self.may_be_away.load(Ordering::Relaxed)
+    }
 }
 
 /// The workers of a pool, over all of its partitions.
@@ -49,9 +58,9 @@ impl WorkerSet {
         WorkerSeat(Arc::new(self.idle.join()))
     }
 
-    /// Wakes up to `count` waiting workers.
+    /// Wakes up to `count` waiting workers, not counting those that [may be away](WorkerSeat::set_may_be_away).
     pub fn wake(&self, count: u32) {
-        self.idle.wake(count, |it| it.on_offer.wake());
+        self.idle.wake(count, Worker::wake);
     }
 
     fn arm(&self, lease: &PoolLease) {
@@ -81,8 +90,7 @@ impl WorkerSet {
 
     /// See [`Seat::end_wait`].
     pub fn end_wait(&self, seat: &WorkerSeat, has_offers: impl FnOnce() -> bool) {
-        seat.0
-            .end_wait(&self.idle, has_offers, |it| it.on_offer.wake());
+        seat.0.end_wait(&self.idle, has_offers, Worker::wake);
     }
 }
 
@@ -97,6 +105,12 @@ impl WorkerSeat {
             self.0.on_offer.register(waker);
         }
         self.0.begin_wait();
+    }
+
+    /// Sets whether the worker may stop polling without ending its next wait, as a stream can. A wake-up for
+    /// it then goes to another worker too.
+    pub fn set_may_be_away(&self, may_be_away: bool) {
+        self.0.may_be_away.store(may_be_away, Ordering::Relaxed);
     }
 
     /// Records the entry that the worker is about to claim. The claim publishes this, so a shard that knows
@@ -129,6 +143,7 @@ impl WorkerSeat {
 impl Drop for WorkerSeat {
     fn drop(&mut self) {
         self.clear_job();
+        self.set_may_be_away(false);
         self.0.on_offer.clear();
         self.0.on_interruption.clear();
     }

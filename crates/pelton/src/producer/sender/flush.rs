@@ -1,0 +1,76 @@
+//! Waits for the sends of all threads.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use super::Sender;
+use super::outcomes::Unflushed;
+use super::wait_list::Ticket;
+use crate::error::ReceiptError;
+use crate::producer::receipt::blame_fork;
+use crate::producer::timeout::flush_within;
+use crate::wait::Waiter;
+
+impl Sender {
+    /// Blocks until every send that has returned so far, on any thread or clone, has its outcome.
+    ///
+    /// # Errors
+    /// Returns one of the failures since the previous flush by any thread. To learn what has become of a
+    /// particular message, use [`Sender::store`] or its receipt. On a thread that runs a shard, returns
+    /// `WouldBlock` instead of waiting.
+    pub fn flush(&self) -> Result<(), ReceiptError> {
+        self.flush_timeout(Duration::MAX).map(drop)
+    }
+
+    /// Like [`Sender::flush`], but returns `Ok(false)` after `timeout`. The call can be repeated.
+    ///
+    /// # Errors
+    /// Same as [`Sender::flush`].
+    pub fn flush_timeout(&self, timeout: Duration) -> Result<bool, ReceiptError> {
+        flush_within(
+            &mut Waiter::new(self.wait_policy()),
+            timeout,
+            self.begin_flush(),
+        )
+    }
+
+    /// Like [`Sender::flush`], but waits asynchronously.
+    ///
+    /// # Errors
+    /// Same as [`Sender::flush`], except for `WouldBlock`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: the next flush reports what a cancelled one would have.
+    pub async fn flush_async(&self) -> Result<(), ReceiptError> {
+        let mut attempt = self.begin_flush();
+        poll_fn(|context| {
+            let flushed = attempt(None).or_else(|| attempt(Some(context.waker())));
+            flushed.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Notes what has been sent, and returns a function that polls for its outcome.
+    fn begin_flush(&self) -> impl FnMut(Option<&Waker>) -> Option<Result<(), ReceiptError>> {
+        let (mut queues, mut complete, mut ticket) = (Vec::new(), 0, Ticket::default());
+        for partition in &self.0.partitions {
+            queues.extend(partition.outcomes.load().iter().filter_map(Unflushed::of));
+        }
+        move |waker| {
+            let waker = waker.map(|it| {
+                ticket.join(&self.0.flushes, it);
+                Waker::from(Arc::clone(&self.0.flushes))
+            });
+            while let Some(queue) = queues.get(complete) {
+                complete += queue.is_complete(waker.as_ref()).then_some(1)?;
+            }
+            let failure = queues
+                .drain(..)
+                .map(Unflushed::finish)
+                .fold(None, Option::or);
+            Some(failure.map_or(Ok(()), |it| Err(blame_fork(it, self.wait_policy()))))
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! One handle for all threads and tasks.
+//!
+//! Each thread sends through [`Producer`](crate::Producer)s of its own, so a send shares nothing with other
+//! threads that a producer does not. A task uses those of the thread that polls it, and holds none while it
+//! waits.
+
+mod builder;
+mod flush;
+mod outcomes;
+mod queue;
+mod wait_list;
+
+use std::cell::RefCell;
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+
+use self::queue::{AsyncSend, Partition, Queue};
+use self::wait_list::WaitList;
+use super::Receipt;
+use crate::Position;
+use crate::error::{SendError, StoreError, TrySendError};
+use crate::message::{Message, partition_of};
+use crate::port::PerThread;
+use crate::wait::WaitPolicy;
+
+pub use builder::SenderBuilder;
+
+/// Sends to a topic from any thread or task. Opened with [`Topic::sender`](crate::Topic::sender) or
+/// [`PartitionedTopic::sender`](crate::PartitionedTopic::sender).
+///
+/// Share it by reference, or clone it like an `Arc`. [`store`](Sender::store) waits until a message is
+/// stored, and [`send`](Sender::send) only until it is queued. Both take a [`Message`], or a reference to
+/// bytes or a string.
+///
+/// # Order
+/// The sends of one thread keep their order. A task can move between threads, so its sends keep theirs only
+/// if it awaits each receipt, as [`store_async`](Sender::store_async) does.
+///
+/// On a partitioned topic, order and positions are per partition. A message goes to the
+/// [partition of](crate::PartitionedTopic::partition_of) its key, or else of its [id](Message::id). Other
+/// messages go to each partition in turn.
+///
+/// # Queues
+/// Each thread that sends has its own queue to each partition, so one that is preempted holds up no other.
+/// Tasks and clones add none, and a new thread takes over the queues of one that has exited. A thread's first
+/// send may wait for the shard to open its queue. Statistics count each queue as a producer.
+///
+/// Dropping the last clone closes all queues, and their messages are still published.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let topic = engine.topic("orders").open()?;
+/// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+/// let sender = topic.sender().open()?;
+/// println!("stored at {}", sender.store("order 1")?);
+///
+/// std::thread::scope(|scope| {
+///     scope.spawn(|| sender.send("order 2"));
+///     scope.spawn(|| sender.send(pelton::Message::from("order 3").key(b"ann")));
+/// });
+/// sender.flush()?;
+/// assert_eq!(topic.subscriptions()?[0].backlog_messages, 3);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+pub struct Sender(Arc<Shared>);
+
+/// Aligned, so that the counts which each clone changes are not in a cache line that each send reads.
+#[repr(align(128))]
+struct Shared {
+    topic: String,
+    partitions: Vec<Partition>,
+    threads: PerThread<CachePadded<RefCell<Local>>>,
+    flushes: Arc<WaitList>,
+}
+
+/// The state of one thread.
+struct Local {
+    /// By partition.
+    queues: Box<[Queue]>,
+    /// The partition of the last message without a key.
+    last: usize,
+}
+
+impl Local {
+    #[inline(always)]
+    fn route(&mut self, message: &Message<'_>) -> usize {
+        match (self.queues.len(), message.key.or(message.id)) {
+            (1, _) => 0,
+            (partitions, Some(key)) => partition_of(key, partitions),
+            (partitions, None) => {
+                self.last = (self.last + 1) % partitions;
+                self.last
+            }
+        }
+    }
+}
+
+impl Sender {
+    fn new(topic: String, partitions: Vec<Partition>) -> Sender {
+        Sender(Arc::new(Shared {
+            topic,
+            partitions,
+            threads: PerThread::default(),
+            flushes: WaitList::new(usize::MAX),
+        }))
+    }
+
+    /// Returns the topic's name.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.0.topic
+    }
+
+    /// Sends a message, and blocks until it has reached the topic's durability. Returns its position, as
+    /// [`Receipt::wait`] does.
+    ///
+    /// # Errors
+    /// Fails like [`Sender::send`] and [`Receipt::wait`]. On a thread that runs a shard, it sends nothing.
+    pub fn store<'m>(&self, message: impl Into<Message<'m>>) -> Result<Position, StoreError> {
+        if !self.wait_policy().may_block() {
+            return Err(StoreError::WouldBlock {
+                topic: self.0.topic.clone(),
+            });
+        }
+        Ok(self.send(message)?.wait()?)
+    }
+
+    /// Like [`Sender::store`], but waits asynchronously, on any executor.
+    ///
+    /// # Errors
+    /// Same as [`Sender::store`], except for `WouldBlock`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the message may or may not be stored. With an [id](Message::id), it is safe
+    /// to send again.
+    pub async fn store_async<'m>(
+        &self,
+        message: impl Into<Message<'m>>,
+    ) -> Result<Position, StoreError> {
+        Ok(self.send_async(message).await?.await?)
+    }
+
+    /// Sends a message without waiting for storage. Blocks while this thread's queue is full.
+    ///
+    /// # Errors
+    /// Fails like [`Producer::send_message`](crate::Producer::send_message), if the message has a
+    /// [sequence id](Message::sequence), or if this thread's queue cannot be opened. The message is then not
+    /// queued. Later failures are reported by the [`Receipt`] and by [`Sender::flush`].
+    #[inline(always)]
+    pub fn send<'m>(&self, message: impl Into<Message<'m>>) -> Result<Receipt, SendError> {
+        let message = message.into();
+        self.with_local(
+            #[inline(always)]
+            |local| {
+                let index = local.route(&message);
+                let queue = &mut local.queues[index];
+                if let Some(receipt) = queue.append(&message) {
+                    return Ok(receipt);
+                }
+                // Not a tail call, for the same reason as in `Producer::send`.
+                let receipt = queue.send(&self.0.partitions[index], &message.for_slow_path())?;
+                Ok(receipt)
+            },
+        )
+    }
+
+    /// Like [`Sender::send`], but never blocks.
+    ///
+    /// # Errors
+    /// Returns [`TrySendError::Full`] if this thread's queue is full or is still being opened, as it can be
+    /// at the thread's first send. Otherwise fails like [`Sender::send`].
+    #[inline]
+    pub fn try_send<'m>(
+        &self,
+        message: impl Into<Message<'m>>,
+    ) -> Result<Receipt, TrySendError<()>> {
+        self.send_timeout(message, Duration::ZERO)
+    }
+
+    /// Like [`Sender::send`], but waits for at most `timeout`.
+    ///
+    /// # Errors
+    /// Returns [`TrySendError::Full`] after the timeout, and otherwise fails like [`Sender::send`].
+    #[inline]
+    pub fn send_timeout<'m>(
+        &self,
+        message: impl Into<Message<'m>>,
+        timeout: Duration,
+    ) -> Result<Receipt, TrySendError<()>> {
+        let message = message.into();
+        let sent = self.with_local(|local| {
+            let index = local.route(&message);
+            let queue = &mut local.queues[index];
+            match queue.append(&message) {
+                None => {
+                    queue.send_timeout(&self.0.partitions[index], &message.for_slow_path(), timeout)
+                }
+                appended => Ok(appended),
+            }
+        });
+        sent.map_err(|error| TrySendError::Failed { payload: (), error })?
+            .ok_or(TrySendError::Full(()))
+    }
+
+    /// Like [`Sender::send`], but waits asynchronously. A loop of sends
+    /// [yields](crate::threading#cooperative-yielding) to other tasks. See also [Order](Sender#order).
+    ///
+    /// # Errors
+    /// Same as [`Sender::send`], except for `WouldBlock`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: the message is queued only by the poll that returns its receipt.
+    pub async fn send_async<'m>(
+        &self,
+        message: impl Into<Message<'m>>,
+    ) -> Result<Receipt, SendError> {
+        let (message, mut partition, mut send) = (message.into(), None, AsyncSend::default());
+        poll_fn(|context| -> Poll<Result<Receipt, SendError>> {
+            self.with_local(|local| {
+                let index = *partition.get_or_insert_with(|| local.route(&message));
+                Ok(local.queues[index].poll_send(
+                    &self.0.partitions[index],
+                    &message,
+                    &mut send,
+                    context,
+                ))
+            })?
+        })
+        .await
+    }
+
+    #[inline(always)]
+    fn with_local<T>(
+        &self,
+        send: impl FnOnce(&mut Local) -> Result<T, SendError>,
+    ) -> Result<T, SendError> {
+        let create = || {
+            let queues = self.0.partitions.iter().map(|_| Queue::default()).collect();
+            CachePadded::new(RefCell::new(Local { queues, last: 0 }))
+        };
+        self.0.threads.with(
+            create,
+            #[inline(always)]
+            |local| match local.try_borrow_mut() {
+                Ok(mut local) => send(&mut local),
+                Err(_) => Err(self.nested_error()),
+            },
+        )
+    }
+
+    #[cold]
+    fn nested_error(&self) -> SendError {
+        SendError::Nested {
+            topic: self.0.topic.clone(),
+        }
+    }
+
+    fn wait_policy(&self) -> WaitPolicy {
+        self.0.partitions[0].options.topic().wait_policy()
+    }
+}
+
+impl fmt::Debug for Sender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sender")
+            .field("topic", &self.topic())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,122 @@
+//! The receipts of one thread's queue, as other threads see them in a flush.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
+
+use arc_swap::ArcSwap;
+
+use crate::error::ReceiptError;
+use crate::port::{ProducerSignal, ReceiptPage};
+use crate::producer::receipt::{first_failure, is_complete};
+
+/// Only entries that were queued count here. One that is appended to a shared tail is stored at once.
+pub(super) struct Outcomes {
+    signal: Arc<ProducerSignal>,
+    queued: AtomicU64,
+    /// The entries below this number were covered by a flush.
+    flushed: AtomicU64,
+    pages: ArcSwap<Pages>,
+}
+
+#[derive(Clone, Default)]
+struct Pages {
+    /// The newest page, and those that were incomplete when it began.
+    open: Vec<Arc<ReceiptPage>>,
+    /// The latest of the other pages to have a failure.
+    failed: Option<Arc<ReceiptPage>>,
+}
+
+/// The side of the thread that sends.
+pub(super) struct Recorder {
+    pub(super) outcomes: Arc<Outcomes>,
+    /// Takes turns with the published value, so that a new page allocates nothing.
+    spare: Option<Arc<Pages>>,
+}
+
+impl Recorder {
+    pub(super) fn new(signal: &Arc<ProducerSignal>) -> Recorder {
+        let outcomes = Arc::new(Outcomes {
+            signal: Arc::clone(signal),
+            queued: AtomicU64::new(0),
+            flushed: AtomicU64::new(0),
+            pages: ArcSwap::default(),
+        });
+        Recorder {
+            outcomes,
+            spare: None,
+        }
+    }
+
+    /// Must be called for each queued entry, with the number of those so far.
+    #[inline]
+    pub(super) fn record(&mut self, (page, index): (&Arc<ReceiptPage>, u8), queued: u64) {
+        if index == 0 {
+            self.add_page(page);
+        }
+        self.outcomes.queued.store(queued, Ordering::Release);
+    }
+
+    #[cold]
+    fn add_page(&mut self, page: &Arc<ReceiptPage>) {
+        let (mut next, current) = (
+            self.spare.take().unwrap_or_default(),
+            self.outcomes.pages.load(),
+        );
+        let Pages { open, failed } = Arc::make_mut(&mut next);
+        failed.clone_from(&current.failed);
+        for full in &current.open {
+            if !is_complete(full, u64::MAX) {
+                open.push(Arc::clone(full));
+            } else if first_failure(full, 0..u64::MAX).is_some()
+                && failed
+                    .as_ref()
+                    .is_none_or(|it| it.first_sequence < full.first_sequence)
+            {
+                *failed = Some(Arc::clone(full));
+            }
+        }
+        open.push(Arc::clone(page));
+        drop(current);
+        let mut old = self.outcomes.pages.swap(next);
+        // The producer can reuse a page only if nothing refers to it.
+        Arc::make_mut(&mut old).open.clear();
+        self.spare = Some(old);
+    }
+}
+
+/// The entries of one queue that a flush covers.
+pub(super) struct Unflushed {
+    outcomes: Arc<Outcomes>,
+    start: u64,
+    end: u64,
+}
+
+impl Unflushed {
+    pub(super) fn of(outcomes: &Arc<Outcomes>) -> Option<Unflushed> {
+        let start = outcomes.flushed.load(Ordering::Acquire);
+        let end = outcomes.queued.load(Ordering::Acquire);
+        (start < end).then(|| Unflushed {
+            outcomes: Arc::clone(outcomes),
+            start,
+            end,
+        })
+    }
+
+    /// Returns whether all have an outcome, after registering `waker`.
+    pub(super) fn is_complete(&self, waker: Option<&Waker>) -> bool {
+        waker.inspect(|it| self.outcomes.signal.wait_for_progress(it));
+        let pages = self.outcomes.pages.load();
+        pages.open.iter().all(|it| is_complete(it, self.end))
+    }
+
+    /// Marks the entries as flushed, and returns one of their failures.
+    pub(super) fn finish(self) -> Option<ReceiptError> {
+        self.outcomes.flushed.fetch_max(self.end, Ordering::AcqRel);
+        let pages = self.outcomes.pages.load();
+        // A failure beyond the end counts too on this page, because it may have replaced one of ours.
+        let earlier = pages.failed.iter().map(|it| (it, u64::MAX));
+        let mut all = earlier.chain(pages.open.iter().map(|it| (it, self.end)));
+        all.find_map(|(page, end)| first_failure(page, self.start..end))
+    }
+}

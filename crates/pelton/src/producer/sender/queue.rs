@@ -1,0 +1,244 @@
+//! The queue of one thread to one partition.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use crossbeam_utils::atomic::AtomicCell;
+
+use super::outcomes::{Outcomes, Recorder};
+use super::wait_list::{Ticket, WaitList};
+use crate::Clock;
+use crate::error::{ProducerError, SendError, TrySendError};
+use crate::message::Message;
+use crate::pending::Pending;
+use crate::producer::{Producer, ProducerBuilder, Receipt};
+
+/// Room in a queue wakes this many of its tasks, and each that sends wakes another. Waking all would poll
+/// thousands of tasks for one slot. Waking one would leave the rest waiting if that is slow to run.
+const TASKS_WOKEN: usize = 8;
+
+/// What the queues of all threads to one partition share. A plain topic counts as one partition.
+pub(super) struct Partition {
+    pub(super) options: ProducerBuilder,
+    /// Opened with the sender, for the first thread that sends.
+    first: AtomicCell<Option<Box<Producer>>>,
+    pub(super) outcomes: ArcSwap<Vec<Arc<Outcomes>>>,
+}
+
+impl Partition {
+    pub(super) fn new(options: ProducerBuilder, first: Producer) -> Partition {
+        Partition {
+            options: options.over_quota(),
+            first: AtomicCell::new(Some(Box::new(first))),
+            outcomes: ArcSwap::default(),
+        }
+    }
+
+    fn begin_open(&self) -> Box<Opening> {
+        Box::new(match self.first.take() {
+            Some(first) => Pending::ready(Ok(*first)),
+            None => self.options.clone().begin(),
+        })
+    }
+}
+
+type Opening = Pending<Result<Producer, ProducerError>>;
+
+struct Open {
+    producer: Producer,
+    recorder: Recorder,
+}
+
+impl Open {
+    #[inline(always)]
+    fn record(&mut self, receipt: Receipt) -> Receipt {
+        if let Some(place) = receipt.place() {
+            self.recorder.record(place, self.producer.handle.sent());
+        }
+        receipt
+    }
+}
+
+/// The tasks that wait for a queue to open or to have room. The producer knows only `waker`.
+struct Tasks {
+    list: Arc<WaitList>,
+    waker: Waker,
+}
+
+/// It opens with its first send.
+#[derive(Default)]
+pub(super) struct Queue {
+    open: Option<Box<Open>>,
+    opening: Option<Box<Opening>>,
+    tasks: Option<Tasks>,
+}
+
+/// The state of an async send, each poll of which may be on another thread.
+#[derive(Default)]
+pub(super) struct AsyncSend {
+    ticket: Ticket,
+    waits_for_drain: bool,
+}
+
+impl Queue {
+    /// The fast path of a send. Returns `None` if it does not apply, or the message is invalid.
+    #[inline(always)]
+    pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        let producer = &mut self.open.as_mut()?.producer;
+        producer.check_message(message).ok()?;
+        producer.append(message)
+    }
+
+    /// Sends a message that [`Queue::append`] has not taken.
+    #[inline(never)]
+    pub(super) fn send(
+        &mut self,
+        to: &Partition,
+        message: &Message<'_>,
+    ) -> Result<Receipt, SendError> {
+        self.before_blocking();
+        let Some(open) = &mut self.open else {
+            let sent = self.send_timeout(to, message, Duration::MAX)?;
+            return Ok(sent.expect("a wait without a timeout returns a value"));
+        };
+        open.producer.check_message(message)?;
+        let receipt = open.producer.queue(message)?;
+        Ok(open.record(receipt))
+    }
+
+    /// Returns `None` after `timeout`.
+    #[inline(never)]
+    pub(super) fn send_timeout(
+        &mut self,
+        to: &Partition,
+        message: &Message<'_>,
+        mut timeout: Duration,
+    ) -> Result<Option<Receipt>, SendError> {
+        if !timeout.is_zero() {
+            self.before_blocking();
+        }
+        if self.open.is_none() {
+            timeout = self.open_within(to, timeout)?;
+        }
+        let Some(open) = &mut self.open else {
+            return Ok(None);
+        };
+        let sent = match timeout.is_zero() {
+            true => open.producer.try_send_message(*message),
+            false => open.producer.send_message_timeout(*message, timeout),
+        };
+        match sent {
+            Ok(receipt) => Ok(Some(open.record(receipt))),
+            Err(TrySendError::Full(_)) => Ok(None),
+            Err(TrySendError::Failed { error, .. }) => Err(error),
+        }
+    }
+
+    /// A blocking wait replaces the waker of the tasks. So one of them is woken, which registers it again
+    /// later, or moves to another thread's queue and wakes the next.
+    #[inline]
+    fn before_blocking(&self) {
+        if let Some(tasks) = &self.tasks {
+            tasks.list.wake_next();
+        }
+    }
+
+    #[inline]
+    pub(super) fn poll_send(
+        &mut self,
+        to: &Partition,
+        message: &Message<'_>,
+        send: &mut AsyncSend,
+        context: &Context<'_>,
+    ) -> Poll<Result<Receipt, SendError>> {
+        if let Some(open) = &mut self.open {
+            ready!(open.producer.coop.poll_proceed(context));
+        }
+        let polled = match self.append(message) {
+            Some(receipt) => Poll::Ready(Ok(receipt)),
+            None => self.poll_queued(to, &message.for_slow_path(), send, context.waker()),
+        };
+        match &mut self.open {
+            Some(open) => open.producer.coop.record(context, polled),
+            None => polled,
+        }
+    }
+
+    #[inline(never)]
+    fn poll_queued(
+        &mut self,
+        to: &Partition,
+        message: &Message<'_>,
+        send: &mut AsyncSend,
+        task: &Waker,
+    ) -> Poll<Result<Receipt, SendError>> {
+        let tasks = self.tasks.take().unwrap_or_else(|| {
+            let list = WaitList::new(TASKS_WOKEN);
+            Tasks {
+                waker: Arc::clone(&list).into(),
+                list,
+            }
+        });
+        let mut attempt = || {
+            let context = &mut Context::from_waker(&tasks.waker);
+            if self.open.is_none() {
+                let opening = self.opening.get_or_insert_with(|| to.begin_open());
+                let opened = ready!(std::pin::Pin::new(opening).poll(context));
+                self.finish_open(to, opened)?;
+            }
+            let open = self.open.as_mut().expect("it has been opened");
+            let sent = open
+                .producer
+                .poll_send(*message, &mut send.waits_for_drain, context);
+            sent.map_ok(|receipt| open.record(receipt))
+        };
+        let mut polled = attempt();
+        if polled.is_pending() {
+            send.ticket.join(&tasks.list, task);
+            polled = attempt();
+        }
+        self.tasks = Some(tasks);
+        polled
+    }
+
+    /// Waits for the queue to open, and returns the rest of `timeout`.
+    #[cold]
+    fn open_within(&mut self, to: &Partition, timeout: Duration) -> Result<Duration, SendError> {
+        let (clock, topic) = (Clock::new(), to.options.topic());
+        let start_ns = clock.now_ns();
+        let opening = self.opening.get_or_insert_with(|| to.begin_open());
+        let opened = match timeout.is_zero() {
+            true => opening.try_take(),
+            false => opening.wait_timeout(timeout),
+        };
+        match opened {
+            Some(opened) => self.finish_open(to, opened)?,
+            None if timeout.is_zero() || topic.wait_policy().may_block() => {}
+            None => {
+                return Err(SendError::WouldBlock {
+                    topic: topic.name.clone(),
+                });
+            }
+        }
+        Ok(timeout.saturating_sub(Duration::from_nanos(
+            clock.now_ns().saturating_sub(start_ns),
+        )))
+    }
+
+    #[cold]
+    fn finish_open(
+        &mut self,
+        to: &Partition,
+        opened: Result<Producer, ProducerError>,
+    ) -> Result<(), SendError> {
+        self.opening = None;
+        let producer = opened.map_err(SendError::not_opened)?;
+        let recorder = Recorder::new(producer.handle.signal());
+        to.outcomes
+            .rcu(|all| Vec::from_iter(all.iter().chain([&recorder.outcomes]).cloned()));
+        self.open = Some(Box::new(Open { producer, recorder }));
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! The calls of a topic, on all partitions.
+
+use pelton::InitialPosition::{At, Earliest, Latest};
+use pelton::{Cancellation, DeleteError, Message, SendError};
+
+use crate::common::memory;
+
+#[test]
+fn each_call_also_reaches_the_partitions_that_were_added() {
+    let engine = memory();
+    let topic = engine.topic("t").open_partitioned(1).unwrap();
+    topic.create_subscription("s", Earliest).unwrap();
+    topic
+        .update_policy(|it| it.message_ttl_seconds = 600)
+        .unwrap();
+    assert_eq!(
+        (topic.name(), topic.policy().unwrap().message_ttl_seconds),
+        ("t", 600)
+    );
+    let grown = engine.topic("t").open_partitioned(3).unwrap();
+    let sender = grown.sender().open().unwrap();
+    let stats = || topic.subscriptions().unwrap().concat();
+    let backlogs = || Vec::from_iter(stats().iter().map(|it| it.backlog_messages));
+    (0..3).for_each(|_| _ = sender.store("a").unwrap());
+
+    for key in (0..6).map(|it| [it]) {
+        let at = sender.store(Message::from("b").key(&key)).unwrap();
+        assert_eq!(
+            topic.cancel("s", grown.partition_of(&key), at),
+            Ok(Cancellation::Cancelled)
+        );
+        assert!(
+            topic
+                .cancel("s", 3, at)
+                .unwrap_err()
+                .to_string()
+                .contains("no partition")
+        );
+        assert!(
+            topic
+                .seek("s", At(at))
+                .unwrap_err()
+                .to_string()
+                .contains("one partition")
+        );
+    }
+    assert_eq!(backlogs(), [1; 3]);
+    topic.seek("s", Latest).unwrap();
+    assert_eq!(backlogs(), [0; 3]);
+
+    for paused in [true, false] {
+        topic.set_paused("s", paused).unwrap();
+        assert!(stats().iter().all(|it| it.paused == paused));
+    }
+    topic.terminate().unwrap();
+    assert!((0..3).all(|_| matches!(sender.send("c"), Err(SendError::Terminated { .. }))));
+
+    let consumer = grown.partitions()[2].subscribe("s").open().unwrap();
+    assert!(matches!(
+        topic.unsubscribe("s"),
+        Err(DeleteError::InUse { .. })
+    ));
+    assert_eq!(stats().len(), 3);
+    drop(consumer);
+    grown.partitions()[0].unsubscribe("s").unwrap();
+    topic.unsubscribe("s").unwrap();
+    assert!(stats().is_empty());
+    assert!(matches!(
+        topic.unsubscribe("s"),
+        Err(DeleteError::NotFound { .. })
+    ));
+}

@@ -1,0 +1,320 @@
+//! One handle that sends from any thread or task. `sender_memory.rs` counts its queues and its memory.
+
+use std::pin::pin;
+use std::sync::{Arc, Barrier, OnceLock};
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+use pelton::error::StoreError;
+use pelton::{
+    Consumer, Durability, Fault, Message, ProducerAccess, ProducerError, ReceiptError, SendError,
+    Sender, SubscriptionKind,
+};
+
+use crate::common::{LONG, Wakes, block_on, memory, receive, small, subscribed, until};
+use crate::fixture::Fixture;
+
+/// Opens a sender on a simulated engine, where every message goes through a queue.
+fn queued(entries: usize) -> (Fixture, Sender) {
+    let mut f = Fixture::new(Durability::Synced);
+    let sender = f.driver.run_until(f.topic.sender().queue(entries).begin());
+    (f, sender.unwrap())
+}
+
+#[test]
+fn threads_and_tasks_keep_their_order_on_plain_and_partitioned_topics() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(3).build().unwrap();
+    for engine in [memory(), small(dir.path()).shards(2).open().unwrap()] {
+        let (plain, mut consumer) = subscribed(&engine, "t", "s");
+        let parts = engine.topic("p").open_partitioned(3).unwrap();
+        let mut of_parts = parts.subscribe("s", |it| it).unwrap();
+        for builder in [plain.sender(), parts.sender()] {
+            let sender = builder.queue(2).open().unwrap();
+            let tasks = Vec::from_iter((4..30).map(|key| {
+                let sender = sender.clone();
+                runtime.spawn(async move {
+                    for n in 0..50 {
+                        sender
+                            .store_async(Message::new(&[n]).key(&[key]))
+                            .await
+                            .unwrap();
+                    }
+                })
+            }));
+            std::thread::scope(|scope| {
+                for (key, sender) in (0..4).zip([&sender; 4]) {
+                    scope.spawn(move || {
+                        for n in 0..50 {
+                            sender.clone().send(Message::new(&[n]).key(&[key])).unwrap();
+                        }
+                        sender.flush().unwrap();
+                    });
+                }
+                if engine.shards() > 1 {
+                    engine
+                        .move_topic("t", 1 - plain.shard() as u32, "test")
+                        .unwrap();
+                }
+            });
+            tasks
+                .into_iter()
+                .for_each(|it| runtime.block_on(it).unwrap());
+        }
+        plain.terminate().unwrap();
+        parts.terminate().unwrap();
+        let mut counts = [0; 30];
+        for message in consumer
+            .messages()
+            .chain(of_parts.messages())
+            .map(Result::unwrap)
+        {
+            let count = &mut counts[usize::from(message.key().unwrap()[0])];
+            assert_eq!(message.payload(), [*count % 50]);
+            *count += 1;
+            message.ack();
+        }
+        assert_eq!(counts, [100; 30]);
+    }
+}
+
+#[test]
+fn messages_are_routed_by_key_then_by_id_and_otherwise_in_turn() {
+    let engine = memory();
+    let topic = engine.topic("t").open_partitioned(4).unwrap();
+    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let sender = topic.sender().open().unwrap();
+    assert_eq!(sender.topic(), "t");
+    let mut route = |message: Message<'_>| {
+        let position = sender.store(message).unwrap();
+        let (partition, received) = consumer.recv_message().unwrap();
+        assert_eq!(received.position(), position);
+        received.ack();
+        partition
+    };
+    for key in (0..8).map(|it| vec![it]) {
+        assert_eq!(
+            route(Message::from(&key).key(&key).id(&[9, key[0]])),
+            topic.partition_of(&key)
+        );
+        assert_eq!(
+            route(Message::from(&key).id(&key)),
+            topic.partition_of(&key)
+        );
+    }
+    assert_eq!(
+        [(); 4].map(|()| route((&String::new()).into())),
+        [1, 2, 3, 0]
+    );
+}
+
+/// Sends until `action` has run in the middle of a send. A send on the fast path calls the waker of a waiting
+/// consumer, so this also shows that a sender takes that path.
+fn within_a_send(
+    sender: &Sender,
+    consumer: &mut Consumer,
+    action: impl Fn() + Send + Sync + 'static,
+) {
+    struct Hook<F>(std::thread::ThreadId, OnceLock<()>, F);
+    impl<F: Fn()> Wake for Hook<F> {
+        fn wake(self: Arc<Self>) {
+            if std::thread::current().id() == self.0 && IS_SENDING.get() {
+                self.1.get_or_init(&self.2);
+            }
+        }
+    }
+    thread_local!(static IS_SENDING: std::cell::Cell<bool> = const { std::cell::Cell::new(false) });
+
+    let hook = Arc::new(Hook(std::thread::current().id(), OnceLock::new(), action));
+    let waker = Waker::from(Arc::clone(&hook));
+    until("a send wakes the consumer", || {
+        while consumer
+            .poll_recv(&mut Context::from_waker(&waker))
+            .map(|it| it.unwrap().ack())
+            .is_ready()
+        {}
+        IS_SENDING.set(true);
+        sender.store("first").unwrap();
+        IS_SENDING.set(false);
+        hook.1.get().is_some()
+    });
+}
+
+#[test]
+fn a_thread_that_stops_within_a_send_holds_up_nobody() {
+    let engine = memory();
+    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let (sender, stop) = (topic.sender().open().unwrap(), Arc::new(Barrier::new(2)));
+    std::thread::scope(|scope| {
+        let pause = Arc::clone(&stop);
+        scope.spawn(|| {
+            within_a_send(&sender, &mut consumer, move || {
+                _ = (pause.wait(), pause.wait())
+            })
+        });
+        stop.wait();
+        let other = topic
+            .subscribe("other")
+            .initial(pelton::InitialPosition::Latest);
+        let mut other = other.open().unwrap();
+        sender.send("a").unwrap();
+        block_on(sender.store_async("b")).unwrap();
+        sender.send(Message::from("c").id(b"queued")).unwrap();
+        let outcome = (sender.flush_timeout(LONG), receive(&mut other, 3).concat());
+        stop.wait();
+        assert_eq!(outcome, (Ok(true), b"abc".to_vec()));
+    });
+}
+
+#[test]
+fn a_send_from_within_a_send_is_refused() {
+    let engine = memory();
+    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let (sender, outcome) = (topic.sender().open().unwrap(), Arc::new(OnceLock::new()));
+    let (inner, to) = (sender.clone(), Arc::clone(&outcome));
+    within_a_send(&sender, &mut consumer, move || _ = to.set(inner.send("x")));
+    assert!(matches!(outcome.get(), Some(Err(SendError::Nested { .. }))));
+}
+
+#[test]
+fn waiting_tasks_all_send_although_some_are_cancelled_or_never_polled() {
+    let (mut f, sender) = queued(2);
+    let mut consumer = f.join(SubscriptionKind::Exclusive, |it| it);
+    (0..2).for_each(|_| drop(sender.send("a").unwrap()));
+    fn poll((wakes, send): &mut (Arc<Wakes>, std::pin::Pin<Box<impl Future>>)) -> bool {
+        send.as_mut()
+            .poll(&mut Context::from_waker(&Arc::clone(wakes).into()))
+            .is_pending()
+    }
+    let mut tasks =
+        Vec::from_iter((0..100).map(|_| (Arc::default(), Box::pin(sender.send_async("b")))));
+    assert!(tasks.iter_mut().all(poll));
+    f.run_briefly();
+    let _stalled = tasks.remove(0);
+    tasks.drain(..19);
+    for _ in 0..80 {
+        tasks.retain_mut(|it| it.0.take() == 0 || poll(it));
+        f.run_briefly();
+    }
+    assert_eq!(f.read(&mut consumer), format!("aa{}", "b".repeat(80)));
+}
+
+#[test]
+fn a_blocking_send_times_out_and_leaves_no_task_of_its_thread_asleep() {
+    let (mut f, sender) = queued(2);
+    let (mut send, wakes) = (pin!(sender.send_async("b")), Arc::new(Wakes::default()));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            (0..2).for_each(|_| drop(sender.try_send("a").unwrap()));
+            assert!(
+                send.as_mut()
+                    .poll(&mut Context::from_waker(&Arc::clone(&wakes).into()))
+                    .is_pending()
+            );
+            assert!(
+                sender
+                    .send_timeout("x", Duration::from_millis(5))
+                    .unwrap_err()
+                    .is_full()
+            );
+        });
+    });
+    f.run_briefly();
+    assert!(wakes.take() > 0);
+    f.driver.run_until(send).unwrap();
+}
+
+#[test]
+fn a_flush_covers_other_threads_and_reports_a_failure_once() {
+    let (mut f, sender) = queued(1_024);
+    let send = || {
+        (0..300)
+            .map(|_| sender.send("a").unwrap())
+            .collect::<Vec<_>>()
+    };
+    let receipts = std::thread::scope(|scope| scope.spawn(send).join().unwrap());
+    assert_eq!(sender.flush_timeout(Duration::ZERO), Ok(false));
+    assert_eq!(sender.flush(), Err(ReceiptError::WouldBlock));
+    assert_eq!(f.driver.run_until(sender.flush_async()), Ok(()));
+    assert!(receipts.iter().all(|it| it.try_get().unwrap().is_ok()));
+
+    // The failure is several pages of receipts ago.
+    f.driver
+        .run_until(
+            f.topic
+                .update_policy_async(|it| it.message_ttl_seconds = 10),
+        )
+        .unwrap();
+    let too_late = Message::from("b").deliver_after(LONG);
+    let refused = f.driver.run_until(sender.store_async(too_late));
+    assert_eq!(refused, Err(ReceiptError::DelayTooLong.into()));
+    send();
+    assert_eq!(
+        f.driver.run_until(sender.flush_async()),
+        Err(ReceiptError::DelayTooLong)
+    );
+    send();
+    assert_eq!(f.driver.run_until(sender.flush_async()), Ok(()));
+
+    f.world.fault(Fault::Write);
+    sender.send("c").unwrap();
+    let flushed = f.driver.run_until(sender.flush_async());
+    assert!(matches!(flushed, Err(ReceiptError::Unknown { .. })));
+}
+
+#[test]
+fn the_flushes_of_shared_and_partitioned_producers_time_out() {
+    let mut f = Fixture::new(Durability::Synced);
+    let parts = f
+        .driver
+        .run_until(f.engine.topic("p").begin_partitioned(2))
+        .unwrap();
+    let mut parts = f.driver.run_until(parts.begin_producer(|it| it)).unwrap();
+    let mut shared = f
+        .driver
+        .run_until(f.topic.producer().begin_shared())
+        .unwrap();
+    parts.send_message("a".into()).unwrap();
+    shared.send("a").unwrap();
+    for (timeout, is_flushed) in [(Duration::from_millis(2), false), (LONG, true)] {
+        std::thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(parts.flush_timeout(timeout), Ok(is_flushed)));
+            scope.spawn(|| assert_eq!(shared.flush_timeout(timeout), Ok(is_flushed)));
+        });
+        f.run_briefly();
+    }
+}
+
+#[test]
+fn refusals_name_their_cause_and_send_nothing() {
+    let (mut f, sender) = queued(2);
+    let mut consumer = f.join(SubscriptionKind::Exclusive, |it| it);
+    assert!(matches!(
+        sender.store("x"),
+        Err(StoreError::WouldBlock { .. })
+    ));
+    for _ in 0..2 {
+        let numbered = sender.send(Message::from("x").sequence(1));
+        assert!(matches!(numbered, Err(SendError::SharedSequence { .. })));
+    }
+    assert_eq!(f.read(&mut consumer), "");
+
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    assert!(matches!(
+        topic.sender().queue(1).open(),
+        Err(ProducerError::InvalidQueue { .. })
+    ));
+    let sender = topic.sender().open().unwrap();
+    sender.store("a").unwrap();
+    let on_new_thread = || std::thread::scope(|it| it.spawn(|| sender.send("x")).join().unwrap());
+    let _holder = topic
+        .producer()
+        .access(ProducerAccess::ExclusiveWithFencing)
+        .open()
+        .unwrap();
+    assert!(matches!(on_new_thread(), Err(SendError::NotOpened(_))));
+    engine.shutdown(LONG);
+    assert!(matches!(on_new_thread(), Err(SendError::Closed { .. })));
+}

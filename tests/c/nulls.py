@@ -13,7 +13,7 @@ from with_ctypes import FOREVER, Message, call, lib, opened
 INVALID = 4
 OPTIONAL = re.compile(
     r".* (error|options|attributes|context|outcome)"
-    r"|pelton_(send.*|claim_commit) receipt|.*receipt.* position|pelton_message_drop message"
+    r"|pelton_(send.*|claim_commit) receipt|.*(receipt|store).* position|pelton_message_drop message"
 )
 
 
@@ -35,6 +35,8 @@ VALID = {
     "pelton_consumer *": consumer,
     "pelton_pool *": opened(lib.pelton_pool_open, topic, b"workers", None),
     "pelton_producer *": producer,
+    "pelton_sender *": opened(lib.pelton_sender_open, topic, None),
+    "pelton_partitioned_topic *": opened(lib.pelton_partitioned_topic_open, engine, b"parts", 2, None),
     "pelton_notifier *": notifier,
     "pelton_receipt *": receipt,
     "pelton_message *": byref(message),

@@ -70,8 +70,9 @@ abi() {
 }
 
 c_tests() {
-  local name
-  for name in ${TESTS:-bad_arguments sending receiving pools operating lifetimes allocations event_loop}; do
+  local name debug_only=misuse
+  [[ $build_type == Debug ]] || debug_only=
+  for name in ${TESTS:-bad_arguments sending senders receiving pools operating lifetimes allocations event_loop $debug_only}; do
     cc "${c_flags[@]}" "${sanitize[@]}" "$here/$name.c" "${link[@]}" -o "$work/$name"
     prints '' "$work/$name"
   done

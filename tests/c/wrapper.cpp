@@ -162,8 +162,27 @@ void a_control_socket_lasts_as_long_as_its_engine() {
         assert(std::filesystem::is_socket("beside.sock"));
     }
     assert(!std::filesystem::exists("beside.sock"));
-    assert(throws(pelton::Status::Invalid, "with a slash",
+    assert(throws(PELTON_INVALID, "with a slash",
                   [] { (void)pelton::Engine::open("beside", {.control_path = "yes"}); }));
+}
+
+void a_sender_reaches_every_partition(const pelton::Engine &engine) {
+    const auto sender = engine.partitioned_topic("parts", 2).sender({.name = "shop"}).clone();
+    auto first = engine.topic("parts-partition-0").subscribe("billing");
+    auto second = engine.topic("parts-partition-1").subscribe("billing");
+    sender.store("a");
+    sender.send("b");
+    sender.send("c", {.event_time_ms = 1});
+    assert(sender.flush());
+    assert(consume(second) == "a" && consume(first) == "b" && consume(second) == "c");
+}
+
+void a_prepared_engine_takes_a_reserve() {
+    const auto engine =
+        pelton::Engine::in_memory({.more = {{"prepare", "true"}, {"lock_memory", "false"}}});
+    const auto topic = engine.topic("ticks");
+    topic.reserve(1 << 20);
+    assert(throws(PELTON_INVALID, "reserv", [&] { topic.reserve(1ULL << 40); }));
 }
 
 } // namespace
@@ -177,6 +196,8 @@ int main() try {
     a_deadline_that_has_passed_is_still_a_deadline(engine.topic("deadlines"));
     a_late_subscriber_gets_the_latest_value(engine);
     a_keyed_pool_keeps_the_order_across_a_retry(engine.topic("keyed"));
+    a_sender_reaches_every_partition(engine);
+    a_prepared_engine_takes_a_reserve();
     topics_are_managed(engine);
     // A library with the server refuses one without ports, and the others refuse any.
     const auto start = [&] { return pelton::Server::start(engine, {}); };

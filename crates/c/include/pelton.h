@@ -120,12 +120,19 @@ typedef struct pelton_error pelton_error;
 // that call is worth repeating. Only the latest call that polls or waits on a handle is notified.
 typedef struct pelton_notifier pelton_notifier;
 
+// All partitions of a topic, for `pelton_sender_open_partitioned`. For other calls, open each as the topic
+// "NAME-partition-N". Threads can share it.
+typedef struct pelton_partitioned_topic pelton_partitioned_topic;
+
 // A handle of a pool: one consumer whose messages go to whichever worker is free. One thread at a time
 // may use a handle, so clone one for each worker.
 typedef struct pelton_pool pelton_pool;
 
-// Sends messages to one topic, in order. One thread at a time may use it.
+// Sends messages to one topic, in order. One thread at a time may use it, unlike a `pelton_sender`.
 typedef struct pelton_producer pelton_producer;
+
+// Sends to a topic. Threads can share it: each gets a queue of its own, and its sends keep their order.
+typedef struct pelton_sender pelton_sender;
 
 // Serves an engine to Pulsar clients and over HTTP. Threads can share it.
 typedef struct pelton_server pelton_server;
@@ -496,6 +503,17 @@ pelton_status pelton_notifier_clear(const pelton_notifier *notifier);
 // handles that were polled with it are closed.
 void pelton_notifier_close(pelton_notifier *notifier);
 
+// Like `pelton_topic_open`, for a topic with `partitions` partitions. Adds some if it has fewer.
+pelton_status pelton_partitioned_topic_open(const pelton_engine *engine,
+                                            const char *name,
+                                            uint32_t partitions,
+                                            const char *const *options,
+                                            pelton_partitioned_topic **topic,
+                                            pelton_error **error);
+
+// Frees the handle. The topic and its senders are not affected.
+void pelton_partitioned_topic_close(pelton_partitioned_topic *topic);
+
 // Returns the topic's policy as a JSON object.
 pelton_status pelton_topic_policy(const pelton_topic *topic,
                                   char **json,
@@ -673,6 +691,56 @@ pelton_status pelton_send_batch(pelton_producer *producer,
                                 pelton_receipt *receipt,
                                 pelton_error **error);
 
+// Opens a sender.
+pelton_status pelton_sender_open(const pelton_topic *topic,
+                                 const char *const *options,
+                                 pelton_sender **sender,
+                                 pelton_error **error);
+
+// Opens a sender that chooses a partition by each message's key, or else by its id, or else in turn. Order
+// and positions are per partition.
+pelton_status pelton_sender_open_partitioned(const pelton_partitioned_topic *topic,
+                                             const char *const *options,
+                                             pelton_sender **sender,
+                                             pelton_error **error);
+
+// Creates another handle with the same queues, which can be closed on its own. It does not block.
+pelton_status pelton_sender_clone(const pelton_sender *sender,
+                                  pelton_sender **clone,
+                                  pelton_error **error);
+
+// Frees one handle without waiting. Queued messages are still published.
+void pelton_sender_close(pelton_sender *sender);
+
+// Like `pelton_send_message`, but refuses a sequence id. A thread's first send may have to wait for its
+// queue to open, which counts towards `timeout_ns`.
+//
+// `data`, `attributes` and the pointers in those must be valid for their sizes.
+pelton_status pelton_sender_send(const pelton_sender *sender,
+                                 const void *data,
+                                 size_t size,
+                                 const pelton_attributes *attributes,
+                                 uint64_t timeout_ns,
+                                 pelton_receipt *receipt,
+                                 pelton_error **error);
+
+// `pelton_sender_send` and `pelton_receipt_wait` in one call, without a timeout. `attributes` and
+// `position` may be null.
+//
+// `data`, `attributes` and the pointers in those must be valid for their sizes.
+pelton_status pelton_sender_store(const pelton_sender *sender,
+                                  const void *data,
+                                  size_t size,
+                                  const pelton_attributes *attributes,
+                                  pelton_position *position,
+                                  pelton_error **error);
+
+// Waits for the outcomes of the sends that have returned on any thread, and returns one of the failures
+// since the previous flush by any thread.
+pelton_status pelton_sender_flush(const pelton_sender *sender,
+                                  uint64_t timeout_ns,
+                                  pelton_error **error);
+
 // Starts a server on the addresses of the options `pulsar` and `admin`. Returns `PELTON_UNSUPPORTED`
 // unless the library was built with `-DPELTON_SERVER=ON`.
 pelton_status pelton_server_start(const pelton_engine *engine,
@@ -725,6 +793,12 @@ pelton_status pelton_topic_create_subscription(const pelton_topic *topic,
 pelton_status pelton_topic_unsubscribe(const pelton_topic *topic,
                                        const char *subscription,
                                        pelton_error **error);
+
+// Sets at least `bytes` of memory aside for a memory topic or a mapped tail, so that its messages keep
+// passing while the shard is busy. The reserve ends with the engine, so ask for it at each start.
+pelton_status pelton_topic_reserve(const pelton_topic *topic,
+                                   uint64_t bytes,
+                                   pelton_error **error);
 
 // Closes the topic to new messages for good. Consumers get `PELTON_END` after the backlog.
 pelton_status pelton_topic_terminate(const pelton_topic *topic, pelton_error **error);

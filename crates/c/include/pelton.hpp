@@ -518,8 +518,63 @@ class Reply : public detail::Value<pelton_reply, pelton_reply_drop> {
     }
 };
 
-// Sends to one topic. The forms without a timeout block while the queue is full. In those with one,
-// the receipt may be null.
+// Sends to a topic from any number of threads. `store` waits until the message is stored, and
+// `send` only until it is queued. A pointer for a result may be null.
+class Sender : public detail::Handle<pelton_sender, pelton_sender_close> {
+  public:
+    Sender clone() const {
+        Sender out;
+        Error error;
+        detail::check(clone(out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status clone(Sender &out, Error &error) const noexcept {
+        return detail::open(out, error, pelton_sender_clone, get());
+    }
+
+    Position store(std::string_view data, const Attributes &attributes = {}) const {
+        Position out{};
+        Error error;
+        detail::check(store(data, attributes, &out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status store(std::string_view data, const Attributes &attributes, Position *out,
+                               Error &error) const noexcept {
+        const pelton_attributes converted = to_c(attributes);
+        return detail::call(error, pelton_sender_store, get(), data.data(), data.size(), &converted,
+                            out);
+    }
+
+    Receipt send(std::string_view data) const {
+        Receipt out;
+        detail::run(pelton_sender_send, get(), data.data(), data.size(), nullptr, forever.ns(),
+                    out.get());
+        return out;
+    }
+    Receipt send(std::string_view data, const Attributes &attributes) const {
+        Receipt out;
+        Error error;
+        detail::check(send(data, attributes, forever, &out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status send(std::string_view data, const Attributes &attributes, Duration timeout,
+                              Receipt *out, Error &error) const noexcept {
+        const pelton_attributes converted = to_c(attributes);
+        return detail::call(error, pelton_sender_send, get(), data.data(), data.size(), &converted,
+                            timeout.ns(), out != nullptr ? out->get() : nullptr);
+    }
+
+    // Covers the sends of all threads. Returns false after `timeout`.
+    bool flush(Duration timeout = forever) const {
+        return detail::run<PELTON_AGAIN>(pelton_sender_flush, get(), timeout.ns());
+    }
+    [[nodiscard]] Status flush(Duration timeout, Error &error) const noexcept {
+        return detail::call(error, pelton_sender_flush, get(), timeout.ns());
+    }
+};
+
+// Sends to one topic from one thread at a time. The forms without a timeout block while the queue
+// is full. In those with one, the receipt may be null.
 class Producer : public detail::Handle<pelton_producer, pelton_producer_close> {
   public:
     Receipt send(std::string_view data) {
@@ -693,6 +748,17 @@ class Pool : public detail::Handle<pelton_pool, pelton_pool_close> {
 // A topic. Its producers and consumers can outlive this handle.
 class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
   public:
+    Sender sender(const ProducerOptions &options = {}) const {
+        Sender out;
+        Error error;
+        detail::check(sender(options, out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status sender(const ProducerOptions &options, Sender &out,
+                                Error &error) const noexcept {
+        return detail::open_with(detail::by_name(options), out, error, pelton_sender_open, get());
+    }
+
     Producer producer(const ProducerOptions &options = {}) const {
         Producer out;
         Error error;
@@ -756,7 +822,25 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
     void set_id_window(Duration time, std::uint32_t ids) const {
         detail::run(pelton_topic_set_id_window, get(), time.ns(), ids);
     }
+    void reserve(std::uint64_t bytes) const { detail::run(pelton_topic_reserve, get(), bytes); }
     void terminate() const { detail::run(pelton_topic_terminate, get()); }
+};
+
+// All partitions of a topic. To receive, open each as the Topic "NAME-partition-N".
+class PartitionedTopic
+    : public detail::Handle<pelton_partitioned_topic, pelton_partitioned_topic_close> {
+  public:
+    Sender sender(const ProducerOptions &options = {}) const {
+        Sender out;
+        Error error;
+        detail::check(sender(options, out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status sender(const ProducerOptions &options, Sender &out,
+                                Error &error) const noexcept {
+        return detail::open_with(detail::by_name(options), out, error,
+                                 pelton_sender_open_partitioned, get());
+    }
 };
 
 // A running engine. Its destructor shuts it down; call `shutdown` to learn whether that was clean.
@@ -802,6 +886,23 @@ class Engine : public detail::Handle<pelton_engine, pelton_engine_close> {
         }
         return detail::open_with(detail::by_name(options), out, error, pelton_topic_open, get(),
                                  name.c_str());
+    }
+
+    PartitionedTopic partitioned_topic(const std::string &name, std::uint32_t partitions,
+                                       const TopicOptions &options = {}) const {
+        PartitionedTopic out;
+        Error error;
+        detail::check(partitioned_topic(name, partitions, options, out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status partitioned_topic(const std::string &name, std::uint32_t partitions,
+                                           const TopicOptions &options, PartitionedTopic &out,
+                                           Error &error) const noexcept {
+        if (!detail::is_c_string(name, error)) {
+            return error.status();
+        }
+        return detail::open_with(detail::by_name(options), out, error,
+                                 pelton_partitioned_topic_open, get(), name.c_str(), partitions);
     }
 
     void shutdown(Duration timeout) const {

@@ -59,6 +59,36 @@ pub struct pelton_batch_item {
     pub attributes: *const pelton_attributes,
 }
 
+impl pelton_batch_item {
+    /// Returns the message without its properties, which go to `add_property`.
+    ///
+    /// # Safety
+    /// The pointers of the item and of its attributes must be null, or valid for their sizes during `'a`.
+    #[inline]
+    pub(crate) unsafe fn read<'a>(
+        &self,
+        mut add_property: impl FnMut((&'a str, &'a str)),
+    ) -> Outcome<Message<'a>> {
+        // SAFETY: the caller vouches for the payload.
+        let mut message = Message::new(unsafe { bytes(self.data, self.size, "data") }?);
+        if !self.attributes.is_null() {
+            // SAFETY: the pointer is not null, so it is valid.
+            let mut given = unsafe { pelton_attributes::read(self.attributes) }?;
+            // SAFETY: as for the payload.
+            message.key = unsafe { optional_bytes(given.key, given.key_size, "key") }?;
+            // SAFETY: as for the payload.
+            if let Some(id) = unsafe { optional_bytes(given.id, given.id_size, "id") }? {
+                message = message.id(id);
+            }
+            message = given.set_numbers(message)?;
+            while let Some(property) = given.properties.pop("properties")? {
+                add_property(property);
+            }
+        }
+        Ok(message)
+    }
+}
+
 impl pelton_attributes {
     /// Copies a struct of any version. Fields that it lacks are zero.
     ///
@@ -128,23 +158,9 @@ impl Staging {
             properties,
         } = &mut *staged.0;
         for item in items {
-            // SAFETY: the payload outlives `staged`, which removes the reference.
-            let mut message = Message::new(unsafe { bytes(item.data, item.size, "data") }?);
             let first = properties.len();
-            if !item.attributes.is_null() {
-                // SAFETY: the pointer is not null, so it is valid.
-                let mut given = unsafe { pelton_attributes::read(item.attributes) }?;
-                // SAFETY: as for the payload.
-                message.key = unsafe { optional_bytes(given.key, given.key_size, "key") }?;
-                // SAFETY: as for the payload.
-                if let Some(id) = unsafe { optional_bytes(given.id, given.id_size, "id") }? {
-                    message = message.id(id);
-                }
-                message = given.set_numbers(message)?;
-                while let Some(property) = given.properties.pop("properties")? {
-                    properties.push(property);
-                }
-            }
+            // SAFETY: the item outlives `staged`, which removes the references.
+            let message = unsafe { item.read(|it| properties.push(it)) }?;
             messages.push((message, first..properties.len()));
         }
         Ok(staged)

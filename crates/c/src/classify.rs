@@ -8,11 +8,11 @@ use crate::status::pelton_status::*;
 /// Lets `?` convert each listed type. The enums can get more variants, so each needs a wildcard.
 macro_rules! classify {
     ($($type:ident { $($pattern:pat $(if $guard:expr)? => $status:ident,)+ })+) => {$(
-        impl From<pelton::$type> for Failure {
+        impl From<pelton::error::$type> for Failure {
             #[cold]
             #[inline(never)]
-            fn from(error: pelton::$type) -> Failure {
-                use pelton::$type::*;
+            fn from(error: pelton::error::$type) -> Failure {
+                use pelton::error::$type::*;
                 let status = match &error {
                     $($pattern $(if $guard)? => $status,)+
                 };
@@ -59,6 +59,13 @@ classify! {
         EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
         _ => PELTON_REFUSED,
     }
+    ReserveError {
+        TooLarge { .. } | NotPossible { .. } => PELTON_INVALID,
+        TopicGone { .. } => PELTON_NOT_FOUND,
+        Memory { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
     TerminateError {
         TopicGone { .. } => PELTON_NOT_FOUND,
         Metadata { .. } => PELTON_IO,
@@ -95,7 +102,7 @@ classify! {
         _ => PELTON_REFUSED,
     }
     SendError {
-        InvalidId { .. } | IdInBatch { .. } => PELTON_INVALID,
+        InvalidId { .. } | IdInBatch { .. } | SharedSequence { .. } => PELTON_INVALID,
         TooLarge { .. } | KeyTooLong { .. } | BatchSize { .. } => PELTON_INVALID,
         DiskFull { .. } | NoSegment { .. } | Poisoned { .. } => PELTON_IO,
         Closed { .. } | Forked { .. } => PELTON_CLOSED,

@@ -1,10 +1,10 @@
-//! The options of engines, topics, producers and consumers. Each is a row that calls the builder's
-//! method of the same name. List a new one in docs/C.md too.
+//! The options of engines, topics, senders, producers and consumers. Each is a row that calls the
+//! builder's method of the same name. List a new one in docs/C.md too.
 
 use pelton::diagnostics::ControlSocket;
 use pelton::{
     Builder, Disk, Durability, Idle, KeyRange, OnDrop, ProducerAccess, ProducerBuilder,
-    SubscribeBuilder, SubscriptionKind, TopicBuilder,
+    SenderBuilder, SubscribeBuilder, SubscriptionKind, TopicBuilder,
 };
 
 use crate::arguments::Pairs;
@@ -25,12 +25,14 @@ pub(crate) const ENGINE: &Table<Builder> = &[
     ("entry_bytes_max", |b, v| Ok(b.entry_bytes_max(size(v)?))),
     ("flight_recorder", |b, v| Ok(b.flight_recorder(boolean(v)?))),
     ("idle", |b, v| Ok(b.idle(idle(v)?))),
+    ("lock_memory", |b, v| Ok(b.lock_memory(boolean(v)?))),
     ("log_bytes", |b, v| Ok(b.log_bytes(size(v)?))),
     ("mapped_tail", |b, v| Ok(b.mapped_tail(boolean(v)?))),
     ("max_unacked_messages", |b, v| Ok(b.max_unacked_messages(number(v)?))),
     ("memory_backlog_bytes", |b, v| Ok(b.memory_backlog_bytes(size(v)?))),
     ("memory_limit", |b, v| Ok(b.memory_limit(size(v)?))),
     ("pin", |b, v| Ok(b.pin(boolean(v)?))),
+    ("prepare", |b, v| Ok(b.prepare(boolean(v)?))),
     ("reads_in_flight_bytes", |b, v| Ok(b.reads_in_flight_bytes(size(v)?))),
     ("segment_bytes", |b, v| Ok(b.segment_bytes(size(v)?))),
     ("shards", |b, v| Ok(b.shards(number(v)?))),
@@ -53,10 +55,31 @@ pub(crate) struct TopicOptions {
     pub(crate) compaction: Option<bool>,
 }
 
+impl TopicOptions {
+    pub(crate) fn parse(builder: TopicBuilder, options: Pairs) -> Outcome<TopicOptions> {
+        let chosen = apply(
+            TOPIC,
+            TopicOptions {
+                builder,
+                compaction: None,
+            },
+            options,
+        )?;
+        check_topic(options)?;
+        Ok(chosen)
+    }
+}
+
 #[rustfmt::skip]
-pub(crate) const TOPIC: &Table<TopicOptions> = &[
+const TOPIC: &Table<TopicOptions> = &[
     ("compaction", |b, v| Ok(TopicOptions { compaction: Some(boolean(v)?), ..b })),
     ("durability", |b, v| Ok(TopicOptions { builder: b.builder.durability(one_of(v, DURABILITIES)?), ..b })),
+];
+
+#[rustfmt::skip]
+pub(crate) const SENDER: &Table<SenderBuilder> = &[
+    ("name", |b, v| Ok(b.name(v))),
+    ("queue", |b, v| Ok(b.queue(number(v)?))),
 ];
 
 #[rustfmt::skip]
@@ -163,7 +186,7 @@ pub(crate) fn apply<B>(table: &Table<B>, mut builder: B, mut options: Pairs) -> 
 
 /// Refuses compaction of a non-persistent topic. The engine does that too, but only once the topic
 /// has been created.
-pub(crate) fn check_topic(options: Pairs) -> Outcome {
+fn check_topic(options: Pairs) -> Outcome {
     if has(options, "compaction", "true")? && has(options, "durability", "non_persistent")? {
         let text = "a non-persistent topic keeps no values for `compaction`; use a memory topic";
         return Err(Failure::invalid(text));

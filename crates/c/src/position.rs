@@ -32,24 +32,18 @@ pub(crate) fn parse_initial(text: &str) -> Parsed<InitialPosition> {
         Some(("since", unix_ms)) => unix_ms.parse().ok().map(InitialPosition::Since),
         None if text == "earliest" => Some(InitialPosition::Earliest),
         None if text == "latest" => Some(InitialPosition::Latest),
-        _ => parse_position(text).map(InitialPosition::At),
+        _ => text.parse().ok().map(InitialPosition::At),
     };
     parsed.ok_or_else(|| "earliest, latest, since:UNIX_MS or LEDGER:ENTRY".to_owned())
 }
 
 pub(crate) fn parse_target(text: &str) -> Parsed<SeekTo> {
     if let Some((entry, index)) = text.rsplit_once(':')
-        && let (Some(position), Ok(index)) = (parse_position(entry), index.parse())
+        && let (Ok(position), Ok(index)) = (entry.parse(), index.parse())
     {
         return Ok(SeekTo::Message { position, index });
     }
     let forms = "earliest, latest, since:UNIX_MS, LEDGER:ENTRY or LEDGER:ENTRY:INDEX";
     let start = parse_initial(text).map_err(|_| forms.to_owned())?;
     Ok(SeekTo::Start(start))
-}
-
-fn parse_position(text: &str) -> Option<Position> {
-    let (ledger, entry) = text.split_once(':')?;
-    let (ledger, entry) = (ledger.parse().ok()?, entry.parse().ok()?);
-    Some(Position { ledger, entry })
 }

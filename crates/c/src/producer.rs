@@ -1,6 +1,7 @@
 //! The handle of a producer, and the waits for its queue.
 
 use std::mem::MaybeUninit;
+use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::time::Duration;
 
@@ -9,38 +10,67 @@ use pelton::{Claim, Producer};
 use crate::arguments::{Pairs, required};
 use crate::attributes::Staging;
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
+use crate::misuse::{Call, Calls};
 use crate::notifier::pelton_notifier;
 use crate::options;
 use crate::status::pelton_status::{self, *};
 use crate::topic::pelton_topic;
 
-/// Sends messages to one topic, in order. One thread at a time may use it.
+/// Sends messages to one topic, in order. One thread at a time may use it, unlike a `pelton_sender`.
 #[derive(Debug)]
 pub struct pelton_producer {
-    /// Borrows `sender`, so it must not outlive this handle or overlap another use of that.
+    /// Borrows `inner`, so it must not outlive this handle or overlap another use of that.
     claim: Option<Claim<'static>>,
     /// An owned allocation. As a field or a `Box`, each `&mut self` would invalidate the claim's borrow.
-    sender: NonNull<Sender>,
+    inner: NonNull<Inner>,
+    calls: Calls,
 }
 
 #[derive(Debug)]
-pub(crate) struct Sender {
+pub(crate) struct Inner {
     pub(crate) producer: Producer,
     pub(crate) staging: Staging,
     pub(crate) room: Room,
     claimed_key: Vec<u8>,
 }
 
-impl Sender {
+impl Inner {
     #[inline(always)]
-    pub(crate) fn of(handle: Option<&mut pelton_producer>) -> Outcome<&mut Sender> {
+    pub(crate) fn of(handle: Option<&mut pelton_producer>) -> Outcome<InUse<'_>> {
         let handle = required(handle, "producer")?;
+        let Some(_call) = handle.calls.enter() else {
+            let text = "another thread is using the producer; share a pelton_sender instead";
+            return Err(Failure::new(PELTON_BUSY, text));
+        };
         if handle.claim.is_some() {
             let text = "the producer has a claim; commit or cancel that first";
             return Err(Failure::new(PELTON_BUSY, text));
         }
         // SAFETY: the handle owns the allocation, and no claim borrows it.
-        Ok(unsafe { handle.sender.as_mut() })
+        let inner = unsafe { handle.inner.as_mut() };
+        Ok(InUse { inner, _call })
+    }
+}
+
+/// A producer for the time of one call.
+pub(crate) struct InUse<'a> {
+    inner: &'a mut Inner,
+    _call: Call<'a>,
+}
+
+impl Deref for InUse<'_> {
+    type Target = Inner;
+
+    #[inline(always)]
+    fn deref(&self) -> &Inner {
+        self.inner
+    }
+}
+
+impl DerefMut for InUse<'_> {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Inner {
+        self.inner
     }
 }
 
@@ -80,17 +110,19 @@ impl pelton_producer {
         size: usize,
         timeout_ns: u64,
     ) -> Outcome<&mut [u8]> {
-        let Sender { producer, room, .. } = Sender::of(Some(self))?;
-        room.wait(producer, timeout_ns)?;
-        // SAFETY: there is no claim yet. The new one keeps this borrow, and `Sender::of` refuses others
+        {
+            let Inner { producer, room, .. } = &mut *Inner::of(Some(self))?;
+            room.wait(producer, timeout_ns)?;
+        }
+        // SAFETY: there is no claim yet. The new one keeps this borrow, and `Inner::of` refuses others
         // until it is gone.
-        let sender: &'static mut Sender = unsafe { self.sender.as_mut() };
+        let inner: &'static mut Inner = unsafe { self.inner.as_mut() };
         let claim = match key {
             Some(key) => {
-                key.clone_into(&mut sender.claimed_key);
-                sender.producer.claim_with_key(&sender.claimed_key, size)?
+                key.clone_into(&mut inner.claimed_key);
+                inner.producer.claim_with_key(&inner.claimed_key, size)?
             }
-            None => sender.producer.claim(size)?,
+            None => inner.producer.claim(size)?,
         };
         Ok(self.claim.insert(claim).payload_mut())
     }
@@ -114,7 +146,7 @@ impl Drop for pelton_producer {
     fn drop(&mut self) {
         self.claim = None;
         // SAFETY: the pointer comes from a `Box`, and its only borrower is gone.
-        drop(unsafe { Box::from_raw(self.sender.as_ptr()) });
+        drop(unsafe { Box::from_raw(self.inner.as_ptr()) });
     }
 }
 
@@ -129,7 +161,7 @@ pub extern "C" fn pelton_producer_open(
     call(error, || {
         let builder = required(topic, "topic")?.0.producer();
         let out = required(producer, "producer")?;
-        let sender = Box::new(Sender {
+        let inner = Box::new(Inner {
             producer: options::apply(options::PRODUCER, builder, options)?.open()?,
             staging: Staging::default(),
             room: Room::default(),
@@ -137,7 +169,8 @@ pub extern "C" fn pelton_producer_open(
         });
         out.write(Box::new(pelton_producer {
             claim: None,
-            sender: Box::leak(sender).into(),
+            calls: Calls::default(),
+            inner: Box::leak(inner).into(),
         }));
         Ok(())
     })
@@ -158,7 +191,7 @@ pub extern "C" fn pelton_producer_last_sequence(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let last = Sender::of(producer)?.producer.last_sequence();
+        let last = Inner::of(producer)?.producer.last_sequence();
         let text = "the topic has no sequence id of this producer, or no deduplication";
         let out = required(sequence, "sequence")?;
         out.write(last.ok_or_else(|| Failure::new(PELTON_NOT_FOUND, text))?);
@@ -175,7 +208,7 @@ pub extern "C" fn pelton_flush(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let producer = &mut Sender::of(producer)?.producer;
+        let producer = &mut Inner::of(producer)?.producer;
         let is_flushed = producer.flush_timeout(Duration::from_nanos(timeout_ns))?;
         is_flushed.then_some(()).ok_or(Failure::again())
     })
@@ -189,7 +222,7 @@ pub extern "C" fn pelton_poll_flush(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let producer = &mut Sender::of(producer)?.producer;
+        let producer = &mut Inner::of(producer)?.producer;
         Ok(required(notifier, "notifier")?.poll(|it| producer.poll_flush(it))??)
     })
 }
@@ -202,7 +235,7 @@ pub extern "C" fn pelton_poll_ready(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let Sender { producer, room, .. } = Sender::of(producer)?;
+        let Inner { producer, room, .. } = &mut *Inner::of(producer)?;
         room.poll(producer, required(notifier, "notifier")?)
     })
 }

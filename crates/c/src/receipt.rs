@@ -52,7 +52,7 @@ fn held(receipt: Option<&mut pelton_receipt>) -> Outcome<&mut Receipt> {
     held.ok_or_else(|| Failure::invalid("`receipt` is empty: it was dropped, or nothing was sent"))
 }
 
-fn give(out: Option<&mut MaybeUninit<pelton_position>>, position: Position) {
+pub(crate) fn give(out: Option<&mut MaybeUninit<pelton_position>>, position: Position) {
     if let Some(out) = out {
         out.write(position.into());
     }

@@ -12,7 +12,7 @@ use crate::attributes::{pelton_attributes, pelton_batch_item};
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
 use crate::message::{held, pelton_message};
 use crate::notifier::pelton_notifier;
-use crate::producer::{Sender, pelton_producer};
+use crate::producer::{Inner, pelton_producer};
 use crate::slot::Slot;
 use crate::status::pelton_status::{self, *};
 
@@ -74,7 +74,7 @@ pub unsafe extern "C" fn pelton_send_request(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let sender = Sender::of(producer)?;
+        let inner = &mut *Inner::of(producer)?;
         let slot = required(reply, "reply")?.slot();
         slot.check_empty("reply")?;
         let item = pelton_batch_item {
@@ -83,10 +83,10 @@ pub unsafe extern "C" fn pelton_send_request(
             attributes,
         };
         // SAFETY: the caller's pointers are valid during the call, which `staged` does not outlive.
-        let staged = unsafe { sender.staging.stage(&[item]) }?;
-        sender.room.wait(&mut sender.producer, timeout_ns)?;
+        let staged = unsafe { inner.staging.stage(&[item]) }?;
+        inner.room.wait(&mut inner.producer, timeout_ns)?;
         let timeout = Duration::from_nanos(reply_timeout_ns);
-        let pending = sender.producer.try_request(staged.get(0), timeout)?;
+        let pending = inner.producer.try_request(staged.get(0), timeout)?;
         slot.put(Exchange {
             pending,
             reply: None,

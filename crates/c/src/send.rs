@@ -9,7 +9,7 @@ use pelton::{MESSAGES_PER_ENTRY_MAX, Message, Producer, Receipt};
 use crate::arguments::{FOREVER, array, bytes};
 use crate::attributes::{pelton_attributes, pelton_batch_item};
 use crate::error::{ErrorOut, Failure, Outcome, call};
-use crate::producer::{Sender, pelton_producer};
+use crate::producer::{Inner, pelton_producer};
 use crate::receipt::{pelton_receipt, with_receipt};
 use crate::status::pelton_status;
 
@@ -46,7 +46,7 @@ pub unsafe extern "C" fn pelton_send(
         error,
         #[inline(always)]
         move || {
-            let producer = &mut Sender::of(producer)?.producer;
+            let producer = &mut Inner::of(producer)?.producer;
             // SAFETY: the caller passes `size` bytes, which are used only during the call.
             let payload = unsafe { bytes(data, size, "data") }?;
             // With `?`, the compiler would build the unused receipt on the stack.
@@ -78,7 +78,7 @@ unsafe extern "C" fn send_general(
         error,
         #[inline(always)]
         move || {
-            let producer = &mut Sender::of(producer)?.producer;
+            let producer = &mut Inner::of(producer)?.producer;
             // SAFETY: the caller passes `size` bytes, which are used only during the call.
             let payload = unsafe { bytes(data, size, "data") }?;
             if timeout_ns != FOREVER {
@@ -126,16 +126,16 @@ pub unsafe extern "C" fn pelton_send_message(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let sender = Sender::of(producer)?;
+        let inner = &mut *Inner::of(producer)?;
         let item = pelton_batch_item {
             data,
             size,
             attributes,
         };
         // SAFETY: the caller's pointers are valid during the call, which `staged` does not outlive.
-        let staged = unsafe { sender.staging.stage(&[item]) }?;
+        let staged = unsafe { inner.staging.stage(&[item]) }?;
         with_receipt(receipt, || {
-            send_within(&mut sender.producer, staged.get(0), timeout_ns)
+            send_within(&mut inner.producer, staged.get(0), timeout_ns)
         })
     })
 }
@@ -155,7 +155,7 @@ pub unsafe extern "C" fn pelton_send_batch(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let sender = Sender::of(producer)?;
+        let inner = &mut *Inner::of(producer)?;
         if !(1..=MESSAGES_PER_ENTRY_MAX as usize).contains(&count) {
             let text = format!("`count` is {count}; use 1 to {MESSAGES_PER_ENTRY_MAX} messages");
             return Err(Failure::invalid(text));
@@ -163,13 +163,13 @@ pub unsafe extern "C" fn pelton_send_batch(
         // SAFETY: the caller passes `count` items.
         let items = unsafe { array(items, count, "items") }?;
         // SAFETY: their pointers are valid during the call, which `staged` does not outlive.
-        let staged = unsafe { sender.staging.stage(items) }?;
+        let staged = unsafe { inner.staging.stage(items) }?;
         with_receipt(receipt, || {
             if timeout_ns != FOREVER {
-                sender.room.wait(&mut sender.producer, timeout_ns)?;
+                inner.room.wait(&mut inner.producer, timeout_ns)?;
             }
             let messages = (0..count).map(|index| staged.get(index));
-            Ok(sender.producer.send_batch(messages)?)
+            Ok(inner.producer.send_batch(messages)?)
         })
     })
 }

@@ -3,6 +3,7 @@
 use std::mem::MaybeUninit;
 
 use crate::error::{Failure, Outcome};
+use crate::misuse::Serial;
 
 /// An unlikely number, so that a struct that was never zeroed is refused and not used.
 const FULL: u64 = 0x5e17_0c9b;
@@ -11,6 +12,7 @@ const FULL: u64 = 0x5e17_0c9b;
 #[repr(C)]
 pub(crate) struct Slot<T> {
     state: u64,
+    serial: Serial,
     value: MaybeUninit<T>,
 }
 
@@ -45,6 +47,11 @@ impl<T: Send + Unpin> Slot<T> {
     }
 
     #[inline(always)]
+    fn is_full(&self) -> bool {
+        self.state == FULL && self.serial.is_live()
+    }
+
+    #[inline(always)]
     pub(crate) fn check_empty(&self, name: &str) -> Outcome {
         match self.state {
             0 => Ok(()),
@@ -56,18 +63,21 @@ impl<T: Send + Unpin> Slot<T> {
     #[inline(always)]
     pub(crate) fn put(&mut self, value: T) -> &T {
         self.state = FULL;
+        self.serial = Serial::issue();
         self.value.write(value)
     }
 
     #[inline(always)]
     pub(crate) fn get(&self) -> Option<&T> {
         // SAFETY: a full slot has a value.
-        (self.state == FULL).then(|| unsafe { self.value.assume_init_ref() })
+        self.is_full()
+            .then(|| unsafe { self.value.assume_init_ref() })
     }
 
     pub(crate) fn get_mut(&mut self) -> Option<&mut T> {
         // SAFETY: a full slot has a value.
-        (self.state == FULL).then(|| unsafe { self.value.assume_init_mut() })
+        self.is_full()
+            .then(|| unsafe { self.value.assume_init_mut() })
     }
 
     /// Removes the value. Its bytes stay behind, but the state says that they mean nothing.
@@ -75,6 +85,7 @@ impl<T: Send + Unpin> Slot<T> {
     pub(crate) fn take(&mut self) -> Option<T> {
         self.get()?;
         self.state = 0;
+        self.serial.end().then_some(())?;
         // SAFETY: the slot was full and is empty now, so the copy is the only owner.
         Some(unsafe { self.value.assume_init_read() })
     }

@@ -34,12 +34,7 @@ pub extern "C" fn pelton_topic_open(
     call(error, || {
         let builder = required(engine, "engine")?.0.topic(name.utf8("name")?);
         let out = required(topic, "topic")?;
-        let defaults = TopicOptions {
-            builder,
-            compaction: None,
-        };
-        let chosen = options::apply(options::TOPIC, defaults, options)?;
-        options::check_topic(options)?;
+        let chosen = TopicOptions::parse(builder, options)?;
         let topic = chosen.builder.open()?;
         if let Some(is_on) = chosen.compaction {
             topic.set_compaction(is_on)?;
@@ -82,6 +77,17 @@ pub extern "C" fn pelton_topic_unsubscribe(
         let topic = &required(topic, "topic")?.0;
         Ok(topic.unsubscribe(subscription.utf8("subscription")?)?)
     })
+}
+
+/// Sets at least `bytes` of memory aside for a memory topic or a mapped tail, so that its messages keep
+/// passing while the shard is busy. The reserve ends with the engine, so ask for it at each start.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_topic_reserve(
+    topic: Option<&pelton_topic>,
+    bytes: u64,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || Ok(required(topic, "topic")?.0.reserve(bytes)?))
 }
 
 /// Closes the topic to new messages for good. Consumers get `PELTON_END` after the backlog.

@@ -25,15 +25,15 @@ fn transfer(number: u32) -> [u8; 3] {
 /// Sends every transfer. Their ids keep a second run from sending them twice.
 fn order(transfers: &Topic) -> Result<()> {
     transfers.set_id_window(Duration::MAX, TRANSFERS)?;
-    let mut producer = match transfers.producer().open() {
+    let sender = match transfers.sender().open() {
         Err(ProducerError::Terminated { .. }) => return Ok(()),
         opened => opened?,
     };
     for number in 0..TRANSFERS {
         let (body, id) = (transfer(number), number.to_le_bytes());
-        producer.send_message(Message::new(&body).key(&body[..1]).id(&id))?;
+        sender.send(Message::new(&body).key(&body[..1]).id(&id))?;
     }
-    producer.close()?;
+    sender.flush()?;
     Ok(transfers.terminate()?)
 }
 
@@ -70,7 +70,8 @@ fn post(engine: &Engine, [transfers, debits, credits]: &[Topic; 3]) -> Result<()
 fn add_up(postings: &Topic, sign: i64, balances: &mut [i64]) -> Result<()> {
     let mut reader = postings.reader(InitialPosition::Earliest).open()?;
     while reader.has_message_available()? {
-        let [account, amount]: [u8; 2] = reader.read()?.payload().try_into()?;
+        let posting = reader.messages().next().ok_or("the topic has ended")??;
+        let [account, amount]: [u8; 2] = posting.payload().try_into()?;
         balances[usize::from(account)] += sign * i64::from(amount);
     }
     Ok(())

@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let engine = Engine::builder(dir.path()).open()?;
     let topic = engine.topic("orders").open()?;
     let mut consumer = topic.subscribe("billing").open()?;
+    // Claims and batches need a producer instead of a sender.
     let mut producer = topic.producer().open()?;
 
     for id in 1..=3 {
@@ -53,8 +54,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         quantity: 1,
     });
     producer.send_batch(orders.iter().map(IntoBytes::as_bytes))?;
-    for id in 4..=5 {
-        let message = consumer.recv_message()?;
+    for (id, message) in (4..=5).zip(consumer.messages()) {
+        let message = message?;
         let order = order_in(message.payload()).ok_or("not an order")?;
         assert_eq!(order.id, id);
         println!("from a batch: {order:?}");

@@ -27,8 +27,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         Verdict::Ack
     })?;
-    let mut producer = topic.producer().open()?;
-    let mut send = |payload: &str| producer.send(payload).inspect(|_| thread::sleep(4 * DELAY));
+    let sender = topic.sender().open()?;
+    let send = |payload: &str| sender.send(payload).inspect(|_| thread::sleep(4 * DELAY));
     send("compute")?;
     send("sleep")?;
     let is_done = AtomicBool::new(false);

@@ -32,12 +32,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         Verdict::Ack
     })?;
 
-    let mut producer = ticks.producer().open()?;
+    let sender = ticks.sender().open()?;
     for number in 0..30_000u64 {
         let key: &[u8] = [&b"red"[..], b"green", b"blue"][(number % 3) as usize];
-        producer.send_message(Message::new(&number.to_le_bytes()).key(key))?;
+        sender.send(Message::new(&number.to_le_bytes()).key(key))?;
     }
-    producer.send(b"end")?;
+    sender.send(b"end")?;
 
     for (key, sum) in sums.recv_timeout(Duration::from_secs(10))? {
         println!("{:>5}: {sum}", String::from_utf8_lossy(&key));

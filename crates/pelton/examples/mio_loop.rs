@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (engine, mut driver) = Engine::builder(dir.path()).open_driven()?;
     let topic = driver.run_until(engine.topic("orders").begin())?;
     let mut consumer = driver.run_until(topic.subscribe("replies").begin())?;
-    let mut producer = driver.run_until(topic.producer().begin())?;
+    let sender = driver.run_until(topic.sender().begin())?;
 
     let (socket, client) = UnixDatagram::pair()?;
     socket.set_nonblocking(true)?;
@@ -44,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 loop {
                     match socket.recv(&mut buffer) {
                         // The send makes the engine's descriptor readable.
-                        Ok(bytes) => drop(producer.send(&buffer[..bytes])?),
+                        Ok(bytes) => drop(sender.send(&buffer[..bytes])?),
                         Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                         Err(error) => return Err(error.into()),
                     }

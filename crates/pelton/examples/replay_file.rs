@@ -38,34 +38,34 @@ fn main() -> Result<(), Box<dyn Error>> {
         .open()?;
 
     let started_ns = engine.clock().now_ns();
-    let mut producer = events.producer().name("replay").open()?;
+    let sender = events.sender().name("replay").open()?;
     for line in &lines {
         let message = match field(line, "key") {
             Some(key) => Message::new(line.as_bytes()).key(key.as_bytes()),
             None => Message::new(line.as_bytes()),
         };
-        producer.send_message(message)?;
+        sender.send(message)?;
     }
-    producer.flush()?;
+    sender.flush()?;
     let elapsed_us = (engine.clock().now_ns() - started_ns) / 1_000;
     println!("{} lines stored and synced in {elapsed_us} us", lines.len());
 
     // Acknowledge only the first half before shutting down.
     let half = lines.len() / 2;
-    for line in &lines[..half] {
-        let event = reader.recv_message()?;
+    for (line, event) in lines[..half].iter().zip(reader.messages()) {
+        let event = event?;
         assert_eq!(event.payload(), line.as_bytes(), "in the order of the file");
         event.ack();
     }
     reader.flush_acks()?;
-    drop((producer, reader, events));
+    drop((sender, reader, events));
     println!("stopped: {:?}", engine.shutdown(Duration::from_secs(5)));
 
     let engine = Engine::builder(directory.path()).open()?;
     let events = engine.topic("events").open()?;
     let mut reader = events.subscribe("reader").open()?;
-    for line in &lines[half..] {
-        let event = reader.recv_message()?;
+    for (line, event) in lines[half..].iter().zip(reader.messages()) {
+        let event = event?;
         assert_eq!(
             event.payload(),
             line.as_bytes(),

@@ -69,11 +69,10 @@ fn take_orders(
     count: u64,
 ) -> Result<u32, Box<dyn Error>> {
     let orders = driver.run_until(engine.topic("orders").begin())?;
-    let mut shop = driver.run_until(orders.producer().begin())?;
+    let shop = driver.run_until(orders.sender().begin())?;
     let last = ORDERS.min(first + u32::try_from(count)?);
     for order in first..last {
-        let receipt = shop.send(order.to_le_bytes())?;
-        driver.run_until(receipt)?;
+        driver.run_until(shop.store_async(&order.to_le_bytes()))?;
     }
     Ok(last)
 }

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use pelton::workers::{Job, Stop};
-use pelton::{Engine, InitialPosition, SharedProducer, Topic};
+use pelton::{Engine, InitialPosition, Sender, Topic};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -27,10 +27,10 @@ fn open_topics(engine: &Engine) -> Result<(Topic, Topic), BoxError> {
 }
 
 fn take_orders(orders: &Topic, input: impl BufRead) -> Result<(), BoxError> {
-    let mut producer = orders.producer().open()?;
+    let sender = orders.sender().open()?;
     for line in input.lines() {
         let order = line?;
-        producer.send(&order)?.wait()?;
+        sender.store(&order)?;
         println!("accepted {order}");
     }
     Ok(())
@@ -46,10 +46,10 @@ fn charge(order: &str) -> Result<u32, &'static str> {
     }
 }
 
-fn bill(job: &Job, invoices: &mut SharedProducer) -> Result<(), BoxError> {
+fn bill(job: &Job, invoices: &Sender) -> Result<(), BoxError> {
     let order = str::from_utf8(job.payload())?;
     let cents = charge(order).inspect_err(|why| println!("cannot bill {order}: {why}"))?;
-    invoices.send(format!("{order}: {cents}"))?.wait()?;
+    invoices.store(&format!("{order}: {cents}"))?;
     println!("billed {order}");
     Ok(())
 }
@@ -59,10 +59,10 @@ fn run(dir: &Path, input: impl BufRead) -> Result<(), BoxError> {
     let (orders, invoices) = open_topics(&engine)?;
 
     let workers = orders.workers("billing").attempts(3).open()?;
-    let mut producer = invoices.producer().open_shared()?;
+    let sender = invoices.sender().open()?;
     let stop = Stop::new();
     let signal = stop.clone();
-    let billing = thread::spawn(|| workers.run(signal, move |job| bill(job, &mut producer)));
+    let billing = thread::spawn(|| workers.run(signal, move |job| bill(job, &sender)));
 
     take_orders(&orders, input)?;
 

@@ -15,14 +15,15 @@
 //!
 //! // Subscribe first: by default, a topic without subscriptions retains nothing.
 //! let mut consumer = orders.subscribe("billing").open()?;
-//! let mut producer = orders.producer().open()?;
+//! let sender = orders.sender().open()?;
 //!
-//! let receipt = producer.send("order 1")?;
-//! println!("stored at {:?}", receipt.wait()?);
+//! println!("stored at {}", sender.store("order 1")?);
 //!
-//! let message = consumer.recv_message()?;
-//! assert_eq!(message.payload(), b"order 1");
-//! message.ack();
+//! for message in consumer.messages().take(1) {
+//!     let message = message?;
+//!     assert_eq!(message.payload(), b"order 1");
+//!     message.ack();
+//! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -36,13 +37,13 @@
 //! | [`Engine`] | Owns the threads and the data directory | [`Builder::open`] |
 //! | [`Topic`] | A named, ordered log of messages | [`Engine::topic`] |
 //! | [`Policy`] | A topic's retention, rates, quotas and dead letters | [`Topic::update_policy`] |
-//! | [`Producer`] | Sends to a topic | [`Topic::producer`] |
+//! | [`Sender`] | Sends to a topic, from any thread or task | [`Topic::sender`] |
 //! | [`Message`] | A payload with a key, properties or a delay | [`Message::new`] |
-//! | [`Receipt`] | Confirms that a send is stored | [`Producer::send`] |
+//! | [`Receipt`] | Confirms that a send is stored | [`Sender::send`] |
 //! | [`SubscribeBuilder`] | Sets a consumer's [subscription type](SubscriptionKind), permits and backoff | [`Topic::subscribe`] |
 //! | [`Consumer`] | Receives from a subscription | [`SubscribeBuilder::open`] |
 //! | [`SharedConsumer`] | The same for a pool of threads or tasks | [`SubscribeBuilder::open_shared`] |
-//! | [`ReceivedMessage`] | One message, to ack or nack | [`Consumer::recv_message`] |
+//! | [`ReceivedMessage`] | One message, to ack or nack | [`Consumer::messages`] |
 //! | [`Delivery`] | The same for a whole batch, which is faster | [`Consumer::recv`] |
 //! | [`Reader`] | Replays a topic without a durable subscription | [`Topic::reader`] |
 //!
@@ -50,7 +51,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | send from several threads or tasks | [`SharedProducer`] |
+//! | send batches, or with sequence ids or exclusive access | [`Producer`] |
 //! | run jobs on threads or tasks, with retries | [`Topic::workers`] |
 //! | send and receive in async code | [the async methods](threading#blocking-and-async-calls) |
 //! | wait on several consumers | [`Select`] |
@@ -89,7 +90,8 @@
 //!
 //! # Feature flags
 //!
-//! - `stream`: implements `futures_core::Stream` for [`Consumer`] and [`PartitionedConsumer`].
+//! - `stream`: implements `futures_core::Stream` for [`receiving::MessageStream`], [`Consumer`] and
+//!   [`PartitionedConsumer`].
 //! - `server`: the module `server`, which serves the engine to Pulsar clients and over HTTP.
 //! - `cluster`: the module `cluster`, which runs two engines as an active/standby pair.
 //! - `usdt`: probes for bpftrace and perf.

@@ -236,7 +236,9 @@ fn a_request_is_answered_only_in_the_parent() {
     let mut shared = topic.producer().open_shared().unwrap();
     let pending = shared.producer().unwrap().send_request("x", LONG).unwrap();
     let request = consumer.recv_message().unwrap();
+    let sender = topic.sender().open().unwrap();
     let (mut pending, ..) = with_fork((pending, shared, consumer), |it| {
+        assert_forked(sender.store("x"));
         let (mut pending, mut shared, consumer) = it;
         assert!(!request.reply("child"));
         assert_forked(pending.wait());

@@ -171,7 +171,8 @@ fn sent(durability: Durability) -> Counted {
                 .for_each(|it| it.unwrap().ack());
         }
     };
-    transfer();
+    // The topic's blocks grow to their full size and number.
+    (0..3).for_each(|_| transfer());
     ALLOCATOR.arm();
     transfer();
     ALLOCATOR.disarm()

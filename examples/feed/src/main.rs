@@ -13,7 +13,7 @@ use std::error::Error;
 use std::ops::Range;
 use std::thread;
 
-use pelton::{Consumer, Engine, Message, Producer, RecvError};
+use pelton::{Consumer, Engine, Message, Sender};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -29,22 +29,19 @@ struct Board {
 }
 
 /// Quotes each price for one symbol after the other. So prices only rise.
-fn publish(producer: &mut Producer, prices: Range<u64>) -> Result<()> {
+fn publish(sender: &Sender, prices: Range<u64>) -> Result<()> {
     for price in prices {
         let symbol = format!("SYM{}", price % SYMBOLS);
-        producer.send_message(Message::new(&price.to_le_bytes()).key(symbol.as_bytes()))?;
+        sender.send(Message::new(&price.to_le_bytes()).key(symbol.as_bytes()))?;
     }
-    Ok(producer.flush()?)
+    Ok(sender.flush()?)
 }
 
 /// Receives until the feed ends.
 fn follow(mut consumer: Consumer) -> Result<Board> {
     let mut board = Board::default();
-    loop {
-        let quote = match consumer.recv_message() {
-            Err(RecvError::EndOfTopic { .. }) => return Ok(board),
-            received => received?,
-        };
+    for quote in consumer.messages() {
+        let quote = quote?;
         board.received += 1;
         board.missed += quote.missed();
         let price = u64::from_le_bytes(quote.payload().try_into()?);
@@ -54,6 +51,7 @@ fn follow(mut consumer: Consumer) -> Result<Board> {
         }
         quote.ack();
     }
+    Ok(board)
 }
 
 /// Returns the boards of the recorder, the screen and the trader.
@@ -67,12 +65,12 @@ fn run() -> Result<[Board; 3]> {
     // It receives nothing until the end, and still holds up nobody.
     let screen = quotes.subscribe("screen").keep_newest(1_000).open()?;
 
-    let mut producer = quotes.producer().open()?;
-    publish(&mut producer, 0..QUOTES / 2)?;
+    let sender = quotes.sender().open()?;
+    publish(&sender, 0..QUOTES / 2)?;
     // It gets the latest quote of each symbol, and then every new one.
     let trader = quotes.subscribe("trader").read_compacted().open()?;
     let trader = thread::spawn(|| follow(trader));
-    publish(&mut producer, QUOTES / 2..QUOTES)?;
+    publish(&sender, QUOTES / 2..QUOTES)?;
     quotes.terminate()?;
 
     let [recorder, trader] =

@@ -43,7 +43,7 @@ fn run() -> Result {
         .shards(1)
         .segment_bytes(1 << 20)
         .open()?;
-    let mut queues = QUEUES
+    let queues = QUEUES
         .iter()
         .map(|name| Queue::open(&engine, name))
         .collect::<Result<Vec<_>>>()?;
@@ -57,7 +57,7 @@ fn run() -> Result {
     );
 
     for line in std::io::stdin().lines() {
-        match execute(&line?, &mut queues) {
+        match execute(&line?, &queues) {
             Ok(answer) => println!("{answer}"),
             Err(error) => println!("error {error}"),
         }
@@ -79,7 +79,7 @@ fn run() -> Result {
     }
 }
 
-fn execute(line: &str, queues: &mut [Queue]) -> Result<String> {
+fn execute(line: &str, queues: &[Queue]) -> Result<String> {
     let find = |name| {
         QUEUES
             .iter()
@@ -90,16 +90,16 @@ fn execute(line: &str, queues: &mut [Queue]) -> Result<String> {
         ["add", queue, delay_ms, id, task] => {
             let delay_ms = delay_ms.parse().or(Err("DELAY_MS must be a number"))?;
             let receipt = queues[find(queue)?].add(id, task, Duration::from_millis(delay_ms))?;
-            let Position { ledger, entry } = receipt.wait()?;
+            let position = receipt.wait()?;
             let outcome = if receipt.is_duplicate() {
                 "duplicate"
             } else {
                 "queued"
             };
-            Ok(format!("{outcome} {id} {ledger}:{entry}"))
+            Ok(format!("{outcome} {id} {position}"))
         }
         ["cancel", queue, text] => {
-            let position = parse_position(text).ok_or("POSITION must be LEDGER:ENTRY")?;
+            let position: Position = text.parse().or(Err("POSITION must be LEDGER:ENTRY"))?;
             Ok(format!(
                 "cancel {text} {:?}",
                 queues[find(queue)?].cancel(position)?
@@ -107,12 +107,4 @@ fn execute(line: &str, queues: &mut [Queue]) -> Result<String> {
         }
         _ => Err("use `add QUEUE DELAY_MS ID TASK` or `cancel QUEUE POSITION`".into()),
     }
-}
-
-fn parse_position(text: &str) -> Option<Position> {
-    let (ledger, entry) = text.split_once(':')?;
-    Some(Position {
-        ledger: ledger.parse().ok()?,
-        entry: entry.parse().ok()?,
-    })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pelton::{
-    Backoff, Cancellation, DeadLetter, Engine, Message, Policy, Position, Producer, Receipt,
+    Backoff, Cancellation, DeadLetter, Engine, Message, Policy, Position, Receipt, Sender,
     SharedConsumer, Topic,
 };
 
@@ -16,7 +16,7 @@ pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Queue {
     topic: Topic,
-    producer: Producer,
+    sender: Sender,
 }
 
 impl Queue {
@@ -37,8 +37,8 @@ impl Queue {
             ..Policy::default()
         })?;
         topic.set_id_window(Duration::from_hours(24), 100_000)?;
-        let producer = topic.producer().open()?;
-        Ok(Queue { topic, producer })
+        let sender = topic.sender().open()?;
+        Ok(Queue { topic, sender })
     }
 
     pub(crate) fn subscribe(&self) -> Result<SharedConsumer> {
@@ -47,7 +47,7 @@ impl Queue {
     }
 
     /// A client that got no answer can repeat this, because the id keeps the job from being stored twice.
-    pub(crate) fn add(&mut self, id: &str, task: &str, delay: Duration) -> Result<Receipt> {
+    pub(crate) fn add(&self, id: &str, task: &str, delay: Duration) -> Result<Receipt> {
         // Consumers do not see an id, so it is also the key.
         let mut job = Message::new(task.as_bytes())
             .id(id.as_bytes())
@@ -55,7 +55,7 @@ impl Queue {
         if !delay.is_zero() {
             job = job.deliver_after(delay);
         }
-        Ok(self.producer.send_message(job)?)
+        Ok(self.sender.send(job)?)
     }
 
     pub(crate) fn cancel(&self, position: Position) -> Result<Cancellation> {

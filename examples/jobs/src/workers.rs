@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use pelton::{Consumer, Delivery, Select, SharedConsumer};
+use pelton::{Consumer, ReceivedMessage, Select, SharedConsumer};
 
 use crate::queue::ACK_TIMEOUT;
 
@@ -11,9 +11,9 @@ const THREADS: usize = 4;
 
 /// Starts the workers, given one pool for each priority. With a single topic, `Topic::workers` would do.
 pub(crate) fn start(pools: Vec<SharedConsumer>) {
-    for mut pools in std::iter::repeat_n(pools, THREADS) {
+    for pools in std::iter::repeat_n(pools, THREADS) {
         thread::spawn(move || {
-            while let Ok((_, job)) = Select::biased().recv(&mut pools) {
+            for (_, job) in Select::biased().messages(pools).flatten() {
                 if perform(&job) {
                     report("done", job);
                 } else {
@@ -25,7 +25,7 @@ pub(crate) fn start(pools: Vec<SharedConsumer>) {
 }
 
 /// Returns whether the job has succeeded.
-fn perform(job: &Delivery) -> bool {
+fn perform(job: &ReceivedMessage) -> bool {
     match &*String::from_utf8_lossy(job.payload()) {
         "abort" => std::process::abort(),
         // Nothing can stop a thread, so each attempt costs a worker until the next restart.
@@ -44,14 +44,14 @@ fn perform(job: &Delivery) -> bool {
 
 pub(crate) fn report_dead_letters(mut consumer: Consumer) {
     thread::spawn(move || {
-        while let Ok(letter) = consumer.recv() {
+        for letter in consumer.messages().flatten() {
             report("dead", letter);
         }
     });
 }
 
 /// The ack comes last, so a crash can repeat the line but cannot lose it.
-fn report(outcome: &str, job: Delivery) {
+fn report(outcome: &str, job: ReceivedMessage) {
     println!(
         "{outcome} {}",
         String::from_utf8_lossy(job.key().unwrap_or_default())

@@ -17,10 +17,10 @@ use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use pelton::server::Server;
-use pelton::{Consumer, Engine, InitialPosition, Producer, RecvError, SubscriptionKind};
+use pelton::{Consumer, Engine, InitialPosition, RecvError, Sender, SubscriptionKind};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -30,7 +30,7 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
 
 struct App {
     engine: Engine,
-    orders: Mutex<Producer>,
+    orders: Sender,
 }
 
 #[tokio::main]
@@ -51,6 +51,7 @@ async fn main() -> Result<(), Error> {
         .begin_create_subscription("mailer", InitialPosition::Earliest)
         .await?;
 
+    let invoices = invoices.sender().begin().await?;
     let (stop, stopping) = watch::channel(());
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
@@ -59,12 +60,15 @@ async fn main() -> Result<(), Error> {
             .kind(SubscriptionKind::Shared)
             .window(16)
             .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60));
-        let (queue, invoices) = (queue.begin().await?, invoices.producer().begin().await?);
-        workers.spawn(work(queue, invoices, stopping.clone()));
+        workers.spawn(work(
+            queue.begin().await?,
+            invoices.clone(),
+            stopping.clone(),
+        ));
     }
 
     let server = Server::builder().pulsar(pulsar).start(&engine)?;
-    let orders = Mutex::new(orders.producer().begin().await?);
+    let orders = orders.sender().begin().await?;
     let app = Arc::new(App { engine, orders });
     let routes = Router::new()
         .route("/orders", post(place_order))
@@ -98,9 +102,11 @@ async fn main() -> Result<(), Error> {
 
 /// Responds once the order is synced to disk.
 async fn place_order(State(app): State<Arc<App>>, order: Bytes) -> Result<StatusCode, Failure> {
-    // The lock is not held during the sync, so concurrent orders share one.
-    let receipt = app.orders.lock().await.send_async(&order[..]).await;
-    receipt.map_err(unavailable)?.await.map_err(unavailable)?;
+    // Concurrent orders share a sync.
+    app.orders
+        .store_async(&order[..])
+        .await
+        .map_err(unavailable)?;
     Ok(StatusCode::ACCEPTED)
 }
 
@@ -118,28 +124,29 @@ fn unavailable(error: impl std::error::Error) -> Failure {
 
 /// Bills orders until `stopping` closes.
 async fn work(
-    mut queue: Consumer,
-    mut invoices: Producer,
+    queue: Consumer,
+    invoices: Sender,
     mut stopping: watch::Receiver<()>,
 ) -> Result<(), Error> {
+    let mut orders = queue.into_message_stream();
     loop {
         // Receiving is cancel safe, so the branch that loses takes no order with it.
         let received = tokio::select! {
             _ = stopping.changed() => return Ok(()),
-            received = queue.recv_message_async() => received,
+            received = orders.next() => received,
         };
         let order = match received {
             // Clients can send orders too, and one of those may be encrypted.
-            Err(error @ RecvError::Undecodable { .. }) => {
+            Some(Err(error @ RecvError::Undecodable { .. })) => {
                 eprintln!("{error}");
                 continue;
             }
-            received => received?,
+            Some(received) => received?,
+            None => return Ok(()),
         };
         let invoice = [b"invoice for ", order.payload()].concat();
         // The ack follows the receipt, so a crash can repeat an invoice but cannot lose one.
-        let stored = async { Ok::<_, Error>(invoices.send_async(&invoice[..]).await?.await?) };
-        match stored.await {
+        match invoices.store_async(&invoice).await {
             Ok(_) => order.ack(),
             Err(error) => {
                 eprintln!("{error}");

@@ -9,7 +9,7 @@ use super::queue::{PerThread, Queue, Receiver, Receivers, Sender, in_turn};
 use super::row::{Reading, Row};
 use super::setup::Setup;
 use super::topics::Feature;
-use super::{Result, atomic, feed, peers, pools, topics};
+use super::{Result, atomic, feed, peers, pools, senders, topics};
 
 /// The message size in the scenes of features.
 const BYTES: usize = 128;
@@ -42,6 +42,7 @@ pub fn rows() -> Vec<Row> {
         pipeline::<InOrder<64>>("exactly_once.wake", WAKE, 3, true),
         pipeline::<Sum>("four_stages.stream", STREAM, 4, false),
     ]);
+    rows.extend(senders::rows());
     rows.extend(pools::rows());
     rows.push(feed::row());
     rows.extend(atomic::rows());

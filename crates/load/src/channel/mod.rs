@@ -19,6 +19,7 @@ mod queue;
 mod recipe;
 mod row;
 pub(crate) mod scenario;
+mod senders;
 mod setup;
 mod table;
 pub mod tail;

@@ -6,7 +6,7 @@ use std::mem;
 use std::time::Duration;
 
 use pelton::workers::{Stop, Workers};
-use pelton::{Engine, InitialPosition, Message, Producer, Receipt, Topic};
+use pelton::{Engine, InitialPosition, Message, Receipt, Topic};
 
 use super::Result;
 use super::checks::Record;
@@ -15,17 +15,16 @@ use super::queue::{Padded, Queue, Receivers, Sender, Task, per_thread};
 /// The recipe's concurrency, which its peer gets too.
 pub(super) const WORKERS: usize = 4;
 
-#[expect(unused_mut, reason = "the recipe goes on to send")]
-fn open_topic(engine: &Engine) -> Result<(Topic, Producer)> {
+fn open_topic(engine: &Engine) -> Result<(Topic, pelton::Sender)> {
     let jobs = engine.topic("jobs").open()?; // recipe
     jobs.create_subscription("workers", InitialPosition::Earliest)?; // recipe
-    let mut producer = jobs.producer().open()?; // recipe
-    Ok((jobs, producer))
+    let sender = jobs.sender().open()?; // recipe
+    Ok((jobs, sender))
 }
 
 #[inline(always)]
-fn send(producer: &mut Producer, payload: &[u8], id: &[u8]) -> Result<Receipt> {
-    let receipt = producer.send_message(Message::new(payload).id(id))?; // recipe
+fn send(sender: &pelton::Sender, payload: &[u8], id: &[u8]) -> Result<Receipt> {
+    let receipt = sender.send(Message::new(payload).id(id))?; // recipe
     Ok(receipt)
 }
 
@@ -45,20 +44,20 @@ fn work(
 }
 
 pub(super) fn open(engine: &Engine) -> Result<Queue<JobSender, JobWorkers>> {
-    let (jobs, producer) = open_topic(engine)?;
+    let (jobs, sender) = open_topic(engine)?;
     Ok(Queue {
-        senders: per_thread([JobSender(producer)]),
+        senders: per_thread([JobSender(sender)]),
         receivers: JobWorkers(Some(open_workers(&jobs)?)),
     })
 }
 
 /// Gives each job its sequence number as its id.
-pub(super) struct JobSender(Producer);
+pub(super) struct JobSender(pelton::Sender);
 
 impl<const BYTES: usize> Sender<BYTES> for JobSender {
     #[inline(always)]
     fn send(&mut self, job: [u8; BYTES]) -> Result<()> {
-        send(&mut self.0, &job, &job[..8]).map(drop)
+        send(&self.0, &job, &job[..8]).map(drop)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Claims, requests and replies, and the limits of a message.
 //!
+//! Most programs need only a [`Sender`], which any thread or task can use.
+//!
 //! A [`Producer`] has a method for each thing that it can send, and for each way to wait while its
 //! queue is full:
 //!

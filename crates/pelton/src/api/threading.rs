@@ -10,9 +10,9 @@
 //! producer straight to the consumers, within limits that the shard has set, and the shard accounts
 //! for it afterwards.
 //!
-//! - [`Engine`] and [`Topic`] can be shared between threads.
-//! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread, or clone a
-//!   [`SharedProducer`] or a [`SharedConsumer`].
+//! - [`Engine`], [`Topic`] and [`Sender`] can be shared between threads.
+//! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread, or use a
+//!   [`Sender`] and clones of a [`SharedConsumer`].
 //! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
 //!
 //! ## Forks

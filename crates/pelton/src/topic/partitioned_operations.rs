@@ -43,7 +43,7 @@ impl PartitionedTopic {
         })
     }
 
-    /// Calls [`Topic::set_paused`] on every partition that exists now.
+    /// Calls [`Topic::set_paused`] on every partition.
     ///
     /// # Errors
     /// Returns the first error. Other partitions may have changed, and the call can be repeated.

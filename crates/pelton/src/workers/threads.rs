@@ -17,7 +17,7 @@ impl Workers {
     /// Starts a thread for each worker, and blocks until they have [stopped](Workers#stopping).
     ///
     /// Each thread calls its own clone of `work`, so that can own a
-    /// [`SharedProducer`](crate::SharedProducer) or a buffer. It cannot borrow, because a thread
+    /// [`Sender`](crate::Sender) or a buffer. It cannot borrow, because a thread
     /// that hangs is left behind after the grace period.
     ///
     /// # Errors

@@ -57,23 +57,34 @@ topic.update_policy(|policy| policy.dispatch_rate = DispatchRate::messages_per_s
 }
 
 ("docs/EMBEDDING.md", 2) => {
+let sender = topic.sender().open()?;
+let position = sender.store("order 1")?;
+sender.send(Message::from("order 2").key(b"ann"))?;
+sender.flush()?;
+}
+
+("docs/EMBEDDING.md", 3) => {
 let mut claim = producer.claim(64)?;
 let written = encode(&order, claim.payload_mut());
 claim.truncate(written);
 claim.commit();
 }
 
-("docs/EMBEDDING.md", 3) => {
+("docs/EMBEDDING.md", 4) => {
 let mut consumer = topic
     .subscribe("billing")
     .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60))
     .open()?;
-let message = consumer.recv_message()?;
-bill(message.payload())?; // an early return retries after 100 ms, 200 ms, 400 ms...
-message.ack();
+for message in consumer.messages() {
+    let message = message?;
+    match bill(message.payload()) {
+        Ok(()) => message.ack(),
+        Err(_) => message.nack(), // retries after 100 ms, 200 ms, 400 ms...
+    }
+}
 }
 
-("docs/EMBEDDING.md", 4) => {
+("docs/EMBEDDING.md", 5) => {
 let mut claim = producer.claim(size_of::<Order>())?;
 *Order::mut_from_bytes(claim.payload_mut()).unwrap() = Order { id: 7, cents: 1999 };
 claim.commit();
@@ -82,7 +93,7 @@ let message = consumer.recv_message()?;
 let order = Order::ref_from_bytes(message.payload()); // checks the size and the alignment
 }
 
-("docs/EMBEDDING.md", 5) => {
+("docs/EMBEDDING.md", 6) => {
 let reply = producer.request("item 7", Duration::from_secs(1))?;
 println!("{:?}", reply.payload());
 
@@ -92,34 +103,39 @@ request.reply(price_of(request.payload()));
 request.ack();
 }
 
-("docs/EMBEDDING.md", 6) => {
+("docs/EMBEDDING.md", 7) => {
 let engine = Engine::builder(dir).memory_limit(256 << 20).open()?;
 for shard in engine.memory()? {
     println!("{} of {} bytes, {} in the backlog", shard.total(), shard.limit, shard.backlog);
 }
 }
 
-("docs/EMBEDDING.md", 7) => {
+("docs/EMBEDDING.md", 8) => {
 let engine = Engine::builder("orders.data").mapped_tail(true).open()?;
 let topic = engine.topic("orders").durability(Durability::Written).open()?;
 }
 
-("docs/EMBEDDING.md", 8) => {
-let position = producer.send_async("order 1").await?.await?;
-}
-
 ("docs/EMBEDDING.md", 9) => {
-poll.registry().register(&mut SourceFd(&driver.as_raw_fd()), ENGINE, Interest::READABLE)?;
-loop {
-    poll.poll(&mut ready, None)?;
-    driver.run_once(); // work that remains raises another event
-    while let Some(delivery) = consumer.try_recv()? {
-        delivery.ack();
-    }
+let position = sender.store_async("order 1").await?;
+
+let mut messages = consumer.into_message_stream();
+while let Some(message) = messages.next().await {
+    process(message?);
 }
 }
 
 ("docs/EMBEDDING.md", 10) => {
+poll.registry().register(&mut SourceFd(&driver.as_raw_fd()), ENGINE, Interest::READABLE)?;
+loop {
+    poll.poll(&mut ready, None)?;
+    driver.run_once(); // work that remains raises another event
+    while let Some(message) = consumer.try_recv_message()? {
+        process(message);
+    }
+}
+}
+
+("docs/EMBEDDING.md", 11) => {
 let metrics = engine.metrics()?;
 let page = metrics.to_prometheus(); // serve it as pelton::stats::PROMETHEUS_CONTENT_TYPE
 let interval = metrics.merged().since(&earlier);
@@ -191,11 +207,11 @@ topic.update_policy(|policy| policy.message_ttl_seconds = 3600)?;
 ("docs/RECIPES.md", 1) => {
 let jobs = engine.topic("jobs").open()?;
 jobs.create_subscription("workers", InitialPosition::Earliest)?;
-let mut producer = jobs.producer().open()?;
+let sender = jobs.sender().open()?;
 }
 
 ("docs/RECIPES.md", 2) => {
-let receipt = producer.send_message(Message::new(payload).id(id))?;
+let receipt = sender.send(Message::new(payload).id(id))?;
 }
 
 ("docs/RECIPES.md", 3) => {
@@ -205,7 +221,7 @@ workers.run(stop, move |job| run(job.payload()))?;
 
 ("docs/RECIPES.md", 4) => {
 let job = Message::new(b"remind customer 7").id(b"reminder-7").deliver_after(Duration::from_secs(3_600));
-let position = producer.send_message(job)?.wait()?;
+let position = sender.store(job)?;
 jobs.cancel("workers", position)?;
 }
 
@@ -216,24 +232,29 @@ engine.topic("jobs-workers-DLQ").open()?.return_dead_letters("dlq", Letters::All
 ("docs/RECIPES.md", 6) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
-let mut producer = quotes.producer().open()?;
-producer.send_message(Message::new(b"101.5").key(b"ACME"))?;
+let sender = quotes.sender().open()?;
+sender.send(Message::new(b"101.5").key(b"ACME"))?;
 }
 
 ("docs/RECIPES.md", 7) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
-    let quote = consumer.recv_message()?;
-    if quote.missed() > 0 {
-        board.clear(); // a symbol may have been deleted meanwhile
-        consumer.seek(InitialPosition::Earliest)?;
-        continue;
+    for quote in consumer.messages() {
+        let quote = quote?;
+        if quote.missed() > 0 {
+            break;
+        }
+        match quote.payload() {
+            [] => board.remove(quote.key()), // an empty payload deletes the symbol
+            price => board.set(quote.key(), price),
+        }
+        quote.ack();
     }
-    match quote.payload() {
-        [] => board.remove(quote.key()), // an empty payload deletes the symbol
-        price => board.set(quote.key(), price),
+    if consumer.reached_end() {
+        break;
     }
-    quote.ack();
+    board.clear(); // a symbol may have been deleted meanwhile
+    consumer.seek(InitialPosition::Earliest)?;
 }
 }
 
@@ -260,6 +281,37 @@ if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
+}
+
+("docs/RECIPES.md", 11) => {
+let topic = engine.topic("work").durability(Durability::Memory).open()?;
+topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
+let mut consumer = topic.subscribe("main").open()?;
+let sender = topic.sender().open()?;
+
+// In any number of threads:
+sender.send(payload)?;
+
+// Once they are done:
+sender.flush()?;
+topic.terminate()?;
+
+// Meanwhile, in the receiving thread:
+for message in consumer.messages() {
+    let message = message?;
+    run(message.payload())?;
+    message.ack();
+}
+}
+
+("docs/RECIPES.md", 12) => {
+let jobs = engine.topic("jobs").open_partitioned(1)?;
+let workers = jobs.workers("workers").concurrency(4).open()?;
+let sender = jobs.sender().open()?;
+}
+
+("docs/RECIPES.md", 13) => {
+let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 
 ("docs/SERVING.md", 1) => {

@@ -58,7 +58,7 @@ const ENGINE: Token = Token(0);
 
 async fn blocks() -> Outcome {
     let (engine, dir, topic): (Engine, &Path, Topic) = given();
-    let (mut producer, mut consumer): (Producer, Consumer) = given();
+    let (sender, mut producer, mut consumer): (Sender, Producer, Consumer) = given();
     let (mut driver, mut poll, mut ready): (Driver, Poll, Events) = given();
     let [orders, checked, priced, prices]: [Topic; 4] = given();
     let [transfers, debits, credits]: [Topic; 3] = given();

@@ -1,6 +1,10 @@
 // One sender for many threads. wrapper.cpp has a partitioned one.
 #include <pthread.h>
 
+#ifdef __SANITIZE_ADDRESS__
+#include <sanitizer/lsan_interface.h>
+#endif
+
 #include "check.h"
 
 enum { THREADS = 4, ROUNDS = 3, SENDS = 100 };
@@ -15,6 +19,17 @@ static void send_some(void *message) {
                               &error));
         ((uint8_t *)message)[1]++;
     }
+}
+
+// glibc never frees its record of a thread-local variable that is first used this late.
+static void send_at_exit(void *message) {
+#ifdef __SANITIZE_ADDRESS__
+    __lsan_disable();
+    send_some(message);
+    __lsan_enable();
+#else
+    send_some(message);
+#endif
 }
 
 static void *send_now_and_at_exit(void *message) {
@@ -71,7 +86,7 @@ int main(void) {
         properties_arrive(q, count);
     }
     // The library has its key by now, so this destructor runs after the first call of that one.
-    CHECK(pthread_key_create(&last_words, send_some) == 0);
+    CHECK(pthread_key_create(&last_words, send_at_exit) == 0);
     for (int round = 0; round < ROUNDS; round++) {
         each_thread_keeps_its_order_until_it_has_ended(q);
     }

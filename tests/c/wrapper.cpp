@@ -2,6 +2,7 @@
 #include <cassert>
 #include <cstring>
 #include <filesystem>
+#include <sched.h>
 #include <type_traits>
 
 #include <pelton.hpp>
@@ -178,8 +179,8 @@ void a_sender_reaches_every_partition(const pelton::Engine &engine) {
 }
 
 void a_prepared_engine_takes_a_reserve() {
-    const auto engine =
-        pelton::Engine::in_memory({.more = {{"prepare", "true"}, {"lock_memory", "false"}}});
+    const auto engine = pelton::Engine::in_memory(
+        {.prepare = true, .lock_memory = true, .helper_cpus = std::to_string(sched_getcpu())});
     const auto topic = engine.topic("ticks");
     topic.reserve(1 << 20);
     assert(throws(PELTON_INVALID, "reserv", [&] { topic.reserve(1ULL << 40); }));

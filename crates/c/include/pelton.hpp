@@ -113,6 +113,10 @@ struct EngineOptions {
     std::optional<bool> control{};
     std::optional<std::string> control_path{};
     std::optional<bool> flight_recorder{};
+    std::optional<bool> prepare{};
+    std::optional<bool> lock_memory{};
+    // A list, such as "0,1".
+    std::optional<std::string> helper_cpus{};
     Options more{};
 };
 
@@ -261,6 +265,9 @@ inline Options by_name(const EngineOptions &options) {
     add(all, "control", options.control);
     add(all, "control", options.control_path);
     add(all, "flight_recorder", options.flight_recorder);
+    add(all, "prepare", options.prepare);
+    add(all, "lock_memory", options.lock_memory);
+    add(all, "helper_cpus", options.helper_cpus);
     return all;
 }
 

@@ -24,6 +24,7 @@ pub(crate) const ENGINE: &Table<Builder> = &[
     ("disk", |b, v| Ok(b.disk(one_of(v, DISKS)?))),
     ("entry_bytes_max", |b, v| Ok(b.entry_bytes_max(size(v)?))),
     ("flight_recorder", |b, v| Ok(b.flight_recorder(boolean(v)?))),
+    ("helper_cpus", |b, v| Ok(b.helper_cpus(list(v, number)?))),
     ("idle", |b, v| Ok(b.idle(idle(v)?))),
     ("lock_memory", |b, v| Ok(b.lock_memory(boolean(v)?))),
     ("log_bytes", |b, v| Ok(b.log_bytes(size(v)?))),

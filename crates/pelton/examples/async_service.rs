@@ -54,14 +54,16 @@ async fn run(engine: &Engine, hangs: bool) -> Result<(), BoxError> {
     let work = move |job| work(job, hangs);
     let running = tokio::spawn(workers.begin().await?.run_async(stop, work));
 
-    let mut producer = jobs.producer().begin().await?;
+    // Any task could use a clone of this.
+    let sender = jobs.sender().begin().await?;
     for job in 0..JOBS {
         let invoice = format!("invoice {job}");
         let customer = format!("customer {}", job % CUSTOMERS);
         let message = Message::new(invoice.as_bytes()).key(customer.as_bytes());
-        producer.send_message_async(message).await?; // waits while the queue is full
+        // This task stays on one thread. One that can move keeps its order with `store_async`.
+        sender.send_async(message).await?; // waits while the queue is full
     }
-    producer.flush_async().await?; // every job is on disk
+    sender.flush_async().await?; // every job is on disk
     if hangs {
         println!("running until Ctrl-C; look inside with `pelton top --dir DIR`");
     } else {

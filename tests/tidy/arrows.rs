@@ -31,6 +31,7 @@ const ALLOWED: [(&str, &[&str]); 22] = [
         &[
             "pelton",
             "pelton-client",
+            "pelton-control",
             "pelton-metrics",
             "pelton-sys",
             "pelton-wire",

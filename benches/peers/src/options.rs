@@ -39,7 +39,7 @@ pub struct Options {
     pub scenes: Option<Vec<String>>,
 
     /// Measures latency up to p99.99 beside Aeron and Chronicle Queue. A name is a row (mapped+prepared+scrape)
-    /// or a group: targets, rust (the same without Java), disturbed or settings (default: targets disturbed)
+    /// or a group: targets, rust (the same without Java), disturbed, settings or top (default: targets disturbed)
     #[arg(long, value_name = "NAME", num_args = 0.., group = "in_rounds", conflicts_with_all = NOT_FOR_SCENES)]
     #[arg(conflicts_with_all = ["uses", "pelton_only"])]
     pub tail: Option<Vec<String>>,

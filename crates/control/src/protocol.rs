@@ -64,6 +64,15 @@ pub enum Request {
 }
 
 impl Request {
+    /// Returns what `pelton top` asks for at each update.
+    #[must_use]
+    pub fn top(search: &str) -> Request {
+        Request::Overview {
+            search: search.to_owned(),
+            limit: 500,
+        }
+    }
+
     /// Returns the bytes to send.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

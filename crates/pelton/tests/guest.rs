@@ -45,14 +45,17 @@ fn threads() {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Opens an engine that has shards, disk threads, a balancer, a trace writer and the log's thread.
+/// Opens an engine that has shards, disk threads, a balancer, a trace writer, a control socket and the
+/// log's thread.
 fn open_with_all_threads() -> (Engine, TempDir) {
     open_configured(|builder| builder)
 }
 
 fn open_configured(configure: impl FnOnce(Builder) -> Builder) -> (Engine, TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    let builder = Engine::builder(dir.path().join("data")).shards(2);
+    let builder = Engine::builder(dir.path().join("data"))
+        .shards(2)
+        .control(true);
     let builder = builder.trace_stalls(dir.path().join("traces"), Duration::from_secs(3_600));
     let engine = configure(builder).open().unwrap();
     engine.topic("t").open().unwrap();
@@ -179,7 +182,7 @@ fn helper_cpus_confine_every_thread_but_the_shards() {
         }
     }
     for name in [
-        "commit", "io-0", "meta", "collect", "balance", "trace", "log",
+        "commit", "io-0", "meta", "collect", "balance", "trace", "log", "control",
     ] {
         assert!(confined.contains(&format!("pelton-{name}")), "{confined:?}");
     }

@@ -110,7 +110,8 @@ impl Engine {
             }
             Reserved::At(path, listener) => (path, Ok(*listener)),
         };
-        let listening = listener.and_then(|it| it.serve(self.control_target()));
+        let serve = || listener?.serve(self.control_target());
+        let listening = self.runtime.helpers().scope(serve);
         let runtime = Arc::get_mut(&mut self.runtime).expect("the engine is new");
         runtime.attach(listening.map_err(failed(&path))?);
         Ok(())

@@ -35,7 +35,7 @@ const PAUSE_FACTOR: u32 = 4;
 pub(crate) fn run(args: &Top) -> Result<(), CliError> {
     let source = Source::new(&args.common.source)?;
     let search = args.search.clone().unwrap_or_default();
-    let first = source.call(&request(&search))?;
+    let first = source.call(&Request::top(&search))?;
     if args.common.json {
         return print(&json_line(first));
     }
@@ -56,13 +56,6 @@ pub(crate) fn run(args: &Top) -> Result<(), CliError> {
     result.map_err(|error| CliError::Failed(format!("using the terminal failed: {error}")))
 }
 
-fn request(search: &str) -> Request {
-    Request::Overview {
-        search: search.to_owned(),
-        limit: 500,
-    }
-}
-
 fn poll(
     source: &Source,
     mut search: String,
@@ -79,7 +72,9 @@ fn poll(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         let start_ns = clock.now_ns();
-        let update = source.get(&request(&search)).map_err(CliError::into_line);
+        let update = source
+            .get(&Request::top(&search))
+            .map_err(CliError::into_line);
         took = Duration::from_nanos(if update.is_ok() {
             clock.now_ns() - start_ns
         } else {

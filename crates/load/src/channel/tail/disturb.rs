@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use pelton::{Clock, Engine, InitialPosition, Topic};
+use pelton_control::Client;
+use pelton_control::protocol::Request;
+use pelton_control::report::overview::Overview;
 
 use super::spinning::BYTES;
 use crate::channel::Result;
@@ -21,6 +24,7 @@ pub(super) enum Disturbance {
     Clients,
     Replay,
     Backup,
+    Top,
 }
 
 impl Disturbance {
@@ -35,6 +39,7 @@ impl Disturbance {
             Disturbance::Clients => ("visit", Some(Duration::from_millis(100))),
             Disturbance::Replay => ("replay", None),
             Disturbance::Backup => ("backup", None),
+            Disturbance::Top => ("update", Some(Duration::from_secs(1))),
         }
     }
 }
@@ -47,6 +52,7 @@ pub(super) struct Disturber<'a> {
     pub(super) delay: Duration,
     pub(super) history_messages: u64,
     pub(super) backup_dir: PathBuf,
+    pub(super) control: Client,
 }
 
 impl Disturber<'_> {
@@ -58,6 +64,10 @@ impl Disturber<'_> {
     ) -> Result<String> {
         if all.iter().any(|it| it.needs_history()) {
             self.write_history()?;
+        }
+        if all.contains(&Disturbance::Top) {
+            // The first update waits for a second sample, which would distort the mean.
+            self.once(Disturbance::Top)?;
         }
         let (running, ended) = bounded(0);
         let (mut running, ended) = (Some(running), &ended);
@@ -127,6 +137,10 @@ impl Disturber<'_> {
                 InOrder::verify(&[check], &[self.history_messages])?;
             }
             Disturbance::Backup => _ = self.engine.backup(&self.backup_dir)?,
+            Disturbance::Top => {
+                let json = self.control.call(&Request::top(""))?;
+                serde_json::from_str::<Overview>(&json)?;
+            }
         }
         Ok(())
     }

@@ -62,6 +62,7 @@ const CHANGES: &[(&str, Change)] = &[
     ("clients", Change::Disturb(Disturbance::Clients)),
     ("replay", Change::Disturb(Disturbance::Replay)),
     ("backup", Change::Disturb(Disturbance::Backup)),
+    ("top", Change::Disturb(Disturbance::Top)),
 ];
 
 const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle mapped mapped+prepared \
@@ -70,6 +71,8 @@ const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle mappe
 const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients mapped+prepared+clients \
     mapped+replay mapped+prepared+replay mapped+backup mapped+prepared+backup \
     mapped+bursts mapped+prepared+bursts";
+
+const TOP: &str = "ring memory memory+top memory+prepared memory+top+prepared";
 
 const SETTINGS: &str = "ring memory memory+reserve memory+prepare memory+prepared memory+for_each \
     mapped mapped+reserve mapped+prepare mapped+prepared mapped+prepared+lock_memory \
@@ -98,7 +101,7 @@ pub(super) fn reserve_bytes(feature: Feature) -> Option<u64> {
 fn refuse(why: String) -> LoadError {
     LoadError::Options {
         why,
-        remedy: "give a row such as mapped+prepared+scrape, or one of the groups targets, rust, disturbed and settings",
+        remedy: "give a row such as mapped+prepared+scrape, or one of the groups targets, rust, disturbed, settings and top",
     }
 }
 
@@ -166,6 +169,7 @@ pub fn select(names: &[String]) -> Result<Vec<Row>, LoadError> {
             "targets" | "rust" => TARGETS,
             "disturbed" => DISTURBED,
             "settings" => SETTINGS,
+            "top" => TOP,
             row => row,
         };
         for member in members.split(' ') {

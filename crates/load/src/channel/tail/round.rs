@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use pelton::{Builder, Engine};
+use pelton_control::Client;
 use pelton_sys::nanos;
 
 use super::blame::Blame;
-use super::disturb::Disturber;
+use super::disturb::{Disturbance, Disturber};
 use super::names::{Change, Receive, Row, Scene, reserve_bytes};
 use super::spinning::{BYTES, Batches, ring, spinning};
 use crate::baseline::neighbours::Neighbours;
@@ -20,6 +21,7 @@ use crate::channel::setup::watched;
 use crate::channel::topics::{Feature, SUBSCRIPTION};
 use crate::channel::{Result, peers};
 
+const SOCKET: &str = "control.sock";
 const PER_S: u64 = 100_000;
 const HISTORY_MESSAGES_MAX: u64 = 500_000;
 
@@ -116,6 +118,7 @@ fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
         .iter()
         .fold(builder, |builder, change| match change {
             Change::Prepared | Change::Prepare => builder.prepare(true),
+            Change::Disturb(Disturbance::Top) => builder.control(dir.join(SOCKET)),
             Change::LockMemory => builder.lock_memory(true),
             Change::HelperCpus => builder.helper_cpus(pelton_sys::cpus_allowed().iter().take(1)),
             _ => builder,
@@ -157,6 +160,7 @@ fn on_engine(
         delay: plan.warm_up() + plan.paced / 20,
         history_messages: (plan.pace().timed / 2).min(HISTORY_MESSAGES_MAX),
         backup_dir: dir.join("backup"),
+        control: Client::new(dir.join(SOCKET)),
     };
     let mut round = Round::default();
     round.figures.note = disturber.beside(&disturbances, &mut || {

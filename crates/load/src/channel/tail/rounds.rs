@@ -89,7 +89,7 @@ mod tests {
             "mapped_file",
             "group_commit",
             "synced",
-            "written+scrape+clients+replay+backup",
+            "written+scrape+clients+replay+backup+top",
         ];
         let dir = tempfile::tempdir().unwrap();
         let plan = Plan {

@@ -33,7 +33,7 @@ impl Figure {
 }
 
 /// A scene, its peer, and the bound on the ratio of a figure.
-const TARGETS: [(&str, &str, Figure, f64); 10] = [
+const TARGETS: [(&str, &str, Figure, f64); 12] = [
     ("memory", "aeron", P50, 1.2),
     ("memory", "aeron", P99, 1.0),
     ("memory", "aeron", Figure::Stream, 0.85),
@@ -44,6 +44,8 @@ const TARGETS: [(&str, &str, Figure, f64); 10] = [
     ("written", "mapped_file", P50, 30.0),
     ("written", "mapped_file", P99, 8.0),
     ("synced", "group_commit", P50, 1.3),
+    ("memory+top", "memory", P50, 1.1),
+    ("memory+top", "memory", P99, 1.1),
 ];
 
 impl Measured<'_> {
@@ -158,8 +160,10 @@ fn targets(rows: &[Measured<'_>]) -> String {
                 Figure::Stream => ("Stream", "least", bound..=f64::MAX),
             };
             let value = |name: &str| rows.iter().find(|it| it.row.name == name)?.median(figure);
-            let cells = [scene, &format!("{scene}+prepared")].map(|name| {
-                let ratio = value(name)? / value(peer)?;
+            let cells = ["", "+prepared"].map(|settings| {
+                // A disturbed scene is compared with itself, so both sides have the settings.
+                let own = if scene.contains('+') { settings } else { "" };
+                let ratio = value(&format!("{scene}{settings}"))? / value(&format!("{peer}{own}"))?;
                 let verdict = if allowed.contains(&ratio) {
                     ""
                 } else {

@@ -224,6 +224,13 @@ impl Producers {
         if !matches!(checked, Ok(_) | Err(Rejection::Duplicate(_))) {
             // The entry is held or refused. With the tail open, later entries could be appended
             // directly and overtake it. Closing the tail sends them through the same checks.
+            let cause = match checked {
+                Err(Rejection::Waits(Room::Quota) | Rejection::Refused(Refusal::BacklogQuota)) => {
+                    SendFallback::Limit
+                }
+                _ => SendFallback::Entry,
+            };
+            topic.close_tail_for(cause, subs, cx);
             topic.bypass_tail(subs, cx);
         }
         let chunk = match checked {
@@ -271,6 +278,7 @@ impl Producers {
         // A tail stays closed while the topic has a line, so this producer is not in one.
         if self.append_to_tail(id, entry.sequence, (&new, entry.id), topic, subs, cx) {
             if numbered.is_some() {
+                topic.set_detour(Some(SendFallback::Sequence));
                 // The log learns the sequence ids in a tail only when it reconciles, and
                 // `credit_sequences` below needs this one.
                 topic.reconcile_appends(subs, cx);

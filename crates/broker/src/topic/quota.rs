@@ -273,6 +273,10 @@ impl Topic {
             self.shrink_backlogs(subs, cx);
         }
         self.check_quota(subs, cx);
+        if !self.has_open_tail() {
+            // Until now, the tail could not have got credit.
+            self.offer_reserve(cx);
+        }
         if let Some(ordinal) = self.quota.unfinished_at {
             if cx.log.require_page(self.info.slot, ordinal) {
                 // A merge can load a page without a read.

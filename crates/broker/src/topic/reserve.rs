@@ -62,6 +62,13 @@ impl Topic {
         Ok(0)
     }
 
+    /// Has the free blocks of its reserve offered to producers, although none of those may send.
+    pub(super) fn offer_reserve(&mut self, cx: &mut Ctx) {
+        if self.has_reserve(&cx.log) {
+            self.queue_renewal(cx);
+        }
+    }
+
     pub(crate) fn has_reserve(&self, log: &Log) -> bool {
         log.reserve_bytes(self.info.slot) > 0
     }

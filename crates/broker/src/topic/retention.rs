@@ -229,7 +229,10 @@ impl Trimmer {
     ) {
         for id in std::mem::take(&mut self.in_memory) {
             let topic = &mut topics[id];
-            if self.retention_of(topic, subs).is_some() {
+            if topic.is_within_reserve(subs, &cx.log) {
+                // Its entries would free nothing for other topics.
+                self.in_memory.insert(id);
+            } else if self.retention_of(topic, subs).is_some() {
                 topic.retained.reclaim = true;
                 topic.schedule_trim(cx);
             }
@@ -289,6 +292,7 @@ impl Topic {
         let timer = WallTimer::Retention(self.info.id);
         (cx.scheduler.wall_timers).cancel(timer, &mut self.retained.deadline);
         self.schedule_trim(cx);
+        self.offer_reserve(cx);
     }
 
     /// Moves non-durable subscriptions past the entries that are being trimmed.

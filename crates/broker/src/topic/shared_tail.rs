@@ -277,10 +277,12 @@ impl Topic {
 
     /// Opens a closed tail that need not wait for a publish.
     fn resume_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        let has_reserve = self.has_reserve(&cx.log) && cx.log.has_ledger(self.info.slot);
+        let has_reserve = self.has_reserve(&cx.log);
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
         let tail = self.tail.as_mut().filter(|_| self.access.attached() > 0);
-        if let Some(needs) = tail.and_then(|it| it.state.take_resumable(has_reserve)) {
+        if let Some(needs) = tail.and_then(|it| it.state.take_resumable(has_reserve))
+            && cx.log.has_ledger(self.info.slot)
+        {
             self.open_tail(needs, subs, cx);
         }
     }

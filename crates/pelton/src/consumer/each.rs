@@ -76,7 +76,11 @@ impl Consumer {
         mut handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> usize {
         let mut count = 0;
-        while count < max { if !STOPS_AT_PAUSE { self.pace(); } let Some(next) = self.next() else { break };
+        while count < max {
+            if !STOPS_AT_PAUSE {
+                self.pace();
+            }
+            let Some(next) = self.next() else { break };
             count += match next {
                 Next::Run => self.drain_run(max - count, &mut handle),
                 Next::Converted | Next::Screened => self.drain_screened(&mut handle),

@@ -153,6 +153,45 @@ fn a_reserve_is_whole_again_after_it_has_run_out_and_after_a_new_policy() {
 }
 
 #[test]
+fn a_reserve_is_used_under_a_quota_and_again_after_that_was_nearly_reached() {
+    let ((mut fixture, mut consumer), mut policy) = (quiet_topic(MIB), Policy::default());
+    policy.backlog_quota.limit_size = MIB as i64;
+    fixture.set_policy(&policy);
+    fixture.run_briefly();
+    assert_eq!(runway(&mut fixture.producer, &mut consumer, 4_000), 4_000);
+    fixture.run_briefly();
+    fixture.producer.send(vec![0; 1_000_000]).unwrap();
+    // These open the tail with little room.
+    fixture.send("abcd");
+    fixture
+        .take(&mut consumer)
+        .into_iter()
+        .for_each(|it| it.ack());
+    stream(&mut fixture, &mut consumer, 2);
+    fixture.driver.run_for(Duration::from_secs(1));
+    assert_eq!(runway(&mut fixture.producer, &mut consumer, 4_000), 4_000);
+}
+
+fn with_retention() -> Policy {
+    let mut policy = Policy::default();
+    (
+        policy.retention.retention_time_in_minutes,
+        policy.retention.retention_size_in_mb,
+    ) = (1, -1);
+    policy
+}
+
+#[test]
+fn the_blocks_of_retained_messages_are_offered_again_when_those_expire() {
+    let (mut fixture, mut consumer) = quiet_topic(4 * MIB);
+    fixture.set_policy(&with_retention());
+    for _ in 0..2 {
+        fixture.driver.run_for(Duration::from_secs(70));
+        assert_eq!(runway(&mut fixture.producer, &mut consumer, 18_000), 18_000);
+    }
+}
+
+#[test]
 fn the_first_message_passes_while_a_handler_holds_a_real_shard() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
@@ -269,6 +308,10 @@ fn a_reserve_goes_on_while_another_topic_has_filled_the_memory() {
         Memory,
         2 * MIB,
     );
+    it.driver
+        .run_until(it.topic.begin_set_policy(&with_retention()))
+        .unwrap();
+    it.assert_passes(100);
     let full = it
         .driver
         .run_until(it.engine.topic("full").begin())
@@ -281,6 +324,14 @@ fn a_reserve_goes_on_while_another_topic_has_filled_the_memory() {
     while filler.try_send([0; 1_000]).is_ok() {
         it.settle();
     }
+    let metrics = it.driver.run_until(it.engine.begin_metrics()).unwrap();
+    assert_eq!(
+        metrics.topics().find(|it| it.name == "t").unwrap().entries,
+        100
+    );
+    it.driver
+        .run_until(it.topic.begin_set_policy(&Policy::default()))
+        .unwrap();
     (0..5).for_each(|_| it.assert_passes(8_000));
     let backlog = it.driver.run_until(it.engine.begin_memory()).unwrap()[0].backlog;
     assert!((3 * MIB..=4 * MIB).contains(&backlog), "{backlog}");

@@ -93,10 +93,12 @@ impl SubscriptionOp {
         };
         match self {
             Self::Create(initial) | Self::CreateWithin(initial, _) => {
-                changes.behind(Fence::Fenced).looks_up(Lookup::Start {
-                    initial: *initial,
-                    unless_exists: None,
-                })
+                Handling::changes(Needs::Counts)
+                    .behind(Fence::Fenced)
+                    .looks_up(Lookup::Start {
+                        initial: *initial,
+                        unless_exists: None,
+                    })
             }
             Self::CancelSubscribe(_) => Handling::changes(Needs::OwnLeases).behind(Fence::Fenced),
             Self::Delete => changes.behind(Fence::Data),

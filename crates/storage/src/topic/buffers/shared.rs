@@ -60,7 +60,7 @@ pub(super) struct OpenTail {
     refilled_ns: u64,
     /// Whether the next refill is the first, or replaces a spare that producers have used.
     has_demand: bool,
-    /// Whether the topic in `slot` has a reserve, and room for its blocks.
+    /// Whether the topic in `slot` has a reserve.
     has_reserve: bool,
     slot: TopicSlot,
 }
@@ -143,7 +143,7 @@ impl OpenTail {
 
     /// Returns the number of spares after a refill. A memory topic has its whole reserve on top.
     fn spares_max(&self, cache: &Cache) -> usize {
-        let reserved = match self.has_reserve && self.owner.is_some() {
+        let reserved = match self.uses_reserve() && self.owner.is_some() {
             true => cache.reserves().bytes_of(self.slot) as usize / class_bytes(self.class),
             false => 0,
         };
@@ -166,8 +166,20 @@ impl OpenTail {
         }
     }
 
+    fn uses_reserve(&self) -> bool {
+        self.has_reserve && self.class == CLASS_GROW_MAX
+    }
+
+    /// Changes to the large blocks of a reserve, unless a quota or the log has no room for two of them.
+    fn grow_into_reserve(&mut self, room_bytes: u64, cache: &Cache) {
+        if self.has_reserve && room_bytes >= 2 * class_bytes(CLASS_GROW_MAX) as u64 {
+            let least = SPARE_BYTES_MAX.min(cache.reserves().bytes_of(self.slot) as usize / 4);
+            (self.class, self.spare_bytes) = (CLASS_GROW_MAX, self.spare_bytes.max(least));
+        }
+    }
+
     fn reserved_block(&self, cache: &mut Cache) -> Option<Spare> {
-        let reserves = self.has_reserve.then_some(cache.reserves_mut())?;
+        let reserves = self.uses_reserve().then_some(cache.reserves_mut())?;
         reserves.take(self.slot, || self.next_origin())
     }
 
@@ -247,11 +259,7 @@ impl Buffers {
         let fits = |&class: &u8| {
             opening.body_bytes <= body_bytes_max(class_bytes(class)) && is_available(class, owner)
         };
-        let (reserve_bytes, largest) =
-            (cache.reserves().bytes_of(slot), class_bytes(CLASS_GROW_MAX));
-        let has_reserve = reserve_bytes > 0 && 2 * largest as u64 <= opening.room_bytes;
         let least = match cache.open_tails() {
-            _ if has_reserve => largest,
             ..CROWD_TAILS => BYTES_MIN,
             _ => CROWD_BYTES,
         };
@@ -261,7 +269,7 @@ impl Buffers {
         else {
             return false;
         };
-        let tail = OpenTail {
+        let mut tail = OpenTail {
             shared: Arc::clone(shared),
             spares: VecDeque::new(),
             opened_at: end,
@@ -273,16 +281,14 @@ impl Buffers {
             credit: opening.credit,
             owner,
             class,
-            spare_bytes: match has_reserve {
-                true => SPARE_BYTES_MAX.min(reserve_bytes as usize / 4),
-                false => class_bytes(class),
-            },
+            spare_bytes: class_bytes(class),
             // The first refill says nothing about the rate.
             refilled_ns: now_ns.wrapping_sub(REST_NS),
             has_demand: true,
-            has_reserve,
+            has_reserve: cache.reserves().bytes_of(slot) > 0,
             slot,
         };
+        tail.grow_into_reserve(opening.room_bytes, cache);
         let Some(block) = tail.reserved_block(cache).or_else(|| tail.new_block(cache)) else {
             return false;
         };
@@ -376,6 +382,7 @@ impl Buffers {
             return false;
         };
         let current = current.buf.entries();
+        tail.grow_into_reserve(room_bytes, cache);
         tail.add_spares(current, &mut room_bytes, |it| it.reserved_block(cache));
         if !tail.needs_refill(cache) {
             return true;

@@ -132,12 +132,12 @@ fn width(schema: &Schema) -> usize {
     // A name is hashed to follow a reference, and compared with each alias.
     let name = schema.name().map_or("", |it| it.as_ref());
     1 + name.len() / 16
-        + aliases(schema.custom_attributes()).count()
+        + alias_values(schema.custom_attributes()).len()
         + match schema {
             Schema::Record(it) => it
                 .fields
                 .iter()
-                .map(|it| 1 + aliases(Some(&it.custom_attributes)).count())
+                .map(|it| 1 + alias_values(Some(&it.custom_attributes)).len())
                 .sum(),
             Schema::Union(it) => it.variants().len(),
             Schema::Enum(it) => it.symbols.len(),
@@ -146,8 +146,13 @@ fn width(schema: &Schema) -> usize {
 }
 
 fn aliases(attributes: Option<&BTreeMap<String, Value>>) -> impl Iterator<Item = &str> {
+    alias_values(attributes).iter().filter_map(Value::as_str)
+}
+
+/// Includes the values that are not strings, because a search has to visit those too.
+fn alias_values(attributes: Option<&BTreeMap<String, Value>>) -> &[Value] {
     let aliases = attributes.and_then(|it| it.get(ALIASES_KEY)?.as_array());
-    aliases.into_iter().flatten().filter_map(Value::as_str)
+    aliases.map_or(&[], Vec::as_slice)
 }
 
 /// Returns whether the reader's name, or one of its aliases, is the writer's. Namespaces do not count.

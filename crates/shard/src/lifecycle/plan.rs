@@ -64,6 +64,8 @@ impl Plan {
         } else if options.replica.is_some() {
             // Other crates open the connections of a cluster's member, and would not raise it.
             raise_open_files();
+            // Each write to a pack becomes an object of its own, and delays no commit.
+            options.log.collect_write_bytes = 1 << 31;
         }
         options.log.publish_time = options.format.publish_time;
         if options.log.log_id == 0 {

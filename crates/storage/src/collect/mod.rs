@@ -111,6 +111,7 @@ pub(crate) struct Collector {
     /// The memory for the index pages of a merge, and for extents before short gaps are avoided.
     index_bytes: u64,
     window_bytes: usize,
+    slice_bytes: usize,
     publish_time: Option<PublishTime>,
     phase: Phase,
     /// The files being copied, each with a reference.
@@ -130,6 +131,8 @@ pub(crate) struct Collector {
     is_stuck: bool,
     /// The age of the oldest segment with live entries, as a multiple of `log_bytes`.
     lag: u64,
+    /// Whether that age is less than halfway from `log_bytes` to the one at which the collector hurries.
+    pauses: bool,
     /// The lag at which appends wait. A log that was opened with more, as after an upgrade, only has
     /// to shrink.
     hold_at: u64,
@@ -142,6 +145,7 @@ impl Collector {
             log_bytes: options.log_bytes.max(options.segment_bytes),
             index_bytes: options.log_index_bytes / 2,
             window_bytes: options.collect_bytes as usize,
+            slice_bytes: options.collect_write_bytes as usize,
             publish_time: options.publish_time,
             phase: Phase::Idle,
             sources: Vec::new(),
@@ -153,6 +157,7 @@ impl Collector {
             retry_ns: u64::MAX,
             is_stuck: false,
             lag: 0,
+            pauses: true,
             hold_at: u64::MAX,
         };
         collector.on_roll(segments, false);
@@ -231,7 +236,7 @@ impl Collector {
             0 => 0,
             since_ns => now_ns.saturating_sub(since_ns),
         };
-        if waited_ns > 0 && self.lag < HURRY_AT {
+        if waited_ns > 0 && self.pauses {
             // Leave the disk to commits and reads for as long again.
             self.wake_ns = now_ns + waited_ns.min(REST_NS);
             return None;
@@ -261,7 +266,13 @@ impl Collector {
                 }
             }
             Phase::Pack(pack) => {
-                let step = pack.step(parts);
+                // Each write has a sync of its own, so whole windows are faster.
+                let slice_bytes = if self.lag < HURRY_AT {
+                    self.slice_bytes
+                } else {
+                    usize::MAX
+                };
+                let step = pack.step(slice_bytes, parts);
                 if let Step::Done(_) = step {
                     self.window = pack.take_window();
                 }
@@ -372,7 +383,12 @@ impl Collector {
     }
 
     fn measure(&mut self, segments: &Segments) {
-        self.lag = segments.live_segments().map(|it| it.age).max().unwrap_or(0) / self.log_bytes;
+        let age = segments.live_segments().map(|it| it.age).max().unwrap_or(0);
+        self.lag = age / self.log_bytes;
+        self.pauses = age
+            < self
+                .log_bytes
+                .midpoint(self.log_bytes.saturating_mul(HURRY_AT));
         self.hold_at = self.hold_at.min(self.lag + HURRY_AT).max(HOLD_AT);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The pack is sorted by topic and its sources are not. It is therefore written one *window* at a
 //! time: the entries of a window are read in the order of their files, and each is copied to its
-//! place in the buffer.
+//! place in the buffer. The window is then stored in *slices*, so that commits get the disk in between.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -54,7 +54,9 @@ enum State {
         offset: u64,
         attempts: u8,
     },
-    /// Writing the window.
+    /// Writing the window, up to this offset in it.
+    StoreSlice(usize),
+    /// Writing the rest of the window.
     Store,
     /// Writing the index, whose directory has this checksum.
     StoreIndex(u32),
@@ -74,7 +76,10 @@ pub(super) struct PackWriter {
     stored: u64,
     window: PageBuf,
     window_bytes: usize,
-    read: PageBuf,
+    /// The buffer of a read or of a slice.
+    transfer: PageBuf,
+    /// The most that the next write may have.
+    slice_bytes: usize,
     cursors: Vec<Cursor>,
     /// The file and offset of each cursor's next entry.
     order: BinaryHeap<Reverse<(SegmentSlot, u32, usize)>>,
@@ -108,7 +113,8 @@ impl PackWriter {
             stored: 0,
             window,
             window_bytes,
-            read: PageBuf::default(),
+            transfer: PageBuf::default(),
+            slice_bytes: usize::MAX,
             cursors: Vec::new(),
             order: BinaryHeap::new(),
             placements: Vec::new(),
@@ -138,8 +144,9 @@ impl PackWriter {
         }
     }
 
-    /// The result is whether the pack was written.
-    pub(super) fn step(&mut self, parts: &mut Parts<'_>) -> Step<bool> {
+    /// Writes at most `slice_bytes`, which are whole pages. The result is whether the pack was written.
+    pub(super) fn step(&mut self, slice_bytes: usize, parts: &mut Parts<'_>) -> Step<bool> {
+        self.slice_bytes = slice_bytes;
         let done = self.done.take().and_then(|done| {
             let buffer = done.buffer?;
             Some((done.result == Ok(buffer.len()), buffer))
@@ -158,7 +165,7 @@ impl PackWriter {
                 // An entry that never verifies is copied as it is, and stays a damaged entry.
                 let is_last = attempts + 1 == ATTEMPTS_MAX;
                 let is_intact = is_complete && self.copy(buffer.as_slice(), parts.io);
-                self.read = buffer;
+                self.transfer = buffer;
                 match (is_intact, is_last, is_complete) {
                     (false, false, _) => self.submit_read(file, offset, attempts + 1, parts.io),
                     (false, true, false) => {
@@ -168,6 +175,11 @@ impl PackWriter {
                     _ => self.read_or_store(parts.io),
                 }
             }
+            (State::StoreSlice(end), Some((true, buffer))) => {
+                self.stored += buffer.len() as u64;
+                self.transfer = buffer;
+                self.store_window(end, parts.io)
+            }
             (State::Store, Some((true, buffer))) => {
                 self.stored += buffer.len() as u64;
                 (self.window, self.state) = (buffer, State::Layout);
@@ -176,6 +188,10 @@ impl PackWriter {
             }
             (State::StoreIndex(crc), Some((true, buffer))) => {
                 self.stored += buffer.len() as u64;
+                if self.stored < self.index_at + self.index.len() as u64 {
+                    self.transfer = buffer;
+                    return self.store_index(crc, parts.io);
+                }
                 self.record(crc, parts);
                 Step::Continue
             }
@@ -196,7 +212,10 @@ impl PackWriter {
             self.lay_out_next();
         }
         match self.window.is_empty() {
-            true => self.store_index(io),
+            true => {
+                let crc = self.finish_index();
+                self.store_index(crc, io)
+            }
             false => self.read_or_store(io),
         }
     }
@@ -238,8 +257,7 @@ impl PackWriter {
             let used = self.window.len();
             self.window.set_len(used.next_multiple_of(PAGE_BYTES));
             self.window.as_mut_slice()[used..].fill(0);
-            let window = std::mem::take(&mut self.window);
-            return self.submit_store(window, State::Store, io);
+            return self.store_window(0, io);
         };
         let offset = u64::from(first) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         let mut stop = u64::from(first);
@@ -265,9 +283,9 @@ impl PackWriter {
                 None => drop(PeekMut::pop(next)),
             }
         }
-        self.read.set_len(0);
+        self.transfer.set_len(0);
         let len = (stop - offset) as usize;
-        self.read.set_len(len.next_multiple_of(PAGE_BYTES));
+        self.transfer.set_len(len.next_multiple_of(PAGE_BYTES));
         self.submit_read(file, offset, 0, io)
     }
 
@@ -286,7 +304,7 @@ impl PackWriter {
         self.in_flight = Some(io.ops.push(DiskOpKind::Read {
             segment: io.segments.id(file),
             offset,
-            buffer: std::mem::take(&mut self.read),
+            buffer: std::mem::take(&mut self.transfer),
             direct: true,
         }));
         Step::Wait
@@ -313,7 +331,23 @@ impl PackWriter {
         are_intact
     }
 
-    fn store_index(&mut self, io: &mut Io) -> Step<bool> {
+    /// Stores the next slice of the window, which begins at `from`.
+    fn store_window(&mut self, from: usize, io: &mut Io) -> Step<bool> {
+        let rest = &self.window.as_slice()[from..];
+        if rest.len() > self.slice_bytes {
+            let slice = take_filled(&mut self.transfer, &rest[..self.slice_bytes]);
+            return self.submit_store(slice, State::StoreSlice(from + self.slice_bytes), io);
+        }
+        let mut window = std::mem::take(&mut self.window);
+        if from > 0 {
+            window.as_mut_slice().copy_within(from.., 0);
+            window.set_len(window.len() - from);
+        }
+        self.submit_store(window, State::Store, io)
+    }
+
+    /// Adds the directory and the trailer to the index pages. Returns the directory's checksum.
+    fn finish_index(&mut self) -> u32 {
         let pages = self.index.len();
         self.index_at = self.stored;
         for piece in &mut self.pieces {
@@ -322,9 +356,17 @@ impl PackWriter {
         }
         let directory = Region::of(self.index_at as usize + pages, &self.index[pages..]);
         push_trailer(&mut self.index, directory);
-        let mut buffer = PageBuf::new(self.index.len());
-        buffer.as_mut_slice().copy_from_slice(&self.index);
-        self.submit_store(buffer, State::StoreIndex(directory.crc), io)
+        directory.crc
+    }
+
+    /// Stores the next slice of the index.
+    fn store_index(&mut self, crc: u32, io: &mut Io) -> Step<bool> {
+        let rest = &self.index[(self.stored - self.index_at) as usize..];
+        let slice = take_filled(
+            &mut self.transfer,
+            &rest[..rest.len().min(self.slice_bytes)],
+        );
+        self.submit_store(slice, State::StoreIndex(crc), io)
     }
 
     fn submit_store(&mut self, buffer: PageBuf, state: State, io: &mut Io) -> Step<bool> {
@@ -381,4 +423,12 @@ impl PackWriter {
         io.ops.push(DiskOpKind::Unlink { segment: self.id });
         Step::Done(false)
     }
+}
+
+/// Takes `buffer`, with a copy of `bytes` as its contents.
+fn take_filled(buffer: &mut PageBuf, bytes: &[u8]) -> PageBuf {
+    buffer.set_len(0);
+    buffer.set_len(bytes.len());
+    buffer.as_mut_slice().copy_from_slice(bytes);
+    std::mem::take(buffer)
 }

@@ -2,6 +2,7 @@
 mod atomic;
 mod atomic_cuts;
 mod buffer_sizes;
+mod collection_pace;
 mod commit;
 mod copy;
 mod crash;

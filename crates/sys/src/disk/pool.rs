@@ -29,7 +29,7 @@ const SLOW_QUEUE_CAPACITY: usize = 256;
 /// A shared I/O thread pool. Dropping the last clone joins the threads.
 ///
 /// Thread 0 runs only reads, so that slow file tasks cannot starve them. For the same reason, metadata
-/// commits have a thread of their own. One more, with a low priority, runs small appends.
+/// commits have a thread of their own. One more, with a low priority, runs paced appends.
 #[derive(Clone)]
 pub struct IoPool(Arc<Pool>);
 
@@ -343,6 +343,36 @@ impl fmt::Debug for Port {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_metadata_commit_does_not_wait_for_other_file_work() {
+        let (dir, pool) = (tempfile::tempdir().unwrap(), IoPool::new(2).unwrap());
+        let (release, held) = bounded::<()>(0);
+        assert!(pool.calls().try_run(move || held.iter().for_each(drop)));
+        // From here on, the only thread for file tasks is busy until `release` is dropped.
+        release.send(()).unwrap();
+        let kv = crate::Kv::open(&dir.path().join("kv")).unwrap();
+        let task = FileTask::Kv(crate::KvBatch {
+            kv,
+            writes: Vec::new(),
+        });
+        let work = Work::Task(Box::new(TaskWork {
+            task,
+            file: None,
+            reserves: None,
+        }));
+        let (port, results) = Port::new(1, Notifier::new().unwrap());
+        assert!(
+            pool.try_send(Job {
+                user_data: 0,
+                work,
+                port
+            })
+            .is_ok()
+        );
+        let done = results.recv_timeout(std::time::Duration::from_secs(60));
+        assert!(done.unwrap().result.is_ok());
+    }
 
     #[test]
     fn dropping_the_pool_waits_for_an_adopted_thread() {

@@ -84,10 +84,10 @@ pub(crate) struct TaskWork {
 }
 
 impl TaskWork {
-    /// Returns whether the task may run with a low priority. The collector appends single chunks only
-    /// while it keeps up, so a busy host cannot starve it until sends have to wait.
+    /// Returns whether the task may run with a low priority. The collector cuts its writes into single
+    /// chunks only while it keeps up, so it regains its priority long before sends have to wait for it.
     pub(super) fn is_background(&self) -> bool {
-        matches!(&self.task, FileTask::Append { memory, .. } if memory.len() as u64 <= CHUNK_BYTES)
+        matches!(&self.task, FileTask::Append { memory, .. } if memory.len() as u64 == CHUNK_BYTES)
     }
 }
 

@@ -68,6 +68,7 @@ fn log_options(rng: &mut Rng) -> LogOptions {
         log_bytes: 64 << 10 << rng.below(2),
         index_bytes: [0, 0, 4 << 10, 1 << 20][rng.below(4) as usize],
         collect_bytes: 8 << 10 << rng.below(4),
+        collect_write_bytes: 12 << 10,
         tail_bytes: 16 << 10,
         read_buffers: 1 + rng.below(6) as u32,
         read_buffer_bytes: 16 << 10,

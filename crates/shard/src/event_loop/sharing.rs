@@ -22,6 +22,8 @@ const REST_MIN_NS: u64 = 60_000;
 const REST_MAX_NS: u64 = 500_000;
 /// Work below this is mostly the fixed cost of a write, which a rest spreads over more entries.
 const LIGHT_WORK_NS: u64 = 100_000;
+/// Entries that follow each other more closely than this would fill their ring during a rest.
+const FLOOD_NS: u64 = 2_000;
 
 /// Detects a shared CPU, and decides how long the shard rests.
 #[derive(Debug, Default)]
@@ -88,7 +90,8 @@ impl Sharing {
         (self.idle_ns, self.entries) = (now_ns, entries);
         // A rest would only delay a sender that waits for each entry, or one that needs all the CPU
         // time that the shard can get.
-        let is_saturated = worked_ns > LIGHT_WORK_NS.max(idle_ns / 2);
+        let is_saturated =
+            worked_ns > LIGHT_WORK_NS.max(idle_ns / 2) || taken > (idle_ns + worked_ns) / FLOOD_NS;
         (taken > 1 && !is_saturated).then(|| REST_MAX_NS.min(REST_MIN_NS + worked_ns * 3 / 2))
     }
 }
@@ -136,6 +139,7 @@ mod tests {
         assert!(rest(5_000, 20_000, 3) > Some(20_000));
         assert!(rest(4 * MS, 300_000, 400) > Some(300_000));
         assert_eq!(rest(5_000, 20_000, 1), None);
-        assert_eq!(rest(400_000, 300_000, 1_024), None);
+        assert_eq!(rest(400_000, 300_000, 50), None);
+        assert_eq!(rest(200_000, 90_000, 500), None);
     }
 }

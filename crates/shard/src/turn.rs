@@ -29,6 +29,7 @@ mod handlers;
 mod input;
 mod letters;
 mod names;
+mod quota;
 mod respell;
 mod wait;
 

@@ -20,12 +20,25 @@ impl Broker {
     /// Fires the timers that are due, and runs one pass per scheduled subscription.
     #[inline(always)]
     pub fn dispatch(&mut self, now: Now) {
+        let passes = self.begin_dispatch(now, || false);
+        self.run_passes(passes);
+    }
+
+    /// The first half of [`Broker::dispatch`]. Returns the number of passes for this turn, so that a
+    /// subscription that schedules itself again waits for the next.
+    ///
+    /// Once `is_time_up` returns true, further timers stay due for the next turn.
+    #[inline(always)]
+    pub fn begin_dispatch(&mut self, now: Now, mut is_time_up: impl FnMut() -> bool) -> usize {
         self.cx.now = now;
         if !self.cx.scheduler.tails.polled.is_empty() {
             self.reconcile_polled_tails();
         }
         while let Some(timer) = self.cx.scheduler.timers.pop_due(self.cx.now.mono_ns) {
             self.on_timer(timer);
+            if is_time_up() {
+                break;
+            }
         }
         if !self.cx.scheduler.wall_timers.is_empty() {
             self.topics.fire_wall_timers(&mut self.subs, &mut self.cx);
@@ -38,8 +51,13 @@ impl Broker {
                 topic.wake(&mut self.subs, &mut self.cx);
             }
         }
-        // A subscription that schedules itself again waits for the next turn.
-        for _ in 0..self.cx.scheduler.run_queue.len() {
+        self.cx.scheduler.run_queue.len()
+    }
+
+    /// Runs the next `passes`. Those that a turn leaves out come first in the next.
+    #[inline(always)]
+    pub fn run_passes(&mut self, passes: usize) {
+        for _ in 0..passes {
             if let Some(id) = self.cx.scheduler.run_queue.pop_front() {
                 self.run_pass(id, true);
             }

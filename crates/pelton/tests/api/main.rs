@@ -100,6 +100,7 @@ mod stages_random;
 mod stalled_consumers;
 mod stress_random;
 mod subscription_types;
+mod turn_quota;
 mod view_memory;
 mod waits;
 mod warnings;

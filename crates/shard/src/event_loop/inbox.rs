@@ -423,7 +423,7 @@ impl Inbox {
     }
 
     #[inline]
-    fn has_control(&self) -> bool {
+    pub(crate) fn has_control(&self) -> bool {
         self.lanes.has_control() || !self.control_peers.is_empty()
     }
 

@@ -11,6 +11,7 @@ use crate::observe::warnings;
 use crate::port::ProducerState;
 use crate::stats::TurnWork;
 use crate::turn::Shard;
+use crate::turn::quota::{PASSES_PER_STEP, Quota};
 
 impl Shard {
     /// Dispatches, and passes the deliveries to the consumers.
@@ -22,7 +23,12 @@ impl Shard {
         if self.handlers.next_due_ns().is_some() {
             self.resume_due_handlers(now, work);
         }
-        self.broker.dispatch(now);
+        let mut quota = Quota::default();
+        let passes = (self.broker).begin_dispatch(now, || quota.is_spent(&self.inbox, &self.clock));
+        if passes > PASSES_PER_STEP {
+            return self.run_passes_in_steps(passes, now, work);
+        }
+        self.broker.run_passes(passes);
         if self.broker.has_effects() {
             self.apply_effects(now, work);
         }
@@ -44,7 +50,7 @@ impl Shard {
 
     /// Applies effects until none remain.
     #[inline(never)]
-    fn apply_effects(&mut self, now: Now, work: &mut TurnWork) {
+    pub(super) fn apply_effects(&mut self, now: Now, work: &mut TurnWork) {
         while let Some(effect) = self.broker.poll_effect() {
             self.apply(effect, now, work);
         }

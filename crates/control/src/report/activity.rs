@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats};
 use pelton_shard::metrics::Counter;
 use pelton_shard::{STUCK_NS, ShardStats};
@@ -34,8 +35,9 @@ struct TopicCounts {
 struct SubscriptionCounts {
     name: String,
     delivered: u64,
-    /// Changes with every ack, skip and expiry.
-    progress: (u64, u64),
+    /// Changes with every ack, skip and expiry. It has no time, because each report converts that to the
+    /// wall clock again, and can round it differently.
+    progress: (u64, Option<Position>),
     /// How long a due backlog has made no progress; `None` without one.
     stalled_ns: Option<u64>,
 }
@@ -71,7 +73,7 @@ impl Snapshots {
             .cloned();
         let last = self.newer.as_deref();
         let count = |topic: &TopicStats, sub: &SubscriptionStats| {
-            let progress = (sub.acked_messages, sub.mark_delete_unix_ms);
+            let progress = (sub.acked_messages, sub.mark_delete);
             let continued = || {
                 let earlier = last?.topics.get(&topic.name)?.subscription(&sub.name)?;
                 let stalled_ns = earlier.stalled_ns.filter(|_| earlier.progress == progress);
@@ -228,6 +230,8 @@ mod tests {
     #[test]
     fn a_due_backlog_without_acks_is_stuck() {
         assert_eq!(stuck_at(|_, _| ()), Vec::from_iter(101..110));
+        let rounded = stuck_at(|at, sub| sub.mark_delete_unix_ms = 1_000 + at % 2);
+        assert_eq!(rounded, Vec::from_iter(101..110));
         let acks_once = stuck_at(|at, sub| sub.acked_messages = u64::from(at >= 103));
         assert_eq!(acks_once, [101, 102, 108, 109]);
         let begins = stuck_at(|at, sub| sub.backlog_entries = u64::from(at >= 103));
@@ -246,6 +250,8 @@ mod tests {
     fn slow_delayed_and_empty_subscriptions_are_not_stuck() {
         let none: [u64; 0] = [];
         assert_eq!(stuck_at(|at, sub| sub.acked_messages = at), none);
+        let skips = stuck_at(|entry, sub| sub.mark_delete = Some(Position { ledger: 1, entry }));
+        assert_eq!(skips, none);
         assert_eq!(stuck_at(|_, sub| sub.delayed_entries = 2), none);
         assert_eq!(stuck_at(|_, sub| sub.backlog_entries = 0), none);
     }

@@ -40,6 +40,10 @@ impl<'a> Connection<'a> {
         }
     }
 
+    pub(crate) fn is_reading(&self) -> bool {
+        matches!(self.phase, Phase::Reading(_))
+    }
+
     pub(crate) fn waits_for_client(&self) -> bool {
         !matches!(self.phase, Phase::Answering(_))
     }

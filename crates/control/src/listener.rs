@@ -151,10 +151,13 @@ impl Events {
         if let Err(why) = admitted {
             return connection.refuse(&why);
         }
+        let silent = connections.iter().position(Connection::is_reading);
         connections.push(connection);
-        // The oldest slow client makes room. If there is none, this finds the new one.
+        // The oldest client that has not sent its request makes room, or else one that has not read its
+        // response. If there is neither, this finds the new one.
         if connections.len() > CONNECTIONS_MAX
-            && let Some(index) = connections.iter().position(Connection::waits_for_client)
+            && let Some(index) =
+                silent.or_else(|| connections.iter().position(Connection::waits_for_client))
         {
             let why = format!("more than {CONNECTIONS_MAX} commands are connected; try again");
             connections.remove(index).refuse(&why);

@@ -237,3 +237,15 @@ fn neither_peek_shows_the_placeholders_of_a_compacted_batch() {
         assert_eq!(response.text(), "kept", "{}", response.head);
     }
 }
+
+#[test]
+fn its_size_counts_escapes_and_a_cut_is_reported() {
+    let (_dir, engine, cli) = open();
+    let zeros = "\0".repeat(30_000);
+    crate::fixture::with_backlog(&engine, "zeros", &[&*zeros; 100]);
+    assert!(cli.ok("peek zeros --count 100 --json").len() < 9 << 20);
+    assert_has(
+        &cli.ok("peek zeros --count 100"),
+        &["47 of 100", "limit of 8 MiB"],
+    );
+}

@@ -46,9 +46,11 @@ fn backlog_lines(backlog: &Backlog) -> impl Iterator<Item = String> {
         units::count(backlog.messages.len() as u64),
         units::many(backlog.backlog_messages, "unacked message")
     );
+    let cut = "  the report of this topic has reached its limit of 8 MiB";
     [title]
         .into_iter()
         .chain(backlog.messages.iter().flat_map(message_lines))
+        .chain(backlog.is_cut.then(|| cut.to_owned()))
 }
 
 fn message_lines(message: &Message) -> Vec<String> {

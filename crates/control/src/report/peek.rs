@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use pelton_codec::native::Frame;
 use pelton_codec::{Decoder, Stored};
 use pelton_shard::ShardCall;
-use pelton_shard::broker::storage::Position;
+
 use pelton_shard::broker::{
     ADMIN_READER_PREFIX, ATTEMPTS_PROPERTY, CHUNK_PROPERTY, COMPACTION_SUBSCRIPTION,
     ERROR_PROPERTY, EntryStatus, Properties, Run,
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// The most messages that are shown of one subscription.
 pub const COUNT_MAX: u32 = 1_000;
 
-/// A report ends with the message that reaches this size, because it is built in the engine's process.
+/// A report ends with the message that reaches about this size as JSON, because it is built in the engine's process.
 const BYTES_MAX: usize = 8 << 20;
 
 /// An estimate for a message without its content.
@@ -39,6 +39,8 @@ pub struct Backlog {
     pub backlog_messages: u64,
     /// Its oldest messages.
     pub messages: Vec<Message>,
+    /// Whether it lacks some that were asked for, because the report has reached its size.
+    pub is_cut: bool,
 }
 
 /// An unacked message.
@@ -189,6 +191,8 @@ pub async fn backlogs<C: Caller>(
             subscription,
             // Messages may have arrived since it was measured.
             backlog_messages: backlog_messages.max(messages.len() as u64),
+            is_cut: page.bytes >= BYTES_MAX
+                && (messages.len() as u64) < backlog_messages.min(page.count.into()),
             messages,
         });
     }
@@ -217,10 +221,10 @@ impl Page {
             return;
         }
         let stored = Stored::at(&run.block, slot);
-        let Position { ledger, entry } = stored.meta.position;
+
         let common_bytes = OVERHEAD_BYTES + stored.annotations.len();
         let mut common = Message {
-            id: format!("{ledger}:{entry}"),
+            id: stored.meta.position.to_string(),
             publish_unix_ms: stored.meta.publish_ms,
             state: status.state.to_owned(),
             consumer: status.consumer.filter(|it| !it.is_empty()),
@@ -245,7 +249,7 @@ impl Page {
         {
             if unacked.contains(index) {
                 let properties = frame.properties.iter();
-                self.bytes += common_bytes + rest.len() - after.len();
+                self.bytes += common_bytes + escaped_bytes(&rest[..rest.len() - after.len()]);
                 self.messages.push(Message {
                     batch_index: (stored.meta.messages > 1).then_some(index),
                     key: frame.key.map(Content::of),
@@ -259,6 +263,11 @@ impl Page {
             (rest, index) = (after, index + 1);
         }
     }
+}
+
+/// Estimates the size of `bytes` in JSON, which takes up to six for a control character.
+fn escaped_bytes(bytes: &[u8]) -> usize {
+    bytes.len() + 5 * bytes.iter().filter(|it| it.is_ascii_control()).count()
 }
 
 /// Returns the body of a Pulsar client's entry in the library's format.

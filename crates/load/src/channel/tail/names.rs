@@ -65,7 +65,8 @@ const CHANGES: &[(&str, Change)] = &[
     ("top", Change::Disturb(Disturbance::Top)),
 ];
 
-const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle mapped mapped+prepared \
+const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle chronicle_pretouch \
+    mapped mapped+prepared \
     mapped_file written written+prepared group_commit synced synced+prepared";
 
 const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients mapped+prepared+clients \

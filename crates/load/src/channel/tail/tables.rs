@@ -33,12 +33,14 @@ impl Figure {
 }
 
 /// A scene, its peer, and the bound on the ratio of a figure.
-const TARGETS: [(&str, &str, Figure, f64); 12] = [
+const TARGETS: [(&str, &str, Figure, f64); 14] = [
     ("memory", "aeron", P50, 1.2),
     ("memory", "aeron", P99, 1.0),
     ("memory", "aeron", Figure::Stream, 0.85),
     ("mapped", "chronicle", P99, 0.5),
     ("mapped", "chronicle", Figure::Stream, 1.5),
+    ("mapped", "chronicle_pretouch", P99, 0.5),
+    ("mapped", "chronicle_pretouch", Figure::Stream, 1.5),
     ("mapped", "archive", P99, 3.0),
     ("mapped", "archive", Figure::Stream, 0.8),
     ("written", "mapped_file", P50, 30.0),

@@ -179,6 +179,9 @@ void a_sender_reaches_every_partition(const pelton::Engine &engine) {
 }
 
 void a_prepared_engine_takes_a_reserve() {
+    // C++17 programs initialize the fields of 0.4.0 by position.
+    const pelton::EngineOptions positional{1, {}, {}, {}, pelton::Options{}};
+    assert(!positional.prepare);
     const auto engine = pelton::Engine::in_memory(
         {.prepare = true, .lock_memory = true, .helper_cpus = std::to_string(sched_getcpu())});
     const auto topic = engine.topic("ticks");

@@ -110,6 +110,8 @@ struct EngineOptions {
     std::optional<bool> pin{};
     std::optional<std::uint64_t> memory_limit{};
     std::optional<bool> mapped_tail{};
+    Options more{};
+    // New fields go last, because programs may initialize the others by position.
     std::optional<bool> control{};
     std::optional<std::string> control_path{};
     std::optional<bool> flight_recorder{};
@@ -117,7 +119,6 @@ struct EngineOptions {
     std::optional<bool> lock_memory{};
     // A list, such as "0,1".
     std::optional<std::string> helper_cpus{};
-    Options more{};
 };
 
 struct TopicOptions {

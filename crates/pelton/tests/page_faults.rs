@@ -3,6 +3,11 @@
 //! This is a program of its own with a single test, because a fork by another test would make every page
 //! fault again.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "reads the kernel's counts without allocating"
+)]
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 

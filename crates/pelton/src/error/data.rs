@@ -189,6 +189,7 @@ impl SendError {
         match error {
             ProducerError::EngineClosed { topic } => SendError::Closed { topic },
             ProducerError::Forked { topic } => SendError::Forked { topic },
+            ProducerError::Fenced { topic } => SendError::ProducerFenced { topic },
             ProducerError::Terminated { topic } => SendError::Terminated { topic },
             ProducerError::Poisoned { topic, error } => SendError::Poisoned { topic, error },
             error => SendError::NotOpened(Box::new(error)),

@@ -212,7 +212,9 @@ fn the_first_message_passes_while_a_handler_holds_a_real_shard() {
     assert_eq!(passed, 50_000);
 }
 
-fn fallbacks(fixture: &mut Fixture) -> (Vec<(SendFallback, u64)>, Vec<(ReceiveFallback, u64)>) {
+type Counts<Cause> = Vec<(Cause, u64)>;
+
+fn fallbacks(fixture: &mut Fixture) -> (Counts<SendFallback>, Counts<ReceiveFallback>) {
     let metrics = fixture
         .driver
         .run_until(fixture.engine.begin_metrics())

@@ -191,13 +191,74 @@ fn waiting_tasks_all_send_although_some_are_cancelled_or_never_polled() {
         Vec::from_iter((0..100).map(|_| (Arc::default(), Box::pin(sender.send_async("b")))));
     assert!(tasks.iter_mut().all(poll));
     f.run_briefly();
-    let _stalled = tasks.remove(0);
-    tasks.drain(..19);
+    let _stalled = Vec::from_iter(tasks.drain(..15));
+    tasks.drain(..5);
     for _ in 0..80 {
         tasks.retain_mut(|it| it.0.take() == 0 || poll(it));
         f.run_briefly();
     }
     assert_eq!(f.read(&mut consumer), format!("aa{}", "b".repeat(80)));
+}
+
+#[test]
+fn a_task_is_woken_behind_any_number_of_futures_that_are_not_polled() {
+    let (mut f, sender) = queued(2);
+    (0..2).for_each(|_| drop(sender.send("a").unwrap()));
+    let mut sends = Vec::from_iter((0..100).map(|_| Box::pin(sender.send_async("b"))));
+    let wakes = Arc::new(Wakes::default());
+    for send in &mut sends {
+        let waker = Arc::clone(&wakes).into();
+        // The first poll may only yield.
+        (0..2).for_each(|_| {
+            assert!(
+                send.as_mut()
+                    .poll(&mut Context::from_waker(&waker))
+                    .is_pending()
+            )
+        });
+    }
+    wakes.take();
+    f.run_briefly();
+    assert_eq!(wakes.take(), 100);
+}
+
+#[test]
+fn a_fenced_sender_stays_fenced_on_a_new_thread() {
+    let engine = memory();
+    let (topic, _consumer) = subscribed(&engine, "t", "s");
+    let sender = topic.sender().open().unwrap();
+    sender.store("a").unwrap();
+    let fencing = topic
+        .producer()
+        .access(ProducerAccess::ExclusiveWithFencing);
+    fencing.open().unwrap().close().unwrap();
+    let elsewhere = std::thread::scope(|scope| scope.spawn(|| sender.send("b")).join().unwrap());
+    for sent in [sender.send("b"), elsewhere] {
+        assert!(
+            matches!(sent, Err(SendError::ProducerFenced { .. })),
+            "{sent:?}"
+        );
+    }
+}
+
+#[test]
+fn a_first_try_opens_the_queues_to_all_partitions() {
+    let engine = memory();
+    let sender = engine
+        .topic("p")
+        .open_partitioned(8)
+        .unwrap()
+        .sender()
+        .open()
+        .unwrap();
+    (0..8).for_each(|_| drop(sender.send("takes the first queues").unwrap()));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let _may_be_full = sender.try_send("a");
+            crate::common::some_turns(&engine);
+            (0..8).for_each(|_| drop(sender.try_send("b").unwrap()));
+        });
+    });
 }
 
 #[test]
@@ -314,7 +375,10 @@ fn refusals_name_their_cause_and_send_nothing() {
         .access(ProducerAccess::ExclusiveWithFencing)
         .open()
         .unwrap();
-    assert!(matches!(on_new_thread(), Err(SendError::NotOpened(_))));
+    assert!(matches!(
+        on_new_thread(),
+        Err(SendError::ProducerFenced { .. })
+    ));
     engine.shutdown(LONG);
     assert!(matches!(on_new_thread(), Err(SendError::Closed { .. })));
 }

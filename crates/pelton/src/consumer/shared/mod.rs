@@ -63,7 +63,8 @@ use crate::wait::{WaitPolicy, Waiter};
 /// std::thread::scope(|scope| {
 ///     for mut worker in vec![pool.clone(); 4] {
 ///         scope.spawn(move || {
-///             for job in worker.messages().flatten() {
+///             for job in worker.messages() {
+///                 let job = job.expect("the pool is open");
 ///                 println!("{:?}", job.payload());
 ///                 job.ack();
 ///             }

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use self::queue::{AsyncSend, Partition, Queue};
-use self::wait_list::WaitList;
+use self::queue::{Partition, Queue};
+use self::wait_list::{Ticket, WaitList};
 use super::Receipt;
 use crate::Position;
 use crate::error::{SendError, StoreError, TrySendError};
@@ -89,6 +89,12 @@ struct Local {
 }
 
 impl Local {
+    /// Begins to open every queue, so that sends which cannot wait are not refused at each new partition.
+    #[cold]
+    fn open_all(&mut self, partitions: &[Partition]) {
+        (self.queues.iter_mut().zip(partitions)).for_each(|(queue, to)| queue.begin_open(to));
+    }
+
     #[inline(always)]
     fn route(&mut self, message: &Message<'_>) -> usize {
         match (self.queues.len(), message.key.or(message.id)) {
@@ -105,10 +111,10 @@ impl Local {
 impl Sender {
     fn new(topic: String, partitions: Vec<Partition>) -> Sender {
         Sender(Arc::new(Shared {
+            flushes: WaitList::new(usize::MAX, partitions[0].options.topic().shard()),
             topic,
             partitions,
             threads: PerThread::default(),
-            flushes: WaitList::new(usize::MAX),
         }))
     }
 
@@ -197,6 +203,9 @@ impl Sender {
         let message = message.into();
         let sent = self.with_local(|local| {
             let index = local.route(&message);
+            if !local.queues[index].is_open() {
+                local.open_all(&self.0.partitions);
+            }
             let queue = &mut local.queues[index];
             match queue.append(&message) {
                 None => {
@@ -221,14 +230,14 @@ impl Sender {
         &self,
         message: impl Into<Message<'m>>,
     ) -> Result<Receipt, SendError> {
-        let (message, mut partition, mut send) = (message.into(), None, AsyncSend::default());
+        let (message, mut partition, mut ticket) = (message.into(), None, Ticket::default());
         poll_fn(|context| -> Poll<Result<Receipt, SendError>> {
             self.with_local(|local| {
                 let index = *partition.get_or_insert_with(|| local.route(&message));
                 Ok(local.queues[index].poll_send(
                     &self.0.partitions[index],
                     &message,
-                    &mut send,
+                    &mut ticket,
                     context,
                 ))
             })?

@@ -7,7 +7,7 @@ use std::task::Waker;
 use arc_swap::ArcSwap;
 
 use crate::error::ReceiptError;
-use crate::port::{ProducerSignal, ReceiptPage};
+use crate::port::{ProducerSignal, ProducerState, ReceiptPage};
 use crate::producer::receipt::{first_failure, is_complete};
 
 /// Only entries that were queued count here. One that is appended to a shared tail is stored at once.
@@ -17,6 +17,12 @@ pub(super) struct Outcomes {
     /// The entries below this number were covered by a flush.
     flushed: AtomicU64,
     pages: ArcSwap<Pages>,
+}
+
+impl Outcomes {
+    pub(super) fn is_fenced(&self) -> bool {
+        self.signal.state() == ProducerState::Fenced
+    }
 }
 
 #[derive(Clone, Default)]

@@ -39,6 +39,11 @@ impl Partition {
     fn begin_open(&self) -> Box<Opening> {
         Box::new(match self.first.take() {
             Some(first) => Pending::ready(Ok(*first)),
+            // Otherwise a fenced sender would go on from new threads, once the exclusive producer has left.
+            None if self.outcomes.load().iter().any(|it| it.is_fenced()) => {
+                let topic = self.options.topic().name.clone();
+                Pending::ready(Err(ProducerError::Fenced { topic }))
+            }
             None => self.options.clone().begin(),
         })
     }
@@ -49,6 +54,8 @@ type Opening = Pending<Result<Producer, ProducerError>>;
 struct Open {
     producer: Producer,
     recorder: Recorder,
+    /// Common to all tasks, or new ones would keep the queue from draining while the oldest wait for that.
+    waits_for_drain: bool,
 }
 
 impl Open {
@@ -75,13 +82,6 @@ pub(super) struct Queue {
     tasks: Option<Tasks>,
 }
 
-/// The state of an async send, each poll of which may be on another thread.
-#[derive(Default)]
-pub(super) struct AsyncSend {
-    ticket: Ticket,
-    waits_for_drain: bool,
-}
-
 impl Queue {
     /// The fast path of a send. Returns `None` if it does not apply, or the message is invalid.
     #[inline(always)]
@@ -106,6 +106,16 @@ impl Queue {
         open.producer.check_message(message)?;
         let receipt = open.producer.queue(message)?;
         Ok(open.record(receipt))
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    pub(super) fn begin_open(&mut self, to: &Partition) {
+        if !self.is_open() {
+            self.opening.get_or_insert_with(|| to.begin_open());
+        }
     }
 
     /// Returns `None` after `timeout`.
@@ -141,7 +151,7 @@ impl Queue {
     #[inline]
     fn before_blocking(&self) {
         if let Some(tasks) = &self.tasks {
-            tasks.list.wake_next();
+            tasks.list.unregister();
         }
     }
 
@@ -150,7 +160,7 @@ impl Queue {
         &mut self,
         to: &Partition,
         message: &Message<'_>,
-        send: &mut AsyncSend,
+        ticket: &mut Ticket,
         context: &Context<'_>,
     ) -> Poll<Result<Receipt, SendError>> {
         if let Some(open) = &mut self.open {
@@ -158,7 +168,7 @@ impl Queue {
         }
         let polled = match self.append(message) {
             Some(receipt) => Poll::Ready(Ok(receipt)),
-            None => self.poll_queued(to, &message.for_slow_path(), send, context.waker()),
+            None => self.poll_queued(to, &message.for_slow_path(), ticket, context.waker()),
         };
         match &mut self.open {
             Some(open) => open.producer.coop.record(context, polled),
@@ -171,11 +181,11 @@ impl Queue {
         &mut self,
         to: &Partition,
         message: &Message<'_>,
-        send: &mut AsyncSend,
+        ticket: &mut Ticket,
         task: &Waker,
     ) -> Poll<Result<Receipt, SendError>> {
         let tasks = self.tasks.take().unwrap_or_else(|| {
-            let list = WaitList::new(TASKS_WOKEN);
+            let list = WaitList::new(TASKS_WOKEN, to.options.topic().shard());
             Tasks {
                 waker: Arc::clone(&list).into(),
                 list,
@@ -191,12 +201,13 @@ impl Queue {
             let open = self.open.as_mut().expect("it has been opened");
             let sent = open
                 .producer
-                .poll_send(*message, &mut send.waits_for_drain, context);
+                .poll_send(*message, &mut open.waits_for_drain, context);
+            open.waits_for_drain &= sent.is_pending();
             sent.map_ok(|receipt| open.record(receipt))
         };
         let mut polled = attempt();
         if polled.is_pending() {
-            send.ticket.join(&tasks.list, task);
+            ticket.join(&tasks.list, task);
             polled = attempt();
         }
         self.tasks = Some(tasks);
@@ -238,7 +249,11 @@ impl Queue {
         let recorder = Recorder::new(producer.handle.signal());
         to.outcomes
             .rcu(|all| Vec::from_iter(all.iter().chain([&recorder.outcomes]).cloned()));
-        self.open = Some(Box::new(Open { producer, recorder }));
+        self.open = Some(Box::new(Open {
+            producer,
+            recorder,
+            waits_for_drain: false,
+        }));
         Ok(())
     }
 }

@@ -1,4 +1,8 @@
 //! The tasks that wait for an event which has room for only one waker.
+//!
+//! An event wakes a few tasks. Each of those either completes and wakes the next, or registers the list
+//! for the next event. But a future that is woken need not be polled soon, as in a buffered stream whose
+//! task is busy with something else. So while the list is not registered, a timer wakes further tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +10,10 @@ use std::task::{Wake, Waker};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
-use crate::port::UserWaker;
+use crate::port::{Request, ShardHandle, ShardOp, UserWaker};
+
+/// The interval of that timer.
+const RETRY_NS: u64 = 1_000_000;
 
 /// A queue of waiting tasks. As a waker, it wakes those at its front.
 pub(super) struct WaitList {
@@ -14,6 +21,22 @@ pub(super) struct WaitList {
     front: Receiver<Arc<Entry>>,
     /// The most tasks that one event wakes.
     batch: usize,
+    /// Runs the timer.
+    shard: ShardHandle,
+    has_timer: AtomicBool,
+    is_registered: AtomicBool,
+}
+
+/// The waker of a list's timer.
+struct Timer(Arc<WaitList>);
+
+impl Wake for Timer {
+    fn wake(self: Arc<Self>) {
+        self.0.has_timer.swap(false, Ordering::SeqCst);
+        if !self.0.is_registered.load(Ordering::SeqCst) {
+            self.0.wake_up_to(self.0.batch);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -24,19 +47,43 @@ struct Entry {
 }
 
 impl WaitList {
-    pub(super) fn new(batch: usize) -> Arc<WaitList> {
+    pub(super) fn new(batch: usize, shard: &ShardHandle) -> Arc<WaitList> {
         let (back, front) = unbounded();
-        Arc::new(WaitList { back, front, batch })
+        Arc::new(WaitList {
+            back,
+            front,
+            batch,
+            shard: shard.clone(),
+            has_timer: AtomicBool::new(false),
+            is_registered: AtomicBool::new(false),
+        })
     }
 
+    /// Wakes the next task, and records that no event may come for the others.
     #[inline]
-    pub(super) fn wake_next(&self) {
+    pub(super) fn unregister(self: &Arc<Self>) {
         if !self.front.is_empty() {
+            self.is_registered.store(false, Ordering::SeqCst);
             self.wake_up_to(1);
         }
     }
 
-    fn wake_up_to(&self, tasks: usize) {
+    fn wake_up_to(self: &Arc<Self>, tasks: usize) {
+        self.wake_front(tasks);
+        if self.front.is_empty() || self.has_timer.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let until_ns = self.shard.now_ns() + RETRY_NS;
+        let reply = self.shard.call(Request::Shard(ShardOp::Sleep { until_ns }));
+        let timer = Arc::new(Timer(Arc::clone(self)));
+        if reply.poll(&timer.into()).is_ready() {
+            // The shard has stopped, or this thread has not run for the whole interval.
+            self.has_timer.swap(false, Ordering::SeqCst);
+            self.wake_front(usize::MAX);
+        }
+    }
+
+    fn wake_front(&self, tasks: usize) {
         // A task that is woken can join again at once, so stop at the present end.
         let entries = self.front.try_iter().take(self.front.len());
         let waiting = entries.filter(|it| it.is_waiting.swap(false, Ordering::AcqRel));
@@ -46,6 +93,7 @@ impl WaitList {
 
 impl Wake for WaitList {
     fn wake(self: Arc<Self>) {
+        self.is_registered.store(false, Ordering::SeqCst);
         self.wake_up_to(self.batch);
     }
 }
@@ -65,6 +113,7 @@ impl Ticket {
             .0
             .get_or_insert_with(|| (Arc::clone(list), Arc::default()));
         entry.waker.register(waker);
+        list.is_registered.store(true, Ordering::SeqCst);
         if !entry.is_waiting.swap(true, Ordering::AcqRel) {
             let _list_has_the_receiver = list.back.send(Arc::clone(entry));
         }
@@ -79,7 +128,7 @@ impl Drop for Ticket {
         if let Some((list, entry)) = &self.0 {
             entry.is_waiting.swap(false, Ordering::AcqRel);
             entry.waker.clear();
-            list.wake_next();
+            list.unregister();
         }
     }
 }

@@ -99,7 +99,7 @@ impl Client {
                  Builder::control(true), or in C with the option control. For a socket elsewhere, pass its path; \
                  for `pelton serve`, use --url"
             ),
-            None if self.path.is_dir() => "no program is using this directory; start it, or read the directory with `pelton log dump`".to_owned(),
+            None if self.path.is_dir() => "no program is using this directory; check that it is the data directory and start the program, or read it with `pelton log dump`".to_owned(),
             None if self.is_socket() => "the program that made this socket has stopped".to_owned(),
             None if self.path.exists() => "it is neither a data directory nor a socket".to_owned(),
             None => "it does not exist; check the path, and that the program is running".to_owned(),

@@ -312,6 +312,8 @@ impl Broker {
         let (topic, serial) = (&mut self.topics[request.topic], self.serials.issue());
         topic.before_attach(&request.name, &mut self.subs, &mut self.cx);
         let opened = topic.attach_producer(request, serial, &mut self.producers, &mut self.cx.log);
+        // Before the reply, so that the first send finds the tail open.
+        topic.resume_tail(&mut self.subs, &mut self.cx);
         Ok(Some(Reply::Producer(opened)))
     }
 

@@ -10,7 +10,7 @@ use crate::subscription::Subscriptions;
 const MEMORY_LIMIT: &str = "the reserves of a shard can have half of its memory_backlog_bytes, as far as \
     messages do not occupy that; ask for less, or raise memory_limit";
 const MAPPED_LIMIT: &str = "the mapped topics of a shard can reserve 2 MiB together, and at most a \
-    quarter of segment_bytes; ask for less";
+    quarter of segment_bytes; ask for less, or use segments of at least 8 MiB";
 
 impl Topic {
     /// Executes [`TopicOp::Reserve`](crate::TopicOp::Reserve), and returns the bytes that lack blocks.
@@ -58,7 +58,7 @@ impl Topic {
         }
         self.close_tail(subs, cx);
         cx.log.grow_reserve(slot, missing, blocks);
-        self.queue_renewal(cx);
+        self.resume_tail(subs, cx);
         Ok(0)
     }
 

@@ -85,7 +85,6 @@ impl Topic {
         if self.policy.deduplication_enabled && self.names.is_open(producer_number(name)) {
             self.close_tail(subs, cx);
         }
-        self.queue_renewal(cx);
     }
 
     /// Frees the blocks of a topic that has no producer left, unless they are its reserve.
@@ -276,13 +275,14 @@ impl Topic {
     }
 
     /// Opens a closed tail that need not wait for a publish.
-    fn resume_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn resume_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let has_reserve = self.has_reserve(&cx.log);
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
         let tail = self.tail.as_mut().filter(|_| self.access.attached() > 0);
         if let Some(needs) = tail.and_then(|it| it.state.take_resumable(has_reserve))
             && cx.log.has_ledger(self.info.slot)
         {
+            self.schedule_subs(subs, cx);
             self.open_tail(needs, subs, cx);
         }
     }

@@ -160,3 +160,11 @@ fn top_resets_no_statistics_and_explains_the_fast_path_only_when_it_falls_behind
     (0..100).for_each(|_| drop(producer.send("tick").unwrap()));
     wait_until(|| waits() != 0);
 }
+
+#[test]
+fn top_prints_wide_characters_without_gaps() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = small(dir.path()).control(true).open().unwrap();
+    with_backlog(&engine, "日本-w", &["a"]);
+    assert_has(&Cli::dir(dir.path()).ok("top"), &["日本-w"]);
+}

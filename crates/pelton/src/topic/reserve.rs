@@ -27,7 +27,7 @@ impl Topic {
     /// Fails unless this is a memory topic, or a `Written` one with a
     /// [mapped tail](crate::Builder::mapped_tail). The memory topics of a shard can reserve half of
     /// [`memory_backlog_bytes`](crate::Builder::memory_backlog_bytes) together, and the mapped ones 2 MiB
-    /// of the tail file.
+    /// of the tail file, or a quarter of [`segment_bytes`](crate::Builder::segment_bytes) if that is less.
     ///
     /// # Examples
     /// ```

@@ -12,9 +12,10 @@ use pelton::Clock;
 use pelton_control::protocol::Request;
 use pelton_control::report::overview::Overview;
 use ratatui::DefaultTerminal;
-use ratatui::buffer::Buffer;
+use ratatui::buffer::{Buffer, Cell};
 use ratatui::crossterm::event::{self, Event};
 use ratatui::layout::Rect;
+use ratatui::text::Span;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::source::Source;
@@ -111,10 +112,20 @@ fn show(
     Ok(())
 }
 
+/// Joins the cells of a line, without the blank ones that wide characters cover.
+fn text_of(mut cells: &[Cell]) -> String {
+    let mut text = String::new();
+    while let Some(symbol) = cells.first().map(Cell::symbol) {
+        text.push_str(symbol);
+        cells = &cells[Span::raw(symbol).width().clamp(1, cells.len())..];
+    }
+    text
+}
+
 fn snapshot(screen: &mut Screen) -> String {
     let mut buffer = Buffer::empty(Rect::new(0, 0, PRINTED_COLUMNS, screen.full_height()));
     screen.render(buffer.area, &mut buffer, false);
     let lines = buffer.content.chunks(PRINTED_COLUMNS.into());
-    let lines = lines.map(|cells| String::from_iter(cells.iter().map(|cell| cell.symbol())));
+    let lines = lines.map(text_of);
     lines.map(|line| format!("{}\n", line.trim_end())).collect()
 }

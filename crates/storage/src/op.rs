@@ -153,10 +153,12 @@ pub enum DiskOpKind {
         /// Segment to remove.
         segment: SegmentId,
     },
-    /// Drop the pages of a sealed segment from the page cache (advice only).
+    /// Drop the synced pages at the start of a segment from the page cache (advice only).
     DropCache {
-        /// Sealed segment.
+        /// Segment that was written to.
         segment: SegmentId,
+        /// Length of that part in bytes, above 0.
+        bytes: u64,
     },
 }
 

@@ -151,6 +151,11 @@ impl Store {
         waits.then(|| (self.admission.starved_ns, self.writer.unsynced_bytes()))
     }
 
+    /// Returns the time of the last turn.
+    pub(crate) fn now_ns(&self) -> u64 {
+        self.io.now_ns
+    }
+
     pub(crate) fn segments(&self) -> &Segments {
         &self.io.segments
     }
@@ -540,7 +545,14 @@ impl Store {
         let io = &mut self.io;
         match class {
             OpClass::Write if io.ops.is_poisoned() => {}
-            OpClass::Write => self.writer.on_written(done, topics, io, events)?,
+            OpClass::Write => {
+                self.writer.on_written(done, topics, io, events)?;
+                // A turn can take a megabyte from mapped tails. If it wrote only one slice, the entries would pile up
+                // until the tails have to close.
+                if self.admission.tail_bytes > 0 && self.writer.is_behind() {
+                    self.flush(self.io.now_ns, topics, events);
+                }
+            }
             OpClass::Commit | OpClass::Sync => {
                 self.writer.on_synced(done, topics, io, events)?;
                 self.allocator.reclaim(self.writer.synced_seq(), io);

@@ -275,6 +275,10 @@ impl Builder {
 
     /// Makes opening allocate and touch the files and the memory that a steady load needs, so that
     /// no message waits for them later. Disabled by default.
+    ///
+    /// With a directory, each open fills five [segments](Builder::segment_bytes) a shard with zeros,
+    /// which is 320 MiB by default. If the disk has no room for them, the engine logs `not_prepared` and
+    /// opens all the same. A member of a cluster prepares only its memory.
     pub fn prepare(mut self, is_prepared: bool) -> Builder {
         self.options.log.prepare = is_prepared;
         self

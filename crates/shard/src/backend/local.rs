@@ -307,10 +307,11 @@ impl LocalDisk {
                     false => (Kind::Task, task(FileTask::Unlink { path })),
                 }
             }
-            DiskOpKind::DropCache { segment } => (
+            DiskOpKind::DropCache { segment, bytes } => (
                 Kind::Task,
                 task(FileTask::DropCache {
                     file: FileId(segment.0),
+                    bytes,
                 }),
             ),
         };

@@ -9,6 +9,10 @@ use crate::cache::pool::{class_bytes, class_for};
 use crate::cache::record::{Origin, SharedBlock, label_of};
 use crate::format::tail::{BLOCKS, HEADER_WORDS, Owner, block_capacities};
 
+/// Producers notify the shard after this much of a tail, so that it copies no more at once. Without a CPU
+/// of its own, it holds up a sender or a receiver for that long: about 80 us.
+const COPY_BYTES: usize = 64 << 10;
+
 #[derive(Debug, Default)]
 pub(crate) struct MappedBlocks {
     /// In the order of [`BLOCKS`], each with the latest last. Handles and deliveries may still hold
@@ -46,7 +50,7 @@ impl MappedBlocks {
     pub(crate) fn take(
         &mut self,
         class: u8,
-        origin: Origin,
+        mut origin: Origin,
         owner: Owner,
     ) -> Option<Arc<EntryBuf>> {
         let released = &mut self.released[index_of(class)?];
@@ -54,6 +58,8 @@ impl MappedBlocks {
         let free = (released.iter_mut()).rposition(|it| unshared_block(it).is_some())?;
         let mut buf = released.remove(free);
         let (block, ledger) = (unshared_block(&mut buf)?, origin.zero.ledger);
+        let blocks_per_copy = COPY_BYTES.div_ceil(class_bytes(class)) as u64;
+        origin.is_refill_due |= origin.number.is_multiple_of(blocks_per_copy);
         block.reset(origin);
         self.last_serial += 1;
         label_of(block)?.assign(self.last_serial, owner, ledger);

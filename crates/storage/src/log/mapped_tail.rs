@@ -8,6 +8,12 @@ use crate::log::Log;
 use crate::page::PAGE_BYTES;
 use crate::topic::Reconciled;
 
+/// A tail that runs out of spares closes, and its consumer gets a new lease only when it has caught up.
+/// Until then a turn gives it one window, but could take several times as much from the reopened tail. So
+/// that offers only a large block and its spare meanwhile, for at most [`CATCH_UP_NS`].
+const CATCH_UP_BYTES: u64 = 128 << 10;
+const CATCH_UP_NS: u64 = 1_000_000_000;
+
 /// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
 /// most 22 bytes longer than its record, and a block has a cell for every 64 bytes.
 fn log_bytes(capacity: u64) -> u64 {
@@ -82,7 +88,12 @@ impl Log {
             &self.store,
         ) {
             (Some(mapped), Some(store)) => {
-                (store.tail_room()).map_or(0, |bytes| mapped.reserved_bytes + bytes / 3 * 2)
+                let room =
+                    (store.tail_room()).map_or(0, |bytes| mapped.reserved_bytes + bytes / 3 * 2);
+                match store.now_ns() < mapped.catch_up_ns && !mapped.has_lessee() {
+                    true => room.min(CATCH_UP_BYTES),
+                    false => room,
+                }
             }
             _ => u64::MAX,
         }
@@ -95,6 +106,10 @@ impl Log {
             let offered = mapped.blocks.offered_bytes();
             let before = std::mem::replace(&mut mapped.reserved_bytes, offered);
             store.replace_tail_bytes(log_bytes(before), log_bytes(offered));
+            let has_run_out = offered == 0 && (1..CATCH_UP_BYTES).contains(&before);
+            if has_run_out && mapped.has_lessee() {
+                mapped.catch_up_ns = store.now_ns().saturating_add(CATCH_UP_NS);
+            }
         }
     }
 
@@ -109,6 +124,8 @@ impl Log {
             let (block, first, count) = run.expect("the entries are not written yet");
             let writer = self.store.as_mut().expect("it is durable").writer_mut();
             for at in first..first + count {
+                // The records are in the cache of the producer's CPU.
+                block.shared_block().prefetch(at + 8);
                 let meta = block.meta(at);
                 let entry = meta.to_published(block.body(at));
                 let appended = writer.append(&mut self.topics, slot, &entry, meta.appended_ns);

@@ -13,6 +13,7 @@ mod holes;
 mod ids_and_attempts;
 mod index_memory;
 mod linger;
+mod mapped_stream;
 mod mapped_tail;
 mod memory;
 mod partial_acks;

@@ -1,7 +1,7 @@
-//! What a log accepts while a sync does not complete.
+//! What a log keeps in the page cache, before and after a sync.
 
 use super::{World, small};
-use crate::{Durability, LogEvent, Options, Refused, TopicKey};
+use crate::{DiskOpKind, Durability, LogEvent, Options, Refused, TopicKey};
 
 #[test]
 fn written_entries_pass_a_held_sync_up_to_four_times_the_limit_of_synced_ones() {
@@ -40,5 +40,31 @@ fn written_entries_pass_a_held_sync_up_to_four_times_the_limit_of_synced_ones() 
             world.run_until_idle();
             assert!(world.events.contains(&LogEvent::Room));
         }
+    }
+}
+
+#[test]
+fn synced_pages_leave_the_cache_in_steps_unless_the_log_is_prepared() {
+    for (prepare, expected_mib) in [(false, &[1, 2, 3, 4][..]), (true, &[])] {
+        let mut world = World::new(Options {
+            segment_bytes: 4 << 20,
+            first_segment_bytes: 4 << 20,
+            gather_bytes_max: 1 << 20,
+            prepare,
+            ..small()
+        });
+        let slot = world.log.open_topic(TopicKey(1), Durability::Written);
+        let mut dropped_mib = Vec::new();
+        for _ in 0..80 {
+            world.append(slot, &[7; 60_000]).unwrap();
+            world.turn();
+            while world.disk.in_flight() > 0 {
+                if let Some(DiskOpKind::DropCache { bytes, .. }) = world.disk.pending().next() {
+                    dropped_mib.push(bytes >> 20);
+                }
+                world.complete(0);
+            }
+        }
+        assert_eq!(dropped_mib, expected_mib);
     }
 }

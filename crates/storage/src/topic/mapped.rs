@@ -19,6 +19,14 @@ pub(crate) struct MappedTail {
     pub(crate) needed_from: u64,
     /// The capacity of the open blocks that the log has last reserved space for.
     pub(crate) reserved_bytes: u64,
+    /// Until this time, the tail offers few blocks unless it has a lessee.
+    pub(crate) catch_up_ns: u64,
+}
+
+impl MappedTail {
+    pub(crate) fn has_lessee(&self) -> bool {
+        self.needed_from != u64::MAX
+    }
 }
 
 impl Drop for MappedTail {
@@ -41,6 +49,7 @@ impl TopicState {
                 },
                 needed_from: u64::MAX,
                 reserved_bytes: 0,
+                catch_up_ns: 0,
             })
         });
     }

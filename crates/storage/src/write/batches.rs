@@ -70,6 +70,10 @@ impl Batches {
         !self.closed.is_empty()
     }
 
+    pub(super) fn count_closed(&self) -> usize {
+        self.closed.len()
+    }
+
     pub(super) fn bytes_max(&self) -> usize {
         self.bytes_max
     }

@@ -52,6 +52,8 @@ use crate::write::sync::SyncTracker;
 
 /// Bytes to encode per turn: more than a turn receives, but few enough to keep it short.
 const ENCODE_BYTES_PER_TURN: usize = 512 << 10;
+/// With more bytes than this in closed batches, the buffered writer is falling behind.
+const BEHIND_BYTES: usize = 256 << 10;
 /// The least space worth starting a checkpoint part in.
 const PART_BYTES_MIN: usize = 1024;
 /// The most that a checkpoint part adds to a block with entries, which wait for it.
@@ -479,6 +481,14 @@ impl Writer {
         }
         let open = self.batches.open();
         (open.has_records() && !open.has_entries()).then(|| schedule.acks_due_ns())
+    }
+
+    /// Returns whether the next block should follow at once, without another turn. A checkpoint part
+    /// cannot, because it needs the acks of a whole turn.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.batches.count_closed() * self.batches.bytes_max() > BEHIND_BYTES
+            && self.buffered.is_idle()
+            && !self.checkpoint.is_active()
     }
 
     /// Lets a stalled block try again, after any operation has completed.

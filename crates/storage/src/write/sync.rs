@@ -12,6 +12,10 @@ use crate::topic::table::{TopicRef, Topics};
 use crate::write::batches::Batches;
 use crate::write::chain::{Content, NO_SYNC, PendingBlock};
 
+/// Synced pages leave the page cache in steps of at least this size. Dropping 64 MiB at once takes a CPU
+/// for up to 8 ms, and the next writes then need memory that is in no cache.
+const DROP_BYTES: u64 = 1 << 20;
+
 /// Consecutive blocks of a segment that the same sync will cover. A slow disk can leave 100,000 small
 /// blocks unsynced, so they are not kept one by one.
 #[derive(Debug)]
@@ -19,6 +23,7 @@ struct Span {
     /// The sequence number of the last block.
     seq: u64,
     segment: SegmentSlot,
+    offset: u64,
     bytes: u64,
     sync_by_ns: u64,
     ticket: Ticket,
@@ -28,6 +33,21 @@ struct Span {
     waiting_bytes: u64,
     cached_bytes: u64,
     has_footer: bool,
+}
+
+impl Span {
+    /// Drops the pages up to the end of a synced span, if that completes a step or the segment.
+    #[inline(never)]
+    fn drop_cache(&self, io: &mut Io) {
+        let end = self.offset + self.bytes;
+        let bytes = match self.has_footer {
+            true => io.segments.bytes(self.segment),
+            false if end / DROP_BYTES > self.offset / DROP_BYTES => end,
+            false => return,
+        };
+        let segment = io.segments.id(self.segment);
+        io.ops.push(DiskOpKind::DropCache { segment, bytes });
+    }
 }
 
 /// The blocks that are written but not synced, oldest first.
@@ -42,7 +62,7 @@ pub(super) struct SyncTracker {
     /// The bytes of `Written` entries that no longer hold appends back, and their limit.
     cached_bytes: u64,
     cached_bytes_max: u64,
-    /// Whether sealed segments stay in the page cache, for the writes after their reuse.
+    /// Whether synced pages stay in the page cache, for the writes after their segment is reused.
     keeps_cache: bool,
     /// The earliest [`PendingBlock::sync_by_ns`] of `spans`, if any needs a sync.
     sync_by_ns: Option<u64>,
@@ -172,6 +192,7 @@ impl SyncTracker {
             _ => self.spans.push_back(Span {
                 seq,
                 segment,
+                offset: block.offset,
                 bytes,
                 sync_by_ns,
                 ticket: self.written,
@@ -229,10 +250,10 @@ impl SyncTracker {
             }
             if span.has_footer {
                 io.segments.on_synced(span.segment);
-                if !(self.keeps_cache && io.uses_page_cache) {
-                    let segment = io.segments.id(span.segment);
-                    io.ops.push(DiskOpKind::DropCache { segment });
-                }
+            }
+            // Between direct commits, only a footer goes through the page cache.
+            if io.uses_page_cache && !self.keeps_cache || !io.uses_page_cache && span.has_footer {
+                span.drop_cache(io);
             }
         }
         let deadlines = self.spans.iter().map(|span| span.sync_by_ns);

@@ -249,7 +249,7 @@ impl Disk {
             }
             Op::Task(task) => {
                 let file = match &*task {
-                    FileTask::DropCache { file } => self.files.get(file).cloned(),
+                    FileTask::DropCache { file, .. } => self.files.get(file).cloned(),
                     _ => None,
                 };
                 let work = Box::new(TaskWork {

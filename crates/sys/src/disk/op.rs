@@ -127,6 +127,8 @@ pub enum FileTask {
     DropCache {
         /// The file to evict.
         file: FileId,
+        /// How much of it, from its start. 0 is all.
+        bytes: u64,
     },
     /// Syncs a directory.
     SyncDir {

@@ -143,8 +143,10 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
         }
         FileTask::Unlink { path } => (unlink(&path).inspect(|_| restore()), None),
         FileTask::Discard { path } => (discard(&path).inspect(|_| restore()), None),
-        FileTask::DropCache { .. } => (
-            work.file.map_or(Ok(()), |file| file.forget()).map(|()| 0),
+        FileTask::DropCache { bytes, .. } => (
+            work.file
+                .map_or(Ok(()), |file| file.forget_front(bytes))
+                .map(|()| 0),
             None,
         ),
         FileTask::SyncDir { path } => (path.sync_dir().map(|()| 0), None),

@@ -295,7 +295,12 @@ impl SegmentFile {
     /// # Errors
     /// The error of `posix_fadvise`.
     pub fn forget(&self) -> io::Result<()> {
-        drop_clean_pages(&self.buffered)
+        self.forget_front(0)
+    }
+
+    /// Like [`SegmentFile::forget`], for the first `bytes` unless that is 0.
+    pub(crate) fn forget_front(&self, bytes: u64) -> io::Result<()> {
+        drop_clean_pages(&self.buffered, bytes)
     }
 }
 
@@ -383,14 +388,15 @@ pub fn drop_page_cache(path: &Path) -> io::Result<()> {
     let drop = || {
         let file = File::open(path)?;
         file.sync_data()?;
-        drop_clean_pages(&file)
+        drop_clean_pages(&file, 0)
     };
     drop().map_err(|error| with_path("drop cached pages of", path, &error))
 }
 
-fn drop_clean_pages(file: &File) -> io::Result<()> {
+fn drop_clean_pages(file: &File, bytes: u64) -> io::Result<()> {
+    let len = bytes.try_into().unwrap_or(0);
     // SAFETY: fadvise takes integers and an open descriptor.
-    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
+    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, len, libc::POSIX_FADV_DONTNEED) } {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }

@@ -186,7 +186,10 @@ fn create_recycle_and_unlink() {
 
             fixture.open(5, &second, true);
             fixture
-                .one(task(FileTask::DropCache { file: FileId(5) }))
+                .one(task(FileTask::DropCache {
+                    file: FileId(5),
+                    bytes: 4_096,
+                }))
                 .result
                 .expect("forgotten");
             fixture.disk.close_file(FileId(5));

@@ -147,8 +147,13 @@ impl Store {
 
     /// See [`crate::Log::disk_wait`].
     pub(crate) fn disk_wait(&self) -> Option<(u64, u64)> {
-        let waits = self.admission.starved && !self.io.ops.is_poisoned();
-        waits.then(|| (self.admission.starved_ns, self.writer.unsynced_bytes()))
+        let since_ns = match self.admission.starved {
+            _ if self.io.ops.is_poisoned() => return None,
+            true => self.admission.starved_ns,
+            // Accepted entries can wait for a segment too.
+            false => self.writer.awaits_segment_since()?,
+        };
+        Some((since_ns, self.writer.unsynced_bytes()))
     }
 
     /// Returns the time of the last turn.
@@ -441,10 +446,18 @@ impl Store {
 
     #[inline(never)]
     pub(crate) fn flush(&mut self, now_ns: u64, topics: &mut Topics, events: &mut Events) {
+        self.io.now_ns = now_ns;
+        if !self.io.ops.is_poisoned() {
+            self.writer.free_consumed(&mut self.allocator, &mut self.io);
+        }
+        self.write(topics, events);
+    }
+
+    /// Issues the writes that are due. Unlike [`Store::flush`], it starts no checkpoint to free segments.
+    #[inline(always)]
+    fn write(&mut self, topics: &mut Topics, events: &mut Events) {
         let (io, allocator, writer) = (&mut self.io, &mut self.allocator, &mut self.writer);
-        io.now_ns = now_ns;
         if !io.ops.is_poisoned() {
-            writer.free_consumed(allocator, io);
             allocator.replenish(io);
             // Nothing else may sync the `Written` entries that a refused append waits for.
             writer.set_sync_bytes(match self.admission.starved {
@@ -478,7 +491,7 @@ impl Store {
             && !self.holds_appends()
             && (!self.allocator.is_awaited() || self.io.ops.is_poisoned())
             && self.admission.poll_room(self.writer.waiting_bytes());
-        let can_read = self.fetcher.poll_room(topics.cache(), now_ns);
+        let can_read = self.fetcher.poll_room(topics.cache(), self.io.now_ns);
         if can_append || can_read {
             events.push_back(LogEvent::Room);
         }
@@ -550,7 +563,7 @@ impl Store {
                 // A turn can take a megabyte from mapped tails. If it wrote only one slice, the entries would pile up
                 // until the tails have to close.
                 if self.admission.tail_bytes > 0 && self.writer.is_behind() {
-                    self.flush(self.io.now_ns, topics, events);
+                    self.write(topics, events);
                 }
             }
             OpClass::Commit | OpClass::Sync => {

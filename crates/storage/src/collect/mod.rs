@@ -266,8 +266,9 @@ impl Collector {
                 }
             }
             Phase::Pack(pack) => {
-                // Each write has a sync of its own, so whole windows are faster.
-                let slice_bytes = if self.lag < HURRY_AT {
+                // Each write has a sync of its own, so whole windows are faster. On a full disk the
+                // lag cannot grow, but sends wait all the same.
+                let slice_bytes = if self.lag < HURRY_AT && !parts.is_disk_full {
                     self.slice_bytes
                 } else {
                     usize::MAX

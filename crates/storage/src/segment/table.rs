@@ -259,6 +259,10 @@ impl Segments {
         self.live_bytes
     }
 
+    pub(crate) fn live_bytes_in(&self, segment: SegmentSlot) -> u64 {
+        self.get(segment).live.bytes
+    }
+
     /// Returns the size of the sealed segments that are not freed.
     pub(super) fn sealed_bytes_kept(&self) -> u64 {
         let sealed = self.in_state(SegmentState::Sealed);

@@ -110,3 +110,12 @@ fn a_collector_that_falls_behind_writes_the_rest_of_its_window_at_once() {
     assert!(backlog.commit());
     backlog.assert_survives_a_power_cut(0);
 }
+
+#[test]
+fn a_collector_on_a_full_disk_writes_the_rest_of_its_window_at_once() {
+    let mut backlog = Backlog::collecting();
+    backlog.world.disk.files_max = Some(0);
+    while backlog.commit() {}
+    assert_eq!(backlog.store(), Some(SLICE_BYTES));
+    assert!(backlog.store() > Some(32 * SLICE_BYTES));
+}

@@ -40,11 +40,12 @@ fn a_prepared_log_only_recycles_segments() {
 
 #[test]
 fn a_log_without_room_to_prepare_keeps_its_spares_and_takes_entries() {
-    for more_files in 0..3 {
+    for more_files in 0..4 {
         let mut disk = used_disk();
         disk.files_max = Some(disk.files.len() + more_files);
         let (mut world, _) = World::open(disk, options(true)).unwrap();
         assert!(world.log.stats().spares_ready >= 2);
+        assert!(world.disk.infos().iter().all(|it| it.bytes == 64 << 10));
         let slot = world.topic(1);
         world.publish(slot, b"new");
         assert_eq!(world.bodies(slot, 0), [b"old", b"new"]);

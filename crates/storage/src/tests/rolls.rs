@@ -2,8 +2,8 @@
 
 use super::trace::Trace;
 use super::{World, small};
-use crate::fake::Rng;
-use crate::{Durability, Options, SubKey, TopicKey};
+use crate::fake::{Disk, Rng};
+use crate::{Durability, Options, SegmentId, SubKey, TopicKey};
 
 const DURABILITIES: [Durability; 2] = [Durability::Written, Durability::Synced];
 
@@ -146,4 +146,24 @@ fn a_crash_at_any_step_of_a_roll_keeps_what_was_promised() {
         assert!(expected.eq(world.bodies(slot, 0)), "seed {seed}");
     }
     assert!(with_pieces >= seeds, "only {with_pieces} rolls had pieces");
+}
+
+/// The file has a segment of 256 KiB whose footer follows padding and ends with its summary, and then
+/// the used pages of the next segment. Do not regenerate it: a failure means that stored logs would break.
+#[test]
+fn a_stored_log_with_a_footer_from_pieces_opens() {
+    let mut disk = Disk::default();
+    for (id, bytes) in (1..).zip(include_bytes!("padded_footer.bin").chunks(256 << 10)) {
+        let mut bytes = bytes.to_vec();
+        bytes.resize(256 << 10, 0);
+        disk.insert(SegmentId(id), bytes);
+    }
+    let mut without_trailer = disk.snapshot();
+    without_trailer.files.get_mut(&SegmentId(1)).unwrap().cached[252 << 10..].fill(0);
+    for (disk, scanned) in [(disk, 1), (without_trailer, 2)] {
+        let (mut world, recovered) = World::open(disk, sized(256 << 10)).unwrap();
+        assert_eq!(recovered.report.segments_scanned, scanned);
+        let slot = world.topic(1);
+        assert!((0..1_647).map(body).eq(world.bodies(slot, 0)));
+    }
 }

@@ -44,18 +44,29 @@ fn written_entries_pass_a_held_sync_up_to_four_times_the_limit_of_synced_ones() 
 }
 
 #[test]
-fn synced_pages_leave_the_cache_in_steps_unless_the_log_is_prepared() {
-    for (prepare, expected_mib) in [(false, &[1, 2, 3, 4][..]), (true, &[])] {
+fn synced_pages_leave_the_cache_in_steps_unless_they_will_be_used() {
+    // Nothing is acked, so from 8 MiB on the segment has a backlog.
+    let cases = [
+        (false, false, &[1, 2, 3, 4, 5, 6, 7, 12][..]),
+        (false, true, &[12]),
+        (true, false, &[]),
+    ];
+    for (prepare, is_read, expected_mib) in cases {
         let mut world = World::new(Options {
-            segment_bytes: 4 << 20,
-            first_segment_bytes: 4 << 20,
+            segment_bytes: 12 << 20,
+            first_segment_bytes: 16 << 20,
             gather_bytes_max: 1 << 20,
             prepare,
             ..small()
         });
         let slot = world.log.open_topic(TopicKey(1), Durability::Written);
         let mut dropped_mib = Vec::new();
-        for _ in 0..80 {
+        for sent in 0..220 {
+            if is_read && sent > 8 {
+                // A buffer that nobody has used is kept from other reads for a second.
+                world.now_ns += 1_000_000_000;
+                world.log.fetch(slot, sent - 8, 1, 100_000);
+            }
             world.append(slot, &[7; 60_000]).unwrap();
             world.turn();
             while world.disk.in_flight() > 0 {
@@ -67,4 +78,19 @@ fn synced_pages_leave_the_cache_in_steps_unless_the_log_is_prepared() {
         }
         assert_eq!(dropped_mib, expected_mib);
     }
+}
+
+#[test]
+fn a_lone_entry_that_waits_for_a_segment_is_a_wait_for_the_disk() {
+    let mut world = World::new(small());
+    let slot = world.log.open_topic(TopicKey(1), Durability::Written);
+    world.publish(slot, b"first");
+    while world.log.ready_end(slot) == world.log.end(slot) {
+        assert_eq!(world.log.disk_wait(), None);
+        world.append(slot, b"next").unwrap();
+        (0..6).for_each(|_| world.turn());
+    }
+    assert!(world.log.disk_wait().is_some());
+    world.run_until_idle();
+    assert_eq!(world.log.disk_wait(), None);
 }

@@ -491,6 +491,17 @@ impl Writer {
             && !self.checkpoint.is_active()
     }
 
+    /// Returns the time of the last block, if the next one waits for a spare segment.
+    pub(crate) fn awaits_segment_since(&self) -> Option<u64> {
+        let Schedule {
+            needs_segment,
+            last_block_ns,
+            ..
+        } = self.schedule;
+        // The first segment of a new log is no sign of a slow disk.
+        (needs_segment && last_block_ns > 0).then_some(last_block_ns)
+    }
+
     /// Lets a stalled block try again, after any operation has completed.
     pub(crate) fn unstall(&mut self) {
         self.schedule.stalled = false;

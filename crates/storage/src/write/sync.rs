@@ -15,6 +15,8 @@ use crate::write::chain::{Content, NO_SYNC, PendingBlock};
 /// Synced pages leave the page cache in steps of at least this size. Dropping 64 MiB at once takes a CPU
 /// for up to 8 ms, and the next writes then need memory that is in no cache.
 const DROP_BYTES: u64 = 1 << 20;
+/// A segment with more live bytes has consumers that lag, and will read it through the page cache.
+const BACKLOG_BYTES: u64 = 8 << 20;
 
 /// Consecutive blocks of a segment that the same sync will cover. A slow disk can leave 100,000 small
 /// blocks unsynced, so they are not kept one by one.
@@ -37,12 +39,20 @@ struct Span {
 
 impl Span {
     /// Drops the pages up to the end of a synced span, if that completes a step or the segment.
+    /// `seen_reads` counts the reads of open segments before the last step.
     #[inline(never)]
-    fn drop_cache(&self, io: &mut Io) {
+    fn drop_cache(&self, seen_reads: &mut u64, io: &mut Io) {
         let end = self.offset + self.bytes;
         let bytes = match self.has_footer {
             true => io.segments.bytes(self.segment),
-            false if end / DROP_BYTES > self.offset / DROP_BYTES => end,
+            false if end / DROP_BYTES > self.offset / DROP_BYTES => {
+                let reads = io.stats.reads_active_segment;
+                let is_read = std::mem::replace(seen_reads, reads) != reads;
+                if is_read || io.segments.live_bytes_in(self.segment) > BACKLOG_BYTES {
+                    return;
+                }
+                end
+            }
             false => return,
         };
         let segment = io.segments.id(self.segment);
@@ -64,6 +74,8 @@ pub(super) struct SyncTracker {
     cached_bytes_max: u64,
     /// Whether synced pages stay in the page cache, for the writes after their segment is reused.
     keeps_cache: bool,
+    /// See [`Span::drop_cache`].
+    seen_reads: u64,
     /// The earliest [`PendingBlock::sync_by_ns`] of `spans`, if any needs a sync.
     sync_by_ns: Option<u64>,
     /// The last block that the sync or commit in flight covers.
@@ -253,7 +265,7 @@ impl SyncTracker {
             }
             // Between direct commits, only a footer goes through the page cache.
             if io.uses_page_cache && !self.keeps_cache || !io.uses_page_cache && span.has_footer {
-                span.drop_cache(io);
+                span.drop_cache(&mut self.seen_reads, io);
             }
         }
         let deadlines = self.spans.iter().map(|span| span.sync_by_ns);

@@ -283,7 +283,10 @@ fn copy(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Res
 
 fn prewrite(path: &AnchoredPath, range: Range<u64>, closing: &AtomicBool) -> io::Result<usize> {
     let file = SegmentFile::open(path, Access::ReadWrite, true)?;
-    write_zeros(&file, range, closing)
+    // Beside commits the log asks for one chunk at a time, and otherwise more syncs would only take longer.
+    zero_chunks(range)
+        .try_for_each(|(offset, zeros)| write_chunk(&file, offset, zeros, closing))
+        .and_then(|()| file.sync_data())
         .map(|()| 0)
         .map_err(|error| with_path("write zeros to", &path.shown(), &error))
 }
@@ -317,11 +320,18 @@ fn write_all(file: &SegmentFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn write_zeros(file: &SegmentFile, range: Range<u64>, closing: &AtomicBool) -> io::Result<()> {
-    for offset in range.clone().step_by(CHUNK_BYTES as usize) {
-        let bytes = (range.end - offset).min(CHUNK_BYTES) as usize;
-        write_synced(file, offset, &ZEROS.as_slice()[..bytes], closing)?;
-    }
-    Ok(())
+    zero_chunks(range).try_for_each(|(offset, zeros)| write_synced(file, offset, zeros, closing))
+}
+
+/// Returns the offset and the zeros of each chunk of `range`.
+fn zero_chunks(range: Range<u64>) -> impl Iterator<Item = (u64, &'static [u8])> {
+    let offsets = range.clone().step_by(CHUNK_BYTES as usize);
+    offsets.map(move |at| {
+        (
+            at,
+            &ZEROS.as_slice()[..(range.end - at).min(CHUNK_BYTES) as usize],
+        )
+    })
 }
 
 /// Writes and syncs `bytes` in steps, bypassing the page cache if possible.
@@ -333,16 +343,25 @@ fn write_synced(
 ) -> io::Result<()> {
     for step in bytes.chunks(SYNC_BYTES) {
         for chunk in step.chunks(CHUNK_BYTES as usize) {
-            if closing.load(Ordering::Relaxed) {
-                return Err(io::Error::from_raw_os_error(libc::ECANCELED));
-            }
-            let written = file.write_direct_at(offset, chunk)?;
-            write_all(file, offset + written as u64, &chunk[written..])?;
+            write_chunk(file, offset, chunk, closing)?;
             offset += chunk.len() as u64;
         }
         file.sync_data()?;
     }
     Ok(())
+}
+
+fn write_chunk(
+    file: &SegmentFile,
+    offset: u64,
+    chunk: &[u8],
+    closing: &AtomicBool,
+) -> io::Result<()> {
+    if closing.load(Ordering::Relaxed) {
+        return Err(io::Error::from_raw_os_error(libc::ECANCELED));
+    }
+    let written = file.write_direct_at(offset, chunk)?;
+    write_all(file, offset + written as u64, &chunk[written..])
 }
 
 /// Removes the file of a failed task. Errors are ignored so as not to mask the original one.

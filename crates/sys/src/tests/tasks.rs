@@ -287,7 +287,7 @@ fn prewrite_zeroes_and_syncs_only_its_range() {
         })
         .expect("zeros");
     });
-    assert_eq!(effects, ["write a", "sync a", "write a", "sync a"]);
+    assert_eq!(effects, ["write a", "write a", "sync a"]);
     let mut expected = pattern(1 << 20);
     expected[offset as usize..(offset + bytes) as usize].fill(0);
     assert!(fs::read(&path).expect("there") == expected);

@@ -16,18 +16,19 @@ impl Allocator {
         execute: &mut Execute<'_>,
     ) -> Result<(), DiskError> {
         let (bytes, active) = (self.size.max(), io.segments.active());
-        self.enabled = true;
-        self.size.request(bytes, io.now_ns);
-        self.replace_small_spares(io);
         self.execute_all(io, execute)?;
         // A small active segment is not recycled, so another has to take its place.
         let is_replaced = active.is_none_or(|it| io.segments.bytes(it) < bytes);
-        while self.count_grown_spares(&io.segments) < self.spares_max + usize::from(is_replaced) {
-            self.create(Fill::Allocate, io);
-            // The log can do with fewer spares, so it has to find out by itself whether the disk is full.
-            self.execute_all(io, execute)
-                .inspect_err(|_| self.retry_ns = None)?;
-        }
+        let grown = io
+            .segments
+            .spares()
+            .filter(|&it| io.segments.bytes(it) == bytes)
+            .count();
+        let missing = (self.spares_max + usize::from(is_replaced)).saturating_sub(grown);
+        self.create_all(missing, io, execute)?;
+        self.enabled = true;
+        self.size.request(bytes, io.now_ns);
+        self.replace_small_spares(io);
         let spares = io.segments.spares().map(|it| (it, 1));
         for (slot, page) in Vec::from_iter(spares.chain(active.zip(Some(page)))) {
             let offset = u64::from(page) * PAGE_BYTES as u64;
@@ -39,6 +40,38 @@ impl Allocator {
             self.execute_all(io, execute)?;
             io.segments.set_zeroed(slot, u64::MAX);
         }
+        Ok(())
+    }
+
+    /// Adds `count` spares of the full size, or none. A part of them would fill a disk that has enough
+    /// room for small segments.
+    fn create_all(
+        &mut self,
+        count: usize,
+        io: &mut Io,
+        execute: &mut Execute<'_>,
+    ) -> Result<(), DiskError> {
+        let (bytes, mut created) = (self.size.max(), Vec::new());
+        for _ in 0..count {
+            let (slot, header) = self.prepare(bytes, &mut io.segments);
+            let (segment, fill) = (io.segments.id(slot), Fill::Allocate);
+            io.ops.push(DiskOpKind::Create {
+                segment,
+                bytes,
+                header,
+                fill,
+            });
+            if let Err(error) = self.execute_all(io, execute) {
+                io.segments.remove(slot);
+                created.into_iter().for_each(|it| self.unlink(it, io));
+                return self.execute_all(io, execute).and(Err(error));
+            }
+            created.push(slot);
+        }
+        io.stats.segments_created += count as u64;
+        created
+            .into_iter()
+            .for_each(|it| io.segments.on_prepared(it));
         Ok(())
     }
 

@@ -172,3 +172,14 @@ fn large_enums_and_records_are_compared() {
         "field f0 is missing and has no default"
     );
 }
+
+#[test]
+fn aliases_that_are_not_strings_count_against_the_budget() {
+    let named = |name: String| json!({ "type": "enum", "name": name, "symbols": ["S"] });
+    let mut reader = named("E".to_owned());
+    reader["aliases"] = vec![0; 20_000].into();
+    let writer = Value::from_iter(numbered("n", 1_000).map(|it| named(format!("{it}.E"))));
+    assert_eq!(reads(&named("E".to_owned()), &writer), Ok(()));
+    let error = reads(&reader, &writer).unwrap_err();
+    assert!(error.ends_with("steps"), "{error}");
+}

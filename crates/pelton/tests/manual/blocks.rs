@@ -6,11 +6,10 @@ use pelton::Engine;
 let engine = Engine::builder("orders.data").open()?;
 let topic = engine.topic("orders").open()?;
 
-let mut producer = topic.producer().open()?;
+let sender = topic.sender().open()?;
 let mut consumer = topic.subscribe("billing").open()?;
 
-let receipt = producer.send(b"one espresso")?;
-println!("stored at {:?}", receipt.wait()?);
+println!("stored at {}", sender.store("one espresso")?);
 
 let message = consumer.recv_message()?;
 println!("got {:?}", std::str::from_utf8(message.payload())?);

@@ -383,16 +383,17 @@ impl Cache {
     pub(crate) fn release(&mut self, buf: FrozenBuf) {
         if let Some(node) = buf.node {
             self.eviction.remove(node);
-        } else if let BufKind::Shared(_) | BufKind::Reserved = buf.kind {
+        } else if let BufKind::Shared(_) | BufKind::Reserved | BufKind::Continued = buf.kind {
             return self.release_block(buf.entries, buf.kind);
-        } else if buf.is_continued() {
-            return;
         }
         self.pool.put(buf.entries, buf.kind);
     }
 
     #[inline(never)]
     fn release_block(&mut self, entries: Arc<EntryBuf>, kind: BufKind) {
+        if kind == BufKind::Continued {
+            return;
+        }
         entries.link(None);
         let BufKind::Shared(class) = kind else {
             return self.reserves.put(entries);

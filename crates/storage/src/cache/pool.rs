@@ -85,20 +85,22 @@ struct Lent {
 
 /// The use of a buffer, which determines how it is accounted and recycled.
 ///
-/// No variant has more than a byte, so that it is passed in two registers without being unpacked.
+/// No variant has more than a byte, so that it is passed in two registers without being unpacked. The
+/// first three are adjacent, so that one comparison tells them from the usual buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BufKind {
     /// A block of a shared tail, with the size class.
     Shared(u8),
     /// A block of a topic's reserve. It is charged nothing, and never reaches the pool.
     Reserved,
+    /// An earlier run of a condensed buffer. It is charged nothing, and never reaches the pool.
+    Continued,
     /// Entries of a memory topic, with the size class.
     Memory(u8),
     /// Entries of a memory topic that were copied into a buffer of their exact size.
     /// They can have holes between them. Each run is then frozen apart, and this marks the last.
     Condensed,
-    /// An earlier run of a condensed buffer. It is charged nothing, and never reaches the pool.
-    Continued,
+
     /// Entries of a durable topic, with the size class.
     TailCache(u8),
     /// A read buffer.
@@ -422,7 +424,8 @@ impl BufPool {
                 return Ok(());
             }
             BufKind::Memory(class) => {
-                self.recycled_backlog += class_charge(class);
+                // Both are sizes of memory.
+                self.recycled_backlog = self.recycled_backlog.wrapping_add(class_charge(class));
                 class
             }
             BufKind::TailCache(class) => class,

@@ -56,6 +56,10 @@ pub(super) struct PendingBlock {
 }
 
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all are batches, and a box would allocate for each commit"
+)]
 pub(super) enum Content {
     Batch(Batch),
     /// All that a roll writes to the old segment.

@@ -180,7 +180,10 @@ fn workspace_dependencies_are_allowed() {
         let wrong = ours.filter(|d| !allowed.contains(d));
         findings.extend(wrong.map(|d| format!("{name} -> {d}: not allowed")));
     }
-    expect_none(&findings, "dependencies must follow docs/ARCHITECTURE.md:");
+    expect_none(
+        &findings,
+        "dependencies must follow docs/internals/ARCHITECTURE.md:",
+    );
 }
 
 #[test]

@@ -11,9 +11,10 @@ const BLOCKS: &str = "crates/pelton/tests/manual/blocks.rs";
 /// Its blocks form one program, which is compiled as an example instead.
 const TUTORIAL: &str = "docs/TUTORIAL.md";
 
-/// Returns the Markdown files of the root and of `docs/`, sorted by path.
+/// Returns the Markdown files of the root and of the manual, sorted by path.
 fn pages() -> Vec<Source> {
-    let mut pages: Vec<_> = [root().to_owned(), root().join("docs")]
+    let mut pages: Vec<_> = ["", "docs", "docs/internals"]
+        .map(|it| root().join(it))
         .into_iter()
         .flat_map(|folder| fs::read_dir(folder).expect("the folder is readable"))
         .map(|entry| entry.expect("the folder is readable").path())

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-const DOCS: &str = include_str!("../../../../docs/FLOW.md");
+const DOCS: &str = include_str!("../../../../docs/internals/FLOW.md");
 
 /// Returns the cells of a table row, except those that only a scene's first row has.
 fn cells(line: &str) -> Option<Vec<&str>> {
@@ -48,7 +48,10 @@ fn deterministic_scenes_pass_and_match_the_docs() {
         assert_eq!(code, Some(0), "{table}");
         assert!(table.contains("figures hold"), "{table}");
         for line in table.lines().filter_map(cells).skip(2) {
-            assert!(docs.contains(&line), "docs/FLOW.md does not have {line:?}");
+            assert!(
+                docs.contains(&line),
+                "docs/internals/FLOW.md does not have {line:?}"
+            );
         }
     }
 }

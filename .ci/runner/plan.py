@@ -99,7 +99,7 @@ CAMPAIGNS = tuple(
         Step("aarch64", reads=(*C_TESTS, "docs/C.md"), programs=("cmake", "aarch64-linux-gnu-gcc", "qemu-aarch64")),
         Step("probes", reads=CLIENTS, programs=("bpftrace",)),
         Step("targets"),
-        Step("apache_pulsar", BUILD, (*CLIENTS, "docs/PULSAR.md"), programs=JAVA),
+        Step("apache_pulsar", BUILD, (*CLIENTS, "docs/internals/SERVER.md"), programs=JAVA),
         Step("prometheus", BUILD, (*CLIENTS, *PACKAGING)),
         Step("full_disk", BUILD, CLIENTS, programs=("mkfs.ext4", "mkfs.btrfs", "mkfs.xfs")),
         Step("cluster", ("cluster_tools",), CLUSTER, limit_s=6 * HOUR_S),

@@ -1,4 +1,4 @@
-"""The accepted differences. docs/PULSAR.md gives the reason for each name.
+"""The accepted differences. docs/internals/SERVER.md gives the reason for each name.
 
 A pattern matches the end of `STEP (FACTS) .FIELD: PULSAR != PELTON`.
 """
@@ -81,6 +81,6 @@ def rule_for(line):
 
 
 def check_documented():
-    page = (Path(__file__).parents[3] / "docs/PULSAR.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/internals/SERVER.md").read_text()
     listed = set(re.findall(r"^\| `([a-z-]+)` \|", page.partition("### Differential test")[2], re.MULTILINE))
-    assert listed == RULES.keys(), f"the rules and docs/PULSAR.md differ in {listed ^ RULES.keys()}"
+    assert listed == RULES.keys(), f"the rules and docs/internals/SERVER.md differ in {listed ^ RULES.keys()}"

@@ -24,6 +24,55 @@ let server = pelton::server::Server::builder()
 println!("serving at {:?}", server.pulsar_url());
 }
 
+("docs/ADVANCED.md", 1) => {
+let mut claim = producer.claim(64)?;
+let written = encode(&order, claim.payload_mut());
+claim.truncate(written);
+claim.commit();
+}
+
+("docs/ADVANCED.md", 2) => {
+let mut claim = producer.claim(size_of::<Order>())?;
+*Order::mut_from_bytes(claim.payload_mut()).unwrap() = Order { id: 7, cents: 1999 };
+claim.commit();
+
+let message = consumer.recv_message()?;
+let order = Order::ref_from_bytes(message.payload()); // checks the size and the alignment
+}
+
+("docs/ADVANCED.md", 3) => {
+let reply = producer.request("item 7", Duration::from_secs(1))?;
+println!("{:?}", reply.payload());
+
+// In another thread:
+let request = consumer.recv_message()?;
+request.reply(price_of(request.payload()));
+request.ack();
+}
+
+("docs/ADVANCED.md", 4) => {
+let engine = Engine::builder(dir).memory_limit(256 << 20).open()?;
+for shard in engine.memory()? {
+    println!("{} of {} bytes, {} in the backlog", shard.total(), shard.limit, shard.backlog);
+}
+}
+
+("docs/ADVANCED.md", 5) => {
+let engine = Engine::builder("orders.data").mapped_tail(true).open()?;
+let topic = engine.topic("orders").durability(Durability::Written).open()?;
+}
+
+("docs/ADVANCED.md", 6) => {
+poll.registry().register(&mut SourceFd(&driver.as_raw_fd()), ENGINE, Interest::READABLE)?;
+loop {
+    poll.poll(&mut ready, None)?;
+    driver.run_once(); // work that remains raises another event
+    while let Some(message) = consumer.try_recv_message()? {
+        process(message);
+    }
+}
+}
+
 ("docs/CLUSTER.md", 1) => {
 use pelton::cluster::Pair;
 
@@ -63,13 +112,6 @@ sender.flush()?;
 }
 
 ("docs/EMBEDDING.md", 3) => {
-let mut claim = producer.claim(64)?;
-let written = encode(&order, claim.payload_mut());
-claim.truncate(written);
-claim.commit();
-}
-
-("docs/EMBEDDING.md", 4) => {
 let mut consumer = topic
     .subscribe("billing")
     .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60))
@@ -83,38 +125,7 @@ for message in consumer.messages() {
 }
 }
 
-("docs/EMBEDDING.md", 5) => {
-let mut claim = producer.claim(size_of::<Order>())?;
-*Order::mut_from_bytes(claim.payload_mut()).unwrap() = Order { id: 7, cents: 1999 };
-claim.commit();
-
-let message = consumer.recv_message()?;
-let order = Order::ref_from_bytes(message.payload()); // checks the size and the alignment
-}
-
-("docs/EMBEDDING.md", 6) => {
-let reply = producer.request("item 7", Duration::from_secs(1))?;
-println!("{:?}", reply.payload());
-
-// In another thread:
-let request = consumer.recv_message()?;
-request.reply(price_of(request.payload()));
-request.ack();
-}
-
-("docs/EMBEDDING.md", 7) => {
-let engine = Engine::builder(dir).memory_limit(256 << 20).open()?;
-for shard in engine.memory()? {
-    println!("{} of {} bytes, {} in the backlog", shard.total(), shard.limit, shard.backlog);
-}
-}
-
-("docs/EMBEDDING.md", 8) => {
-let engine = Engine::builder("orders.data").mapped_tail(true).open()?;
-let topic = engine.topic("orders").durability(Durability::Written).open()?;
-}
-
-("docs/EMBEDDING.md", 9) => {
+("docs/EMBEDDING.md", 4) => {
 let position = sender.store_async("order 1").await?;
 
 let mut messages = consumer.into_message_stream();
@@ -123,18 +134,7 @@ while let Some(message) = messages.next().await {
 }
 }
 
-("docs/EMBEDDING.md", 10) => {
-poll.registry().register(&mut SourceFd(&driver.as_raw_fd()), ENGINE, Interest::READABLE)?;
-loop {
-    poll.poll(&mut ready, None)?;
-    driver.run_once(); // work that remains raises another event
-    while let Some(message) = consumer.try_recv_message()? {
-        process(message);
-    }
-}
-}
-
-("docs/EMBEDDING.md", 11) => {
+("docs/EMBEDDING.md", 5) => {
 let metrics = engine.metrics()?;
 let page = metrics.to_prometheus(); // serve it as pelton::stats::PROMETHEUS_CONTENT_TYPE
 let interval = metrics.merged().since(&earlier);

@@ -57,9 +57,12 @@ impl fmt::Debug for Plan<'_> {
 
 impl Plan<'_> {
     /// Returns for how long paced messages precede the timed ones.
+    ///
+    /// A virtual machine can return free pages to its host about two seconds after they were freed, which
+    /// stops its CPUs. The warm-up outlasts that, so that a row does not pay for the memory of the row before.
     #[must_use]
     pub fn warm_up(&self) -> Duration {
-        (self.paced / 2).min(Duration::from_secs(1))
+        (self.paced / 2).min(Duration::from_secs(3))
     }
 
     fn pace(&self) -> Pace {

@@ -242,6 +242,58 @@ fn a_fenced_sender_stays_fenced_on_a_new_thread() {
 }
 
 #[test]
+fn a_partition_that_was_only_opened_ahead_stays_fenced() {
+    let engine = memory();
+    let topic = engine.topic("p").open_partitioned(2).unwrap();
+    let sender = topic.sender().open().unwrap();
+    // Messages without a key start at the second partition.
+    drop(sender.try_send("a").unwrap());
+    let fencing = topic.partitions()[0]
+        .producer()
+        .access(ProducerAccess::ExclusiveWithFencing);
+    fencing.open().unwrap().close().unwrap();
+    let sent = std::thread::scope(|scope| {
+        scope
+            .spawn(|| [sender.send("b"), sender.send("c")])
+            .join()
+            .unwrap()
+    });
+    assert!(
+        matches!(sent, [Ok(_), Err(SendError::ProducerFenced { .. })]),
+        "{sent:?}"
+    );
+}
+
+#[test]
+fn a_send_does_not_report_an_old_failure_to_open_its_partition() {
+    let engine = memory();
+    let topic = engine.topic("p").open_partitioned(2).unwrap();
+    let sender = topic.sender().open().unwrap();
+    (0..2).for_each(|_| drop(sender.send("takes the first queues").unwrap()));
+    let first = &topic.partitions()[0];
+    let waiting = first
+        .producer()
+        .access(ProducerAccess::WaitForExclusive)
+        .begin();
+    assert!(matches!(
+        first.producer().open(),
+        Err(ProducerError::Busy { .. })
+    ));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            drop(
+                sender
+                    .send_timeout("to the second partition", LONG)
+                    .unwrap(),
+            );
+            drop(waiting);
+            until("the end of the wait", || first.producer().open().is_ok());
+            sender.store("to the first").unwrap();
+        });
+    });
+}
+
+#[test]
 fn a_first_try_opens_the_queues_to_all_partitions() {
     let engine = memory();
     let sender = engine

@@ -89,10 +89,12 @@ struct Local {
 }
 
 impl Local {
-    /// Begins to open every queue, so that sends which cannot wait are not refused at each new partition.
+    /// Begins to open every queue except `used`, so that sends which cannot wait are not refused at each new partition.
     #[cold]
-    fn open_all(&mut self, partitions: &[Partition]) {
-        (self.queues.iter_mut().zip(partitions)).for_each(|(queue, to)| queue.begin_open(to));
+    fn open_others(&mut self, used: usize, partitions: &[Partition]) {
+        for index in (0..partitions.len()).filter(|&it| it != used) {
+            self.queues[index].open_ahead(&partitions[index]);
+        }
     }
 
     #[inline(always)]
@@ -204,7 +206,7 @@ impl Sender {
         let sent = self.with_local(|local| {
             let index = local.route(&message);
             if !local.queues[index].is_open() {
-                local.open_all(&self.0.partitions);
+                local.open_others(index, &self.0.partitions);
             }
             let queue = &mut local.queues[index];
             match queue.append(&message) {

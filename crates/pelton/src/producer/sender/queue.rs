@@ -13,6 +13,7 @@ use crate::Clock;
 use crate::error::{ProducerError, SendError, TrySendError};
 use crate::message::Message;
 use crate::pending::Pending;
+use crate::port::{ProducerSignal, ProducerState};
 use crate::producer::{Producer, ProducerBuilder, Receipt};
 
 /// Room in a queue wakes this many of its tasks, and each that sends wakes another. Waking all would poll
@@ -24,6 +25,8 @@ pub(super) struct Partition {
     pub(super) options: ProducerBuilder,
     /// Opened with the sender, for the first thread that sends.
     first: AtomicCell<Option<Box<Producer>>>,
+    /// The state of that producer, which a thread can hold without ever sending through it.
+    first_signal: Arc<ProducerSignal>,
     pub(super) outcomes: ArcSwap<Vec<Arc<Outcomes>>>,
 }
 
@@ -31,16 +34,22 @@ impl Partition {
     pub(super) fn new(options: ProducerBuilder, first: Producer) -> Partition {
         Partition {
             options: options.over_quota(),
+            first_signal: Arc::clone(first.handle.signal()),
             first: AtomicCell::new(Some(Box::new(first))),
             outcomes: ArcSwap::default(),
         }
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.first_signal.state() == ProducerState::Fenced
+            || self.outcomes.load().iter().any(|it| it.is_fenced())
     }
 
     fn begin_open(&self) -> Box<Opening> {
         Box::new(match self.first.take() {
             Some(first) => Pending::ready(Ok(*first)),
             // Otherwise a fenced sender would go on from new threads, once the exclusive producer has left.
-            None if self.outcomes.load().iter().any(|it| it.is_fenced()) => {
+            None if self.is_fenced() => {
                 let topic = self.options.topic().name.clone();
                 Pending::ready(Err(ProducerError::Fenced { topic }))
             }
@@ -79,6 +88,8 @@ struct Tasks {
 pub(super) struct Queue {
     open: Option<Box<Open>>,
     opening: Option<Box<Opening>>,
+    /// No send has waited for `opening` yet.
+    opens_ahead: bool,
     tasks: Option<Tasks>,
 }
 
@@ -112,10 +123,25 @@ impl Queue {
         self.open.is_some()
     }
 
-    pub(super) fn begin_open(&mut self, to: &Partition) {
-        if !self.is_open() {
-            self.opening.get_or_insert_with(|| to.begin_open());
+    /// Begins to open the queue before any message needs it.
+    pub(super) fn open_ahead(&mut self, to: &Partition) {
+        if !self.is_open() && self.opening.is_none() {
+            (self.opening, self.opens_ahead) = (Some(to.begin_open()), true);
         }
+    }
+
+    /// Returns the open that a send has to wait for. One that was begun ahead and has failed is tried again,
+    /// because its error can be from long before this send.
+    fn opening(&mut self, to: &Partition) -> &mut Opening {
+        let opening = self.opening.get_or_insert_with(|| to.begin_open());
+        if std::mem::take(&mut self.opens_ahead) {
+            match opening.try_take() {
+                Some(Ok(producer)) => **opening = Pending::ready(Ok(producer)),
+                Some(Err(_)) => *opening = to.begin_open(),
+                None => {}
+            }
+        }
+        opening
     }
 
     /// Returns `None` after `timeout`.
@@ -194,8 +220,7 @@ impl Queue {
         let mut attempt = || {
             let context = &mut Context::from_waker(&tasks.waker);
             if self.open.is_none() {
-                let opening = self.opening.get_or_insert_with(|| to.begin_open());
-                let opened = ready!(std::pin::Pin::new(opening).poll(context));
+                let opened = ready!(std::pin::Pin::new(self.opening(to)).poll(context));
                 self.finish_open(to, opened)?;
             }
             let open = self.open.as_mut().expect("it has been opened");
@@ -219,7 +244,7 @@ impl Queue {
     fn open_within(&mut self, to: &Partition, timeout: Duration) -> Result<Duration, SendError> {
         let (clock, topic) = (Clock::new(), to.options.topic());
         let start_ns = clock.now_ns();
-        let opening = self.opening.get_or_insert_with(|| to.begin_open());
+        let opening = self.opening(to);
         let opened = match timeout.is_zero() {
             true => opening.try_take(),
             false => opening.wait_timeout(timeout),

@@ -150,6 +150,8 @@ impl Store {
         let since_ns = match self.admission.starved {
             _ if self.io.ops.is_poisoned() => return None,
             true => self.admission.starved_ns,
+            // A full disk is reported as that, and not as a slow one.
+            false if self.allocator.is_full() => return None,
             // Accepted entries can wait for a segment too.
             false => self.writer.awaits_segment_since()?,
         };

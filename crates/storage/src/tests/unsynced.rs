@@ -85,12 +85,15 @@ fn a_lone_entry_that_waits_for_a_segment_is_a_wait_for_the_disk() {
     let mut world = World::new(small());
     let slot = world.log.open_topic(TopicKey(1), Durability::Written);
     world.publish(slot, b"first");
+    let mut appended_ns = 0;
     while world.log.ready_end(slot) == world.log.end(slot) {
         assert_eq!(world.log.disk_wait(), None);
         world.append(slot, b"next").unwrap();
+        appended_ns = world.now_ns;
         (0..6).for_each(|_| world.turn());
     }
-    assert!(world.log.disk_wait().is_some());
+    let (since_ns, _) = world.log.disk_wait().unwrap();
+    assert!(since_ns > appended_ns);
     world.run_until_idle();
     assert_eq!(world.log.disk_wait(), None);
 }

@@ -81,8 +81,8 @@ struct Schedule {
     barrier: bool,
     /// The next block waits for an operation in flight.
     stalled: bool,
-    /// The next block waits for a spare segment.
-    needs_segment: bool,
+    /// Since when the next block waits for a spare segment.
+    segment_wait_ns: Option<u64>,
     last_block_ns: u64,
     ack_delay_ns: u64,
     /// Unsynced bytes above which a sync starts although no block requires one.
@@ -140,7 +140,7 @@ impl Writer {
                 lifecycle: Lifecycle::Open,
                 barrier: false,
                 stalled: false,
-                needs_segment: false,
+                segment_wait_ns: None,
                 last_block_ns: 0,
                 ack_delay_ns: options.ack_delay_ns,
                 sync_bytes: 0,
@@ -415,13 +415,14 @@ impl Writer {
                 // at least a page of that reserve. Urgent records skip the delay: a request waits
                 // for them, or they free a segment.
                 Err(Wait::Segment) if allocator.is_full() => {
-                    (self.schedule.needs_segment, disk_full) = (true, true);
+                    self.schedule.segment_wait_ns.get_or_insert(io.now_ns);
+                    disk_full = true;
                     (self.schedule.ack_delay_elapsed(io.now_ns) || self.batches.is_urgent())
                         && self.batches.hoist_records()
                 }
                 // The disk has room, but the next segment is not ready yet.
                 Err(Wait::Segment) => {
-                    self.schedule.needs_segment = true;
+                    self.schedule.segment_wait_ns.get_or_insert(io.now_ns);
                     allocator.allocate_now(io, events);
                     false
                 }
@@ -460,7 +461,9 @@ impl Writer {
 
     fn next_block_ns(&self, allocator: &Allocator, io: &Io) -> Option<u64> {
         let schedule = &self.schedule;
-        if schedule.needs_segment && (allocator.is_full() || io.segments.next_spare().is_none()) {
+        if schedule.segment_wait_ns.is_some()
+            && (allocator.is_full() || io.segments.next_spare().is_none())
+        {
             let can_hoist = allocator.is_full() && self.batches.iter().any(Batch::has_records);
             return can_hoist.then(|| io.now_ns.saturating_add(schedule.ack_delay_ns));
         }
@@ -491,15 +494,15 @@ impl Writer {
             && !self.checkpoint.is_active()
     }
 
-    /// Returns the time of the last block, if the next one waits for a spare segment.
+    /// Returns since when the next block waits for a spare segment.
     pub(crate) fn awaits_segment_since(&self) -> Option<u64> {
         let Schedule {
-            needs_segment,
+            segment_wait_ns,
             last_block_ns,
             ..
         } = self.schedule;
         // The first segment of a new log is no sign of a slow disk.
-        (needs_segment && last_block_ns > 0).then_some(last_block_ns)
+        segment_wait_ns.filter(|_| last_block_ns > 0)
     }
 
     /// Lets a stalled block try again, after any operation has completed.
@@ -702,7 +705,7 @@ impl Writer {
         // kept, so it counts from the previous block: they arrived after that, or else are late
         // already.
         let acks_due_ns = self.schedule.acks_due_ns();
-        (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
+        (self.schedule.segment_wait_ns, self.schedule.last_block_ns) = (None, io.now_ns);
         let force_sync =
             std::mem::take(&mut self.schedule.barrier) || !self.syncs.is_epoch_synced();
         let len = pages(bytes + self.part.len()) * PAGE_BYTES;

@@ -74,7 +74,7 @@ impl Writer {
         let (block, extents) = self.chain.seal(next, next_ledger, take_buffer, io);
         self.checkpoint
             .on_block(block.seq, block.bytes, &Part::default());
-        (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
+        (self.schedule.segment_wait_ns, self.schedule.last_block_ns) = (None, io.now_ns);
         self.buffered
             .start_seal(block, extents.into_iter().flatten());
     }

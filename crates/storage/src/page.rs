@@ -3,6 +3,12 @@
 /// Bytes of a page: unit of every offset and length on disk.
 pub const PAGE_BYTES: usize = 4096;
 
+/// Returns the byte offset of a page in its file.
+#[inline]
+pub(crate) fn offset_of(page: usize) -> u64 {
+    page as u64 * PAGE_BYTES as u64
+}
+
 /// A buffer aligned to 4 KiB, as O_DIRECT requires.
 ///
 /// It is an aligned window into a `Vec` that is one page longer than needed, so it converts to and

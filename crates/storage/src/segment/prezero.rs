@@ -11,7 +11,7 @@
 //! only costs speed. Recovery is not affected, because only space after the last block is zeroed.
 
 use crate::op::DiskOpKind;
-use crate::page::PAGE_BYTES;
+use crate::page::{PAGE_BYTES, offset_of};
 use crate::queue::OpId;
 use crate::segment::Io;
 use crate::segment::table::{SegmentSlot, Segments};
@@ -112,9 +112,8 @@ impl Prezero {
 
 /// Returns the segment, offset and length of the next chunk, unless zeroing is far enough ahead.
 fn next_chunk(position: WritePosition, segments: &Segments) -> Option<(SegmentSlot, u64, u64)> {
-    let offset_of = |page: u32| u64::from(page) * PAGE_BYTES as u64;
-    let (mut lead, mut from) = (LEAD_BYTES, offset_of(position.page));
-    let mut footer_page = position.footer_page;
+    let (mut lead, mut from) = (LEAD_BYTES, offset_of(position.page as usize));
+    let mut footer_page = position.footer_page.map(|it| it as usize);
     let spare = std::iter::once_with(|| segments.next_spare()).flatten();
     for slot in segments.active().into_iter().chain(spare) {
         let end = footer_page.take().map_or(segments.bytes(slot), offset_of);

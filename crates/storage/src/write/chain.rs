@@ -8,7 +8,7 @@ use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, BlockKind, SECTION_HEADER_BYTES, Trailer, pages, section,
 };
 use crate::op::SegmentId;
-use crate::page::{PAGE_BYTES, PageBuf};
+use crate::page::{PAGE_BYTES, PageBuf, offset_of};
 use crate::segment::Io;
 use crate::segment::slot::Live;
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
@@ -387,10 +387,6 @@ impl Chain {
         self.page += header.pages;
         header
     }
-}
-
-fn offset_of(page: usize) -> u64 {
-    page as u64 * PAGE_BYTES as u64
 }
 
 /// Returns the pages of the active segment that entries must leave to records. The reserve applies

@@ -2,7 +2,7 @@
 
 use super::Allocator;
 use crate::op::{DiskError, DiskOpKind, Execute, Fill};
-use crate::page::PAGE_BYTES;
+use crate::page::offset_of;
 use crate::queue::OpId;
 use crate::segment::Io;
 
@@ -31,7 +31,7 @@ impl Allocator {
         self.replace_small_spares(io);
         let spares = io.segments.spares().map(|it| (it, 1));
         for (slot, page) in Vec::from_iter(spares.chain(active.zip(Some(page)))) {
-            let offset = u64::from(page) * PAGE_BYTES as u64;
+            let offset = offset_of(page as usize);
             io.ops.push(DiskOpKind::Prewrite {
                 segment: io.segments.id(slot),
                 offset,

@@ -13,7 +13,7 @@ use crate::fixture::{Cli, assert_has, output_of};
 
 const GUIDE: &str = include_str!("../../../../docs/TROUBLESHOOTING.md");
 
-/// What each command must show, in the guide's order.
+/// The expected output of each command, in the guide's order.
 const EXPECTED: [&[&str]; 8] = [
     &["workers", "STUCK: key busy"],
     &["key_busy", ":504"],

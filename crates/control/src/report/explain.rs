@@ -5,7 +5,7 @@ use pelton_shard::cluster::ShardStatus;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-/// What `pelton explain` shows.
+/// The report of `pelton explain`.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {

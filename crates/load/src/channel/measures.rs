@@ -299,7 +299,7 @@ impl Measure {
     }
 }
 
-/// What a paced round has measured.
+/// The results of a paced round.
 pub(super) struct Paced {
     pub(super) waits: Histogram,
     /// The CPU time of the whole process for each message.

@@ -23,7 +23,7 @@ const STALL_NS: u64 = 20_000;
 /// to do, or until its stalls add up to this.
 const UNEXPLAINED_NS_MAX: u64 = 500_000;
 
-/// What a thread has done since it last read the clock.
+/// A thread's activity since it last read the clock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     /// It ran only the benchmark's own code.
@@ -74,7 +74,7 @@ pub(super) struct Stall {
     pub(super) off_cpu: OffCpu,
 }
 
-/// What the kernel has counted for a thread.
+/// The kernel's counters for a thread.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Totals {
     pub(super) queued_ns: u64,
@@ -171,7 +171,7 @@ impl Scheduler {
     }
 }
 
-/// What happened to one thread.
+/// The trace of one thread.
 #[derive(Default)]
 pub(super) struct History {
     /// For each timed message, the sender's call, or the time from when it was due to its arrival.

@@ -804,9 +804,7 @@ impl fmt::Display for Why {
 /// Serializes as `ledger:entry`.
 fn as_text<S: Serializer>(position: &Option<Position>, serializer: S) -> Result<S::Ok, S::Error> {
     match position {
-        Some(position) => {
-            serializer.collect_str(&format_args!("{}:{}", position.ledger, position.entry))
-        }
+        Some(position) => serializer.collect_str(&position),
         None => serializer.serialize_none(),
     }
 }

@@ -248,7 +248,7 @@ fn with_drains_and_times(
 /// Formats a position as `LEDGER:ENTRY`.
 #[must_use]
 pub fn format_position(position: Option<Position>) -> Option<String> {
-    position.map(|at| format!("{}:{}", at.ledger, at.entry))
+    position.map(|at| at.to_string())
 }
 
 /// Clamps a field that Pulsar's tools parse as a 32-bit integer.

@@ -48,7 +48,7 @@ javascript() {
   local modules
   need_program npm nodejs npm
   modules=$(install_once install_npm typescript@5.9.3 eslint@9.39.5 @eslint/js@9.39.5)/node_modules
-  cd crates/server/src/admin/handlers/overview/page
+  cd crates/server/src/admin/handlers/monitoring/overview/page
   "$modules/.bin/tsc"
   NODE_PATH=$modules "$modules/.bin/eslint" --max-warnings 0
 }

@@ -6,7 +6,7 @@ use crate::lex::{code_only, words};
 use crate::source::without_tests;
 use crate::{expect_none, sources};
 
-const LAYERED: [&str; 5] = ["broker", "storage", "shard", "server", "pelton"];
+const LAYERED: [&str; 6] = ["cluster", "broker", "storage", "shard", "server", "pelton"];
 
 type Edges = BTreeSet<(String, String)>;
 

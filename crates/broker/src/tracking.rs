@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pelton_storage::{ID_MEMORY_BYTES, SharedLimit, TopicSlot};
+use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
 
 /// The most that the tracking of one entry is taken to cost.
 const ENTRY_BYTES_MAX: u64 = 384;
@@ -98,7 +98,7 @@ impl Tracking {
     /// Returns whether a subscription may take on more entries. If not, its topic waits for room.
     pub(crate) fn admit(&mut self, own: Charge, slot: TopicSlot) -> bool {
         let (used, bytes) = self.memory();
-        let limit = SharedLimit {
+        let limit = SharedMemoryLimit {
             bytes,
             reserve: bytes / 2,
         };

@@ -9,16 +9,16 @@ use pelton_shard::{KvWrite, Volume};
 
 use crate::backup::{Backup, TRANSFERS};
 use crate::error::{Error, Result};
+use crate::jetstream::nats::retry_during_election;
 use crate::log::{Log, Part, Record};
-use crate::nats::retry_during_election;
+use crate::membership::role::Role;
+use crate::membership::session::Session;
+use crate::membership::view::{FORMAT, Ownership, SETTINGS_KEY, to_json};
+use crate::node::space::keep_space;
 use crate::objects::retry_briefly;
 use crate::options::Options;
-use crate::role::Role;
-use crate::session::Session;
-use crate::space::keep_space;
 use crate::task::boxed;
 use crate::threads::Threads;
-use crate::view::{FORMAT, Lease, SETTINGS_KEY, to_json};
 
 /// A new cluster, which no node can join until [`Import::finish`].
 #[derive(Debug)]
@@ -56,32 +56,32 @@ impl Import {
         shard: u32,
         fill: impl FnOnce(&dyn Volume) -> Result<T, String>,
     ) -> Result<T> {
-        let first = Lease {
+        let first = Ownership {
             epoch: 1,
-            ..Lease::default()
+            ..Ownership::default()
         };
-        let (session, lease) = (Arc::clone(&self.session), first.clone());
+        let (session, ownership) = (Arc::clone(&self.session), first.clone());
         let volume = self
             .threads
-            .run(async move { session.open_volume(shard, &lease).await })?;
+            .run(async move { session.open_volume(shard, &ownership).await })?;
         let filled = fill(&volume).map_err(Error::Local);
         volume.close(Error::Closed);
-        self.store_lease(shard, first.epoch, volume.sequence())?;
+        self.store_ownership(shard, first.epoch, volume.sequence())?;
         filled
     }
 
-    fn store_lease(&self, shard: u32, epoch: u64, reached: u64) -> Result<()> {
-        let (session, lease) = (
+    fn store_ownership(&self, shard: u32, epoch: u64, reached: u64) -> Result<()> {
+        let (session, ownership) = (
             Arc::clone(&self.session),
-            Lease {
+            Ownership {
                 epoch,
                 reached,
-                ..Lease::default()
+                ..Ownership::default()
             },
         );
         self.threads.run(async move {
-            let store = |it: &mut Lease| std::mem::replace(it, lease.clone()) != lease;
-            session.edit_lease(shard, store).await;
+            let store = |it: &mut Ownership| std::mem::replace(it, ownership.clone()) != ownership;
+            session.edit_ownership(shard, store).await;
             Ok(())
         })
     }
@@ -156,7 +156,7 @@ pub fn restore(mut options: Options, dir: &Path) -> Result<u32> {
         let reached = import
             .threads
             .run(async move { restore_shard(&session, &backup, shard, epoch).await })?;
-        import.store_lease(shard, epoch, reached)?;
+        import.store_ownership(shard, epoch, reached)?;
     }
     let records = backup.contents.records.iter().cloned();
     let records = records.map(|(key, it)| KvWrite {

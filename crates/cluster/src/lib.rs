@@ -10,54 +10,30 @@
 //! |---|---|
 //! | `import` | [`Import`] and [`restore`]: create a cluster that is filled before nodes join |
 //! | `backup` | [`back_up`]: copies a running cluster to a directory |
-//! | `node` | [`Node`]: joins, sends heartbeats, coordinates and leaves |
-//! | `probe`, `space` | react to a failing object store, and to a full JetStream |
-//! | `owner` | takes, runs and releases one logical shard |
-//! | `calls` | requests to the owner of a logical shard |
-//! | `directives` | pins a logical shard to a node, or drains a node |
-//! | `session` | the connections and mirrors that a node's tasks share |
-//! | `joining`, `role` | creates a cluster, and checks that a node fits it |
+//! | `node` | [`Node`]: sends heartbeats, runs the logical shards that it owns, and reacts to failures |
 //! | `placement` | assigns logical shards to nodes |
-//! | `view` | leases and heartbeats |
+//! | `membership` | joins a cluster, and follows its heartbeats and the owners of its logical shards |
 //! | `volume` | the files of a logical shard |
 //! | `log` | the fenced, replicated log of changes to those files |
-//! | `reserve` | space that is given up when JetStream is full |
-//! | `bucket`, `servers`, `nats`, `objects` | key-value mirrors, connections to NATS and the object store |
-//! | `elections` | announces the new leaders of streams |
+//! | `jetstream`, `objects` | access to NATS and to the object store |
 //! | `holds` | delays writes for a backup or a full JetStream |
-//! | `security`, `aws_variables` | credentials and TLS for NATS; the settings of the object store |
-//! | `threads`, `options`, `sealed`, `error` | runtimes, configuration, checksummed values and errors |
+//! | `threads`, `task`, `options`, `sealed`, `error` | runtimes, tasks, configuration, checksummed values and errors |
 #![forbid(unsafe_code)]
 
-mod aws_variables;
 mod backup;
-mod bucket;
-mod calls;
-mod directives;
-mod elections;
 mod error;
 mod holds;
 mod import;
-mod joining;
+mod jetstream;
 mod log;
-mod nats;
+mod membership;
 mod node;
 mod objects;
 mod options;
-mod owner;
 mod placement;
-mod probe;
-mod reserve;
-mod role;
 mod sealed;
-mod security;
-mod servers;
-mod session;
-mod space;
 mod task;
 mod threads;
-mod upgrade;
-mod view;
 mod volume;
 
 pub use backup::{BackupReport, back_up};

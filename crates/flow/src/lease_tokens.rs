@@ -98,11 +98,10 @@ impl Limiter<'_> {
         if tokens.held == [0; 2] {
             (tokens.buckets, tokens.per_entry) = (buckets, terms.per_entry);
         }
-        let is_leased_from_shard =
-            |bucket: &TokenBucket| bucket.rate().is_some_and(|it| it.tokens == 0);
+        let is_allotted = |bucket: &TokenBucket| bucket.rate().is_some_and(|it| it.tokens == 0);
         let is_shared = (self.scopes.iter())
             .flat_map(|it| Unit::ALL.map(|unit| it.bucket(unit)))
-            .any(is_leased_from_shard);
+            .any(is_allotted);
         if tokens.buckets != buckets || is_shared {
             return None;
         }

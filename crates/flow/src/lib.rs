@@ -4,7 +4,7 @@
 //! (apache/pulsar#18553). The crate starts no threads and reads no clock.
 //!
 //! A dispatch pass gets an [`Allowance`] from the [`Limiter`], plans its reads with a [`Budget`],
-//! and reports what it spent. [`Coordinator`] and [`Lessee`] share a limit across shards.
+//! and reports what it spent. [`Coordinator`] and [`Requester`] share a limit across shards.
 //!
 //! A consumer with a read lease needs no pass. It stays within [`LeaseTerms`], for which the shard has
 //! reserved [`LeaseTokens`]. A [`Judge`] decides about each entry in both cases.
@@ -12,10 +12,10 @@
 
 mod acks;
 mod admission;
+mod allotment;
 mod average;
 mod counted;
 mod judge;
-mod lease;
 mod lease_tokens;
 mod limiter;
 mod notices;
@@ -36,13 +36,13 @@ mod units;
 mod wake_request;
 
 pub use admission::{Admission, CONTROL_BURST, CONTROL_PER_S, ControlQuota};
+pub use allotment::{Allotment, AllotmentRequest, Coordinator, Requester};
 pub use average::Average;
 pub use counted::Counted;
 pub use judge::{
     Admit, Filter, Halt, HashSet16, Judge, Judged, Judgement, PermitsLeft, Unlimited, expires_ms,
     routing_hash,
 };
-pub use lease::{Coordinator, Lease, LeaseRequest, Lessee};
 pub use lease_tokens::{LeaseTokens, Spent};
 pub use limiter::{Allowance, Limiter, PassOutcome, Reservation, Terms};
 pub use notices::{FinalCounts, Notices, Received};

@@ -46,7 +46,7 @@
 //! ```
 //!
 //! A dispatcher that closes or waits for reads calls [`Limiter::leave`], since it cannot use its
-//! turns. After [`Scope::set`] or [`crate::Lessee::on_lease`], [`Scope::wake`] returns the
+//! turns. After [`Scope::set`] or [`crate::Requester::on_allotment`], [`Scope::wake`] returns the
 //! dispatcher to schedule.
 
 use crate::scope::{Scope, ScopeKind, Unit, Wake};
@@ -484,7 +484,7 @@ impl Limiter<'_> {
         let had_turn_at = self.throttle.queued.filter(|&kind| self.is_its_turn(kind));
         // A turn is over when the step has ended it. One that ran out of tokens in the middle of
         // its step resumes after the refill. Otherwise the dispatcher that is served at the end of
-        // a token lease or refill would get less in every round.
+        // an allotment or refill would get less in every round.
         let tokens_left = self.refusing(allowance).is_empty();
         let used_up = allowance.step.is_some_and(|step| step.is_used_up());
         // A resumed turn admits nothing if the next entry exceeds the rest of its step. It still

@@ -9,9 +9,9 @@ pub(crate) const NS_PER_S: u64 = 1_000_000_000;
 /// A bucket's refill rate and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// At most 2^63 - 1; 0 for a bucket that only token leases fill.
+    /// At most 2^63 - 1; 0 for a bucket that only allotments fill.
     pub(crate) tokens: u64,
-    /// `tokens` of the whole limit, also in a bucket that only leases fill.
+    /// `tokens` of the whole limit, also in a bucket that only allotments fill.
     pub(crate) nominal_tokens: u64,
     /// At least one second.
     pub(crate) period_ns: u64,
@@ -46,9 +46,9 @@ impl Rate {
         u64::try_from(tokens).unwrap_or(u64::MAX)
     }
 
-    /// Returns this limit without refill, for a bucket that is filled by token leases.
+    /// Returns this limit without refill, for a bucket that is filled by allotments.
     #[must_use]
-    pub fn leased(self) -> Self {
+    pub fn allotted(self) -> Self {
         Self { tokens: 0, ..self }
     }
 }
@@ -63,12 +63,12 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Applies [`Rate::leased`] to both limits.
+    /// Applies [`Rate::allotted`] to both limits.
     #[must_use]
-    pub fn leased(self) -> Self {
+    pub fn allotted(self) -> Self {
         Self {
-            messages: self.messages.map(Rate::leased),
-            bytes: self.bytes.map(Rate::leased),
+            messages: self.messages.map(Rate::allotted),
+            bytes: self.bytes.map(Rate::allotted),
         }
     }
 

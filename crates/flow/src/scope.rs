@@ -49,7 +49,7 @@ impl Unit {
 }
 
 /// A scheduled wake-up of a dispatcher. A past time means immediately; `u64::MAX` means after the
-/// next ended reservation, token lease or policy change.
+/// next ended reservation, allotment or policy change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wake {
     /// The dispatcher's id in [`crate::Limiter`].
@@ -116,7 +116,7 @@ impl Scope {
         }
     }
 
-    /// Returns the bucket for `unit`, for a [`crate::Lessee`] to fill.
+    /// Returns the bucket for `unit`, for a [`crate::Requester`] to fill.
     pub fn bucket_mut(&mut self, unit: Unit) -> &mut TokenBucket {
         match unit {
             Unit::Messages => &mut self.messages,
@@ -125,7 +125,7 @@ impl Scope {
     }
 
     /// Returns the first waiter and the time at which both buckets have a token. Call this after
-    /// every pass, ended reservation, token lease and limit change.
+    /// every pass, ended reservation, allotment and limit change.
     #[must_use]
     pub fn wake(&self) -> Option<Wake> {
         let &(dispatcher, _) = self.waiting.front()?;

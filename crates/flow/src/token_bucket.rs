@@ -32,7 +32,7 @@ pub struct TokenBucket {
 impl TokenBucket {
     /// Changes the limit, keeping the balance up to the new capacity, so that no debt is forgiven
     /// and no burst granted. `None` disables the bucket; re-enabling restores the balance plus the
-    /// refill since. A new bucket starts full, or empty if it is leased.
+    /// refill since. A new bucket starts full, or empty if it is allotted.
     pub fn set(&mut self, now_ns: u64, rate: Option<Rate>) {
         self.advance(now_ns);
         self.on = rate.is_some();
@@ -117,7 +117,7 @@ impl TokenBucket {
 
     /// Returns the earliest nanosecond at which the balance reaches `tokens`. This is the last
     /// refill time if it already has, and `u64::MAX` if refill alone cannot reach it because tokens
-    /// are reserved or leased.
+    /// are reserved or allotted.
     #[must_use]
     pub fn ready_at_ns(&self, tokens: u64) -> u64 {
         let Some(rate) = self.rate.filter(|_| self.on) else {
@@ -156,7 +156,7 @@ impl TokenBucket {
             .map_or(u64::MAX, |rate| rate.capacity)
     }
 
-    /// Returns the refill rate per second, or 0 if leased or unlimited.
+    /// Returns the refill rate per second, or 0 if allotted or unlimited.
     #[must_use]
     pub fn tokens_per_s(&self) -> f64 {
         let rate = self.rate.filter(|_| self.on);
@@ -182,7 +182,7 @@ impl TokenBucket {
         self.level = self.level.saturating_sub(self.level_of(tokens));
     }
 
-    /// Adds leased tokens. Ignores the capacity, which the coordinator has already enforced.
+    /// Adds allotted tokens. Ignores the capacity, which the coordinator has already enforced.
     pub(crate) fn credit(&mut self, tokens: u64) {
         self.level = self.level.saturating_add(self.level_of(tokens));
     }

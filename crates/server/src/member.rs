@@ -91,7 +91,7 @@ impl Member {
         let state = match (status.is_serving, error, owner) {
             (true, ..) => return Ok(status),
             _ if self.cluster.is_full() => "is paused, because JetStream is full".to_owned(),
-            _ if !self.cluster.has_lease() => {
+            _ if !self.cluster.has_ownership_lease() => {
                 "is paused, because this node cannot reach JetStream".to_owned()
             }
             _ if status.lacks_room => "is not served, because no node has room for it".to_owned(),

@@ -57,7 +57,7 @@ pub trait Cluster: Debug + Send + Sync {
     fn upgrade(&self) -> ReplyFrom<Result<(), String>>;
 
     /// Returns [`Status::has_lease`].
-    fn has_lease(&self) -> bool;
+    fn has_ownership_lease(&self) -> bool;
 
     /// Returns [`StoreStatus::is_jetstream_full`].
     fn is_full(&self) -> bool;

@@ -67,7 +67,7 @@ pub trait Volume: Debug + Send + Sync + RefUnwindSafe {
     fn is_closed(&self) -> bool;
 
     /// Blocks while another owner may have taken the volume, until that is known.
-    fn wait_for_lease(&self);
+    fn wait_for_ownership_lease(&self);
 
     /// Returns whether every node that may take the volume over reads log format 5.
     fn allows_log_format_5(&self) -> bool;

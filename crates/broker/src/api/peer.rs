@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_flow::{DispatchRate, Lease, LeaseRequest, Limits, ScopeKind, Unit};
+use pelton_flow::{Allotment, AllotmentRequest, DispatchRate, Limits, ScopeKind, Unit};
 use pelton_storage::{Durability, Encoding};
 
 use super::{AckSet, Properties, push_property};
@@ -72,9 +72,9 @@ pub enum LimitMessage {
     /// To shard 0: the token level of a partition that previously had its own bucket.
     Level(Arc<LimitKey>, Unit, i64),
     /// To shard 0: requests or returns tokens.
-    LeaseRequest(Option<Arc<LimitKey>>, Unit, LeaseRequest),
-    /// From shard 0: the reply to `LeaseRequest`.
-    Lease(Option<Arc<LimitKey>>, Unit, Lease),
+    AllotmentRequest(Option<Arc<LimitKey>>, Unit, AllotmentRequest),
+    /// From shard 0: the reply to `AllotmentRequest`.
+    Allotment(Option<Arc<LimitKey>>, Unit, Allotment),
     /// To all other shards: the sender's share of the engine's unacked messages.
     Unacked(i64),
 }

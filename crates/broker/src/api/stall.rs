@@ -11,7 +11,8 @@ use super::ConsumerId;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Obstacle {
-    /// It has no room in memory, or its shard is behind.
+    /// It has no room in memory, or its shard is behind. An atomic write also reports this while the
+    /// shard completes an earlier change to the topic, such as a new subscription or policy.
     Full,
     /// Its backlog quota is exceeded.
     BacklogQuota,

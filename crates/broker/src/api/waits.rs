@@ -25,7 +25,7 @@ waits! {
     NoPermits = "no_permits",
     UnackedCap = "unacked_cap",
     RateLimited = "rate_limited",
-    Lease = "lease_wait",
+    Allotment = "lease_wait",
     Unwritable = "unwritable",
     KeyDraining = "key_draining",
     KeyBlocked = "key_blocked",

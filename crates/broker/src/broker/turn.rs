@@ -102,7 +102,8 @@ impl Broker {
             self.renew_tails();
         }
         if self.rate_limits.needs_renewal() {
-            self.rate_limits.renew_leases(&mut self.subs, &mut self.cx);
+            self.rate_limits
+                .renew_allotments(&mut self.subs, &mut self.cx);
         }
         if !self.writes.is_empty() {
             self.retry_writes();
@@ -222,7 +223,7 @@ impl Broker {
                     self.subs[id].on_timer(&mut self.cx);
                 }
             },
-            Timer::SharedLimit(id) => self.rate_limits.on_timer(id, cx),
+            Timer::SharedRate(id) => self.rate_limits.on_timer(id, cx),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
             Timer::Reply(id) => cx.respond(id, Ok(Some(Reply::Done))),
             Timer::RetryWrites => self.writes.on_timer(cx),

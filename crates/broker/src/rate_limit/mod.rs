@@ -4,7 +4,7 @@
 //! delivers, so a pending read neither holds nor accumulates any. Read leases get their tokens
 //! in advance. The arithmetic is in `pelton_flow`.
 
-mod leases;
+mod lease_tokens;
 mod shared;
 mod stats;
 
@@ -16,7 +16,7 @@ use pelton_flow::{
 };
 use pelton_storage::Durability;
 
-use self::shared::SharedLimits;
+use self::shared::SharedRates;
 use crate::api::{LimitKey, LimitMessage, Options, TopicId};
 use crate::context::Ctx;
 use crate::ids::{IdMap, LimitId, SubId};
@@ -33,7 +33,7 @@ const SAMPLE_NS: u64 = 1_000_000_000;
 #[derive(Debug)]
 pub(crate) struct RateLimits {
     engine_rate: DispatchRate,
-    shared: SharedLimits,
+    shared: SharedRates,
     topics: IdMap<TopicId, Box<TopicLimit>>,
     subs: IdMap<SubId, Box<SubLimit>>,
     /// The tokens of the subscriptions that have read leases.
@@ -80,7 +80,7 @@ impl RateLimits {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             engine_rate: DispatchRate::default(),
-            shared: SharedLimits::new(options),
+            shared: SharedRates::new(options),
             topics: IdMap::default(),
             subs: IdMap::default(),
             reserved: BTreeMap::new(),
@@ -421,9 +421,9 @@ impl RateLimits {
         self.shared.is_dirty()
     }
 
-    /// Requests and grants token leases. Runs once per turn, after the passes.
+    /// Requests and grants allotments. Runs once per turn, after the passes.
     #[cold]
-    pub(crate) fn renew_leases(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn renew_allotments(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.apply_pending(cx);
         self.shared.renew_dirty(cx);
         self.wake_shared(subs, cx);

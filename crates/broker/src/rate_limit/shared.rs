@@ -1,7 +1,7 @@
 //! Rate limits that may span shards: the engine's, and those shared by the partitions of a topic.
 //!
 //! With one shard such a limit is an ordinary token bucket. With several, shard 0 owns the bucket
-//! and every shard leases tokens from it; [`pelton_flow::Coordinator`] states the bound. Shard 0
+//! and every shard is allotted tokens from it; [`pelton_flow::Coordinator`] states the bound. Shard 0
 //! always knows a rate before it is asked for tokens: it announces the engine's, and is sent those
 //! of partitions.
 //!
@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use pelton_flow::{Coordinator, Lessee, Limits, Scope, ScopeKind, Unit, Wake};
+use pelton_flow::{Coordinator, Limits, Requester, Scope, ScopeKind, Unit, Wake};
 use slab::Slab;
 
 use crate::api::{Effect, LimitKey, LimitMessage, Options, TopicId};
@@ -19,75 +19,75 @@ use crate::context::Ctx;
 use crate::ids::LimitId;
 use crate::scheduler::{Deadline, Timer, WorkList};
 
-/// The period that one token lease covers.
-const LEASE_MS: u32 = 20;
+/// The period that one allotment covers.
+const ALLOTMENT_MS: u32 = 20;
 /// A limit without partitions is kept this long after its bucket refills, since debt may be in
 /// transit.
 const LINGER_NS: u64 = 1_000_000_000;
 
 /// The shared limits that involve this shard. [`LimitId::ENGINE`] always exists.
 #[derive(Debug)]
-pub(super) struct SharedLimits {
+pub(super) struct SharedRates {
     shard: u32,
     shards: u32,
-    all: Slab<SharedLimit>,
+    all: Slab<SharedRate>,
     by_name: BTreeMap<Arc<LimitKey>, LimitId>,
-    /// Limits whose leases are renewed at the end of the turn. The others cost nothing.
+    /// Limits whose allotments are renewed at the end of the turn. The others cost nothing.
     dirty: WorkList<LimitId>,
-    /// Subscriptions to wake because a rate changed or a lease arrived.
+    /// Subscriptions to wake because a rate changed or an allotment arrived.
     wakes: VecDeque<Wake>,
 }
 
 #[derive(Debug, Default)]
-struct SharedLimit {
+struct SharedRate {
     /// `None` for the engine's limit.
     name: Option<Arc<LimitKey>>,
     /// The buckets that this shard's subscriptions draw from.
     scope: Scope,
-    leases: Option<Box<TokenLeases>>,
+    allotments: Option<Box<Allotments>>,
     /// The rate of each partition on this shard.
     partitions: BTreeMap<TopicId, Limits>,
     /// On shard 0, the strictest rate of each shard.
     shards: BTreeMap<u32, Limits>,
-    /// Their entries cannot wait for a lease, so one is kept in reserve.
+    /// Their entries cannot wait for an allotment, so one is kept in reserve.
     non_persistent: BTreeSet<TopicId>,
     is_dirty: bool,
     deadline: Deadline,
 }
 
-/// The lease state for each [`Unit`].
+/// The allotment state for each [`Unit`].
 #[derive(Debug)]
-struct TokenLeases {
-    lessees: [Lessee; 2],
+struct Allotments {
+    requesters: [Requester; 2],
     /// Used only on shard 0.
     coordinators: [Coordinator; 2],
     /// When the outstanding request was sent.
     requested_ns: [Option<u64>; 2],
 }
 
-impl SharedLimit {
-    fn leases(&mut self, shards: u32) -> &mut TokenLeases {
-        self.leases.get_or_insert_with(|| {
-            Box::new(TokenLeases {
-                lessees: Default::default(),
-                coordinators: Unit::ALL.map(|_| Coordinator::new(shards as usize, LEASE_MS)),
+impl SharedRate {
+    fn allotments(&mut self, shards: u32) -> &mut Allotments {
+        self.allotments.get_or_insert_with(|| {
+            Box::new(Allotments {
+                requesters: Default::default(),
+                coordinators: Unit::ALL.map(|_| Coordinator::new(shards as usize, ALLOTMENT_MS)),
                 requested_ns: [None; 2],
             })
         })
     }
 
     fn requested_ns(&self, unit: Unit) -> Option<u64> {
-        self.leases.as_ref()?.requested_ns[unit as usize]
+        self.allotments.as_ref()?.requested_ns[unit as usize]
     }
 
-    /// Returns when a lease is next granted or returned.
+    /// Returns when an allotment is next granted or returned.
     fn next_due_ns(&self) -> Option<u64> {
-        let leases = self.leases.as_ref()?;
+        let allotments = self.allotments.as_ref()?;
         let returns = Unit::ALL
             .into_iter()
             .filter(|&unit| self.scope.bucket(unit).is_on() && self.non_persistent.is_empty())
-            .map(|unit| leases.lessees[unit as usize].next_deadline_ns());
-        let grants = leases
+            .map(|unit| allotments.requesters[unit as usize].next_deadline_ns());
+        let grants = allotments
             .coordinators
             .iter()
             .map(Coordinator::next_deadline_ns);
@@ -107,20 +107,20 @@ impl SharedLimit {
         {
             return None;
         }
-        let [messages_ns, bytes_ns] = Unit::ALL.map(|unit| match &self.leases {
-            Some(leases) => leases.coordinators[unit as usize].full_at_ns(),
+        let [messages_ns, bytes_ns] = Unit::ALL.map(|unit| match &self.allotments {
+            Some(allotments) => allotments.coordinators[unit as usize].full_at_ns(),
             None => self.scope.bucket(unit).full_at_ns(),
         });
         messages_ns.max(bytes_ns).checked_add(LINGER_NS)
     }
 }
 
-impl SharedLimits {
+impl SharedRates {
     pub(super) fn new(options: &Options) -> Self {
         Self {
             shard: options.shard,
             shards: options.shards,
-            all: Slab::from_iter([(LimitId::ENGINE.0, SharedLimit::default())]),
+            all: Slab::from_iter([(LimitId::ENGINE.0, SharedRate::default())]),
             by_name: BTreeMap::new(),
             dirty: WorkList::default(),
             wakes: VecDeque::new(),
@@ -133,9 +133,9 @@ impl SharedLimits {
             return LimitId::ENGINE;
         };
         *self.by_name.entry(name).or_insert_with_key(|name| {
-            LimitId(self.all.insert(SharedLimit {
+            LimitId(self.all.insert(SharedRate {
                 name: Some(Arc::clone(name)),
-                ..SharedLimit::default()
+                ..SharedRate::default()
             }))
         })
     }
@@ -157,14 +157,14 @@ impl SharedLimits {
             .map(|limit| &mut limit.scope)
     }
 
-    /// Returns every limit's kind and buckets, and whether it is leased.
+    /// Returns every limit's kind and buckets, and whether it is allotted.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ScopeKind, &Scope, bool)> {
         self.all.iter().map(|(_, limit)| {
             let kind = limit
                 .name
                 .as_deref()
                 .map_or(ScopeKind::Broker, LimitKey::kind);
-            (kind, &limit.scope, limit.leases.is_some())
+            (kind, &limit.scope, limit.allotments.is_some())
         })
     }
 
@@ -185,7 +185,7 @@ impl SharedLimits {
         self.dirty.push(id, &mut self.all[id.0].is_dirty);
     }
 
-    /// Notes that tokens were spent or claimed, which may require a new lease.
+    /// Notes that tokens were spent or claimed, which may require a new allotment.
     #[inline]
     pub(super) fn touch(&mut self, ids: [Option<LimitId>; 3]) {
         if self.shards > 1 {
@@ -199,7 +199,7 @@ impl SharedLimits {
 
     pub(super) fn on_timer(&mut self, id: LimitId, cx: &mut Ctx) {
         if let Some(limit) = self.all.get_mut(id.0) {
-            (cx.scheduler.timers).cancel(Timer::SharedLimit(id), &mut limit.deadline);
+            (cx.scheduler.timers).cancel(Timer::SharedRate(id), &mut limit.deadline);
             self.mark_dirty(id);
         }
     }
@@ -220,10 +220,10 @@ impl SharedLimits {
         self.set_local(LimitId::ENGINE, limits, cx);
     }
 
-    /// Sets the rate at which leases are granted.
+    /// Sets the rate at which allotments are granted.
     fn coordinate(&mut self, id: LimitId, limits: Limits, cx: &Ctx) {
         if self.shards > 1 {
-            let [messages, bytes] = &mut self.all[id.0].leases(self.shards).coordinators;
+            let [messages, bytes] = &mut self.all[id.0].allotments(self.shards).coordinators;
             messages.set(cx.now.mono_ns, limits.messages);
             bytes.set(cx.now.mono_ns, limits.bytes);
         }
@@ -232,9 +232,9 @@ impl SharedLimits {
     /// Sets the rate for this shard's subscriptions.
     fn set_local(&mut self, id: LimitId, mut limits: Limits, cx: &Ctx) {
         if self.shards > 1 {
-            self.all[id.0].leases(self.shards);
+            self.all[id.0].allotments(self.shards);
             self.mark_dirty(id);
-            limits = limits.leased();
+            limits = limits.allotted();
         }
         self.all[id.0].scope.set(cx.now.mono_ns, limits);
         self.wakes.extend(self.all[id.0].scope.wake());
@@ -283,11 +283,13 @@ impl SharedLimits {
         }
     }
 
-    /// Handles a message of the lease protocol.
+    /// Handles a message of the allotment protocol.
     pub(super) fn receive(&mut self, from: u32, message: LimitMessage, cx: &Ctx) {
         let id = self.named(match &message {
             LimitMessage::Parts(name, _) | LimitMessage::Level(name, ..) => Some(Arc::clone(name)),
-            LimitMessage::LeaseRequest(name, ..) | LimitMessage::Lease(name, ..) => name.clone(),
+            LimitMessage::AllotmentRequest(name, ..) | LimitMessage::Allotment(name, ..) => {
+                name.clone()
+            }
             LimitMessage::Rate(_) | LimitMessage::Unacked(_) => return,
         });
         let (limit, now_ns) = (&mut self.all[id.0], cx.now.mono_ns);
@@ -301,17 +303,19 @@ impl SharedLimits {
                     self.coordinate(id, limits, cx);
                 }
             }
-            LimitMessage::Level(_, unit, tokens) => match &mut limit.leases {
-                Some(leases) => leases.coordinators[unit as usize].lower_to(now_ns, tokens),
+            LimitMessage::Level(_, unit, tokens) => match &mut limit.allotments {
+                Some(allotments) => allotments.coordinators[unit as usize].lower_to(now_ns, tokens),
                 None => limit.scope.bucket_mut(unit).lower_to(now_ns, tokens),
             },
-            LimitMessage::LeaseRequest(_, unit, ask) => {
-                limit.leases(self.shards).coordinators[unit as usize].on_request(now_ns, from, ask);
+            LimitMessage::AllotmentRequest(_, unit, ask) => {
+                limit.allotments(self.shards).coordinators[unit as usize]
+                    .on_request(now_ns, from, ask);
             }
-            LimitMessage::Lease(_, unit, lease) => {
-                if let Some(leases) = &mut limit.leases {
-                    leases.requested_ns[unit as usize] = None;
-                    leases.lessees[unit as usize].on_lease(limit.scope.bucket_mut(unit), lease);
+            LimitMessage::Allotment(_, unit, allotment) => {
+                if let Some(allotments) = &mut limit.allotments {
+                    allotments.requested_ns[unit as usize] = None;
+                    allotments.requesters[unit as usize]
+                        .on_allotment(limit.scope.bucket_mut(unit), allotment);
                 }
                 self.wakes.extend(limit.scope.wake());
             }
@@ -320,7 +324,7 @@ impl SharedLimits {
         self.mark_dirty(id);
     }
 
-    /// Requests and grants the leases of every dirty limit.
+    /// Requests and grants the allotments of every dirty limit.
     pub(super) fn renew_dirty(&mut self, cx: &mut Ctx) {
         while let Some(id) = self.dirty.pop() {
             self.all[id.0].is_dirty = false;
@@ -337,39 +341,39 @@ impl SharedLimits {
     fn renew(&mut self, id: LimitId, unit: Unit, cx: &mut Ctx) {
         let now_ns = cx.now.mono_ns;
         let limit = &mut self.all[id.0];
-        let Some(leases) = &mut limit.leases else {
+        let Some(allotments) = &mut limit.allotments else {
             return;
         };
         let claimants = limit
             .scope
             .claimants()
             .max(limit.non_persistent.len() as u32);
-        let lessee = &mut leases.lessees[unit as usize];
-        if let Some(ask) = lessee.poll(now_ns, limit.scope.bucket_mut(unit), claimants) {
-            leases.requested_ns[unit as usize] = Some(now_ns);
+        let requester = &mut allotments.requesters[unit as usize];
+        if let Some(ask) = requester.poll(now_ns, limit.scope.bucket_mut(unit), claimants) {
+            allotments.requested_ns[unit as usize] = Some(now_ns);
             let name = limit.name.clone();
-            self.send(0, LimitMessage::LeaseRequest(name, unit, ask), cx);
+            self.send(0, LimitMessage::AllotmentRequest(name, unit, ask), cx);
         }
-        while let Some(leases) = &mut self.all[id.0].leases
-            && let Some((to, lease)) = leases.coordinators[unit as usize].poll(now_ns)
+        while let Some(allotments) = &mut self.all[id.0].allotments
+            && let Some((to, allotment)) = allotments.coordinators[unit as usize].poll(now_ns)
         {
             let name = self.all[id.0].name.clone();
-            self.send(to, LimitMessage::Lease(name, unit, lease), cx);
+            self.send(to, LimitMessage::Allotment(name, unit, allotment), cx);
         }
     }
 
     fn arm_or_remove(&mut self, id: LimitId, cx: &mut Ctx) {
         let limit = &mut self.all[id.0];
-        let lease_ns = limit.next_due_ns();
-        let remove_ns = limit.removable_at_ns().filter(|_| lease_ns.is_none());
+        let allotment_ns = limit.next_due_ns();
+        let remove_ns = limit.removable_at_ns().filter(|_| allotment_ns.is_none());
         let remove = remove_ns.is_some_and(|at_ns| at_ns <= cx.now.mono_ns);
-        let due_ns = lease_ns
+        let due_ns = allotment_ns
             .or(remove_ns)
             .filter(|_| !remove)
             .unwrap_or(u64::MAX);
         cx.scheduler
             .timers
-            .set(Timer::SharedLimit(id), &mut limit.deadline, due_ns);
+            .set(Timer::SharedRate(id), &mut limit.deadline, due_ns);
         if remove && let Some(name) = self.all.remove(id.0).name {
             self.by_name.remove(&name);
         }

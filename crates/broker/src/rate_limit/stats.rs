@@ -70,7 +70,7 @@ impl RateLimits {
         reasons.collect()
     }
 
-    /// Sums the debt and the leased tokens of the buckets of `topics` and their subscriptions, and
+    /// Sums the debt and the allotted tokens of the buckets of `topics` and their subscriptions, and
     /// `with_shared`, of those that belong to no single topic.
     pub(crate) fn tokens(
         &self,
@@ -90,13 +90,13 @@ impl RateLimits {
             .filter_map(|topic| self.topics.get(topic.info().id))
             .map(|it| (ScopeKind::Topic, &it.local.scope, false));
         let mut all = <[[Tokens; 2]; 3]>::default();
-        for (kind, scope, is_leased) in shared.chain(topics).chain(subs) {
+        for (kind, scope, is_allotted) in shared.chain(topics).chain(subs) {
             for (unit, sum) in Unit::ALL.into_iter().zip(&mut all[kind as usize]) {
                 let mut bucket = scope.bucket(unit).clone();
                 bucket.refill(now.mono_ns);
                 let tokens = bucket.tokens();
                 sum.debt = sum.debt.saturating_add(tokens.min(0).unsigned_abs());
-                if is_leased && bucket.is_on() {
+                if is_allotted && bucket.is_on() {
                     sum.leased = sum.leased.saturating_add(tokens.max(0).unsigned_abs());
                 }
             }
@@ -104,16 +104,16 @@ impl RateLimits {
         all
     }
 
-    /// Returns whether a throttled subscription waits for time to pass or for a token lease.
+    /// Returns whether a throttled subscription waits for time to pass or for an allotment.
     pub(crate) fn wait(&self, id: SubId) -> Wait {
         let at = self.subs.get(id).and_then(|it| it.throttle.waits_at());
-        let needs_lease = |scope: &Scope| {
+        let needs_allotment = |scope: &Scope| {
             Unit::ALL
                 .iter()
                 .any(|&unit| scope.bucket(unit).ready_at_ns(1) == u64::MAX)
         };
-        match at.map(|at| self.scope(id, at)).is_some_and(needs_lease) {
-            true => Wait::Lease,
+        match at.map(|at| self.scope(id, at)).is_some_and(needs_allotment) {
+            true => Wait::Allotment,
             false => Wait::RateLimited,
         }
     }

@@ -14,8 +14,8 @@ pub(crate) enum Timer {
     Subscription(SubId),
     /// The retry of a failed read at this ordinal. The key tells the topic from a later one in its slot.
     ReadRetry(TopicSlot, TopicKey, u64),
-    /// The grant or return of a token lease, or the removal of an unused limit.
-    SharedLimit(LimitId),
+    /// The grant or return of an allotment, or the removal of an unused limit.
+    SharedRate(LimitId),
     /// The periodic count of unacked messages.
     CountUnacked,
     /// The periodic reconciliation of shared tails.

@@ -46,7 +46,7 @@ use self::dispatch::backpressure::Backpressure;
 use self::dispatch::chunks::Chunks;
 use self::dispatch::drained::Questions;
 use self::dispatch::key_shared::Drains;
-use self::dispatch::lease::Leasing;
+use self::dispatch::lease::LeaseState;
 use self::dispatch::memory::MemoryWait;
 use self::dispatch::reads::Reads;
 use self::dispatch::throttle::RateState;
@@ -98,7 +98,7 @@ pub(crate) struct Subscription {
     has_ack_timeouts: bool,
     /// Whether an atomic write has acked one of its entries.
     has_writes: bool,
-    leasing: Leasing,
+    lease_state: LeaseState,
     pools: Pools,
     backpressure: Backpressure,
     replay: Replay,
@@ -140,7 +140,7 @@ impl Subscription {
             is_timed: false,
             has_ack_timeouts: false,
             has_writes: false,
-            leasing: Leasing::default(),
+            lease_state: LeaseState::default(),
             pools: Pools::default(),
             backpressure: Backpressure::default(),
             replay: Replay::default(),
@@ -324,7 +324,7 @@ impl Subscription {
     #[inline]
     pub(crate) fn kept_from(&self) -> Option<u64> {
         let lowest = self.floor().min(self.seeks.lowest_target());
-        let lowest = lowest.min(self.leasing.kept_from());
+        let lowest = lowest.min(self.lease_state.kept_from());
         (self.info.durable || self.is_scheduled() || self.is_lossy()).then_some(lowest)
     }
 

@@ -259,7 +259,7 @@ impl Subscription {
             next = waiting + 1;
         }
         self.delayed.clear();
-        self.leasing.forget_left_behind();
+        self.lease_state.forget_left_behind();
         self.cursor.reset(ordinal, part);
         cx.dead_letters.cancel(self.info.id);
         self.chunks = Chunks::default();

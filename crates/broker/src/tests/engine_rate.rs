@@ -1,4 +1,4 @@
-//! An engine-wide rate limit, shared between two shards through leases.
+//! An engine-wide rate limit, shared between two shards through allotments.
 
 use pelton_flow::{DispatchRate, Unit};
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use super::dispatch_rate::{AMPLE, PER_S, SECOND, grant_all, subscribe_all};
 use super::world::World;
 use crate::{Event, Policy, Request, ShardOp, Why};
 
-/// Also checks the reason reported while a shard waits for its lease.
+/// Also checks the reason reported while a shard waits for its allotment.
 #[test]
 fn rate_shared_limiter_race_two_shards_hold_one_limit() {
     let mut shards = two_shards(PER_S(1000));
@@ -173,7 +173,7 @@ proptest! {
 
     /// No sequence of limit and consumer changes starves a subscription.
     #[test]
-    fn every_lease_request_is_eventually_granted(steps in prop::collection::vec(step(), 1..25), last in 1i64..100) {
+    fn every_allotment_request_is_eventually_granted(steps in prop::collection::vec(step(), 1..25), last in 1i64..100) {
         let mut shards = two_shards(PER_S(100));
         let mut consumers = shards.each_mut().map(|world| {
             let consumers = subscribe_all(world, 2);

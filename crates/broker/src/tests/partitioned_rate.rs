@@ -275,7 +275,7 @@ fn subscriptions_of_one_name_share_a_limit_within_that_of_the_topic() {
 }
 
 #[test]
-fn byte_limits_are_leased_and_waits_are_reported() {
+fn byte_limits_are_allotted_and_waits_are_reported() {
     let mut parted = Partitions::new(2, 2);
     parted.limit(DispatchRate {
         bytes: 800,
@@ -345,7 +345,7 @@ fn no_change_and_no_move_forgives_debt() {
 }
 
 #[test]
-fn a_non_persistent_topic_far_below_a_leased_limit_drops_nothing() {
+fn a_non_persistent_topic_far_below_an_allotted_limit_drops_nothing() {
     for of_engine in [false, true] {
         let mut parted = Partitions::new(2, 1);
         parted.open("p-partition-1", Durability::NonPersistent);
@@ -401,7 +401,7 @@ fn any_rate() -> impl Strategy<Value = DispatchRate> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// 500 messages per second, leases of 10 and entries of up to 30 messages.
+    /// 500 messages per second, allotments of 10 and entries of up to 30 messages.
     #[test]
     fn rate_bound_holds_in_every_window_while_partitions_move(
         shards in 1u32..4,

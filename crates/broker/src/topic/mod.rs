@@ -2,60 +2,37 @@
 //!
 //! Each file defines a part together with the `Topic` methods that drive it.
 
-mod access;
-mod appends;
-mod compaction;
-mod continuous;
-mod credit;
-mod dedup;
-mod expiry;
+mod backlog;
 mod export;
-mod fast_path;
-mod gaps;
-mod ids;
-mod letters;
 mod limits;
-mod load;
-mod names;
-mod outputs;
-mod packed;
-mod producer;
-mod publish;
-mod quota;
-mod receipts;
-mod refusals;
-mod release;
-mod reserve;
-mod retention;
-mod shared_tail;
+mod observe;
+mod producers;
+mod publishing;
 mod shares;
 mod shrink;
 mod table;
-mod tail_state;
+mod tail;
 mod time_index;
-mod turns;
-mod waiting;
-mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
-use self::access::Access;
-use self::expiry::Expiry;
+use self::backlog::expiry::Expiry;
+use self::backlog::quota::Quota;
+use self::backlog::retention::Retained;
 use self::export::Export;
-use self::ids::Ids;
 use self::limits::Counts;
-use self::load::Load;
-use self::names::Names;
-use self::quota::Quota;
-use self::refusals::RefusedSequences;
-use self::retention::Retained;
-use self::shared_tail::Tail;
+use self::observe::load::Load;
+use self::observe::write_stats::WriteStats;
+use self::producers::ids::Ids;
+use self::producers::names::Names;
+use self::producers::refusals::RefusedSequences;
+use self::producers::turns::Turns;
+use self::publishing::access::Access;
+use self::tail::shared_tail::Tail;
 use self::time_index::TimeIndex;
-use self::turns::Turns;
-use self::writes::Writes;
 use crate::api::{
     Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
     SubscriptionSettings, SubscriptionStats, TopicRecord, TopicStats,
@@ -64,14 +41,14 @@ use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
 use crate::subscription::{Start, SubInfo, Subscription, Subscriptions, TopicInfo};
 
-pub(crate) use access::Admit;
-pub use load::{HotTopic, TopicLoad};
-pub(crate) use outputs::Unaccepted;
-pub(crate) use producer::Producer;
-pub(crate) use publish::Producers;
+pub use observe::load::{HotTopic, TopicLoad};
+pub(crate) use producers::producer::Producer;
+pub(crate) use producers::turns::Room;
+pub(crate) use publishing::access::Admit;
+pub(crate) use publishing::atomic::Unaccepted;
+pub(crate) use publishing::publish::Producers;
 pub(crate) use shrink::Shrinker;
 pub(crate) use table::Topics;
-pub(crate) use turns::Room;
 
 /// A record with up to this many subscriptions is always written whole. It costs less than the commit.
 const UNAMENDED_SUBS_MAX: usize = 128;
@@ -106,7 +83,7 @@ pub(crate) struct Topic {
     retained: Retained,
     quota: Quota,
     load: Load,
-    writes: Writes,
+    write_stats: WriteStats,
 }
 
 /// The topic's own state about appended entries, beside the log's index.
@@ -158,7 +135,7 @@ impl Topic {
             retained: Retained::default(),
             quota: Quota::default(),
             load: Load::default(),
-            writes: Writes::default(),
+            write_stats: WriteStats::default(),
         }
     }
 
@@ -263,7 +240,7 @@ impl Topic {
     pub(crate) fn record(&self, shard: u32, subs: &Subscriptions) -> TopicRecord {
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
         let mut record = TopicRecord {
-            created_ms: self.writes.created_ms(),
+            created_ms: self.write_stats.created_ms(),
             is_partition: self.is_partition,
             amendments: self.amendments,
             terminated: self.gate.terminated,

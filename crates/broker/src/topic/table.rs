@@ -7,7 +7,7 @@ use std::sync::Arc;
 use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
 
 use super::Topic;
-use super::retention::Trimmer;
+use super::backlog::retention::Trimmer;
 use super::shares::Shares;
 use crate::api::{Options, RequestError, Resource, SendFallback, Settings, TopicId};
 use crate::context::Ctx;

@@ -20,12 +20,12 @@ pub(crate) use self::files::Backup;
 use self::files::{Contents, Draft};
 use crate::error::{Error, Result};
 use crate::holds::{Hold, NOTICE_INTERVAL, Notice};
+use crate::jetstream::nats::retry_during_election;
 use crate::log::{JetStream, Part, Record, Stream as _, bounds_reaching, export};
-use crate::nats::retry_during_election;
+use crate::membership::role::Role;
+use crate::membership::session::Session;
 use crate::objects::retry_briefly;
 use crate::options::Options;
-use crate::role::Role;
-use crate::session::Session;
 use crate::threads::{Threads, run_on};
 
 /// The longest that one attempt holds appends, and the time that they get before the next.
@@ -102,7 +102,7 @@ async fn copy(
         Contents {
             format: view.settings().ok_or(Error::Closed)?.0.format,
             epochs: (0..session.shards)
-                .map(|it| view.lease(it).0.epoch)
+                .map(|it| view.ownership(it).0.epoch)
                 .collect(),
             records: cut.records,
         }

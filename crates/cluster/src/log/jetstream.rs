@@ -17,11 +17,11 @@ use super::spills::Spills;
 use super::stream::Stream;
 use crate::error::{Error, Result};
 use crate::holds::Hold;
-use crate::nats::{
+use crate::jetstream::nats::{
     Nats, REPLICAS, check_stream, current_bounds, is_missing, retry_during_election,
 };
+use crate::jetstream::servers::Servers;
 use crate::options::is_disabled;
-use crate::servers::Servers;
 use crate::task::boxed;
 
 #[derive(Clone, Debug)]

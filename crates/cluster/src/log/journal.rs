@@ -14,7 +14,7 @@ use tokio::time::{self, Instant};
 use super::reader::Reader;
 use super::stream::Stream;
 use crate::error::{Error, Result};
-use crate::nats::RETRY_DELAY;
+use crate::jetstream::nats::RETRY_DELAY;
 
 /// The newest format of messages. A release refuses a log with a newer one.
 pub(crate) const FORMAT: u8 = LZ4;

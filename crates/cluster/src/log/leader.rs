@@ -7,7 +7,7 @@ use async_nats::jetstream::stream::Stream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::servers::{Server, Servers};
+use crate::jetstream::servers::{Server, Servers};
 use crate::task::boxed;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

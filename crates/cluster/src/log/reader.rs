@@ -11,7 +11,7 @@ use tokio::time::{self, Instant};
 
 use super::stream::Stream;
 use crate::error::{Error, Result};
-use crate::nats::RETRY_DELAY;
+use crate::jetstream::nats::RETRY_DELAY;
 
 /// An answer that takes this long has waited in a queue, which must not grow until requests time out.
 const SLOW: Duration = Duration::from_secs(2);

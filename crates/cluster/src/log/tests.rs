@@ -124,7 +124,7 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
             time::sleep(Duration::from_millis(rng.u64(..300))).await;
             epochs.set(epochs.get() + 1);
             let (epoch, life) = (epochs.get(), Duration::from_millis(rng.u64(..1_500)));
-            // The lease may be old by the time the fence is sent.
+            // The ownership record may be old by the time the fence is sent.
             time::sleep(Duration::from_millis(rng.u64(..100))).await;
             let own = async {
                 let mut owner = Owner::open(&stream, epoch).await?;

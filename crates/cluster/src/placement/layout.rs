@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::weight;
-use crate::view::{NodeId, View};
+use crate::membership::view::{NodeId, View};
 
 /// Loads that differ by less than this part of their mean count as equal, as they do for the balancer.
 const TOLERANCE: f64 = 0.3;
@@ -48,11 +48,11 @@ impl<'a> Layout<'a> {
             room: view.capacity(id) as usize,
         }));
         for shard in 0..shards {
-            let lease = view.lease(shard).0;
-            let Some(owner) = view.live_owner(&lease) else {
+            let ownership = view.ownership(shard).0;
+            let Some(owner) = view.live_owner(&ownership) else {
                 continue;
             };
-            let next = lease.successor.as_ref().unwrap_or(owner);
+            let next = ownership.successor.as_ref().unwrap_or(owner);
             for node in nodes.iter_mut().filter(|it| [owner, next].contains(&it.id)) {
                 node.room = node.room.saturating_sub(1);
                 if node.id == next {

@@ -11,7 +11,7 @@ use pelton_shard::balance::{
 use tokio::time::Instant;
 
 use self::layout::Layout;
-use crate::view::{Lease, NO_ROOM, NodeId, View};
+use crate::membership::view::{NO_ROOM, NodeId, Ownership, View};
 
 /// The load that every shard counts with besides its work, in percent of one CPU. Without it, an idle
 /// cluster would stay on the node that started first.
@@ -26,11 +26,11 @@ const RETURN_DELAY: Duration = Duration::from_secs(60);
 /// The rounds in which a shard that has just started may report no load: two samples and a heartbeat.
 const UNMEASURED_ROUNDS: u32 = 3;
 
-/// A new lease, and the revision that it replaces.
+/// A new ownership record, and the revision that it replaces.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) shard: u32,
-    pub(crate) lease: Lease,
+    pub(crate) ownership: Ownership,
     pub(crate) revision: u64,
 }
 
@@ -38,8 +38,8 @@ pub(crate) struct Change {
 fn assign(view: &View, shards: u32) -> Vec<Change> {
     let mut layout = None;
     let adopt = |shard| {
-        let (mut lease, revision) = view.lease(shard);
-        if view.live_owner(&lease).is_some() {
+        let (mut ownership, revision) = view.ownership(shard);
+        if view.live_owner(&ownership).is_some() {
             return None;
         }
         // Any node is better than none. If all are failing, the shard at least goes to another than the
@@ -47,18 +47,19 @@ fn assign(view: &View, shards: u32) -> Vec<Change> {
         let rank = |id: &NodeId| {
             Some((
                 view.is_failing(id),
-                lease.failure.as_ref().is_some_and(|(on, _)| on == id),
+                ownership.failure.as_ref().is_some_and(|(on, _)| on == id),
                 view.is_drained(id),
                 !view.is_pinned_to(shard, id),
             ))
         };
         let layout = layout.get_or_insert_with(|| Layout::new(view, shards));
         let owner = layout.place(shard, rank)?;
-        lease.reached = lease.reached.max(view.activity(shard).sequence);
-        (lease.owner, lease.endpoints, lease.successor) = (Some(owner.clone()), None, None);
+        ownership.reached = ownership.reached.max(view.activity(shard).sequence);
+        (ownership.owner, ownership.endpoints, ownership.successor) =
+            (Some(owner.clone()), None, None);
         Some(Change {
             shard,
-            lease,
+            ownership,
             revision,
         })
     };
@@ -72,11 +73,11 @@ fn pinned_first(view: &View, shards: u32) -> impl Iterator<Item = u32> {
 }
 
 fn handover(view: &View, shard: u32, to: &NodeId) -> Change {
-    let (mut lease, revision) = view.lease(shard);
-    lease.successor = Some(to.clone());
+    let (mut ownership, revision) = view.ownership(shard);
+    ownership.successor = Some(to.clone());
     Change {
         shard,
-        lease,
+        ownership,
         revision,
     }
 }
@@ -126,14 +127,16 @@ impl Balancer {
     fn follow_directives(&mut self, view: &View, shards: u32) -> Vec<Change> {
         let mut layout = None;
         let follow = |shard| {
-            let lease = view.lease(shard).0;
+            let ownership = view.ownership(shard).0;
             // Two coordinators can overfill a node, which says nothing about the shard.
-            if let Some((on, reason)) = &lease.failure
+            if let Some((on, reason)) = &ownership.failure
                 && !reason.ends_with(NO_ROOM)
             {
                 self.failures.insert(shard, (on.clone(), Instant::now()));
             }
-            let owner = view.live_owner(&lease).filter(|_| lease.is_stable())?;
+            let owner = view
+                .live_owner(&ownership)
+                .filter(|_| ownership.is_stable())?;
             let must_leave = view.is_drained(owner);
             if !must_leave && view.pin(shard).is_none_or(|it| it == view.name(owner)) {
                 return None;
@@ -158,14 +161,14 @@ impl Balancer {
     fn swap_for_pin(&self, view: &View, shards: u32) -> Option<Vec<Change>> {
         let mut unmet = (0..shards).filter(|it| view.pin(*it).is_some() && view.is_movable(*it));
         unmet.find_map(|shard| {
-            let from = view.lease(shard).0.owner?;
+            let from = view.ownership(shard).0.owner?;
             let from = view.candidates().find(|id| **id == from)?;
             let is_target =
                 |id: &&NodeId| view.is_pinned_to(shard, id) && self.can_take(view, id, shard);
             let to = view.candidates().find(is_target)?;
-            let held = (0..shards).filter(|it| view.lease(*it).0.owner.as_ref() == Some(to));
+            let held = (0..shards).filter(|it| view.ownership(*it).0.owner.as_ref() == Some(to));
             // A shard that is leaving makes room by itself.
-            if held.clone().any(|it| !view.lease(it).0.is_stable()) {
+            if held.clone().any(|it| !view.ownership(it).0.is_stable()) {
                 return None;
             }
             let other = held
@@ -222,8 +225,11 @@ impl Balancer {
 
     /// Counts a round. A node that has just taken busy shards looks idle, and would attract more.
     fn are_loads_measured(&mut self, view: &View, shards: u32) -> bool {
-        let leases = (0..shards).map(|shard| view.lease(shard).0);
-        let epochs: u64 = leases.filter(Lease::is_stable).map(|it| it.epoch).sum();
+        let ownerships = (0..shards).map(|shard| view.ownership(shard).0);
+        let epochs: u64 = ownerships
+            .filter(Ownership::is_stable)
+            .map(|it| it.epoch)
+            .sum();
         self.unmeasured_rounds = match std::mem::replace(&mut self.epochs, epochs) == epochs {
             true => self.unmeasured_rounds.saturating_sub(1),
             false => UNMEASURED_ROUNDS,
@@ -290,12 +296,12 @@ impl Balancer {
             units: Vec::new(),
         }));
         for shard in 0..shards {
-            let lease = view.lease(shard).0;
+            let ownership = view.ownership(shard).0;
             let owner = self
                 .nodes
                 .iter()
-                .position(|id| lease.owner.as_ref() == Some(id));
-            match owner.filter(|_| lease.is_stable()) {
+                .position(|id| ownership.owner.as_ref() == Some(id));
+            match owner.filter(|_| ownership.is_stable()) {
                 Some(index) => {
                     let (unit, load) = (UnitId(shard.into()), points * weight(view, shard));
                     reports[index].score += load;
@@ -303,11 +309,17 @@ impl Balancer {
                         reports[index].units.push(UnitLoad { unit, load });
                     }
                 }
-                None if lease.failure.is_some()
-                    || lease.owner.as_ref().is_some_and(|id| view.is_failing(id)) => {}
+                None if ownership.failure.is_some()
+                    || ownership
+                        .owner
+                        .as_ref()
+                        .is_some_and(|id| view.is_failing(id)) => {}
                 // A drained node keeps what the others cannot take.
-                None if lease.is_stable()
-                    && lease.owner.as_ref().is_some_and(|id| view.is_drained(id)) => {}
+                None if ownership.is_stable()
+                    && ownership
+                        .owner
+                        .as_ref()
+                        .is_some_and(|id| view.is_drained(id)) => {}
                 None => return None,
             }
         }

@@ -1,24 +1,26 @@
 use pelton_shard::cluster::Directive;
 
 use super::*;
-use crate::directives::amend;
-use crate::view::{Activity, DIRECTIVES_KEY, to_json};
+use crate::membership::view::{Activity, DIRECTIVES_KEY, to_json};
+use crate::node::directives::amend;
 
 const SHARDS: u32 = 12;
 
 /// Carries the changes out, and returns how many shards each node then has.
 fn carry_out(view: &mut View, changes: Vec<Change>) -> Vec<usize> {
     for Change {
-        shard, mut lease, ..
+        shard,
+        mut ownership,
+        ..
     } in changes
     {
-        lease.owner = lease.successor.take().or(lease.owner);
-        lease.endpoints = Some(Default::default());
-        view.set_lease(shard, lease);
+        ownership.owner = ownership.successor.take().or(ownership.owner);
+        ownership.endpoints = Some(Default::default());
+        view.set_ownership(shard, ownership);
     }
     let count = |id: &NodeId| {
         (0..SHARDS)
-            .filter(|it| view.lease(*it).0.owner.as_ref() == Some(id))
+            .filter(|it| view.ownership(*it).0.owner.as_ref() == Some(id))
             .count()
     };
     view.candidates().map(count).collect()
@@ -128,11 +130,11 @@ fn a_coordinator_that_was_replaced_takes_its_share_in_one_round() {
     let mut successors = ["b", "c"].into_iter().cycle();
     for shard in Vec::from_iter(view.owned()) {
         let owner = successors.next().map(String::from);
-        view.set_lease(
+        view.set_ownership(
             shard,
-            Lease {
+            Ownership {
                 owner,
-                ..view.lease(shard).0
+                ..view.ownership(shard).0
             },
         );
     }
@@ -169,7 +171,7 @@ fn the_shards_of_a_dead_node_are_spread_with_their_high_water_marks() {
     }
     let changes = assign(&view, SHARDS);
     assert_eq!(
-        Vec::from_iter(changes.iter().map(|it| it.lease.reached)),
+        Vec::from_iter(changes.iter().map(|it| it.ownership.reached)),
         [7; 4]
     );
     assert_eq!(carry_out(&mut view, changes), [6, 6]);
@@ -215,7 +217,8 @@ impl Cluster {
 
     /// Returns how many of the 12 shards from `first` each node has.
     fn counts(&self, first: u32) -> Vec<usize> {
-        let owners = (first..first + 12).filter_map(|it| self.view.lease(it % self.shards).0.owner);
+        let owners =
+            (first..first + 12).filter_map(|it| self.view.ownership(it % self.shards).0.owner);
         let count = |id| owners.clone().filter(|it| it == id).count();
         self.view.candidates().map(count).collect()
     }
@@ -276,9 +279,9 @@ fn shards_that_have_just_started_do_not_count_as_idle() {
     cluster.add("b", SHARDS);
     assert_eq!(cluster.rounds(1), 6);
     for shard in 0..SHARDS {
-        let mut lease = cluster.view.lease(shard).0;
-        lease.epoch += u64::from(!cluster.view.is_mine(&lease));
-        cluster.view.set_lease(shard, lease);
+        let mut ownership = cluster.view.ownership(shard).0;
+        ownership.epoch += u64::from(!cluster.view.is_mine(&ownership));
+        cluster.view.set_ownership(shard, ownership);
     }
     assert_eq!(cluster.rounds(3), 0);
     // By now they are known to be idle.
@@ -337,7 +340,7 @@ fn a_pinned_shard_displaces_another_from_its_full_node() {
         .unwrap();
     assert_eq!((cluster.rounds(100), cluster.counts(0)), (8, vec![4, 4, 4]));
     for shard in on_a {
-        assert_eq!(cluster.view.lease(shard).0.owner.unwrap(), "b");
+        assert_eq!(cluster.view.ownership(shard).0.owner.unwrap(), "b");
     }
 }
 
@@ -366,19 +369,19 @@ async fn a_pinned_shard_returns_a_minute_after_it_has_failed() {
     cluster.add("a b", 1);
     cluster.direct(&Directive::Pin(0, "a".into())).unwrap();
     let failure = Some(("a".into(), String::new()));
-    cluster.view.set_lease(
+    cluster.view.set_ownership(
         0,
-        Lease {
+        Ownership {
             failure,
-            ..Lease::default()
+            ..Ownership::default()
         },
     );
     cluster.rounds(2);
-    cluster.view.set_lease(
+    cluster.view.set_ownership(
         0,
-        Lease {
+        Ownership {
             failure: None,
-            ..cluster.view.lease(0).0
+            ..cluster.view.ownership(0).0
         },
     );
     assert_eq!((cluster.rounds(5), cluster.counts(0)), (0, vec![0, 12]));

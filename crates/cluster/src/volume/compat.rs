@@ -14,8 +14,8 @@ use super::directories::Directories;
 use super::packs::Packs;
 use crate::log::Log;
 use crate::log::simulated::SimulatedStream;
+use crate::membership::view::View;
 use crate::objects::Objects;
-use crate::view::View;
 
 const SHARDS: u32 = 6;
 
@@ -83,13 +83,13 @@ async fn the_logs_of_72dcd2d_name_its_packs_and_its_bundle_is_used() {
         .join("objects/frozen")
         .join(view.settings().unwrap().0.id);
     for shard in 0..SHARDS {
-        let (stream, lease) = (SimulatedStream::new(0), view.lease(shard).0);
+        let (stream, ownership) = (SimulatedStream::new(0), view.ownership(shard).0);
         for (sequence, _, message) in messages(&dir, &format!("frozen-log-{shard}")) {
             formats.insert(message[0]);
             stream.with(|it| it.messages.insert(sequence, message));
             stream.with(|it| it.next = sequence + 1);
         }
-        let log = Log::open(stream, lease.epoch + 1, lease.reached, |_| Ok(()));
+        let log = Log::open(stream, ownership.epoch + 1, ownership.reached, |_| Ok(()));
         let log = log.await.unwrap();
         let mut stored = files(&folder.join(format!("shard-{shard}")));
         let all = Vec::from_iter(log.manifest().borrow().packs.values().cloned());

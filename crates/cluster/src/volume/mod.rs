@@ -407,7 +407,7 @@ impl Volume for ReplicatedVolume {
         self.0.allows_log_format_5.load(Ordering::Relaxed)
     }
 
-    fn wait_for_lease(&self) {
+    fn wait_for_ownership_lease(&self) {
         let has_ended = || {
             self.0
                 .lease_end

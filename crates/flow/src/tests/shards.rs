@@ -1,27 +1,27 @@
-//! Tests of a limit shared across shards, with delayed lease messages.
+//! Tests of a limit shared across shards, with delayed allotment messages.
 
 use proptest::prelude::*;
 
 use super::world::*;
 use crate::*;
 
-const LEASE_MS: u32 = 20;
+const ALLOTMENT_MS: u32 = 20;
 
 #[derive(Debug)]
-enum LeaseMessage {
-    LeaseRequest(u32, LeaseRequest),
-    Lease(u32, Lease),
+enum AllotmentMessage {
+    AllotmentRequest(u32, AllotmentRequest),
+    Allotment(u32, Allotment),
 }
 
 struct Engine {
     now_ns: u64,
     shards: Vec<World>,
-    lessees: Vec<Lessee>,
+    requesters: Vec<Requester>,
     coordinator: Coordinator,
-    mail: Vec<(u64, LeaseMessage)>,
+    mail: Vec<(u64, AllotmentMessage)>,
     delay_ns: u64,
     asked: usize,
-    largest_lease: u64,
+    largest_allotment: u64,
 }
 
 impl Engine {
@@ -34,18 +34,18 @@ impl Engine {
         Self {
             now_ns: 0,
             shards: (0..shards).map(|_| world()).collect(),
-            lessees: (0..shards).map(|_| Lessee::default()).collect(),
-            coordinator: Coordinator::new(shards, LEASE_MS),
+            requesters: (0..shards).map(|_| Requester::default()).collect(),
+            coordinator: Coordinator::new(shards, ALLOTMENT_MS),
             mail: Vec::new(),
             delay_ns,
             asked: 0,
-            largest_lease: 0,
+            largest_allotment: 0,
         }
     }
 
     fn limit(&mut self, rate: Option<Rate>) {
         self.coordinator.set(self.now_ns, rate);
-        let messages = rate.map(Rate::leased);
+        let messages = rate.map(Rate::allotted);
         for shard in &mut self.shards {
             shard.broker.set(
                 self.now_ns,
@@ -59,38 +59,40 @@ impl Engine {
         }
     }
 
-    /// Runs one turn on every shard. Returns whether there was lease traffic.
+    /// Runs one turn on every shard. Returns whether there was allotment traffic.
     fn turn(&mut self) -> bool {
         let now_ns = self.now_ns;
         let due = self.mail.iter().position(|(at_ns, _)| *at_ns <= now_ns);
         let mail = due.map(|index| self.mail.remove(index).1);
         let mut busy = mail.is_some();
         match mail {
-            Some(LeaseMessage::LeaseRequest(shard, ask)) => {
+            Some(AllotmentMessage::AllotmentRequest(shard, ask)) => {
                 self.coordinator.on_request(now_ns, shard, ask)
             }
-            Some(LeaseMessage::Lease(shard, lease)) => {
-                self.largest_lease = self.largest_lease.max(lease.tokens);
+            Some(AllotmentMessage::Allotment(shard, allotment)) => {
+                self.largest_allotment = self.largest_allotment.max(allotment.tokens);
                 let world = &mut self.shards[shard as usize];
-                self.lessees[shard as usize].on_lease(&mut world.broker.messages, lease);
+                self.requesters[shard as usize].on_allotment(&mut world.broker.messages, allotment);
                 let wake = world.broker.wake();
                 world.wake(wake);
             }
             None => {}
         }
-        while let Some((shard, lease)) = self.coordinator.poll(now_ns) {
-            self.mail
-                .push((now_ns + self.delay_ns, LeaseMessage::Lease(shard, lease)));
+        while let Some((shard, allotment)) = self.coordinator.poll(now_ns) {
+            self.mail.push((
+                now_ns + self.delay_ns,
+                AllotmentMessage::Allotment(shard, allotment),
+            ));
         }
         for (index, world) in self.shards.iter_mut().enumerate() {
             world.now_ns = now_ns;
             world.run_until_idle();
             let claimants = world.broker.claimants();
-            let asks = self.lessees[index].poll(now_ns, &mut world.broker.messages, claimants);
+            let asks = self.requesters[index].poll(now_ns, &mut world.broker.messages, claimants);
             if let Some(ask) = asks {
                 self.mail.push((
                     now_ns + self.delay_ns,
-                    LeaseMessage::LeaseRequest(index as u32, ask),
+                    AllotmentMessage::AllotmentRequest(index as u32, ask),
                 ));
                 self.asked += 1;
                 busy = true;
@@ -103,7 +105,7 @@ impl Engine {
         loop {
             while self.turn() {}
             let due = self.shards.iter().map(World::next_ns);
-            let due = due.chain(self.lessees.iter().map(Lessee::next_deadline_ns));
+            let due = due.chain(self.requesters.iter().map(Requester::next_deadline_ns));
             let due = due.chain(self.mail.iter().map(|(at_ns, _)| *at_ns));
             let next_ns = due
                 .chain([self.coordinator.next_deadline_ns()])
@@ -119,10 +121,10 @@ impl Engine {
     }
 
     /// Returns the coordinator's current balance.
-    fn unleased(&mut self) -> i64 {
+    fn unallotted(&mut self) -> i64 {
         assert_eq!(self.coordinator.poll(self.now_ns), None);
         self.coordinator
-            .on_request(self.now_ns, 0, LeaseRequest::default());
+            .on_request(self.now_ns, 0, AllotmentRequest::default());
         self.coordinator.tokens()
     }
 
@@ -130,10 +132,10 @@ impl Engine {
         merged(&self.shards.iter().collect::<Vec<_>>())
     }
 
-    /// Checks the bound documented in `lease.rs`.
+    /// Checks the bound documented in `allotment.rs`.
     fn check_bound(&self, rate: u64, capacity: u64, largest_entry: u64) {
         let shards = self.shards.len() as u64;
-        let allowed = capacity + shards * (self.largest_lease + largest_entry - 1);
+        let allowed = capacity + shards * (self.largest_allotment + largest_entry - 1);
         check_windows(by_messages(&self.delivered()), rate, allowed);
     }
 }
@@ -156,7 +158,7 @@ fn rate_shared_limiter_race_two_shards_hold_one_limit_within_a_percent_and_burst
         let all = engine.delivered();
         let after = messages(&all) - first;
         assert!(after.abs_diff(10_000) <= 100, "{after}");
-        assert!(engine.largest_lease <= 20);
+        assert!(engine.largest_allotment <= 20);
         engine.check_bound(1000, 1000, 1);
         let ten_seconds = by_messages(&all)
             .filter(|d| d.0 <= 10 * SECOND)
@@ -172,7 +174,7 @@ fn rate_shared_limiter_race_two_shards_hold_one_limit_within_a_percent_and_burst
         );
         assert!(
             engine.asked <= 1_300,
-            "a lease is many messages: asked {} times",
+            "an allotment is many messages: asked {} times",
             engine.asked
         );
     }
@@ -180,7 +182,7 @@ fn rate_shared_limiter_race_two_shards_hold_one_limit_within_a_percent_and_burst
 
 /// The part of a shard follows its claimants, so that subscriptions are equal wherever they are.
 #[test]
-fn a_shard_with_more_subscriptions_leases_more() {
+fn a_shard_with_more_subscriptions_is_allotted_more() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(2000));
     engine.shards[0].many_subs(2, NO_LIMIT, 20_000);
@@ -194,9 +196,9 @@ fn a_shard_with_more_subscriptions_leases_more() {
     );
 }
 
-/// A turn that the end of a lease cut short is over if the next entry is more than is left of it.
+/// A turn that the end of an allotment cut short is over if the next entry is more than is left of it.
 #[test]
-fn batches_are_shared_fairly_wherever_leases_end() {
+fn batches_are_shared_fairly_wherever_allotments_end() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(5000));
     for world in &mut engine.shards {
@@ -233,7 +235,7 @@ fn shards_with_batches_and_with_single_messages_get_equal_shares() {
 }
 
 #[test]
-fn entries_larger_than_a_lease_leave_a_debt_that_the_coordinator_takes_off() {
+fn entries_larger_than_an_allotment_leave_a_debt_that_the_coordinator_takes_off() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(100));
     for world in &mut engine.shards {
@@ -246,14 +248,14 @@ fn entries_larger_than_a_lease_leave_a_debt_that_the_coordinator_takes_off() {
 }
 
 #[test]
-fn idle_lease_is_returned_after_100_ms() {
+fn idle_allotment_is_returned_after_100_ms() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(1000));
     engine.shards[0].sub(0, NO_LIMIT, (1, 8), 1);
     engine.run_until(SECOND);
-    assert_eq!(engine.unleased(), 1000, "nothing is lost");
+    assert_eq!(engine.unallotted(), 1000, "nothing is lost");
     assert_eq!(engine.shards[0].broker.messages.tokens(), 0);
-    assert_eq!(engine.asked, 2, "one lease, one return");
+    assert_eq!(engine.asked, 2, "one allotment, one return");
 
     engine.shards[1].sub(0, NO_LIMIT, (1, 8), 20_000);
     engine.run_until(11 * SECOND);
@@ -263,9 +265,9 @@ fn idle_lease_is_returned_after_100_ms() {
 
 #[test]
 fn returned_tokens_are_refunded_up_to_the_burst() {
-    let mut coordinator = Coordinator::new(2, LEASE_MS);
+    let mut coordinator = Coordinator::new(2, ALLOTMENT_MS);
     coordinator.set(0, Rate::new(1000, 1, Some(30)));
-    let ask = |claimants, returned| LeaseRequest {
+    let ask = |claimants, returned| AllotmentRequest {
         claimants,
         debt: 0,
         returned,
@@ -275,7 +277,7 @@ fn returned_tokens_are_refunded_up_to_the_burst() {
         coordinator.poll(0),
         Some((
             0,
-            Lease {
+            Allotment {
                 tokens: 20,
                 debt_paid: 0
             }
@@ -356,7 +358,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn leases_of_any_delay_keep_the_bound_and_leave_nothing_behind(
+    fn allotments_of_any_delay_keep_the_bound_and_leave_nothing_behind(
         rate in 1u64..3_000, burst in prop_oneof![Just(None), (1u64..500).prop_map(Some)],
         delay_ns in 0u64..30_000_000,
         subs in prop::collection::vec((0usize..3, 1u64..200, 0usize..80), 1..8),
@@ -372,7 +374,7 @@ proptest! {
         let largest = subs.iter().map(|sub| sub.1).max().unwrap();
         engine.check_bound(rate, burst.unwrap_or(rate), largest);
         // Everything came back: nothing is lost on the way, and no debt is left.
-        prop_assert_eq!(engine.unleased(), burst.unwrap_or(rate) as i64);
+        prop_assert_eq!(engine.unallotted(), burst.unwrap_or(rate) as i64);
         prop_assert!(engine.shards.iter().all(|world| world.broker.messages.tokens() == 0));
     }
 }

@@ -1,33 +1,13 @@
 //! Consuming.
 
-mod acks;
 mod builder;
-mod by_message;
-mod convert;
-mod converted;
-mod delivery;
-mod each;
-mod entry;
-mod handler;
-mod held;
-mod key_check;
-pub(crate) mod messages;
-mod numbering;
-mod outbox;
-mod pacer;
+pub(crate) mod deliveries;
 pub(crate) mod position;
 mod reader;
-mod received;
-mod rewind;
-mod screen;
+mod receive;
 mod select;
-mod selectable;
-mod selected;
 pub(crate) mod shared;
-mod stage;
-mod stage_builder;
-mod take;
-mod window;
+mod stages;
 
 use std::fmt;
 use std::pin::Pin;
@@ -35,15 +15,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use self::acks::Acker;
-use self::by_message::OpenBatch;
-use self::convert::Converter;
-use self::key_check::KeyCheck;
-use self::pacer::Pacer;
+use self::deliveries::acks::Acker;
 use self::position::Cursor;
-use self::screen::Screen;
-use self::take::{Next, PREFETCH_ENTRIES, count_received};
-use self::window::Window;
+use self::receive::by_message::OpenBatch;
+use self::receive::convert::Converter;
+use self::receive::key_check::KeyCheck;
+use self::receive::pacer::Pacer;
+use self::receive::screen::Screen;
+use self::receive::take::{Next, PREFETCH_ENTRIES, count_received};
+use self::receive::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
@@ -53,22 +33,22 @@ use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Durability, Position, SeekTo};
 
-pub use acks::OnDrop;
 pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
-pub use delivery::Delivery;
-pub use entry::Entry;
-pub use handler::{HandlerDelivery, HandlerGuard};
-pub use messages::{MessageSource, MessageStream};
+pub use deliveries::acks::OnDrop;
+pub use deliveries::delivery::Delivery;
+pub use deliveries::entry::Entry;
+pub use deliveries::messages::{MessageSource, MessageStream};
+pub use deliveries::received::{IntoMessages, ReceivedMessage};
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
-pub use received::{IntoMessages, ReceivedMessage};
 pub use select::Select;
 pub(crate) use select::Take;
-pub use selectable::Selectable;
-pub use selected::SelectedMessages;
+pub use select::selectable::Selectable;
+pub use select::selected::SelectedMessages;
 pub use shared::SharedConsumer;
-pub use stage::{Stage, StageDelivery};
-pub use stage_builder::StageBuilder;
+pub use stages::handler::{HandlerDelivery, HandlerGuard};
+pub use stages::stage::{Stage, StageDelivery};
+pub use stages::stage_builder::StageBuilder;
 
 /// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::messages::{MessageStream, Received, Sealed, iterate, to_item};
+use super::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use super::position::{Cursor, End, LastPosition};
 use super::{Consumer, Delivery, OnDrop, ReceivedMessage, SubscribeBuilder};
 use crate::context::TopicContext;

@@ -9,7 +9,7 @@ use pelton_shard::Sleepers;
 
 use super::follower::Follower;
 use super::partitioned::PartitionedTopic;
-use crate::consumer::messages::{MessageStream, Received, Sealed, iterate, to_item};
+use crate::consumer::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder, Take};
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, RecvError, SubscribeError};

@@ -7,12 +7,14 @@ use pelton_wire::Domain;
 
 use super::access::Access;
 use super::context::Context;
-use super::handlers::policies::Scope;
+use super::handlers::cluster::{ownership, placement};
+use super::handlers::monitoring::{explain, health, metrics, overview, reports, stats, trace};
+use super::handlers::settings::policies::Scope;
+use super::handlers::settings::{permissions, policies, properties, rates, schemas};
+use super::handlers::subscriptions::{backlog, returns, subscription_properties};
+use super::handlers::topics::{compaction, delete, partitions};
 use super::handlers::{
-    backlog, backup, cluster, compaction, delete, explain, health, messages, metrics, namespaces,
-    overview, ownership, partitions, permissions, placement, policies, properties, rates, reports,
-    returns, schemas, stats, subscription_properties, subscriptions, tenants, topics, trace,
-    unsupported,
+    backup, cluster, messages, namespaces, subscriptions, tenants, topics, unsupported,
 };
 use super::response::HttpError;
 use super::route::{Handler, Owner, Route, Unsupported, on};

@@ -3,10 +3,11 @@
 use pelton_shard::log;
 use serde_json::{Value, json};
 
-use super::handlers::{
-    backlog, compaction, explain, partitions, rates, reports, stats, subscription_properties,
-    subscriptions,
-};
+use super::handlers::monitoring::{explain, reports, stats};
+use super::handlers::settings::rates;
+use super::handlers::subscriptions;
+use super::handlers::subscriptions::{backlog, subscription_properties};
+use super::handlers::topics::{compaction, partitions};
 use super::response::{HttpError, Result};
 use super::target::{Subscription, Topic};
 use crate::call::Visit;

@@ -132,7 +132,7 @@ impl ReplicatedDisk {
         metrics: &mut ShardMetrics,
         done: &mut VecDeque<BackendDone>,
     ) {
-        self.replica.volume.wait_for_lease();
+        self.replica.volume.wait_for_ownership_lease();
         while let Ok(completion) = self.completions.try_recv() {
             done.push_back(self.complete(completion, now_ns, metrics));
         }

@@ -39,14 +39,14 @@ pub struct MemoryUse {
 /// A limit that topics share. Its last part is a reserve for those that hold little, so that the
 /// topic which uses the memory is the one that waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SharedLimit {
+pub struct SharedMemoryLimit {
     /// The whole limit.
     pub bytes: u64,
     /// The part of it that is reserved.
     pub reserve: u64,
 }
 
-impl SharedLimit {
+impl SharedMemoryLimit {
     /// Returns whether a topic may add `bytes`, if it holds `held` of the `used` bytes.
     ///
     /// A topic that holds nothing may exceed the limit by one entry while the reserve is untouched,
@@ -82,8 +82,8 @@ impl BacklogLimit {
 
     /// The rule for a topic that adds to a lossless backlog.
     #[must_use]
-    pub fn shared(self) -> SharedLimit {
-        SharedLimit {
+    pub fn shared(self) -> SharedMemoryLimit {
+        SharedMemoryLimit {
             bytes: self.0,
             reserve: self.reserve(),
         }
@@ -171,7 +171,7 @@ pub(crate) const COPY_DIVISOR: u64 = 2;
 mod tests {
     use super::*;
 
-    const LIMIT: SharedLimit = SharedLimit {
+    const LIMIT: SharedMemoryLimit = SharedMemoryLimit {
         bytes: 8_000,
         reserve: 1_000,
     };

@@ -254,7 +254,7 @@ impl Subscription {
             // that has the rest of its message, and an entry that a read lease has left behind goes
             // to the consumer whose turn it was.
             let owner = match chunk_owner.take() {
-                None => self.leasing.dealt_to(candidate, &self.members, cx),
+                None => self.lease_state.dealt_to(candidate, &self.members, cx),
                 owner => owner,
             };
             let picked = match owner {

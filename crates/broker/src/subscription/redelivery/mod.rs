@@ -153,7 +153,7 @@ impl Subscription {
     ) -> u32 {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages.into(), cx);
-        self.leasing.on_returned(ordinal);
+        self.lease_state.on_returned(ordinal);
         self.redeliveries.on_returned(ordinal);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);

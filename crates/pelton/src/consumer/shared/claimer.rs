@@ -7,10 +7,10 @@ use pelton_codec::{DecodeError, Decoder, Stored};
 use super::parts::Part;
 use crate::Position;
 use crate::consumer::Delivery;
-use crate::consumer::acks::Acker;
-use crate::consumer::converted::Converted;
-use crate::consumer::held::Held;
-use crate::consumer::key_check::KeyCheck;
+use crate::consumer::deliveries::acks::Acker;
+use crate::consumer::deliveries::converted::Converted;
+use crate::consumer::deliveries::held::Held;
+use crate::consumer::receive::key_check::KeyCheck;
 use crate::port::{
     AckSet, AtCursor, Data, DeliveryOp, EntryBuf, LeasedPool, Lender, Offer, OfferPart, Offered,
     PoolReader, Settlement, WorkerSeat,

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use self::claimer::Claimer;
 use self::parts::{Owner, Parts};
-use super::key_check::KeyCheck;
-use super::messages::{MessageStream, iterate};
+use super::deliveries::messages::{MessageStream, iterate};
+use super::deliveries::received::Tally;
 use super::position::Cursor;
-use super::received::Tally;
+use super::receive::key_check::KeyCheck;
 use super::{Delivery, IntoMessages, ReceivedMessage};
 use crate::SeekTo;
 use crate::coop::Coop;

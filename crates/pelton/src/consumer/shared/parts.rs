@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::SubscriptionKind;
-use crate::consumer::acks::AckOptions;
+use crate::consumer::deliveries::acks::AckOptions;
 use crate::context::TopicContext;
 use crate::error::{RecvError, SubscribeError};
 use crate::port::{

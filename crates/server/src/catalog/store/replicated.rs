@@ -157,7 +157,7 @@ mod tests {
             unreachable!()
         }
 
-        fn has_lease(&self) -> bool {
+        fn has_ownership_lease(&self) -> bool {
             unreachable!()
         }
 

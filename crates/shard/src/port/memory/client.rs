@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use pelton_broker::storage::{MemoryLimits, SharedLimit};
+use pelton_broker::storage::{MemoryLimits, SharedMemoryLimit};
 use pelton_rings::CachePadded;
 
 use super::pool::{BufferPool, capacity_for};
@@ -52,7 +52,7 @@ impl Budget {
 #[derive(Debug)]
 pub struct ClientMemory {
     budget: Budget,
-    queue_limit: SharedLimit,
+    queue_limit: SharedMemoryLimit,
     /// The bytes of all reservations, and of those for input.
     pub(super) reserved: AtomicU64,
     pub(super) input: AtomicU64,
@@ -72,7 +72,7 @@ impl ClientMemory {
         let open = (budget.queue_bytes - reserve).max(capacity_for(budget.entry_bytes as usize));
         Arc::new(ClientMemory {
             budget,
-            queue_limit: SharedLimit {
+            queue_limit: SharedMemoryLimit {
                 bytes: open + reserve,
                 reserve,
             },
@@ -119,7 +119,7 @@ impl ClientMemory {
         self.reserved.load(SeqCst)
     }
 
-    pub(crate) fn queue_limit(&self) -> SharedLimit {
+    pub(crate) fn queue_limit(&self) -> SharedMemoryLimit {
         self.queue_limit
     }
 

@@ -17,14 +17,16 @@ const LOOK_AHEAD_MIN: u64 = 64;
 
 /// The consumers that a pass would choose among.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lessees {
+pub(crate) struct EligibleConsumers {
     ports: [Port; LESSEES_MAX],
     len: usize,
 }
 
-impl Lessees {
-    fn collect(ports: impl IntoIterator<Item = Port>) -> Result<Lessees, ReceiveFallback> {
-        let mut all = Lessees {
+impl EligibleConsumers {
+    fn collect(
+        ports: impl IntoIterator<Item = Port>,
+    ) -> Result<EligibleConsumers, ReceiveFallback> {
+        let mut all = EligibleConsumers {
             ports: [Port(0); LESSEES_MAX],
             len: 0,
         };
@@ -48,7 +50,7 @@ impl Subscription {
     ///
     /// The pattern has no `..`, so a new part of a subscription does not compile until someone has
     /// decided what it means for a lease.
-    pub(crate) fn lessees(&self, cx: &Ctx) -> Result<Lessees, ReceiveFallback> {
+    pub(crate) fn lessees(&self, cx: &Ctx) -> Result<EligibleConsumers, ReceiveFallback> {
         let Subscription {
             info,
             members,
@@ -60,7 +62,7 @@ impl Subscription {
             delayed,
             drains,
             chunks,
-            leasing,
+            lease_state,
             pools,
             probation: _, // See `is_on_probation`.
             missed,
@@ -117,11 +119,11 @@ impl Subscription {
             {
                 return Err(ReceiveFallback::Consumer);
             }
-            Selector::Exclusive(_) => Lessees::collect(ports.iter().copied())?,
+            Selector::Exclusive(_) => EligibleConsumers::collect(ports.iter().copied())?,
             Selector::Failover(election) => {
                 is_in_order &= election.may_start().is_some()
                     && (ports.len() == 1 || election.next_deadline_ns().is_none());
-                Lessees::collect(election.active().map(Port))?
+                EligibleConsumers::collect(election.active().map(Port))?
             }
             Selector::Shared(_) if ports.len() > MEMBERS_MAX => {
                 return Err(ReceiveFallback::Consumer);
@@ -129,16 +131,18 @@ impl Subscription {
             Selector::Shared(_) => {
                 let level = |port: &Port| cx.consumers[*port].priority_level();
                 let best = ports.iter().map(level).min();
-                Lessees::collect(ports.iter().copied().filter(|it| Some(level(it)) == best))?
+                EligibleConsumers::collect(
+                    ports.iter().copied().filter(|it| Some(level(it)) == best),
+                )?
             }
             Selector::KeyShared(order) => {
                 is_in_order &= order.in_delay() == 0 && drains.is_empty() && chunks.is_empty();
                 has_room &= ports.len() == 1 || self.look_ahead() >= LOOK_AHEAD_MIN;
                 // Entries that a pass has only set aside for their owner can become unread again.
                 has_replay = (replay.first()).is_some_and(|(first, _)| {
-                    leasing.open.is_some() || first < leasing.returned_end
+                    lease_state.open.is_some() || first < lease_state.returned_end
                 });
-                Lessees::collect(ports.iter().copied())?
+                EligibleConsumers::collect(ports.iter().copied())?
             }
         };
         let consumers = || lessees.ports().iter().map(|&port| &cx.consumers[port]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_flow::{Amounts, Filter, HashSet16, LeaseRules, Need, Spent};
 use pelton_storage::{LeaseReader, TailView};
 
-use super::{Leased, Leases, TokenSource, release_tokens};
+use super::{LeaseGroup, Lessee, TokenSource, release_tokens};
 use crate::api::{Effect, ReceiveFallback, Wait};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -34,7 +34,7 @@ struct Part {
 #[derive(Debug)]
 struct Plan {
     parts: Vec<Part>,
-    /// See [`Leases::front`].
+    /// See [`LeaseGroup::front`].
     front: u64,
     left_behind: u64,
 }
@@ -42,11 +42,11 @@ struct Plan {
 impl Subscription {
     /// Grants leases if the subscription can have them and they would be used. Returns whether it did.
     pub(crate) fn grant_leases(&mut self, tokens: &mut impl TokenSource, cx: &mut Ctx) -> bool {
-        let is_interrupted = std::mem::take(&mut self.leasing.is_interrupted);
+        let is_interrupted = std::mem::take(&mut self.lease_state.is_interrupted);
         let Some(tail) = cx.log.tail_view(self.slot()) else {
             return false;
         };
-        let lessees = (self.leasing.passes_left == 0).then(|| self.lessees(cx));
+        let lessees = (self.lease_state.passes_left == 0).then(|| self.lessees(cx));
         let Some(Ok(lessees)) = lessees else {
             return false;
         };
@@ -72,12 +72,12 @@ impl Subscription {
             }
             None => Err(ReceiveFallback::Limit),
         };
-        self.leasing.refusal = planned.as_ref().err().copied();
+        self.lease_state.refusal = planned.as_ref().err().copied();
         let Ok((room, plan)) = planned else {
             if self.rate.is_limited() {
                 release_tokens(self.info.id, Spent::default(), cx);
             }
-            self.leasing.back_off(0, 0);
+            self.lease_state.back_off(0, 0);
             return false;
         };
         let max_age_ms = self.policy.restrictions().max_age_ms;
@@ -104,8 +104,9 @@ impl Subscription {
         }
         let lessees = self.lessees(cx);
         let checked = lessees.and_then(|it| self.check_start(it.ports(), tail, cx));
-        let is_delayed = self.leasing.passes_left > 1;
-        (checked.err().or(self.leasing.refusal)).or(is_delayed.then_some(ReceiveFallback::Pending))
+        let is_delayed = self.lease_state.passes_left > 1;
+        (checked.err().or(self.lease_state.refusal))
+            .or(is_delayed.then_some(ReceiveFallback::Pending))
     }
 
     /// Checks that the entries which the consumers at `ports` get next are in the tail, and are
@@ -263,7 +264,7 @@ impl Subscription {
             } else {
                 pool_reader = Some(reader);
             }
-            Leased {
+            Lessee {
                 lease,
                 port,
                 reconciled: start,
@@ -277,7 +278,7 @@ impl Subscription {
         };
         let mut each = Vec::from_iter(plan.parts.into_iter().map(grant));
         each.shrink_to_fit();
-        let mut leases = Box::new(Leases {
+        let mut leases = Box::new(LeaseGroup {
             each,
             granted_ns: cx.now.mono_ns,
             spent: Spent::default(),
@@ -287,7 +288,7 @@ impl Subscription {
             is_quiet: false,
         });
         leases.update_kept_from(self.slot(), &cx.log);
-        self.leasing.open = Some(leases);
+        self.lease_state.open = Some(leases);
         pool_reader
     }
 }

@@ -46,8 +46,8 @@ pub(crate) trait TokenSource {
 
 /// A subscription's leases, and what it remembers between them.
 #[derive(Debug, Default)]
-pub(crate) struct Leasing {
-    open: Option<Box<Leases>>,
+pub(crate) struct LeaseState {
+    open: Option<Box<LeaseGroup>>,
     left: Option<Box<LeftBehind>>,
     /// No entry from this ordinal on has come back from a consumer.
     returned_end: u64,
@@ -74,8 +74,8 @@ struct LeftBehind {
 
 /// The leases that were granted together. They also end together.
 #[derive(Debug)]
-struct Leases {
-    each: Vec<Leased>,
+struct LeaseGroup {
+    each: Vec<Lessee>,
     granted_ns: u64,
     /// The takes that the rate limits have not been told of.
     spent: Spent,
@@ -83,7 +83,7 @@ struct Leases {
     /// own consumer has not taken them yet.
     front: u64,
     left_behind: u64,
-    /// The first ordinal that must not be trimmed. See [`Leasing::kept_from`].
+    /// The first ordinal that must not be trimmed. See [`LeaseState::kept_from`].
     kept_from: u64,
     /// Whether acks are counted without notice to the shard.
     is_quiet: bool,
@@ -91,7 +91,7 @@ struct Leases {
 
 /// The lease of one consumer.
 #[derive(Debug)]
-struct Leased {
+struct Lessee {
     lease: Arc<ReadLease>,
     port: Port,
     /// The lease's cursor and the sum of its takes, as of the last reconciliation.
@@ -107,13 +107,13 @@ struct Leased {
     waiting: Option<u64>,
 }
 
-impl Leased {
+impl Lessee {
     fn is_filtered(&self) -> bool {
         !matches!(self.lease.rules().filter, Filter::All)
     }
 }
 
-impl Leasing {
+impl LeaseState {
     /// Returns the first ordinal that the leases need, which can be below the subscription's floor.
     ///
     /// A consumer walks from block to block by their links, which trimming cuts. One with a filter
@@ -164,7 +164,7 @@ impl Leasing {
         self.passes_left = self.backoff;
     }
 
-    fn each(&self) -> &[Leased] {
+    fn each(&self) -> &[Lessee] {
         self.open.as_ref().map_or(&[], |it| &it.each)
     }
 }
@@ -177,23 +177,23 @@ fn release_tokens(id: SubId, spent: Spent, cx: &mut Ctx) {
 impl Subscription {
     #[inline(always)]
     pub(crate) fn is_leased(&self) -> bool {
-        self.leasing.open.is_some()
+        self.lease_state.open.is_some()
     }
 
     /// Returns the first ordinal that a lessee has not got past, as of the last reconciliation.
     pub(crate) fn first_leased(&self) -> u64 {
-        (self.leasing.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
+        (self.lease_state.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
     }
 
-    /// See [`Leasing::is_interrupted`].
+    /// See [`LeaseState::is_interrupted`].
     pub(crate) fn is_lease_interrupted(&self) -> bool {
-        self.leasing.is_interrupted && !self.is_leased()
+        self.lease_state.is_interrupted && !self.is_leased()
     }
 
     /// Returns whether the consumer at `port` has a lease.
     #[inline(always)]
     pub(crate) fn is_leased_to(&self, port: Port) -> bool {
-        self.leasing.each().iter().any(|it| it.port == port)
+        self.lease_state.each().iter().any(|it| it.port == port)
     }
 
     /// Returns whether Shared consumers of a lower priority level stand by without a lease. They get
@@ -202,7 +202,7 @@ impl Subscription {
     pub(crate) fn has_lower_levels(&self) -> bool {
         self.is_leased()
             && matches!(self.selector, Selector::Shared(_))
-            && self.leasing.each().len() < self.ports().len()
+            && self.lease_state.each().len() < self.ports().len()
     }
 
     /// Returns whether a pass would have nothing to do before the next append.
@@ -221,7 +221,7 @@ impl Subscription {
     /// consumer leaves. The next consumer may need them in the order of the topic, and a pass delivers
     /// returned entries before unread ones.
     pub(in crate::subscription) fn replay_left_behind(&mut self, log: &Log) {
-        let mut rest = self.leasing.left.take().map_or(0..0, |it| it.ordinals);
+        let mut rest = self.lease_state.left.take().map_or(0..0, |it| it.ordinals);
         while let Some(ordinal) =
             (self.cursor.window()).find(rest.clone(), |it| it == State::Unread)
         {
@@ -231,19 +231,19 @@ impl Subscription {
     }
 
     pub(crate) fn count_pass_without_lease(&mut self) {
-        self.leasing.count_pass();
+        self.lease_state.count_pass();
     }
 
     /// Stops further takes. The leases end when the topic is next reconciled.
     pub(crate) fn revoke_leases(&mut self, cause: ReceiveFallback, cx: &mut Ctx) {
-        if (self.leasing.each().first()).is_none_or(|it| it.lease.is_revoked()) {
+        if (self.lease_state.each().first()).is_none_or(|it| it.lease.is_revoked()) {
             return;
         }
         (cx.metrics).count_fallback(&RECEIVE_FALLBACK_COUNTERS, cause);
-        self.leasing.is_interrupted = cause == ReceiveFallback::Request;
-        for leased in self.leasing.each() {
-            leased.lease.revoke();
-            cx.consumers[leased.port].lose_lease(&leased.lease);
+        self.lease_state.is_interrupted = cause == ReceiveFallback::Request;
+        for lessee in self.lease_state.each() {
+            lessee.lease.revoke();
+            cx.consumers[lessee.port].lose_lease(&lessee.lease);
         }
     }
 
@@ -252,13 +252,14 @@ impl Subscription {
     pub(crate) fn set_quiet_acks(&mut self, may_be_quiet: bool, cx: &Ctx) -> bool {
         // A sample that the shard tracks ends when the shard sees its ack.
         let is_quiet = may_be_quiet && self.samples.is_empty();
-        let Some(leases) = (self.leasing.open.as_mut()).filter(|it| it.is_quiet != is_quiet) else {
+        let Some(leases) = (self.lease_state.open.as_mut()).filter(|it| it.is_quiet != is_quiet)
+        else {
             return false;
         };
         leases.is_quiet = is_quiet;
         let mut has_acks = false;
-        for leased in &leases.each {
-            has_acks |= cx.consumers[leased.port].account().set_quiet_acks(is_quiet);
+        for lessee in &leases.each {
+            has_acks |= cx.consumers[lessee.port].account().set_quiet_acks(is_quiet);
         }
         has_acks && !is_quiet
     }
@@ -267,20 +268,23 @@ impl Subscription {
     /// its own was waiting, or it was keeping a block from being freed.
     pub(crate) fn is_lease_stalled(&mut self, cx: &Ctx) -> bool {
         let (slot, mut is_stalled) = (self.slot(), false);
-        let Some(leases) = &mut self.leasing.open else {
+        let Some(leases) = &mut self.lease_state.open else {
             return false;
         };
         let block_first = cx.log.tail_view(slot).map_or(0, |it| it.block_first);
-        for leased in &mut leases.each {
-            let is_due = leased.reconciled < block_first || leased.has_untaken(slot, &cx.log);
-            let waiting = is_due.then_some(leased.reconciled);
-            is_stalled |= std::mem::replace(&mut leased.waiting, waiting) == waiting && is_due;
+        for lessee in &mut leases.each {
+            let is_due = lessee.reconciled < block_first || lessee.has_untaken(slot, &cx.log);
+            let waiting = is_due.then_some(lessee.reconciled);
+            is_stalled |= std::mem::replace(&mut lessee.waiting, waiting) == waiting && is_due;
         }
         is_stalled
     }
 
     /// Returns whether a lessee had to move at the last check for a stall, so that it needs another.
     pub(crate) fn may_lease_stall(&self) -> bool {
-        self.leasing.each().iter().any(|it| it.waiting.is_some())
+        self.lease_state
+            .each()
+            .iter()
+            .any(|it| it.waiting.is_some())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pelton_flow::{Amounts, Filter, Judge, Judged, Judgement, Need, Unlimited, routing_hash};
 use pelton_storage::{EntryBuf, Log, TopicSlot};
 
-use super::{Leased, Leases, LeftBehind, release_tokens};
+use super::{LeaseGroup, LeftBehind, Lessee, release_tokens};
 use crate::context::Ctx;
 use crate::scheduler::BACKOFF_MAX;
 use crate::selector::Selector;
@@ -18,7 +18,7 @@ use crate::subscription::dispatch::Taken;
 /// as this many leased entries save.
 const LEFT_BEHIND_COST: u64 = 16;
 
-impl Leased {
+impl Lessee {
     /// Reads the acks, the need and then the cursor, so that the cursor is no older than the others.
     /// Returns whether the consumer has moved or acked.
     fn observe(&mut self, cx: &Ctx) -> bool {
@@ -44,8 +44,8 @@ impl Leased {
     }
 }
 
-impl Leases {
-    /// See [`Leasing::kept_from`](super::Leasing::kept_from). The current block is never freed, and
+impl LeaseGroup {
+    /// See [`LeaseState::kept_from`](super::LeaseState::kept_from). The current block is never freed, and
     /// a consumer that sleeps in it is woken when it ends.
     pub(super) fn update_kept_from(&mut self, slot: TopicSlot, log: &Log) {
         if self.each[0].is_filtered() {
@@ -56,8 +56,8 @@ impl Leases {
     }
 }
 
-fn sum_taken(each: &[Leased]) -> Amounts {
-    let add = |sum: Amounts, it: &Leased| sum.zip(it.taken, u64::wrapping_add);
+fn sum_taken(each: &[Lessee]) -> Amounts {
+    let add = |sum: Amounts, it: &Lessee| sum.zip(it.taken, u64::wrapping_add);
     each.iter().fold(Amounts::default(), add)
 }
 
@@ -66,8 +66,8 @@ impl Subscription {
     /// are known as taken, and taken ones as appended. Returns whether there are any.
     pub(crate) fn observe_leases(&mut self, cx: &Ctx) -> bool {
         let mut has_moved = false;
-        for leased in self.leasing.open.iter_mut().flat_map(|it| &mut it.each) {
-            has_moved |= leased.observe(cx);
+        for lessee in self.lease_state.open.iter_mut().flat_map(|it| &mut it.each) {
+            has_moved |= lessee.observe(cx);
         }
         has_moved
     }
@@ -79,12 +79,12 @@ impl Subscription {
     /// The log must have counted its appends in between, so that it knows every taken entry. Takes
     /// are applied before acks, because only a held entry can be acked.
     pub(crate) fn reconcile_leases(&mut self, cx: &mut Ctx) -> bool {
-        let Some(leases) = &mut self.leasing.open else {
+        let Some(leases) = &mut self.lease_state.open else {
             return false;
         };
         // The methods below borrow the whole subscription, so the list is moved out meanwhile.
         let mut each = std::mem::take(&mut leases.each);
-        let can_hold = |it: &Leased| cx.consumers[it.port].can_hold_lease();
+        let can_hold = |it: &Lessee| cx.consumers[it.port].can_hold_lease();
         let was_free = !self.backpressure.blocked() && each.iter().all(can_hold);
         let taken_before = sum_taken(&each);
         if each[0].is_filtered() || matches!(self.selector, Selector::KeyShared(_)) {
@@ -106,25 +106,25 @@ impl Subscription {
         let taken_ns = each.iter().map(|it| it.lease.taken_ns()).fold(0, u64::max);
         let front = each.iter().map(|it| it.reconciled).fold(0, u64::max);
         self.cursor.next_unread(front);
-        for leased in &mut each {
-            let port = leased.port;
+        for lessee in &mut each {
+            let port = lessee.port;
             // An ack ends a latency sample, so the consumer's samples are adopted before its acks.
-            while let Some(timing) = cx.consumers[port].account().take_timing(leased.reconciled) {
+            while let Some(timing) = cx.consumers[port].account().take_timing(lessee.reconciled) {
                 self.samples.adopt(timing, &self.cursor, cx);
             }
-            self.apply_counted_acks(port, std::mem::take(&mut leased.acked), cx);
-            self.apply_ack_ranges(port, &mut leased.more_acked, cx);
+            self.apply_counted_acks(port, std::mem::take(&mut lessee.acked), cx);
+            self.apply_ack_ranges(port, &mut lessee.more_acked, cx);
         }
         if was_free {
             // Applying all takes before all acks makes the unacked count peak, although the
             // consumer may have acked each entry before it took the next. A cap that was reached
             // stays in force until the count has fallen well below it, so that peak could block a
             // consumer which never was at its cap. Judge the caps by the final count alone.
-            let forget = |it: &Leased| self.backpressure.forget_peak(&mut cx.consumers[it.port]);
+            let forget = |it: &Lessee| self.backpressure.forget_peak(&mut cx.consumers[it.port]);
             each.iter().for_each(forget);
         }
         let (slot, is_revoked) = (self.slot(), each[0].lease.is_revoked());
-        let leases = self.leasing.open.as_mut().expect("it was above");
+        let leases = self.lease_state.open.as_mut().expect("it was above");
         leases.each = each;
         leases.spent.amounts = leases.spent.amounts.zip(taken, u64::wrapping_add);
         leases.spent.by_ns = taken_ns.min(cx.now.mono_ns);
@@ -132,7 +132,7 @@ impl Subscription {
         let passed = front.saturating_sub(leases.front);
         leases.left_behind = leases.left_behind + passed - taken.entries;
         leases.front += passed;
-        // Lessees with filters keep blocks from being trimmed until they have passed them, and
+        // EligibleConsumers with filters keep blocks from being trimmed until they have passed them, and
         // `u64::MAX` stands for no such block. That ends when the slowest advances or the leases
         // are revoked.
         let kept_from = leases.kept_from;
@@ -157,20 +157,20 @@ impl Subscription {
     }
 
     /// Accounts for everything before the observed cursor as delivered, a block at a time.
-    fn hold_all(&mut self, leased: &mut Leased, cx: &mut Ctx) {
-        while leased.reconciled < leased.observed {
-            let (block, first_slot, count) = self.run_of(leased.reconciled..leased.observed, cx);
+    fn hold_all(&mut self, lessee: &mut Lessee, cx: &mut Ctx) {
+        while lessee.reconciled < lessee.observed {
+            let (block, first_slot, count) = self.run_of(lessee.reconciled..lessee.observed, cx);
             let taken = Taken::whole(&block, first_slot..first_slot + count);
             taken.hold(
                 &mut self.cursor,
-                leased.reconciled,
-                leased.port,
+                lessee.reconciled,
+                lessee.port,
                 &block,
                 first_slot,
             );
-            leased.reconciled += u64::from(count);
-            self.cursor.read_to(leased.reconciled);
-            self.debit_lease(leased, &taken, taken.messages, cx);
+            lessee.reconciled += u64::from(count);
+            self.cursor.read_to(lessee.reconciled);
+            self.debit_lease(lessee, &taken, taken.messages, cx);
         }
     }
 
@@ -179,25 +179,25 @@ impl Subscription {
     ///
     /// In a stream those are most entries. An ack shows whose entry it was, and an entry that is never
     /// recorded as held needs no state for its key. So its record does not have to be read at all.
-    fn finish_acked(&mut self, leased: &mut Leased, cx: &mut Ctx) {
-        let ranges = &mut leased.more_acked;
-        ranges.push(std::mem::take(&mut leased.acked));
+    fn finish_acked(&mut self, lessee: &mut Lessee, cx: &mut Ctx) {
+        let ranges = &mut lessee.more_acked;
+        ranges.push(std::mem::take(&mut lessee.acked));
         let (mut taken, mut block) = (Taken::default(), None::<(Arc<EntryBuf>, u32, Range<u64>)>);
         // The acks that have to take the ordinary path. Most are of entries before `reconciled`,
         // which are recorded as held. But a consumer can also hold entries from before its lease
         // that lie after its cursor, if it got them while it owned other keys.
         let mut older = Vec::new();
         for range in ranges {
-            let mut new = range.start.max(leased.reconciled).max(self.floor())
-                ..range.end.min(leased.observed);
-            if range.end > leased.observed {
-                older.push(range.start.max(leased.observed)..range.end);
+            let mut new = range.start.max(lessee.reconciled).max(self.floor())
+                ..range.end.min(lessee.observed);
+            if range.end > lessee.observed {
+                older.push(range.start.max(lessee.observed)..range.end);
             }
-            range.end = range.end.min(leased.reconciled);
+            range.end = range.end.min(lessee.reconciled);
             while !new.is_empty() {
                 block.take_if(|(.., ordinals)| !ordinals.contains(&new.start));
                 let (block, first_slot, ordinals) = block.get_or_insert_with(|| {
-                    let (block, first_slot, count) = self.run_of(new.start..leased.observed, cx);
+                    let (block, first_slot, count) = self.run_of(new.start..lessee.observed, cx);
                     (block, first_slot, new.start..new.start + u64::from(count))
                 });
                 let slot = *first_slot + (new.start - ordinals.start) as u32;
@@ -215,11 +215,11 @@ impl Subscription {
                 new.start += count;
             }
         }
-        leased.more_acked.retain(|range| !range.is_empty());
-        leased.more_acked.append(&mut older);
+        lessee.more_acked.retain(|range| !range.is_empty());
+        lessee.more_acked.append(&mut older);
         if taken.count > 0 {
-            self.debit_lease(leased, &taken, 0, cx);
-            cx.consumers[leased.port].count_ack(cx.now.mono_ns);
+            self.debit_lease(lessee, &taken, 0, cx);
+            cx.consumers[lessee.port].count_ack(cx.now.mono_ns);
             self.stats.count_acked(taken.messages.into());
             self.after_acks(cx);
         }
@@ -227,13 +227,13 @@ impl Subscription {
 
     /// Accounts for the unread entries before the observed cursor that the consumer's filter selects
     /// as delivered.
-    fn hold_own(&mut self, leased: &mut Leased, cx: &mut Ctx) {
-        let (port, mut taken) = (leased.port, Taken::default());
-        let mut judge = Judge::new(Unlimited).with_filter(&leased.lease.rules().filter);
+    fn hold_own(&mut self, lessee: &mut Lessee, cx: &mut Ctx) {
+        let (port, mut taken) = (lessee.port, Taken::default());
+        let mut judge = Judge::new(Unlimited).with_filter(&lessee.lease.rules().filter);
         // A consumer that is behind may have skipped entries that others have acked, and that are gone.
-        let mut next = leased.reconciled.max(self.floor());
-        while next < leased.observed {
-            let (block, first_slot, count) = self.run_of(next..leased.observed, cx);
+        let mut next = lessee.reconciled.max(self.floor());
+        while next < lessee.observed {
+            let (block, first_slot, count) = self.run_of(next..lessee.observed, cx);
             for entry in block.appended_from(first_slot, next).take(count as usize) {
                 if self.cursor.state(entry.ordinal) == State::Unread
                     && judge.judge(&entry) == Judgement::Take
@@ -249,9 +249,9 @@ impl Subscription {
             }
             next += u64::from(count);
         }
-        leased.reconciled = leased.observed;
+        lessee.reconciled = lessee.observed;
         if taken.count > 0 {
-            self.debit_lease(leased, &taken, taken.messages, cx);
+            self.debit_lease(lessee, &taken, taken.messages, cx);
         }
     }
 
@@ -263,17 +263,17 @@ impl Subscription {
     }
 
     /// Charges taken entries like a delivery of a pass, of which `unacked` messages are still held.
-    fn debit_lease(&mut self, leased: &mut Leased, taken: &Taken, unacked: u32, cx: &mut Ctx) {
+    fn debit_lease(&mut self, lessee: &mut Lessee, taken: &Taken, unacked: u32, cx: &mut Ctx) {
         self.debit(
             taken,
             unacked,
-            &mut cx.consumers[leased.port],
+            &mut cx.consumers[lessee.port],
             cx.now.mono_ns,
         );
         cx.metrics.count_taken(taken.count, taken.messages);
-        leased.taken.entries += u64::from(taken.count);
-        leased.taken.messages += u64::from(taken.messages);
-        leased.taken.bytes += taken.bytes;
+        lessee.taken.entries += u64::from(taken.count);
+        lessee.taken.messages += u64::from(taken.messages);
+        lessee.taken.bytes += taken.bytes;
     }
 
     /// Returns to passes after the last reconciliation of revoked leases.
@@ -283,7 +283,7 @@ impl Subscription {
     /// further ahead would receive them out of order.
     #[inline(never)]
     fn end_leases(&mut self, cx: &mut Ctx) {
-        let leases = self.leasing.open.take().expect("it is leased");
+        let leases = self.lease_state.open.take().expect("it is lessee");
         if self.rate.is_limited() {
             release_tokens(self.info.id, leases.spent, cx);
         }
@@ -293,16 +293,16 @@ impl Subscription {
         // Delay the next grant if these leases did not pay for themselves.
         if !leases.each[0].lease.rules().is_plain() || !self.pools.is_empty() {
             let taken = sum_taken(&leases.each).entries;
-            self.leasing.back_off(
+            self.lease_state.back_off(
                 taken.saturating_sub(LEFT_BEHIND_COST * leases.left_behind),
                 cx.now.mono_ns.saturating_sub(leases.granted_ns),
             );
         }
         if !self.pools.is_empty() && leases.each[0].need == Need::Pass {
             // The workers have met a batch or a burst, and more are likely to follow.
-            self.leasing.passes_left = BACKOFF_MAX;
+            self.lease_state.passes_left = BACKOFF_MAX;
         }
-        let turn_of = |it: &Leased| match it.lease.rules().filter {
+        let turn_of = |it: &Lessee| match it.lease.rules().filter {
             Filter::Turn { turn, .. } => Some((turn, it.port)),
             Filter::All | Filter::Hashes(_) => None,
         };
@@ -314,7 +314,7 @@ impl Subscription {
             rotation.resume_with(turns[(leases.front % turns.len() as u64) as usize].0);
         }
         let ordinals = self.cursor.first_unread()..leases.front;
-        self.leasing.left =
+        self.lease_state.left =
             (!ordinals.is_empty()).then(|| Box::new(LeftBehind { ordinals, turns }));
         self.samples.add_untaken(&self.cursor, self.slot(), cx);
         self.schedule(cx);

@@ -6,12 +6,12 @@
 use pelton_flow::{Amounts, Filter, Halt, Judge, Judgement, LeaseTerms, Need, Spent, Unlimited};
 use pelton_storage::{Log, TopicSlot};
 
-use super::{Leased, Leases, TokenSource};
+use super::{LeaseGroup, Lessee, TokenSource};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::backpressure::Backpressure;
 
-impl Leased {
+impl Lessee {
     /// Returns what the terms still allow the consumer to take, as of the last reconciliation.
     fn room(&self) -> Amounts {
         let totals = self.lease.terms().load().totals;
@@ -40,12 +40,12 @@ impl Leased {
     }
 }
 
-impl Leases {
+impl LeaseGroup {
     /// Returns the ordinal at which all consumers have to stop.
     fn end(&self, look_ahead: impl FnOnce() -> u64, caps: &Backpressure, cx: &Ctx) -> u64 {
-        let end_of = |leased: &Leased| match leased.lease.rules().filter {
+        let end_of = |lessee: &Lessee| match lessee.lease.rules().filter {
             // A pass would give the entry to another consumer.
-            Filter::Turn { consumers, turn } => leased.end_of_permits(consumers, turn, caps, cx),
+            Filter::Turn { consumers, turn } => lessee.end_of_permits(consumers, turn, caps, cx),
             Filter::All | Filter::Hashes(_) => u64::MAX,
         };
         match self.each[0].lease.rules().filter {
@@ -83,7 +83,7 @@ impl Subscription {
         if self.lessees(cx).is_err() {
             return false;
         }
-        let leases = self.leasing.open.as_mut().expect("it is leased");
+        let leases = self.lease_state.open.as_mut().expect("it is lessee");
         let is_rated = leases.each[0].lease.rules().is_rated;
         let spent = std::mem::take(&mut leases.spent);
         let room = self.reserve_tokens(spent, tokens, cx);
@@ -96,8 +96,8 @@ impl Subscription {
         self.widen_terms(room, cx);
         // The terms end where a lessee's permits do. If an entry lies beyond even the widened ones,
         // a pass would give it to a consumer of a lower priority, which has no lease.
-        let overflows = |it: &Leased| it.lease.terms().load().end < cx.log.end(self.slot());
-        let lower_level_is_due = self.has_lower_levels() && overflows(&self.leasing.each()[0]);
+        let overflows = |it: &Lessee| it.lease.terms().load().end < cx.log.end(self.slot());
+        let lower_level_is_due = self.has_lower_levels() && overflows(&self.lease_state.each()[0]);
         !lower_level_is_due && self.answer_needs(cx)
     }
 
@@ -108,7 +108,7 @@ impl Subscription {
     /// `share` of the room, but only from the part that no lease holds yet (`free`). Together they
     /// then never get more than the room.
     pub(super) fn widen_terms(&self, mut room: Amounts, cx: &Ctx) {
-        let leases = self.leasing.open.as_ref().expect("it is leased");
+        let leases = self.lease_state.open.as_ref().expect("it is lessee");
         let lessees = leases.each.len() as u64;
         // The cap on the subscription's unacked messages is common to all consumers. Several have
         // to divide it like the tokens. For a sole consumer it is simply part of `received` below.
@@ -126,37 +126,37 @@ impl Subscription {
         let mut free = (leases.each.iter()).fold(room, |free, it| free.zip(it.room(), minus));
         let end = leases.end(|| self.look_ahead(), &self.backpressure, cx);
         let tails = cx.scheduler.tails.listed().len();
-        for leased in &leases.each {
-            let (consumer, old) = (&cx.consumers[leased.port], leased.lease.terms().load());
-            let added = share.zip(leased.room(), minus).zip(free, u64::min);
+        for lessee in &leases.each {
+            let (consumer, old) = (&cx.consumers[lessee.port], lessee.lease.terms().load());
+            let added = share.zip(lessee.room(), minus).zip(free, u64::min);
             free = free.zip(added, minus);
             let headroom = match lessees {
                 1 => self.backpressure.headroom(consumer.capped_unacked()),
                 _ => self.backpressure.own_headroom(consumer.capped_unacked()),
             };
-            leased.lease.terms().store(LeaseTerms {
+            lessee.lease.terms().store(LeaseTerms {
                 received: (consumer.account().delivered()).saturating_add_signed(headroom),
                 end: end.max(old.end),
                 totals: old.totals.zip(added, u64::saturating_add),
             });
             // Each lessee takes its own latency samples, so with several each takes fewer.
             let interval_ns = cx.sampler.interval_ns(tails).saturating_mul(lessees);
-            leased.lease.set_sample_interval_ns(interval_ns);
+            lessee.lease.set_sample_interval_ns(interval_ns);
         }
     }
 
     /// Wakes the consumers that had stopped and can go on. Returns `false` if one needs a pass.
     fn answer_needs(&mut self, cx: &Ctx) -> bool {
         let slot = self.slot();
-        let leases = self.leasing.open.as_mut().expect("it is leased");
-        for leased in &mut leases.each {
-            let next = match leased.need {
+        let leases = self.lease_state.open.as_mut().expect("it is lessee");
+        for lessee in &mut leases.each {
+            let next = match lessee.need {
                 Need::Nothing => continue,
                 // Find out whether the widened terms get it past the entry that stopped it.
-                Need::Terms => leased.judge_next(slot, &cx.log),
+                Need::Terms => lessee.judge_next(slot, &cx.log),
                 Need::Pass => return false,
             };
-            match (next, &leased.lease.rules().filter) {
+            match (next, &lessee.lease.rules().filter) {
                 // At the look-ahead limit of Key_Shared, where a pass would stop too. The need
                 // stays, and is examined again when the slower consumers have moved.
                 (Some(Judgement::Stop(Halt::End)), Filter::Hashes(_)) => {}
@@ -164,8 +164,8 @@ impl Subscription {
                 // the limit by one entry, or wait for it with a timer.
                 (Some(Judgement::Stop(_)), _) => return false,
                 _ => {
-                    leased.need = Need::Nothing;
-                    leased.lease.terms().announce(|| leased.lease.wake());
+                    lessee.need = Need::Nothing;
+                    lessee.lease.terms().announce(|| lessee.lease.wake());
                 }
             }
         }

@@ -1,0 +1,319 @@
+//! Trims the entries that every durable subscription has acked and that retention does not keep.
+//!
+//! A durable topic without retention keeps an *acked tail*, so that a seek can go back a little.
+//! Topics share segments, and an entry that outlives its segment has to be copied. Acked tails are
+//! therefore limited to the log's recent segments, and together keep at most one sealed segment.
+
+use std::collections::BTreeSet;
+
+use pelton_metrics::Warning;
+use pelton_storage::{Durability, RecentSegments};
+
+use crate::api::{Options, Retention, TopicId};
+use crate::context::Ctx;
+use crate::ids::IdMap;
+use crate::scheduler::{Deadline, WallTimer};
+use crate::subscription::Subscriptions;
+use crate::topic::Topic;
+use crate::warning::Warner;
+
+/// The entries of an acked tail that stay cached. More would evict the backlog of other topics, and
+/// make appends cycle through memory that the CPU has not cached.
+const CACHED_TAIL_ENTRIES: u64 = 1_000;
+
+/// The trimming state of one topic.
+#[derive(Debug, Default)]
+pub(in crate::topic) struct Retained {
+    trim_queued: bool,
+    /// When the oldest retained entry becomes too old.
+    deadline: Deadline,
+    /// True if the next trim ignores retention because memory is short.
+    reclaim: bool,
+    /// The start of a subscription whose record is being written, if it must not be trimmed.
+    pinned: Option<u64>,
+    /// Entries before this ordinal exist only as the acked tail.
+    recently_acked_end: u64,
+    /// The topic's messages up to this count had a subscription or retention, or were counted as
+    /// discarded.
+    accounted: u64,
+    no_subscription: Warner,
+}
+
+impl Retained {
+    pub(super) fn pinned(&self) -> Option<u64> {
+        self.pinned
+    }
+
+    /// Returns whether the next trim gives up the retained entries.
+    pub(in crate::topic) fn is_reclaimed(&self) -> bool {
+        self.reclaim
+    }
+
+    pub(in crate::topic) fn recently_acked_end(&self) -> u64 {
+        self.recently_acked_end
+    }
+}
+
+/// The trimming state that the topics of a shard share.
+#[derive(Debug)]
+pub(in crate::topic) struct Trimmer {
+    unclaimed: Retention,
+    tail_entries: u64,
+    segments: RecentSegments,
+    /// Topics to trim again when `segments` changes. A stale id causes a harmless trim.
+    with_tail: BTreeSet<TopicId>,
+    /// `with_tail` before that change. Each would otherwise keep room for a whole tail's index.
+    to_shrink: BTreeSet<TopicId>,
+    /// In-memory topics that may be retaining acked entries.
+    in_memory: BTreeSet<TopicId>,
+}
+
+impl Trimmer {
+    pub(in crate::topic) fn new(options: &Options) -> Self {
+        Self {
+            unclaimed: options.unclaimed,
+            tail_entries: options.acked_tail_entries,
+            segments: RecentSegments::default(),
+            with_tail: BTreeSet::new(),
+            to_shrink: BTreeSet::new(),
+            in_memory: BTreeSet::new(),
+        }
+    }
+
+    #[inline]
+    pub(in crate::topic) fn keeps_tails(&self) -> bool {
+        self.tail_entries > 0
+    }
+
+    #[inline(always)]
+    pub(in crate::topic) fn trim(
+        &mut self,
+        topic: &mut Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        topic.retained.trim_queued = false;
+        // The log would defer a trim of mapped entries until they are written. By then a seek, a
+        // reader or a move may need them.
+        let written = cx.log.written_end(topic.info.slot);
+        let (mut lowest, mut has_lagging) = (written, false);
+        if let Some(pinned) = topic.retained.pinned {
+            lowest = lowest.min(pinned);
+        }
+        for sub in topic.subs_in(subs) {
+            has_lagging |= !sub.info().durable || sub.has_estimates();
+            lowest = lowest.min(sub.kept_from().unwrap_or(written));
+        }
+        if let Some(retention) = self.retention_of(topic, subs) {
+            lowest = self.first_retained(topic, lowest, &retention, cx);
+        } else if topic.subs.is_empty() {
+            topic.count_discarded(written, cx);
+        }
+        if self.keeps_tails() {
+            lowest = self.keep_tail(topic, lowest, cx);
+        }
+        if has_lagging {
+            topic.advance_readers(lowest, subs, cx);
+            lowest = topic.keep_estimated(lowest, subs, &mut cx.log);
+        }
+        cx.log
+            .trim(topic.info.slot, lowest.min(topic.exported_to()));
+    }
+
+    /// Returns the topic's retention, or the engine's if the topic has neither one nor a durable
+    /// subscription.
+    #[inline(always)]
+    fn retention_of(&self, topic: &Topic, subs: &Subscriptions) -> Option<Retention> {
+        if topic.policy.retention.keeps() {
+            return Some(topic.policy.retention);
+        }
+        let is_unclaimed = self.unclaimed.keeps()
+            && topic.info.durability != Durability::NonPersistent
+            && !topic.subs_in(subs).any(|sub| sub.info().durable);
+        is_unclaimed.then_some(self.unclaimed)
+    }
+
+    /// Returns the first entry to retain of those before `acked_to`. Linear in the entries trimmed.
+    #[cold]
+    fn first_retained(
+        &mut self,
+        topic: &mut Topic,
+        acked_to: u64,
+        retention: &Retention,
+        cx: &mut Ctx,
+    ) -> u64 {
+        if std::mem::take(&mut topic.retained.reclaim) {
+            return acked_to;
+        }
+        let (oldest_ms, bytes_max) = (retention.oldest_ms(cx.now.wall_ms), retention.bytes_max());
+        let mut kept = cx.log.first(topic.info.slot);
+        if !topic.policy.retention.keeps() {
+            // Without a retention policy, `keep_tail` manages the acked tail.
+            kept = kept.max(topic.retained.recently_acked_end.min(acked_to));
+        }
+        let mut bytes = match bytes_max {
+            u64::MAX => 0,
+            _ => cx.log.bytes_from(topic.info.slot, kept),
+        };
+        let mut due_ms = u64::MAX;
+        let slot = topic.info.slot;
+        while let ordinal = cx.log.live_from(slot, kept).start
+            && let Some(publish_ms) = cx
+                .log
+                .aging_since_ms(slot, ordinal, cx.now.wall_ms)
+                .filter(|_| ordinal < acked_to)
+        {
+            kept = ordinal;
+            if publish_ms >= oldest_ms && bytes <= bytes_max {
+                // It exceeds the maximum age one millisecond after reaching it.
+                due_ms = publish_ms
+                    .saturating_add(retention.age_max_ms())
+                    .saturating_add(1);
+                break;
+            }
+            if !cx.log.require_page(slot, kept) {
+                due_ms = cx.resume_ms(slot);
+                break;
+            }
+            bytes = bytes.saturating_sub(cx.log.bytes(slot, kept).unwrap_or(0).into());
+            kept += 1;
+        }
+        kept = kept.max(cx.log.live_from(slot, kept).start.min(acked_to));
+        let timer = WallTimer::Retention(topic.info.id);
+        cx.scheduler
+            .wall_timers
+            .set(timer, &mut topic.retained.deadline, due_ms);
+        if kept < acked_to && topic.info.durability == Durability::Memory {
+            self.in_memory.insert(topic.info.id);
+        }
+        kept
+    }
+
+    /// Returns the first entry to keep, given that no subscription or policy needs those before
+    /// `end`.
+    #[inline(never)]
+    fn keep_tail(&mut self, topic: &mut Topic, end: u64, cx: &mut Ctx) -> u64 {
+        topic.retained.recently_acked_end = end;
+        if !topic.info.durability.is_stored() || topic.policy.retention.keeps() {
+            return end;
+        }
+        let wanted = end.saturating_sub(self.tail_entries);
+        let wanted = wanted.max(cx.log.first(topic.info.slot))..end;
+        let start = self.segments.first_of(&cx.log, topic.info.slot, wanted);
+        if start < end {
+            self.with_tail.insert(topic.info.id);
+            let cached_from = end.saturating_sub(CACHED_TAIL_ENTRIES);
+            cx.log.evict_below(topic.info.slot, cached_from);
+        }
+        start
+    }
+
+    /// Schedules every acked tail for trimming if the log has rolled or the disk has filled up.
+    #[inline(never)]
+    pub(in crate::topic) fn refresh_tails(
+        &mut self,
+        topics: &mut IdMap<TopicId, Box<Topic>>,
+        cx: &mut Ctx,
+    ) {
+        if self.segments.refresh(&cx.log) {
+            for &id in &self.to_shrink {
+                if let Some(topic) = topics.get_mut(id) {
+                    cx.log.shrink(topic.info.slot);
+                }
+            }
+            self.to_shrink = std::mem::take(&mut self.with_tail);
+            for &id in &self.to_shrink {
+                if let Some(topic) = topics.get_mut(id) {
+                    topic.schedule_trim(cx);
+                }
+            }
+        }
+    }
+
+    pub(in crate::topic) fn reclaim_memory(
+        &mut self,
+        topics: &mut IdMap<TopicId, Box<Topic>>,
+        subs: &Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        for id in std::mem::take(&mut self.in_memory) {
+            let topic = &mut topics[id];
+            if topic.is_within_reserve(subs, &cx.log) {
+                // Its entries would free nothing for other topics.
+                self.in_memory.insert(id);
+            } else if self.retention_of(topic, subs).is_some() {
+                topic.retained.reclaim = true;
+                topic.schedule_trim(cx);
+            }
+        }
+    }
+
+    pub(in crate::topic) fn remove(&mut self, topic: &mut Topic, cx: &mut Ctx) {
+        self.in_memory.remove(&topic.info.id);
+        topic.retained.trim_queued = false;
+        let timer = WallTimer::Retention(topic.info.id);
+        cx.scheduler
+            .wall_timers
+            .cancel(timer, &mut topic.retained.deadline);
+    }
+}
+
+impl Topic {
+    #[inline(always)]
+    pub(crate) fn schedule_trim(&mut self, cx: &mut Ctx) {
+        cx.scheduler
+            .to_trim
+            .push(self.info.id, &mut self.retained.trim_queued);
+    }
+
+    /// Keeps the entries from `ordinal` on until [`Topic::unpin`].
+    pub(crate) fn pin(&mut self, ordinal: u64) {
+        self.retained.pinned = Some(ordinal);
+    }
+
+    pub(crate) fn unpin(&mut self, cx: &mut Ctx) {
+        if self.retained.pinned.take().is_some() {
+            self.schedule_trim(cx);
+        }
+    }
+
+    /// Exempts the current messages from the warning about discarded ones.
+    pub(in crate::topic) fn account_for_messages(&mut self) {
+        self.retained.accounted = self.messages();
+    }
+
+    /// Counts the new messages before `ready_end`, which nothing will keep.
+    #[cold]
+    fn count_discarded(&mut self, ready_end: u64, cx: &mut Ctx) {
+        if self.info.durability == Durability::NonPersistent {
+            return;
+        }
+        let slot = self.info.slot;
+        let unready = cx.log.messages_in(slot, ready_end..cx.log.end(slot));
+        let messages = (self.messages()).saturating_sub(self.retained.accounted + unready);
+        self.retained.accounted += messages;
+        let warner = &mut self.retained.no_subscription;
+        let names = (&*self.info.name, None);
+        warner.warn(Warning::NoSubscription, messages, names, cx);
+    }
+
+    pub(in crate::topic) fn on_retention_timer(&mut self, cx: &mut Ctx) {
+        let timer = WallTimer::Retention(self.info.id);
+        (cx.scheduler.wall_timers).cancel(timer, &mut self.retained.deadline);
+        self.schedule_trim(cx);
+        self.offer_reserve(cx);
+    }
+
+    /// Moves non-durable subscriptions past the entries that are being trimmed.
+    #[inline(never)]
+    fn advance_readers(&self, to: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
+        for &id in &self.subs {
+            let sub = &mut subs[id];
+            if sub.floor() < to {
+                sub.skip_superseded(0..to, cx);
+                sub.jump(0..to, cx);
+                self.notify_if_ended(sub, cx);
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! When a topic was created and last written to, and samples of its writes.
+//!
+//! A durable topic samples one entry of each commit, and a memory topic those that start a latency
+//! sample. A sample stands for all entries since the previous one, so no entry costs anything itself.
+
+use pelton_storage::{Durability, Log};
+
+use crate::api::{SeekTo, TopicTimes, TopicTotals, WriteCounts};
+use crate::context::Ctx;
+use crate::subscription::{Start, Subscriptions};
+use crate::topic::Topic;
+
+/// Removes the pattern that a coarse clock has in its lowest digits.
+const SCRAMBLING_PRIME: u64 = 65_521;
+
+#[derive(Debug, Default)]
+pub(in crate::topic) struct WriteStats {
+    created_ms: u64,
+    /// Outlives the last entry, but not the process.
+    written_ms: u64,
+    counts: Option<Box<WriteCounts>>,
+}
+
+impl WriteStats {
+    pub(in crate::topic) fn created_ms(&self) -> u64 {
+        self.created_ms
+    }
+
+    /// Returns the time of the last write in this run.
+    pub(in crate::topic) fn written_ms(&self) -> Option<u64> {
+        Some(self.written_ms).filter(|&it| it != 0)
+    }
+
+    #[inline(always)]
+    pub(in crate::topic) fn set_written(&mut self, unix_ms: u64) {
+        self.written_ms = unix_ms;
+    }
+}
+
+impl Topic {
+    pub(crate) fn set_created(&mut self, unix_ms: u64) {
+        self.write_stats.created_ms = unix_ms;
+    }
+
+    /// Samples the entries that have just become durable.
+    pub(crate) fn sample_commit(&mut self, cx: &Ctx) {
+        let (slot, now) = (self.info.slot, cx.now);
+        let ready = cx.log.ready_end(slot);
+        let written = (self.load.entries_in()).saturating_sub(cx.log.end(slot) - ready);
+        let counts = self.write_stats.counts.get_or_insert_default();
+        let new = written.saturating_sub(counts.entries).min(ready);
+        if new == 0 {
+            return;
+        }
+        self.write_stats.written_ms = now.wall_ms;
+        // The first entry of a commit has waited longest, so a fixed choice would be biased.
+        let meta = |back: u64| cx.log.meta(slot, ready - 1 - back);
+        let chosen = meta(now.mono_ns % SCRAMBLING_PRIME % new).or_else(|| meta(0));
+        if let Some(entry) = chosen.filter(|it| it.appended_ns > 0) {
+            let latency_ns = now.mono_ns.saturating_sub(entry.appended_ns);
+            counts.raise_to(written, entry.payload_bytes(), latency_ns);
+        }
+    }
+
+    /// Samples a new entry if the topic is in memory or has an open tail, where a write takes no time.
+    pub(in crate::topic) fn sample_append(&mut self, ordinal: u64, log: &Log) {
+        if (self.info.durability == Durability::Memory || self.has_open_tail())
+            && let Some(entry) = log.meta(self.info.slot, ordinal)
+        {
+            let counts = self.write_stats.counts.get_or_insert_default();
+            counts.raise_to(self.load.entries_in(), entry.payload_bytes(), 0);
+        }
+    }
+
+    pub(crate) fn totals(&self, subs: &Subscriptions, cx: &Ctx) -> TopicTotals {
+        TopicTotals {
+            delivered: self.delivered(subs),
+            writes: self.write_stats.counts.clone(),
+            backlog_bytes_max: u64::try_from(self.policy.backlog_quota.limit_size).ok(),
+            fast_path: self.fast_path(subs, cx),
+        }
+    }
+
+    pub(in crate::topic) fn times(&self, subs: &Subscriptions, log: &Log) -> TopicTimes {
+        let last = log.ready_end(self.info.slot).checked_sub(1);
+        let published_ms = last.and_then(|it| self.exact_publish_ms(it, log));
+        let expired = (self.subs_in(subs)).filter(|sub| sub.counters().expired_ms() > 0);
+        TopicTimes {
+            created_ms: self.write_stats.created_ms,
+            published_ms: published_ms.unwrap_or(self.write_stats.written_ms),
+            expired_ms: expired
+                .map(|sub| (sub.info().name.to_string(), sub.counters().expired_ms()))
+                .collect(),
+        }
+    }
+
+    /// Returns when the entry arrived that a seek would reach, if its index page is loaded.
+    pub(crate) fn publish_ms(&self, of: &SeekTo, log: &Log) -> Option<u64> {
+        let start = Start::resolve(log, self.info.slot, of).ordinal();
+        self.exact_publish_ms(log.live_from(self.info.slot, start).start, log)
+    }
+
+    fn exact_publish_ms(&self, ordinal: u64, log: &Log) -> Option<u64> {
+        Some(log.hints(self.info.slot, ordinal)?.publish_ms)
+    }
+}

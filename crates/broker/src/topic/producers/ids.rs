@@ -1,0 +1,102 @@
+//! Idempotent sends: recognizes ids that were sent before, and forgets them when they leave the window.
+
+use pelton_storage::{Durability, IdHash, Position};
+
+use crate::api::{IdWindow, Refusal, RequestError};
+use crate::context::Ctx;
+use crate::scheduler::{Deadline, WallTimer};
+use crate::topic::Topic;
+
+/// The most old ids that are forgotten in one turn.
+const EXPIRED_MAX: u64 = 4_096;
+
+/// Old ids are forgotten in steps of this length. They count as forgotten from the exact time on.
+const EXPIRY_STEP_MS: u64 = 1_000;
+
+/// A topic's share of the shard's memory and timers for ids. The log has the ids themselves.
+#[derive(Debug, Default)]
+pub(in crate::topic) struct Ids {
+    charged: u64,
+    deadline: Deadline,
+}
+
+impl Topic {
+    pub(crate) fn check_id_window(&self, window: IdWindow, cx: &Ctx) -> Result<(), RequestError> {
+        let why = if window.ids == 0 || window.millis == 0 {
+            "the window for ids needs a time and a count above zero"
+        } else if u64::from(window.ids) > cx.tracking.ids_max() {
+            "the window has more ids than the shard has memory for: lower the count, or raise memory_limit"
+        } else {
+            return Ok(());
+        };
+        let topic = self.info.name.to_string();
+        Err(RequestError::InvalidPolicy { topic, why })
+    }
+
+    /// Returns the position of the entry that has this id, or `None` if the id is new and can be
+    /// remembered.
+    pub(in crate::topic) fn check_id(
+        &mut self,
+        id: IdHash,
+        cx: &mut Ctx,
+    ) -> Result<Option<Position>, Refusal> {
+        let window = self.policy.id_window;
+        if let Some((position, publish_ms)) = cx.log.find_id(self.info.slot, id)
+            && cx.now.wall_ms < publish_ms.saturating_add(window.millis)
+        {
+            return Ok(Some(match self.info.durability {
+                Durability::NonPersistent => Position::NOWHERE,
+                _ => position,
+            }));
+        }
+        if self.is_stored() && !cx.log.writes_format_5() {
+            return Err(Refusal::IdUnsupported);
+        }
+        // Forgetting an id early to make room would let its resend be stored twice.
+        match cx.tracking.has_room_for_id() || self.ids.charged >= window.ids.into() {
+            true => Ok(None),
+            false => Err(Refusal::IdMemoryFull),
+        }
+    }
+
+    /// Forgets the ids that have left the window. It follows any change of the ids or of the window.
+    pub(in crate::topic) fn apply_id_window(&mut self, cx: &mut Ctx) {
+        let (slot, window) = (self.info.slot, self.policy.id_window);
+        for _ in window.ids.into()..cx.log.id_count(slot) {
+            cx.log.forget_oldest_id(slot);
+        }
+        let expires_ms = |cx: &Ctx| {
+            let oldest_ms = cx.log.oldest_id_ms(slot);
+            oldest_ms.map_or(u64::MAX, |it| it.saturating_add(window.millis))
+        };
+        for _ in 0..EXPIRED_MAX {
+            if expires_ms(cx) > cx.now.wall_ms {
+                break;
+            }
+            cx.log.forget_oldest_id(slot);
+        }
+        let at_ms = expires_ms(cx).checked_next_multiple_of(EXPIRY_STEP_MS);
+        let at_ms = at_ms.unwrap_or(u64::MAX).max(cx.now.wall_ms + 1);
+        self.charge_ids(cx.log.id_count(slot), at_ms, cx);
+    }
+
+    pub(in crate::topic) fn on_id_timer(&mut self, cx: &mut Ctx) {
+        (cx.scheduler.wall_timers).cancel(WallTimer::Ids(self.info.id), &mut self.ids.deadline);
+        self.apply_id_window(cx);
+    }
+
+    /// Returns the memory and the timer to the shard, which the topic is leaving.
+    pub(in crate::topic) fn refund_ids(&mut self, cx: &mut Ctx) {
+        self.charge_ids(0, u64::MAX, cx);
+    }
+
+    fn charge_ids(&mut self, count: u64, expires_ms: u64, cx: &mut Ctx) {
+        let old = std::mem::replace(&mut self.ids.charged, count);
+        if old != count {
+            cx.tracking.replace_ids(old, count);
+            cx.log.set_tracking_bytes(cx.tracking.memory().0);
+        }
+        let timer = WallTimer::Ids(self.info.id);
+        (cx.scheduler.wall_timers).set(timer, &mut self.ids.deadline, expires_ms);
+    }
+}

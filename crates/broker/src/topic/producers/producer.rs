@@ -1,0 +1,159 @@
+//! The state of one attached producer.
+
+use pelton_storage::Encoding;
+
+use super::dedup::SequenceScope;
+use super::refusals::Barrier;
+use crate::api::{Numbered, OpenProducer, ProducerId, Refusal, StopOn, TopicId, producer_number};
+
+/// An attached producer.
+#[derive(Debug)]
+pub(crate) struct Producer {
+    id: ProducerId,
+    topic: TopicId,
+    /// See [`OpenProducer::token`].
+    token: u64,
+    /// The hash of its name, stored with each entry.
+    name_hash: u64,
+    scope: SequenceScope,
+    encoding: Encoding,
+    fenced: bool,
+    stop_on: StopOn,
+    /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
+    stopped: bool,
+    barrier: Option<Barrier>,
+    /// The last opening of the shared tail for which it got credit for its sequence ids.
+    credit: u64,
+    /// Whether it is in its topic's line for room.
+    is_waiting: bool,
+    /// Whether its atomic write has had its turn at this topic's quota, and now waits for another topic.
+    has_had_turn: bool,
+}
+
+impl Producer {
+    pub(in crate::topic) fn new(id: ProducerId, topic: TopicId, request: &OpenProducer) -> Self {
+        Self {
+            id,
+            topic,
+            token: request.token,
+            name_hash: producer_number(&request.name),
+            scope: SequenceScope::new(&request.name, id),
+            encoding: request.encoding,
+            fenced: false,
+            stop_on: request.stop_on,
+            stopped: false,
+            barrier: None,
+            credit: 0,
+            is_waiting: false,
+            has_had_turn: false,
+        }
+    }
+
+    pub(crate) fn id(&self) -> ProducerId {
+        self.id
+    }
+
+    pub(crate) fn topic(&self) -> TopicId {
+        self.topic
+    }
+
+    pub(in crate::topic) fn token(&self) -> u64 {
+        self.token
+    }
+
+    pub(in crate::topic) fn name_hash(&self) -> u64 {
+        self.name_hash
+    }
+
+    pub(in crate::topic) fn scope(&self) -> SequenceScope {
+        self.scope
+    }
+
+    pub(in crate::topic) fn record_stored(&mut self, numbered: Numbered) {
+        self.scope.record_stored(numbered);
+    }
+
+    /// Returns `false` if it has credit for this opening already.
+    pub(in crate::topic) fn set_credit(&mut self, opening: u64) -> bool {
+        std::mem::replace(&mut self.credit, opening) != opening
+    }
+
+    pub(in crate::topic) fn encoding(&self) -> Encoding {
+        self.encoding
+    }
+
+    pub(in crate::topic) fn stop_on(&self) -> StopOn {
+        self.stop_on
+    }
+
+    /// Returns whether it stores the outputs of a stage or an atomic writer.
+    pub(in crate::topic) fn is_forwarder(&self) -> bool {
+        self.stop_on.is_forwarder()
+    }
+
+    /// Returns whether a quota that holds producers does so for this one, instead of refusing its entry.
+    pub(in crate::topic) fn waits_at_quota(&self) -> bool {
+        self.stop_on == StopOn::Never || self.is_forwarder()
+    }
+
+    pub(in crate::topic) fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Returns the previous value.
+    pub(super) fn set_waiting(&mut self, is_waiting: bool) -> bool {
+        std::mem::replace(&mut self.is_waiting, is_waiting)
+    }
+
+    pub(in crate::topic) fn has_had_turn(&self) -> bool {
+        self.has_had_turn
+    }
+
+    pub(in crate::topic) fn set_had_turn(&mut self, has_had_turn: bool) {
+        self.has_had_turn = has_had_turn;
+    }
+
+    pub(in crate::topic) fn stopped(&self) -> bool {
+        self.stopped
+    }
+
+    /// Refuses all further entries. Returns `false` if it had stopped already.
+    pub(in crate::topic) fn stop(&mut self) -> bool {
+        !std::mem::replace(&mut self.stopped, true)
+    }
+
+    pub(in crate::topic) fn is_fenced(&self) -> bool {
+        self.fenced
+    }
+
+    pub(in crate::topic) fn fence(&mut self) {
+        self.fenced = true;
+    }
+
+    pub(in crate::topic) fn rebind(&mut self, topic: TopicId) {
+        self.topic = topic;
+    }
+
+    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
+    pub(in crate::topic) fn admit(
+        &mut self,
+        numbered: Option<Numbered>,
+        now_ns: u64,
+    ) -> Result<(), Refusal> {
+        if self.fenced {
+            return Err(Refusal::Fenced);
+        }
+        if self.stopped {
+            return Err(Refusal::Closed);
+        }
+        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
+            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
+            self.barrier = None;
+        }
+        Ok(())
+    }
+
+    pub(in crate::topic) fn raise_barrier(&mut self, barrier: Barrier) {
+        self.barrier.get_or_insert(barrier);
+    }
+}

@@ -1,0 +1,62 @@
+//! Keeps a topic's [line](super::turns) and its producers' flags in step.
+
+use super::producer::Producer;
+use super::turns::Room;
+use crate::context::Ctx;
+use crate::topic::Topic;
+
+impl Topic {
+    /// Returns what sends wait for, and since when in monotonic nanoseconds.
+    pub(crate) fn shortage(&self) -> Option<(Room, u64)> {
+        self.gate.turns.as_ref()?.shortage()
+    }
+
+    pub(in crate::topic) fn has_line(&self) -> bool {
+        self.gate.turns.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    /// Records that there is no room for a producer's entry.
+    pub(in crate::topic) fn wait_for(&mut self, room: Room, producer: &mut Producer, cx: &mut Ctx) {
+        self.join_line(producer);
+        (self.gate.turns.get_or_insert_default()).on_shortage(room, cx.now.mono_ns);
+        cx.scheduler.full_topics.insert(self.info.id);
+    }
+
+    /// Returns what earlier producers wait for, if this one has to wait behind them.
+    pub(in crate::topic) fn wait_for_turn(
+        &mut self,
+        producer: &mut Producer,
+        cx: &Ctx,
+    ) -> Option<Room> {
+        let room = self.gate.turns.as_ref()?.is_behind(producer.id())?;
+        let may_pass = match room {
+            Room::Quota => !producer.waits_at_quota(),
+            // The first in line is too large for the reserve, and waits for the acks of another topic. This
+            // entry may be the reply or the output that has to precede those acks.
+            Room::Memory => self.is_empty(&cx.log),
+            Room::View => true,
+        };
+        (!may_pass).then(|| {
+            self.join_line(producer);
+            room
+        })
+    }
+
+    fn join_line(&mut self, producer: &mut Producer) {
+        if !producer.set_waiting(true) {
+            (self.gate.turns.get_or_insert_default()).join(producer.id());
+            self.update_gate();
+        }
+    }
+
+    /// Must be called once a producer's entry no longer waits for room, whatever has become of it.
+    #[inline]
+    pub(in crate::topic) fn leave_line(&mut self, producer: &mut Producer) {
+        if producer.set_waiting(false)
+            && let Some(turns) = &mut self.gate.turns
+        {
+            turns.leave(producer.id());
+            self.update_gate();
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Accounts for new entries, whether they came from a ring, a shared tail, an atomic write or as letters.
+
+use pelton_storage::{Durability, Hints, NewEntry, Reconciled};
+
+use crate::context::Ctx;
+use crate::subscription::Subscriptions;
+use crate::topic::Topic;
+
+/// Entries that the log has added to a topic.
+#[derive(Clone, Copy)]
+pub(in crate::topic) enum Added<'a> {
+    /// One that the shard has appended itself.
+    Entry {
+        entry: &'a NewEntry<'a>,
+        has_id: bool,
+    },
+    /// Those that it has found in the shared tail. They have no properties or delivery times, and the
+    /// shard has counted their ids when it appended them.
+    Reconciled(&'a Reconciled),
+}
+
+impl Topic {
+    /// Updates everything that depends on the topic's entries for new ones, which start at the ordinal
+    /// `first`. Every successful append must be followed by this call.
+    ///
+    /// It is inlined, so that each caller has only the code for its kind of entries.
+    #[inline(always)]
+    pub(in crate::topic) fn on_added(
+        &mut self,
+        first: u64,
+        added: Added<'_>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let (entries, messages, bytes, is_special) = match added {
+            Added::Entry { entry, has_id } => {
+                let is_special = has_id || entry.deliver_at_ms | entry.deadline_ms != 0;
+                (
+                    1,
+                    entry.messages.into(),
+                    entry.body.len() as u64,
+                    is_special,
+                )
+            }
+            Added::Reconciled(new) => (new.entries, new.messages, new.bytes, false),
+        };
+        self.entries.messages = self.entries.messages.wrapping_add(messages);
+        self.load.count_published(entries, bytes);
+        match added {
+            // An entry of a memory topic can be delivered at once, so this turn's dispatch wakes the
+            // subscriptions. That of a durable topic has to wait for its commit, which wakes them.
+            Added::Entry { .. } if self.entries.wake_queued || self.is_stored() => {}
+            Added::Entry { .. } => {
+                self.write_stats.set_written(cx.now.wall_ms);
+                (cx.scheduler.published).push(self.info.id, &mut self.entries.wake_queued);
+            }
+            // A trim can follow a reconciliation at once. A non-durable subscription protects its
+            // entries from that only while it has a pass scheduled.
+            Added::Reconciled(_) => {
+                self.mark_active(cx);
+                self.write_stats.set_written(cx.now.wall_ms);
+                self.schedule_subs(subs, cx);
+            }
+        }
+        // A topic with a quota always needs checks.
+        if is_special || self.expiry.is_some() || self.gate.needs_checks {
+            self.apply_limits(first, added, subs, cx);
+        }
+        if cx.sampler.is_due(cx.now.mono_ns) {
+            match added {
+                Added::Entry { entry, .. } => self.sample(first, entry.arrived_ns, None, subs, cx),
+                Added::Reconciled(_) => self.sample_reconciled(first, subs, cx),
+            }
+        }
+    }
+
+    /// Counts new entries towards the expiry, the id window and the backlog quota.
+    #[inline(always)]
+    fn apply_limits(
+        &mut self,
+        first: u64,
+        added: Added<'_>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let (bytes, publish_ms) = match added {
+            Added::Entry { entry, has_id } => {
+                if entry.deliver_at_ms | entry.deadline_ms != 0 || self.expiry.is_some() {
+                    self.track_expiry(first, &entry.hints(), subs, cx);
+                }
+                if has_id {
+                    self.apply_id_window(cx);
+                }
+                (entry.payload_bytes() as u64, entry.publish_ms)
+            }
+            Added::Reconciled(new) => {
+                let publish_ms = cx.log.publish_ms(self.info.slot, first);
+                let hints = Hints {
+                    publish_ms: publish_ms.unwrap_or(cx.now.wall_ms),
+                    deadline_ms: new.deadline_ms.unwrap_or(0),
+                    ..Hints::default()
+                };
+                self.track_reconciled(first..first + new.entries, &hints, cx);
+                (new.bytes, hints.publish_ms)
+            }
+        };
+        if self.policy.backlog_quota.is_limited() {
+            self.add_backlog(bytes, publish_ms, cx);
+        }
+    }
+
+    #[cold]
+    fn sample_reconciled(&mut self, first: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.subs_in(subs).any(|it| !it.is_leased())
+            && let Some(meta) = cx.log.meta(self.info.slot, first)
+        {
+            self.sample(first, meta.arrived_ns, Some(meta.appended_ns), subs, cx);
+        }
+    }
+
+    /// Starts a latency sample on every subscription that does not take its own.
+    #[cold]
+    fn sample(
+        &mut self,
+        ordinal: u64,
+        arrived_ns: u64,
+        appended_ns: Option<u64>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        cx.sampler.restart(cx.now.mono_ns);
+        self.sample_append(ordinal, &cx.log);
+        // A sample ends with an ack, and non-persistent topics have none.
+        if self.info.durability != Durability::NonPersistent {
+            for &id in &self.subs {
+                if !subs[id].is_leased() {
+                    subs[id]
+                        .samples_mut()
+                        .start(id, ordinal, arrived_ns, appended_ns, cx);
+                }
+            }
+        }
+    }
+}

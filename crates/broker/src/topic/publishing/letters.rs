@@ -1,0 +1,95 @@
+//! Appends dead letters, and those that are returned to their source.
+
+use pelton_storage::{NewEntry, Refused, SubKey, Ticket};
+
+use super::appends::Added;
+use crate::api::{AckSet, Chunk, Letter, RequestError, Resource, TopicId};
+use crate::context::Ctx;
+use crate::subscription::Subscriptions;
+use crate::topic::Topics;
+use crate::topic::shares::Verdict;
+
+impl Topics {
+    /// Appends a letter from another topic to the topic `id`. Returns the commit that will contain it, and
+    /// its acks by the subscriptions in `skipping`.
+    pub(crate) fn append_letter(
+        &mut self,
+        id: TopicId,
+        (letter, skipping): (&Letter, &[SubKey]),
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Result<Ticket, RequestError> {
+        let refuse = |why| {
+            Err(RequestError::not_possible(
+                Resource::Topic,
+                &letter.topic,
+                why,
+            ))
+        };
+        let topic = &mut self[id];
+        topic.check_open()?;
+        topic.bypass_tail(subs, cx);
+        let chunk = Chunk::read(&letter.properties);
+        let (slot, end) = (topic.info.slot, cx.log.end(topic.info.slot));
+        let is_owed = (topic.gate.turns.as_ref()).is_some_and(|it| it.owes_letter(end));
+        if chunk.is_none_or(|it| it.id == 0) && topic.check_quota(subs, cx).is_some() && !is_owed {
+            (topic.gate.turns.get_or_insert_default()).on_letter(false, end);
+            return refuse("is at its backlog quota: the append will be retried");
+        }
+        let mut entry = NewEntry {
+            body: &letter.body,
+            encoding: letter.encoding,
+            messages: letter.messages,
+            key_hash: letter.key_hash,
+            publish_ms: cx.now.wall_ms,
+            arrived_ns: cx.now.mono_ns,
+            properties: &letter.properties,
+            ..NewEntry::default()
+        };
+        let mut appended = cx.log.append_except(slot, &entry, skipping, cx.now.mono_ns);
+        // A letter adds properties that name its origin, so the copy of a very large entry may not
+        // fit. It is then stored without them rather than not at all, unless they are needed to
+        // reassemble chunks or to tell which messages of a batch are acked.
+        if matches!(appended, Err(Refused::TooLarge))
+            && chunk.is_none()
+            && AckSet::of_letter(letter.messages, &letter.properties).is_none()
+        {
+            entry.properties = &[];
+            appended = cx.log.append_except(slot, &entry, skipping, cx.now.mono_ns);
+        }
+        if appended == Err(Refused::NoMemory) && !topic.is_stored() {
+            match self.make_room(id, &entry, true, subs, cx) {
+                Verdict::ViewFull => {
+                    return refuse("has a full compacted view: the append will be retried");
+                }
+                Verdict::Waits(_) if !is_owed => {
+                    (self[id].gate.turns.get_or_insert_default()).on_letter(false, end);
+                }
+                Verdict::Waits(_) | Verdict::Passes => {
+                    cx.log.overdraw(slot, entry.payload_bytes());
+                    appended = cx.log.append_except(slot, &entry, skipping, cx.now.mono_ns);
+                    self[id].after_overdraft(subs, cx);
+                }
+            }
+        }
+        let appended = match appended {
+            Ok(appended) => appended,
+            Err(Refused::Poisoned) => {
+                cx.check_log()?;
+                return Err(RequestError::Poisoned {
+                    error: String::new(),
+                });
+            }
+            Err(Refused::TooLarge) => return refuse("cannot hold an entry of that size"),
+            Err(Refused::NoMemory | Refused::DiskFull | Refused::NoDisk) => {
+                return refuse("has no room now: the append will be retried");
+            }
+        };
+        let (topic, entry, has_id) = (&mut self[id], &entry, false);
+        topic.on_added(appended.ordinal, Added::Entry { entry, has_id }, subs, cx);
+        if let Some(turns) = &mut topic.gate.turns {
+            turns.on_letter(true, end);
+        }
+        Ok(appended.ticket)
+    }
+}

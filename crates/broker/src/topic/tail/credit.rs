@@ -1,0 +1,114 @@
+//! Credit: what producers may append to the shared tail without a check by the shard.
+//!
+//! Every check of a publish is either true for all entries within the credit, or keeps the tail
+//! closed. An entry beyond the credit goes through its producer's ring, and is checked there.
+
+use pelton_storage::Credit;
+
+use crate::api::{Effect, Numbered, SendFallback};
+use crate::context::Ctx;
+use crate::topic::producers::dedup::SequenceScope;
+use crate::topic::producers::producer::Producer;
+use crate::topic::{Gate, Room, Topic};
+
+impl Topic {
+    /// Returns the credit for a new opening of the tail, or why it has to stay closed. It reads only
+    /// the present state. A change of that state must close the tail.
+    ///
+    /// The patterns have no `..`, so a new part of a topic does not compile until someone has decided
+    /// what it means for appends that the shard does not see.
+    pub(in crate::topic) fn credit(
+        &self,
+        takes_deadlines: bool,
+        cx: &Ctx,
+    ) -> Result<Credit, SendFallback> {
+        let Topic {
+            // Its durability has decided whether there is a tail at all.
+            info: _,
+            policy,
+            access,
+            gate,
+            // See `quota_time_ms`, and `quota_room`, which bounds the blocks that are offered.
+            quota: _,
+            // See `credit_sequences`.
+            names: _,
+            // An entry with an id always goes through the shard.
+            ids: _,
+            // Reconciling updates these as publishes would.
+            entries: _,
+            expiry: _,
+            retained: _,
+            load: _,
+            write_stats: _,
+            // These do not depend on publishes.
+            key: _,
+            has_own_policy: _,
+            overridden: _,
+            is_partition: _,
+            amendments: _,
+            subs: _,
+            counts: _,
+            holder: _,
+            has_library_producer: _,
+            tail: _,
+        } = self;
+        let Gate {
+            terminated,
+            // See `is_frozen`.
+            export: _,
+            // It follows from the other fields.
+            needs_checks: _,
+            // See `credit_sequences`.
+            refused: _,
+            // See `has_line`.
+            turns: _,
+        } = gate;
+        if *terminated || self.is_frozen() || access.has_blocked() {
+            return Err(SendFallback::Access);
+        }
+        let restrictions = policy.restrictions();
+        // Appends to the tail would overtake the producers that wait.
+        if self.has_line() {
+            return Err(match self.shortage() {
+                Some((Room::Quota, _)) => SendFallback::Limit,
+                _ => SendFallback::Memory,
+            });
+        }
+        let until_ms = match restrictions.has_quota {
+            true => self.quota_time_ms(cx).ok_or(SendFallback::Limit)?,
+            false => u64::MAX,
+        };
+        Ok(Credit {
+            until_ms,
+            takes_deadlines,
+            deduplicates: restrictions.deduplicates,
+        })
+    }
+
+    /// Lets a producer append entries with sequence ids above all that it has sent, until the tail
+    /// closes. Its entry with the ids `stored` has just been stored.
+    ///
+    /// Those entries cannot be duplicates if `stored` has the highest id of the producer's name, and
+    /// no other producer can raise that. Opening a namesake closes the tail. So does a refusal, whose resend
+    /// the shard has to see.
+    pub(in crate::topic) fn credit_sequences(
+        &mut self,
+        producer: &mut Producer,
+        stored: Numbered,
+        cx: &mut Ctx,
+    ) {
+        let Some(tail) = cx.log.tail_view(self.info.slot) else {
+            return;
+        };
+        let later = Numbered::new(stored.highest(), u64::MAX);
+        let deserves_credit = matches!(producer.scope(), SequenceScope::Name(name)
+            if self.names.is_sole_producer(name)
+                && cx.log.last_sequence(self.info.slot, name) == Some(stored.highest())
+                && !self.gate.refused.overlaps(name, later));
+        self.set_detour((!deserves_credit).then_some(SendFallback::Sequence));
+        if deserves_credit && producer.set_credit(tail.opening) {
+            let (producer, opening) = (producer.id(), tail.opening);
+            cx.effects.push_back(Effect::Credit { producer, opening });
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! Sends a consumer's acknowledgments from any thread.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use pelton_shard::log;
+
+use super::rewind::Rewinds;
+use crate::Position;
+use crate::port::{
+    AckCoalescer, AckSender, Attachment, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
+    DeliveryId, DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
+};
+use crate::shards::Shards;
+
+/// The action taken when a [`Delivery`](crate::Delivery) is dropped without being settled.
+///
+/// Set with [`SubscribeBuilder::on_drop`](crate::SubscribeBuilder::on_drop).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnDrop {
+    /// Redeliver the entry, like [`Delivery::nack`](crate::Delivery::nack). This is the default.
+    ///
+    /// Set a [backoff](crate::SubscribeBuilder::redelivery_backoff), or it returns at once.
+    #[default]
+    Nack,
+    /// Redeliver the entry without increasing its redelivery count.
+    Release,
+    /// Leave the entry unacknowledged until the consumer closes or calls
+    /// [`ack_position`](crate::Consumer::ack_position).
+    Keep,
+}
+
+/// The options of a consumer that decide how its deliveries are settled.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::consumer) struct AckOptions {
+    pub(in crate::consumer) on_drop: OnDrop,
+    /// Whether a nack redelivers every unacknowledged entry.
+    pub(in crate::consumer) rewinds: bool,
+    /// The ack timeout, or 0.
+    pub(in crate::consumer) timeout_ms: u32,
+    /// Whether the subscription survives a restart.
+    pub(in crate::consumer) is_stored: bool,
+    /// The topic, if the subscription is of a kind whose entries atomic writes can ack.
+    pub(in crate::consumer) source: Option<TopicId>,
+}
+
+/// Shared by a consumer and its deliveries.
+///
+/// A seek gives the consumer a new `Acker`. Older deliveries keep the old one, whose id the broker
+/// ignores.
+#[derive(Debug)]
+pub(in crate::consumer) struct Acker {
+    shards: Shards,
+    signal: Arc<ConsumerSignal>,
+    id: ConsumerId,
+    /// The number of seeks before `id` was issued.
+    resets: u32,
+    counter: AckSender,
+    options: AckOptions,
+    pub(in crate::consumer) rewinds: Rewinds,
+    closed: AtomicBool,
+    /// The topic's name, for warnings.
+    topic: Box<str>,
+    has_warned_of_batch: AtomicBool,
+}
+
+impl Acker {
+    pub(in crate::consumer) fn new(
+        handle: &ConsumerHandle<Shards>,
+        shards: &Shards,
+        (topic, options): (&str, AckOptions),
+    ) -> Lender<Acker, EntryBuf> {
+        if options.timeout_ms > 0 {
+            // Every receive has to start a timeout, so the flag stays set.
+            handle.notices().raise_attention();
+        }
+        let attachment = Attachment {
+            id: handle.id(),
+            resets: handle.resets(),
+            acks: handle.ack_sender(),
+        };
+        Acker::attached(&attachment, handle.signal(), shards, (topic, options))
+    }
+
+    pub(in crate::consumer) fn attached(
+        attachment: &Attachment,
+        signal: &Arc<ConsumerSignal>,
+        shards: &Shards,
+        (topic, options): (&str, AckOptions),
+    ) -> Lender<Acker, EntryBuf> {
+        Lender::new(Acker {
+            shards: shards.clone(),
+            signal: Arc::clone(signal),
+            id: attachment.id,
+            resets: attachment.resets,
+            counter: attachment.acks.clone(),
+            options,
+            rewinds: Rewinds::new(options.rewinds),
+            closed: AtomicBool::new(false),
+            topic: topic.into(),
+            has_warned_of_batch: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the replacement for this `Acker` after a seek.
+    pub(in crate::consumer) fn after_reset(
+        &self,
+        handle: &ConsumerHandle<Shards>,
+    ) -> Lender<Acker, EntryBuf> {
+        Acker::new(handle, &self.shards, (&self.topic, self.options))
+    }
+
+    /// Returns `true` if both belong to one consumer, even across a seek.
+    pub(in crate::consumer) fn is_same_consumer(&self, other: &Acker) -> bool {
+        Arc::ptr_eq(&self.signal, &other.signal)
+    }
+
+    #[inline]
+    pub(in crate::consumer) fn id(&self) -> ConsumerId {
+        self.id
+    }
+
+    pub(in crate::consumer) fn counter(&self) -> &AckSender {
+        &self.counter
+    }
+
+    pub(in crate::consumer) fn source(&self) -> Option<(&Shards, TopicId)> {
+        Some((&self.shards, self.options.source?))
+    }
+
+    pub(in crate::consumer) fn push(&self, data: Data) {
+        self.shards.push(self.shards.at(self.signal.home()), data);
+    }
+
+    /// Pushes an idempotent item. If the topic migrated meanwhile, pushes it to the new shard too, so
+    /// that later items cannot overtake it while it is being forwarded.
+    #[inline]
+    pub(in crate::consumer) fn push_ack(&self, data: Data) {
+        self.check_acks_apply();
+        self.push_again_if_moved(data);
+    }
+
+    #[inline]
+    pub(super) fn push_again_if_moved(&self, data: Data) {
+        let (home, copy) = (self.signal.home(), data.clone());
+        self.shards.push(self.shards.at(home), data);
+        if self.signal.home() != home {
+            self.push(copy);
+        }
+    }
+
+    #[inline]
+    pub(in crate::consumer) fn ack(&self, position: Position) {
+        let consumer = self.id;
+        self.push_ack(Data::new(consumer, Settlement::Ack(position)));
+    }
+
+    /// Acknowledges `count` consecutive entries that this consumer has received, of which the first
+    /// has the ordinal `first`. There must be at least one. `position` takes an index among them.
+    #[inline(always)]
+    pub(in crate::consumer) fn ack_received(
+        &self,
+        first: u64,
+        count: u32,
+        position: impl Fn(u32) -> Position,
+    ) {
+        // Acks in order normally just advance a counter that the shard reads. After a seek, the
+        // shard no longer reads this one. The ack has no effect either way, but sending it by
+        // position lets the shard count it as stale in its metrics.
+        if self.signal.resets() != self.resets {
+            return self.ack_positions(count, &position);
+        }
+        let shard = || self.shards.at(self.signal.home());
+        self.counter.time_ack(first, count, || shard().now_ns());
+        match self.counter.add(first, count) {
+            Counted::Quiet => {}
+            // If the topic has just moved, this may reach its old shard, which passes the
+            // notification on.
+            Counted::Notify => {
+                self.check_acks_apply();
+                shard().acked(self.id.slot)
+            }
+            Counted::Refused => self.ack_positions(count, &position),
+        }
+    }
+
+    #[inline(never)]
+    fn ack_positions(&self, count: u32, position: &dyn Fn(u32) -> Position) {
+        let mut acks = AckCoalescer::default();
+        (0..count)
+            .filter_map(|index| acks.push(self.id, position(index)))
+            .for_each(|run| self.push_ack(run));
+        if let Some(run) = acks.flush(self.id) {
+            self.push_ack(run);
+        }
+    }
+
+    /// Acknowledges the messages of a batch whose bit in `unacked` is clear.
+    pub(in crate::consumer) fn ack_part(
+        &self,
+        position: Position,
+        unacked: Box<[u64]>,
+        cumulative: bool,
+    ) {
+        let how = match cumulative {
+            true => Settlement::ack_through(position, unacked),
+            false => Settlement::ack_part(position, unacked),
+        };
+        self.check_acks_apply();
+        self.push(Data::new(self.id, how));
+    }
+
+    /// Acknowledges one message of a batch.
+    #[inline]
+    pub(super) fn ack_message(&self, position: Position, index: u32) {
+        self.push_ack(Data::new(self.id, Settlement::AckMessage(position, index)));
+    }
+
+    pub(in crate::consumer) fn apply(&self, delivery: DeliveryId, op: DeliveryOp) {
+        self.push(Data::new(self.id, delivery.with(op)));
+    }
+
+    /// Like [`Acker::apply`], for an idempotent action that later ones must not overtake.
+    pub(in crate::consumer) fn apply_again_if_moved(&self, delivery: DeliveryId, op: DeliveryOp) {
+        self.push_again_if_moved(Data::new(self.id, delivery.with(op)));
+    }
+
+    #[inline]
+    pub(in crate::consumer) fn has_timeout(&self) -> bool {
+        self.options.timeout_ms > 0
+    }
+
+    /// Keeps a delivery from timing out for `ms`, or else for another whole timeout.
+    #[inline(never)]
+    pub(in crate::consumer) fn extend(&self, delivery: DeliveryId, ms: Option<u32>) {
+        if self.has_timeout() {
+            self.apply(
+                delivery,
+                DeliveryOp::Extend(ms.unwrap_or(self.options.timeout_ms)),
+            );
+        }
+    }
+
+    /// Nacks a delivery. `is_alone` means that the application holds no other.
+    pub(in crate::consumer) fn nack(
+        &self,
+        delivery: DeliveryId,
+        delay_ms: Option<u32>,
+        is_alone: bool,
+    ) {
+        if !self.rewinds.is_enabled() {
+            return self.apply(
+                delivery,
+                delay_ms.map_or(DeliveryOp::Nack, DeliveryOp::NackLater),
+            );
+        }
+        if delay_ms.is_some_and(|it| it > 0) {
+            self.apply(delivery, DeliveryOp::IgnoredDelay);
+        }
+        self.apply_again_if_moved(delivery, DeliveryOp::NackForRewind);
+        // A rewind redelivers every unacked entry. If the application holds no other, rewind now.
+        // Otherwise put it off until the next receive, so that the entries it acks before then are
+        // not repeated, and wake the consumer in case it is already waiting in one.
+        if is_alone && !self.rewinds.has_kept() {
+            return self.rewind(Settlement::Rewind);
+        }
+        self.rewinds.defer();
+        self.counter.notices().raise_attention();
+        self.signal.notify();
+    }
+
+    /// Asks for a rewind. The consumer receives nothing until the answer.
+    pub(in crate::consumer) fn rewind(&self, how: Settlement) {
+        self.rewinds.count_request();
+        self.counter.notices().raise_attention();
+        self.push(Data::new(self.id, how));
+    }
+
+    /// Asks for the rewind that was deferred, if any. Returns whether an answer is outstanding.
+    pub(in crate::consumer) fn awaits_rewind(&self, granter: &Granter) -> bool {
+        if self.rewinds.take_deferred() {
+            self.rewind(Settlement::Rewind);
+        }
+        let requests = self.rewinds.requests();
+        granter.answered_rewinds() < requests
+    }
+
+    pub(in crate::consumer) fn release(&self, delivery: DeliveryId, is_alone: bool) {
+        // On an ordered subscription, a released entry should come next, ahead of the prefetched
+        // ones. That takes a rewind, which would also redeliver any other entries that the
+        // application holds. So rewind only if it holds none.
+        match self.rewinds.is_enabled() && is_alone && !self.rewinds.has_kept() {
+            true => self.nack(delivery, None, is_alone),
+            false => self.apply(delivery, DeliveryOp::Release),
+        }
+    }
+
+    /// Rejects an entry, or the chunks of a message.
+    pub(in crate::consumer) fn reject(&self, entries: &[Position]) {
+        let consumer = self.id;
+        for &position in entries {
+            self.push(Data::new(consumer, Settlement::Reject(position)));
+        }
+    }
+
+    /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
+    pub(in crate::consumer) fn dropped(&self, delivery: DeliveryId, is_alone: bool) {
+        if self.closed.load(Ordering::Acquire) {
+            return;
+        }
+        match self.options.on_drop {
+            OnDrop::Nack => self.nack(delivery, None, is_alone),
+            OnDrop::Release => self.release(delivery, is_alone),
+            OnDrop::Keep => self.rewinds.record_kept(),
+        }
+    }
+
+    /// Must be called before the consumer's close request is sent.
+    pub(in crate::consumer) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+
+    #[inline(always)]
+    fn check_acks_apply(&self) {
+        if self.counter.notices().refuses_acks() {
+            self.warn_of_lost_ack();
+        }
+    }
+
+    #[cold]
+    fn warn_of_lost_ack(&self) {
+        if self.options.is_stored {
+            log!(
+                WARN,
+                "ack_not_stored",
+                "an ack on {:?} came after its consumer had closed or the engine had shut down, so the \
+                 message can be delivered again; stop the workers first",
+                self.topic
+            );
+        }
+    }
+
+    /// Warns once that the application reads only the first message of batches.
+    #[cold]
+    pub(super) fn warn_of_unread_batch(&self) {
+        let has_warned = &self.has_warned_of_batch;
+        if !has_warned.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
+            log!(
+                WARN,
+                "batch_unread",
+                "Delivery::payload returned only the first message of a batch of {:?}, but an ack covers \
+                 all of them; use Consumer::recv_message or Delivery::messages",
+                self.topic
+            );
+        }
+    }
+}

@@ -1,0 +1,504 @@
+//! A message that is settled on its own, although it may share its entry with others.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use pelton_codec::native::Frame;
+
+use super::delivery::delay_ms;
+use super::held::Held;
+use crate::Position;
+use crate::consumer::{Delivery, Entry};
+use crate::message::Message;
+use crate::port::{AckSet, Data, DeliveryOp, Settlement};
+
+/// One received message. Returned by [`Consumer::recv_message`](crate::Consumer::recv_message).
+///
+/// Settle it, from any thread, with [`ack`](ReceivedMessage::ack), [`nack`](ReceivedMessage::nack),
+/// [`release`](ReceivedMessage::release) or [`reject`](ReceivedMessage::reject). Dropping it unsettled nacks
+/// it by default; see [`OnDrop`](crate::OnDrop).
+///
+/// # Batches
+/// An ack covers only this message, and takes effect at once. The other outcomes take effect when
+/// every message of the batch is settled, and apply to all of its unacknowledged messages together.
+/// If they differ, the order of precedence is nack, release, drop and reject, so no message is
+/// discarded because another was rejected.
+#[must_use = "a message that is dropped without an ack is redelivered by default"]
+pub struct ReceivedMessage(
+    /// `None` only within a method that consumes the message.
+    Option<Unsettled>,
+);
+
+/// The contents of a [`ReceivedMessage`]. Like [`Held`], it has no padding, so that it can be moved
+/// in registers.
+#[derive(Clone)]
+struct Unsettled {
+    held: Held,
+    /// Present if the entry has other messages.
+    tally: Option<Arc<Tally>>,
+    index: u32,
+    /// Where its frame starts in the body.
+    offset: u32,
+}
+
+/// How a message was settled, in rising precedence. A nack with a delay is `NACK_AFTER` plus
+/// milliseconds.
+type Outcome = u64;
+const ACK: Outcome = 0;
+const REJECT: Outcome = 1;
+const UNSTARTED: Outcome = 2;
+const DROP: Outcome = 3;
+const RELEASE: Outcome = 4;
+const NACK: Outcome = 5;
+const NACK_AFTER: Outcome = 6;
+
+/// Combines the outcomes of a batch. A nack for each message would redeliver those that are still
+/// being processed, and raise the redelivery count several times.
+#[derive(Debug, Default)]
+pub(in crate::consumer) struct Tally {
+    unsettled: AtomicU32,
+    outcome: AtomicU64,
+}
+
+impl Tally {
+    /// Returns the outcome of the batch if these were its last `messages`.
+    fn record(&self, outcome: Outcome, messages: u32) -> Option<Outcome> {
+        if outcome != ACK {
+            self.outcome.fetch_max(outcome, Ordering::Relaxed);
+        }
+        let is_last = self.unsettled.fetch_sub(messages, Ordering::AcqRel) == messages;
+        is_last.then(|| self.outcome.load(Ordering::Relaxed))
+    }
+}
+
+/// Settles `messages` of an entry, and the entry itself if they are its last.
+fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
+    // If every message was acked, the entry is acked as a whole too. That is not redundant: with
+    // `acknowledgment_at_batch_index_level_enabled` off, the shard ignores acks of single messages.
+    match tally.map_or(Some(outcome), |it| it.record(outcome, messages)) {
+        None => {}
+        Some(ACK) => held.ack(),
+        Some(REJECT) => held.reject(),
+        Some(UNSTARTED) => held.acker().apply(held.id(), DeliveryOp::Unstarted),
+        Some(DROP) => held.abandon(),
+        Some(RELEASE) => held.release(),
+        Some(NACK) => held.nack(None),
+        Some(outcome) => held.nack(Some((outcome - NACK_AFTER) as u32)),
+    }
+}
+
+#[inline(never)]
+fn ack_in_batch(held: Held, tally: Arc<Tally>, index: u32) {
+    // Send the ack before counting it. Once it is counted, another thread may settle the last
+    // message and nack the entry. If that nack reached the shard first, this message would be
+    // redelivered.
+    held.acker().ack_message(held.position(), index);
+    settle(held, Some(&tally), ACK, 1);
+}
+
+impl ReceivedMessage {
+    /// Wraps an entry of one message.
+    #[inline(always)]
+    pub(in crate::consumer) fn single(held: Held) -> ReceivedMessage {
+        ReceivedMessage(Some(Unsettled {
+            held,
+            tally: None,
+            index: 0,
+            offset: 0,
+        }))
+    }
+
+    #[inline(always)]
+    fn unsettled(&self) -> &Unsettled {
+        self.0.as_ref().expect("it has not been consumed")
+    }
+
+    /// Returns the message: its payload, key, properties and event time.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::Message;
+    ///
+    /// producer.send_message(Message::from("order 1").key(b"ann").event_time_ms(1_000))?;
+    ///
+    /// let received = consumer.recv_message()?;
+    /// let message = received.message();
+    /// assert_eq!(message.payload, b"order 1");
+    /// assert_eq!((message.key, message.event_time_ms), (Some(&b"ann"[..]), 1_000));
+    /// received.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    #[inline(always)]
+    pub fn message(&self) -> Message<'_> {
+        let Unsettled { held, offset, .. } = self.unsettled();
+        Message::first_of(&held.body()[*offset as usize..])
+    }
+
+    /// Returns the application's data. It starts at a multiple of 8 bytes if the library has sent the
+    /// message alone, or as the first of a batch.
+    #[must_use]
+    #[inline(always)]
+    pub fn payload(&self) -> &[u8] {
+        self.message().payload
+    }
+
+    /// Returns the key.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.message().key
+    }
+
+    /// Returns a property of the [entry](Entry::properties), such as the origin of a dead letter, or
+    /// else of the message.
+    #[must_use]
+    pub fn property(&self, name: &str) -> Option<&str> {
+        let of_entry = self.entry().properties().get(name);
+        of_entry.or_else(|| self.message().properties.get(name))
+    }
+
+    /// See [`Entry::position`]. With the [index](ReceivedMessage::index), it is the id that Pulsar
+    /// clients see.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.entry().position()
+    }
+
+    /// See [`Delivery::start_position`].
+    #[must_use]
+    pub fn start_position(&self) -> Position {
+        self.unsettled().held.start_position()
+    }
+
+    /// Returns the message's zero-based index in its entry.
+    #[must_use]
+    pub fn index(&self) -> u32 {
+        self.unsettled().index
+    }
+
+    /// See [`Entry::redelivery_count`].
+    #[must_use]
+    pub fn redelivery_count(&self) -> u32 {
+        self.entry().redelivery_count()
+    }
+
+    /// See [`Entry::missed`]. In a batch, only the first message that is received has the count.
+    #[must_use]
+    #[inline]
+    pub fn missed(&self) -> u64 {
+        self.unsettled().held.missed.into()
+    }
+
+    /// See [`Delivery::extend_ack_timeout`]. The messages of a batch share one timeout.
+    pub fn extend_ack_timeout(&self, time: Duration) {
+        let held = &self.unsettled().held;
+        held.acker().extend(held.id(), Some(delay_ms(time)));
+    }
+
+    /// Borrows the entry that contains the message, for its times and sequence number.
+    #[must_use]
+    #[inline]
+    pub fn entry(&self) -> Entry<'_> {
+        self.unsettled().held.entry(None)
+    }
+
+    /// Answers the message if it is a request. This does not acknowledge it. See [`Message::reply`].
+    pub fn reply(&self, payload: impl AsRef<[u8]>) -> bool {
+        self.message().reply(payload)
+    }
+
+    /// Acknowledges this message. See [`Delivery::ack`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b"])?;
+    /// consumer.recv_message()?.ack();
+    /// consumer.close()?;
+    ///
+    /// // Only the other message of the batch is delivered again.
+    /// let mut consumer = topic.subscribe("billing").open()?;
+    /// assert_eq!(consumer.recv_message()?.payload(), b"b");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline(always)]
+    pub fn ack(mut self) {
+        let unsettled = self.0.take();
+        // `self` is empty now, so its destructor has nothing to do. Skipping it lets the compiler
+        // keep the value in registers, since a call to the destructor would need its address.
+        std::mem::forget(self);
+        let Unsettled {
+            held, tally, index, ..
+        } = unsettled.expect("it has not been consumed");
+        match tally {
+            None => held.ack(),
+            Some(tally) => ack_in_batch(held, tally, index),
+        }
+    }
+
+    /// Has this message redelivered. See [`Delivery::nack`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send("order 1")?;
+    /// consumer.recv_message()?.nack();
+    ///
+    /// let again = consumer.recv_message()?;
+    /// assert_eq!((again.payload(), again.redelivery_count()), (&b"order 1"[..], 1));
+    /// again.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn nack(mut self) {
+        self.settle(NACK);
+    }
+
+    /// Has this message redelivered after `delay`. See [`Delivery::nack_after`]. A batch uses its
+    /// longest delay.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send("order 1")?;
+    /// producer.send("order 2")?;
+    ///
+    /// // The second message does not wait for the first.
+    /// consumer.recv_message()?.nack_after(Duration::from_secs(3600));
+    /// assert_eq!(consumer.recv_message()?.payload(), b"order 2");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn nack_after(mut self, delay: Duration) {
+        self.settle(NACK_AFTER + u64::from(delay_ms(delay)));
+    }
+
+    /// Has this message redelivered without raising its redelivery count. See [`Delivery::release`].
+    pub fn release(mut self) {
+        self.settle(RELEASE);
+    }
+
+    /// Sends this message to the dead-letter topic. See [`Delivery::reject`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::policy::DeadLetter;
+    ///
+    /// topic.update_policy(|policy| policy.dead_letter = Some(DeadLetter::default()))?;
+    /// let mut dead = engine.topic("orders-billing-DLQ").open()?.subscribe("dlq").open()?;
+    ///
+    /// producer.send("not an order")?;
+    /// consumer.recv_message()?.reject();
+    /// assert_eq!(dead.recv_message()?.payload(), b"not an order");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn reject(mut self) {
+        self.settle(REJECT);
+    }
+
+    fn settle(&mut self, outcome: Outcome) {
+        if let Some(Unsettled { held, tally, .. }) = self.0.take() {
+            settle(held, tally.as_deref(), outcome, 1);
+        }
+    }
+}
+
+/// For [workers](crate::workers), which settle a message on the application's behalf.
+impl ReceivedMessage {
+    /// Returns a second handle. One of the two must be [forgotten](ReceivedMessage::forget).
+    pub(crate) fn duplicate(&self) -> ReceivedMessage {
+        ReceivedMessage(self.0.clone())
+    }
+
+    /// Like [`ReceivedMessage::duplicate`], or `None` if the entry has other messages.
+    pub(crate) fn duplicate_as_delivery(&self) -> Option<Delivery> {
+        let Unsettled { held, tally, .. } = self.unsettled();
+        tally.is_none().then(|| Delivery::new(held.clone(), None))
+    }
+
+    /// Drops the handle without settling the message.
+    pub(crate) fn forget(mut self) {
+        self.0 = None;
+    }
+
+    /// Returns a message that the application has not seen, without counting an attempt.
+    pub(crate) fn give_back(mut self) {
+        self.settle(UNSTARTED);
+    }
+
+    /// See [`Settlement::NoteError`].
+    pub(crate) fn note_error(&self, text: &str) {
+        let held = &self.unsettled().held;
+        let note = Settlement::NoteError(Box::new((held.id(), text.to_owned())));
+        (held.acker()).push_again_if_moved(Data::new(held.acker().id(), note));
+    }
+}
+
+impl Drop for ReceivedMessage {
+    fn drop(&mut self) {
+        self.settle(DROP);
+    }
+}
+
+impl fmt::Debug for ReceivedMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReceivedMessage")
+            .field("position", &self.position())
+            .field("index", &self.index())
+            .field("bytes", &self.payload().len())
+            .finish()
+    }
+}
+
+/// An iterator over the unacknowledged messages of a delivery. Returned by
+/// [`Delivery::into_messages`].
+///
+/// Messages that it has not yielded when it is dropped count as dropped.
+#[derive(Debug)]
+#[must_use = "messages that are dropped without an ack are redelivered by default"]
+pub struct IntoMessages {
+    /// `None` once `left` is 0.
+    held: Option<Held>,
+    tally: Option<Arc<Tally>>,
+    /// The messages to yield; `None` yields all.
+    wanted: Option<AckSet>,
+    left: u32,
+    /// The index and offset of the next frame.
+    index: u32,
+    offset: usize,
+}
+
+impl IntoMessages {
+    /// Uses `spare` for a batch if nothing else refers to it, and otherwise replaces it.
+    #[inline]
+    pub(in crate::consumer) fn new(
+        delivery: Delivery,
+        spare: &mut Option<Arc<Tally>>,
+    ) -> IntoMessages {
+        let left = delivery.message_count();
+        let (held, wanted) = delivery.into_parts();
+        let mut tally = None;
+        if held.batch_messages() > 1 {
+            let fresh = Tally {
+                unsettled: left.into(),
+                outcome: ACK.into(),
+            };
+            match spare.as_mut().and_then(Arc::get_mut) {
+                Some(unused) => *unused = fresh,
+                None => *spare = Some(Arc::new(fresh)),
+            }
+            tally.clone_from(spare);
+        }
+        IntoMessages {
+            held: (left > 0).then_some(held),
+            tally,
+            wanted,
+            left,
+            index: 0,
+            offset: 0,
+        }
+    }
+
+    /// Returns the messages that have not been yielded, without counting an attempt.
+    pub(in crate::consumer) fn give_back(&mut self) {
+        if let Some(held) = self.held.take() {
+            settle(held, self.tally.as_deref(), UNSTARTED, self.left);
+        }
+    }
+
+    /// Returns whether a message that it has yielded will be redelivered.
+    pub(in crate::consumer) fn is_returning(&self) -> bool {
+        (self.tally.as_ref()).is_some_and(|it| it.outcome.load(Ordering::Relaxed) > REJECT)
+    }
+
+    /// Returns the entry, unless all of its messages have been yielded.
+    pub(in crate::consumer) fn held(&self) -> Option<&Held> {
+        self.held.as_ref()
+    }
+}
+
+impl Iterator for IntoMessages {
+    type Item = ReceivedMessage;
+
+    #[inline]
+    fn next(&mut self) -> Option<ReceivedMessage> {
+        let held = self.held.as_mut()?;
+        let (mut index, mut offset) = (0, 0);
+        if self.tally.is_some() {
+            let body = held.body();
+            loop {
+                (index, offset) = (self.index, self.offset);
+                let (_, rest) = Frame::split(&body[offset..])?;
+                (self.index, self.offset) = (index + 1, body.len() - rest.len());
+                if self.wanted.as_ref().is_none_or(|it| it.contains(index)) {
+                    break;
+                }
+            }
+        }
+        if index > 0 && held.acker().has_timeout() {
+            // Each message of a batch gets the whole time.
+            held.acker().extend(held.id(), None);
+        }
+        self.left -= 1;
+        let (held, tally) = match self.left {
+            0 => (self.held.take()?, self.tally.take()),
+            _ => {
+                let own = held.clone();
+                held.missed = 0;
+                (own, self.tally.clone())
+            }
+        };
+        Some(ReceivedMessage(Some(Unsettled {
+            held,
+            tally,
+            index,
+            offset: offset as u32,
+        })))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (0, Some(self.left as usize))
+    }
+}
+
+impl std::iter::FusedIterator for IntoMessages {}
+
+impl Drop for IntoMessages {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(held) = self.held.take() {
+            settle(held, self.tally.as_deref(), DROP, self.left);
+        }
+    }
+}
+
+impl Delivery {
+    /// Splits the delivery into its unacknowledged messages, each of which is settled on its own.
+    ///
+    /// [`Consumer::messages`](crate::Consumer::messages) does this for you.
+    pub fn into_messages(self) -> IntoMessages {
+        IntoMessages::new(self, &mut None)
+    }
+}

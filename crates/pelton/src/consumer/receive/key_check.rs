@@ -1,0 +1,66 @@
+//! Warns of batches that break the order of a KeyShared subscription.
+
+use pelton_codec::Stored;
+use pelton_shard::log;
+
+use crate::context::TopicContext;
+use crate::port::{EntryMeta, Run};
+use crate::{Messages, SubscriptionKind};
+
+/// A check reads every key of a batch, so only this many are checked.
+const BATCHES: u32 = 100;
+
+/// Looks for mixed keys in the first batches of a consumer.
+#[derive(Debug)]
+pub(in crate::consumer) struct KeyCheck {
+    batches_left: u32,
+}
+
+impl KeyCheck {
+    pub(in crate::consumer) fn new(kind: SubscriptionKind) -> KeyCheck {
+        let is_by_key = kind == SubscriptionKind::KeyShared;
+        KeyCheck {
+            batches_left: if is_by_key { BATCHES } else { 0 },
+        }
+    }
+
+    /// Checks the native entries of a run. The others are checked once they are converted.
+    #[inline(always)]
+    pub(super) fn check_run(&mut self, run: &Run, topic: &TopicContext) {
+        if self.batches_left > 0 {
+            let entries =
+                (0..run.count).map(|index| Stored::at(&run.block, run.first_slot + index));
+            for entry in entries.filter(|it| it.meta.messages > 1 && it.is_native()) {
+                self.check(&entry.meta, entry.body, topic);
+            }
+        }
+    }
+
+    #[inline(never)]
+    pub(in crate::consumer) fn check(
+        &mut self,
+        meta: &EntryMeta,
+        body: &[u8],
+        topic: &TopicContext,
+    ) {
+        if self.batches_left > 0 && meta.messages > 1 && self.has_mixed_keys(body) {
+            log!(
+                WARN,
+                "mixed_keys",
+                "a KeyShared subscription of {:?} received a batch of mixed keys, which can put \
+                 one key on two consumers; send with send_batch_by_key or key-based batching",
+                topic.name
+            );
+        }
+    }
+
+    /// Returns `true` at most once.
+    #[cold]
+    fn has_mixed_keys(&mut self, body: &[u8]) -> bool {
+        let mut keys = Messages::of(body).map(|message| message.key);
+        let first = keys.next().flatten();
+        let is_mixed = keys.any(|key| key != first);
+        self.batches_left = if is_mixed { 0 } else { self.batches_left - 1 };
+        is_mixed
+    }
+}

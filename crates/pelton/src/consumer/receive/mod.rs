@@ -1,0 +1,10 @@
+//! How a consumer finds its next entry or message, and asks the shard for more.
+
+pub(super) mod by_message;
+pub(super) mod convert;
+mod each;
+pub(super) mod key_check;
+pub(super) mod pacer;
+pub(super) mod screen;
+pub(super) mod take;
+pub(super) mod window;

@@ -1,0 +1,220 @@
+//! A wait on several consumers.
+
+pub(super) mod selectable;
+pub(super) mod selected;
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use self::selectable::{Selectable, Source, Waiting, take_entry, take_message};
+use super::{Consumer, Delivery, ReceivedMessage};
+use crate::error::{RecvError, SelectError};
+use crate::wait::Waiter;
+
+/// Returns a consumer's next item or the reason there will be none, after registering the waker.
+pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
+
+/// Like [`Take`], for a consumer or a pool.
+type TakeFrom<T> = fn(Source<'_>, Option<&Waker>) -> Option<Result<T, RecvError>>;
+
+/// Receives from whichever of several consumers or pools has something. They may belong to different engines.
+///
+/// Each call starts after the consumer that was served last, so keep the `Select` between calls and
+/// none is starved. For priorities, use [`Select::biased`].
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let (orders, refunds) = (engine.topic("orders").open()?, engine.topic("refunds").open()?);
+/// # let mut producer = refunds.producer().open()?;
+/// let mut consumers = [orders.subscribe("billing").open()?, refunds.subscribe("billing").open()?];
+/// producer.send("refund 1")?;
+///
+/// let mut select = pelton::Select::new();
+/// let (index, message) = select.recv_message(&mut consumers)?;
+/// assert_eq!((index, message.payload()), (1, &b"refund 1"[..]));
+/// message.ack();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Select {
+    next: usize,
+    is_biased: bool,
+}
+
+impl Select {
+    /// Creates a `Select` that starts with the first consumer.
+    #[must_use]
+    pub fn new() -> Select {
+        Select::default()
+    }
+
+    /// Creates a `Select` that always prefers its earlier consumers. A later one is served only while all
+    /// before it have nothing ready, so it can starve.
+    ///
+    /// That includes a backlog beyond their windows. So when an earlier consumer runs empty, a call may wait
+    /// for its shard to confirm that. A call that cannot wait any longer takes what is prefetched.
+    #[must_use]
+    pub fn biased() -> Select {
+        Select {
+            next: 0,
+            is_biased: true,
+        }
+    }
+
+    /// Blocks until one of `consumers` has a message, and returns it with that consumer's index. The
+    /// list holds [consumers or clones of pools](Selectable), and may change between calls.
+    ///
+    /// # Errors
+    /// Fails if the list is empty, or a consumer fails like [`Consumer::recv`]. One that has ended
+    /// fails on each of its turns, so remove it from the list.
+    pub fn recv_message(
+        &mut self,
+        consumers: &mut [impl Selectable],
+    ) -> Result<(usize, ReceivedMessage), SelectError> {
+        let found = self.wait(consumers, None, take_message)?;
+        Ok(found.expect("a wait without a timeout returns a value"))
+    }
+
+    /// Like [`Select::recv_message`], but returns `Ok(None)` after `timeout`.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub fn recv_message_timeout(
+        &mut self,
+        consumers: &mut [impl Selectable],
+        timeout: Duration,
+    ) -> Result<Option<(usize, ReceivedMessage)>, SelectError> {
+        self.wait(consumers, Some(timeout), take_message)
+    }
+
+    /// Like [`Select::recv_message`], for a whole entry.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub fn recv(
+        &mut self,
+        consumers: &mut [impl Selectable],
+    ) -> Result<(usize, Delivery), SelectError> {
+        let found = self.wait(consumers, None, take_entry)?;
+        Ok(found.expect("a wait without a timeout returns a value"))
+    }
+
+    /// Like [`Select::recv`], but returns `Ok(None)` after `timeout`.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub fn recv_timeout(
+        &mut self,
+        consumers: &mut [impl Selectable],
+        timeout: Duration,
+    ) -> Result<Option<(usize, Delivery)>, SelectError> {
+        self.wait(consumers, Some(timeout), take_entry)
+    }
+
+    /// Like [`Select::recv_message`], on any executor. It is cancel safe, and
+    /// [yields](crate::threading#cooperative-yielding) without giving a turn to a later consumer.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub async fn recv_message_async(
+        &mut self,
+        consumers: &mut [impl Selectable],
+    ) -> Result<(usize, ReceivedMessage), SelectError> {
+        let waiting = Waiting(consumers);
+        poll_fn(|context| self.poll_in_task(waiting.0, context, take_message)).await
+    }
+
+    /// Like [`Select::recv_message_async`], for a whole entry.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub async fn recv_async(
+        &mut self,
+        consumers: &mut [impl Selectable],
+    ) -> Result<(usize, Delivery), SelectError> {
+        let waiting = Waiting(consumers);
+        poll_fn(|context| self.poll_in_task(waiting.0, context, take_entry)).await
+    }
+
+    pub(super) fn poll_in_task<C: Selectable, T>(
+        &mut self,
+        consumers: &mut [C],
+        context: &mut Context<'_>,
+        take: TakeFrom<T>,
+    ) -> Poll<Result<(usize, T), SelectError>> {
+        let first = consumers.first_mut().ok_or(SelectError::Empty)?;
+        ready!(first.select_source().coop().poll_proceed(context));
+        let found = self
+            .poll(consumers, None, take, true)
+            .or_else(|| self.poll(consumers, Some(context.waker()), take, true));
+        let polled = found.map_or(Poll::Pending, Poll::Ready);
+        consumers[0].select_source().coop().record(context, polled)
+    }
+
+    fn wait<C: Selectable, T>(
+        &mut self,
+        consumers: &mut [C],
+        timeout: Option<Duration>,
+        take: TakeFrom<T>,
+    ) -> Result<Option<(usize, T)>, SelectError> {
+        if consumers.is_empty() {
+            return Err(SelectError::Empty);
+        }
+        if let Some(found) = self.poll(consumers, None, take, true) {
+            return found.map(Some);
+        }
+        if let Some(index) = consumers
+            .iter_mut()
+            .position(|it| !it.select_source().waiter().may_block())
+        {
+            let found = self.poll(consumers, None, take, false);
+            let would_block = || SelectError::Recv {
+                index,
+                error: consumers[index].select_source().would_block(),
+            };
+            return found.ok_or_else(would_block)?.map(Some);
+        }
+        let attempt = |all: &mut [C], waker: Option<&Waker>| self.poll(all, waker, take, true);
+        let waiting = Waiting(consumers);
+        let consumers = &mut *waiting.0;
+        Waiter::wait_in(
+            consumers,
+            |all| all[0].select_source().waiter(),
+            timeout,
+            attempt,
+        )
+        .or_else(|| self.poll(consumers, None, take, false))
+        .transpose()
+    }
+
+    /// Polls each consumer once. If the caller `can_wait`, stops at a preferred one that may get more.
+    fn poll<C: Selectable, T>(
+        &mut self,
+        consumers: &mut [C],
+        waker: Option<&Waker>,
+        take: TakeFrom<T>,
+        can_wait: bool,
+    ) -> Option<Result<(usize, T), SelectError>> {
+        let (first, count) = (self.next % consumers.len(), consumers.len());
+        for index in (first..count).chain(0..first) {
+            let consumer = &mut consumers[index];
+            if let Some(taken) = take(consumer.select_source(), waker) {
+                self.next = if self.is_biased { 0 } else { index + 1 };
+                return Some(match taken {
+                    Ok(item) => Ok((index, item)),
+                    Err(error) => Err(SelectError::Recv { index, error }),
+                });
+            }
+            if self.is_biased
+                && can_wait
+                && index + 1 < count
+                && !consumer.select_source().is_drained()
+            {
+                break;
+            }
+        }
+        None
+    }
+}

@@ -9,7 +9,7 @@ Compares Pelton's topics with crossbeam channels.
 
 Usage: pelton-overview [SCENE... [OPTIONS]]
 
-Without arguments, it prints an overview after 10 s. A SCENE is a name such as
+Without arguments, it prints an overview after 20 s. A SCENE is a name such as
 plain or plain.wake, the beginning of a name, or all.
 
   --list         Lists the scenes

@@ -1,8 +1,7 @@
-//! Compares a memory, a written and a synced topic with channels, for 10 s, or runs named scenes.
+//! Measures the rows of the README's table that need only Rust, or runs named scenes.
 //!
-//! Without arguments, this is `pelton bench` as a program of its own. It needs little besides the
-//! library, so it builds much sooner than the `pelton` binary. Like most programs, it uses the
-//! system's allocator, where the binary has mimalloc.
+//! It needs little besides the library, so it builds much sooner than the `pelton` binary. Like most
+//! programs, it uses the system's allocator, where the binary has mimalloc.
 #![forbid(unsafe_code)]
 
 mod args;
@@ -20,7 +19,7 @@ use crate::args::{Command, USAGE};
 
 fn main() -> ExitCode {
     let (error, is_usage) = match args::parse(std::env::args_os().skip(1)).map(run) {
-        Ok(Ok(has_passed)) => return ExitCode::from(u8::from(!has_passed)),
+        Ok(Ok(())) => return ExitCode::SUCCESS,
         Ok(Err(error)) => (
             error.to_string(),
             error.downcast_ref().is_some_and(LoadError::is_usage),
@@ -35,8 +34,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns whether the run has passed.
-fn run(command: Command) -> Result<bool, Box<dyn Error>> {
+fn run(command: Command) -> Result<(), Box<dyn Error>> {
     let watch = Watch {
         announce: &|line| eprintln!("{line}"),
         ..Watch::new(&|_| ())
@@ -48,11 +46,7 @@ fn run(command: Command) -> Result<bool, Box<dyn Error>> {
     }
     let mut out = anstream::stdout();
     match command {
-        Command::Overview => {
-            let report = pelton_load::overview(&watch)?;
-            write!(out, "{}", report.overview())?;
-            return Ok(report.passed());
-        }
+        Command::Overview => write!(out, "{}", channel::tail::summary(&watch)?)?,
         Command::Help => writeln!(out, "{USAGE}")?,
         Command::List => {
             for row in channel::rows() {
@@ -62,10 +56,10 @@ fn run(command: Command) -> Result<bool, Box<dyn Error>> {
         Command::Scenes(names, plan) => {
             let rows = channel::select(channel::rows(), &names)?;
             channel::run(&rows, &plan, &watch, &mut out)?;
-            if watch.stop.load(Ordering::Relaxed) {
-                return Err("stopped early; results are partial".into());
-            }
         }
     }
-    Ok(true)
+    if watch.stop.load(Ordering::Relaxed) {
+        return Err("stopped early; results are partial".into());
+    }
+    Ok(())
 }

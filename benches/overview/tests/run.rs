@@ -37,7 +37,11 @@ fn it_prints_one_screen_and_leaves_no_files() {
             "{text}"
         );
     }
-    assert_eq!(text.matches(" msg/s").count(), 6, "{text}");
+    assert!(text.contains("Pelton, job recipe"), "{text}");
+    let measured = text.matches(" msg/s\n").count();
+    let unmapped = text.matches("mapped tail: not available").count();
+    assert_eq!(measured + unmapped, 11, "{text}");
+    assert!(text.lines().all(|it| it.len() <= 80), "{text}");
     assert!(text.lines().count() <= 24, "{text}");
     assert!(text.contains("verdict: nothing lost"), "{text}");
 }

@@ -11,7 +11,7 @@
 //! - Results are compared with host baselines measured in alternating rounds. Ratios are medians
 //!   over rounds, and noisy measurements are flagged.
 //!
-//! Without the default feature `scenarios`, the crate can only run the [`overview`] and the scenes
+//! Without the default feature `scenarios`, the crate can only run the scenes
 //! of [`channel`]. That leaves out most of its code, the Pulsar client and TLS, so that a first look
 //! at Pelton is quick to build.
 #![forbid(unsafe_code)]
@@ -49,7 +49,6 @@ mod workdir;
 mod workload;
 
 pub use bench::Watch;
-pub use channel::overview::overview;
 pub use error::LoadError;
 #[cfg(feature = "scenarios")]
 pub use flow::{

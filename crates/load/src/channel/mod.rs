@@ -10,6 +10,7 @@ mod checks;
 mod feed;
 mod list;
 mod measures;
+#[cfg(feature = "scenarios")]
 pub(crate) mod overview;
 mod pace;
 mod peers;
@@ -18,6 +19,7 @@ mod probe;
 mod queue;
 mod recipe;
 mod row;
+#[cfg(feature = "scenarios")]
 pub(crate) mod scenario;
 mod senders;
 mod setup;

@@ -2,22 +2,10 @@
 
 use pelton::Durability;
 
-use crate::bench::{Bench, Watch, close};
+use crate::bench::{Bench, close};
 use crate::error::LoadError;
-use crate::report::{Part, Report};
-use crate::scenario::{Options, Scenario, durability_name};
-
-/// Runs what `pelton bench` runs without arguments. [`Report::overview`] renders the result.
-///
-/// # Errors
-/// If the run cannot be carried out or is stopped before it measures anything.
-pub fn overview(watch: &Watch<'_>) -> Result<Report, LoadError> {
-    let options = Options::new(Scenario::Mix);
-    Bench::report(&options, watch, |bench| {
-        let shares = Shares::begin(bench, options.seconds(), 0)?;
-        Ok((each_durability(bench, shares)?, 0))
-    })
-}
+use crate::report::Part;
+use crate::scenario::durability_name;
 
 /// The topics that are compared with their peers, each with its shares of the time. A synced topic
 /// has the slowest round trips, so it needs longer to collect enough of them for a p99.

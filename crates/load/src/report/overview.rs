@@ -14,7 +14,7 @@ const LEGEND: &str = "\
 Compare each topic with the peer below it, which does the same job by hand.
 Stream is the rate at full speed: higher is better. p50 and p99 are round trips
 of one message and its reply: lower is better, and - means too few samples.
-More: pelton bench --help, or in a clone: cargo run --release -- bench --help";
+More: pelton bench --help";
 
 impl Report {
     /// Renders each topic of the `channel` scenario above its peer, in 80 columns with ANSI colours.

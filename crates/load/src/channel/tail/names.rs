@@ -7,14 +7,19 @@ use crate::error::LoadError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scene {
     Ring,
+    Channel,
     MappedFile,
     GroupCommit,
+    /// The job recipe on a memory topic.
+    Jobs,
+    JobChannel,
     Jvm,
     Pelton(Feature),
 }
 
 const SCENES: &[(&str, Scene)] = &[
     ("ring", Scene::Ring),
+    ("channel", Scene::Channel),
     ("mapped_file", Scene::MappedFile),
     ("group_commit", Scene::GroupCommit),
     ("aeron", Scene::Jvm),
@@ -25,6 +30,8 @@ const SCENES: &[(&str, Scene)] = &[
     ("mapped", Scene::Pelton(Feature::Mapped)),
     ("written", Scene::Pelton(Feature::Written)),
     ("synced", Scene::Pelton(Feature::Synced)),
+    ("jobs", Scene::Jobs),
+    ("job_channel", Scene::JobChannel),
 ];
 
 /// The call with which a consumer receives.
@@ -66,8 +73,8 @@ const CHANGES: &[(&str, Change)] = &[
 ];
 
 const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle chronicle_pretouch \
-    mapped mapped+prepared \
-    mapped_file written written+prepared group_commit synced synced+prepared";
+    mapped mapped+prepared channel memory+blocking \
+    mapped_file written written+prepared group_commit synced synced+prepared job_channel jobs";
 
 const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients mapped+prepared+clients \
     mapped+replay mapped+prepared+replay mapped+backup mapped+prepared+backup \
@@ -118,7 +125,7 @@ fn find<T: Copy>(what: &str, known: &[(&str, T)], name: &str) -> Result<T, LoadE
 }
 
 impl Row {
-    fn parse(name: &str, runs_once: bool) -> Result<Row, LoadError> {
+    pub(super) fn parse(name: &str, runs_once: bool) -> Result<Row, LoadError> {
         let mut parts = name.split('+');
         let first = parts.next().unwrap_or_default();
         let scene = find("scene", SCENES, first)?;

@@ -1,4 +1,4 @@
-//! One round of one row: a warm-up, paced messages and then a stream, all on the same queue.
+//! One round of one row: a warm-up, paced messages and then a stream.
 
 use std::fmt;
 use std::path::Path;
@@ -13,13 +13,13 @@ use super::disturb::{Disturbance, Disturber};
 use super::names::{Change, Receive, Row, Scene, reserve_bytes};
 use super::spinning::{BYTES, Batches, ring, spinning};
 use crate::baseline::neighbours::Neighbours;
-use crate::channel::checks::InOrder;
+use crate::channel::checks::{Check, InOrder, OnceEach};
 use crate::channel::measures::{Length, NO_WORK, paced, stream};
 use crate::channel::pace::Pace;
 use crate::channel::queue::{Queue, Receivers, Sender};
 use crate::channel::setup::watched;
 use crate::channel::topics::{Feature, SUBSCRIPTION};
-use crate::channel::{Result, peers};
+use crate::channel::{Result, peers, recipe};
 
 const SOCKET: &str = "control.sock";
 const PER_S: u64 = 100_000;
@@ -96,20 +96,31 @@ pub(super) struct Round {
 pub(super) fn measure(row: &Row, plan: &Plan<'_>, dir: &Path) -> Result<Round> {
     match row.scene {
         Scene::Ring => on_queue(row, plan, ring()),
+        Scene::Channel => on_queue(row, plan, peers::channel::<BYTES>(1, 1)),
         Scene::MappedFile => on_queue(row, plan, peers::written::<BYTES>(dir)?),
         Scene::GroupCommit => on_queue(row, plan, peers::synced::<BYTES>(dir, 1)?),
         Scene::Jvm => Ok(Round {
             figures: (plan.jvm)(&row.name, dir, plan)?,
             ..Round::default()
         }),
-        Scene::Pelton(feature) => {
-            let engine = builder(row, feature, dir).open()?;
-            let seconds = (plan.paced + plan.stream).as_secs_f64();
-            watched(&engine, seconds, || {
-                on_engine(row, plan, &engine, feature, dir)
-            })?
-        }
+        Scene::Pelton(feature) => with_engine(builder(row, feature, dir), plan, |engine| {
+            on_engine(row, plan, engine, feature, dir)
+        }),
+        Scene::Jobs => on_pool(row, plan, recipe::open),
+        Scene::JobChannel => on_pool(row, plan, |_| {
+            Ok(peers::channel::<BYTES>(1, recipe::WORKERS))
+        }),
     }
+}
+
+fn with_engine<T>(
+    builder: Builder,
+    plan: &Plan<'_>,
+    measure: impl FnOnce(&Engine) -> Result<T>,
+) -> Result<T> {
+    let engine = builder.open()?;
+    let seconds = (plan.paced + plan.stream).as_secs_f64();
+    watched(&engine, seconds, || measure(&engine))?
 }
 
 fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
@@ -184,27 +195,66 @@ fn on_queue(
     plan: &Plan<'_>,
     mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
 ) -> Result<Round> {
+    let round = latency::<InOrder<BYTES>>(row, plan, &mut queue)?;
+    with_stream(round, row, plan, |length| {
+        stream::<BYTES, InOrder<BYTES>>(&mut queue, length)?.verified()
+    })
+}
+
+/// The recipe's workers run only once, and its topic would drop the ids of an earlier measure as
+/// duplicates. So each measure of a pool opens a new one.
+fn on_pool<S: Sender<BYTES>, R: Receivers>(
+    row: &Row,
+    plan: &Plan<'_>,
+    open: fn(&Engine) -> Result<Queue<S, R>>,
+) -> Result<Round> {
+    let round = with_engine(Engine::in_memory(), plan, |engine| {
+        latency::<OnceEach>(row, plan, &mut open(engine)?)
+    })?;
+    with_stream(round, row, plan, |length| {
+        with_engine(Engine::in_memory(), plan, |engine| {
+            stream::<BYTES, OnceEach>(&mut open(engine)?, length)?.verified()
+        })
+    })
+}
+
+fn latency<K: Check>(
+    row: &Row,
+    plan: &Plan<'_>,
+    queue: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+) -> Result<Round> {
     let pace = match row.changes.contains(&Change::Bursts) {
         true => plan.pace().in_bursts(BURST_PERIOD_NS),
         false => plan.pace(),
     };
+    // A trace follows one receiver, which must get every message.
+    let traces = plan.traces && queue.receivers.count() == 1;
     let neighbours = Neighbours::now();
-    let timed = paced::<BYTES, InOrder<BYTES>>(&mut queue, pace, NO_WORK, plan.traces)?;
+    let timed = paced::<BYTES, K>(queue, pace, NO_WORK, traces)?;
     let others = Some(neighbours.share());
     let quantile = |it| timed.waits.as_hdr().value_at_quantile(it);
-    let mut rate =
-        |time| stream::<BYTES, InOrder<BYTES>>(&mut queue, Length::Ns(nanos(time)))?.verified();
-    let per_s =
-        (!row.is_disturbed()).then(|| rate(plan.stream / 10).and_then(|_| rate(plan.stream)));
     Ok(Round {
         figures: Figures {
             latency_ns: [0.5, 0.99, 0.999, 0.9999, 1.0].map(quantile),
-            per_s: per_s.transpose()?,
-            note: String::new(),
+            ..Figures::default()
         },
         blame: timed
             .histories
             .map(|(sender, receiver)| Blame::new(&sender, &receiver)),
         others,
     })
+}
+
+/// Adds the rate of a stream to `round`, after a shorter one as a warm-up. A disturbed row has none.
+fn with_stream(
+    mut round: Round,
+    row: &Row,
+    plan: &Plan<'_>,
+    mut rate: impl FnMut(Length) -> Result<f64>,
+) -> Result<Round> {
+    if !row.is_disturbed() {
+        rate(Length::Ns(nanos(plan.stream / 10)))?;
+        round.figures.per_s = Some(rate(Length::Ns(nanos(plan.stream)))?);
+    }
+    Ok(round)
 }

@@ -65,7 +65,7 @@ pub fn run(
     }
 }
 
-fn in_new_directory(row: &Row, plan: &Plan<'_>) -> Result<Round> {
+pub(super) fn in_new_directory(row: &Row, plan: &Plan<'_>) -> Result<Round> {
     let dir = WorkDir::new(Some(plan.dir))?;
     // Otherwise the file system would commit the removal of the last round's files during this one.
     pelton_sys::sync_dir(plan.dir)?;

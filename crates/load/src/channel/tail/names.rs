@@ -49,8 +49,7 @@ pub(super) enum Change {
     Prepare,
     Reserve,
     LockMemory,
-    HelperCpus,
-    Receive(Receive),
+    HelperCpus, Parked, Receive(Receive),
     Bursts,
     Disturb(Disturbance),
 }
@@ -60,7 +59,7 @@ const CHANGES: &[(&str, Change)] = &[
     ("prepare", Change::Prepare),
     ("reserve", Change::Reserve),
     ("lock_memory", Change::LockMemory),
-    ("helper_cpus", Change::HelperCpus),
+    ("helper_cpus", Change::HelperCpus), ("parked", Change::Parked),
     ("blocking", Change::Receive(Receive::Blocking)),
     ("spinning", Change::Receive(Receive::Spinning)),
     ("for_each", Change::Receive(Receive::Batches)),
@@ -84,7 +83,7 @@ const TOP: &str = "ring memory memory+top memory+prepared memory+top+prepared";
 
 const SETTINGS: &str = "ring memory memory+reserve memory+prepare memory+prepared memory+for_each \
     mapped mapped+reserve mapped+prepare mapped+prepared mapped+prepared+lock_memory \
-    mapped+prepared+helper_cpus";
+    mapped+prepared+helper_cpus written written+parked";
 
 /// A queue with its settings, and what disturbs it.
 #[derive(Clone, Debug)]

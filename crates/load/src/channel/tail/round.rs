@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use pelton::{Builder, Engine};
+use pelton::{Builder, Engine, Idle};
 use pelton_control::Client;
 use pelton_sys::nanos;
 
@@ -133,7 +133,7 @@ fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
         .fold(builder, |builder, change| match change {
             Change::Prepared | Change::Prepare => builder.prepare(true),
             Change::Disturb(Disturbance::Top) => builder.control(dir.join(SOCKET)),
-            Change::LockMemory => builder.lock_memory(true),
+            Change::LockMemory => builder.lock_memory(true), Change::Parked => builder.idle(Idle::Park).waiting(Idle::Park),
             Change::HelperCpus => builder.helper_cpus(pelton_sys::cpus_allowed().iter().take(1)),
             _ => builder,
         })

@@ -26,6 +26,7 @@ PARTED, TYPED, NUMBERED, DELAYED, PACKED = (
 )
 PARTITIONS = [f"{PARTED}-partition-{index}" for index in range(3)]
 LOGS = [*PLAIN, *PARTITIONS, TYPED, NUMBERED, DELAYED, PACKED]
+RETRIED = "persistent://public/default/retried"
 SCHEMAS = "/admin/v2/schemas/acme/shop/typed"
 YEAR_2200_MS = 7_258_118_400_000
 
@@ -135,10 +136,22 @@ def write_messages(cluster: Cluster, client: pulsar.Client) -> int:
     producer.send(b"delayed", deliver_at=YEAR_2200_MS)
     producer.send(b"keyed", partition_key="key", properties={"a": "b"}, event_timestamp=1_234)
     producer.close()
+    fail_twice(node, client)
     # These commits follow those of the acks.
     for topic in PLAIN:
         send(client, topic, [topic.encode()])
     return count
+
+
+def fail_twice(node: Node, client: pulsar.Client) -> None:
+    """Leaves a job with two failed attempts, which a cluster stores from format 4 on."""
+    consumer = subscribe(client, RETRIED)
+    node.call("POST", f"{topic_path(RETRIED)}/deadLetter", {"maxRedeliverCount": 5})
+    send(client, RETRIED, [b"job"])
+    for _ in range(2):
+        consumer.negative_acknowledge(receive(consumer))
+    same(receive(consumer).redelivery_count(), 2)
+    consumer.close()
 
 
 def packed_backlog(count: int) -> list[bytes]:
@@ -162,7 +175,11 @@ def compat_spread(cluster: Cluster) -> None:
     compat(cluster, "format-3", partition_shards=len(PARTITIONS))
 
 
-def compat(cluster: Cluster, fixture: str = "72dcd2d", partition_shards: int = 1) -> None:
+def compat_attempts(cluster: Cluster) -> None:
+    compat(cluster, "61cbf71a", partition_shards=len(PARTITIONS), has_attempts=True)
+
+
+def compat(cluster: Cluster, fixture: str = "72dcd2d", partition_shards: int = 1, has_attempts: bool = False) -> None:
     """Starts on the streams, buckets and objects of a fixture."""
     files = archive.unpack(ROOT / f"crates/cluster/tests/{fixture}.tar.gz")
     notes = json.loads(files["notes.json"])
@@ -181,6 +198,9 @@ def compat(cluster: Cluster, fixture: str = "72dcd2d", partition_shards: int = 1
         with connect(cluster.nodes) as client:
             same(read(client, PACKED), packed_backlog(notes["packed_messages"]))
             verify_messages(cluster.nodes[0], client)
+            if has_attempts:
+                job = receive(subscribe(client, RETRIED))
+                same((job.data(), job.redelivery_count()), (b"job", 2))
 
 
 def verify_catalog(node: Node) -> None:

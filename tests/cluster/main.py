@@ -17,9 +17,10 @@ import placement
 import recovery
 import spread
 import steps
+import upgrades
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
-from compat import compat, compat_spread, freeze
+from compat import compat, compat_attempts, compat_spread, freeze
 from embedded import pair, pair_atomic
 from features import features
 from importing import import_directory
@@ -36,6 +37,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
 TESTS |= {s.__name__: s for s in (pair_atomic, *recovery.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS, *steps.SCENARIOS)}
+TESTS |= {"compat_attempts": compat_attempts} | upgrades.SCENARIOS
 SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
 
 

@@ -27,9 +27,9 @@ def unsafe_binary():
     return path
 
 
-def pelton(*arguments, env=None):
+def pelton(*arguments, env=None, program=None):
     """Runs a command of the binary to its end."""
-    command = [binary(), *arguments]
+    command = [program or binary(), *arguments]
     return subprocess.run(
         command, env=environment(env or {}), capture_output=True, text=True, timeout=PATIENCE_S, check=False
     )

@@ -10,7 +10,7 @@
 #
 # `pair`, `pair_atomic` and the benchmarks need the examples pair_member and cluster_rates, built beside the binary.
 # The scenarios that end in `_off` need pelton-unsafe there, which build_unsafe.sh builds.
-# `rolling_upgrade` needs pelton-72dcd2d there, which build_old.sh builds; PELTON_72DCD2D names another path.
+# Those that end in a commit need pelton-COMMIT there, which build_old.sh builds; PELTON_72DCD2D and the like name other paths.
 # `late_step` and the scenarios of steps.py repeat each kill 20 times; TIMES names another number.
 # Missing programs are installed in the cache of tests/cache.sh.
 # NATS_SERVER, WEED and PYTHON (with pulsar-client and nkeys) name others.

@@ -1,4 +1,4 @@
-"""Partitions in several logical shards: their balance, faults during their operations, and the upgrade."""
+"""Partitions in several logical shards: their balance, and faults during their operations."""
 
 import contextlib
 import itertools
@@ -6,12 +6,10 @@ import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 from clients import backlog, connect, read, same, send
 from cluster import SHARDS
-from faults import report
-from node import SMALL_SIZES, binary, pelton, topic_path
+from node import SMALL_SIZES, topic_path
 from trial import Trial
 from waiting import NotYet, until
 from web import request
@@ -258,41 +256,4 @@ def shard_down(cluster):
         same(read(client, names[0]), [])
 
 
-def rolling_upgrade(cluster):
-    old = Path(os.environ.get("PELTON_72DCD2D", binary().with_name("pelton-72dcd2d"))).resolve()
-    assert old.exists(), f"{old} is missing: run tests/cluster/build_old.sh"
-    trial = PartitionedTrial(cluster, program=old)
-    since, first = time.monotonic(), cluster.nodes[0]
-    unspread = [trial.parent]
-    for node in cluster.nodes:
-        node.drain()
-        node.set_program(binary())
-        cluster.start_nodes()
-        # A coordinator of the old release levels loads, not numbers of shards.
-        cluster.wait_shards("the node serves again", lambda now: any(it["is_local"] for it in now), node)
-        trial.confirm_acks()
-        own = next(it["shard"] for it in cluster.shards() if it["owner"] == node.name)
-        unspread.append(cluster.topic_on(own, f"mixed-{node.name}"))
-        create(node, unspread[-1], 3)
-        upgrade = pelton("cluster", "upgrade", "--url", node.admin_url)
-        if node is cluster.nodes[-1]:
-            same(upgrade.returncode, 0)
-        else:
-            assert upgrade.returncode == 1 and "runs version 0.2.0" in upgrade.stderr, upgrade
-    report("the longest pause of a partition", trial.longest_pause_s(since))
-    for topic in unspread:
-        first.call("POST", f"{topic_path(topic)}/partitions", 8)
-        same(set(shards_of(cluster, partitions_of(topic, 8))), {cluster.shard_of(topic)["shard"]})
-    new = trial.create_topics(f"{DEFAULT}/new")
-    same(sorted(shards_of(cluster, new)), list(range(cluster.shard_count)))
-    trial.topics += new
-    trial.start_load("first", "produce,consume", cluster.nodes, new)
-
-    late = cluster.add_node("old", program=old)
-    late.start()
-    assert late.wait() != 0 and "upgrade this node" in late.output(), late.output()
-    cluster.nodes.remove(late)
-    trial.finish()
-
-
-SCENARIOS = [spread_balance, late_step, late_seek, shard_down, rolling_upgrade]
+SCENARIOS = [spread_balance, late_step, late_seek, shard_down]

@@ -38,6 +38,7 @@ fn freeze_this_interface() {
         "$.ratio.",
         "notes[]",
         "waitSeconds.",
+        "longestTurnNs ",
         "p50Ns ",
         "p99Ns ",
         "p999Ns ",
@@ -112,6 +113,12 @@ fn freeze_the_producer_names() {
 #[ignore = "a generator, run once"]
 fn freeze_the_amendments() {
     pack(&output("amended.tar.gz"), super::amended_data::write);
+}
+
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_stage() {
+    pack(&output("stage.tar.gz"), super::stage_data::write);
 }
 
 #[test]

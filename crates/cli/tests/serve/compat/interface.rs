@@ -21,11 +21,12 @@ fn the_interface_is_a_superset_of_the_released_one() {
     assert!(missing.is_empty(), "missing:\n{}", missing.join("\n"));
 }
 
-/// Each file has the lines that its release added.
+/// Each file has the lines that the files before it lack.
 pub(super) fn frozen() -> impl Iterator<Item = &'static str> {
     let files = [
         include_str!("19aa724/interface.txt"),
         include_str!("72dcd2d/interface.txt"),
+        include_str!("61cbf71a/interface.txt"),
     ];
     files
         .into_iter()
@@ -123,6 +124,8 @@ fn client_commands(facts: &mut Facts) {
         "topics create p --partitions 2 --json --url ADMIN",
         "topics stats t --json --url ADMIN",
         "subscriptions list t --json --url ADMIN",
+        "subscriptions create letters dlq --json --url ADMIN",
+        "topics return-dead-letters letters --all --json --url ADMIN",
         "backup COPY --json --url ADMIN",
         "log repair COPY --dry-run --json",
     ] {

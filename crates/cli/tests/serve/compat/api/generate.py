@@ -21,6 +21,10 @@ from typing import Any
 UNNAMED = re.compile(r"«[^»]*»")
 # Unstable traits, and `Drop`, which is an implementation detail.
 IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone", "Drop"}
+# The items of these modules were at the root before 0.4.0, so the earlier checks name them there.
+MOVED = re.compile(
+    r"(?<=pelton::)(balancing|diagnostics|error|pipeline|policy|receiving|sending|simulation|stats|storage|threading)::"
+)
 PRELUDE = {
     *("Option", "Result", "Vec", "String", "Box", "Send", "Sync", "Unpin", "Clone", "Copy", "Default", "Eq", "Ord"),
     *("PartialEq", "PartialOrd", "From", "Into", "AsRef", "Iterator", "IntoIterator", "Future", "Fn", "FnMut"),
@@ -30,7 +34,7 @@ items: dict[str, Any] = {}
 names: dict[str, str] = {}
 numbers = count()
 earlier = "".join(Path(file).read_text() for file in sys.argv[2:])
-earlier = re.sub(r"fn _\d+", "fn _", earlier)
+earlier_checks = MOVED.sub("", re.sub(r"fn _\d+", "fn _", earlier))
 
 
 def load(file: Path) -> None:
@@ -148,7 +152,7 @@ def check(generics: list[Any], arguments: str, body: str, output: str = "", qual
     parameters.sort(key=lambda name: name[0] != "'")
     tail = f" -> {output}" * bool(output) + f" where {', '.join(clauses)}" * bool(clauses)
     rest = UNNAMED.sub("_", f"{angled(parameters)}({arguments}){tail} {{ {body} }}")
-    if f"\n{qualifier}fn _{rest}\n" not in earlier:
+    if MOVED.sub("", f"\n{qualifier}fn _{rest}\n") not in earlier_checks:
         print(f"{qualifier}fn _{next(numbers)}{rest}")
 
 

@@ -1,4 +1,5 @@
-//! Rate limits that span shards. Shards are allotted tokens from a central bucket, off the hot path.
+//! Rate limits that span shards. Each shard gets its tokens from a central bucket in *allotments*, off
+//! the hot path. The public API and the metrics call an allotment a token lease.
 //!
 //! A [`Coordinator`] owns the central bucket. On each shard, a [`Requester`] fills a
 //! [`crate::Scope`]'s bucket from allotments ([`crate::Rate::allotted`]). The caller delivers their

@@ -89,7 +89,7 @@ struct LeaseGroup {
     is_quiet: bool,
 }
 
-/// The lease of one consumer.
+/// A consumer that has a lease, and what the shard knows of its progress.
 #[derive(Debug)]
 struct Lessee {
     lease: Arc<ReadLease>,

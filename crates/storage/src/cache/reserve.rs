@@ -69,25 +69,28 @@ struct Reserve {
     used: u64,
 }
 
-/// The reserves of a log's topics, by slot.
+/// The reserves of a log's topics.
 #[derive(Debug, Default)]
-pub(crate) struct Reserves(BTreeMap<u32, Reserve>);
+pub(crate) struct Reserves {
+    by_slot: BTreeMap<u32, Reserve>,
+    /// The sum of their sizes, for each [`Home`].
+    total_bytes: [u64; 2],
+}
 
 impl Reserves {
     /// Returns the size of a topic's reserve, or 0.
     pub(crate) fn bytes_of(&self, slot: TopicSlot) -> u64 {
-        self.0.get(&slot.0).map_or(0, |it| it.bytes)
+        self.by_slot.get(&slot.0).map_or(0, |it| it.bytes)
     }
 
     /// Returns the part of a memory topic's reserve that its entries occupy.
     pub(crate) fn used_bytes_of(&self, slot: TopicSlot) -> u64 {
-        self.0.get(&slot.0).map_or(0, |it| it.used) * shared_charge(CLASS_GROW_MAX)
+        self.by_slot.get(&slot.0).map_or(0, |it| it.used) * shared_charge(CLASS_GROW_MAX)
     }
 
     /// Returns the size of all reserves of one kind of topic.
     pub(crate) fn total_bytes(&self, home: Home) -> u64 {
-        let reserves = self.0.values().filter(|it| it.home == home);
-        reserves.map(|it| it.bytes).sum()
+        self.total_bytes[home as usize]
     }
 
     /// Returns an empty block of a topic's reserve, if one is free.
@@ -96,7 +99,7 @@ impl Reserves {
         slot: TopicSlot,
         origin: impl FnOnce() -> Origin,
     ) -> Option<Spare> {
-        let free = &mut self.0.get_mut(&slot.0)?.free;
+        let free = &mut self.by_slot.get_mut(&slot.0)?.free;
         for _ in 0..free.len().min(CHECKS_MAX) {
             let mut entries = free.pop_front()?;
             if let Some(block) = Arc::get_mut(&mut entries).and_then(EntryBuf::unshared_block) {
@@ -124,7 +127,7 @@ impl Reserves {
     }
 
     fn owner_of(&mut self, block: &EntryBuf) -> &mut Reserve {
-        let reserve = self.0.get_mut(&block.shared_block().header().slot.0);
+        let reserve = self.by_slot.get_mut(&block.shared_block().header().slot.0);
         reserve.expect("a reserve lasts as long as its topic")
     }
 }
@@ -153,13 +156,14 @@ impl Cache {
         bytes: u64,
         blocks: ReserveBlocks,
     ) {
-        let reserve = self.reserves.0.entry(slot.0).or_insert(Reserve {
+        let reserve = self.reserves.by_slot.entry(slot.0).or_insert(Reserve {
             home,
             bytes: 0,
             free: VecDeque::new(),
             used: 0,
         });
         reserve.bytes += bytes;
+        self.reserves.total_bytes[home as usize] += bytes;
         if home == Home::Memory {
             (reserve.free).extend(blocks.0.into_iter().take(ReserveBlocks::count(bytes)));
             self.change_limits(|limit| limit - bytes);
@@ -168,8 +172,11 @@ impl Cache {
 
     /// Frees the reserve of a topic that has released all its blocks.
     pub(crate) fn remove_reserve(&mut self, slot: TopicSlot) {
-        let reserve = self.reserves.0.remove(&slot.0);
-        if let Some(reserve) = reserve.filter(|it| it.home == Home::Memory) {
+        let Some(reserve) = self.reserves.by_slot.remove(&slot.0) else {
+            return;
+        };
+        self.reserves.total_bytes[reserve.home as usize] -= reserve.bytes;
+        if reserve.home == Home::Memory {
             self.change_limits(|limit| limit + reserve.bytes);
         }
     }

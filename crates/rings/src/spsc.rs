@@ -169,12 +169,6 @@ impl<T> Sender<T> {
         self.writer.refresh()
     }
 
-    /// Returns the number of values ever pushed, wrapping.
-    #[inline]
-    pub fn pushed(&self) -> usize {
-        self.writer.next()
-    }
-
     /// Returns the number of values the ring can hold.
     pub fn capacity(&self) -> usize {
         self.writer.capacity()
@@ -295,12 +289,6 @@ impl<T> Receiver<T> {
             .0
             .tail()
             .wrapping_sub(self.reader.next())
-    }
-
-    /// Returns the number of values ever popped, wrapping.
-    #[inline]
-    pub fn popped(&self) -> usize {
-        self.reader.next()
     }
 
     /// Returns the number of values the ring can hold.

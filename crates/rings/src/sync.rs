@@ -71,11 +71,6 @@ impl<T> CachePadded<T> {
     pub const fn new(value: T) -> CachePadded<T> {
         CachePadded(value)
     }
-
-    /// Returns the value without its padding.
-    pub fn into_inner(self) -> T {
-        self.0
-    }
 }
 
 impl<T> Deref for CachePadded<T> {

@@ -296,12 +296,6 @@ impl Server {
         &self.urls.tls
     }
 
-    /// Returns whether clients must authenticate.
-    #[must_use]
-    pub fn requires_auth(&self) -> bool {
-        self.shared.security.requires_auth()
-    }
-
     /// Returns the number of open client connections.
     #[must_use]
     pub fn open_connections(&self) -> u64 {

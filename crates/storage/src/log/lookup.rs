@@ -99,13 +99,6 @@ impl Log {
         topic.ledgers().trimmed(topic.first())
     }
 
-    /// Returns the position of the last entry that was appended or recovered.
-    #[must_use]
-    pub fn last_position(&self, slot: TopicSlot) -> Option<Position> {
-        let topic = self.topics.get(slot)?;
-        topic.ledgers().position(topic.end().checked_sub(1)?)
-    }
-
     /// Returns the highest sequence among a producer's numbered entries, including trimmed ones.
     #[must_use]
     pub fn last_sequence(&self, slot: TopicSlot, producer: u64) -> Option<u64> {

@@ -719,11 +719,7 @@ impl fmt::Display for Why {
                 write!(f, "consumer {consumer:?} gets more when it next receives")
             }
             Why::CrashRecovery { suspect: Some(at) } => {
-                write!(
-                    f,
-                    "entry {}:{} may have caused a crash, and runs alone",
-                    at.ledger, at.entry
-                )
+                write!(f, "entry {at} may have caused a crash, and runs alone")
             }
             Why::CrashRecovery { suspect: None } => {
                 f.write_str("after a crash, attempts are recorded before they are made")
@@ -748,7 +744,7 @@ impl fmt::Display for Why {
             } => {
                 write!(f, "{waiting} later job(s) with key hash {hash} wait for ")?;
                 match position {
-                    Some(at) => write!(f, "entry {}:{}", at.ledger, at.entry),
+                    Some(at) => write!(f, "entry {at}"),
                     None => f.write_str("an earlier one"),
                 }
             }

@@ -1,6 +1,6 @@
 //! `pelton subscriptions`: lists, creates, moves and deletes subscriptions.
 
-use pelton::Clock;
+use pelton::{Clock, Position};
 use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
 use pelton_control::protocol::Request;
 use pelton_wire::{TopicName, partition_name};
@@ -23,8 +23,8 @@ struct Change {
     route: String,
     body: String,
     scope: Scope,
-    /// The ledger and entry to seek to.
-    id: Option<[u64; 2]>,
+    /// The entry to seek to.
+    id: Option<Position>,
 }
 
 /// How a request applies to a partitioned topic.
@@ -72,7 +72,7 @@ impl Change {
             SeekTarget::Id(ledger, entry, index) => {
                 let id = json!({ "ledgerId": ledger, "entryId": entry, "batchIndex": index.map_or(-1, i64::from) });
                 Change {
-                    id: Some([ledger, entry]),
+                    id: Some(Position { ledger, entry }),
                     ..seek(String::new(), Scope::OnePartition).with_body(id.to_string())
                 }
             }
@@ -156,15 +156,14 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
 }
 
 /// A server takes such an id for the topic's end, so a typo would discard the backlog.
-fn check_not_past_end(admin: &Admin, topic: &TopicName<'_>, id: [u64; 2]) -> Result<(), CliError> {
+fn check_not_past_end(admin: &Admin, topic: &TopicName<'_>, id: Position) -> Result<(), CliError> {
     let last: Value = admin.get(&(topic_path(topic) + "/lastMessageId"))?;
     // An empty topic has -1.
-    if id.map(Some) <= ["ledgerId", "entryId"].map(|key| last[key].as_u64()) {
+    if [id.ledger, id.entry].map(Some) <= ["ledgerId", "entryId"].map(|key| last[key].as_u64()) {
         return Ok(());
     }
-    let [ledger, entry] = id;
     Err(CliError::Failed(format!(
-        "{ledger}:{entry} is past the last message of {topic}; to skip all messages, seek to latest"
+        "{id} is past the last message of {topic}; to skip all messages, seek to latest"
     )))
 }
 

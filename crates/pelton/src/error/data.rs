@@ -402,10 +402,8 @@ pub enum RecvError {
     /// [`reject_position`](crate::Consumer::reject_position). A cumulative ack of a later entry
     /// covers it too. Each chunk of a chunked message is reported separately.
     #[error(
-        "receiving entry {}:{} from subscription {subscription:?} of {topic:?} failed: {cause}; it \
-         stays unacknowledged, so consume it with a Pulsar client, or ack or reject its position",
-        position.ledger,
-        position.entry
+        "receiving entry {position} from subscription {subscription:?} of {topic:?} failed: {cause}; it \
+         stays unacknowledged, so consume it with a Pulsar client, or ack or reject its position"
     )]
     #[non_exhaustive]
     Undecodable {
@@ -452,9 +450,7 @@ pub enum RecvError {
     },
     /// No longer returned: the library reads the entries of Pulsar clients.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in another format",
-        position.ledger,
-        position.entry
+        "receiving from subscription {subscription:?} of {topic:?} failed: entry {position} is in another format"
     )]
     ForeignEntry {
         /// The topic.

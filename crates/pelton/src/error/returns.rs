@@ -18,8 +18,8 @@ request_error! {
         },
         /// Some letters were not returned, and stay where they were. The others were returned.
         #[error(
-            "returning the dead letters of topic {topic:?} failed for {failed} of {}, such as {}:{}: {why}",
-            failed + returned, position.ledger, position.entry
+            "returning the dead letters of topic {topic:?} failed for {failed} of {}, such as {position}: {why}",
+            failed + returned
         )]
         #[non_exhaustive]
         Incomplete {

@@ -62,8 +62,8 @@ impl Outcome {
         let (returned, failed) = (self.returned, self.failed);
         match self.failure {
             None => Ok(returned),
-            Some((Position { ledger, entry }, why)) => Err(format!(
-                "returning dead letters failed for {failed} of {}, such as {ledger}:{entry}: {why}",
+            Some((position, why)) => Err(format!(
+                "returning dead letters failed for {failed} of {}, such as {position}: {why}",
                 failed + returned
             )),
         }

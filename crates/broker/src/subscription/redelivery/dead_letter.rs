@@ -185,10 +185,7 @@ impl Subscription {
         let partition = origin_topic
             .partition()
             .map_or(-1, |(_, number)| i64::from(number));
-        let origin = format!(
-            "{}:{}:{partition}",
-            meta.position.ledger, meta.position.entry
-        );
+        let origin = format!("{}:{partition}", meta.position);
         add("ORIGIN_MESSAGE_ID", &origin);
         add("PELTON_REASON", reason.name());
         let count = self.redelivery_count(ordinal);

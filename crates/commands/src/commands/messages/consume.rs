@@ -160,8 +160,8 @@ impl Printer {
         partition.used = partition.used.saturating_add(count);
         let mut report = |position: Position, why: &dyn std::fmt::Display| {
             warn(&format!(
-                "left entry {}:{} of {} unacked: {why}",
-                position.ledger, position.entry, partition.name
+                "left entry {position} of {} unacked: {why}",
+                partition.name
             ));
             self.has_failures = true;
         };
@@ -210,7 +210,7 @@ impl Printer {
                     } else {
                         String::new()
                     };
-                    object["id"] = format!("{ledger}:{entry}{suffix}").into();
+                    object["id"] = format!("{position}{suffix}").into();
                     object["topic"] = partition.name.clone().into();
                     object["publish_time_ms"] = meta.publish_ms.into();
                     object["redeliveries"] = message.redelivery_count().into();

@@ -133,7 +133,8 @@ fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
         .fold(builder, |builder, change| match change {
             Change::Prepared | Change::Prepare => builder.prepare(true),
             Change::Disturb(Disturbance::Top) => builder.control(dir.join(SOCKET)),
-            Change::LockMemory => builder.lock_memory(true), Change::Parked => builder.idle(Idle::Park).waiting(Idle::Park),
+            Change::LockMemory => builder.lock_memory(true),
+            Change::Parked => builder.idle(Idle::Park).waiting(Idle::Park),
             Change::HelperCpus => builder.helper_cpus(pelton_sys::cpus_allowed().iter().take(1)),
             _ => builder,
         })

@@ -260,8 +260,7 @@ impl Job {
         };
         let progress = job::compact(self.target(), progress, horizon).await?;
         self.find_prepared().await?;
-        let Position { ledger, entry } = horizon;
-        self.record(HORIZON, format!("{ledger}:{entry}")).await?;
+        self.record(HORIZON, horizon.to_string()).await?;
         if progress.can_be_kept() {
             let mut finished = self.compactor.finished.borrow_mut();
             finished.insert(self.topic.clone(), (horizon, progress));

@@ -429,11 +429,11 @@ fn withhold(
     subscription: &Subscription,
     handle: &mut ConsumerHandle,
 ) {
-    let (Position { ledger, entry }, topic) = (meta.position, subscription.topic.name());
+    let (position, topic) = (meta.position, subscription.topic.name());
     log!(
         ERROR,
         "undecodable_entry",
-        "subscription {:?} of {topic:?}: entry {ledger}:{entry} is not delivered: {error}",
+        "subscription {:?} of {topic:?}: entry {position} is not delivered: {error}",
         subscription.name
     );
     // A partly acked batch is a run of its own, and took fewer permits than it has messages.

@@ -59,10 +59,7 @@ pub(in crate::admin::handlers) fn respond(stored: Stored<'_>, dialect: Dialect) 
     }
     let key = content.partition_key.map(String::from_utf8_lossy);
     let headers = [
-        (
-            "x-pulsar-message-id",
-            Some(format!("{}:{}", at.ledger, at.entry)),
-        ),
+        ("x-pulsar-message-id", Some(at.to_string())),
         ("x-pulsar-publish-time", time(metadata.publish_time)),
         ("x-pulsar-event-time", content.event_time.and_then(time)),
         (

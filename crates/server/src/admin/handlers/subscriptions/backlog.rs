@@ -57,8 +57,8 @@ pub(in crate::admin) async fn analyze(Subscription { topic, name }: Subscription
         ("firstMessageId", total.first),
         ("lastMessageId", total.last),
     ] {
-        if let Some(Position { ledger, entry }) = id {
-            report[key] = format!("{ledger}:{entry}").into();
+        if let Some(id) = id {
+            report[key] = id.to_string().into();
         }
     }
     Ok(response::json(report))

@@ -80,6 +80,8 @@ pub(crate) struct Shard {
     reservations: Reservations,
     /// Set when a handle starts to wait for space, so that a driver need not look after each turn.
     may_await_space: bool,
+    /// Set when the quota has left passes for the next turn, until a driver has asked about them.
+    has_deferred_passes: bool,
     requests: Requests,
     after_close: Vec<Stamped>,
     backend: Backend,
@@ -143,6 +145,7 @@ impl Shard {
             handlers: Handlers::default(),
             reservations: Reservations::new(&links.shared),
             may_await_space: false,
+            has_deferred_passes: false,
             requests: Requests::default(),
             after_close: Vec::new(),
             // Only the engine of a server reads the publish times of clients.

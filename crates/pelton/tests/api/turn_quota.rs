@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, mpsc};
 
-use pelton::{Clock, Durability, Engine, Verdict};
+use pelton::{Clock, Driver, Durability, Engine, Verdict};
 
 const HANDLERS: usize = 100;
 const HANDLER_NS: u64 = 10_000;
 
 /// Sends one message to many slow handlers, each of which begins a request if it `asks`. Returns how many
-/// handlers ran in each turn.
-fn handlers_per_turn(durability: Durability, asks: bool) -> Vec<usize> {
+/// handlers ran in each call of `drive`.
+fn handlers_per_call(durability: Durability, asks: bool, drive: fn(&mut Driver)) -> Vec<usize> {
     let (clock, time) = Clock::manual();
     let (engine, mut driver) = Engine::in_memory()
         .clock(clock.clone())
@@ -37,7 +37,7 @@ fn handlers_per_turn(durability: Durability, asks: bool) -> Vec<usize> {
     producer.send("x").unwrap();
     let (mut turns, mut requests) = (Vec::new(), Vec::new());
     loop {
-        driver.run_once();
+        drive(&mut driver);
         let earlier = std::mem::replace(&mut requests, Vec::from_iter(calls.try_iter()));
         assert!(
             earlier
@@ -52,14 +52,30 @@ fn handlers_per_turn(durability: Durability, asks: bool) -> Vec<usize> {
     }
 }
 
+fn one_turn(driver: &mut Driver) {
+    driver.run_once();
+}
+
 #[test]
 fn a_request_cuts_a_turn_short_and_the_other_passes_follow() {
     for durability in [Durability::Memory, Durability::NonPersistent] {
-        assert_eq!(handlers_per_turn(durability, false), [HANDLERS]);
+        assert_eq!(handlers_per_call(durability, false, one_turn), [HANDLERS]);
         // One step of four passes begins the request, and two more spend the quota.
         assert_eq!(
-            handlers_per_turn(durability, true),
+            handlers_per_call(durability, true, one_turn),
             [12, 12, 12, 12, 12, 12, 12, 12, 4]
         );
     }
+}
+
+#[test]
+fn run_until_finishes_a_turn_that_was_cut_short() {
+    let drive = |driver: &mut Driver| {
+        one_turn(driver);
+        driver.run_until(async {});
+    };
+    assert_eq!(
+        handlers_per_call(Durability::Memory, true, drive),
+        [HANDLERS]
+    );
 }

@@ -158,11 +158,12 @@ impl Driver {
     }
 
     /// Runs the turns that dispatch what producers have appended to shared tails, if a pass waits for
-    /// that. A receipt from the shard would have followed those turns.
+    /// that. A receipt from the shard would have followed those turns. Also runs the passes that a turn has
+    /// left out because a request was waiting.
     pub fn dispatch_appends(&mut self) {
         self.take_over();
         for driven in &mut self.shards {
-            if driven.shard.as_ref().is_some_and(Shard::has_appends) {
+            if driven.shard.as_mut().is_some_and(Shard::take_undispatched) {
                 let _ = (0..DISPATCH_TURNS_MAX).all(|_| driven.turn().more);
                 driven.wake_ns = Some(0);
             }

@@ -42,5 +42,6 @@ impl Shard {
             self.broker.run_passes(step);
             self.apply_effects(now, work);
         }
+        self.has_deferred_passes = passes > 0;
     }
 }

@@ -23,9 +23,10 @@ impl Shard {
         self.has_urgent_work() || self.inbox.has_acks()
     }
 
-    /// Returns true if a producer has asked for its shared tail to be reconciled.
-    pub(crate) fn has_appends(&self) -> bool {
-        self.inbox.has_appends()
+    /// Returns true if a producer has asked for its shared tail to be reconciled, or if a turn has been
+    /// cut short since the last call. Either can leave entries undispatched that have their receipts.
+    pub(crate) fn take_undispatched(&mut self) -> bool {
+        std::mem::take(&mut self.has_deferred_passes) || self.inbox.has_appends()
     }
 
     /// Like [`Shard::has_work`], except for counted acks. A publish often follows an ack closely,
@@ -130,7 +131,8 @@ impl Shard {
     }
 
     /// Leaves a shared CPU to the other thread for a moment, if a stream is flowing. Returns whether it
-    /// did. The sleep is not announced, so only the disk or a socket ends it early.
+    /// did. The sleep is not announced, so only the disk or a socket ends it early. Nor does a timer, which
+    /// can therefore be up to half a millisecond late. Without the rest it would wait for a scheduler tick.
     #[cold]
     fn rest(&mut self, now_ns: u64) -> bool {
         let (since_ns, entries) = (self.parker.busy_since_ns(), self.observer.entries_total());

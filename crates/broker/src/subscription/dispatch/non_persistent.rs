@@ -1,7 +1,7 @@
 //! Dispatch for non-persistent topics.
 //!
-//! Entries stay in memory until the end of the turn. Each is delivered if a consumer has permits
-//! and the rate limits have tokens, and is dropped otherwise. Nothing is held, acked or
+//! Entries stay in memory until every subscription has had its pass. Each is delivered if a consumer has
+//! permits and the rate limits have tokens, and is dropped otherwise. Nothing is held, acked or
 //! redelivered.
 
 use pelton_flow::{Budget, Bytes, Entries, Messages};

@@ -1,6 +1,6 @@
 //! The control socket.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -58,6 +58,26 @@ pub(super) enum Reserved {
     At(PathBuf, Box<Listener>),
 }
 
+/// An engine must open on a full disk, so that its consumers can free space. It then has no socket.
+fn unless_disk_full(
+    bound: io::Result<Listener>,
+    path: &Path,
+) -> Result<Option<Listener>, OpenError> {
+    match bound {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+            ) =>
+        {
+            let error = failed(path)(error);
+            pelton_shard::log!(ERROR, "control_failed", "{error}");
+            Ok(None)
+        }
+        bound => bound.map(Some).map_err(failed(path)),
+    }
+}
+
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     |source| OpenError::Control {
         path: path.to_owned(),
@@ -81,7 +101,8 @@ impl ControlSocket {
             ))),
             ControlSocket::At(path) => {
                 let listener = AnchoredPath::of_file(path).and_then(|it| Listener::bind(&it));
-                Ok(Reserved::At(path.clone(), Box::new(listener.map_err(failed(path))?)))
+                let listener = unless_disk_full(listener, path)?;
+                Ok(listener.map_or(Reserved::Off, |it| Reserved::At(path.clone(), Box::new(it))))
             }
         }
     }
@@ -110,7 +131,10 @@ impl Engine {
             }
             Reserved::At(path, listener) => (path, Ok(*listener)),
         };
-        let serve = || listener?.serve(self.control_target());
+        let Some(listener) = unless_disk_full(listener, &path)? else {
+            return Ok(());
+        };
+        let serve = || listener.serve(self.control_target());
         let listening = self.runtime.helpers().scope(serve);
         let runtime = Arc::get_mut(&mut self.runtime).expect("the engine is new");
         runtime.attach(listening.map_err(failed(&path))?);
@@ -123,5 +147,21 @@ impl Engine {
     pub fn control_target(&self) -> Target {
         let link = self.context.link.clone();
         Target::new(&self.runtime, move || link.database())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_disk_lets_an_engine_open_without_its_socket() {
+        let bind = |kind: ErrorKind| unless_disk_full(Err(kind.into()), Path::new("socket"));
+        assert!(matches!(bind(ErrorKind::StorageFull), Ok(None)));
+        assert!(matches!(bind(ErrorKind::QuotaExceeded), Ok(None)));
+        assert!(matches!(
+            bind(ErrorKind::PermissionDenied),
+            Err(OpenError::Control { .. })
+        ));
     }
 }

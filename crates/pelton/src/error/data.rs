@@ -169,6 +169,7 @@ pub enum SendError {
         topic: String,
     },
     /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) could not open another queue.
+    /// Each queue is a producer, so none opens while another producer has exclusive access or waits for it.
     #[error(transparent)]
     NotOpened(Box<ProducerError>),
     /// A send of a [`Sender`](crate::Sender) has called a waker, which has used the same sender.

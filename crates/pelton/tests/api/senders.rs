@@ -294,6 +294,27 @@ fn a_send_does_not_report_an_old_failure_to_open_its_partition() {
 }
 
 #[test]
+fn a_blocking_send_does_not_report_the_failed_open_of_an_earlier_try() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    let sender = topic.sender().open().unwrap();
+    sender.store("takes the first queue").unwrap();
+    let waiting = topic
+        .producer()
+        .access(ProducerAccess::WaitForExclusive)
+        .begin();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(sender.try_send("begins an open").is_err());
+            assert!(topic.producer().open().is_err());
+            drop(waiting);
+            until("the end of the wait", || topic.producer().open().is_ok());
+            sender.store("opens again").unwrap();
+        });
+    });
+}
+
+#[test]
 fn a_first_try_opens_the_queues_to_all_partitions() {
     let engine = memory();
     let sender = engine

@@ -88,7 +88,7 @@ struct Tasks {
 pub(super) struct Queue {
     open: Option<Box<Open>>,
     opening: Option<Box<Opening>>,
-    /// No send has waited for `opening` yet.
+    /// `opening` was not begun for the next send that waits for it.
     opens_ahead: bool,
     tasks: Option<Tasks>,
 }
@@ -111,6 +111,8 @@ impl Queue {
     ) -> Result<Receipt, SendError> {
         self.before_blocking();
         let Some(open) = &mut self.open else {
+            // A send that gave up long ago may have begun the open.
+            self.opens_ahead = self.opening.is_some();
             let sent = self.send_timeout(to, message, Duration::MAX)?;
             return Ok(sent.expect("a wait without a timeout returns a value"));
         };

@@ -29,6 +29,9 @@ impl Topic {
     /// [`memory_backlog_bytes`](crate::Builder::memory_backlog_bytes) together, and the mapped ones 2 MiB
     /// of the tail file, or a quarter of [`segment_bytes`](crate::Builder::segment_bytes) if that is less.
     ///
+    /// A shard that starts on a full disk runs without its tail file. So log the error for a mapped topic
+    /// and go on, or the program cannot start and free the disk.
+    ///
     /// # Examples
     /// ```
     /// let engine = pelton::Engine::in_memory().prepare(true).open()?;

@@ -439,3 +439,20 @@ fn a_reserve_keeps_its_topic_on_its_shard() {
         .unwrap_err();
     assert!(error.to_string().contains("its reserve"), "{error}");
 }
+
+#[test]
+fn a_reserve_that_another_call_has_overtaken_allocates_only_the_rest() {
+    let mut fixture = Fixture::new(Memory);
+    let [mut small, mut large] = [2 * MIB, 3 * MIB].map(|it| fixture.topic.begin_reserve(it));
+    // Each learns its size, and then sends its blocks.
+    for _ in 0..2 {
+        assert!(small.try_take().is_none() && large.try_take().is_none());
+        while fixture.driver.run_once().items > 0 {}
+    }
+    small.try_take().unwrap().unwrap();
+    assert!(
+        large.try_take().is_none(),
+        "3 MiB were kept for the missing 1"
+    );
+    fixture.driver.run_until(large).unwrap();
+}

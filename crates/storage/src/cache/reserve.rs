@@ -52,10 +52,11 @@ impl ReserveBlocks {
         ReserveBlocks((0..ReserveBlocks::count(bytes)).map(block).collect())
     }
 
-    /// Returns whether there are enough for `bytes`.
+    /// Returns whether these are exactly the blocks for `bytes`. They share one mapping, so surplus blocks
+    /// would stay resident without being counted.
     #[must_use]
-    pub fn covers(&self, bytes: u64) -> bool {
-        self.0.len() >= ReserveBlocks::count(bytes)
+    pub fn fit(&self, bytes: u64) -> bool {
+        self.0.len() == ReserveBlocks::count(bytes)
     }
 }
 
@@ -165,7 +166,7 @@ impl Cache {
         reserve.bytes += bytes;
         self.reserves.total_bytes[home as usize] += bytes;
         if home == Home::Memory {
-            (reserve.free).extend(blocks.0.into_iter().take(ReserveBlocks::count(bytes)));
+            reserve.free.extend(blocks.0);
             self.change_limits(|limit| limit - bytes);
         }
     }

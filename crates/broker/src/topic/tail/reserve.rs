@@ -35,7 +35,8 @@ impl Topic {
         }
         if !self.can_have_tail(&cx.log) {
             return refuse(
-                "has no fast path: use a memory topic, or a Written one with a mapped tail",
+                "has no fast path: use a memory topic, or a Written one with a mapped tail; if mapped_tail is \
+                 set, the warning tail_not_mapped says why the shard runs without it",
             );
         }
         let (slot, available) = (self.info.slot, cx.log.reserve_bytes_max(self.info.slot));
@@ -53,7 +54,7 @@ impl Topic {
         }
         let missing =
             (asked.next_multiple_of(RESERVE_STEP_BYTES)).saturating_sub(cx.log.reserve_bytes(slot));
-        if missing == 0 || !(self.is_stored() || blocks.covers(missing)) {
+        if missing == 0 || !(self.is_stored() || blocks.fit(missing)) {
             return Ok(missing);
         }
         self.close_tail(subs, cx);
@@ -62,7 +63,7 @@ impl Topic {
         Ok(0)
     }
 
-    /// Has the free blocks of its reserve offered to producers, although none of those may send.
+    /// Has the free blocks of its reserve offered to producers, even if none of them sends.
     pub(in crate::topic) fn offer_reserve(&mut self, cx: &mut Ctx) {
         if self.has_reserve(&cx.log) {
             self.queue_renewal(cx);

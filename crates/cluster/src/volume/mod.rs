@@ -3,8 +3,6 @@
 //! Segments and tables are in the replicated log, and packs in the object store.
 
 mod cache;
-#[cfg(test)]
-mod compat;
 mod directories;
 mod packs;
 #[cfg(test)]

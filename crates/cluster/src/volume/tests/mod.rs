@@ -1,5 +1,7 @@
 //! Volumes on a simulated stream and an object store in memory.
 
+mod compat;
+
 use std::sync::Arc;
 use std::time::Duration;
 

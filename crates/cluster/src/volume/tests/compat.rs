@@ -10,12 +10,12 @@ use pelton_shard::broker::storage::pack_directory_offset;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::directories::Directories;
-use super::packs::Packs;
 use crate::log::Log;
 use crate::log::simulated::SimulatedStream;
 use crate::membership::view::View;
 use crate::objects::Objects;
+use crate::volume::directories::Directories;
+use crate::volume::packs::Packs;
 
 const SHARDS: u32 = 6;
 

@@ -144,6 +144,16 @@ fn the_benchmark_of_the_job_recipe_runs_its_code() {
 }
 
 #[test]
+fn every_block_of_the_recipes_is_run() {
+    const TEST: &str = "crates/pelton/tests/manual/recipes.rs";
+    let unindent = |code: &str| Vec::from_iter(code.lines().map(str::trim)).join("\n");
+    let test = unindent(&read(root().join(TEST)).text);
+    let mut missing = rust_blocks(&read(root().join("docs/RECIPES.md")).text);
+    missing.retain(|block| !test.contains(&unindent(block)));
+    expect_none(&missing, &format!("copy to {TEST}:"));
+}
+
+#[test]
 fn the_tutorial_shows_the_whole_example() {
     let blocks = rust_blocks(&read(root().join(TUTORIAL)).text);
 

@@ -1,5 +1,6 @@
-//! A market-data feed with three subscribers: a recorder that needs every quote, a screen that stalls,
-//! and a trader that joins late.
+//! A market-data feed with four subscribers. The screen is that of `docs/RECIPES.md`: it stalls, and then
+//! starts again from the latest prices. The recorder needs every quote, the ticker shows only the
+//! newest ones, and the trader joins late.
 //!
 //! `cargo run -p pelton-example-feed`
 #![forbid(unsafe_code)]
@@ -13,10 +14,11 @@ use std::error::Error;
 use std::ops::Range;
 use std::thread;
 
-use pelton::{Consumer, Engine, Message, Sender};
+use pelton::{Consumer, Engine, InitialPosition, Message, ReceivedMessage, Sender};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
+const SUBSCRIBERS: [&str; 4] = ["recorder", "ticker", "screen", "trader"];
 const SYMBOLS: u64 = 200;
 const QUOTES: u64 = 100_000;
 
@@ -26,6 +28,18 @@ struct Board {
     prices: BTreeMap<Vec<u8>, u64>,
     received: u64,
     missed: u64,
+}
+
+impl Board {
+    fn apply(&mut self, quote: &ReceivedMessage) -> Result<()> {
+        self.received += 1;
+        let price = u64::from_le_bytes(quote.payload().try_into()?);
+        let symbol = quote.key().ok_or("a quote has no symbol")?;
+        if self.prices.insert(symbol.to_vec(), price) >= Some(price) {
+            return Err("a quote is older than the one before it".into());
+        }
+        Ok(())
+    }
 }
 
 /// Quotes each price for one symbol after the other. So prices only rise.
@@ -42,28 +56,51 @@ fn follow(mut consumer: Consumer) -> Result<Board> {
     let mut board = Board::default();
     for quote in consumer.messages() {
         let quote = quote?;
-        board.received += 1;
         board.missed += quote.missed();
-        let price = u64::from_le_bytes(quote.payload().try_into()?);
-        let symbol = quote.key().ok_or("a quote has no symbol")?;
-        if board.prices.insert(symbol.to_vec(), price) >= Some(price) {
-            return Err("a quote is older than the one before it".into());
-        }
+        board.apply(&quote)?;
         quote.ack();
     }
     Ok(board)
 }
 
-/// Returns the boards of the recorder, the screen and the trader.
-fn run() -> Result<[Board; 3]> {
+/// Like [`follow`], but starts again from the latest prices after it has missed quotes. One of those
+/// may have been the last of its symbol.
+fn follow_and_recover(mut consumer: Consumer) -> Result<Board> {
+    let mut board = Board::default();
+    loop {
+        for quote in consumer.messages() {
+            let quote = quote?;
+            if quote.missed() > 0 {
+                board.missed += quote.missed();
+                break;
+            }
+            board.apply(&quote)?;
+            quote.ack();
+        }
+        if consumer.reached_end() {
+            return Ok(board);
+        }
+        board.prices.clear();
+        consumer.seek(InitialPosition::Earliest)?;
+    }
+}
+
+/// Returns the boards of the [`SUBSCRIBERS`].
+fn run() -> Result<[Board; 4]> {
     let engine = Engine::in_memory().open()?;
     let quotes = engine.topic("quotes").open()?;
     quotes.set_compaction(true)?;
 
     let recorder = quotes.subscribe("recorder").open()?;
     let recorder = thread::spawn(|| follow(recorder));
-    // It receives nothing until the end, and still holds up nobody.
-    let screen = quotes.subscribe("screen").keep_newest(1_000).open()?;
+    // These two receive nothing until the end, and still hold up nobody.
+    let ticker = quotes.subscribe("ticker").keep_newest(1_000).open()?;
+    let screen = quotes
+        .subscribe("screen")
+        .non_durable()
+        .read_compacted()
+        .keep_newest(10_000)
+        .open()?;
 
     let sender = quotes.sender().open()?;
     publish(&sender, 0..QUOTES / 2)?;
@@ -75,11 +112,16 @@ fn run() -> Result<[Board; 3]> {
 
     let [recorder, trader] =
         [recorder, trader].map(|it| it.join().expect("a subscriber has panicked"));
-    Ok([recorder?, follow(screen)?, trader?])
+    Ok([
+        recorder?,
+        follow(ticker)?,
+        follow_and_recover(screen)?,
+        trader?,
+    ])
 }
 
 fn main() -> Result<()> {
-    for (name, board) in ["recorder", "screen", "trader"].into_iter().zip(run()?) {
+    for (name, board) in SUBSCRIBERS.into_iter().zip(run()?) {
         let (received, missed, symbols) = (board.received, board.missed, board.prices.len());
         println!("{name}: received {received} quotes of {symbols} symbols, missed {missed}");
     }
@@ -95,6 +137,7 @@ fn every_subscriber_ends_with_the_latest_prices() {
         [
             (QUOTES, 0),
             (1_000, QUOTES - 1_000),
+            (SYMBOLS, QUOTES - 10_000),
             (SYMBOLS + QUOTES / 2, 0)
         ]
     );

@@ -1,4 +1,7 @@
-//! A durable job queue with four workers. It can be killed at any time, and runs each job at least once.
+//! A durable job queue with two priorities. It can be killed at any time, and runs each job at least once.
+//!
+//! Its four workers have a loop of their own, because they choose between two topics. A queue without
+//! priorities needs only `Topic::workers`, as in `docs/RECIPES.md`.
 //!
 //! Usage: `job-queue [DIR]`. It reads commands from standard input, then runs until no job is left.
 //!
@@ -20,7 +23,7 @@ mod workers;
 
 use std::time::Duration;
 
-use pelton::{Engine, Position};
+use pelton::{Engine, Position, Topic};
 
 use crate::queue::{DEAD_LETTERS, Queue, WORKERS};
 
@@ -63,12 +66,9 @@ fn run() -> Result {
         }
     }
     // A job leaves its queue only after its dead letter is stored, so that topic comes last.
-    for topic in QUEUES.into_iter().chain([DEAD_LETTERS]) {
-        while engine
-            .stats()?
-            .subscription(topic, WORKERS)
-            .is_some_and(|it| it.backlog_messages > 0)
-        {
+    for name in QUEUES.into_iter().chain([DEAD_LETTERS]) {
+        let topic = engine.topic(name).open()?;
+        while has_backlog(&topic)? {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -77,6 +77,11 @@ fn run() -> Result {
         true => Ok(()),
         false => Err("the shutdown was not clean, so some jobs may run again".into()),
     }
+}
+
+fn has_backlog(topic: &Topic) -> Result<bool> {
+    let subscriptions = topic.subscriptions()?;
+    Ok(subscriptions.iter().any(|it| it.backlog_messages > 0))
 }
 
 fn execute(line: &str, queues: &[Queue]) -> Result<String> {

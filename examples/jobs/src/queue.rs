@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pelton::{
-    Backoff, Cancellation, DeadLetter, Engine, Message, Policy, Position, Receipt, Sender,
-    SharedConsumer, Topic,
+    Backoff, Cancellation, DeadLetter, Engine, Message, Position, Receipt, Sender, SharedConsumer,
+    Topic,
 };
 
 use crate::Result;
@@ -22,19 +22,18 @@ pub(crate) struct Queue {
 impl Queue {
     pub(crate) fn open(engine: &Engine, name: &str) -> Result<Queue> {
         let topic = engine.topic(name).open()?;
-        topic.set_policy(&Policy {
-            redelivery_backoff: Backoff {
+        topic.update_policy(|policy| {
+            policy.redelivery_backoff = Backoff {
                 initial_ms: 100,
                 multiplier: 2.0,
                 max_ms: 10_000,
-            },
-            dead_letter: Some(DeadLetter {
+            };
+            policy.dead_letter = Some(DeadLetter {
                 max_deliveries: 3,
                 topic: Some(DEAD_LETTERS.into()),
                 initial_subscription: WORKERS.into(),
                 ..DeadLetter::default()
-            }),
-            ..Policy::default()
+            });
         })?;
         topic.set_id_window(Duration::from_hours(24), 100_000)?;
         let sender = topic.sender().open()?;

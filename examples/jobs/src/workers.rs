@@ -9,7 +9,7 @@ use crate::queue::ACK_TIMEOUT;
 
 const THREADS: usize = 4;
 
-/// Starts the workers, given one pool for each priority. With a single topic, `Topic::workers` would do.
+/// Starts the workers, given one pool for each priority.
 pub(crate) fn start(pools: Vec<SharedConsumer>) {
     for pools in std::iter::repeat_n(pools, THREADS) {
         thread::spawn(move || {

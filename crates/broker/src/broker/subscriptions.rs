@@ -344,7 +344,10 @@ impl Broker {
             self.subs[sub_id].check_may_skip(to)?;
         }
         let is_out_of_range = match to {
-            SeekTo::Start(InitialPosition::Earliest) => topic.has_lost_its_start(log),
+            // A reader of the compacted view asks for the latest values, which the view has kept.
+            SeekTo::Start(InitialPosition::Earliest) => {
+                topic.has_lost_its_start(log) && topic.view_of(sub_id, &self.subs).is_none()
+            }
             _ => has_gap,
         };
         // Earlier acks must precede the seek in the log.

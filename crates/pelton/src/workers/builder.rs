@@ -68,6 +68,7 @@ impl WorkersBuilder {
     ///
     /// After an error or a panic, the delay is shortened by a random part of up to a half, so that
     /// jobs that fail together do not return together.
+    #[doc(alias = "redelivery_backoff")]
     pub fn backoff(mut self, initial: Duration, max: Duration) -> WorkersBuilder {
         (self.options.first_delay, self.options.max_delay) = (initial, max);
         self

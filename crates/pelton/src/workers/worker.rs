@@ -1,5 +1,6 @@
 //! What a worker does before and after a job, whether it is a thread or a task.
 
+use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -70,14 +71,21 @@ impl Worker {
             (Some(message), Ok(())) => message.ack(),
             (Some(message), Err(error)) => self.fail(message, error),
             (None, Ok(())) => {}
-            (None, Err(error)) => self.log_failure(error.text()),
+            (None, Err(error)) => self.log_failure("a committed job", error.text()),
         }
         self.progress().finish(result.is_ok());
     }
 
     #[cold]
     fn fail(&mut self, message: ReceivedMessage, error: &JobError) {
-        self.log_failure(error.text());
+        let (attempt, position) = (
+            u64::from(message.redelivery_count()) + 1,
+            message.position(),
+        );
+        self.log_failure(
+            format_args!("attempt {attempt} at job {position}"),
+            error.text(),
+        );
         message.note_error(error.text());
         if error.is_permanent() {
             // A batch has one dead letter. If a later job of it were retried, this one would return with
@@ -99,12 +107,12 @@ impl Worker {
     }
 
     #[cold]
-    fn log_failure(&self, error: &str) {
+    fn log_failure(&self, job: impl Display, error: &str) {
         let (name, topic) = (self.pool.subscription(), self.pool.topic());
         log!(
             WARN,
             "job_failed",
-            "a job of the workers {name:?} of {topic:?} failed: {error}"
+            "{job} of the workers {name:?} of {topic:?} failed: {error}"
         );
     }
 
@@ -113,8 +121,10 @@ impl Worker {
     pub(super) fn on_error(&self, error: RecvError) -> ControlFlow<()> {
         match error {
             // The pool has made a dead letter of the entry.
-            RecvError::Undecodable { cause, .. } => {
-                self.log_failure(&cause.to_string());
+            RecvError::Undecodable {
+                position, cause, ..
+            } => {
+                self.log_failure(format_args!("job {position}"), &cause.to_string());
                 return ControlFlow::Continue(());
             }
             RecvError::EndOfTopic { .. } => self.run().stop(Ok(())),

@@ -107,7 +107,7 @@ topic.update_policy(|policy| policy.dispatch_rate = DispatchRate::messages_per_s
 ("docs/EMBEDDING.md", 2) => {
 let sender = topic.sender().open()?;
 let position = sender.store("order 1")?;
-sender.send(Message::from("order 2").key(b"ann"))?;
+sender.send(Message::new(b"order 2").key(b"ann"))?;
 sender.flush()?;
 }
 
@@ -225,17 +225,28 @@ jobs.cancel("workers", position)?;
 }
 
 ("docs/RECIPES.md", 5) => {
-engine.topic("jobs-workers-DLQ").open()?.return_dead_letters("dlq", Letters::All)?;
+let dead = engine.topic("jobs-workers-DLQ").open()?;
+dead.create_subscription("dlq", InitialPosition::Earliest)?;
+let mut reader = dead.reader(InitialPosition::Earliest).open()?;
+while reader.has_message_available()? {
+    let letter = reader.read()?;
+    let error = letter.entry().properties().get("PELTON_ERROR");
+    show(letter.payload(), error.unwrap_or("unknown"));
+}
 }
 
 ("docs/RECIPES.md", 6) => {
+let returned = dead.return_dead_letters("dlq", Letters::All)?;
+}
+
+("docs/RECIPES.md", 7) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
 let sender = quotes.sender().open()?;
 sender.send(Message::new(b"101.5").key(b"ACME"))?;
 }
 
-("docs/RECIPES.md", 7) => {
+("docs/RECIPES.md", 8) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
     for quote in consumer.messages() {
@@ -243,9 +254,10 @@ loop {
         if quote.missed() > 0 {
             break;
         }
-        match quote.payload() {
-            [] => board.remove(quote.key()), // an empty payload deletes the symbol
-            price => board.set(quote.key(), price),
+        match (quote.key(), quote.payload()) {
+            (Some(symbol), []) => board.remove(symbol), // an empty payload deletes the symbol
+            (Some(symbol), price) => board.set(symbol, price),
+            (None, _) => {} // it was sent without a key
         }
         quote.ack();
     }
@@ -257,12 +269,12 @@ loop {
 }
 }
 
-("docs/RECIPES.md", 8) => {
+("docs/RECIPES.md", 9) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/RECIPES.md", 9) => {
+("docs/RECIPES.md", 10) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).fail_on_gap().open()?;
@@ -275,14 +287,14 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/RECIPES.md", 10) => {
+("docs/RECIPES.md", 11) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
 }
 
-("docs/RECIPES.md", 11) => {
+("docs/RECIPES.md", 12) => {
 let topic = engine.topic("work").durability(Durability::Memory).open()?;
 topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
 let mut consumer = topic.subscribe("main").open()?;
@@ -303,13 +315,13 @@ for message in consumer.messages() {
 }
 }
 
-("docs/RECIPES.md", 12) => {
+("docs/RECIPES.md", 13) => {
 let jobs = engine.topic("jobs").open_partitioned(1)?;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/RECIPES.md", 13) => {
+("docs/RECIPES.md", 14) => {
 let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 

@@ -1,4 +1,4 @@
-//! Compiles the Rust blocks of the README and the manual. Nothing here runs.
+//! Compiles the Rust blocks of the README and the manual. Only those of [`recipes`] also run.
 //!
 //! `tests/tidy/manual.rs` copies the blocks to `blocks.rs`, and fails if that copy is out of date.
 //! A block is a fragment of a program, so this file declares the variables and functions that the
@@ -20,6 +20,10 @@ use mio::{Events, Interest, Poll, Token, unix::SourceFd};
 use pelton::*;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
+use crate::recipes::{Board, State};
+
+mod recipes;
+
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 /// Stands for a value that the reader's program has.
@@ -34,22 +38,6 @@ struct Order {
     cents: u64,
 }
 
-/// The table of quotes in the recipe for a feed.
-struct Board;
-
-impl Board {
-    fn clear(&mut self) {}
-    fn remove(&mut self, key: Option<&[u8]>) {}
-    fn set(&mut self, key: Option<&[u8]>, value: &[u8]) {}
-}
-
-/// The state in the recipe for event sourcing.
-struct State;
-
-impl State {
-    fn apply(&mut self, event: &[u8]) {}
-}
-
 async fn deliver(mail: &[u8]) -> Outcome {
     given()
 }
@@ -62,7 +50,7 @@ async fn blocks() -> Outcome {
     let (mut driver, mut poll, mut ready): (Driver, Poll, Events) = given();
     let [orders, checked, priced, prices]: [Topic; 4] = given();
     let [transfers, debits, credits]: [Topic; 3] = given();
-    let [jobs, quotes, events]: [Topic; 3] = given();
+    let [jobs, dead, quotes, events]: [Topic; 4] = given();
     let (order, ordered_at_ms): (Order, u64) = given();
     let (mut board, state, last): (Board, State, Option<Position>) = given();
     let (payload, id): (&[u8], &[u8]) = given();
@@ -74,6 +62,7 @@ async fn blocks() -> Outcome {
     let process: fn(ReceivedMessage) = given();
     let bill: fn(&[u8]) -> Outcome = given();
     let run = bill;
+    let show: fn(&[u8], &str) = given();
     let price: fn(&[u8]) -> Vec<u8> = given();
     let price_of = price;
     let load_snapshot = given::<Outcome<(State, Option<Position>)>>;

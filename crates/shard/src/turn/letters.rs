@@ -1,6 +1,7 @@
 //! Prepares dead letters and carries them to their topic.
 
-use pelton_broker::{Event, Letter, Now, Request, ShardOp};
+use pelton_broker::{Event, Letter, Now, Properties, Request, ShardOp};
+use pelton_sys::log;
 
 use crate::event_loop::requests::Pending;
 use crate::health::FailureKind;
@@ -15,6 +16,7 @@ impl Shard {
     /// Starts to store a letter of this shard's broker.
     #[cold]
     pub(super) fn send_letter(&mut self, token: u64, mut letter: Box<Letter>) {
+        log_letter(&letter);
         if let Some(remove_acked) = self.broker.entry_format().remove_acked {
             remove_acked(&mut letter);
         }
@@ -103,4 +105,25 @@ impl Shard {
             .broker
             .handle(Event::DeadLettered { token, stored }, now);
     }
+}
+
+/// After a crash or a timeout the program has seen no error, so this line may be its only notice.
+fn log_letter(letter: &Letter) {
+    let property = |name| {
+        Properties::of(&letter.properties)
+            .get(name)
+            .unwrap_or_default()
+    };
+    let (position, _partition) = property("ORIGIN_MESSAGE_ID")
+        .rsplit_once(':')
+        .unwrap_or_default();
+    log!(
+        WARN,
+        "dead_letter",
+        "subscription {:?} of topic {:?} gives up entry {position} ({}), and moves it to {:?}",
+        property("REAL_SUBSCRIPTION"),
+        property("REAL_TOPIC"),
+        property("PELTON_REASON"),
+        letter.topic
+    );
 }

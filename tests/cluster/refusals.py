@@ -20,6 +20,7 @@ def refused(cluster, expected, *flags, env=None):
 def refusals(cluster):
     jetstream = cluster.infra.jetstream
     node = cluster.start_alone()
+    until("the node says what it cannot check", lambda: "nats_sync_assumed" in node.output())
     refused(cluster, "has 6 logical shards, not 7", "--cluster-shards", "7")
     refused(cluster, "use the store that it was created with", "--object-store", cluster.infra.s3.url("other"))
     refused(cluster, "403", env={"AWS_SECRET_ACCESS_KEY": "wrong"})

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use pelton_metrics::Warning;
 use pelton_storage::{Log, TopicSlot};
 
 use crate::api::{Effect, EntryFormat, Now, Reason, RequestError, RequestId, Response, Why};
@@ -34,6 +35,8 @@ pub(crate) struct Ctx {
     /// Memory for the ranges of an ack counter. It is empty between calls.
     pub(crate) ack_ranges: Vec<Range<u64>>,
     pub(crate) format: EntryFormat,
+    /// For each kind of warning, the earliest time of the next report by [`Ctx::warn`].
+    pub(crate) next_warning_ns: [u64; Warning::ALL.len()],
     /// The error that poisoned the log, and its monotonic time.
     log_failure: Option<(String, u64)>,
 }
@@ -54,6 +57,7 @@ impl Ctx {
             sampler: Sampler::default(),
             ack_ranges: Vec::new(),
             format,
+            next_warning_ns: [0; Warning::ALL.len()],
             log_failure: None,
         }
     }

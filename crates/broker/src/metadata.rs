@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use pelton_flow::DispatchRate;
+use pelton_metrics::Warning;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
@@ -15,7 +16,9 @@ use crate::api::{
     NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
+use crate::context::Ctx;
 use crate::ids::SubId;
+use crate::warning::Warner;
 
 /// Stands in for the topic name in changes to the engine itself.
 pub(crate) const ENGINE_NAME: &str = "";
@@ -286,6 +289,26 @@ impl Metadata {
             self.next_key = self.next_key.max(stored.map_err(|error| invalid(&error))?);
         }
         Ok(None)
+    }
+
+    /// Warns of the subscriptions in the log's `descriptions` that are newer than the restored records.
+    /// A subscription is described only after its key is stored, so a crash cannot cause that.
+    pub(crate) fn warn_of_lost_subscriptions(&self, descriptions: &[Vec<u8>], cx: &mut Ctx) {
+        let is_newer =
+            |key: u64| key >> KEY_BITS == u64::from(self.shard) && key & KEY_MASK >= self.next_key;
+        for topic in descriptions
+            .iter()
+            .filter_map(|it| TopicRecord::decode("", it).ok())
+        {
+            for lost in topic.subscriptions.iter().filter(|it| is_newer(it.key)) {
+                Warner::default().warn(
+                    Warning::SubscriptionLost,
+                    1,
+                    (&topic.name, Some(&lost.name)),
+                    cx,
+                );
+            }
+        }
     }
 
     /// Checks the restored keys against the log, and drops deleted topics from it.

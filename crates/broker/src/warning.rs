@@ -53,3 +53,15 @@ impl Warner {
         }
     }
 }
+
+impl Ctx {
+    /// Like [`Warner::warn`], with one interval for the whole shard. It is for rare kinds, which should
+    /// take no memory in each topic.
+    #[cold]
+    pub(crate) fn warn(&mut self, kind: Warning, messages: u64, names: Names<'_>) {
+        let next_report_ns = self.next_warning_ns[kind as usize];
+        let mut warner = Warner { next_report_ns };
+        warner.warn(kind, messages, names, self);
+        self.next_warning_ns[kind as usize] = warner.next_report_ns;
+    }
+}

@@ -736,7 +736,7 @@ pelton_status pelton_sender_store(const pelton_sender *sender,
                                   pelton_error **error);
 
 // Waits for the outcomes of the sends that have returned on any thread, and returns one of the failures
-// since the previous flush by any thread.
+// that no flush has covered, or one of this thread's since its own previous flush.
 pelton_status pelton_sender_flush(const pelton_sender *sender,
                                   uint64_t timeout_ns,
                                   pelton_error **error);

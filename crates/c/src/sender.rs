@@ -192,7 +192,7 @@ pub unsafe extern "C" fn pelton_sender_store(
 }
 
 /// Waits for the outcomes of the sends that have returned on any thread, and returns one of the failures
-/// since the previous flush by any thread.
+/// that no flush has covered, or one of this thread's since its own previous flush.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_sender_flush(
     sender: Option<&pelton_sender>,

@@ -35,11 +35,11 @@ pub enum Content {
 /// If the body is not the number of frames that its metadata gives.
 #[inline(always)]
 pub fn to_pulsar(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<Content, DecodeError> {
-    to_pulsar_within(stored, usize::MAX, out)
+    to_pulsar_within(stored, usize::MAX, out, |_| {})
 }
 
 /// Like [`to_pulsar`], but omits annotations that would take the content beyond `bytes_max`, since
-/// a client could then not read the entry at all.
+/// a client could then not read the entry at all. In that case it calls `on_omitted`.
 ///
 /// # Errors
 /// See [`to_pulsar`].
@@ -48,9 +48,10 @@ pub fn to_pulsar_within(
     stored: Stored<'_>,
     bytes_max: usize,
     out: &mut Vec<u8>,
+    on_omitted: fn(Stored<'_>),
 ) -> Result<Content, DecodeError> {
     if !stored.annotations.is_empty() {
-        annotated(stored, bytes_max, out)
+        annotated(stored, bytes_max, out, on_omitted)
     } else if stored.is_native() {
         from_native(stored, &[], 0, out).map(|()| Content::Converted)
     } else {
@@ -63,6 +64,7 @@ fn annotated(
     stored: Stored<'_>,
     bytes_max: usize,
     out: &mut Vec<u8>,
+    on_omitted: fn(Stored<'_>),
 ) -> Result<Content, DecodeError> {
     let annotations = dead_letter_annotations(stored.annotations);
     // An entry of the library can exceed the limit by itself, and some clients accept it.
@@ -73,6 +75,9 @@ fn annotated(
         (&[], 0),
     ];
     for (added, repeated_bytes_max) in attempts {
+        if added.len() < annotations.len() {
+            on_omitted(stored);
+        }
         if stored.is_native() {
             from_native(stored, added, repeated_bytes_max, out)?;
         } else if annotations.is_empty() || annotate(stored, added, out).is_none() {

@@ -207,6 +207,7 @@ fn a_large_dead_letter_has_its_annotations_once() {
 #[test]
 fn annotations_give_way_to_the_size_limit() {
     let pulsar = Owned::pulsar(MessageMetadata::default(), &[0; 900]);
+    thread_local!(static IS_OMITTED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) });
     for mut entry in [pulsar, Owned::native(&[plain(&[0; 90]); 10])] {
         let bare = match entry.stored().is_native() {
             true => entry.for_client().body,
@@ -215,7 +216,11 @@ fn annotations_give_way_to_the_size_limit() {
         push_property(&mut entry.annotations, "PELTON_REASON", "rejected");
         let within = |bytes_max| {
             let mut out = Vec::new();
-            crate::to_pulsar_within(entry.stored(), bytes_max, &mut out).unwrap();
+            crate::to_pulsar_within(entry.stored(), bytes_max, &mut out, |_| {
+                IS_OMITTED.set(true)
+            })
+            .unwrap();
+            assert_eq!(IS_OMITTED.take(), out == bare);
             out
         };
         assert_eq!(within(bare.len()), bare);

@@ -36,6 +36,22 @@ pub enum Warning {
     StaleAck,
     /// A compacted memory topic refused a message, because the views of its shard are full.
     ViewFull,
+    /// A Pulsar client's message was accepted, although the topic's TTL ends before its delay.
+    DelayBeyondTtl,
+    /// A Pulsar client's batch was dropped because it starts with a duplicate, although it also has new
+    /// messages. Counts batches.
+    PartlyDuplicate,
+    /// A dead letter was stored without the properties that name its origin, because they did not fit.
+    OriginDropped,
+    /// An attempt was not stored, so a restart can forget it. Counts records of attempts, not messages.
+    AttemptsNotStored,
+    /// An ack of a part of a batch came before the batch's index had been read from disk. Counts acks.
+    PartialAckIgnored,
+    /// A subscription cannot reach the end of a terminated topic, because a chunked message lacks its last
+    /// chunk. Counts how often this was found, not messages.
+    ChunksMissing,
+    /// A subscription is gone, because the metadata is older than the log. Counts subscriptions.
+    SubscriptionLost,
 }
 
 impl Warning {
@@ -53,6 +69,13 @@ impl Warning {
         Warning::RejectDiscarded,
         Warning::StaleAck,
         Warning::ViewFull,
+        Warning::DelayBeyondTtl,
+        Warning::PartlyDuplicate,
+        Warning::OriginDropped,
+        Warning::AttemptsNotStored,
+        Warning::PartialAckIgnored,
+        Warning::ChunksMissing,
+        Warning::SubscriptionLost,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -71,6 +94,13 @@ impl Warning {
             Warning::RejectDiscarded => "reject_discarded",
             Warning::StaleAck => "stale_ack",
             Warning::ViewFull => "view_full",
+            Warning::DelayBeyondTtl => "delay_beyond_ttl",
+            Warning::PartlyDuplicate => "partly_duplicate",
+            Warning::OriginDropped => "origin_dropped",
+            Warning::AttemptsNotStored => "attempts_not_stored",
+            Warning::PartialAckIgnored => "partial_ack_ignored",
+            Warning::ChunksMissing => "chunks_missing",
+            Warning::SubscriptionLost => "subscription_lost",
         }
     }
 }

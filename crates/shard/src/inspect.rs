@@ -18,7 +18,7 @@ use pelton_broker::storage::{
     TopicKey, TopicSlot, flipped_tail,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
-use pelton_sys::{AnchoredPath, Kv, private_file};
+use pelton_sys::{AnchoredPath, DirLock, Kv, LockError, private_file};
 
 use crate::SHARDS_MAX;
 use crate::backend::high_water;
@@ -185,8 +185,10 @@ impl ShardLog {
 ///
 /// # Errors
 /// If `dir` is not a data directory or a file cannot be opened. Damage is returned in the report.
+/// The files of a running engine change while they are read, which can look like damage. So a directory
+/// in use that does not appear sound gives [`OpenError::Lock`].
 pub fn verify(dir: &Path) -> Result<DirReport, OpenError> {
-    dump(dir, &mut |_| ControlFlow::Continue(()))
+    Ok(locate_damage(dir)?.0)
 }
 
 /// Like [`verify`], and also returns where the unreadable entries are, ordered by shard, topic and
@@ -195,16 +197,23 @@ pub fn verify(dir: &Path) -> Result<DirReport, OpenError> {
 /// # Errors
 /// As [`verify`].
 pub fn locate_damage(dir: &Path) -> Result<(DirReport, Vec<BadEntry>), OpenError> {
-    let mut damage = Vec::new();
-    let report = inspect_dir(dir, &mut damage, &mut |_| ControlFlow::Continue(()))?;
-    Ok((report, damage))
+    let holder = || DirLock::holder(&AnchoredPath::open(dir).ok()?);
+    let (first_holder, mut damage) = (holder(), Vec::new());
+    let report = inspect_dir(dir, &mut damage, &mut |_| ControlFlow::Continue(()));
+    if !report.as_ref().is_ok_and(DirReport::is_sound)
+        && let Some(holder) = first_holder.or_else(holder)
+    {
+        let path = dir.to_owned();
+        return Err(LockError::Held { path, holder }.into());
+    }
+    Ok((report?, damage))
 }
 
 /// Like [`verify`], and passes every entry to `each`, ordered by shard, topic and position. `Break`
 /// stops early, and the report then covers only what was read.
 ///
 /// # Errors
-/// As [`verify`].
+/// As [`verify`], except that it does not check whether the directory is in use.
 pub fn dump(
     dir: &Path,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,

@@ -149,11 +149,11 @@ impl Store {
     pub(crate) fn disk_wait(&self) -> Option<(u64, u64)> {
         let since_ns = match self.admission.starved {
             _ if self.io.ops.is_poisoned() => return None,
-            true => self.admission.starved_ns,
+            true if !self.admission.disk_full => self.admission.starved_ns,
             // A full disk is reported as that, and not as a slow one.
-            false if self.allocator.is_full() => return None,
+            _ if self.allocator.is_full() => return None,
             // Accepted entries can wait for a segment too.
-            false => self.writer.awaits_segment_since()?,
+            _ => self.writer.awaits_segment_since()?,
         };
         Some((since_ns, self.writer.unsynced_bytes()))
     }

@@ -80,4 +80,4 @@ pub use host::{
     release_free_memory,
 };
 pub use per_thread::PerThread;
-pub use send::{SendLimit, check_writable, send};
+pub use send::{SendLimit, check_writable, has_lost_reader, send};

@@ -10,7 +10,7 @@
 
 use std::io::{self, IoSlice};
 use std::mem::{self, offset_of};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::AsRawFd;
 
 use mio::net::TcpStream;
 use socket2::SockRef;
@@ -114,14 +114,24 @@ pub fn send(stream: &TcpStream, slices: &[IoSlice<'_>], ends_batch: bool) -> io:
 /// # Errors
 /// `WouldBlock`, or the error of `poll`.
 pub fn check_writable(stream: &TcpStream) -> io::Result<()> {
+    match output_events(stream)? {
+        0 => Err(io::ErrorKind::WouldBlock.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether `output` is a pipe that its reader has closed.
+pub fn has_lost_reader(output: &impl AsRawFd) -> bool {
+    output_events(output).is_ok_and(|events| events & libc::POLLERR != 0)
+}
+
+fn output_events(output: &impl AsRawFd) -> io::Result<libc::c_short> {
     let mut request = libc::pollfd {
-        fd: stream.as_raw_fd(),
+        fd: output.as_raw_fd(),
         events: libc::POLLOUT,
         revents: 0,
     };
     // SAFETY: the pointer covers one pollfd that outlives the call.
-    match check(unsafe { libc::poll(&raw mut request, 1, 0) })? {
-        0 => Err(io::ErrorKind::WouldBlock.into()),
-        _ => Ok(()),
-    }
+    check(unsafe { libc::poll(&raw mut request, 1, 0) })?;
+    Ok(request.revents)
 }

@@ -100,6 +100,7 @@ impl Broker {
     ) -> Result<(), RestoreError> {
         self.cx.now = now;
         let by_key = cursors.iter().map(|it| ((it.topic, it.sub), it)).collect();
+        let mut differing = Vec::new();
         for (key, value) in records {
             match self.metadata.restore(key, value, &self.options)? {
                 Some(Restored::EngineRate(rate)) => self.set_engine_rate(rate),
@@ -112,11 +113,16 @@ impl Broker {
                         .create(&record.name, key, durability, &mut cx.log);
                     topic.restore(&record, &by_key, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
+                    let slot = topic.info().slot;
+                    let logged = cx.log.description(slot).map(<[u8]>::to_vec);
                     self.describe(&record.name);
+                    differing.extend(logged.filter(|it| self.cx.log.description(slot) != Some(it)));
                 }
                 None => {}
             }
         }
+        self.metadata
+            .warn_of_lost_subscriptions(&differing, &mut self.cx);
         self.metadata.finish_restore(cursors, &mut self.cx.log)
     }
 

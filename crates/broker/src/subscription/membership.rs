@@ -295,6 +295,8 @@ impl Subscription {
             for &port in self.ports() {
                 cx.effects.extend(cx.consumers[port].notify_end());
             }
+        } else {
+            self.warn_of_missing_chunks(cx);
         }
     }
 }

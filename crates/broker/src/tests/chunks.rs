@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
+use pelton_metrics::Warning;
 use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
 
 use super::world::{DeadLetterMode, World};
-use crate::{Chunk, ConsumerId, Event, Options, Settlement, SubscriptionKind, Why};
+use crate::{
+    Chunk, ConsumerId, Event, Options, Request, Settlement, SubscriptionKind, TopicOp, Why,
+};
 
 fn world(consumers: u32) -> (World, Vec<ConsumerId>) {
     let mut world = World::new();
@@ -263,6 +266,27 @@ fn a_dead_letter_waits_for_its_chunks_until_they_are_abandoned() {
     world.pass_until_ms(4_220_000);
     assert_eq!(confirm_letters(&mut world), [0]);
     assert_eq!(world.stats().backlog_messages, 0);
+}
+
+#[test]
+fn an_incomplete_message_at_the_end_of_a_terminated_topic_is_warned_of() {
+    for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Shared] {
+        for (stored, read_early) in [(2, 0), (2, 2), (3, 0), (3, 2)] {
+            let (mut world, _) = world(0);
+            world.config.kind = kind;
+            let consumer = world.attach(0);
+            (0..stored).for_each(|id| publish(&mut world, 7, id, 3));
+            world.flow(consumer, read_early);
+            assert_eq!(world.take_warnings(Warning::ChunksMissing), 0);
+            world
+                .ask(Request::Topic(world.topic, TopicOp::Terminate))
+                .unwrap();
+            for _ in 0..3 {
+                world.flow(consumer, 1);
+            }
+            assert_eq!(world.take_warnings(Warning::ChunksMissing) > 0, stored < 3);
+        }
+    }
 }
 
 #[test]

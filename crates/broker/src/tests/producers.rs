@@ -1,5 +1,6 @@
 //! Producer access modes and deduplication.
 
+use pelton_metrics::Warning;
 use pelton_storage::Durability;
 
 use super::disk::FakeDisk;
@@ -327,6 +328,19 @@ fn duplicate_is_receipted_once_the_original_is_durable() {
         outcomes[..],
         [Outcome::Stored(_), Outcome::Duplicate]
     ));
+}
+
+#[test]
+fn a_batch_that_is_dropped_with_new_messages_is_warned_of() {
+    let mut world = World::new();
+    world.policy(deduplicates());
+    for (first, warnings) in [(1, 0), (1, 0), (2, 1)] {
+        world.publish_with(|it| {
+            (it.messages, it.numbered) = (2, Some(Numbered::new(first, first + 1)))
+        });
+        assert_eq!(world.take_warnings(Warning::PartlyDuplicate), warnings);
+    }
+    assert_eq!(world.receipts.last().unwrap().outcome, Outcome::Duplicate);
 }
 
 #[test]

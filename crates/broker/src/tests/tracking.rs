@@ -1,5 +1,6 @@
 //! Many delayed and unacked entries with little memory to track them.
 
+use pelton_metrics::Warning;
 use pelton_storage::{Durability, Position};
 
 use super::disk::FakeDisk;
@@ -220,6 +221,18 @@ fn an_unacked_entry_keeps_its_record_but_not_its_page() {
         world.restart(Options::default()).stats().backlog_messages,
         3 * ENTRIES - 4
     );
+}
+
+#[test]
+fn a_partial_ack_of_an_unread_packed_batch_is_warned_of() {
+    let (world, _) = packed(SubscriptionKind::Shared, |_, it| it.messages = 3);
+    let mut world = world.restart(Options::default());
+    let consumer = world.attach(0);
+    for (entry, warnings) in [(1_500, 1), (0, 0)] {
+        world.send_from(consumer, Settlement::ack_part(at(entry), vec![0b110]));
+        assert_eq!(world.take_warnings(Warning::PartialAckIgnored), warnings);
+        world.flow(consumer, 3);
+    }
 }
 
 #[test]

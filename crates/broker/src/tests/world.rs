@@ -418,6 +418,14 @@ impl World {
         self.run_until_idle();
     }
 
+    /// Returns the count of a warning since the previous call.
+    pub(super) fn take_warnings(&mut self, kind: pelton_metrics::Warning) -> u64 {
+        self.run_until_idle();
+        let mut metrics = pelton_metrics::ShardMetrics::new();
+        self.broker.drain_metrics(&mut metrics);
+        metrics.counters.warnings(kind)
+    }
+
     pub(super) fn stats(&mut self) -> SubscriptionStats {
         let Ok(Reply::Stats(mut stats)) = self.ask(Request::Shard(ShardOp::Stats)) else {
             panic!("no stats")

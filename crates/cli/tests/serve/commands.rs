@@ -133,6 +133,24 @@ fn a_closed_pipe_leaves_messages_unacked() {
 }
 
 #[test]
+fn a_pipe_that_closes_after_acks_is_reported() {
+    let server = Server::start(&[]);
+    for (name, is_closed) in [("a", true), ("b", false)] {
+        ok(&server, &format!("produce {name} one two"));
+        let mut consumer = start(&server, &["consume", name, "-s", "s"]);
+        let mut output = BufReader::new(consumer.stdout.take().unwrap());
+        output.read_line(&mut String::new()).unwrap();
+        let _open = (!is_closed).then_some(output);
+        Command::new("kill")
+            .arg(consumer.id().to_string())
+            .status()
+            .unwrap();
+        let errors = String::from_utf8(consumer.wait_with_output().unwrap().stderr).unwrap();
+        assert_eq!(errors.contains("use --count"), is_closed, "{errors}");
+    }
+}
+
+#[test]
 fn json_copies_keys_properties_and_binary_payloads_between_partitioned_topics() {
     let server = Server::start(&["--shards", "2"]);
     ok(&server, "topics create a --partitions 3");

@@ -52,4 +52,5 @@ mod startup;
 mod stats;
 mod termination;
 mod topics;
+mod warnings;
 mod watchers;

@@ -132,6 +132,13 @@ impl Session {
             async move { Servers::connect(&connector).await },
         )
         .await?;
+        // NATS shows this setting only on its monitoring port and to its system account.
+        log!(
+            INFO,
+            "nats_sync_assumed",
+            "receipts survive a power cut only if every NATS server has `sync_interval: always`, which a \
+             node cannot check: look for \"sync_always\": true in each server's /jsz"
+        );
         for connection in [control, nats.clone()] {
             tokio::spawn(boxed(servers.clone().avoid_cut_off(connection)));
         }

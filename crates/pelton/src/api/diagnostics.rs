@@ -28,6 +28,8 @@
 //! | [`Warning::BacklogDiscarded`] | [`Topic::terminate`], then receive until the end |
 //! | [`Warning::RejectDiscarded`] | [`Policy::dead_letter`] |
 //! | [`Warning::StaleAck`] | [`Write::ack`] |
+//!
+//! The other kinds of [`Warning`] are rare, and their log lines give the remedy.
 
 // For the links in the documentation above.
 #[cfg(doc)]

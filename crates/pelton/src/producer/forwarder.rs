@@ -13,6 +13,7 @@ use super::attributes::EntryAttributes;
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::context::TopicContext;
 use crate::error::ProducerError;
+use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{Awaited, Outline, OutputId, ProducerId, ProducerState, payload_offset};
 
@@ -28,6 +29,7 @@ pub struct Forwarder {
     pub(crate) destination: Arc<Destination>,
     /// The index of this destination in the outbox that used it last. It may be out of date.
     pub(crate) index_hint: usize,
+    has_warned: bool,
 }
 
 impl Forwarder {
@@ -38,7 +40,29 @@ impl Forwarder {
         builder.begin_as(|producer| Forwarder {
             destination: Arc::new(Destination::new(producer)),
             index_hint: 0,
+            has_warned: false,
         })
+    }
+
+    /// Warns of the first message with options, which an output cannot have. Inlining removes the test
+    /// where the caller builds a plain message.
+    #[inline(always)]
+    pub(crate) fn check_options(&mut self, message: &Message<'_>) {
+        if message.has_extras() && !self.has_warned {
+            self.warn_of_options();
+        }
+    }
+
+    #[cold]
+    fn warn_of_options(&mut self) {
+        self.has_warned = true;
+        pelton_shard::log!(
+            WARN,
+            "option_ignored",
+            "a forward to topic {:?} ignores the message's id, sequence id, delivery time and deadline; \
+             use a sender for those, or exactly_once against duplicates",
+            self.topic()
+        );
     }
 
     /// Returns the topic's name.

@@ -190,6 +190,13 @@ fn an_entry_of_the_maximum_size_can_be_a_dead_letter() {
         let letter = dead.recv_message_timeout(LONG).unwrap().expect("a letter");
         assert!(letter.payload() == &bytes[..largest.unwrap()]);
         assert_eq!(letter.property("REAL_TOPIC").is_some(), has_room_for_origin);
+        let warnings = engine
+            .metrics()
+            .unwrap()
+            .merged()
+            .counters
+            .warnings(pelton::Warning::OriginDropped);
+        assert_eq!(warnings, u64::from(!has_room_for_origin));
     }
 }
 

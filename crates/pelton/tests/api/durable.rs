@@ -335,6 +335,21 @@ fn a_truncated_log_opens_only_with_accept_loss() {
 }
 
 #[test]
+fn a_directory_in_use_is_never_reported_as_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let segment = closed_with_backlog(dir);
+    let lock = pelton_sys::DirLock::take(&pelton_sys::AnchoredPath::open(dir).unwrap()).unwrap();
+    assert!(inspect::verify(dir).unwrap().is_sound());
+    // A running engine removes segments too.
+    std::fs::remove_file(segment).unwrap();
+    let error = inspect::verify(dir).unwrap_err().to_string();
+    assert!(error.contains("in use by process"), "{error}");
+    drop(lock);
+    assert!(!inspect::verify(dir).unwrap().is_sound());
+}
+
+#[test]
 fn segments_without_metadata_fail_to_open() {
     for is_removed in [true, false] {
         let directory = tempfile::tempdir().unwrap();

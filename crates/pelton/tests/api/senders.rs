@@ -398,6 +398,21 @@ fn a_flush_covers_other_threads_and_reports_a_failure_once() {
 }
 
 #[test]
+fn a_thread_learns_of_its_failure_although_another_has_flushed() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    topic
+        .update_policy(|it| it.message_ttl_seconds = 1)
+        .unwrap();
+    let sender = topic.sender().open().unwrap();
+    sender.send(Message::from("a").deliver_after(LONG)).unwrap();
+    let flush_twice = || [sender.flush(), sender.flush()];
+    let other = std::thread::scope(|scope| scope.spawn(flush_twice).join().unwrap());
+    assert_eq!(other, [Err(ReceiptError::DelayTooLong), Ok(())]);
+    assert_eq!(flush_twice(), other);
+}
+
+#[test]
 fn the_flushes_of_shared_and_partitioned_producers_time_out() {
     let mut f = Fixture::new(Durability::Synced);
     let parts = f

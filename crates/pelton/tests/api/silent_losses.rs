@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::{Delivery, KeyRange, Verdict, Warning};
+use pelton::{Delivery, Fault, InitialPosition, KeyRange, Message, Verdict, Warning};
 
 use crate::common::{LONG, small};
 use crate::fixture::Fixture;
@@ -202,4 +202,62 @@ fn an_exactly_once_stage_logs_a_less_durable_destination() {
     };
     assert_logged(&forward(Written), &[&["output_less_durable", r#""to""#]]);
     assert_logged(&forward(Synced), &[]);
+}
+
+#[test]
+fn the_ids_of_outputs_are_logged_once() {
+    let forward = |output: Message<'static>| {
+        logged(|| {
+            let mut f = Fixture::new(Synced);
+            let to = f.driver.run_until(f.engine.topic("to").begin()).unwrap();
+            let _outputs = f.driver.run_until(to.subscribe("s").begin()).unwrap();
+            let mut to = f.driver.run_until(to.begin_forwarder()).unwrap();
+            let handler = f.topic.subscribe("s").begin_handler(move |it| {
+                it.forward(&mut to, output).unwrap();
+                Verdict::Ack
+            });
+            let _guard = f.driver.run_until(handler).unwrap();
+            f.send("ab");
+            f.run_briefly();
+        })
+    };
+    let plain = Message::from("x").key(b"k");
+    assert_logged(&forward(plain.id(b"1")), &[&["option_ignored", r#""to""#]]);
+    assert_logged(&forward(plain), &[]);
+}
+
+#[test]
+fn an_attempt_on_a_full_disk_is_counted() {
+    let mut f = Fixture::new(Synced);
+    f.limit_attempts(3, 0);
+    let mut consumer = f.join(Shared, |it| it);
+    f.send("ab");
+    f.next(&mut consumer).unwrap().nack_after(LONG);
+    assert_eq!(f.warnings(Warning::AttemptsNotStored), 0);
+    f.driver.run_for(SECOND);
+    f.world.fault(Fault::Full);
+    while (f.producer.send([0; 4_000])).is_ok_and(|it| f.driver.run_until(it).is_ok()) {}
+    f.next(&mut consumer).unwrap().nack_after(LONG);
+    assert_eq!(f.warnings(Warning::AttemptsNotStored), 1);
+}
+
+#[test]
+fn a_subscription_that_old_metadata_lacks_is_counted() {
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = dir.path().join("meta.redb");
+    let create = |name| {
+        let engine = small(dir.path()).open().unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        topic
+            .create_subscription(name, InitialPosition::Earliest)
+            .unwrap();
+        topic.sender().open().unwrap().store("x").unwrap();
+        let counters = engine.metrics().unwrap().merged().counters;
+        counters.warnings(Warning::SubscriptionLost)
+    };
+    create("first");
+    let old = std::fs::read(&metadata).unwrap();
+    assert_eq!(create("second"), 0);
+    std::fs::write(&metadata, old).unwrap();
+    assert_eq!([create("third"), create("fourth")], [1, 0]);
 }

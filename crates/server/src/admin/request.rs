@@ -10,8 +10,26 @@ use percent_encoding::percent_decode_str;
 
 use super::path::Dialect;
 use super::response::{HttpError, Result};
+use crate::catalog::PolicyField;
 
-/// The parts of a request that handlers read. As in Pulsar, unknown parameters are ignored.
+/// The parameters that some route reads, other than the names of policies.
+const PARAMETERS: &str = "applied backlogQuotaMap backlogQuotaType bundle checkAllowAutoCreation count \
+    deleteSchema detail excludeConsumers excludePublishers exposeConsumerLevelMetricsInPrometheus \
+    exposeTopicLevelMetricsInPrometheus force getEarliestTimeInBacklog initialPosition isGlobal key limit \
+    listenerName messagePosition mode node peltonRedirected perPartition replicated search splitCounts \
+    subscription topic";
+
+/// Parameters that Pulsar's clients send in ordinary use, and that make no difference here.
+const HINTS: &str = "authoritative createLocalTopicOnly getPreciseBacklog \
+    getTotalNonContiguousDeletedMessagesRange includeSystemTopic metadata metadataAutoCreationEnabled \
+    subscriptionBacklogSize updateLocal updateLocalTopicOnly";
+
+fn is_known(parameter: &str) -> bool {
+    let mut listed = PARAMETERS.split(' ').chain(HINTS.split(' '));
+    listed.any(|it| it == parameter) || PolicyField::find(parameter).is_some()
+}
+
+/// The parts of a request that handlers read.
 pub(super) struct Request {
     uri: Uri,
     body: Bytes,
@@ -57,6 +75,22 @@ impl Request {
         &self.body
     }
 
+    /// Logs the first parameter that asks for something and that no route reads. As in Pulsar, it is no error.
+    pub(super) fn warn_of_unknown_parameter(&self) {
+        let mut pairs = self
+            .raw_query()
+            .split('&')
+            .filter_map(|it| it.split_once('='));
+        if let Some((name, _)) = pairs.find(|it| !matches!(it.1, "" | "false") && !is_known(it.0)) {
+            let path = self.uri.path();
+            pelton_shard::log!(
+                WARN,
+                "option_ignored",
+                "{path} ignores the unknown parameter {name:?}"
+            );
+        }
+    }
+
     /// Returns the decoded value of a query parameter. Fails if it is repeated with another value.
     pub(super) fn query(&self, key: &str) -> Result<Option<Cow<'_, str>>> {
         self.query_with(key, decode)
@@ -72,6 +106,7 @@ impl Request {
         key: &str,
         decode: impl Fn(&'a str) -> T,
     ) -> Result<Option<T>> {
+        debug_assert!(is_known(key), "{key} is missing from PARAMETERS");
         let pairs = self.raw_query().split('&');
         let mut values = pairs
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))

@@ -227,6 +227,7 @@ impl<'a> Route<'a> {
                 .check_namespace(namespace.validated()?)
                 .await??;
         }
+        cx.request().warn_of_unknown_parameter();
         let (_, handler) = self.handlers.swap_remove(index);
         handler(cx).await
     }

@@ -68,6 +68,34 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
             "refuses new keys, because the compacted views of its shard are full; delete keys, or raise \
              memory_backlog_bytes"
         }
+        Warning::DelayBeyondTtl => {
+            "accepts messages whose delay is longer than its TTL, so they expire before they are due; raise \
+             messageTTL, or shorten the delay"
+        }
+        Warning::PartlyDuplicate => {
+            "has dropped a batch with new messages, because it starts with a duplicate; continue after the \
+             producer's last sequence id, or resend without batching"
+        }
+        Warning::OriginDropped => {
+            "has stored a dead letter without the properties of its origin, because they do not fit; raise \
+             memory_backlog_bytes, or send smaller messages"
+        }
+        Warning::AttemptsNotStored => {
+            "cannot store attempts, so a restart can forget them and their delays; free disk space, or finish \
+             the cluster's upgrade"
+        }
+        Warning::PartialAckIgnored => {
+            "has ignored the ack of a part of a batch that it has not read since the start, and delivers the \
+             whole batch again; ask for ack receipts to avoid that"
+        }
+        Warning::ChunksMissing => {
+            "cannot reach the end of the terminated topic, because only incomplete chunked messages are left; \
+             clear its backlog"
+        }
+        Warning::SubscriptionLost => {
+            "is gone with its backlog, because meta.redb is older than the log; restore the whole directory \
+             from one backup"
+        }
         other => other.name(),
     };
     SITES[warned.kind as usize].log(Some(shard), format_args!("{subject} {problem}"));

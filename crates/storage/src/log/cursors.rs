@@ -27,6 +27,12 @@ impl Log {
         }
     }
 
+    /// Returns whether the log has a disk, and has neither failed nor begun to close.
+    #[must_use]
+    pub fn is_writable(&self) -> bool {
+        self.store.as_ref().is_some_and(|it| it.is_writable())
+    }
+
     /// Returns whether an [`AckDelta::Attempts`] may be recorded now.
     pub fn can_record_attempts(&mut self) -> bool {
         self.can_record() && self.writes_format_5()

@@ -198,6 +198,12 @@ impl Log {
         }
     }
 
+    /// Returns the text of the last [`Self::describe`], which can be from an earlier run.
+    #[must_use]
+    pub fn description(&self, slot: TopicSlot) -> Option<&[u8]> {
+        self.topics.description(slot).map(|it| it.text())
+    }
+
     /// Appends to the text of [`Self::describe`], and records only the new bytes.
     pub fn extend_description(&mut self, slot: TopicSlot, more: &[u8]) {
         let key = self.topics.key(slot);

@@ -60,6 +60,6 @@ impl Log {
 
     /// The last pages of a full disk are for the acks that free it.
     pub(super) fn can_record(&self) -> bool {
-        self.store.as_ref().is_some_and(|it| it.is_writable()) && self.stats().disk_full == 0
+        self.is_writable() && self.stats().disk_full == 0
     }
 }

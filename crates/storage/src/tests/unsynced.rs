@@ -97,3 +97,18 @@ fn a_lone_entry_that_waits_for_a_segment_is_a_wait_for_the_disk() {
     world.run_until_idle();
     assert_eq!(world.log.disk_wait(), None);
 }
+
+#[test]
+fn entries_that_wait_for_a_full_disk_are_no_wait_for_a_slow_one() {
+    let mut world = World::new(small());
+    let slot = world.topic(1);
+    world.publish(slot, b"first");
+    world.disk.files_max = Some(0);
+    while world.log.stats().disk_full == 0 {
+        while world.append(slot, &[7; 3_000]).is_ok() {}
+        world.run_until_idle();
+    }
+    assert!(world.log.ready_end(slot) < world.log.end(slot));
+    assert_eq!(world.append(slot, b"next"), Err(Refused::DiskFull));
+    assert_eq!(world.log.disk_wait(), None);
+}

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pelton_metrics::Counter;
+use pelton_metrics::{Counter, Warning};
 use pelton_storage::{Log, Position, TopicSlot};
 
 use super::window::State;
@@ -200,6 +200,7 @@ impl Subscription {
         if messages.is_none() && unacked.iter().any(|&word| word != 0) {
             // The batch is unread and its size is on disk. It is delivered whole, as it would be if
             // the ack had come a moment later. A request with a receipt waits for the size.
+            cx.warn(Warning::PartialAckIgnored, 1, self.info.names());
             return cx.metrics.count(Counter::AcksOfNoEntry);
         }
         let full = || AckSet::full(messages.unwrap_or(0));

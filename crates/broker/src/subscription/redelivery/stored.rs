@@ -1,5 +1,6 @@
 //! Writes attempts to the log, and applies them after a restart.
 
+use pelton_metrics::Warning;
 use pelton_storage::{CursorState, Running};
 
 use crate::api::Chunk;
@@ -15,8 +16,14 @@ impl Subscription {
         if self.info.is_stored()
             && !self.is_seeking()
             && let Some(attempts) = self.redeliveries.attempts_to_store(ordinal, has_policy)
-            && cx.log.can_record_attempts()
         {
+            if !cx.log.can_record_attempts() {
+                // A log that has failed or is closing stores no acks either, and reports that itself.
+                if cx.log.is_writable() {
+                    cx.warn(Warning::AttemptsNotStored, 1, self.info.names());
+                }
+                return;
+            }
             self.cursor.write_attempts(
                 ordinal,
                 &attempts,

@@ -45,6 +45,8 @@ pub(in crate::topic) enum Duplicates {
     None,
     /// With the ids above all stored ones, if it has any.
     Some(Option<Numbered>),
+    /// Only the first ones, but its producer has the whole entry count as a duplicate then.
+    Leading,
     All,
 }
 
@@ -67,6 +69,7 @@ impl Topic {
         let old = Numbered::new(ids.first, ids.highest().min(highest));
         let new = (ids.highest() > highest).then(|| Numbered::new(highest + 1, ids.highest()));
         match ids.overlap {
+            Overlap::Duplicate if new.is_some() => Duplicates::Leading,
             Overlap::Duplicate => Duplicates::All,
             _ if refused.contains(key, old) => Duplicates::None,
             Overlap::Refuse if new.is_none() && !refused.overlaps(key, old) => Duplicates::All,

@@ -1,5 +1,6 @@
 //! Appends dead letters, and those that are returned to their source.
 
+use pelton_metrics::Warning;
 use pelton_storage::{NewEntry, Refused, SubKey, Ticket};
 
 use super::appends::Added;
@@ -86,6 +87,13 @@ impl Topics {
             }
         };
         let (topic, entry, has_id) = (&mut self[id], &entry, false);
+        if entry.properties.len() < letter.properties.len() {
+            cx.warn(
+                Warning::OriginDropped,
+                entry.messages.into(),
+                (&topic.info.name, None),
+            );
+        }
         topic.on_added(appended.ordinal, Added::Entry { entry, has_id }, subs, cx);
         if let Some(turns) = &mut topic.gate.turns {
             turns.on_letter(true, end);

@@ -12,7 +12,7 @@
 //! was stored, was a duplicate or was refused. Or it is *held*: it stays in the ring, and the shard
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
-use pelton_metrics::ShardCounter;
+use pelton_metrics::{ShardCounter, Warning};
 use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
@@ -291,6 +291,14 @@ impl Producers {
             topic.leave_line(&mut self.by_port[id]);
             if may_share {
                 topic.consider_opening_tail(&new, subs, cx);
+            } else if entry.deliver_at_ms > cx.now.wall_ms
+                && topic.expires_within(entry.deliver_at_ms - cx.now.wall_ms)
+            {
+                cx.warn(
+                    Warning::DelayBeyondTtl,
+                    entry.messages.into(),
+                    (&topic.info.name, None),
+                );
             }
         }
         if let Some(numbered) = numbered {
@@ -493,6 +501,10 @@ impl Topic {
         match numbered.map(|it| self.duplicates(producer.scope(), it, &cx.log)) {
             None | Some(Duplicates::None) => {}
             Some(Duplicates::All) => return Err(Rejection::Duplicate(Outcome::Duplicate)),
+            Some(Duplicates::Leading) => {
+                cx.warn(Warning::PartlyDuplicate, 1, (&self.info.name, None));
+                return Err(Rejection::Duplicate(Outcome::Duplicate));
+            }
             Some(Duplicates::Some(new)) => {
                 if let Some(new) = new {
                     self.gate.refused.insert(producer.scope().key(), new);
@@ -536,17 +548,22 @@ impl Topic {
     ///
     /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
     /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
-    /// clients are accepted here too.
+    /// clients are accepted here too, with a warning.
     fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
+        let max_ms = self.policy.delayed_delivery_max_delay_in_millis;
+        (max_ms == 0 || delay_ms <= max_ms)
+            && (encoding == Encoding::Pulsar || !self.expires_within(delay_ms))
+    }
+
+    /// Returns whether the TTL would remove a new entry that is to be delivered after `delay_ms`.
+    fn expires_within(&self, delay_ms: u64) -> bool {
         /// The time that the TTL must leave for delivery. An entry that is due in its last millisecond
         /// usually expires before the shard's timer has fired.
         const DELIVERY_MS: u64 = 100;
         let policy = &self.policy;
-        let max_ms = policy.delayed_delivery_max_delay_in_millis;
         let ttl_ms = policy.message_ttl_seconds.saturating_mul(1_000);
-        let expires_first = policy.delayed_delivery_enabled
-            && (1..delay_ms.saturating_add(DELIVERY_MS)).contains(&ttl_ms);
-        (max_ms == 0 || delay_ms <= max_ms) && (encoding == Encoding::Pulsar || !expires_first)
+        policy.delayed_delivery_enabled
+            && (1..delay_ms.saturating_add(DELIVERY_MS)).contains(&ttl_ms)
     }
 
     fn dedup_sequences(&self, entry: &Publish<'_>) -> Option<Numbered> {

@@ -10,7 +10,7 @@ use pelton_codec::native::Frame;
 use pelton_codec::{Decoder, Stored};
 use pelton_load::text::printable;
 use pelton_shard::broker::storage::EntryMeta;
-use pelton_shard::nanos;
+use pelton_shard::{has_lost_reader, nanos};
 use pelton_wire::commands::{InitialPosition, Message, SubType};
 use pelton_wire::{Entry, MessageId, Values};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -50,18 +50,19 @@ struct Printer {
 pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
     let mut client = args.server.connect()?;
     let window = args.count.map_or(WINDOW, |count| count.min(WINDOW)) as u32;
+    let count = args.count.unwrap_or(u64::MAX);
     let mut printer = Printer {
         partitions: subscribe(&mut client, args, window)?,
         as_json: args.json,
         is_terminal: io::stdout().is_terminal(),
-        left: args.count.unwrap_or(u64::MAX),
+        left: count,
         output: Vec::new(),
         has_failures: false,
     };
     let stop = stop_flag(&[SIGINT, SIGTERM, SIGHUP])?;
     let clock = Clock::new();
     let mut active_ns = clock.now_ns();
-    let mut is_idle = false;
+    let (mut is_idle, mut acked) = (false, 0);
     while printer.left > 0 && !is_idle && !stop.load(Ordering::Relaxed) {
         let mut is_active = false;
         client.poll(POLL_TIMEOUT, |event| {
@@ -90,6 +91,7 @@ pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
         }
         check_stdout(written)?;
         printer.ack_and_grant(&mut client);
+        acked = count - printer.left;
         match is_active {
             true => active_ns = clock.now_ns(),
             false => {
@@ -98,6 +100,13 @@ pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
                     .is_some_and(|idle| clock.now_ns() - active_ns >= nanos(idle))
             }
         }
+    }
+    if args.subscription.is_some() && (1..count).contains(&acked) && has_lost_reader(&io::stdout())
+    {
+        warn(&format!(
+            "the pipe was closed early, so its reader may have missed messages that are acked ({acked} in all); \
+             use --count to take only some"
+        ));
     }
     for index in 0..printer.partitions.len() {
         client.close(ConsumerId(index))?;

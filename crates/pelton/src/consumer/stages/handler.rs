@@ -42,7 +42,8 @@ pub struct HandlerDelivery<'a> {
 impl HandlerDelivery<'_> {
     /// Publishes a message to another topic, provided that the handler returns [`Verdict::Ack`].
     ///
-    /// The key, payload, properties and event time are forwarded; delivery options are ignored.
+    /// The key, payload, properties and event time are forwarded. Ids and delivery options are ignored,
+    /// with the warning `option_ignored`.
     ///
     /// The current entry is acknowledged after everything forwarded is stored. While a destination
     /// takes nothing, the handler is not called, and [`Engine::explain`](crate::Engine::explain) says
@@ -54,6 +55,7 @@ impl HandlerDelivery<'_> {
     /// outputs or 1 GiB of them. A retry fails too, so return [`Verdict::Reject`].
     #[inline]
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
+        to.check_options(&message);
         self.outbox().stage_message(to, &message)
     }
 

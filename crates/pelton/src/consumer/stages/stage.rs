@@ -218,11 +218,14 @@ pub struct StageDelivery<'a> {
 impl StageDelivery<'_> {
     /// Publishes a message to another topic, provided that this entry is then acknowledged.
     ///
-    /// The key, payload, properties and event time are forwarded; delivery options are ignored.
+    /// The key, payload, properties and event time are forwarded. Ids and delivery options are ignored,
+    /// with the warning `option_ignored`.
     ///
     /// # Errors
     /// Same as [`HandlerDelivery::forward`](crate::HandlerDelivery::forward).
+    #[inline]
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
+        to.check_options(&message);
         self.stage.borrow_mut().outbox.stage_message(to, &message)
     }
 

@@ -17,9 +17,10 @@ impl Sender {
     /// Blocks until every send that has returned so far, on any thread or clone, has its outcome.
     ///
     /// # Errors
-    /// Returns one of the failures since the previous flush by any thread. To learn what has become of a
-    /// particular message, use [`Sender::store`] or its receipt. On a thread that runs a shard, returns
-    /// `WouldBlock` instead of waiting.
+    /// Returns a failure of this thread's sends since its previous flush, or one of another thread that no
+    /// flush has covered. Tasks share threads, so a task that needs to know of its own messages should use
+    /// [`Sender::store_async`] or their receipts. On a thread that runs a shard, returns `WouldBlock` instead
+    /// of waiting.
     pub fn flush(&self) -> Result<(), ReceiptError> {
         self.flush_timeout(Duration::MAX).map(drop)
     }
@@ -55,8 +56,11 @@ impl Sender {
     /// Notes what has been sent, and returns a function that polls for its outcome.
     fn begin_flush(&self) -> impl FnMut(Option<&Waker>) -> Option<Result<(), ReceiptError>> {
         let (mut queues, mut complete, mut ticket) = (Vec::new(), 0, Ticket::default());
-        for partition in &self.0.partitions {
-            queues.extend(partition.outcomes.load().iter().filter_map(Unflushed::of));
+        for (index, partition) in self.0.partitions.iter().enumerate() {
+            for outcomes in partition.outcomes.load().iter() {
+                let is_own = self.with_local(|it| Ok(it.queues[index].records_to(outcomes)));
+                queues.extend(Unflushed::of(outcomes, is_own.unwrap_or(false)));
+            }
         }
         move |waker| {
             let waker = waker.map(|it| {

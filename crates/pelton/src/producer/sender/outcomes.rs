@@ -16,6 +16,9 @@ pub(super) struct Outcomes {
     queued: AtomicU64,
     /// The entries below this number were covered by a flush.
     flushed: AtomicU64,
+    /// The same, for flushes on the queue's own thread. That thread must learn of a failure even if another
+    /// has, or it would take its messages for stored.
+    flushed_by_owner: AtomicU64,
     pages: ArcSwap<Pages>,
 }
 
@@ -46,6 +49,7 @@ impl Recorder {
             signal: Arc::clone(signal),
             queued: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
+            flushed_by_owner: AtomicU64::new(0),
             pages: ArcSwap::default(),
         });
         Recorder {
@@ -96,16 +100,21 @@ pub(super) struct Unflushed {
     outcomes: Arc<Outcomes>,
     start: u64,
     end: u64,
+    is_own: bool,
 }
 
 impl Unflushed {
-    pub(super) fn of(outcomes: &Arc<Outcomes>) -> Option<Unflushed> {
-        let start = outcomes.flushed.load(Ordering::Acquire);
+    pub(super) fn of(outcomes: &Arc<Outcomes>, is_own: bool) -> Option<Unflushed> {
+        let start = match is_own {
+            true => outcomes.flushed_by_owner.load(Ordering::Acquire),
+            false => outcomes.flushed.load(Ordering::Acquire),
+        };
         let end = outcomes.queued.load(Ordering::Acquire);
         (start < end).then(|| Unflushed {
             outcomes: Arc::clone(outcomes),
             start,
             end,
+            is_own,
         })
     }
 
@@ -119,6 +128,9 @@ impl Unflushed {
     /// Marks the entries as flushed, and returns one of their failures.
     pub(super) fn finish(self) -> Option<ReceiptError> {
         self.outcomes.flushed.fetch_max(self.end, Ordering::AcqRel);
+        if self.is_own {
+            (self.outcomes.flushed_by_owner).fetch_max(self.end, Ordering::AcqRel);
+        }
         let pages = self.outcomes.pages.load();
         // A failure beyond the end counts too on this page, because it may have replaced one of ours.
         let earlier = pages.failed.iter().map(|it| (it, u64::MAX));

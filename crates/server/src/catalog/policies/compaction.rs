@@ -24,9 +24,8 @@ pub(in crate::catalog) fn normalize(value: Value) -> Result<Value, String> {
 }
 
 /// Warns if a threshold is turned off. The views that jobs have run on stay, and keep every new message.
-pub(super) fn check_change(scope: &str, old: Option<&Value>, new: Option<&Value>) {
-    let is_on = |it: Option<&Value>| it.and_then(Value::as_u64).is_some_and(|bytes| bytes > 0);
-    if is_on(old) && !is_on(new) {
+pub(super) fn check_change(scope: &str, old_bytes: u64, new_bytes: u64) {
+    if old_bytes > 0 && new_bytes == 0 {
         log!(
             WARN,
             "view_not_compacted",

@@ -35,7 +35,7 @@ pub(super) const MAX_SUBSCRIPTIONS_POLICY: &str = "maxSubscriptionsPerTopic";
 pub(in crate::catalog) const MAX_TOPICS_POLICY: &str = "maxTopicsPerNamespace";
 
 /// The one entry that sets two fields of [`Settings`], and their JSON names.
-const DELAYED_DELIVERY: &str = "delayedDelivery";
+pub(super) const DELAYED_DELIVERY: &str = "delayedDelivery";
 const DELAYED_DELIVERY_FIELDS: [&str; 2] =
     ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
 

@@ -10,6 +10,7 @@
 pub(super) mod auto_creation;
 mod compaction;
 pub(super) mod fields;
+mod ignored;
 pub(super) mod inactivity;
 mod limits;
 pub(super) mod persistence;
@@ -71,6 +72,7 @@ impl InitialPolicies {
             _ => field.normalize(value, namespace)?,
         };
         if !value.is_null() {
+            ignored::warn_of(namespace, field.name(), &value);
             self.0.insert(field.name().to_owned(), Some(value));
         }
         Ok(())
@@ -179,13 +181,22 @@ impl Policies {
     }
 
     pub(super) fn any_compaction_threshold(&self) -> bool {
-        let is_set = |values: &Values| matches!(values.get(THRESHOLD_POLICY), Some(Some(_)));
+        let is_set = |values: &Values| matches!(values.get(THRESHOLD_POLICY), Some(Some(bytes)) if *bytes != 0);
         self.scopes.values().any(is_set)
     }
 
     pub(super) fn compaction_threshold(&self, topic: &TopicPath) -> Option<u64> {
         let bytes = self.of_topic(topic, THRESHOLD_POLICY);
         bytes.filter(|&bytes| bytes > 0 && topic.persistent)
+    }
+
+    /// Returns the compaction threshold that a scope sets or inherits, or 0.
+    fn effective_threshold(&self, scope: &str) -> u64 {
+        let bytes = match TopicPath::parse(scope) {
+            Ok(topic) if scope.contains("://") => self.compaction_threshold(&topic),
+            _ => self.nearest(&[scope], THRESHOLD_POLICY),
+        };
+        bytes.unwrap_or(0)
     }
 
     fn nearest<T: DeserializeOwned>(&self, scopes: &[&str], name: &str) -> Option<T> {
@@ -269,6 +280,9 @@ impl Policies {
         let namespace = topic.as_ref().map_or(scope, TopicPath::namespace);
         let value = value.map(|value| field.normalize(value, namespace));
         let value = value.transpose()?.filter(|value| !value.is_null());
+        if let Some(value) = &value {
+            ignored::warn_of(scope, field.name(), value);
+        }
         self.put(store, scope, field.name(), value)
     }
 
@@ -280,6 +294,7 @@ impl Policies {
         only: Option<QuotaType>,
         new: Quotas,
     ) -> Result<(), Refusal> {
+        ignored::warn_of(scope, QUOTA_POLICY, &json!(new));
         let quotas = self
             .quotas(&[scope])?
             .unwrap_or_default()
@@ -321,11 +336,10 @@ impl Policies {
         {
             values.remove(OLD_STRATEGY_POLICY);
         }
-        let old = values.insert(name.to_owned(), value.clone()).flatten();
+        values.insert(name.to_owned(), value);
+        let old_threshold = self.effective_threshold(scope);
         self.store_scope(store, scope, values)?;
-        if name == THRESHOLD_POLICY {
-            compaction::check_change(scope, old.as_ref(), value.as_ref());
-        }
+        compaction::check_change(scope, old_threshold, self.effective_threshold(scope));
         self.pending
             .entry(scope.to_owned())
             .or_default()

@@ -64,6 +64,18 @@ pub(super) fn validate(ack: &Ack<'_>, kind: SubscriptionKind) -> Result<bool, Re
     }
 }
 
+/// Logs an ack that [`validate`] has found to have no effect.
+#[cold]
+pub(super) fn log_ignored(Subscription { topic, name, .. }: &Subscription) {
+    log!(
+        WARN,
+        "option_ignored",
+        "subscription {name:?} of {:?} ignores cumulative acks, because it is Shared or Key_Shared; ack \
+         each message",
+        topic.name()
+    );
+}
+
 /// Logs an ack by which a client gives up a message that it cannot read.
 #[cold]
 pub(super) fn log_discarded(ack: &Ack<'_>, cause: ValidationError, subscription: &Subscription) {

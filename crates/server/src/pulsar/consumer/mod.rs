@@ -49,8 +49,8 @@ const CONSUMERS_MAX: usize = 10_000;
 /// Dispatch to a consumer pauses while its ring holds this many runs.
 const RING_RUNS: usize = 64;
 
-/// The shortest time between two warnings about a connection's ignored FLOW commands.
-const FLOW_WARNING_NS: u64 = 60_000_000_000;
+/// The shortest time between two warnings about a connection's ignored commands of one type.
+const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
 
 /// The consumers of a connection.
 ///
@@ -65,6 +65,7 @@ pub(crate) struct Consumers {
     unconfirmed_acks: usize,
     is_lane_full: bool,
     next_flow_warning_ns: u64,
+    next_ack_warning_ns: u64,
 }
 
 struct Attaching {
@@ -115,6 +116,7 @@ impl Consumers {
             unconfirmed_acks: 0,
             is_lane_full: false,
             next_flow_warning_ns: 0,
+            next_ack_warning_ns: 0,
         }
     }
 
@@ -182,7 +184,7 @@ impl Consumers {
             None => count(&cx.shared.counters.flow_without_consumer),
         }
         if cx.now.mono_ns >= self.next_flow_warning_ns {
-            self.next_flow_warning_ns = cx.now.mono_ns + FLOW_WARNING_NS;
+            self.next_flow_warning_ns = cx.now.mono_ns + WARNING_INTERVAL_NS;
             log!(
                 WARN,
                 "flow_ignored",
@@ -208,6 +210,10 @@ impl Consumers {
                 return Err(not_found());
             }
             if !acks::validate(ack, consumer.subscription().kind)? {
+                if cx.now.mono_ns >= self.next_ack_warning_ns {
+                    self.next_ack_warning_ns = cx.now.mono_ns + WARNING_INTERVAL_NS;
+                    acks::log_ignored(consumer.subscription());
+                }
                 return Ok(false);
             }
             if let Some(cause) = ack.validation_error {

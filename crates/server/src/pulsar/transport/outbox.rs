@@ -110,7 +110,7 @@ impl Outbox {
     ) -> Result<(), DecodeError> {
         let stored = Stored::at(block, slot);
         let (body, bytes_max) = (stored.body, self.content_bytes_max.unwrap_or(usize::MAX));
-        let content = to_pulsar_within(stored, bytes_max, &mut self.converted)?;
+        let content = to_pulsar_within(stored, bytes_max, &mut self.converted, warn_of_origin)?;
         let converted = (content == Content::Converted).then(|| mem::take(&mut self.converted));
         let content = converted.as_deref().unwrap_or(body);
         self.head.clear();
@@ -248,6 +248,16 @@ impl<'a> Slices<'a> {
         }
         self.skip = self.skip.saturating_sub(bytes.len());
     }
+}
+
+fn warn_of_origin(letter: Stored<'_>) {
+    pelton_shard::log!(
+        WARN,
+        "origin_dropped",
+        "dead letter {} is sent without the properties of its origin, because the client's frame cannot \
+         hold them; raise --max-message-bytes",
+        letter.meta.position
+    );
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pelton_metrics::Counter;
+use pelton_metrics::{Counter, Warning};
 use pelton_storage::Log;
 
 use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
@@ -196,6 +196,11 @@ impl Subscription {
         port: Port,
         cx: &mut Ctx,
     ) -> Option<OfferOutcome> {
+        if !chunk.is_last() {
+            // If the rest of the message is missing, no ack follows. The check for the end of a
+            // terminated topic, which reports that, runs when acks are recorded.
+            self.wakeup.queue_acks(self.info.id, &mut cx.scheduler);
+        }
         // An unreadable entry may be an earlier chunk of the same message.
         if chunk.id > 0 && self.reads.unreadable().range(..ordinal).next().is_some() {
             return Some(self.wait_for_retry(&cx.log, ordinal, cx.now.mono_ns));
@@ -219,6 +224,25 @@ impl Subscription {
         let owner = holder.filter(|_| self.members.kind() == SubscriptionKind::Shared)?;
         (owner != port || self.chunks.follows_parked(ordinal, owner))
             .then_some(OfferOutcome::ChunkOf(owner))
+    }
+
+    /// Warns if all that is left of a terminated topic are messages that lack their last chunk.
+    pub(in crate::subscription) fn warn_of_missing_chunks(&self, cx: &mut Ctx) {
+        let (chunks, end) = (
+            self.chunks.messages.unfinished_entries() as usize,
+            cx.log.end(self.slot()),
+        );
+        if chunks > 0
+            && self
+                .cursor
+                .window()
+                .unacked(end)
+                .flatten()
+                .nth(chunks)
+                .is_none()
+        {
+            cx.warn(Warning::ChunksMissing, 1, self.info.names());
+        }
     }
 
     /// Returns whether a chunk's owner can have it now, and parks the chunk if not.

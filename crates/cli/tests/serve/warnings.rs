@@ -1,0 +1,105 @@
+//! What the server accepts as Pulsar does, and warns of.
+//!
+//! Each test first does what must not be warned of, so that a needless line would come first.
+
+use pelton_testkit::{Server, send_frame_with};
+use pelton_wire::MessageMetadata;
+use pelton_wire::commands::{AckType, SubType};
+use serde_json::json;
+
+use crate::failure_reports::metric;
+
+const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
+const TOPICS: &str = "/admin/v2/persistent/public/default";
+
+#[track_caller]
+fn assert_next(server: &Server, event: &str, text: &str) {
+    let line = server.expect_log(&[event]);
+    assert!(line.contains(text), "{line}");
+}
+
+#[test]
+fn ignored_acks_parameters_and_parts_of_policies_are_logged() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 1);
+    let set = |tick: u32, rate: f64, seconds: u32| {
+        let post = |route, body: serde_json::Value| {
+            server.post(&format!("{NAMESPACE}/{route}"), &body.to_string())
+        };
+        post(
+            "delayedDelivery",
+            json!({ "active": true, "tickTime": tick }),
+        );
+        post(
+            "persistence",
+            json!({
+                "bookkeeperEnsemble": 1, "bookkeeperWriteQuorum": 1, "bookkeeperAckQuorum": 1,
+                "managedLedgerMaxMarkDeleteRate": rate,
+            }),
+        );
+        post(
+            "backlogQuota",
+            json!({ "limitSize": 9_000, "limitTime": 600 }),
+        );
+        post(
+            "backlogQuota?backlogQuotaType=destination_storage",
+            json!({ "limitSize": 9_000, "limitTime": seconds }),
+        );
+    };
+    set(1_000, 0.0, 0);
+    server.get(&format!(
+        "{TOPICS}/t/subscriptions?authoritative=true&newer=false"
+    ));
+
+    client.flow(2, 1);
+    let id = client.receive_id();
+    for _logged_once in 0..2 {
+        assert_eq!(client.try_ack(2, AckType::Cumulative, &[id]), None);
+    }
+    server.get(&format!("{TOPICS}/t/subscriptions?froce=true"));
+    set(5_000, 2.0, 60);
+    for text in [
+        "cumulative",
+        "froce",
+        "tickTime",
+        "MarkDeleteRate",
+        "limitTime",
+    ] {
+        assert_next(&server, "option_ignored", text);
+    }
+}
+
+#[test]
+fn a_threshold_is_logged_as_off_only_if_none_is_inherited() {
+    let server = Server::start(&[]);
+    let [kept, off] = ["kept", "off"].map(|name| {
+        server.update("PUT", &format!("{TOPICS}/{name}"), "");
+        format!("{TOPICS}/{name}/compactionThreshold")
+    });
+    let inherited = format!("{NAMESPACE}/compactionThreshold");
+    server.post(&inherited, "1000");
+    server.post(&kept, "2000");
+    server.update("DELETE", &kept, "");
+    server.post(&off, "0");
+    assert_next(&server, "view_not_compacted", "default/off");
+    server.update("DELETE", &inherited, "");
+    assert_next(&server, "view_not_compacted", "\"public/default");
+}
+
+#[test]
+fn a_delay_beyond_the_ttl_is_accepted_and_logged() {
+    let server = Server::start(&["--shards", "1"]);
+    let mut client = server.backlog(SubType::Shared, 0);
+    server.post(&format!("{TOPICS}/t/messageTTL"), "3600");
+    for minutes in [30, 90] {
+        let metadata = MessageMetadata {
+            deliver_at_time: Some(pelton::Clock::new().wall_ms().cast_signed() + minutes * 60_000),
+            ..MessageMetadata::default()
+        };
+        client.write(&send_frame_with(1, metadata, b"x"));
+        client.receipt(0);
+    }
+    assert_next(&server, "delay_beyond_ttl", "default/t");
+    let series = r#"pelton_warnings_total{shard="0",kind="delay_beyond_ttl"}"#;
+    assert_eq!(metric(&server, series), 1);
+}

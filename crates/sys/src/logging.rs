@@ -20,6 +20,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
+use crate::clock::Clock;
 use crate::cpu::affinity::CpuSet;
 use crate::cpu::process::confine;
 use crate::cpu::spawn::spawn_named;
@@ -40,13 +41,45 @@ static SUPPRESSED: AtomicU64 = AtomicU64::new(0);
 /// Logs a message without blocking: `log!(WARN, "accept_failed", "accept failed: {error}")`.
 ///
 /// The second argument is the stable `event` field. Control characters in the message are escaped.
+/// With `once_a_minute` before the level, the site logs only that often. That suits a warning whose
+/// repetitions add nothing.
 #[macro_export]
 macro_rules! log {
+    (once_a_minute $level:ident, $event:literal, $($message:tt)+) => {{
+        static MINUTE: $crate::logging::Minute = $crate::logging::Minute::new();
+        if MINUTE.begin() {
+            $crate::log!($level, $event, $($message)+);
+        }
+    }};
     ($level:ident, $event:literal, $($message:tt)+) => {{
         static SITE: $crate::logging::Site =
             $crate::logging::Site::new($crate::logging::Level::$level, $event);
         SITE.log(None, format_args!($($message)+));
     }};
+}
+
+/// The time until which a site that logs once a minute is silent, in monotonic nanoseconds.
+#[derive(Debug, Default)]
+pub struct Minute(AtomicU64);
+
+impl Minute {
+    /// Creates one that has ended.
+    #[must_use]
+    pub const fn new() -> Minute {
+        Minute(AtomicU64::new(0))
+    }
+
+    /// Begins another minute if the last one has ended, and returns whether it did.
+    pub fn begin(&self) -> bool {
+        self.begin_at(Clock::new().now_ns())
+    }
+
+    fn begin_at(&self, now_ns: u64) -> bool {
+        let next = |end_ns| (now_ns >= end_ns).then_some(now_ns + 60_000_000_000);
+        self.0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .is_ok()
+    }
 }
 
 /// A source of log messages with its own rate limit.
@@ -274,6 +307,13 @@ mod tests {
         fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
         fn enter(&self, _: &span::Id) {}
         fn exit(&self, _: &span::Id) {}
+    }
+
+    #[test]
+    fn a_minute_begins_only_after_the_last_has_ended() {
+        let minute = Minute::new();
+        let begun = [5, 5, 64, 65, 66].map(|seconds| minute.begin_at(seconds * 1_000_000_000));
+        assert_eq!(begun, [true, false, false, true, false]);
     }
 
     #[test]

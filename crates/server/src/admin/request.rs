@@ -84,7 +84,7 @@ impl Request {
         if let Some((name, _)) = pairs.find(|it| !matches!(it.1, "" | "false") && !is_known(it.0)) {
             let path = self.uri.path();
             pelton_shard::log!(
-                WARN,
+                once_a_minute WARN,
                 "option_ignored",
                 "{path} ignores the unknown parameter {name:?}"
             );

@@ -117,13 +117,16 @@ fn log_letter(letter: &Letter) {
     let (position, _partition) = property("ORIGIN_MESSAGE_ID")
         .rsplit_once(':')
         .unwrap_or_default();
-    log!(
-        WARN,
-        "dead_letter",
+    let line = format_args!(
         "subscription {:?} of topic {:?} gives up entry {position} ({}), and moves it to {:?}",
         property("REAL_SUBSCRIPTION"),
         property("REAL_TOPIC"),
         property("PELTON_REASON"),
         letter.topic
     );
+    // A feed that is late misses many deadlines, whose lines would hide those of failed jobs.
+    match property("PELTON_REASON") {
+        "deadline" => log!(once_a_minute WARN, "dead_letter", "{line}"),
+        _ => log!(WARN, "dead_letter", "{line}"),
+    }
 }

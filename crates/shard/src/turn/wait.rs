@@ -131,8 +131,8 @@ impl Shard {
     }
 
     /// Leaves a shared CPU to the other thread for a moment, if a stream is flowing. Returns whether it
-    /// did. The sleep is not announced, so only the disk or a socket ends it early. Nor does a timer, which
-    /// can therefore be up to half a millisecond late. Without the rest it would wait for a scheduler tick.
+    /// did. The sleep is not announced, so only the disk or a socket ends it early. A timer does not, and can
+    /// be up to half a millisecond late. Without the rest it would wait for a scheduler tick.
     #[cold]
     fn rest(&mut self, now_ns: u64) -> bool {
         let (since_ns, entries) = (self.parker.busy_since_ns(), self.observer.entries_total());

@@ -45,7 +45,7 @@ pub(in crate::topic) enum Duplicates {
     None,
     /// With the ids above all stored ones, if it has any.
     Some(Option<Numbered>),
-    /// Only the first ones, but its producer has the whole entry count as a duplicate then.
+    /// Only the first ones of a Pulsar client's batch. As in Pulsar, the whole batch is dropped.
     Leading,
     All,
 }

@@ -18,7 +18,10 @@ impl Sender {
     ///
     /// # Errors
     /// Returns a failure of this thread's sends since its previous flush, or one of another thread that no
-    /// flush has covered. Tasks share threads, so a task that needs to know of its own messages should use
+    /// flush has covered. So a failure can be reported twice, also to a new thread that has taken over the queue
+    /// of one that exited.
+    ///
+    /// Tasks share threads, so a task that needs to know of its own messages should use
     /// [`Sender::store_async`] or their receipts. On a thread that runs a shard, returns `WouldBlock` instead
     /// of waiting.
     pub fn flush(&self) -> Result<(), ReceiptError> {

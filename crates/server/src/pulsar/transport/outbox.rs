@@ -252,7 +252,7 @@ impl<'a> Slices<'a> {
 
 fn warn_of_origin(letter: Stored<'_>) {
     pelton_shard::log!(
-        WARN,
+        once_a_minute WARN,
         "origin_dropped",
         "dead letter {} is sent without the properties of its origin, because the client's frame cannot \
          hold them; raise --max-message-bytes",

@@ -283,7 +283,7 @@ impl Subscription {
     /// further ahead would receive them out of order.
     #[inline(never)]
     fn end_leases(&mut self, cx: &mut Ctx) {
-        let leases = self.lease_state.open.take().expect("it is lessee");
+        let leases = self.lease_state.open.take().expect("it is leased");
         if self.rate.is_limited() {
             release_tokens(self.info.id, leases.spent, cx);
         }

@@ -83,7 +83,7 @@ impl Subscription {
         if self.lessees(cx).is_err() {
             return false;
         }
-        let leases = self.lease_state.open.as_mut().expect("it is lessee");
+        let leases = self.lease_state.open.as_mut().expect("it is leased");
         let is_rated = leases.each[0].lease.rules().is_rated;
         let spent = std::mem::take(&mut leases.spent);
         let room = self.reserve_tokens(spent, tokens, cx);
@@ -108,7 +108,7 @@ impl Subscription {
     /// `share` of the room, but only from the part that no lease holds yet (`free`). Together they
     /// then never get more than the room.
     pub(super) fn widen_terms(&self, mut room: Amounts, cx: &Ctx) {
-        let leases = self.lease_state.open.as_ref().expect("it is lessee");
+        let leases = self.lease_state.open.as_ref().expect("it is leased");
         let lessees = leases.each.len() as u64;
         // The cap on the subscription's unacked messages is common to all consumers. Several have
         // to divide it like the tokens. For a sole consumer it is simply part of `received` below.
@@ -148,7 +148,7 @@ impl Subscription {
     /// Wakes the consumers that had stopped and can go on. Returns `false` if one needs a pass.
     fn answer_needs(&mut self, cx: &Ctx) -> bool {
         let slot = self.slot();
-        let leases = self.lease_state.open.as_mut().expect("it is lessee");
+        let leases = self.lease_state.open.as_mut().expect("it is leased");
         for lessee in &mut leases.each {
             let next = match lessee.need {
                 Need::Nothing => continue,

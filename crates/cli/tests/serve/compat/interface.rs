@@ -145,6 +145,10 @@ fn report_keys(command: &str, report: &str, facts: &mut Facts) {
         &serde_json::from_str(report).expect(command),
         &mut found,
     );
+    // A benchmark has this key only if the host has disturbed it.
+    if command.starts_with("bench") {
+        found.remove("$.warnings");
+    }
     let keys = found.iter().filter(|line| !line.contains(' '));
     facts.extend(keys.map(|key| format!("pelton {command} {key}")));
 }

@@ -31,7 +31,7 @@ impl Log {
     }
 
     /// Adds `bytes` to the reserve of a topic whose tail is closed, within [`Log::reserve_bytes_max`]. For
-    /// a memory topic, `blocks` must [cover](ReserveBlocks::covers) them.
+    /// a memory topic, `blocks` must [fit](ReserveBlocks::fit) them.
     pub fn grow_reserve(&mut self, slot: TopicSlot, bytes: u64, blocks: ReserveBlocks) {
         let home = self.home(slot);
         (self.topics.cache_mut()).grow_reserve(slot, home, bytes, blocks);

@@ -37,6 +37,11 @@ impl Flag {
 
     /// Blocks until the flag is set or `timeout` has passed. Returns whether it is set.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
+        // A thread that has spun until its deadline gets here with no time left. It does not sleep, so the
+        // next `set` must not pay for a wake-up.
+        if timeout == Some(Duration::ZERO) {
+            return self.0.load(Acquire) == SET;
+        }
         let deadline = timeout.and_then(|it| Instant::now().checked_add(it));
         while self.0.compare_exchange(CLEAR, AWAITED, Acquire, Acquire) != Err(SET) {
             let left = deadline.map(|it| it.saturating_duration_since(Instant::now()));
@@ -89,6 +94,7 @@ mod tests {
         assert!(flag.wait(Some(Duration::ZERO)));
         flag.clear();
         assert!(!flag.wait(Some(Duration::ZERO)));
+        assert_eq!(flag.0.load(Acquire), CLEAR, "nobody has slept");
     }
 
     #[test]

@@ -146,6 +146,9 @@ pub fn release_arena_end() {
             // SAFETY: each pointer is null or from `malloc`, and is freed once.
             unsafe { libc::free(chunk) };
         }
+        // Some allocations outlive this thread's work, with free gaps below them. Once they are freed, the
+        // gaps become the arena's end, where nothing would release them.
+        release_free_memory();
     }
 }
 

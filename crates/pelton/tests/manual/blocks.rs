@@ -146,9 +146,9 @@ let engine = Engine::in_memory().prepare(true).waiting(Idle::Busy).open()?;
 let ticks = engine.topic("ticks").open()?;
 ticks.reserve(16 << 20)?;
 let mut consumer = ticks.subscribe("screen").open()?;
-let mut producer = ticks.producer().open()?;
+let sender = ticks.sender().open()?;
 
-producer.send("tick")?;
+sender.send("tick")?;
 consumer.recv_message()?.ack();
 
 for (cause, times) in engine.metrics()?.send_fallbacks() {

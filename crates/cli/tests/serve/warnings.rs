@@ -1,4 +1,4 @@
-//! What the server accepts as Pulsar does, and warns of.
+//! Warnings about requests that the server accepts for compatibility with Pulsar.
 //!
 //! Each test first does what must not be warned of, so that a needless line would come first.
 

@@ -1,4 +1,4 @@
-//! What a topic records about its own traffic, for statistics and for the balancer.
+//! A topic's traffic statistics, which reports and the balancer use.
 
 pub(super) mod load;
 pub(super) mod write_stats;

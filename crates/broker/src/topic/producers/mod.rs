@@ -1,4 +1,4 @@
-//! What a topic knows about its producers: their names, what they have sent, and whose turn it is.
+//! A topic's producer state: names, deduplication, and the order of waiting producers.
 
 pub(super) mod dedup;
 pub(super) mod ids;

@@ -132,7 +132,7 @@ impl Subscription {
         let passed = front.saturating_sub(leases.front);
         leases.left_behind = leases.left_behind + passed - taken.entries;
         leases.front += passed;
-        // EligibleConsumers with filters keep blocks from being trimmed until they have passed them, and
+        // Lessees with filters keep blocks from being trimmed until they have passed them, and
         // `u64::MAX` stands for no such block. That ends when the slowest advances or the leases
         // are revoked.
         let kept_from = leases.kept_from;

@@ -1,4 +1,4 @@
-//! What can be set on a namespace or a topic: policies, rates, rights, properties and schemas.
+//! Namespace and topic settings: policies, rates, permissions, properties and schemas.
 
 pub(in crate::admin) mod permissions;
 pub(in crate::admin) mod policies;

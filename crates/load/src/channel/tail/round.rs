@@ -106,10 +106,8 @@ pub(super) fn measure(row: &Row, plan: &Plan<'_>, dir: &Path) -> Result<Round> {
         Scene::Pelton(feature) => with_engine(builder(row, feature, dir), plan, |engine| {
             on_engine(row, plan, engine, feature, dir)
         }),
-        Scene::Jobs => on_pool(row, plan, recipe::open),
-        Scene::JobChannel => on_pool(row, plan, |_| {
-            Ok(peers::channel::<BYTES>(1, recipe::WORKERS))
-        }),
+        Scene::Jobs => on_recipe(row, plan),
+        Scene::JobChannel => on_job_channel(row, plan),
     }
 }
 
@@ -203,19 +201,23 @@ fn on_queue(
 }
 
 /// The recipe's workers run only once, and its topic would drop the ids of an earlier measure as
-/// duplicates. So each measure of a pool opens a new one.
-fn on_pool<S: Sender<BYTES>, R: Receivers>(
-    row: &Row,
-    plan: &Plan<'_>,
-    open: fn(&Engine) -> Result<Queue<S, R>>,
-) -> Result<Round> {
+/// duplicates. So each measure opens a new engine.
+fn on_recipe(row: &Row, plan: &Plan<'_>) -> Result<Round> {
     let round = with_engine(Engine::in_memory(), plan, |engine| {
-        latency::<OnceEach>(row, plan, &mut open(engine)?)
+        latency::<OnceEach>(row, plan, &mut recipe::open(engine)?)
     })?;
     with_stream(round, row, plan, |length| {
         with_engine(Engine::in_memory(), plan, |engine| {
-            stream::<BYTES, OnceEach>(&mut open(engine)?, length)?.verified()
+            stream::<BYTES, OnceEach>(&mut recipe::open(engine)?, length)?.verified()
         })
+    })
+}
+
+fn on_job_channel(row: &Row, plan: &Plan<'_>) -> Result<Round> {
+    let open = || peers::channel::<BYTES>(1, recipe::WORKERS);
+    let round = latency::<OnceEach>(row, plan, &mut open())?;
+    with_stream(round, row, plan, |length| {
+        stream::<BYTES, OnceEach>(&mut open(), length)?.verified()
     })
 }
 

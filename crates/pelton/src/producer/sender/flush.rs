@@ -60,9 +60,10 @@ impl Sender {
     fn begin_flush(&self) -> impl FnMut(Option<&Waker>) -> Option<Result<(), ReceiptError>> {
         let (mut queues, mut complete, mut ticket) = (Vec::new(), 0, Ticket::default());
         for (index, partition) in self.0.partitions.iter().enumerate() {
+            let own = self.with_local(|it| Ok(it.queues[index].outcomes().map(Arc::as_ptr)));
+            let own = own.unwrap_or(None);
             for outcomes in partition.outcomes.load().iter() {
-                let is_own = self.with_local(|it| Ok(it.queues[index].records_to(outcomes)));
-                queues.extend(Unflushed::of(outcomes, is_own.unwrap_or(false)));
+                queues.extend(Unflushed::of(outcomes, own == Some(Arc::as_ptr(outcomes))));
             }
         }
         move |waker| {

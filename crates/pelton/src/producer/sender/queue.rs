@@ -121,8 +121,8 @@ impl Queue {
         Ok(open.record(receipt))
     }
 
-    pub(super) fn records_to(&self, outcomes: &Arc<Outcomes>) -> bool {
-        (self.open.as_ref()).is_some_and(|it| Arc::ptr_eq(&it.recorder.outcomes, outcomes))
+    pub(super) fn outcomes(&self) -> Option<&Arc<Outcomes>> {
+        self.open.as_ref().map(|it| &it.recorder.outcomes)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -49,7 +49,8 @@ const CONSUMERS_MAX: usize = 10_000;
 /// Dispatch to a consumer pauses while its ring holds this many runs.
 const RING_RUNS: usize = 64;
 
-/// The shortest time between two warnings about a connection's ignored commands of one type.
+/// The shortest time between two warnings about a connection's ignored commands of one type. Each
+/// connection has its own timers, so that one client's mistake does not hide another's.
 const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
 
 /// The consumers of a connection.

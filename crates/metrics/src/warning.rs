@@ -52,6 +52,11 @@ pub enum Warning {
     ChunksMissing,
     /// A subscription is gone, because the metadata is older than the log. Counts subscriptions.
     SubscriptionLost,
+    /// A delayed entry was not delivered, because its TTL ended before its delivery time. Counts entries.
+    ExpiredBeforeDue,
+    /// A subscription gets no new entries, because too many of its entries are unacked. Counts how often
+    /// it began to wait, not messages.
+    TrackingFull,
 }
 
 impl Warning {
@@ -76,6 +81,8 @@ impl Warning {
         Warning::PartialAckIgnored,
         Warning::ChunksMissing,
         Warning::SubscriptionLost,
+        Warning::ExpiredBeforeDue,
+        Warning::TrackingFull,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -101,6 +108,8 @@ impl Warning {
             Warning::PartialAckIgnored => "partial_ack_ignored",
             Warning::ChunksMissing => "chunks_missing",
             Warning::SubscriptionLost => "subscription_lost",
+            Warning::ExpiredBeforeDue => "expired_before_due",
+            Warning::TrackingFull => "tracking_full",
         }
     }
 }

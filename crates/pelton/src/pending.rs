@@ -2,16 +2,20 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use pelton_shard::log;
 
 use crate::port::{NoReply, ReplyFrom};
 use crate::wait::{WaitPolicy, Waiter};
+
+/// A thread that has been blocked on a request for this long logs a warning.
+const WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// The future result of a request, returned by the `begin` methods.
 ///
@@ -140,7 +144,7 @@ impl<T> Pending<T> {
 
     fn block(&mut self, timeout: Option<Duration>) -> Option<T> {
         let (policy, mut value) = (self.wait, None);
-        policy.block_until(timeout, &mut |waker| {
+        policy.block_until(timeout, WARN_AFTER, &mut |waker| {
             value = self.attempt(waker);
             value.is_some()
         });
@@ -179,16 +183,45 @@ impl<E: Send + 'static> Pending<Result<(), E>> {
 }
 
 impl WaitPolicy {
-    /// Blocks until `is_done` returns `true` or `timeout` elapses.
+    /// Blocks until `is_done` returns `true` or `timeout` elapses. A stalled shard cannot report
+    /// itself, so a wait without a timeout logs a warning once it has lasted for `warn_after`.
     ///
     /// Requests have dozens of result types. The closure is a trait object so that the waiting loop is
     /// compiled once, and not for each of them.
     fn block_until(
         self,
         timeout: Option<Duration>,
+        warn_after: Duration,
         is_done: &mut dyn FnMut(Option<&Waker>) -> bool,
     ) {
-        Waiter::new(self).wait(timeout, |waker| is_done(waker).then_some(()));
+        // Callers that share code with a timed variant pass `Duration::MAX` for no timeout.
+        let timeout = timeout.filter(|&it| it != Duration::MAX);
+        let mut wait =
+            |timeout| Waiter::new(self).wait(timeout, |waker| is_done(waker).then_some(()));
+        if wait(timeout.or(Some(warn_after))).is_none() && timeout.is_none() {
+            log!(
+                WARN,
+                "request_waiting",
+                "a request has blocked thread {:?} for {warn_after:?}; if it should be quick, check the \
+                 engine's health for a stalled shard or disk",
+                std::thread::current().name().unwrap_or("unnamed")
+            );
+            wait(None);
+        }
+    }
+
+    /// Blocks for a future that sends requests, and cannot be a [`Pending`] because it borrows.
+    pub(crate) fn block_on<F: Future>(self, future: F) -> F::Output {
+        let (mut future, mut output) = (pin!(future), None);
+        self.block_until(None, WARN_AFTER, &mut |waker| {
+            // No other task polls the future, and this thread passes its waker before it sleeps.
+            let mut context = Context::from_waker(waker.unwrap_or(Waker::noop()));
+            if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
+                output = Some(value);
+            }
+            output.is_some()
+        });
+        output.expect("a wait without a timeout returns a value")
     }
 
     /// Sends a request with `begin`, and blocks for its result. On a thread that runs a shard, returns
@@ -320,5 +353,37 @@ pub(crate) fn poll_reply<A>(
             Poll::Pending => None,
             Poll::Ready(reply) => Some(reply),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_wait_without_a_timeout_is_logged_and_it_continues() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(file.reopen().unwrap());
+        let _default = tracing::subscriber::set_default(subscriber.finish());
+        let warnings = || {
+            pelton_sys::logging::flush(Duration::from_secs(60));
+            let text = std::fs::read_to_string(file.path()).unwrap();
+            text.matches("request_waiting").count()
+        };
+        let (policy, brief) = (WaitPolicy::DETACHED, Duration::from_millis(1));
+
+        policy.block_until(None, brief, &mut |_| true);
+        policy.block_until(Some(2 * brief), brief, &mut |_| false);
+        assert_eq!(warnings(), 0);
+
+        for (timeout, total) in [(None, 1), (Some(Duration::MAX), 2)] {
+            // The thread passes its waker before each sleep, and nothing ends the first one early.
+            let mut sleeps = 0;
+            policy.block_until(timeout, brief, &mut |waker| {
+                sleeps += u32::from(waker.is_some());
+                sleeps == 2
+            });
+            assert_eq!((sleeps, warnings()), (2, total));
+        }
     }
 }

@@ -8,7 +8,7 @@ use crate::context::TopicContext;
 use crate::error::{Failure, PolicyError, SubscribeError};
 use crate::message::partition_of;
 use crate::pending::Pending;
-use crate::port::{ShardCall, TopicId, block_on, partition};
+use crate::port::{ShardCall, TopicId, partition};
 use crate::wait::WaitPolicy;
 use crate::{DeduplicationLimits, Durability, InitialPosition, Policy};
 
@@ -86,7 +86,8 @@ impl PartitionedTopic {
         if !self.wait_policy().may_block() {
             return Err(PolicyError::new(self.first_name(), Failure::WouldBlock));
         }
-        block_on(self.update_policy_async(update))
+        self.wait_policy()
+            .block_on(self.update_policy_async(update))
     }
 
     /// The async form of [`PartitionedTopic::update_policy`].

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Topic;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
-use crate::port::{IdWindow, Request, ShardCall, TopicOp, block_on, nanos};
+use crate::port::{IdWindow, Request, ShardCall, TopicOp, nanos};
 use crate::{DeduplicationLimits, Policy};
 
 impl Topic {
@@ -62,7 +62,9 @@ impl Topic {
             let topic = self.inner.name.clone();
             return Err(PolicyError::WouldBlock { topic });
         }
-        block_on(self.update_policy_async(update))
+        self.inner
+            .wait_policy()
+            .block_on(self.update_policy_async(update))
     }
 
     /// The async form of [`Topic::update_policy`].

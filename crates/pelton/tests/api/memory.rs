@@ -311,6 +311,15 @@ fn unacked_entries_are_reported_and_hold_their_subscription_at_the_limit() {
     let mut producer = topic.producer().open().unwrap();
     (0..MESSAGES).for_each(|_| _ = producer.send([7]).unwrap());
     producer.flush().unwrap();
+    let warnings = || {
+        engine
+            .metrics()
+            .unwrap()
+            .merged()
+            .counters
+            .warnings(pelton::Warning::TrackingFull)
+    };
+    assert_eq!(warnings(), 0);
     let mut held = 0;
     while !topic.subscriptions().unwrap()[0].blocked {
         while let Some(delivery) = consumer.try_recv().unwrap() {
@@ -320,6 +329,7 @@ fn unacked_entries_are_reported_and_hold_their_subscription_at_the_limit() {
         assert!(held < MESSAGES);
     }
     wait_until_full(&engine, "t", MemoryPart::Tracking);
+    assert!(warnings() > 0);
     assert!(memory(&engine).tracking >= 8 * held as u64);
     consumer.close().unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();

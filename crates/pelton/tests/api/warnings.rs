@@ -174,6 +174,47 @@ fn delayed_delivery_holds_an_entry_on_every_kind_and_across_a_restart() {
 }
 
 #[test]
+fn delayed_entries_that_a_later_ttl_removes_are_counted() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        for is_attached in [true, false] {
+            let mut fixture = Fixture::new(durability);
+            let _consumer = Some(fixture.join(Shared, |it| it)).filter(|_| is_attached);
+            fixture.send("a");
+            fixture.send_delayed(&["b"], 100 * SECOND);
+            fixture.send_delayed(&["c"], SECOND);
+            fixture.send_delayed(&["d"], 100 * SECOND);
+            fixture.set_policy(&Policy {
+                message_ttl_seconds: 5,
+                ..Policy::default()
+            });
+            assert_eq!(fixture.warnings(Warning::ExpiredBeforeDue), 0);
+            fixture.driver.run_for(10 * SECOND);
+            assert_eq!(fixture.stats().expired_messages, 4);
+            assert_eq!(fixture.warnings(Warning::ExpiredBeforeDue), 2, "b and d");
+        }
+    }
+}
+
+#[test]
+fn a_delayed_entry_that_expires_after_it_could_be_delivered_is_not_counted() {
+    for (kind, waited) in [(Exclusive, Duration::ZERO), (Shared, 200 * SECOND)] {
+        let mut fixture = Fixture::new(Durability::Memory);
+        let mut consumer = fixture.join(kind, |it| it);
+        fixture.send_delayed(&["a"], 100 * SECOND);
+        fixture.driver.run_for(waited);
+        let held = fixture.take(&mut consumer);
+        assert_eq!(letters(&held), "a");
+        fixture.set_policy(&Policy {
+            message_ttl_seconds: 5,
+            ..Policy::default()
+        });
+        fixture.driver.run_for(10 * SECOND);
+        assert_eq!(fixture.stats().expired_messages, 1);
+        assert_eq!(fixture.warnings(Warning::ExpiredBeforeDue), 0);
+    }
+}
+
+#[test]
 fn no_cumulative_ack_covers_an_entry_that_was_overtaken() {
     for option in [SubscribeBuilder::delayed_delivery, with_backoff] {
         let mut fixture = Fixture::new(Durability::Memory);

@@ -96,6 +96,13 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
             "is gone with its backlog, because meta.redb is older than the log; restore the whole directory \
              from one backup"
         }
+        Warning::ExpiredBeforeDue => {
+            "has lost delayed messages, because the topic's TTL ended before they were due; raise the TTL"
+        }
+        Warning::TrackingFull => {
+            "gets no new messages, because the memory that tracks unacked ones is full; ack sooner, or \
+             raise the memory limit"
+        }
         other => other.name(),
     };
     SITES[warned.kind as usize].log(Some(shard), format_args!("{subject} {problem}"));

@@ -3,6 +3,7 @@
 //! The memory is estimated from counts after a pass, so nothing is done for each message. Only entries
 //! that consumers can ack lead to a hold, and those are still redelivered.
 
+use pelton_metrics::Warning;
 use pelton_storage::{INDEX_RECORD_BYTES, Log};
 
 use super::memory::retry_soon;
@@ -93,6 +94,9 @@ impl Subscription {
         // The backlog of a memory topic limits what a lessee can hold, so it is not blocked.
         let is_exempt = self.is_leased() && !self.info.is_stored();
         let held = !is_exempt && !cx.tracking.admit(charge, self.slot());
+        if held && !self.backpressure.has_memory_hold() {
+            cx.warn(Warning::TrackingFull, 1, self.info.names());
+        }
         if self.backpressure.set_memory_hold(held, cx.now.mono_ns) {
             self.schedule(cx);
         }

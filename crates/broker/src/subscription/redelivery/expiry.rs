@@ -1,6 +1,8 @@
 //! Removes entries that are past their TTL or delivery deadline.
 
-use pelton_metrics::{Counter, Lapse};
+use std::ops::Range;
+
+use pelton_metrics::{Counter, Lapse, Warning};
 use pelton_storage::{Hints, TopicSlot};
 
 use super::timing::{Lifetime, Timing, Undeliverable};
@@ -16,9 +18,16 @@ pub(crate) const SWEEP_ENTRIES_MAX: u64 = 10_000;
 
 impl Subscription {
     /// Removes expired entries. `late` lists those past their own deadline. Returns true if there
-    /// may be more. Compaction jobs have dealt with the entries before `compacted_end`.
-    pub(crate) fn sweep(&mut self, late: &[u64], compacted_end: u64, cx: &mut Ctx) -> bool {
-        let more = self.sweep_expired(cx) | self.sweep_lag(compacted_end, cx);
+    /// may be more. Compaction jobs have dealt with the entries before `compacted_end`. Unless
+    /// `has_delays` is set, no entry has a delivery time.
+    pub(crate) fn sweep(
+        &mut self,
+        late: &[u64],
+        compacted_end: u64,
+        has_delays: bool,
+        cx: &mut Ctx,
+    ) -> bool {
+        let more = self.sweep_expired(has_delays, cx) | self.sweep_lag(compacted_end, cx);
         for &ordinal in late {
             self.discard_if_late(ordinal, compacted_end, cx);
         }
@@ -45,16 +54,42 @@ impl Subscription {
     }
 
     /// Applies the TTL, also to entries that consumers hold.
-    fn sweep_expired(&mut self, cx: &mut Ctx) -> bool {
+    fn sweep_expired(&mut self, has_delays: bool, cx: &mut Ctx) -> bool {
         if self.policy.message_ttl_seconds == 0 {
             return false;
         }
         let floor = self.floor();
         let (end, more) = outlived(floor, |it| it.ttl_ms, &self.policy, self.slot(), cx);
         if end > floor {
+            if has_delays {
+                self.warn_of_early_expiry(floor..end, cx);
+            }
             self.discard(floor..end, Removal::Expired, cx);
         }
         more
+    }
+
+    /// Warns of the undelivered entries among `expired` whose TTL has ended before their delivery time.
+    /// Their pages must be loaded.
+    ///
+    /// The TTL can be set or lowered after a delayed send, so the check of the send does not find them all.
+    fn warn_of_early_expiry(&self, expired: Range<u64>, cx: &mut Ctx) {
+        if !self.honors_delays() || self.info.is_compaction() {
+            return;
+        }
+        let (slot, mut next, mut early) = (self.slot(), expired.start, 0);
+        while let ordinal = cx.log.live_from(slot, next).start
+            && expired.contains(&ordinal)
+        {
+            let hints = cx.log.hints(slot, ordinal).unwrap_or_default();
+            if hints.deliver_at_ms >= Lifetime::of(&hints, &self.policy).ttl_ms
+                && let State::Unread | State::DeliveryDelay = self.cursor.state(ordinal)
+            {
+                early += 1;
+            }
+            next = ordinal + 1;
+        }
+        cx.warn(Warning::ExpiredBeforeDue, early, self.info.names());
     }
 
     /// Applies the maximum delivery lag. Held entries are checked if they are returned.
@@ -101,7 +136,10 @@ impl Subscription {
         }
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
-            Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),
+            Undeliverable::Expired => {
+                self.warn_of_early_expiry(ordinal..ordinal + 1, cx);
+                self.discard(ordinal..ordinal + 1, Removal::Expired, cx);
+            }
             Undeliverable::OtherKey => self.skip_other_key(ordinal, cx),
             // No consumer has missed it, so it is no dead letter.
             Undeliverable::Late if self.info.is_compaction() => {

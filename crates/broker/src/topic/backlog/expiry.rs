@@ -280,8 +280,9 @@ impl Topic {
             return expiry.arm(self.info.id, now_ms, cx);
         }
         let (late, mut more) = expiry.take_late(self.info.slot, &self.policy, now_ms, &mut cx.log);
+        let has_delays = expiry.scheduled_until_ms > 0;
         for &id in &self.subs {
-            more |= subs[id].sweep(&late, expiry.compacted_end, cx);
+            more |= subs[id].sweep(&late, expiry.compacted_end, has_delays, cx);
         }
         if more {
             // Yield to other topics.

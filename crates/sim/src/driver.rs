@@ -244,7 +244,7 @@ impl Driver {
             )
         };
         self.next_deadline().is_some() && {
-            let all = self.broker.explain(None, now, |_| Vec::new());
+            let all = self.broker.explain(None, now, |_, _| {});
             all.iter()
                 .flat_map(|one| &one.reasons)
                 .any(|reason| rests(&reason.why))

@@ -134,7 +134,7 @@ impl Broker {
                 totals: self.topics[topic].totals(&self.subs, &self.cx),
             })),
             TopicOp::Explain => {
-                let explanations = self.explain(Some(topic), self.cx.now, |_| Vec::new());
+                let explanations = self.explain(Some(topic), self.cx.now, |_, _| {});
                 Ok(Some(Reply::Explain(explanations)))
             }
         }
@@ -280,9 +280,9 @@ impl Broker {
             ShardOp::MemoryPage { after } => Reply::MemoryPage(self.memory_page(&after)),
             ShardOp::NamesPage { after } => Reply::NamesPage(self.names_page(&after)),
             ShardOp::SummariesPage { after } => Reply::SummariesPage(self.summaries_page(&after)),
-            ShardOp::Explain => Reply::Explain(self.explain(None, self.cx.now, |_| Vec::new())),
+            ShardOp::Explain => Reply::Explain(self.explain(None, self.cx.now, |_, _| {})),
             ShardOp::ExplainPage { after } => {
-                Reply::ExplainPage(self.explain_page(&after, self.cx.now, |_| Vec::new()))
+                Reply::ExplainPage(self.explain_page(&after, self.cx.now, |_, _| {}))
             }
         };
         Ok(Some(reply))

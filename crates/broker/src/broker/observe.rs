@@ -5,8 +5,8 @@ use pelton_storage::SegmentId;
 
 use super::Broker;
 use crate::api::{
-    BrokerStats, ConsumerId, Explanation, Forward, Needs, Now, Paged, Reason, Reply, RequestId,
-    Response, Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
+    BrokerStats, ConsumerId, Explanation, Forward, Needs, Now, Paged, Reply, RequestId, Response,
+    Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
 };
 use crate::ids::Port;
 use crate::topic::{HotTopic, Room, Topic, TopicLoad};
@@ -103,12 +103,13 @@ impl Broker {
     }
 
     /// Explains each subscription, of one topic or of all, that is stalled or has a stalled
-    /// consumer. `shard_reasons` adds what only the caller knows about a topic.
+    /// consumer. `add_reasons` adds what only the caller knows. It also gets the subscriptions for which
+    /// the broker has no reason, such as those that wait for their next pass.
     pub fn explain(
         &mut self,
         only: Option<TopicId>,
         now: Now,
-        shard_reasons: impl Fn(&str) -> Vec<Reason>,
+        add_reasons: impl FnOnce(&Broker, &mut [Explanation]),
     ) -> Vec<Explanation> {
         self.cx.now = now;
         match only {
@@ -117,8 +118,8 @@ impl Broker {
         }
         self.rate_limits.apply_pending(&mut self.cx);
         match only {
-            Some(id) => self.explain_topics(self.topics.find(id).ok(), shard_reasons),
-            None => self.explain_topics(self.topics.iter(), shard_reasons),
+            Some(id) => self.explain_topics(self.topics.find(id).ok(), add_reasons),
+            None => self.explain_topics(self.topics.iter(), add_reasons),
         }
     }
 
@@ -127,20 +128,20 @@ impl Broker {
         &mut self,
         after: &str,
         now: Now,
-        shard_reasons: impl Fn(&str) -> Vec<Reason>,
+        add_reasons: impl FnOnce(&Broker, &mut [Explanation]),
     ) -> Paged<Vec<Explanation>> {
         self.cx.now = now;
         self.catch_up_page(after, Needs::Deliveries);
         self.rate_limits.apply_pending(&mut self.cx);
         let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
-        let content = self.explain_topics(content, shard_reasons);
+        let content = self.explain_topics(content, add_reasons);
         Paged { content, next }
     }
 
     fn explain_topics<'a>(
         &self,
         topics: impl IntoIterator<Item = &'a Topic>,
-        shard_reasons: impl Fn(&str) -> Vec<Reason>,
+        add_reasons: impl FnOnce(&Broker, &mut [Explanation]),
     ) -> Vec<Explanation> {
         let now = self.cx.now;
         let mut explanations = Vec::new();
@@ -152,12 +153,11 @@ impl Broker {
                 let rate_limits = self.rate_limits.reasons(sub, now);
                 let mut reasons = sub.reasons(self.unacked_limit.why(), rate_limits, &self.cx);
                 reasons.extend(topic.hot_reason(now));
-                reasons.extend(shard_reasons(&topic.info().name));
-                if !reasons.is_empty() {
-                    explanations.push(sub.explanation(reasons));
-                }
+                explanations.push(sub.explanation(reasons));
             }
         }
+        add_reasons(self, &mut explanations);
+        explanations.retain(|it| !it.reasons.is_empty());
         explanations
     }
 

@@ -100,7 +100,7 @@ fn replay_waits_for_pending_reads_and_read_buffers() {
         let c = world.subscribe(name, slot, |asked| asked.initial = initial);
         world.flow(c.unwrap(), 1);
     }
-    let all = world.broker.explain(None, world.now, |_| Vec::new());
+    let all = world.broker.explain(None, world.now, |_, _| {});
     let firsts: Vec<_> = all.iter().map(|one| &one.reasons[0].why).collect();
     let position = Some(world.got[0].1);
     let awaits = Why::AwaitDisk {

@@ -164,6 +164,36 @@ fn a_stage_reports_a_terminated_destination_and_keeps_its_entry() {
     assert_eq!(stats.backlog_entries, 2);
 }
 
+/// While a new entry is ready for the stage, its destination is the only reason to list the subscription.
+#[test]
+fn explain_reports_a_terminated_destination_while_an_entry_awaits_dispatch() {
+    let mut fixture = Fixture::new(Durability::Memory);
+    let driver = &mut fixture.driver;
+    let target = driver
+        .run_until(fixture.engine.topic("target").begin())
+        .unwrap();
+    let mut to = driver.run_until(target.begin_forwarder()).unwrap();
+    driver.run_until(target.begin_terminate()).unwrap();
+    let stage = fixture.topic.subscribe("s").exactly_once().begin();
+    let mut stage = driver.run_until(stage).unwrap();
+    fixture.send("a");
+    let entry = fixture.driver.run_until(stage.recv_async()).unwrap();
+    entry.forward_entry(&mut to).unwrap();
+    entry.ack();
+    fixture.driver.run_until(stage.flush_async()).unwrap_err();
+
+    // A large entry closes the fast path, and the shard handles both requests before it dispatches.
+    fixture
+        .driver
+        .run_until(fixture.topic.begin_set_paused("s", true))
+        .unwrap();
+    let receipt = fixture.producer.send([0; 20_000]).unwrap();
+    fixture.driver.run_until(receipt).unwrap();
+    let _resume = fixture.topic.begin_set_paused("s", false);
+    let why = fixture.why();
+    assert!(matches!(why, Why::DestinationBlocked { .. }), "{why}");
+}
+
 #[test]
 fn a_stage_can_run_in_a_task_of_another_thread() {
     fn is_send<T: Send>(value: T) -> T {

@@ -2,8 +2,8 @@
 
 use pelton_broker::storage::Encoding;
 use pelton_broker::{
-    BrokerStats, ConsumerOp, DetachedTopic, Explanation, Now, Paged, Reason, Reply, Request,
-    RequestError, RequestId, Resource, ShardOp, TopicId, TopicOp, Why,
+    Broker, BrokerStats, ConsumerOp, DetachedTopic, Explanation, Now, Paged, Reason, Reply,
+    Request, RequestError, RequestId, Resource, ShardOp, TopicId, TopicOp, Why,
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
@@ -313,13 +313,18 @@ impl Shard {
     fn explain(&mut self, selection: Selection<'_>, now: Now) -> Paged<Vec<Explanation>> {
         let lagging = self.lag_reason(now);
         let moving = self.migrations.outgoing().explain(now);
-        let shard_reasons = |name: &str| {
-            let moving = moving.iter().filter(|(topic, _)| *topic == name);
-            moving
-                .map(|(_, reason)| reason)
-                .chain(&lagging)
-                .cloned()
-                .collect()
+        let shard_reasons = |broker: &Broker, explanations: &mut [Explanation]| {
+            for one in explanations.iter_mut() {
+                let moving = moving.iter().filter(|(topic, _)| *topic == one.topic);
+                one.reasons
+                    .extend(moving.map(|(_, reason)| reason).chain(&lagging).cloned());
+            }
+            self.reservations.explain(broker, explanations);
+            broker.explain_stalls(
+                explanations,
+                |id| self.consumers.stall(id.slot),
+                |id| self.cycles.of(id),
+            );
         };
         let mut page = match selection {
             Selection::Topic(topic) => Paged {
@@ -328,12 +333,6 @@ impl Shard {
             },
             Selection::Page { after } => self.broker.explain_page(after, now, shard_reasons),
         };
-        self.reservations.explain(&self.broker, &mut page.content);
-        self.broker.explain_stalls(
-            &mut page.content,
-            |id| self.consumers.stall(id.slot),
-            |id| self.cycles.of(id),
-        );
         for reason in page.content.iter_mut().flat_map(|one| &mut one.reasons) {
             if let (
                 Some(id),

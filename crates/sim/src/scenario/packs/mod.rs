@@ -552,7 +552,7 @@ impl World {
                     .shards
                     .owner(TOPICS[topic])
                     .broker()
-                    .explain(None, now, |_| Vec::new());
+                    .explain(None, now, |_, _| {});
                 format!(
                     "{sub:?}: {:?} and {} more: {why:?}",
                     owed[0],
@@ -586,7 +586,7 @@ impl World {
             .shards
             .owner(TOPICS[topic])
             .broker()
-            .explain(None, now, |_| Vec::new());
+            .explain(None, now, |_, _| {});
         let own = all
             .iter()
             .filter(|it| it.topic == TOPICS[topic] && it.subscription == SUB_NAMES[at]);

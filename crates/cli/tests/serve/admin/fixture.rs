@@ -104,7 +104,10 @@ impl Fixture {
 
     /// Publishes the payloads `[0]`, `[1]` and so on, and closes the producer.
     pub(super) fn publish(&self, topic: &str, count: u8) {
-        let mut client = self.client();
+        // Once a second, the server closes the producers of a topic that has moved, so that they reopen
+        // on its new shard. This client would not, so it uses a name that is never redirected.
+        let mut client = Client::raw(&self.server);
+        client.connect_as("pelton-bench");
         client.produce(topic, 1, "p").unwrap();
         let frames: Vec<_> = (0..count)
             .flat_map(|n| send_frame(1, n.into(), &[n]))

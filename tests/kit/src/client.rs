@@ -51,6 +51,16 @@ impl Client {
         client
     }
 
+    /// Like [`Client::connected`], but connects to the shard that owns a topic of the default namespace.
+    ///
+    /// Once a topic has moved, the other shards close its producers and consumers within a second, so that
+    /// they reopen on the owner. This client does not reopen them, so a test that moves a topic uses this.
+    pub fn for_topic(server: &Server, topic: &str) -> Client {
+        let mut client = Client::at(&server.owner_of(topic), None);
+        client.connect();
+        client
+    }
+
     /// Sends CONNECT and waits for CONNECTED.
     pub fn connect(&mut self) {
         self.connect_as("raw");
@@ -316,8 +326,7 @@ impl Server {
     /// Returns a client with producer 1 on topic `t` and consumer 2 on subscription `s`, after
     /// publishing `messages` whose payload is their index.
     pub fn backlog(&self, kind: SubType, messages: u8) -> Client {
-        let mut client = Client::at(&self.owner_of("t"), None);
-        client.connect();
+        let mut client = Client::for_topic(self, "t");
         assert_eq!(client.produce("t", 1, "p"), Ok(()));
         assert_eq!(client.subscribe("t", "s", kind, 2), Ok(()));
         for number in 0..messages {

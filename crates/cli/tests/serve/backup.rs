@@ -55,8 +55,7 @@ fn a_backup_of_a_server_is_served_with_its_messages_and_its_catalog() {
     let copy = serve(&dir.path().join("copy"));
     assert_eq!(copy.get(PARTITIONS)["partitions"], 3);
     assert_eq!(copy.stat("msgBacklog"), 5);
-    let mut client = Client::at(&copy.owner_of("t"), None);
-    client.connect();
+    let mut client = Client::for_topic(&copy, "t");
     client.subscribe("t", "s", SubType::Shared, 1).unwrap();
     client.flow(1, 5);
     (0..5).for_each(|number| assert_eq!(client.receive().last(), Some(&number)));

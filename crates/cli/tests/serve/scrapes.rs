@@ -170,7 +170,7 @@ fn buckets_count_each_entry_once_and_omit_idle_topics() {
     drop(server.backlog(SubType::Shared, 3));
     server.post(&format!("{TOPICS}/t/backlogQuota"), quota);
     server.update("PUT", &format!("{TOPICS}/t/unload"), "");
-    let mut client = Client::connected(&server);
+    let mut client = Client::for_topic(&server, "t");
     client.produce("t", 1, "other").unwrap();
     let scrape = || server.http("GET", "/metrics", "").1;
     let page = wait_for(|| {

@@ -88,6 +88,15 @@ impl Fixture {
         Client::connected(&self.server)
     }
 
+    /// Connects to the owner of a topic with a short name, or else to the first shard. The tests
+    /// move only topics with short names.
+    pub(super) fn client_for(&self, topic: &str) -> Client {
+        match topic.contains('/') {
+            true => self.client(),
+            false => Client::for_topic(&self.server, topic),
+        }
+    }
+
     /// Creates subscription `s` over the wire and leaves it without consumers.
     pub(super) fn subscribe(&self, topic: &str) {
         self.consumer(topic).close_consumer(2);
@@ -104,10 +113,7 @@ impl Fixture {
 
     /// Publishes the payloads `[0]`, `[1]` and so on, and closes the producer.
     pub(super) fn publish(&self, topic: &str, count: u8) {
-        // Once a second, the server closes the producers of a topic that has moved, so that they reopen
-        // on its new shard. This client would not, so it uses a name that is never redirected.
-        let mut client = Client::raw(&self.server);
-        client.connect_as("pelton-bench");
+        let mut client = self.client_for(topic);
         client.produce(topic, 1, "p").unwrap();
         let frames: Vec<_> = (0..count)
             .flat_map(|n| send_frame(1, n.into(), &[n]))

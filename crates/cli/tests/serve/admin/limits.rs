@@ -10,14 +10,8 @@ use crate::embedded::{Ports, both_ports};
 pub(super) const NO_CREATION: &str = r#"{"allowAutoSubscriptionCreation":false}"#;
 const TOO_MANY_TOPICS: &str = "Exceed maximum number of topics in namespace.";
 
-/// Connects to the shard of a persistent topic, so that the client is not redirected.
 fn attach(it: &Fixture, topic: &str, subscription: &str, durable: bool) -> Result<Client, String> {
-    let address = match topic.contains("://") {
-        true => it.server.address.clone(),
-        false => it.server.owner_of(topic),
-    };
-    let mut client = Client::at(&address, None);
-    client.connect();
+    let mut client = it.client_for(topic);
     client.send(Subscribe {
         topic,
         subscription,

@@ -15,10 +15,8 @@ fn rate(messages: i64, bytes: i64) -> serde_json::Value {
     json!({ "publishThrottlingRateInMsg": messages, "publishThrottlingRateInByte": bytes })
 }
 
-/// Connects to the topic's shard, so that the producer is not redirected.
 fn producer(it: &Fixture, topic: &str, name: &str) -> Client {
-    let mut client = Client::at(&it.server.owner_of(topic), None);
-    client.connect();
+    let mut client = it.client_for(topic);
     client.produce(topic, 1, name).unwrap();
     client
 }

@@ -24,7 +24,7 @@ struct Sender {
 
 impl Sender {
     fn new(server: &Server, text: &'static str) -> Sender {
-        let mut client = Client::connected(server);
+        let mut client = Client::for_topic(server, "t");
         client.produce("t", 1, text).unwrap();
         Sender { client, text }
     }
@@ -67,7 +67,7 @@ struct Receiver {
 
 impl Receiver {
     fn new(server: &Server, topic: &str, subscription: &str, kind: SubType) -> Receiver {
-        let mut client = Client::connected(server);
+        let mut client = Client::for_topic(server, topic);
         client.subscribe(topic, subscription, kind, 1).unwrap();
         client.flow(1, 1_000);
         let partial = BTreeMap::new();

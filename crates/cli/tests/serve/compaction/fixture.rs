@@ -78,9 +78,7 @@ impl Fixture {
     }
 
     fn client(&self, topic: &str) -> Client {
-        let mut client = Client::at(&self.server.owner_of(topic), None);
-        client.connect();
-        client
+        Client::for_topic(&self.server, topic)
     }
 
     pub(crate) fn writer(&self, topic: &str) -> Writer {

@@ -75,7 +75,7 @@ impl Broker {
         (self.shrinker).run(&mut self.topics, &mut self.subs, &mut self.cx);
     }
 
-    /// Adds to the result of [`Broker::explain`] why the sends of each topic wait, if they do.
+    /// Adds why the sends of each topic wait, if they do. Call it from `add_reasons` of [`Broker::explain`].
     pub fn explain_sends<'a>(
         &self,
         explanations: &mut [Explanation],

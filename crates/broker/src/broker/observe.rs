@@ -103,8 +103,8 @@ impl Broker {
     }
 
     /// Explains each subscription, of one topic or of all, that is stalled or has a stalled
-    /// consumer. `add_reasons` adds what only the caller knows. It also gets the subscriptions for which
-    /// the broker has no reason, such as those that wait for their next pass.
+    /// consumer. `add_reasons` adds what only the caller knows, and also receives the subscriptions
+    /// without a reason so far. Those that still have none afterwards are omitted.
     pub fn explain(
         &mut self,
         only: Option<TopicId>,

@@ -182,7 +182,8 @@ fn explain_reports_a_terminated_destination_while_an_entry_awaits_dispatch() {
     entry.ack();
     fixture.driver.run_until(stage.flush_async()).unwrap_err();
 
-    // A large entry closes the fast path, and the shard handles both requests before it dispatches.
+    // A large entry closes the fast path, so the shard has to dispatch it. The resume is not awaited:
+    // the shard then handles it and the `explain` of `why` in one turn, before it dispatches.
     fixture
         .driver
         .run_until(fixture.topic.begin_set_paused("s", true))

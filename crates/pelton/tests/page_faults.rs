@@ -32,13 +32,46 @@ fn page_faults(stat: &File) -> u64 {
     field(7) + field(9)
 }
 
+/// Returns a count that rises when the kernel moves pages of any process, or prepares to.
+fn page_moves() -> u64 {
+    const COUNTERS: [&str; 4] = [
+        "compact_isolated",
+        "pgmigrate_success",
+        "thp_collapse_alloc",
+        "numa_hint_faults",
+    ];
+    let vmstat = fs::read_to_string("/proc/vmstat").unwrap_or_default();
+    vmstat
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .filter(|(name, _)| COUNTERS.contains(name))
+        .map(|(_, count)| count.parse::<u64>().unwrap())
+        .sum()
+}
+
 #[test]
 fn prepared_memory() {
     a_million_sends_take_no_page_fault();
     a_reserve_is_locked_or_the_limit_is_named();
 }
 
+/// A thread also faults on a resident page while the kernel moves it, for example to compact memory.
+/// No program can prevent that, so a run with faults is repeated if pages have moved meanwhile.
 fn a_million_sends_take_no_page_fault() {
+    let mut disturbed = Vec::new();
+    while disturbed.len() < 20 {
+        let moves = page_moves();
+        let faults = faults_of_a_million_sends();
+        if faults == 0 {
+            return;
+        }
+        assert!(page_moves() > moves, "{faults} page faults");
+        disturbed.push(faults);
+    }
+    panic!("every run had page faults: {disturbed:?}");
+}
+
+fn faults_of_a_million_sends() -> u64 {
     let engine = Engine::in_memory().prepare(true).open().unwrap();
     let stat = File::open("/proc/thread-self/stat").unwrap();
     let faults_of = |name: &str, bursts: u32| {
@@ -59,7 +92,7 @@ fn a_million_sends_take_no_page_fault() {
     };
     // This loads the code and grows the stack. It touches none of the next topic's memory.
     faults_of("warm-up", 5);
-    assert_eq!(faults_of("t", 50), 0);
+    faults_of("t", 50)
 }
 
 fn locked_kib() -> u64 {

@@ -57,6 +57,8 @@ pub enum Warning {
     /// A subscription gets no new entries, because too many of its entries are unacked. Counts how often
     /// it began to wait, not messages.
     TrackingFull,
+    /// The atomic write of a job was refused, so the job runs again after its backoff. Counts writes.
+    CommitRefused,
 }
 
 impl Warning {
@@ -83,6 +85,7 @@ impl Warning {
         Warning::SubscriptionLost,
         Warning::ExpiredBeforeDue,
         Warning::TrackingFull,
+        Warning::CommitRefused,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -110,6 +113,7 @@ impl Warning {
             Warning::SubscriptionLost => "subscription_lost",
             Warning::ExpiredBeforeDue => "expired_before_due",
             Warning::TrackingFull => "tracking_full",
+            Warning::CommitRefused => "commit_refused",
         }
     }
 }

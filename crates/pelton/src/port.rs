@@ -10,9 +10,9 @@ pub(crate) use pelton_shard::broker::storage::{
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp, Delays,
-    DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, KeepNewest, KeyShared,
-    MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer, OfferPart, Offered, OnGap,
-    OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request,
+    DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin, KeepNewest,
+    KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer, OfferPart, Offered,
+    OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request,
     RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe, SubscribeOption, Subscriber,
     SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome, WriteSend, WriterState,
     producer_number,

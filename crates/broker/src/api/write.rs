@@ -23,6 +23,9 @@ pub struct AtomicWrite {
     pub earlier_requests: Vec<(ProducerId, Box<dyn EarlierRequests>)>,
     /// When it was committed, in monotonic nanoseconds.
     pub arrived_ns: u64,
+    /// Present if it is the commit of a job, which is its last input. Jobs share their writer and do not
+    /// depend on each other's writes, so the failure of such a write never stops the writer.
+    pub job: Option<Arc<dyn JobOrigin>>,
     outcome: OnceLock<WriteOutcome>,
     /// The number of [`SubmittedWrite`]s that refer to it.
     holders: AtomicU32,
@@ -35,6 +38,12 @@ pub trait EarlierRequests: Debug + Send + Sync {
     /// Returns whether all are answered. If not, `shard` gets a turn once they may be. `slot` is that
     /// of a producer on their topic.
     fn poll(&self, shard: u32, slot: u32) -> bool;
+}
+
+/// The writer through which a job has committed.
+pub trait JobOrigin: Debug + Send + Sync {
+    /// Returns the error that the job's receipt reports for `outcome`, to be kept for its dead letter.
+    fn error_text(&self, outcome: &WriteOutcome) -> String;
 }
 
 /// One message of an [`AtomicWrite`].
@@ -70,6 +79,8 @@ pub enum WriteOutcome {
     /// Nothing is stored, and the inputs are redelivered. The producer is that of the destination that
     /// has refused it or an earlier write, if there is one.
     Refused(Refusal, Option<ProducerId>),
+    /// Like `Refused`, for the commit of a [job](AtomicWrite::job). The writer goes on.
+    JobRefused(Refusal, Option<ProducerId>),
     /// The log has failed with this error or the shard has stopped. All of it is stored, or nothing.
     Unknown(Option<String>),
 }
@@ -84,6 +95,7 @@ impl AtomicWrite {
             inputs: Vec::new(),
             earlier_requests: Vec::new(),
             arrived_ns: 0,
+            job: None,
             outcome: OnceLock::new(),
             holders: AtomicU32::new(0),
             waker,
@@ -96,6 +108,7 @@ impl AtomicWrite {
         self.sends.clear();
         self.inputs.clear();
         self.earlier_requests.clear();
+        self.job = None;
         self.outcome.take();
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use pelton_metrics::ShardCounter;
+use pelton_metrics::{ShardCounter, Warning};
 use pelton_storage::{AtomicAck, Durability, Ticket};
 
 use super::Broker;
@@ -17,6 +17,7 @@ use crate::api::{
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::scheduler::{Deadline, Timer};
+use crate::subscription::Return;
 use crate::topic::Unaccepted;
 
 /// The most operations of waiting writes that one turn accepts.
@@ -92,6 +93,27 @@ fn excuse_consumers(write: &SubmittedWrite, cx: &mut Ctx) {
         if let Some(consumer) = cx.consumers.current(id) {
             consumer.excuse(cx.now.mono_ns);
         }
+    }
+}
+
+/// Returns whether a refusal lies in the messages of a write. The others lie in the state of a
+/// destination or of the engine, and would meet any write.
+fn is_fault_of_write(why: Refusal) -> bool {
+    match why {
+        Refusal::Invalid
+        | Refusal::Malformed
+        | Refusal::DelayTooLong
+        | Refusal::PartlyDuplicate => true,
+        Refusal::DiskFull
+        | Refusal::NoSegment
+        | Refusal::Poisoned
+        | Refusal::Closed
+        | Refusal::Terminated
+        | Refusal::Fenced
+        | Refusal::BacklogQuota
+        | Refusal::IdMemoryFull
+        | Refusal::IdUnsupported
+        | Refusal::ViewFull => false,
     }
 }
 
@@ -312,16 +334,39 @@ impl Broker {
             .append_write(write, &writes.acks, stuck, &mut self.topics, subs, cx)
     }
 
-    fn fail_write(&mut self, write: &SubmittedWrite, outcome: WriteOutcome) {
-        for &(id, delivery) in &write.inputs {
-            if let Some(consumer) = self.cx.consumers.current(id) {
-                self.subs[consumer.sub()].return_input(Port(id.slot), delivery, &mut self.cx);
+    fn fail_write(&mut self, write: &SubmittedWrite, mut outcome: WriteOutcome) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        let mut inputs = &write.inputs[..];
+        if let WriteOutcome::Refused(why, producer) = outcome
+            && let Some(origin) = &write.job
+            && let Some((&(id, job), others)) = inputs.split_last()
+        {
+            inputs = others;
+            // The refusal that has stopped a writer is that of an earlier write.
+            let is_own = write.writer().stop.get().is_none();
+            if is_own {
+                outcome = WriteOutcome::JobRefused(why, producer);
+            }
+            let retry = match is_own && is_fault_of_write(why) {
+                true => Return::Nacked { delay_ns: None },
+                false => Return::Postponed { delay_ns: None },
+            };
+            subs.note_error(id, job, &origin.error_text(&outcome), cx);
+            if let Some(sub) = cx.consumers.current(id).map(|it| it.sub()) {
+                cx.warn(Warning::CommitRefused, 1, subs[sub].info().names());
+                subs[sub].return_input(Port(id.slot), job, retry, cx);
             }
         }
-        if outcome == WriteOutcome::Conflict {
-            self.cx.metrics.count(ShardCounter::WriteConflicts);
-        } else {
-            write.writer().stop.get_or_init(|| outcome.clone());
+        for &(id, delivery) in inputs {
+            if let Some(consumer) = cx.consumers.current(id) {
+                // The failure is no fault of this entry, so it does not count as an attempt.
+                subs[consumer.sub()].return_input(Port(id.slot), delivery, Return::Rewound, cx);
+            }
+        }
+        match outcome {
+            WriteOutcome::Conflict => cx.metrics.count(ShardCounter::WriteConflicts),
+            WriteOutcome::JobRefused(..) => {}
+            _ => _ = write.writer().stop.get_or_init(|| outcome.clone()),
         }
         write.complete(outcome);
     }
@@ -348,7 +393,9 @@ impl Broker {
             let outcome = WriteOutcome::Unknown(Some(error.to_string()));
             let stop = || WriteOutcome::Refused(Refusal::Poisoned, None);
             for Committing { write, .. } in writes.committing.drain(..) {
-                write.writer().stop.get_or_init(stop);
+                if write.job.is_none() {
+                    write.writer().stop.get_or_init(stop);
+                }
                 write.complete(outcome.clone());
             }
             writes.inputs.clear();

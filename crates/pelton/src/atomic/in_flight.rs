@@ -57,6 +57,17 @@ impl Slot {
     }
 }
 
+/// Programs ignore the failures after which a writer goes on, so those must not hide one that has
+/// stopped it.
+fn severity(outcome: Option<&WriteOutcome>) -> u8 {
+    match outcome {
+        None | Some(WriteOutcome::Stored | WriteOutcome::Duplicate) => 0,
+        Some(WriteOutcome::Conflict) => 1,
+        Some(WriteOutcome::JobRefused(..)) => 2,
+        Some(WriteOutcome::Refused(..) | WriteOutcome::Unknown(_)) => 3,
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     /// In the order of their commits.
@@ -114,12 +125,7 @@ impl InFlight {
             .pop_front_if(|it| it.write.outcome().is_some())
         {
             let outcome = slot.write.outcome();
-            // Programs ignore conflicts, so one must not hide a failure that has stopped the writer.
-            if !matches!(
-                outcome,
-                Some(WriteOutcome::Stored | WriteOutcome::Duplicate)
-            ) && matches!(self.failure, None | Some(WriteOutcome::Conflict))
-            {
+            if severity(outcome) > severity(self.failure.as_ref()) {
                 self.failure = outcome.cloned();
             }
             self.unfinished_bytes -= slot.bytes();

@@ -122,7 +122,7 @@ impl AtomicWriter {
     ///
     /// # Errors
     /// Returns the first failure since the last flush. It is a [`WriteError::Conflict`] only if there
-    /// was no other kind.
+    /// was no other kind, and the refusal of a job only if none has stopped the writer.
     pub fn flush(&mut self) -> Result<(), WriteError> {
         self.block_on(Self::poll_flushed)
     }

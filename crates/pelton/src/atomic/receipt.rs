@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::in_flight::Slot;
 use crate::Position;
 use crate::error::{FORKED, WriteError};
-use crate::port::{ProducerId, WriteOutcome};
+use crate::port::{JobOrigin, ProducerId, WriteOutcome};
 use crate::producer::refusal_error;
 use crate::wait::{WaitPolicy, Waiter};
 
@@ -26,7 +26,9 @@ impl Origin {
         Err(match outcome {
             WriteOutcome::Stored | WriteOutcome::Duplicate => return Ok(()),
             WriteOutcome::Conflict => WriteError::Conflict,
-            WriteOutcome::Refused(refusal, producer) => WriteError::Refused {
+            WriteOutcome::Refused(refusal, producer)
+            | WriteOutcome::JobRefused(refusal, producer) => WriteError::Refused {
+                has_stopped: matches!(outcome, WriteOutcome::Refused(..)),
                 topic: self
                     .names
                     .iter()
@@ -51,6 +53,12 @@ impl Origin {
             }),
             false => Ok(()),
         }
+    }
+}
+
+impl JobOrigin for Origin {
+    fn error_text(&self, outcome: &WriteOutcome) -> String {
+        (self.check(outcome).err()).map_or_else(String::new, |it| it.to_string())
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use super::in_flight::Slot;
+use super::receipt::Origin;
 use super::{AtomicWriter, WriteReceipt};
 use crate::error::WriteError;
 use crate::message::{Message, frame, key_hash};
@@ -164,6 +165,12 @@ impl Write<'_> {
             Data::new(ConsumerId::NOBODY, Settlement::Write(submitted)),
         );
         receipt
+    }
+
+    /// Like [`Write::commit`], for a write whose last input is a job.
+    pub(crate) fn commit_job(mut self) -> WriteReceipt {
+        self.slot.write_mut().job = Some(Arc::<Origin>::clone(&self.writer.origin));
+        self.commit()
     }
 
     /// Returns the size of the write with this delivery.

@@ -60,14 +60,16 @@ pub enum WriteError {
     #[error("the write was not stored: its consumer no longer holds one of its inputs")]
     Conflict,
     /// A destination or the engine has refused this write or an earlier one. The inputs are redelivered,
-    /// and the writer has stopped.
-    #[error("the writer has stopped{}: {cause}", topic.as_ref().map(|it| format!(" at topic {it:?}")).unwrap_or_default())]
+    /// and the writer has stopped, unless the write was that of a [job](crate::workers::Job::commit).
+    #[error("{}{}: {cause}", if *has_stopped { "the writer has stopped" } else { "the write was refused" }, topic.as_ref().map(|it| format!(" at topic {it:?}")).unwrap_or_default())]
     #[non_exhaustive]
     Refused {
         /// The destination, if the cause lies there.
         topic: Option<String>,
         /// The cause.
         cause: ReceiptError,
+        /// Whether the writer has stopped, and refuses all further writes.
+        has_stopped: bool,
     },
     /// The log has failed or the engine has stopped. After a restart, all of the write is there or none.
     #[error("all of the write may be stored, or none of it: {error}")]

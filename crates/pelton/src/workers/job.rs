@@ -52,6 +52,10 @@ impl Job {
     /// From then on the write settles the job, whatever the function returns. Wait for the receipt, so
     /// that a stop waits for the write too.
     ///
+    /// If the write is refused, the job runs again after its [backoff](super::WorkersBuilder::backoff),
+    /// and the writer goes on. That uses an attempt only if the cause lies in the write's messages, such
+    /// as a delay that is too long, and not if it lies in a destination or the engine.
+    ///
     /// # Errors
     /// Fails like [`Write::ack`], and if the job is part of a batch or is settled already. The write
     /// is then discarded.
@@ -96,7 +100,7 @@ impl Job {
             return Err(error);
         }
         write.ack(delivery)?;
-        Ok(write.commit())
+        Ok(write.commit_job())
     }
 
     /// Returns whether the caller is the one to settle the message.

@@ -1,5 +1,7 @@
 //! Atomic writes.
 
+pub(crate) mod job_commits;
+
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};

@@ -103,6 +103,10 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
             "gets no new messages, because the memory that tracks unacked ones is full; ack sooner, or \
              raise the memory limit"
         }
+        Warning::CommitRefused => {
+            "has a job whose atomic write was refused, so it is not done; the receipt of Job::commit \
+             has the cause"
+        }
         other => other.name(),
     };
     SITES[warned.kind as usize].log(Some(shard), format_args!("{subject} {problem}"));

@@ -59,11 +59,16 @@ impl Subscription {
         }
     }
 
-    /// Redelivers an input of a write that has failed. That is no fault of the entry, so it does not
-    /// count as an attempt.
-    pub(crate) fn return_input(&mut self, port: Port, delivery: DeliveryId, cx: &mut Ctx) {
+    /// Takes back an input of a write that has failed, unless the delivery is stale.
+    pub(crate) fn return_input(
+        &mut self,
+        port: Port,
+        delivery: DeliveryId,
+        why: Return,
+        cx: &mut Ctx,
+    ) {
         if self.is_current(port, delivery, cx) {
-            self.nack(port, delivery.ordinal, Return::Rewound, cx);
+            self.nack(port, delivery.ordinal, why, cx);
         }
     }
 }

@@ -19,6 +19,8 @@ const CLOCK_STEP_MS: u64 = 1_000;
 pub(crate) enum Return {
     /// Redelivered after `delay_ns`, or else the policy's backoff. Raises the redelivery count.
     Nacked { delay_ns: Option<u64> },
+    /// Waits like a nacked entry, but uses no attempt and keeps its redelivery count.
+    Postponed { delay_ns: Option<u64> },
     /// Returned as if it had not been delivered.
     Released,
     /// Dead-lettered immediately.
@@ -131,14 +133,33 @@ impl Redeliveries {
     ) -> bool {
         let redelivery = self.entries.entry(ordinal).or_default();
         let nacks = redelivery.attempts.nacks.saturating_add(1);
+        redelivery.attempts.nacks = nacks;
+        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(nacks));
+        self.start_delay(ordinal, delay_ns, now)
+    }
+
+    /// Starts the delay that a nack would, without counting one. Returns false if there is no delay.
+    pub(super) fn postpone(
+        &mut self,
+        ordinal: u64,
+        delay_ns: Option<u64>,
+        backoff: &Backoff,
+        now: Now,
+    ) -> bool {
+        let next = self.attempts(ordinal).nacks.saturating_add(1);
+        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(next));
+        self.start_delay(ordinal, delay_ns, now)
+    }
+
+    fn start_delay(&mut self, ordinal: u64, delay_ns: u64, now: Now) -> bool {
+        let redelivery = self.entries.entry(ordinal).or_default();
         // The process has survived this attempt, so earlier crashes had another cause.
         redelivery.attempts = Attempts {
-            nacks,
+            nacks: redelivery.attempts.nacks,
             deliveries: redelivery.attempts.deliveries,
             ..Attempts::default()
         };
         redelivery.follows_wall_clock = false;
-        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(nacks));
         if delay_ns == 0 {
             return false;
         }
@@ -162,7 +183,11 @@ impl Redeliveries {
         if matches!(why, Return::Nacked { .. }) && max > 0 && self.attempts(ordinal).nacks >= max {
             return Some(DeadReason::MaxRedeliveries);
         }
-        if policy.max_deliveries == 0 || matches!(why, Return::Rewound | Return::Unreceived) {
+        let is_free = matches!(
+            why,
+            Return::Rewound | Return::Unreceived | Return::Postponed { .. }
+        );
+        if policy.max_deliveries == 0 || is_free {
             return None;
         }
         let attempts = &mut self.entries.entry(ordinal).or_default().attempts;

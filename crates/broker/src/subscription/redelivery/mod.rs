@@ -216,18 +216,22 @@ impl Subscription {
         self.redeliveries.on_retry(ordinal);
         cx.metrics.count(match why {
             Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
-            Return::Released => Counter::AgainReleased,
+            Return::Released | Return::Postponed { .. } => Counter::AgainReleased,
             Return::Ended | Return::Unreceived => Counter::AgainEnded,
             Return::Rewound => Counter::AgainRewound,
         });
-        if matches!(why, Return::Nacked { .. }) {
+        if matches!(why, Return::Nacked { .. } | Return::Postponed { .. }) {
             self.follow_wall_clock(cx);
         }
         let own = cx.consumers[port].backoff();
         let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
-        if let Return::Nacked { delay_ns } = why
-            && self.redeliveries.nack(ordinal, delay_ns, backoff, cx.now)
-        {
+        let history = &mut self.redeliveries;
+        let waits = match why {
+            Return::Nacked { delay_ns } => history.nack(ordinal, delay_ns, backoff, cx.now),
+            Return::Postponed { delay_ns } => history.postpone(ordinal, delay_ns, backoff, cx.now),
+            _ => false,
+        };
+        if waits {
             self.cursor.set_state(ordinal, State::RedeliveryDelay);
             self.update_key(&cx.log, ordinal, KeyOrder::insert_delayed);
             self.arm_timer(cx);

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn every_rule_holds_in_every_world() {
-        run_all(run_seed, 1);
+        let totals = run_all(run_seed, 1);
+        assert!(totals.rewinds > 0 && totals.stale_nacks > 0);
     }
 
     #[test]

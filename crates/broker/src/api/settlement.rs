@@ -1,16 +1,18 @@
 //! Every kind of ack and nack.
 
-use std::slice;
-
 use pelton_flow::Received;
 use pelton_storage::Position;
 
-use super::{NS_PER_MS, SubmittedWrite};
+use super::SubmittedWrite;
 
 /// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
 /// so that a lane item stays small.
 ///
 /// An ack need not come from the consumer that holds the entry. Everything else must.
+///
+/// The server nacks by position, with [`Settlement::Nack`], or else with [`Settlement::NackAll`].
+/// The library's consumers name the delivery, with [`Settlement::OfDelivery`], so that a late nack
+/// cannot take back a newer delivery of the same entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Settlement {
     /// Acks an entry.
@@ -28,15 +30,8 @@ pub enum Settlement {
     /// Redelivers an entry after the policy's backoff, and raises its redelivery count. An Exclusive or
     /// Failover subscription is rewound to its first unacked entry instead.
     Nack(Position),
-    /// Like [`Settlement::Nack`], after this many milliseconds from when the shard receives it.
-    NackLater(Position, u32),
-    /// Like [`Settlement::Nack`], for any entries and delay. Separate nacks for the chunks of a message
-    /// could each rewind the subscription.
-    NackMany(Box<NackMany>),
     /// Nacks everything that the consumer holds.
     NackAll,
-    /// Redelivers an entry without raising its redelivery count.
-    Release(Position),
     /// Dead-letters an entry immediately. Without a dead-letter policy it is discarded and counted.
     Reject(Position),
     /// Rewinds the subscription, if a [`DeliveryOp::NackForRewind`] has asked for that. The consumer gets
@@ -102,13 +97,13 @@ pub enum DeliveryOp {
     Extend(u32),
     /// See [`Settlement::Nack`].
     Nack,
-    /// See [`Settlement::NackLater`].
+    /// Like [`DeliveryOp::Nack`], after this many milliseconds from when the shard receives it.
     NackLater(u32),
     /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
     NackForRewind,
     /// Reports that a [`DeliveryOp::NackForRewind`] was meant to have a delay.
     IgnoredDelay,
-    /// See [`Settlement::Release`].
+    /// Redelivers the entry without raising its redelivery count.
     Release,
     /// See [`Settlement::Reject`].
     Reject,
@@ -129,15 +124,6 @@ pub struct AckPart {
     pub still: Box<[u64]>,
     /// Whether all earlier entries are acked too. Exclusive and Failover only.
     pub cumulative: bool,
-}
-
-/// See [`Settlement::NackMany`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NackMany {
-    /// The entries.
-    pub entries: Box<[Position]>,
-    /// The redelivery delay, or `None` for the policy's backoff.
-    pub delay_ns: Option<u64>,
 }
 
 impl Settlement {
@@ -165,34 +151,6 @@ impl Settlement {
         }))
     }
 
-    /// Nacks entries together. Does not allocate for one entry with a delay in whole milliseconds.
-    #[must_use]
-    pub fn nack(entries: &[Position], delay_ns: Option<u64>) -> Settlement {
-        let whole = delay_ns.filter(|ns| ns.is_multiple_of(NS_PER_MS));
-        let delay_ms = whole.and_then(|ns| u32::try_from(ns / NS_PER_MS).ok());
-        match (entries, delay_ms) {
-            (&[position], _) if delay_ns.is_none() => Settlement::Nack(position),
-            (&[position], Some(ms)) => Settlement::NackLater(position, ms),
-            _ => Settlement::NackMany(Box::new(NackMany {
-                entries: entries.into(),
-                delay_ns,
-            })),
-        }
-    }
-
-    /// Returns the arguments of [`Settlement::nack`], if this is one of its results.
-    #[must_use]
-    pub fn as_nack(&self) -> Option<(&[Position], Option<u64>)> {
-        match self {
-            Self::Nack(position) => Some((slice::from_ref(position), None)),
-            Self::NackLater(position, ms) => {
-                Some((slice::from_ref(position), Some(u64::from(*ms) * NS_PER_MS)))
-            }
-            Self::NackMany(nack) => Some((&nack.entries, nack.delay_ns)),
-            _ => None,
-        }
-    }
-
     /// Returns the end of what is acked, or `None` if entries are returned instead.
     #[inline(always)]
     pub(crate) fn last_acked(&self) -> Option<Position> {
@@ -202,10 +160,7 @@ impl Settlement {
             Self::AckPart(ref part) => Some(part.position),
             Self::AckBetween(ref bounds) => Some(bounds[1]),
             Self::Nack(_)
-            | Self::NackLater(..)
-            | Self::NackMany(_)
             | Self::NackAll
-            | Self::Release(_)
             | Self::Reject(_)
             | Self::Rewind
             | Self::Redeliver(_)
@@ -235,28 +190,5 @@ impl Settlement {
             Self::AckPart(ref part) if !part.cumulative => Some(part.position),
             _ => None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_nack_keeps_its_entries_and_its_delay() {
-        let entries = [3, 4].map(|entry| Position { ledger: 1, entry });
-        let longest = u64::from(u32::MAX) * NS_PER_MS;
-        for delay_ns in [0, 5, NS_PER_MS, longest, longest + NS_PER_MS]
-            .map(Some)
-            .into_iter()
-            .chain([None])
-        {
-            for entries in [&entries[..1], &entries] {
-                let nack = Settlement::nack(entries, delay_ns);
-                assert_eq!(nack.as_nack(), Some((entries, delay_ns)));
-            }
-        }
-        let later = Settlement::NackLater(entries[0], 7);
-        assert_eq!(Settlement::nack(&entries[..1], Some(7_000_000)), later);
     }
 }

@@ -172,17 +172,13 @@ impl Broker {
             },
             Settlement::AckCumulative(last) => subs.ack_cumulative(consumer, last, &[], cx),
             Settlement::AckBetween(ref ends) => subs.ack_between(consumer, ends[0], ends[1], cx),
-            Settlement::Nack(_) | Settlement::NackLater(..) | Settlement::NackMany(_) => {
-                let (entries, delay_ns) = how.as_nack().unwrap_or_default();
-                for &position in entries {
-                    subs.nack(consumer, position, Return::Nacked { delay_ns }, cx);
-                }
+            Settlement::Nack(position) => {
+                subs.nack(consumer, position, Return::Nacked { delay_ns: None }, cx);
             }
             Settlement::AskIfDrained(received) => subs.ask_if_drained(consumer, received, cx),
             Settlement::Write(ref write) => self.on_write(write),
             Settlement::NoteError(ref note) => subs.note_error(consumer, note.0, &note.1, cx),
             Settlement::NackAll => subs.nack_all(consumer, Received::ALL, cx),
-            Settlement::Release(position) => subs.nack(consumer, position, Return::Released, cx),
             Settlement::Reject(position) => subs.nack(consumer, position, Return::Rejected, cx),
             Settlement::OfDelivery {
                 ordinal,

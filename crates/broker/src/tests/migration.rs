@@ -9,8 +9,8 @@ use super::dispatch_rate::{PER_S, SECOND, leave};
 use super::world::World;
 use crate::fake::Rng;
 use crate::{
-    Backoff, Broker, ConsumerId, ConsumerOp, Event, Options, Outcome, Policy, ReleaseError,
-    Request, Settlement, SubscriptionKind, TopicOp,
+    Backoff, Broker, ConsumerId, ConsumerOp, DeliveryOp, Event, Options, Outcome, Policy,
+    ReleaseError, Request, Settlement, SubscriptionKind, TopicOp,
 };
 
 impl World {
@@ -90,16 +90,21 @@ fn run(
                 let back = rng.below(world.got.len().min(12) as u64) as usize;
                 let (consumer, position, ..) = world.got[world.got.len() - 1 - back];
                 match rng.below(4) {
-                    0 => world.send_from(
+                    0 => world.apply(
                         consumer,
-                        Settlement::nack(&[position], Some(rng.below(1_000))),
+                        position,
+                        DeliveryOp::NackLater(rng.below(2) as u32),
                     ),
                     _ => world.send_from(consumer, Settlement::Ack(position)),
                 }
             }
             _ => {}
         }
-        world.now.mono_ns += rng.below(500);
+        world.now.mono_ns += if rng.one_in(8) {
+            1_000_000
+        } else {
+            rng.below(500)
+        };
         world.run_until_idle();
         if rng.below(3) == 0 {
             if carries {

@@ -7,9 +7,9 @@ use pelton_storage::{
 
 use super::world::World;
 use crate::{
-    Broker, Effect, Event, Handled, InitialPosition, MetaDone, MetaOp, Now, Options, Policy, Reply,
-    Request, RequestError, RequestId, Settlement, ShardOp, Subscribe, SubscriptionKind,
-    SubscriptionOp, TOPIC_PREFIX, TopicId, TopicOp, TopicRecord,
+    Broker, DeliveryOp, Effect, Event, Handled, InitialPosition, MetaDone, MetaOp, Now, Options,
+    Policy, Reply, Request, RequestError, RequestId, Settlement, ShardOp, Subscribe,
+    SubscriptionKind, SubscriptionOp, TOPIC_PREFIX, TopicId, TopicOp, TopicRecord,
 };
 
 /// Creates a broker whose disk never responds and whose metadata writes the test completes.
@@ -204,7 +204,7 @@ fn exclusive_consumer_replays_shared_nacks_immediately_in_order() {
     world.publish(3, 1);
     world.flow(shared, 10);
     let first = world.got[0].1;
-    world.send_from(shared, Settlement::nack(&[first], Some(60_000_000_000)));
+    world.apply(shared, first, DeliveryOp::NackLater(60_000));
     world.close(shared);
     world.got.clear();
     world.config.kind = SubscriptionKind::Exclusive;

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use super::world::World;
 use crate::{
-    ConsumerId, InitialPosition, LastPosition, Policy, Reply, Request, RequestError, SeekTo,
-    Settlement, SubscriptionKind, SubscriptionOp,
+    ConsumerId, DeliveryOp, InitialPosition, LastPosition, Policy, Reply, Request, RequestError,
+    SeekTo, Settlement, SubscriptionKind, SubscriptionOp,
 };
 
 const EARLIEST: SeekTo = SeekTo::Start(InitialPosition::Earliest);
@@ -82,7 +82,7 @@ fn forward_seek_skips_unacked_and_replay_entries() {
     world.flow(a, 12);
     let positions: Vec<Position> = world.got.iter().map(|got| got.1).collect();
     world.nack(a, positions[0]);
-    world.send_from(a, Settlement::nack(&[positions[1]], Some(1_000_000)));
+    world.apply(a, positions[1], DeliveryOp::NackLater(1));
     world.run_until_idle();
     assert_eq!(world.stats().replay_entries, 1);
     let last = Position {

@@ -6,7 +6,9 @@ use pelton_storage::{Durability, Position};
 use super::dispatch_rate::PER_S;
 use super::world::World;
 use crate::keys::KeyRange;
-use crate::{DeadLetter, PausedBy, Policy, Settlement, SubscriptionKind, Timestamps, Why};
+use crate::{
+    DeadLetter, DeliveryOp, PausedBy, Policy, Settlement, SubscriptionKind, Timestamps, Why,
+};
 
 const MS: u64 = 1_000_000;
 
@@ -214,7 +216,7 @@ fn redeliveries_and_ignored_events_are_counted_once_by_cause() {
     let [position, released, rejected] = [0, 1, 2].map(|at| world.got[at].1);
     world.nack(consumer, position);
     world.nack(consumer, position);
-    world.send_from(consumer, Settlement::Release(released));
+    world.apply(consumer, released, DeliveryOp::Release);
     world.send_from(consumer, Settlement::Reject(rejected));
     world.send_from(consumer, Settlement::AckCumulative(position));
     world.ack(

@@ -6,7 +6,9 @@ use pelton_storage::Position;
 use proptest::prelude::*;
 
 use super::world::World;
-use crate::{Backoff, ConsumerId, KeyShared, Policy, RequestError, Settlement, SubscriptionKind};
+use crate::{
+    Backoff, ConsumerId, DeliveryOp, KeyShared, Policy, RequestError, Settlement, SubscriptionKind,
+};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -391,22 +393,22 @@ fn nack_redelivery_follows_delay_and_backoff() {
     world.publish(2, 1);
     world.flow(c, 100);
     let (e1, e2) = (entry(&world, 0), entry(&world, 1));
-    for (position, delay_ns) in [(e1, 5_000), (e2, 3_000)] {
-        world.send_from(c, Settlement::nack(&[position], Some(delay_ns)));
+    for (position, delay_ms) in [(e1, 5), (e2, 3)] {
+        world.apply(c, position, DeliveryOp::NackLater(delay_ms));
     }
     world.got.clear();
     let start = world.now.mono_ns;
     assert_eq!(world.run_until_idle(), 0);
-    assert_eq!(world.broker.next_deadline(), Some(start + 3_000));
-    world.pass_ns(2_990);
+    assert_eq!(world.broker.next_deadline(), Some(start + 3_000_000));
+    world.pass_ns(2_999_990);
     assert_eq!(world.got.len(), 0);
     world.pass_ns(10);
     assert_eq!(entries(&mut world), [1]);
-    assert_eq!(world.pass_ns(2_000), 1);
+    assert_eq!(world.pass_ns(2_000_000), 1);
     // An ack cancels the delayed redelivery.
-    world.send_from(c, Settlement::nack(&[e1], Some(5_000)));
+    world.apply(c, e1, DeliveryOp::NackLater(5));
     world.ack(c, e1);
-    assert_eq!(world.pass_ns(10_000), 0);
+    assert_eq!(world.pass_ns(10_000_000), 0);
     assert_eq!(world.stats().backlog_messages, 1);
     // The policy's backoff: 1 ms, then 2 ms; this entry was nacked once before.
     world.policy(Policy {
@@ -430,9 +432,9 @@ fn release_does_not_increment_the_redelivery_count() {
     world.publish(1, 1);
     world.flow(c, 1);
     let e = entry(&world, 0);
-    world.send_from(d, Settlement::Release(e));
+    world.send_from(d, world.delivery(c, e).with(DeliveryOp::Release));
     assert_eq!(world.flow(d, 1), 0, "it is not the sender's");
-    world.send_from(c, Settlement::Release(e));
+    world.apply(c, e, DeliveryOp::Release);
     world.run_until_idle();
     assert_eq!(world.got[1], (d, e, 1, 0));
 }

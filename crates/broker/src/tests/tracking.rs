@@ -7,8 +7,8 @@ use super::disk::FakeDisk;
 use super::retention::limits;
 use super::world::World;
 use crate::{
-    BacklogPolicy, ConsumerId, ConsumerOp, MemoryPart, Options, Policy, Publish, Request,
-    Settlement, SubscriptionKind, Why,
+    BacklogPolicy, ConsumerId, ConsumerOp, DeliveryOp, MemoryPart, Options, Policy, Publish,
+    Request, Settlement, SubscriptionKind, Why,
 };
 
 const ENTRIES: u64 = 3_000;
@@ -266,7 +266,7 @@ fn nacked_entries_that_wait_hold_a_subscription_until_they_are_acked() {
     let held = world.flow(consumer, 1 << 20);
     for (_, entry) in world.take_entries() {
         match entry % 2 {
-            0 => world.send_from(consumer, Settlement::nack(&[at(entry)], Some(SECOND_NS))),
+            0 => world.apply(consumer, at(entry), DeliveryOp::NackLater(1_000)),
             _ => world.ack(consumer, at(entry)),
         }
     }

@@ -8,10 +8,10 @@ use pelton_storage::{Durability, Log, Options as LogOptions, Position};
 
 use super::disk::FakeDisk;
 use crate::{
-    Broker, ConsumerId, ConsumerOp, Effect, Event, Handled, InitialPosition, KeyShared, Letter,
-    LimitMessage, Now, OpenProducer, Options, Policy, ProducerId, Publish, Receipts, Reply,
-    Request, RequestError, RequestId, Settlement, ShardOp, Subscribe, SubscriptionKind,
-    SubscriptionOp, SubscriptionStats, TopicId, TopicOp, Why,
+    Broker, ConsumerId, ConsumerOp, DeliveryId, DeliveryOp, Effect, Event, Handled,
+    InitialPosition, KeyShared, Letter, LimitMessage, Now, OpenProducer, Options, Policy,
+    ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, Settlement, ShardOp,
+    Subscribe, SubscriptionKind, SubscriptionOp, SubscriptionStats, TopicId, TopicOp, Why,
 };
 
 /// How the harness forwards dead letters to their topic in the same broker.
@@ -77,6 +77,10 @@ pub(super) struct World {
     pub(super) told: Vec<(ConsumerId, bool)>,
     /// Every delivery in order: consumer, position, messages, redeliveries.
     pub(super) got: Vec<(ConsumerId, Position, u32, u32)>,
+    /// The last delivery of each entry to each consumer.
+    deliveries: BTreeMap<(ConsumerId, Position), DeliveryId>,
+    /// The number of messages that each consumer has been given.
+    delivered: BTreeMap<ConsumerId, u32>,
     pub(super) receipts: Vec<Receipts>,
     pub(super) replies: Vec<Result<Reply, RequestError>>,
     /// Old and new ids of the consumers reset by a seek.
@@ -157,6 +161,8 @@ impl World {
             told: Vec::new(),
             first_ledger: None,
             got: Vec::new(),
+            deliveries: BTreeMap::new(),
+            delivered: BTreeMap::new(),
             receipts: Vec::new(),
             replies: Vec::new(),
             resets: Vec::new(),
@@ -258,6 +264,13 @@ impl World {
                     let meta = run.block.meta(slot);
                     self.got
                         .push((consumer, meta.position, meta.messages, run.redeliveries));
+                    let number = self.delivered.entry(consumer).or_default();
+                    *number += run.still.as_ref().map_or(meta.messages, |_| run.messages);
+                    let delivery = DeliveryId {
+                        ordinal: run.first_ordinal + u64::from(slot - run.first_slot),
+                        number: *number,
+                    };
+                    self.deliveries.insert((consumer, meta.position), delivery);
                     let properties = run.block.properties(slot);
                     if !properties.is_empty() {
                         let body = run.block.body(slot).to_vec();
@@ -401,6 +414,17 @@ impl World {
         self.send_from(consumer, Settlement::Ack(position));
     }
 
+    /// Returns the last delivery of an entry to a consumer.
+    pub(super) fn delivery(&self, consumer: ConsumerId, position: Position) -> DeliveryId {
+        self.deliveries[&(consumer, position)]
+    }
+
+    /// Acts on the last delivery of an entry, as the library does.
+    pub(super) fn apply(&mut self, consumer: ConsumerId, position: Position, op: DeliveryOp) {
+        self.send_from(consumer, self.delivery(consumer, position).with(op));
+    }
+
+    /// Nacks as the server does.
     pub(super) fn nack(&mut self, consumer: ConsumerId, position: Position) {
         self.send_from(consumer, Settlement::Nack(position));
     }

@@ -1,5 +1,6 @@
 //! Simulated producers and consumers, which behave like the library's handles.
 
+pub(crate) mod deliveries;
 pub(crate) mod options;
 
 use std::collections::BTreeMap;
@@ -7,9 +8,11 @@ use std::collections::BTreeMap;
 use pelton_broker::flow::{Account, Counted, Grant, Granter};
 use pelton_broker::storage::Position;
 use pelton_broker::{
-    ConsumerId, InitialPosition, KeyShared, OpenProducer, ProducerId, Request, Subscribe,
-    SubscriptionKind, TopicId,
+    ConsumerId, DeliveryId, InitialPosition, KeyShared, OpenProducer, ProducerId, Request,
+    Subscribe, SubscriptionKind, TopicId,
 };
+
+use self::deliveries::Deliveries;
 
 #[derive(Debug)]
 pub(crate) struct Producer {
@@ -53,8 +56,8 @@ pub(crate) struct Consumer {
     /// True once the subscribe reply has arrived.
     pub(crate) reported: bool,
     granter: Granter,
-    /// The ordinals of the entries delivered to this attachment.
-    ordinals: BTreeMap<Position, u64>,
+    /// The deliveries to this attachment.
+    pub(crate) deliveries: Deliveries,
     /// True once notified of the end of the topic.
     pub(crate) at_end: bool,
     /// The consumer id invalidated by the last seek.
@@ -84,7 +87,7 @@ impl Consumer {
             attached: false,
             reported: false,
             granter,
-            ordinals: BTreeMap::new(),
+            deliveries: Deliveries::default(),
             at_end: false,
             ended: None,
             granted: 0,
@@ -98,7 +101,7 @@ impl Consumer {
     pub(crate) fn reattach(&mut self, becomes: ConsumerId, granter: Granter) {
         self.ended = self.id.replace(becomes);
         self.granter = granter;
-        self.ordinals.clear();
+        self.deliveries = Deliveries::default();
         self.at_end = false;
         (self.granted, self.delivered) = (0, 0);
     }
@@ -108,21 +111,17 @@ impl Consumer {
         self.ended.is_none() || self.granted > 0
     }
 
-    /// Records the ordinals of consecutive delivered entries.
-    pub(crate) fn remember(&mut self, first_ordinal: u64, entries: impl Iterator<Item = Position>) {
-        self.ordinals.extend(entries.zip(first_ordinal..));
+    pub(crate) fn answered_rewinds(&self) -> u64 {
+        self.granter.answered_rewinds()
     }
 
     /// Acks through the counter, if all of the entries were delivered to this attachment.
     pub(crate) fn count_acks(&self, first: Position, entries: u32) -> bool {
-        let is_known = |n| self.ordinals.contains_key(&first.nth(n));
+        let is_known = |n| self.deliveries.latest(first.nth(n)).is_some();
+        let add = |first: DeliveryId| self.granter.ack_sender().add(first.ordinal, entries);
         entries > 0
             && (0..u64::from(entries)).all(is_known)
-            && self
-                .granter
-                .ack_sender()
-                .add(self.ordinals[&first], entries)
-                != Counted::Refused
+            && (self.deliveries.latest(first)).is_some_and(|it| add(it) != Counted::Refused)
     }
 
     /// Grants permits. Returns `true` if the shard must be woken.

@@ -120,11 +120,11 @@ fn quota(habit: u64, policy: u64) -> BacklogQuota {
 }
 
 /// Returns a nack delay, or `None` for the policy's backoff.
-pub(crate) fn delay_ns(seed: u8) -> Option<u64> {
+pub(crate) fn delay_ms(seed: u8) -> Option<u32> {
     match seed {
         0..128 => None,
         128..192 => Some(0),
-        192..224 => Some(u64::from(seed) * 1_000),
-        _ => Some(u64::from(seed) * 7_000_000),
+        192..224 => Some(1),
+        _ => Some(u32::from(seed) * 7),
     }
 }

@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{
-    InitialPosition, Now, Policy, Reply, RequestError, SeekTo, Settlement, TopicId,
+    DeliveryId, DeliveryOp, InitialPosition, Now, Policy, Reply, RequestError, SeekTo, Settlement,
+    TopicId,
 };
 
 use crate::check::{Check, Violation, ensure};
@@ -393,21 +394,29 @@ impl Oracle {
         let one = |at| life.resolve(at).into_iter().collect();
         let named: Vec<usize> = match *command {
             Settlement::AckRun(first, count) => life.run(first, count),
-            Settlement::Ack(at)
-            | Settlement::AckCumulative(at)
-            | Settlement::Release(at)
-            | Settlement::Reject(at) => one(at),
+            Settlement::Ack(at) | Settlement::AckCumulative(at) | Settlement::Nack(at) => one(at),
             Settlement::AckPart(ref part) => one(part.position),
-            Settlement::NackAll => Vec::new(),
-            _ => match command.as_nack() {
-                Some((&[at], _)) => one(at),
-                _ => unreachable!("no step sends {command:?}"),
-            },
+            Settlement::NackAll | Settlement::Rewind | Settlement::Redeliver(_) => Vec::new(),
+            // A delivery names no entry once a later one has replaced it.
+            Settlement::OfDelivery {
+                ordinal, number, ..
+            } => {
+                let position = consumer
+                    .deliveries
+                    .position_if_latest(DeliveryId { ordinal, number });
+                position.map(one).unwrap_or_default()
+            }
+            _ => unreachable!("no step sends {command:?}"),
         };
         let (still, is_cumulative) = match command {
             Settlement::AckPart(part) => (part.still.to_vec(), part.cumulative),
             _ => (Vec::new(), matches!(command, Settlement::AckCumulative(_))),
         };
+        // The entries that a redelivery returns although the application has not received them.
+        let mut prefetched = Vec::new();
+        if let Settlement::Redeliver(received) = command {
+            prefetched.extend(consumer.deliveries.after(*received).flat_map(one));
+        }
         let Incarnation { subs, entries, .. } = life;
         let Some(sub) = subs.iter_mut().find(|sub| sub.name == consumer.sub) else {
             return;
@@ -434,17 +443,27 @@ impl Oracle {
                 }
                 sub.ack_part(last, entries[last].messages, ack, &still);
             }
-            (_, Some(index)) if let Some((_, delay_ns)) = command.as_nack() => {
-                sub.nack((at, index), delay_ns, ack, now)
-            }
-            (Settlement::Release(_), Some(index))
+            (Settlement::Nack(_), Some(index)) => sub.nack((at, index), None, ack, now),
+            (&Settlement::OfDelivery { op, .. }, Some(index))
                 if sub.states.get(&index) == Some(&State::Held(at)) =>
             {
-                sub.states.insert(index, State::Replay);
+                match op {
+                    DeliveryOp::Nack => sub.nack((at, index), None, ack, now),
+                    DeliveryOp::NackLater(ms) => {
+                        sub.nack((at, index), Some(u64::from(ms) * 1_000_000), ack, now);
+                    }
+                    DeliveryOp::NackForRewind => _ = sub.wants_rewind.insert(at),
+                    DeliveryOp::Release => _ = sub.states.insert(index, State::Replay),
+                    _ => unreachable!("no step sends {command:?}"),
+                }
             }
-            (Settlement::NackAll, _) => {
+            (Settlement::Rewind, _) if !sub.wants_rewind.remove(&at) => {}
+            (Settlement::NackAll | Settlement::Rewind | Settlement::Redeliver(_), _) => {
                 for index in sub.held_by(at) {
-                    sub.nack((at, index), None, ack, now);
+                    match prefetched.contains(&index) {
+                        true => _ = sub.states.insert(index, State::Replay),
+                        false => sub.nack((at, index), None, ack, now),
+                    }
                 }
             }
             _ => {}

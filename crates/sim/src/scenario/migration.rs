@@ -8,8 +8,8 @@ use std::cell::Cell;
 
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
-    ConsumerOp, InitialPosition, KeyShared, Outcome, ProducerId, Publish, Receipts, Reply, Request,
-    Settlement, SubscriptionKind,
+    ConsumerOp, DeliveryId, DeliveryOp, InitialPosition, KeyShared, Outcome, ProducerId, Publish,
+    Receipts, Reply, Request, Settlement, SubscriptionKind,
 };
 
 use crate::check::{Check, Violation, ensure};
@@ -135,10 +135,13 @@ impl World {
             }
             Step::Grant { messages, .. } => self.grant(u32::from(messages)),
             Step::Ack { pick, .. } | Step::AckRun { pick, .. } | Step::AckBatch { pick, .. } => {
-                self.send(pick, &Settlement::Ack)
+                self.send(pick, &|at, _| Settlement::Ack(at))
             }
-            Step::Release { pick, .. } => self.send(pick, &Settlement::Release),
-            Step::Nack { pick, .. } => self.send(pick, &Settlement::Nack),
+            Step::Release { pick, .. } => self.send(pick, &|_, id| id.with(DeliveryOp::Release)),
+            Step::Nack { pick, .. } => self.send(pick, &|at, id| match pick % 2 {
+                0 => Settlement::Nack(at),
+                _ => id.with(DeliveryOp::Nack),
+            }),
             Step::FlushAcks { .. } => self.flush(),
             Step::Crash { end, rng } => self.crash(end, u64::from(rng)),
             _ => {
@@ -214,7 +217,7 @@ impl World {
     }
 
     /// Acks or nacks one of the consumer's unacked entries.
-    fn send(&mut self, pick: u8, command: &dyn Fn(Position) -> Settlement) -> Check {
+    fn send(&mut self, pick: u8, command: &dyn Fn(Position, DeliveryId) -> Settlement) -> Check {
         let entries = self.entries.iter().enumerate();
         let held: Vec<_> = entries
             .filter_map(|(number, entry)| Some((number, entry.held?)))
@@ -224,7 +227,8 @@ impl World {
             return Ok(());
         };
         let (number, position) = held[usize::from(pick) % held.len()];
-        let command = command(position);
+        let delivery = (self.consumer.as_ref()).and_then(|it| it.deliveries.latest(position));
+        let command = command(position, delivery.expect("it is held"));
         let entry = &mut self.entries[number];
         entry.held = None;
         entry.is_acked = matches!(command, Settlement::Ack(_));
@@ -290,6 +294,9 @@ impl World {
     }
 
     fn delivered(&mut self, run: &Delivery) -> Check {
+        if let Some(consumer) = &mut self.consumer {
+            consumer.deliveries.record(run);
+        }
         for delivered in &run.entries {
             self.shards.totals.delivered += 1;
             let number = delivered

@@ -3,10 +3,12 @@
 use pelton_broker::fake::Rng;
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Position};
-use pelton_broker::{ConsumerOp, InitialPosition, NamedOp, Publish, Request, SeekTo, Settlement};
+use pelton_broker::{
+    ConsumerOp, DeliveryOp, InitialPosition, NamedOp, Publish, Request, SeekTo, Settlement,
+};
 
 use crate::check::{Check, ensure};
-use crate::client::options::{delay_ns, policy, subscribe_options};
+use crate::client::options::{delay_ms, policy, subscribe_options};
 use crate::client::{AckSet, Owed, Producer, producer_name, producer_request};
 use crate::model::dedup::numbered;
 use crate::model::key_shared::KEYS;
@@ -113,18 +115,20 @@ impl World {
                 delay,
             } => {
                 for offset in 0..entries {
-                    let nack = |at| Settlement::nack(&[at], delay_ns(delay));
-                    self.send_for_entry(consumer, pick.wrapping_add(offset), nack)?;
+                    if let Some((of, at)) = self.pick_entry(consumer, pick.wrapping_add(offset)) {
+                        self.nack(of, at, delay_ms(delay))?;
+                    }
                 }
                 Ok(())
             }
-            Step::NackAll { consumer } => match self.consumer(consumer) {
-                Some(consumer) => self.send(consumer, &Settlement::NackAll),
+            Step::NackAll { consumer: pick } => match self.consumer(pick) {
+                Some(consumer) => self.nack_all(consumer, pick),
                 None => Ok(()),
             },
-            Step::Release { consumer, pick } => {
-                self.send_for_entry(consumer, pick, Settlement::Release)
-            }
+            Step::Release { consumer, pick } => match self.pick_entry(consumer, pick) {
+                Some((consumer, at)) => self.give_back(consumer, at, DeliveryOp::Release),
+                None => Ok(()),
+            },
             Step::Seek {
                 topic,
                 sub,
@@ -362,7 +366,7 @@ impl World {
         Ok(())
     }
 
-    fn grant(&mut self, consumer: usize, messages: u32) {
+    pub(super) fn grant(&mut self, consumer: usize, messages: u32) {
         let of = &mut self.consumers[consumer];
         let shard = self.oracle.topics[of.topic].shard;
         if of.attached && of.grant(messages) {
@@ -391,16 +395,22 @@ impl World {
         }
     }
 
-    /// Acks or nacks an unacked entry two times in three, otherwise any recent delivery.
     fn send_for_entry(
         &mut self,
         consumer: u8,
         pick: u8,
         command: impl FnOnce(Position) -> Settlement,
     ) -> Check {
-        let Some(consumer) = self.consumer(consumer) else {
-            return Ok(());
-        };
+        match self.pick_entry(consumer, pick) {
+            Some((consumer, position)) => self.send(consumer, &command(position)),
+            None => Ok(()),
+        }
+    }
+
+    /// Picks a consumer and, two times in three, an entry that it holds. Otherwise the entry is any
+    /// of its recent deliveries.
+    fn pick_entry(&mut self, consumer: u8, pick: u8) -> Option<(usize, Position)> {
+        let consumer = self.consumer(consumer)?;
         let held = self.holds(consumer);
         let of = &self.consumers[consumer];
         let seen = &of.saw[of.saw.len().saturating_sub(16)..];
@@ -409,20 +419,17 @@ impl World {
         } else {
             seen
         };
-        let index = nth(from, pick / 3, |_| true);
-        let life = self.oracle.topics[of.topic].life.as_ref();
-        let position = index.and_then(|index| life.and_then(|life| life.position(index)));
-        match position {
-            Some(position) => self.send(consumer, &command(position)),
-            None => Ok(()),
-        }
+        let index = nth(from, pick / 3, |_| true)?;
+        let life = self.oracle.topics[of.topic].life.as_ref()?;
+        Some((consumer, life.position(index)?))
     }
 
-    /// Sends an ack that a well-behaved consumer would not send.
+    /// Sends a stale nack, and an ack that a well-behaved consumer would not send.
     fn invalid_ack(&mut self, consumer: u8, pick: u8, kind: u8) -> Check {
         let Some(consumer) = self.consumer(consumer) else {
             return Ok(());
         };
+        self.nack_stale(consumer, pick)?;
         let topic = self.consumers[consumer].topic;
         let shard = self.oracle.topics[topic].shard;
         let others: Vec<usize> = (0..self.oracle.topics.len())
@@ -469,12 +476,13 @@ impl World {
             _ => any.map(|at| Settlement::AckRun(at, 1 + 3 * u32::from(pick))),
         };
         match command {
+            Some(nack @ Settlement::Nack(_)) => self.nack_as_server(consumer, &nack),
             Some(command) => self.send(consumer, &command),
             None => Ok(()),
         }
     }
 
-    fn send(&mut self, consumer: usize, command: &Settlement) -> Check {
+    pub(super) fn send(&mut self, consumer: usize, command: &Settlement) -> Check {
         let of = &self.consumers[consumer];
         let (Some(id), shard) = (of.id, self.oracle.topics[of.topic].shard) else {
             return Ok(());

@@ -2,6 +2,7 @@
 
 mod actions;
 mod attach;
+mod nacks;
 mod replies;
 mod requests;
 
@@ -341,8 +342,7 @@ impl World {
             Output::Delivery(run) => {
                 let found = self.attached(at, run.consumer)?;
                 self.totals.delivered += run.entries.len() as u64;
-                let positions = run.entries.iter().map(|entry| entry.position);
-                self.consumers[found].remember(run.first_ordinal, positions);
+                self.consumers[found].deliveries.record(&run);
                 let sync_failed = self.shards[at].disk.sync_failed;
                 self.oracle
                     .delivered(found, &mut self.consumers, &run, sync_failed)
@@ -359,6 +359,8 @@ impl World {
                     format!("{id:?} was reset without a seek")
                 })
             }
+            // It announces the answer to a rewind, which the step checks.
+            Output::Wake(id) => self.attached(at, id).map(drop),
             Output::EndOfTopic(id) => {
                 let found = self.attached(at, id)?;
                 let again = std::mem::replace(&mut self.consumers[found].at_end, true);
@@ -399,7 +401,7 @@ impl World {
                     None => Ok(()),
                 }
             }
-            Output::Lease(..) | Output::Wake(_) => unreachable!("no client accepts leases"),
+            Output::Lease(..) => unreachable!("no client accepts leases"),
             Output::Letter(_, letter) => {
                 ensure("dead-letter cause", false, || format!("{letter:?}"))
             }
@@ -522,6 +524,7 @@ impl World {
             }
         }
         for consumer in 0..self.consumers.len() {
+            self.redeliver_and_nack_stale(consumer)?;
             self.close_consumer(consumer)?;
         }
         let mut drained = Vec::new();

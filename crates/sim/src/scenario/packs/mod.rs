@@ -11,8 +11,8 @@ use std::cell::Cell;
 use pelton_broker::fake::{Disk, Rng};
 use pelton_broker::storage::{Durability, LogStats, Options as LogOptions, Position};
 use pelton_broker::{
-    ConsumerOp, InitialPosition, KeyShared, MemoryPart, Now, Outcome, ProducerId, Publish, Reply,
-    Request, Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats, Why,
+    ConsumerOp, DeliveryOp, InitialPosition, KeyShared, MemoryPart, Now, Outcome, ProducerId,
+    Publish, Reply, Request, Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats, Why,
 };
 
 use self::model::{Due, Entry, READER, SUBS};
@@ -226,7 +226,11 @@ impl World {
             Step::Release { pick, .. } => {
                 if let Some(number) = one_of(&held, pick) {
                     self.topics[topic].entries[number].give_back(at);
-                    self.send(sub, number, Settlement::Release);
+                    let of = &self.topics[topic];
+                    let delivery = (of.consumers[at].as_ref().zip(of.entries[number].position))
+                        .and_then(|(consumer, position)| consumer.deliveries.latest(position));
+                    let release = delivery.expect("it is held").with(DeliveryOp::Release);
+                    self.send(sub, number, |_| release.clone());
                 }
             }
             Step::FlushAcks { .. } if at != READER => {
@@ -441,6 +445,9 @@ impl World {
                     let (topic, at) = (slot / SUBS, slot % SUBS);
                     let delays = self.kinds[at] != SubscriptionKind::Exclusive;
                     let now_ms = delays.then_some(self.shards.now.wall_ms);
+                    if let Some(consumer) = &mut self.topics[topic].consumers[at] {
+                        consumer.deliveries.record(&run);
+                    }
                     for got in &run.entries {
                         let number =
                             usize::from_le_bytes(*got.body.first_chunk().expect("8 bytes"));

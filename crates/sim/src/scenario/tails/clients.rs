@@ -14,6 +14,7 @@ use super::World;
 use super::rules::State;
 use super::rules::order::Member;
 use crate::check::{Check, Violation, ensure};
+use crate::client::deliveries::Deliveries;
 use crate::driver::{DeliveredEntry, Delivery};
 
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub(super) struct Consumer {
     pub(super) ring: VecDeque<Arrival>,
     pub(super) lease: Option<LeaseReader>,
     pub(super) received: VecDeque<usize>,
+    /// The deliveries that it has received.
+    pub(super) deliveries: Deliveries,
     pub(super) sleep: Arc<Sleep>,
     pub(super) has_granted: bool,
     pub(super) has_acked: bool,
@@ -172,6 +175,7 @@ impl World {
         self.totals.delivered += run.entries.len() as u64;
         let consumer = self.consumer(at);
         consumer.granter.received(run.messages);
+        consumer.deliveries.record(&run);
         let ordinals = run.first_ordinal as usize..;
         consumer.received.extend(ordinals.take(run.entries.len()));
         if consumer.refills {

@@ -3,7 +3,7 @@
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::ReserveBlocks;
 use pelton_broker::{
-    ConsumerOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement, SkipTo,
+    ConsumerOp, DeliveryOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement, SkipTo,
     SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
@@ -88,6 +88,7 @@ impl World {
             ring: Default::default(),
             lease: None,
             received: Default::default(),
+            deliveries: Default::default(),
             sleep: Default::default(),
             has_granted: false,
             has_acked: false,
@@ -163,25 +164,39 @@ impl World {
         let may_be_gone = !self.model.is_live(State::Held(at), ordinal);
         let sub = self.model.sub(consumer.sub);
         let is_single = sub.kind.is_single();
+        let of_delivery = |op| {
+            let delivery = consumer.deliveries.latest(position);
+            delivery.expect("it was received").with(op)
+        };
         let command = match step {
             Step::AckCumulative { .. } if is_single => Settlement::AckCumulative(position),
             Step::Nack { .. } if self.habits.delays_nacks && !is_single => {
-                Settlement::NackLater(position, NACK_DELAY_MS)
+                of_delivery(DeliveryOp::NackLater(NACK_DELAY_MS))
             }
             // The model could not tell whether the nack of an expired entry has any effect.
-            Step::Nack { .. } if !may_be_gone => Settlement::Nack(position),
-            Step::Release { .. } if !is_single => Settlement::Release(position),
+            Step::Nack { .. } if !may_be_gone => match consumer.accepts_leases && !is_single {
+                true => of_delivery(DeliveryOp::Nack),
+                false => Settlement::Nack(position),
+            },
+            Step::Release { .. } if !is_single => of_delivery(DeliveryOp::Release),
             Step::NackAll { .. } => Settlement::NackAll,
             _ => Settlement::Ack(position),
         };
         match command {
             Settlement::Ack(_) => sub.states[ordinal] = State::Acked,
             Settlement::AckCumulative(_) => sub.states[..=ordinal].fill(State::Acked),
-            Settlement::Nack(_) | Settlement::Release(_) if !is_single => {
+            Settlement::Nack(_)
+            | Settlement::OfDelivery {
+                op: DeliveryOp::Nack | DeliveryOp::Release,
+                ..
+            } if !is_single => {
                 sub.states[ordinal] = State::Returned;
                 sub.reassign(self.now);
             }
-            Settlement::NackLater(_, delay_ms) => {
+            Settlement::OfDelivery {
+                op: DeliveryOp::NackLater(delay_ms),
+                ..
+            } => {
                 let due_ns = self.now.mono_ns + u64::from(delay_ms) * 1_000_000;
                 sub.states[ordinal] = State::Delayed;
                 sub.delays.push_back((due_ns, ordinal));

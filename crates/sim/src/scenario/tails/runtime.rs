@@ -135,6 +135,7 @@ impl World {
                     (consumer.id, consumer.granter, consumer.delivered) = (id, granter, 0);
                     consumer.ring.clear();
                     consumer.received.clear();
+                    consumer.deliveries = Default::default();
                     consumer.sleep.set(false);
                 }
                 (Output::Receipts(receipts), _) => self.on_receipts(&receipts)?,

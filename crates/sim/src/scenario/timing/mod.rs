@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::storage::{Durability, Encoding, Options as LogOptions, Position};
 use pelton_broker::{
-    Backoff, ConsumerOp, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now,
-    OpenProducer, Outcome, Policy, ProducerId, Publish, Refusal, Reply, Request, RequestError,
-    Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
+    Backoff, ConsumerOp, DeadLetter, DeadlineAction, DeliveryId, DeliveryOp, InitialPosition,
+    KeyShared, Letter, Now, OpenProducer, Outcome, Policy, ProducerId, Publish, Refusal, Reply,
+    Request, RequestError, Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
 };
 
 use crate::check::{Check, Violation, ensure, violation};
@@ -168,21 +168,24 @@ impl World {
             Step::Subscribe { who, .. } => self.attach(usize::from(who) % CONSUMERS),
             Step::CloseConsumer { consumer } => self.detach(usize::from(consumer) % CONSUMERS),
             Step::Grant { consumer, messages } => self.grant(consumer, u32::from(messages)),
-            Step::Ack { consumer, pick } => self.send(consumer, pick, &Settlement::Ack),
-            Step::Release { consumer, pick } => self.send(consumer, pick, &Settlement::Release),
+            Step::Ack { consumer, pick } => self.send(consumer, pick, &|at, _| Settlement::Ack(at)),
+            Step::Release { consumer, pick } => {
+                self.send(consumer, pick, &|_, id| id.with(DeliveryOp::Release))
+            }
             Step::InvalidAck { consumer, pick, .. }
             | Step::AckCumulative { consumer, pick, .. } => {
-                self.send(consumer, pick, &Settlement::Reject)
+                self.send(consumer, pick, &|at, _| Settlement::Reject(at))
             }
             Step::Nack {
                 consumer,
                 pick,
                 delay,
                 ..
-            } => {
-                let delay_ns = Some(u64::from(delay) * 1_000_000).filter(|_| delay > 200);
-                self.send(consumer, pick, &|at| Settlement::nack(&[at], delay_ns))
-            }
+            } => self.send(consumer, pick, &|at, id| match delay {
+                0..100 => Settlement::Nack(at),
+                100..=200 => id.with(DeliveryOp::Nack),
+                _ => id.with(DeliveryOp::NackLater(delay.into())),
+            }),
             Step::MetaFault { .. } => {
                 self.refused += 1;
                 Ok(())
@@ -303,17 +306,27 @@ impl World {
     }
 
     /// Acks or nacks one of the consumer's unacked entries.
-    fn send(&mut self, consumer: u8, pick: u8, command: &dyn Fn(Position) -> Settlement) -> Check {
+    fn send(
+        &mut self,
+        consumer: u8,
+        pick: u8,
+        command: &dyn Fn(Position, DeliveryId) -> Settlement,
+    ) -> Check {
         let at = usize::from(consumer) % CONSUMERS;
-        let Some(id) = self.consumers[at].as_ref().and_then(|consumer| consumer.id) else {
+        let Some(Consumer {
+            id: Some(id),
+            deliveries,
+            ..
+        }) = &self.consumers[at]
+        else {
             return Ok(());
         };
         let Some((number, position)) = self.rules.held(at, usize::from(pick)) else {
             return Ok(());
         };
-        let command = command(position);
+        let command = command(position, deliveries.latest(position).expect("it is held"));
         self.rules.apply_command(number, &command, self.now);
-        self.core.send(id, &command, self.now);
+        self.core.send(*id, &command, self.now);
         self.pump()
     }
 
@@ -421,6 +434,7 @@ impl World {
                     let consumer = self.consumers.get_mut(at).and_then(Option::as_mut);
                     let consumer = consumer.filter(|consumer| consumer.id == Some(run.consumer));
                     if let Some(consumer) = consumer {
+                        consumer.deliveries.record(&run);
                         self.rules.delivered((at, consumer), &run, self.now)?;
                     } else {
                         let letters = run.entries.into_iter();
@@ -490,7 +504,7 @@ impl World {
             self.run_until_idle()?;
             for at in 0..CONSUMERS as u8 {
                 while self.rules.held(usize::from(at), 0).is_some() {
-                    self.send(at, 0, &Settlement::Ack)?;
+                    self.send(at, 0, &|at, _| Settlement::Ack(at))?;
                 }
             }
             self.run_until_idle()?;

@@ -4,7 +4,7 @@
 
 use pelton_broker::storage::{Attempts, CursorState, DeadReason, Position};
 use pelton_broker::{
-    DeadlineAction, Letter, Now, Policy, Properties, Settlement, SubscriptionStats,
+    DeadlineAction, DeliveryOp, Letter, Now, Policy, Properties, Settlement, SubscriptionStats,
 };
 
 use crate::check::{Check, ensure};
@@ -135,6 +135,18 @@ impl TimingModel {
             .as_ref()
             .map_or(0, |of| of.max_redeliver_count);
         let backoff = self.policy.redelivery_backoff;
+        let (is_nack, delay_ns) = match *command {
+            Settlement::Nack(_)
+            | Settlement::OfDelivery {
+                op: DeliveryOp::Nack,
+                ..
+            } => (true, None),
+            Settlement::OfDelivery {
+                op: DeliveryOp::NackLater(ms),
+                ..
+            } => (true, Some(u64::from(ms) * 1_000_000)),
+            _ => (false, None),
+        };
         let entry = &mut self.entries[number];
         match *command {
             Settlement::Ack(_) => entry.state = State::Done,
@@ -142,10 +154,10 @@ impl TimingModel {
                 entry.state = State::Dead("rejected");
             }
             Settlement::Reject(_) => entry.state = State::Done,
-            _ if command.as_nack().is_some() && max > 0 && entry.attempts.nacks >= max => {
+            _ if is_nack && max > 0 && entry.attempts.nacks >= max => {
                 entry.state = State::Dead("max_redeliveries");
             }
-            _ if let Some((_, delay_ns)) = command.as_nack() => {
+            _ if is_nack => {
                 self.came_back(number);
                 let entry = &mut self.entries[number];
                 if entry.state == State::Free {

@@ -11,8 +11,11 @@ use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
 use crate::isolation::Isolation;
 use crate::metrics::{Metrics, Sampler};
-use crate::scheduler::Scheduler;
-use crate::tracking::Tracking;
+use crate::scheduler::{Scheduler, Timer};
+use crate::tracking::{Charge, Tracking};
+
+/// The delay of [`Ctx::retry_soon`].
+const RETRY_NS: u64 = 5_000_000;
 
 /// The log, the time, and the destinations for output.
 ///
@@ -78,6 +81,27 @@ impl Ctx {
             } else {
                 1
             }
+    }
+
+    /// Sets a timer that schedules a topic's subscriptions, and returns its time.
+    pub(crate) fn retry_soon(&mut self, slot: TopicSlot) -> u64 {
+        // The time is rounded, so that the subscriptions of a topic share a timer. The timer for read
+        // retries schedules them all, so it is used here, with an ordinal that no read has.
+        let retry_ns = (self.now.mono_ns + 1).next_multiple_of(RETRY_NS);
+        let timer = Timer::ReadRetry(slot, self.log.topic_key(slot), u64::MAX);
+        self.scheduler.timers.insert(timer, retry_ns);
+        retry_ns
+    }
+
+    /// Changes what a subscription or topic uses of the memory for tracking. If that frees some, the
+    /// subscriptions that wait for it try again.
+    pub(crate) fn replace_charge(&mut self, old: Charge, new: Charge) {
+        if old != new {
+            for slot in self.tracking.replace(old, new) {
+                self.retry_soon(slot);
+            }
+            self.log.set_tracking_bytes(self.tracking.memory().0);
+        }
     }
 
     pub(crate) fn poison(&mut self, error: String) {

@@ -7,13 +7,29 @@ use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
 /// The most that the tracking of one entry is taken to cost.
 const ENTRY_BYTES_MAX: u64 = 384;
 
-/// The bytes that count towards the limit, of one subscription or of all.
+/// The bytes that count towards the limit, of one subscription or topic, or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Charge {
     /// Entries that are delivered or wait for redelivery.
     pub(crate) active: u64,
     /// The delivery times that are in memory.
     pub(crate) listed: u64,
+    /// The ids of idempotent sends.
+    pub(crate) ids: u64,
+}
+
+impl Charge {
+    /// Returns the charge of a topic that remembers `count` ids.
+    pub(crate) fn of_ids(count: u64) -> Charge {
+        Charge {
+            ids: count * ID_MEMORY_BYTES,
+            ..Charge::default()
+        }
+    }
+
+    fn total(self) -> u64 {
+        self.active + self.listed + self.ids
+    }
 }
 
 /// A subscription that uses little is neither charged nor held, so no other can stop it.
@@ -21,8 +37,6 @@ pub(crate) struct Charge {
 pub(crate) struct Tracking {
     limit: u64,
     used: Charge,
-    /// The ids of idempotent sends that the topics remember.
-    ids: u64,
     /// Topics with a subscription that waits for room.
     waiting: BTreeSet<TopicSlot>,
 }
@@ -32,17 +46,13 @@ impl Tracking {
         Self {
             limit,
             used: Charge::default(),
-            ids: 0,
             waiting: BTreeSet::new(),
         }
     }
 
     /// Returns the bytes in use and their limit.
     pub(crate) fn memory(&self) -> (u64, u64) {
-        (
-            self.used.active + self.used.listed + self.ids * ID_MEMORY_BYTES,
-            self.limit,
-        )
+        (self.used.total(), self.limit)
     }
 
     /// Returns how many ids fit in their half of the limit.
@@ -51,12 +61,7 @@ impl Tracking {
     }
 
     pub(crate) fn has_room_for_id(&self) -> bool {
-        self.ids < self.ids_max()
-    }
-
-    /// Replaces a topic's number of ids.
-    pub(crate) fn replace_ids(&mut self, old: u64, new: u64) {
-        self.ids = self.ids + new - old;
+        self.used.ids / ID_MEMORY_BYTES < self.ids_max()
     }
 
     /// Returns the bytes that a subscription may use without being charged.
@@ -85,11 +90,13 @@ impl Tracking {
         (self.limit / 4).saturating_sub(self.used.listed - own.listed) / 2
     }
 
-    /// Replaces a subscription's charge. Returns the topics that may have room now.
+    /// Replaces a charge. Returns the topics that may have room now.
+    #[must_use = "their subscriptions wait until they are scheduled"]
     pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> BTreeSet<TopicSlot> {
         self.used.active = self.used.active + new.active - old.active;
         self.used.listed = self.used.listed + new.listed - old.listed;
-        match new.active + new.listed < old.active + old.listed {
+        self.used.ids = self.used.ids + new.ids - old.ids;
+        match new.total() < old.total() {
             true => std::mem::take(&mut self.waiting),
             false => BTreeSet::new(),
         }

@@ -20,6 +20,7 @@ mod disk;
 mod dispatch_rate;
 mod engine_rate;
 mod explain;
+mod id_memory;
 mod known_failures;
 mod latency_stages;
 mod metadata_changes;

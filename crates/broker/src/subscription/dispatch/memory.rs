@@ -10,24 +10,10 @@ use super::Pass;
 use crate::api::{MemoryPart, Reason};
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::scheduler::Timer;
 use crate::subscription::info::TopicInfo;
 
 /// The size of a pass, which bounds what one more stalled consumer can hold.
 const PASS_BYTES_MAX: u64 = 64 << 10;
-
-/// The interval between attempts. Nothing signals that a consumer has dropped a buffer.
-const RETRY_NS: u64 = 5_000_000;
-
-/// Sets a timer that schedules a topic's subscriptions, and returns its time.
-pub(super) fn retry_soon(slot: TopicSlot, cx: &mut Ctx) -> u64 {
-    // The time is rounded, so that the subscriptions of a topic share a timer. The timer for read
-    // retries schedules them all, so it is used here, with an ordinal that no read has.
-    let retry_ns = (cx.now.mono_ns + 1).next_multiple_of(RETRY_NS);
-    let timer = Timer::ReadRetry(slot, cx.log.topic_key(slot), u64::MAX);
-    cx.scheduler.timers.insert(timer, retry_ns);
-    retry_ns
-}
 
 /// Returns whether deliveries exceed the limit that applies to this topic.
 fn is_short(slot: TopicSlot, cx: &Ctx) -> bool {
@@ -70,7 +56,8 @@ impl MemoryWait {
             pass.limit_bytes(PASS_BYTES_MAX);
             return true;
         }
-        let retry_ns = retry_soon(slot, cx);
+        // Nothing signals that a consumer has dropped a buffer.
+        let retry_ns = cx.retry_soon(slot);
         let earlier = earlier.filter(|it| it.ordinal == ordinal);
         self.0 = Some(Withheld {
             ordinal,

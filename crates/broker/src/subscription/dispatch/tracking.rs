@@ -6,7 +6,6 @@
 use pelton_metrics::Warning;
 use pelton_storage::{INDEX_RECORD_BYTES, Log};
 
-use super::memory::retry_soon;
 use crate::api::SubscriptionKind;
 use crate::context::Ctx;
 use crate::selector::Selector;
@@ -36,13 +35,7 @@ pub(crate) struct Tracked {
 
 impl Tracked {
     fn set(&mut self, charge: Charge, cx: &mut Ctx) {
-        let old = std::mem::replace(&mut self.charge, charge);
-        if old != charge {
-            for slot in cx.tracking.replace(old, charge) {
-                retry_soon(slot, cx);
-            }
-            cx.log.set_tracking_bytes(cx.tracking.memory().0);
-        }
+        cx.replace_charge(std::mem::replace(&mut self.charge, charge), charge);
         self.window_min = match charge == Charge::default() {
             true => cx.tracking.free_entries(),
             false => 0,
@@ -89,6 +82,7 @@ impl Subscription {
                 .filter(|&it| it > cx.tracking.free_bytes())
                 .unwrap_or(0),
             listed: self.delayed.listed_entries() * LISTED_BYTES,
+            ids: 0,
         };
         self.tracked.set(charge, cx);
         // The backlog of a memory topic limits what a lessee can hold, so it is not blocked.

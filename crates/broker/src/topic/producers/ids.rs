@@ -6,6 +6,7 @@ use crate::api::{IdWindow, Refusal, RequestError};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 use crate::topic::Topic;
+use crate::tracking::Charge;
 
 /// The most old ids that are forgotten in one turn.
 const EXPIRED_MAX: u64 = 4_096;
@@ -92,10 +93,7 @@ impl Topic {
 
     fn charge_ids(&mut self, count: u64, expires_ms: u64, cx: &mut Ctx) {
         let old = std::mem::replace(&mut self.ids.charged, count);
-        if old != count {
-            cx.tracking.replace_ids(old, count);
-            cx.log.set_tracking_bytes(cx.tracking.memory().0);
-        }
+        cx.replace_charge(Charge::of_ids(old), Charge::of_ids(count));
         let timer = WallTimer::Ids(self.info.id);
         (cx.scheduler.wall_timers).set(timer, &mut self.ids.deadline, expires_ms);
     }

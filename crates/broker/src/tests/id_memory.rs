@@ -1,0 +1,104 @@
+//! The ids of idempotent sends, in a shard with little memory for tracking.
+
+use pelton_storage::{Durability, ID_MEMORY_BYTES, IdHash};
+
+use super::disk::FakeDisk;
+use super::world::World;
+use crate::{
+    Event, IdWindow, MemoryPart, OpenProducer, Outcome, ProducerId, Publish, Reply, Request,
+    TopicId, TopicOp, Why,
+};
+
+const LIMIT: u64 = 128 << 10;
+/// The ids that fit in their half of the limit.
+const ROOM: u32 = (LIMIT / 2 / ID_MEMORY_BYTES) as u32;
+const MINUTE_MS: u64 = 60_000;
+const SECOND_NS: u64 = 1_000_000_000;
+
+fn world() -> World {
+    let mut disk = FakeDisk::default();
+    disk.tracking_bytes = Some(LIMIT);
+    World::reopen(disk, Durability::Synced)
+}
+
+/// A further memory topic.
+struct Other {
+    id: TopicId,
+    producer: ProducerId,
+}
+
+impl Other {
+    fn open(world: &mut World, name: &str, slot: u32) -> Other {
+        let open = Request::open_topic(name.to_owned(), Durability::Memory);
+        let Ok(Reply::Topic(id)) = world.ask(open) else {
+            panic!("no topic")
+        };
+        let open = OpenProducer {
+            slot,
+            ..OpenProducer::shared(id, "p")
+        };
+        let Ok(Reply::Producer(opened)) = world.ask(open.into()) else {
+            panic!("no producer")
+        };
+        let producer = opened.id;
+        Other { id, producer }
+    }
+
+    fn set_window(&self, world: &mut World, ids: u32) {
+        let millis = MINUTE_MS;
+        let set = TopicOp::SetIdWindow(IdWindow { millis, ids });
+        world.ask(Request::Topic(self.id, set)).unwrap();
+    }
+
+    /// Sends the ids below `count`, and returns how many were stored.
+    fn send(&self, world: &mut World, count: u32) -> u32 {
+        world.run_until_idle();
+        world.receipts.clear();
+        for sequence in 0..count.into() {
+            let entry = Publish {
+                messages: 1,
+                sequence,
+                id: Some(&IdHash([sequence, 1])),
+                ..Publish::default()
+            };
+            world.send(Event::Publish {
+                producer: self.producer,
+                entry: &entry,
+            });
+        }
+        world.run_until_idle();
+        let stored = (world.receipts.iter()).filter(|it| matches!(it.outcome, Outcome::Stored(_)));
+        stored.map(|it| it.count).sum()
+    }
+}
+
+#[test]
+fn a_subscription_that_waits_for_the_memory_of_ids_goes_on_however_they_are_freed() {
+    let ways: [fn(&mut World, &Other); 4] = [
+        |world, _| {
+            world.pass_until_ms(MINUTE_MS + 5_000);
+        },
+        |world, other| other.set_window(world, 1),
+        |world, other| world.broker.force_delete(other.id),
+        |world, _| drop(world.broker.release_topic("u").unwrap()),
+    ];
+    for (way, free) in ways.into_iter().enumerate() {
+        let mut world = world();
+        world.config.capped = true;
+        let other = Other::open(&mut world, "u", 1);
+        other.set_window(&mut world, ROOM);
+        assert_eq!(other.send(&mut world, ROOM), ROOM);
+        let consumer = world.attach(0);
+        world.publish(600, 1);
+        world.flow(consumer, 1 << 20);
+        world.pass_ns(SECOND_NS);
+        assert!(world.got.len() < 600, "{}", world.got.len());
+        let part = MemoryPart::Tracking;
+        assert!(matches!(world.why()[0].1, Why::MemoryFull { part: it, .. } if it == part));
+        world.pass_ns(SECOND_NS);
+
+        free(&mut world, &other);
+        world.pass_ns(SECOND_NS);
+        assert_eq!(world.got.len(), 600, "way {way}");
+    }
+}

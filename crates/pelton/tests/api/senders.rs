@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use pelton::error::StoreError;
 use pelton::{
-    Consumer, Durability, Fault, Message, ProducerAccess, ProducerError, ReceiptError, SendError,
-    Sender, SubscriptionKind,
+    BacklogPolicy, Consumer, Durability, Fault, InitialPosition, Message, ProducerAccess,
+    ProducerError, ReceiptError, SendError, Sender, SubscriptionKind,
 };
 
 use crate::common::{LONG, Wakes, block_on, memory, receive, small, subscribed, until};
@@ -469,4 +469,42 @@ fn refusals_name_their_cause_and_send_nothing() {
     ));
     engine.shutdown(LONG);
     assert!(matches!(on_new_thread(), Err(SendError::Closed { .. })));
+}
+
+#[test]
+fn it_opens_at_a_full_quota_that_refuses_its_sends_until_there_is_room() {
+    let engine = memory();
+    let plain = engine.topic("t").open().unwrap();
+    let parts = engine.topic("p").open_partitioned(2).unwrap();
+    let topics = [&plain, &parts.partitions()[0], &parts.partitions()[1]];
+    let mut consumers = topics.map(|topic| {
+        let subscribe = topic.subscribe("s").initial(InitialPosition::Earliest);
+        let consumer = subscribe.open().unwrap();
+        let limit = |it: &mut pelton::Policy| {
+            it.backlog_quota.limit_size = 1;
+            it.backlog_quota.policy = BacklogPolicy::ProducerException;
+        };
+        topic.update_policy(limit).unwrap();
+        topic.sender().open().unwrap().store("fills it").unwrap();
+        consumer
+    });
+    let is_full = |error| matches!(error, ProducerError::BacklogQuota { .. });
+    assert!(is_full(plain.producer().open().unwrap_err()));
+    assert!(is_full(plain.producer().open_shared().unwrap_err()));
+
+    let senders = [plain.sender(), parts.sender()].map(|it| it.open().unwrap());
+    // Messages without a key go to each partition in turn.
+    let send_to_all = || [0, 1, 1].map(|it| senders[it].send("a").unwrap().wait().map(drop));
+    let from_new_thread = || std::thread::scope(|it| it.spawn(send_to_all).join().unwrap());
+    let refused = [(); 3].map(|()| Err(ReceiptError::BacklogQuota));
+    assert_eq!(send_to_all(), refused);
+    assert_eq!(from_new_thread(), refused);
+
+    for send in [&send_to_all as &dyn Fn() -> _, &from_new_thread] {
+        for consumer in &mut consumers {
+            receive(consumer, 1);
+            consumer.flush_acks().unwrap();
+        }
+        assert_eq!(send(), [Ok(()), Ok(()), Ok(())]);
+    }
 }

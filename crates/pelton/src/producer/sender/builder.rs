@@ -42,8 +42,10 @@ impl SenderBuilder {
 
     /// Opens the sender, with the queues for one thread. Blocks until those are attached.
     ///
+    /// It opens at any full backlog quota. Its sends then wait or are refused, as the quota's policy says.
+    ///
     /// # Errors
-    /// Same as [`ProducerBuilder::open`].
+    /// Otherwise the same as [`ProducerBuilder::open`].
     pub fn open(self) -> Result<Sender, ProducerError> {
         let (topic, wait) = (self.topic.clone(), self.partitions[0].topic().wait_policy());
         wait.call(ProducerError::WouldBlock { topic }, || self.begin())
@@ -54,7 +56,7 @@ impl SenderBuilder {
         Pending::of_future(self.partitions[0].topic().wait_policy(), async move {
             let mut partitions = Vec::new();
             for options in self.partitions {
-                let options = options.for_clones()?;
+                let options = options.for_clones()?.over_quota();
                 partitions.push(Partition::new(options.clone(), options.begin().await?));
             }
             Ok(Sender::new(self.topic, partitions))

@@ -33,7 +33,7 @@ pub(super) struct Partition {
 impl Partition {
     pub(super) fn new(options: ProducerBuilder, first: Producer) -> Partition {
         Partition {
-            options: options.over_quota(),
+            options,
             first_signal: Arc::clone(first.handle.signal()),
             first: AtomicCell::new(Some(Box::new(first))),
             outcomes: ArcSwap::default(),

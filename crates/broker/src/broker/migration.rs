@@ -17,12 +17,15 @@
 //! forget_copy <--------------------------- reply
 //! ```
 
+use std::collections::VecDeque;
+
 use pelton_storage::{EntryBuf, ExportedTopic, Refused};
 
 use super::Broker;
 use crate::api::{
-    CopyEnd, CopyHead, CopyId, CopyStep, Explanation, Now, Reason, ReleaseError, RequestError,
-    RequestId, Resource, Response, TopicId, TopicRecord, TopicResources, TopicSummary,
+    CopyEnd, CopyHead, CopyId, CopyStep, Effect, Explanation, Now, Reason, ReleaseError,
+    RequestError, RequestId, Resource, Response, TopicId, TopicRecord, TopicResources,
+    TopicSummary,
 };
 use crate::consumer::Consumer;
 use crate::context::Serials;
@@ -41,6 +44,8 @@ pub struct DetachedTopic {
     subs: Vec<Subscription>,
     consumers: Vec<Consumer>,
     producers: Vec<Producer>,
+    /// The effects for those consumers and producers that the release itself has caused.
+    effects: VecDeque<Effect>,
     limits: DetachedLimits,
     payload: Payload,
     serials: Serials,
@@ -120,6 +125,34 @@ impl DetachedTopic {
     #[must_use]
     pub fn unacked_messages(&self) -> u64 {
         self.subs.iter().map(Subscription::unacked).sum()
+    }
+}
+
+/// Returns whether an effect is addressed to one of these consumers or producers.
+fn is_for_ports(effect: &Effect, ports: &TopicResources) -> bool {
+    match effect {
+        Effect::HandOver { consumer, .. }
+        | Effect::Offered { consumer, .. }
+        | Effect::PoolReset { consumer, .. }
+        | Effect::Lease { consumer, .. }
+        | Effect::Reset { consumer, .. }
+        | Effect::Wake { consumer }
+        | Effect::EndOfTopic { consumer }
+        | Effect::Gap { consumer }
+        | Effect::Active { consumer, .. } => ports.consumers.contains(&consumer.slot),
+        Effect::Credit { producer, .. }
+        | Effect::Terminated { producer }
+        | Effect::Fenced { producer } => ports.producers.contains(&producer.slot),
+        Effect::Receipts(receipts) => ports.producers.contains(&receipts.producer.slot),
+        Effect::Dispatched { .. }
+        | Effect::Reply { .. }
+        | Effect::Disk(_)
+        | Effect::Meta(_)
+        | Effect::DeadLetter { .. }
+        | Effect::Limit { .. }
+        | Effect::LogState(_)
+        | Effect::Stages { .. }
+        | Effect::Warning(_) => false,
     }
 }
 
@@ -274,6 +307,10 @@ impl Broker {
         };
         let (topic, mut subs) = self.topics.release(id, subs, cx);
         subs.iter_mut().for_each(|sub| sub.suspend(cx.now.mono_ns));
+        // Closing the tail and recording the last acks can notify handles, for example of the end of
+        // the topic. Their ports leave before this shard executes another effect, so the target does it.
+        let effects;
+        (effects, cx.effects) = (cx.effects.drain(..)).partition(|it| is_for_ports(it, &ports));
         let consumers = ports.consumers.into_iter().map(Port);
         let producers = self.producers.of(id).collect::<Vec<_>>().into_iter();
         Ok(Box::new(DetachedTopic {
@@ -285,6 +322,7 @@ impl Broker {
             producers: producers
                 .filter_map(|id| self.producers.remove(id))
                 .collect(),
+            effects,
             limits,
             payload,
             serials: self.serials,
@@ -373,6 +411,7 @@ impl Broker {
         for consumer in carried.consumers {
             cx.consumers.insert(consumer.port(), consumer);
         }
+        cx.effects.extend(carried.effects);
         self.rate_limits.attach(carried.limits, topic, subs, cx);
         for &id in topic.subs() {
             subs[id].resume(cx);

@@ -199,6 +199,24 @@ fn engine_unacked_limit_blocks_large_subscriptions_until_below_half() {
 }
 
 #[test]
+fn a_hold_ends_if_the_engine_unacked_limit_is_removed_while_its_topic_moves() {
+    let mut world = World::in_memory(Options {
+        max_unacked_messages: 10,
+        ..Options::default()
+    });
+    world.config.capped = true;
+    let c = world.attach(0);
+    world.publish(10, 1);
+    world.flow(c, 1_000);
+    world.pass_ns(SECOND_NS);
+    world.publish(1, 1);
+    assert_eq!(world.run_until_idle(), 0);
+    // The next broker has no limit.
+    world.carry();
+    assert_eq!(world.pass_ns(2 * SECOND_NS), 1);
+}
+
+#[test]
 fn the_watchdog_wakes_and_counts_a_subscription_whose_doorbell_was_lost_and_no_other() {
     use SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
     for kind in [Exclusive, Failover, Shared, KeyShared] {

@@ -148,3 +148,16 @@ fn seek_on_an_unknown_subscription_is_rejected() {
     ));
     assert!(matches!(refused, Err(RequestError::NotFound { .. })));
 }
+
+#[test]
+fn the_end_of_a_topic_is_reported_if_it_moves_right_after_the_last_ack() {
+    let mut world = World::new();
+    let consumer = world.attach(0);
+    world.publish(1, 1);
+    terminate(&mut world);
+    world.flow(consumer, 1);
+    world.ack(consumer, world.got[0].1);
+    world.carry();
+    world.run_until_idle();
+    assert_eq!(world.ended, [consumer]);
+}

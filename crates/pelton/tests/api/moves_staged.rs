@@ -1,10 +1,16 @@
 //! Injects one event at every step of a migration, in simulated three-shard engines.
 
+use std::cell::RefCell;
+use std::future::pending;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use pelton::workers::JobError;
 use pelton::{
-    Consumer, DispatchRate, Driver, Durability, Engine, Fault, MoveError, MoveRecord, Pending,
-    Policy, Producer, ProducerAccess, Receipt, Simulation, TerminateError, Topic, Verdict, Why,
+    Consumer, DeadLetter, DispatchRate, Driver, Durability, Engine, Fault, MoveError, MoveRecord,
+    Pending, Policy, Producer, ProducerAccess, Receipt, Simulation, SubscriptionKind,
+    TerminateError, Topic, Verdict, Why,
 };
 
 use crate::common::LONG;
@@ -94,9 +100,19 @@ fn within<T>(driver: &mut Driver, mut pending: Pending<T>) -> T {
 /// Runs a scenario after 0, 1, 2, ... turns of a migration, until it completes. The topic holds
 /// message 0.
 fn at_every_step(durability: Durability, mut scenario: impl FnMut(Migration, Moving)) {
+    at_every_step_after(durability, |_| (), |it, moving, ()| scenario(it, moving));
+}
+
+/// Like [`at_every_step`]. `prepare` runs before each migration, and its result goes to the scenario.
+fn at_every_step_after<T>(
+    durability: Durability,
+    prepare: impl Fn(&mut Migration) -> T,
+    mut scenario: impl FnMut(Migration, Moving, T),
+) {
     for steps in 0.. {
         let mut migration = Migration::new(durability);
         migration.store(0);
+        let prepared = prepare(&mut migration);
         let mut moving = migration.begin_move();
         for _ in 0..steps {
             while migration.driver.run_once().items == 0 {
@@ -106,7 +122,7 @@ fn at_every_step(durability: Durability, mut scenario: impl FnMut(Migration, Mov
         if moving.try_take().is_some() {
             return assert!(steps > 4);
         }
-        scenario(migration, moving);
+        scenario(migration, moving, prepared);
     }
 }
 
@@ -174,6 +190,76 @@ fn a_shutdown_at_any_step_of_a_move_keeps_publishes_and_acks() {
                 assert_eq!(migration.reopen().receive(), [1]);
             }
         });
+    }
+}
+
+#[test]
+fn a_pool_that_arrives_during_a_shutdown_starts_no_further_job() {
+    let open_pool = |it: &mut Migration| {
+        let subscribe = it.topic.subscribe("p").kind(SubscriptionKind::Shared);
+        let pool = it.driver.run_until(subscribe.begin_shared()).unwrap();
+        it.store(1);
+        it.driver.run_for(10 * MS);
+        pool
+    };
+    let mut arrivals = 0;
+    at_every_step_after(
+        Durability::Synced,
+        open_pool,
+        |mut it, _moving, mut pool| {
+            if it.topic.shard() == it.to {
+                return;
+            }
+            // On the driver's thread, this only starts the shutdown.
+            assert!(!it.engine.shutdown(LONG).waited);
+            let has_arrived = (0..1_000).any(|_| {
+                if it.driver.run_once().items == 0 {
+                    it.driver.park(MS);
+                }
+                it.topic.shard() == it.to
+            });
+            arrivals += u32::from(has_arrived);
+            assert!(!matches!(pool.try_recv(), Ok(Some(_))));
+        },
+    );
+    assert!(arrivals > 0);
+}
+
+#[test]
+fn workers_end_if_the_last_job_of_a_terminated_topic_becomes_a_dead_letter_during_a_move() {
+    // These names spread the dead-letter topic over the source, the target and the third shard.
+    for (durability, name) in [Durability::Memory, Durability::Synced]
+        .into_iter()
+        .flat_map(|it| (0..12).map(move |name| (it, name)))
+    {
+        let mut it = Migration::open(Engine::simulated(name), durability);
+        let dead_letter = Some(DeadLetter {
+            topic: Some(format!("dead-{name}")),
+            ..DeadLetter::default()
+        });
+        let policy = Policy {
+            dead_letter,
+            ..Policy::default()
+        };
+        within(&mut it.driver, it.topic.begin_set_policy(&policy)).unwrap();
+        let workers = within(&mut it.driver, it.topic.workers("w").begin()).unwrap();
+        it.store(0);
+        within(&mut it.driver, it.topic.begin_terminate()).unwrap();
+
+        let moving = RefCell::new(None);
+        let mut run = pin!(workers.run_async(pending::<()>(), async |_| {
+            moving.replace(Some(it.engine.begin_move_topic("t", it.to as u32, "test")));
+            Err(JobError::permanent("part of the test"))
+        }));
+        let report = (0..1_000).find_map(|_| {
+            it.driver.run_for(MS);
+            match run.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(report) => Some(report.unwrap()),
+                Poll::Pending => None,
+            }
+        });
+        assert_eq!(report.map(|it| it.failed), Some(1), "{durability:?} {name}");
+        within(&mut it.driver, moving.take().unwrap()).unwrap();
     }
 }
 

@@ -69,6 +69,10 @@ impl MoveCtx<'_> {
     pub(super) fn attach(&mut self, locations: &mut Locations, transfer: TopicTransfer) -> TopicId {
         let name = transfer.topic.name().to_owned();
         let local = self.broker.adopt(transfer.topic, self.now);
+        if self.stopping {
+            // The topic may have been on neither shard when those stopped their pools.
+            self.broker.stop_pools();
+        }
         self.reset_load();
         let producers = transfer.producers.iter().map(|(slot, _)| *slot);
         let consumers = transfer.consumers.iter().map(|(slot, _)| *slot);

@@ -1,10 +1,12 @@
 //! Terminated and non-persistent topics.
 
+use std::collections::BTreeSet;
+
 use pelton_storage::Durability;
 
 use super::world::World;
 use crate::{
-    InitialPosition, OpenProducer, Outcome, Refusal, Reply, Request, RequestError, SeekTo,
+    InitialPosition, NamedOp, OpenProducer, Outcome, Refusal, Reply, Request, RequestError, SeekTo,
     SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
@@ -160,4 +162,37 @@ fn the_end_of_a_topic_is_reported_if_it_moves_right_after_the_last_ack() {
     world.carry();
     world.run_until_idle();
     assert_eq!(world.ended, [consumer]);
+}
+
+/// The server expires a subscription once it has seen the same state for long enough.
+#[test]
+fn the_time_since_which_a_subscription_is_unused_changes_only_when_it_is_used() {
+    let unused_since = |world: &mut World| {
+        let Ok(Reply::Found(found)) = world.ask(Request::Named("t".to_owned(), NamedOp::Find))
+        else {
+            panic!("no topic")
+        };
+        found.times.unused_since_ns.get("s").copied()
+    };
+    let mut world = World::with(Durability::NonPersistent);
+    world.pass_ns(10_300_000);
+    let consumer = world.attach(0);
+    world.flow(consumer, 1);
+    assert_eq!(unused_since(&mut world), None);
+    world.close(consumer);
+    let since = unused_since(&mut world);
+    let mut flow_times = BTreeSet::new();
+    for _ in 0..10 {
+        // The checks fall into different parts of a millisecond.
+        world.pass_ns(1_000_100_000);
+        assert_eq!(unused_since(&mut world), since);
+        flow_times.insert(world.stats().last.flow_unix_ms);
+    }
+    assert_eq!(flow_times.len(), 2, "the statistics are not as steady");
+    world.now.wall_ms += 60_000;
+    assert_eq!(unused_since(&mut world), since);
+
+    let consumer = world.attach(0);
+    world.close(consumer);
+    assert!(since.is_some() && unused_since(&mut world) > since);
 }

@@ -85,11 +85,15 @@ impl Topic {
         let last = log.ready_end(self.info.slot).checked_sub(1);
         let published_ms = last.and_then(|it| self.exact_publish_ms(it, log));
         let expired = (self.subs_in(subs)).filter(|sub| sub.counters().expired_ms() > 0);
+        let unused = self.subs_in(subs).filter(|sub| sub.ports().is_empty());
         TopicTimes {
             created_ms: self.write_stats.created_ms,
             published_ms: published_ms.unwrap_or(self.write_stats.written_ms),
             expired_ms: expired
                 .map(|sub| (sub.info().name.to_string(), sub.counters().expired_ms()))
+                .collect(),
+            unused_since_ns: unused
+                .map(|sub| (sub.info().name.to_string(), sub.counters().no_consumer_ns()))
                 .collect(),
         }
     }

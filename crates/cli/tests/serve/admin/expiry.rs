@@ -127,6 +127,28 @@ fn only_subscriptions_without_consumers_expire() {
 }
 
 #[test]
+fn subscriptions_that_have_had_consumers_expire_no_later_than_one_that_has_not() {
+    let it = Fixture::start();
+    let names = Vec::from_iter((0..20).map(|n| format!("non-persistent://public/default/n{n}")));
+    for name in &names {
+        let mut client = it.consumer(name);
+        client.flow(2, 1);
+        client.close_consumer(2);
+    }
+    it.run("PUT t");
+    it.run("PUT t/subscription/unused");
+    it.run(&format!("POST {NAMESPACE}/subscriptionExpirationTime 0.05"));
+    it.server.expect_log(&["unused subscription \"unused\""]);
+    await_sweeps(&it);
+    for n in 0..names.len() {
+        let left = it.get(&format!(
+            "/admin/v2/non-persistent/public/default/n{n}/subscriptions"
+        ));
+        assert_eq!(left, json!([]), "{n}");
+    }
+}
+
+#[test]
 fn the_time_starts_again_after_a_restart() {
     let it = Fixture::start();
     it.run("PUT topic");

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, FoundTopic, SubscriptionStats, Timestamps, TopicId, TopicStats,
+    COMPACTION_SUBSCRIPTION, FoundTopic, SubscriptionStats, TopicId, TopicStats,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -114,8 +114,12 @@ impl<S: PartialEq> Timer<S> {
     }
 }
 
-/// The values that change when a consumer uses a subscription.
-type SubscriptionState = (u64, Timestamps);
+/// The values that change when a subscription is used, and only then: its read epoch, and since when it
+/// has had no consumer.
+///
+/// The Unix times in its statistics are not suitable. Each reply converts them from the monotonic clock
+/// again, so they vary by a millisecond, and every such change would restart the timer.
+type SubscriptionState = (u64, Option<u64>);
 
 /// The timers of one topic or partition.
 #[derive(Debug, Default)]
@@ -149,7 +153,8 @@ impl Timers {
         stats: &TopicStats,
         now_ns: u64,
     ) -> Expired {
-        let state = |sub: &SubscriptionStats| (sub.read_epoch, sub.last);
+        let unused_since_ns = |name: &str| found.times.unused_since_ns.get(name).copied();
+        let state = |sub: &SubscriptionStats| (sub.read_epoch, unused_since_ns(&sub.name));
         let (mut earlier, mut subscriptions) =
             (std::mem::take(&mut self.subscriptions), Vec::new());
         for sub in &stats.subscriptions {

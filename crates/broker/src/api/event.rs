@@ -179,6 +179,9 @@ pub struct Publish<'a> {
     pub output: Option<OutputId>,
     /// The id of an idempotent send.
     pub id: Option<&'a IdHash>,
+    /// Set for an output to a `Written` topic whose input is durable. Its receipt lets that input be
+    /// acked, and so waits for a sync. Such an entry has no sequence ids, id, times or chunk.
+    pub needs_sync: bool,
 }
 
 /// Identifies an output of an exactly-once stage. It is stored only if its sequence exceeds the

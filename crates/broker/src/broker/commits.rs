@@ -8,7 +8,7 @@ use crate::api::{
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::metadata::{Change, Metadata};
-use crate::subscription::{Start, Subscription, Subscriptions};
+use crate::subscription::{Start, Subscription, Subscriptions, TopicInfo};
 use crate::topic::Topics;
 
 /// A request that continues with `then` once `ticket` has reached `durability`.
@@ -93,6 +93,24 @@ impl CommitWaiters {
         self.any = true;
         self.flushes.push(waiter);
         Ok(None)
+    }
+
+    /// Replies once the letters that were appended to `topic` are safe, so that their originals can be acked.
+    ///
+    /// That takes a sync on a `Written` topic too. The ack can be synced at any time, in this log or
+    /// in another shard's, and a power cut would then lose a message of any age.
+    pub(super) fn sync_letters(
+        &mut self,
+        id: RequestId,
+        topic: &TopicInfo,
+        reply: Reply,
+        cx: &mut Ctx,
+    ) -> Response {
+        if !topic.durability.is_stored() {
+            return Ok(Some(reply));
+        }
+        let ticket = cx.log.sync_soon(topic.slot);
+        self.flush(id, ticket, Durability::Synced, reply, cx)
     }
 
     /// Replies once the packs of a copy are linked. Drops the copy if that fails.

@@ -1,6 +1,6 @@
 //! The three steps that return dead letters: read them, append them to their source, and ack them.
 
-use pelton_storage::{Durability, Position, Ticket};
+use pelton_storage::{Durability, Position};
 
 use super::Broker;
 use crate::api::{Letter, Reply, RequestError, RequestId, Response};
@@ -45,7 +45,7 @@ impl Broker {
         let others = Vec::from_iter(topic.subs().iter().filter(skips).copied());
         let stored = others.iter().map(|&it| subs[it].info());
         let stored = Vec::from_iter(stored.filter(|it| it.is_stored()).map(|it| it.key));
-        let (topic, slot, mut ticket) = (topic.info().id, topic.info().slot, Ticket::default());
+        let (topic, slot) = (topic.info().id, topic.info().slot);
         let (first, mut count) = (cx.log.end(slot), 0);
         for mut letter in letters {
             if let Some(remove_acked) = self.options.format.remove_acked {
@@ -55,7 +55,7 @@ impl Broker {
                 .topics
                 .append_letter(topic, (&letter, &stored), subs, cx)
             {
-                Ok(appended) => (ticket, count) = (appended, count + 1),
+                Ok(_) => count += 1,
                 Err(error) if count == 0 => return Err(error),
                 Err(_) => break,
             }
@@ -64,7 +64,7 @@ impl Broker {
         for other in others {
             subs[other].pass_by(first..first + count as u64, cx);
         }
-        (self.commits).flush(id, ticket, durability, Reply::Returned(count), cx)
+        (self.commits).sync_letters(id, self.topics[topic].info(), Reply::Returned(count), cx)
     }
 
     pub(super) fn ack_returned(

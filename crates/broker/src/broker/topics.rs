@@ -440,7 +440,7 @@ impl Broker {
         self.store(id, &record, change)
     }
 
-    /// Replies once the letter is as durable as the topic.
+    /// Replies once the original of the letter may be acked.
     pub(super) fn append_letter(
         &mut self,
         id: RequestId,
@@ -451,6 +451,10 @@ impl Broker {
         let ticket = self
             .topics
             .append_letter(topic, (letter, &[]), &mut self.subs, cx)?;
-        self.commits.flush(id, ticket, durability, Reply::Done, cx)
+        match letter.durability.is_stored() {
+            true => (self.commits).sync_letters(id, self.topics[topic].info(), Reply::Done, cx),
+            // No crash keeps the original, so a sync would protect nothing.
+            false => self.commits.flush(id, ticket, durability, Reply::Done, cx),
+        }
     }
 }

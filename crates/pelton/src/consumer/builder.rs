@@ -472,7 +472,8 @@ impl SubscribeBuilder {
         let _no_shard_to_notify = granter.grant(self.window);
         let numbering =
             || Numbering::new(&self.topic.name, &self.subscription, self.topic.durability);
-        let outbox = Outbox::new(Arc::clone(&signal), self.is_exactly_once.then(numbering));
+        let numbering = self.is_exactly_once.then(numbering);
+        let outbox = Outbox::new(Arc::clone(&signal), self.topic.durability, numbering);
         let (handler, error) = wrap(handler, &self.topic, &self.subscription, outbox);
         let ports = Ports::Handler {
             handler,

@@ -29,10 +29,11 @@ impl EntryAttributes {
         }
     }
 
-    /// Makes the entry an output of an exactly-once stage, if it has an id.
-    pub(super) fn set_output(&mut self, id: Option<OutputId>) {
-        self.extras = id.map(|id| PublishExtras {
-            output: Some(id),
+    /// Makes the entry an output of a handler or a stage. Only those of an exactly-once stage have an id.
+    pub(super) fn set_output(&mut self, id: Option<OutputId>, needs_sync: bool) {
+        self.extras = (id.is_some() || needs_sync).then(|| PublishExtras {
+            output: id,
+            needs_sync,
             ..PublishExtras::default()
         });
     }

@@ -11,6 +11,7 @@ use crossbeam_utils::atomic::AtomicCell;
 
 use super::attributes::EntryAttributes;
 use super::{Producer, ProducerBuilder, Receipt};
+use crate::Durability;
 use crate::context::TopicContext;
 use crate::error::ProducerError;
 use crate::message::Message;
@@ -93,6 +94,8 @@ struct Port {
     producer: Producer,
     /// The stages that have waited for room. There are several only if they share the forwarder.
     waiters: Vec<Waker>,
+    /// The [`Outlet::needs_sync`] of the current stage.
+    needs_sync: bool,
     /// When the current stage took the port. All of its outputs get this timestamp, because reading
     /// the clock for each would take a fifth of the time of a simple stage.
     taken_ns: u64,
@@ -112,6 +115,7 @@ impl Destination {
             port: AtomicCell::new(Some(Box::new(Port {
                 producer,
                 waiters: Vec::new(),
+                needs_sync: false,
                 taken_ns: 0,
                 has_queued: false,
             }))),
@@ -142,13 +146,20 @@ pub(crate) struct Outlet {
     pub(crate) destination: Arc<Destination>,
     /// Kept from the first output to [`Outlet::release`], so that a run takes it only once.
     port: Option<Box<Port>>,
+    /// Whether an output counts as stored only once it is synced, although the destination is `Written`.
+    ///
+    /// The ack of a durable input can be synced at any time, in any shard's log. If that came first, a
+    /// power cut would lose a message that may have been safe for a long time.
+    pub(crate) needs_sync: bool,
 }
 
 impl Outlet {
-    pub(crate) fn new(destination: &Arc<Destination>) -> Outlet {
+    /// `source` is the durability of the stage's inputs.
+    pub(crate) fn new(destination: &Arc<Destination>, source: Durability) -> Outlet {
         Outlet {
             destination: Arc::clone(destination),
             port: None,
+            needs_sync: source.is_stored() && destination.topic.durability == Durability::Written,
         }
     }
 
@@ -180,7 +191,7 @@ impl Outlet {
 
     /// Tries to append an output without an id to the destination's shared tail, and returns
     /// whether it did. It fails for the first output of a run, because only [`Outlet::offer`] takes
-    /// the port.
+    /// the port. The outlet must not need a sync.
     #[inline(always)]
     pub(crate) fn append(&mut self, output: &Output<'_>) -> bool {
         match &mut self.port {
@@ -193,6 +204,7 @@ impl Outlet {
     fn take_port(&mut self) {
         self.port = self.destination.port.take();
         if let Some(port) = &mut self.port {
+            port.needs_sync = self.needs_sync;
             port.taken_ns = port.producer.clock.now_ns();
         }
     }
@@ -254,8 +266,8 @@ impl Port {
             self.producer.handle.signal().wait_for_space(waker);
         }
         // An exactly-once output always goes through the queue, because the shard has to check its
-        // id.
-        if output.id.is_none() {
+        // id. So does one that needs a sync, because only a receipt can report that.
+        if output.id.is_none() && !self.needs_sync {
             if self.append(output) {
                 return Offered::Stored;
             }
@@ -306,7 +318,7 @@ impl Port {
         }
         let mut attributes = EntryAttributes::single(None, self.taken_ns);
         (attributes.messages, attributes.key_hash) = (output.messages, output.key_hash);
-        attributes.set_output(output.id);
+        attributes.set_output(output.id, self.needs_sync);
         producer.push(&attributes, |_, slot| {
             slot.resize(body.len()).copy_from_slice(body);
         });

@@ -30,8 +30,9 @@ impl Topic {
     /// attempts, a delay or a deadline. Only the subscription that gave it up receives it: it counts as
     /// acked for the others, which see it only in a replay.
     ///
-    /// A letter is acked here once its copy is as durable as the source. So a crash loses none, but it
-    /// can leave one in both topics. Concurrent calls can return a letter twice.
+    /// A letter is acked here once its copy is stored, and synced if the source is durable. So a crash
+    /// or a power cut loses none, but it can leave one in both topics. Concurrent calls can
+    /// return a letter twice.
     ///
     /// # Errors
     /// Fails with [`ReturnError::Incomplete`], after returning the others, if a position is not in the

@@ -33,6 +33,7 @@ mod bursts;
 mod claims;
 mod clock_steps;
 mod compaction;
+mod copy_before_ack;
 mod cpus;
 mod credit;
 mod dead_letters;

@@ -1,6 +1,6 @@
 //! Returns dead letters to their source, for the library and the server.
 //!
-//! A letter is acked only once its copy is as durable as the source. So the work can stop anywhere:
+//! A letter is acked only once its copy is synced, or is in a memory topic. So the work can stop anywhere:
 //! that can leave a letter in both topics, but never in neither.
 
 use std::collections::BTreeSet;

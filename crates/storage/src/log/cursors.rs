@@ -44,11 +44,14 @@ impl Log {
         self.has_crashed
     }
 
-    /// Writes an empty record. A run that writes nothing leaves the end of the previous run in place,
-    /// so its crash would pass for a clean shutdown.
-    pub fn mark_in_use(&mut self, slot: TopicSlot) -> Ticket {
+    /// Has everything that was appended or recorded so far synced without delay, also on `Written`
+    /// topics. Returns the ticket of that sync.
+    ///
+    /// The ticket is always that of a new block. If there is nothing else to write, the block has an
+    /// empty record of the topic in `slot`.
+    pub fn sync_soon(&mut self, slot: TopicSlot) -> Ticket {
         let (key, store) = (self.topics.key(slot), self.store.as_mut());
-        store.map_or(Ticket(0), |it| it.writer_mut().record_sequences(key, &[]))
+        store.map_or(Ticket(0), |it| it.writer_mut().sync_soon(key))
     }
 
     /// Removes a subscription's cursor.

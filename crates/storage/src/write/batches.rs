@@ -94,6 +94,17 @@ impl Batches {
         self.urgent |= !self.open.is_empty();
     }
 
+    /// Has the open batch committed and synced, which syncs all earlier ones too. Returns its ticket.
+    pub(super) fn sync_soon(&mut self, topic: TopicKey) -> Ticket {
+        if self.open.is_empty() {
+            self.push_sequences(topic, &[]);
+        }
+        self.open.require_sync();
+        // A batch with entries is due anyway, and may still gather more of them.
+        self.urgent |= !self.open.has_entries();
+        self.open.ticket()
+    }
+
     pub(super) fn close(&mut self) {
         let mut next = self.spare.pop().unwrap_or_default();
         next.assign(Ticket(self.open.ticket().0 + 1), false);

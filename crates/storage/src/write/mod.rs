@@ -179,6 +179,10 @@ impl Writer {
         self.batches.expedite();
     }
 
+    pub(crate) fn sync_soon(&mut self, topic: TopicKey) -> Ticket {
+        self.batches.sync_soon(topic)
+    }
+
     pub(crate) fn enable_lingering(&mut self) {
         self.linger.enable();
     }

@@ -21,8 +21,8 @@ pub enum ShardOp {
         /// In nanoseconds.
         until_ns: u64,
     },
-    /// Appends a dead letter, creating the topic if necessary. Replies once it is as durable as the
-    /// topic. The sender finds the topic's shard.
+    /// Appends a dead letter, creating the topic if necessary. Replies once it is stored, and synced
+    /// if both topics are durable. The sender finds the topic's shard.
     DeadLetter(Box<Letter>),
     /// Removes the records of these topics in one write, which commits their deletion. They may
     /// belong to any shard, and must be [prepared](crate::NamedOp::PrepareDelete).

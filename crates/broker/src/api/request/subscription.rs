@@ -64,7 +64,7 @@ pub enum SubscriptionOp {
         from: Option<Position>,
     },
     /// Appends dead letters for this subscription alone, up to the first that the topic refuses. Replies
-    /// with [`crate::Reply::Returned`] once they are as durable as the topic, or fails if it took none.
+    /// with [`crate::Reply::Returned`] once they are synced or in a memory topic, or fails if it took none.
     TakeBack(Vec<Letter>),
     /// Acks dead letters that their source has taken back. Replies once that is as durable as the topic.
     AckReturned(Vec<Position>),

@@ -75,9 +75,7 @@ fn append_duplicate(
     if log.ready_end(slot) == log.end(slot) {
         return Ok(Ticket(0));
     }
-    let ticket = log.mark_in_use(slot);
-    log.commit_soon();
-    Ok(ticket)
+    Ok(log.sync_soon(slot))
 }
 
 impl Producers {

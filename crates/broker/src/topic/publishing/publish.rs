@@ -128,8 +128,8 @@ impl Producers {
         };
         let topic = &mut topics[producer.topic()];
         let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
-        let is_special =
-            is_timed || entry.chunk.is_some() || entry.output.is_some() || entry.id.is_some();
+        let is_output = entry.output.is_some() || entry.needs_sync;
+        let is_special = is_timed || entry.chunk.is_some() || is_output || entry.id.is_some();
         if !has_valid_count(entry) || topic.gate.needs_checks || is_special {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
@@ -246,14 +246,13 @@ impl Producers {
                     Some(_) => SendFallback::Entry,
                     None => SendFallback::Sequence,
                 }));
+                // The receipt has to follow that of the original.
+                let durability = match entry.needs_sync {
+                    true => Durability::Synced,
+                    false => topic.info.durability,
+                };
                 let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
-                receipts.push_duplicate(
-                    topic.info.durability,
-                    id,
-                    entry.sequence,
-                    outcome,
-                    effects,
-                );
+                receipts.push_duplicate(durability, id, entry.sequence, outcome, effects);
                 return Handled::Taken;
             }
         };
@@ -274,6 +273,12 @@ impl Producers {
             (new.producer, new.sequence, new.is_numbered) = (producer, sequence, true);
         } else if let Some(OutputId { stream, sequence }) = entry.output {
             (new.producer, new.sequence, new.is_numbered) = (stream.get(), sequence, true);
+        }
+        if entry.needs_sync {
+            return match self.append_synced(id, entry, &new, topic, subs, cx) {
+                Ok(()) => Handled::Taken,
+                Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
+            };
         }
         // A tail stays closed while the topic has a line, so this producer is not in one.
         if self.append_to_tail(id, entry.sequence, (&new, entry.id), topic, subs, cx) {
@@ -337,6 +342,46 @@ impl Producers {
         };
         self.receipts
             .push(topic.info.durability, append, &mut cx.effects);
+        Ok(())
+    }
+
+    /// Appends a checked entry that [needs a sync](Publish::needs_sync).
+    ///
+    /// Only its receipt waits for that. Consumers get it as early as any entry of its topic, and keep
+    /// their leases on a mapped tail.
+    #[inline(never)]
+    fn append_synced(
+        &mut self,
+        producer: ProducerId,
+        entry: &Publish<'_>,
+        new: &NewEntry<'_>,
+        topic: &mut Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Result<(), Refused> {
+        let slot = topic.info.slot;
+        let position = if let Some(position) = topic.append_to_tail(new, subs, cx) {
+            topic.set_detour(Some(SendFallback::Entry));
+            // A sync covers only the entries that have been copied from the tail to the log.
+            topic.reconcile_appends(subs, cx);
+            position
+        } else {
+            let (appended, has_id) = (cx.log.append(slot, new, cx.now.mono_ns)?, false);
+            let added = Added::Entry { entry: new, has_id };
+            topic.on_added(appended.ordinal, added, subs, cx);
+            topic.leave_line(&mut self.by_port[producer]);
+            if is_shareable(entry, topic) {
+                topic.consider_opening_tail(new, subs, cx);
+            }
+            appended.position
+        };
+        let append = Append {
+            producer,
+            sequence: entry.sequence,
+            position,
+            ticket: cx.log.sync_soon(slot),
+        };
+        (self.receipts).push(Durability::Synced, append, &mut cx.effects);
         Ok(())
     }
 

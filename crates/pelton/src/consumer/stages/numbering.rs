@@ -103,7 +103,7 @@ impl Numbering {
         }
     }
 
-    /// Warns if a crash could keep the ack of an input, and lose its output.
+    /// Warns if a crash could take an output out of its destination.
     #[cold]
     fn check_durability(&self, to: &Destination) {
         let is_weaker = match self.durability {
@@ -112,11 +112,16 @@ impl Numbering {
         };
         if is_weaker {
             let (source, _) = self.name.split_once('\0').unwrap_or_default();
+            // The input of an unsynced output is not acked yet, but a consumer may have seen the output.
+            let risk = match to.topic.durability.is_stored() {
+                true => "a power cut can make its consumers get an output twice",
+                false => "a crash can lose outputs",
+            };
             log!(
                 WARN,
                 "output_less_durable",
-                "an exactly-once stage forwards from {source:?} to the less durable topic {:?}, so a crash \
-                 can lose outputs; give both the same durability",
+                "an exactly-once stage forwards from {source:?} to the less durable topic {:?}, so {risk}; \
+                 give both the same durability",
                 to.topic.name
             );
         }

@@ -11,6 +11,8 @@
 //!    input is handled until [`Outbox::advance`] has sent them.
 //! 3. **Unstored.** An output that went into a producer's queue waits for its receipt, while later
 //!    inputs are handled. One that went into a shared tail is stored at once, and skips this step.
+//!    An output from a durable topic to a `Written` one is always queued, and its receipt waits for
+//!    a sync.
 //!
 //! Once the last output of an input is stored, the input is handed back to be acked. If a
 //! destination refuses an output, the input is never acked, and the outbox stays blocked for good.
@@ -26,7 +28,7 @@ use crate::error::{ForwardError, StageError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
 use crate::port::{ConsumerSignal, Forwarding, OutputId, ProducerState};
 use crate::producer::{Destination, Forwarder, Offered, Outlet, Output, Receipt};
-use crate::{Obstacle, Position};
+use crate::{Durability, Obstacle, Position};
 
 /// The most outputs of one input, and their most bytes.
 const OUTPUTS_MAX: usize = 1 << 20;
@@ -57,6 +59,11 @@ pub(in crate::consumer) struct Outbox<T> {
     failure: Option<Arc<Destination>>,
     /// Gives the outputs ids, if this is an exactly-once stage.
     numbering: Option<Numbering>,
+    /// The durability of the inputs.
+    source: Durability,
+    /// Whether a lone output may take the shortcuts to a shared tail. It may not if outputs have ids, or
+    /// once one has needed a sync, because both take the shard.
+    has_shortcuts: bool,
     signal: Arc<ConsumerSignal>,
     /// The address of the destination that was last published in `signal`, or 0. It is only
     /// compared, to avoid publishing the same one again.
@@ -124,6 +131,7 @@ pub(in crate::consumer) enum Committed<T> {
 impl<T> Outbox<T> {
     pub(in crate::consumer) fn new(
         signal: Arc<ConsumerSignal>,
+        source: Durability,
         numbering: Option<Numbering>,
     ) -> Outbox<T> {
         Outbox {
@@ -135,7 +143,9 @@ impl<T> Outbox<T> {
             unstored: VecDeque::new(),
             is_incomplete: false,
             failure: None,
+            has_shortcuts: numbering.is_none(),
             numbering,
+            source,
             signal,
             awaited: 0,
         }
@@ -256,7 +266,9 @@ impl<T> Outbox<T> {
     fn find_outlet(&mut self, to: &Arc<Destination>) -> usize {
         let is_it = |outlet: &Outlet| Arc::ptr_eq(&outlet.destination, to);
         self.outlets.iter().position(is_it).unwrap_or_else(|| {
-            self.outlets.push(Outlet::new(to));
+            let outlet = Outlet::new(to, self.source);
+            self.has_shortcuts &= !outlet.needs_sync;
+            self.outlets.push(outlet);
             self.outlets.len() - 1
         })
     }
@@ -292,11 +304,9 @@ impl<T> Outbox<T> {
     /// A shortcut for [`Outbox::commit`]: if there is exactly one staged output, tries to append it
     /// to the destination's shared tail, without waking readers. Returns whether it is stored.
     /// After `false`, nothing has changed.
-    ///
-    /// An exactly-once output cannot take this way, because only the shard checks its id.
     #[inline(always)]
     pub(super) fn commit_to_tail(&mut self) -> bool {
-        let ([staged], None) = (&self.staged[..], &self.numbering) else {
+        let ([staged], true) = (&self.staged[..], self.has_shortcuts) else {
             return false;
         };
         let is_stored = self.outlets[staged.to].append(&staged.output(&self.bodies, None));
@@ -315,7 +325,7 @@ impl<T> Outbox<T> {
             key_hash: entry.key_hash(),
             id: None,
         };
-        self.numbering.is_none() && self.outlets[to].append(&output)
+        self.has_shortcuts && self.outlets[to].append(&output)
     }
 
     /// Starts to send the staged outputs of `input`, the entry at `position`.

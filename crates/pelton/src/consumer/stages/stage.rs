@@ -58,9 +58,10 @@ impl Stage {
             consumer.subscription(),
             consumer.topic.durability,
         );
+        let signal = Arc::clone(consumer.handle.signal());
         Stage {
             again: None,
-            outbox: Outbox::new(Arc::clone(consumer.handle.signal()), Some(numbering)),
+            outbox: Outbox::new(signal, consumer.topic.durability, Some(numbering)),
             consumer,
         }
     }

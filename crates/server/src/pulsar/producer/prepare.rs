@@ -127,6 +127,7 @@ fn of_entry<'a>(
             numbered: Some(Numbered::new(send.sequence_id, last.max(send.sequence_id))),
             deadline_ms: deadline_ms(metadata).unwrap_or(0),
             output: None,
+            needs_sync: false,
         },
         messages: metadata.message_count(),
         key_hash: u32::from(hash),

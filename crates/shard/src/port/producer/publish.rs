@@ -111,6 +111,7 @@ impl Publish {
             chunk: extras.chunk,
             output: extras.output,
             id: self.rare.as_ref().and_then(|it| it.extras.id.as_ref()),
+            needs_sync: extras.needs_sync,
         }
     }
 }
@@ -332,6 +333,8 @@ pub struct PublishExtras {
     pub output: Option<OutputId>,
     /// The id of an idempotent send.
     pub id: Option<IdHash>,
+    /// Whether the receipt waits for a sync, although the topic is `Written`.
+    pub needs_sync: bool,
 }
 
 #[cfg(test)]

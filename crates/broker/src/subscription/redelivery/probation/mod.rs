@@ -216,8 +216,10 @@ impl Subscription {
             let limits = self.policy.dead_letter.as_ref();
             match (probation.search).step(entry, limits, &cx.isolation, cx.now.mono_ns) {
                 Step::Free if probation.written == Written::Nothing => {
+                    // A run that writes nothing leaves the end of the previous run in place, so its
+                    // crash would pass for a clean shutdown.
                     let can_record = cx.log.can_record_attempts();
-                    let ticket = can_record.then(|| cx.log.mark_in_use(self.slot()));
+                    let ticket = can_record.then(|| cx.log.sync_soon(self.slot()));
                     probation.written = Written::Pending(ticket.unwrap_or_default());
                     cx.log.commit_soon();
                 }

@@ -27,6 +27,20 @@ pub struct Removals {
 impl Removals {
     /// Reads the shard's new notices, and forgets those that the consumer has passed.
     pub fn update(&mut self, granter: &Granter) {
+        self.read(granter, |_| {});
+    }
+
+    /// Like [`Removals::update`], and returns whether the entry that the consumer has received last
+    /// was cancelled. `update` keeps no notice of that entry, because it is no longer in the queue.
+    pub fn update_within(&mut self, granter: &Granter, ordinal: u64) -> bool {
+        let mut is_cancelled = self.is_cancelled(ordinal);
+        self.read(granter, |it| {
+            is_cancelled |= it.is_cancelled && (it.first..it.end).contains(&ordinal);
+        });
+        is_cancelled
+    }
+
+    fn read(&mut self, granter: &Granter, mut on_notice: impl FnMut(&Removed)) {
         let received = granter.received_total();
         while let Some(first) =
             (self.order).pop_front_if(|it| self.ranges[it].delivered <= received)
@@ -34,6 +48,7 @@ impl Removals {
             self.ranges.remove(&first);
         }
         while let Some(removed) = granter.notices().pop_removed() {
+            on_notice(&removed);
             self.noticed += removed.messages;
             if removed.is_cancelled {
                 self.cancelled_end = removed.delivered;

@@ -58,3 +58,59 @@ fn a_prefetched_job_is_skipped() {
         }
     }
 }
+
+#[test]
+fn the_rest_of_a_cancelled_batch_is_skipped() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        // With later entries in the queue, the notice is kept for another reason too.
+        for (kind, later) in [
+            (Exclusive, ""),
+            (Shared, ""),
+            (KeyShared, "xy"),
+            (Shared, "xy"),
+        ] {
+            let mut f = Fixture::new(durability);
+            let mut consumer = f.join(kind, |it| it);
+            let batch = f.send_batch("abcd");
+            f.send(later);
+            f.run_briefly();
+            let first = consumer.try_recv_message().unwrap().unwrap();
+            assert_eq!(cancel(&mut f, batch), MayHaveStarted);
+            first.ack();
+            f.send("z");
+            let mut rest = String::new();
+            for _ in 0..4 {
+                f.run_briefly();
+                while let Some(message) = consumer.try_recv_message().unwrap() {
+                    rest.push(message.payload()[0].into());
+                    message.ack();
+                }
+            }
+            assert_eq!(rest, format!("{later}z"), "{durability:?}, {kind:?}");
+        }
+
+        let mut f = Fixture::new(durability);
+        let mut pool = (f.driver.run_until(f.topic.subscribe("s").begin_shared())).unwrap();
+        let batch = f.send_batch("abcd");
+        f.send("z");
+        let first = f.driver.run_until(pool.recv_message_async()).unwrap();
+        assert_eq!(cancel(&mut f, batch), MayHaveStarted);
+        first.ack();
+        let next = f.driver.run_until(pool.recv_message_async()).unwrap();
+        assert_eq!(next.payload(), b"z");
+    }
+}
+
+#[test]
+fn cancelling_another_entry_leaves_the_rest_of_a_batch() {
+    let mut f = Fixture::new(Durability::Synced);
+    let mut consumer = f.join(Shared, |it| it);
+    f.send_batch("abc");
+    let later = f.send("xy");
+    f.run_briefly();
+    consumer.try_recv_message().unwrap().unwrap().ack();
+    assert_eq!(cancel(&mut f, later[0]), MayHaveStarted);
+    let rest = std::iter::from_fn(|| consumer.try_recv_message().unwrap());
+    let rest = String::from_iter(rest.map(|it| char::from(it.payload()[0])));
+    assert_eq!(rest, "bcy");
+}

@@ -265,7 +265,10 @@ impl Consumer {
             if self.batch.rest.is_some() {
                 // After a timeout or a failover, another consumer may have the rest.
                 let is_held = |it: &Held| !self.handle.granter().is_revoked(it.number);
-                if self.open_batch().is_some_and(is_held)
+                let open = self.open_batch().filter(|it| is_held(it));
+                if let Some(ordinal) = open.map(|it| it.ordinal)
+                    && !(self.handle.notices().needs_attention()
+                        && self.is_batch_cancelled(ordinal))
                     && let Some(message) = self.batch.rest.as_mut().and_then(Iterator::next)
                 {
                     return Ok(Some(message));

@@ -158,6 +158,12 @@ impl Consumer {
         next
     }
 
+    /// Returns whether the batch that the consumer is in the middle of has been cancelled.
+    #[inline(never)]
+    pub(super) fn is_batch_cancelled(&mut self, ordinal: u64) -> bool {
+        (self.screen.removals()).update_within(self.handle.granter(), ordinal)
+    }
+
     fn busy_ns(&self) -> Option<u64> {
         let since_ns = self.screen.busy_since_ns?;
         Some(self.handle.shard().now_ns().saturating_sub(since_ns))

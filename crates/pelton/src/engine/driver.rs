@@ -114,12 +114,14 @@ impl Driver {
                 if self.waker.woken.load(Ordering::Acquire) {
                     break;
                 }
-                let can_progress = if self.inner.is_done() {
+                let can_progress = if !self.inner.is_done() {
+                    work.items > 0 || work.more || self.inner.park(at_most)
+                } else if self.inner.skip_to_alarm() {
+                    true
+                } else {
                     // The engine has stopped, so only another thread can still wake the future.
                     std::thread::park_timeout(RECHECK_INTERVAL);
                     !simulated
-                } else {
-                    work.items > 0 || work.more || self.inner.park(at_most)
                 };
                 assert!(can_progress, "{DEADLOCK}");
             }

@@ -106,6 +106,38 @@ impl Simulation {
         self.world.below(n)
     }
 
+    /// Returns a future that completes when the simulated clock has advanced by `time` from this call.
+    ///
+    /// Use it in place of your runtime's sleep in jobs under test, and to end a run at a certain time. The
+    /// clock advances while a [`Driver`] runs, and a sleep outlasts crashes of the engine.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use pelton::workers::JobError;
+    ///
+    /// let simulation = pelton::Engine::simulated(42);
+    /// let (engine, mut driver) = simulation.open()?;
+    /// let jobs = driver.run_until(engine.topic("jobs").begin())?;
+    /// let workers = jobs.workers("mail").timeout(Duration::from_secs(30)).begin();
+    /// let workers = driver.run_until(workers)?;
+    /// let sender = driver.run_until(jobs.sender().begin())?;
+    /// driver.run_until(sender.store_async("welcome, Ann"))?;
+    ///
+    /// // The first attempt takes a minute, and so times out.
+    /// let stop = simulation.sleep(Duration::from_hours(1));
+    /// let report = driver.run_until(workers.run_async(stop, async |job| {
+    ///     let seconds = if job.attempt() == 1 { 60 } else { 1 };
+    ///     simulation.sleep(Duration::from_secs(seconds)).await;
+    ///     Ok::<(), JobError>(())
+    /// }))?;
+    /// assert_eq!((report.failed, report.succeeded), (1, 1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
+        self.world.alarm(nanos(time))
+    }
+
     /// Injects a fault into the next matching disk operation of shard 0.
     pub fn fault(&self, fault: Fault) {
         self.fault_of(0, fault);

@@ -272,3 +272,30 @@ fn explain_always_lists_a_subscription_without_consumers() {
         }
     }
 }
+
+#[test]
+fn a_sleep_follows_the_simulated_clock_across_a_crash_and_a_shutdown() {
+    let minute = std::time::Duration::from_secs(60);
+    for shards in [1, 3] {
+        let world = pelton::Engine::simulated(1);
+        let (engine, mut driver) = world.open_with_shards(shards).unwrap();
+        let (clock, sleeps) = (
+            engine.clock().clone(),
+            [1, 2, 3].map(|it| world.sleep(it * minute)),
+        );
+        let begin_ns = clock.now_ns();
+        let passed_ms = || (clock.now_ns() - begin_ns) / 1_000_000;
+        let [first, second, third] = sleeps;
+        driver.run_until(world.sleep(std::time::Duration::ZERO));
+        driver.run_until(first);
+        assert_eq!(passed_ms(), 60_000);
+
+        world.cut_power(driver);
+        let (_engine, mut driver) = world.open_with_shards(shards).unwrap();
+        driver.run_until(second);
+        assert_eq!(passed_ms(), 120_000);
+        driver.shutdown(minute);
+        driver.run_until(third);
+        assert_eq!(passed_ms(), 180_000);
+    }
+}

@@ -1,5 +1,6 @@
 //! Executes the disk and metadata operations that the broker requests.
 
+mod alarms;
 mod commit_route;
 pub(crate) mod disk_error;
 mod file_guard;

@@ -17,6 +17,7 @@ use pelton_sys::{Clock, Kv, ManualClock};
 
 use crate::SHARDS_MAX;
 use crate::backend::BackendDone;
+use crate::backend::alarms::Alarms;
 use crate::backend::layout::{
     META_FILE, Records, count_shards, failed, list_segments, open_dir, shard_dir,
 };
@@ -51,6 +52,7 @@ struct Inner {
     now: Now,
     /// The sum of all steps of the wall clock.
     wall_offset_ms: i64,
+    alarms: Alarms,
     rng: Rng,
     /// Indexed by shard.
     devices: Vec<ShardDevice>,
@@ -78,6 +80,7 @@ impl World {
             manual_clock,
             now: START,
             wall_offset_ms: 0,
+            alarms: Alarms::default(),
             rng: Rng(seed),
             devices: vec![ShardDevice::default()],
             meta: Meta::new(SHARDS_MAX),
@@ -142,6 +145,22 @@ impl World {
         let mut inner = self.inner.borrow_mut();
         inner.wall_offset_ms = inner.wall_offset_ms.saturating_add(ms);
         inner.advance(0);
+    }
+
+    /// Returns a future that completes `ns` nanoseconds from now.
+    pub fn alarm(&self, ns: u64) -> impl Future<Output = ()> + Send + use<> {
+        let inner = self.inner.borrow();
+        let sleep = inner
+            .alarms
+            .sleep_until(inner.now.mono_ns.saturating_add(ns));
+        inner.alarms.ring(inner.now.mono_ns);
+        sleep
+    }
+
+    /// Returns the time of the next [alarm](World::alarm), unless that never comes.
+    pub(crate) fn next_alarm_ns(&self) -> Option<u64> {
+        let next_ns = self.inner.borrow().alarms.next_ns();
+        next_ns.filter(|&ns| ns < u64::MAX)
     }
 
     /// Simulates a process crash, or with `power` a power loss. Each operation in flight takes
@@ -325,6 +344,7 @@ impl Inner {
         };
         self.manual_clock.set_ns(self.now.mono_ns);
         self.manual_clock.set_wall_ms(self.now.wall_ms);
+        self.alarms.ring(mono_ns);
     }
 
     /// Returns a completion time for an operation that starts now.

@@ -99,12 +99,18 @@ impl Driver {
     /// descriptor readable.
     pub fn step(&mut self) -> Work {
         self.take_over();
-        let [driven] = &mut self.shards[..] else {
-            return self.run_one_of_several();
+        let mut work = match &mut self.shards[..] {
+            [driven] => {
+                let mut work = driven.turn();
+                let poll_ns = driven.shard.as_ref().and_then(Shard::poll_deadline);
+                work.next_deadline_ns = earlier(work.next_deadline_ns, poll_ns);
+                work
+            }
+            _ => self.run_one_of_several(),
         };
-        let mut work = driven.turn();
-        let poll_ns = driven.shard.as_ref().and_then(Shard::poll_deadline);
-        work.next_deadline_ns = earlier(work.next_deadline_ns, poll_ns);
+        if let Some(world) = &self.world {
+            work.next_deadline_ns = earlier(work.next_deadline_ns, world.next_alarm_ns());
+        }
         work
     }
 
@@ -196,9 +202,16 @@ impl Driver {
 
     /// Sleeps until there is work or `at_most` has passed; `Duration::MAX` means no limit. Returns
     /// false if the engine is simulated and nothing would ever end the sleep.
-    pub fn park(&mut self, at_most: Duration) -> bool {
+    pub fn park(&mut self, mut at_most: Duration) -> bool {
         self.take_over();
-        if let (Some(world), 2..) = (&self.world, self.shards.len()) {
+        if let Some(world) = &self.world
+            && let Some(alarm_ns) = world.next_alarm_ns()
+        {
+            at_most = at_most.min(Duration::from_nanos(alarm_ns - world.now_ns()));
+        }
+        if let Some(world) = &self.world
+            && self.shards.len() > 1
+        {
             let turns = self.shards.iter_mut().filter_map(DrivenShard::turn_ns);
             let waits = turns.map(|ns| ns.saturating_sub(world.now_ns()));
             let bound = Some(nanos(at_most)).filter(|&ns| ns < u64::MAX);
@@ -210,6 +223,18 @@ impl Driver {
             return false;
         };
         shard.park(shard.next_deadline(), Some(nanos(at_most)))
+    }
+
+    /// Advances a simulated clock to its next alarm, after the engine has stopped. Returns false if there is
+    /// none.
+    pub fn skip_to_alarm(&self) -> bool {
+        let Some(world) = &self.world else {
+            return false;
+        };
+        let alarm_ns = world.next_alarm_ns();
+        alarm_ns
+            .inspect(|ns| world.advance(ns - world.now_ns()))
+            .is_some()
     }
 
     /// Returns true if the engine is running on simulated time.

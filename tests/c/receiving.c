@@ -19,6 +19,8 @@ static void nacks_return_and_rejects_become_dead_letters(void) {
     message = receive(q, "job");
     OK(pelton_nack_after(&message, MILLISECOND, &error));
     message = receive(q, "job");
+    OK(pelton_postpone(&message, MILLISECOND, &error));
+    message = receive(q, "job");
     CHECK(info_of(&message).redelivery_count == 3);
     OK(pelton_reject(&message));
 

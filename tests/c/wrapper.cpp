@@ -56,6 +56,7 @@ void a_message_is_settled_once(const pelton::Topic &topic) {
     first = pelton::Message();
     consumer.recv().nack();
     consumer.recv().nack_after(1ms);
+    consumer.recv().postpone(1ms);
     first = consumer.recv();
     auto message = std::move(first);
     assert(message.info().redelivery_count == 4 && message.info().event_time_ms == 7);

@@ -12,9 +12,9 @@ use pelton_metrics::Warning;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter, MetaOp,
-    NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
-    SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
+    Amendment, Author, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter,
+    MetaOp, NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings,
+    Subscribe, SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -45,7 +45,7 @@ pub(crate) enum Change {
     },
     Unsubscribe(SubId),
     /// Settings, and the overridden fields of their policy.
-    Settings(TopicId, Arc<Settings>, BTreeSet<String>),
+    Settings(TopicId, Arc<Settings>, BTreeSet<String>, Author),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
     /// Sets the limit that a consumer has asked for, and attaches the consumer.

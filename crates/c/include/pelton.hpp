@@ -451,6 +451,11 @@ class Message : public detail::Value<pelton_message, pelton_message_drop> {
         return detail::call(error, pelton_nack_after, get(), delay.ns());
     }
 
+    void postpone(Duration delay) { detail::run(pelton_postpone, get(), delay.ns()); }
+    Status postpone(Duration delay, Error &error) noexcept {
+        return detail::call(error, pelton_postpone, get(), delay.ns());
+    }
+
     void reject() { detail::run(pelton_settle, get(), PELTON_SETTLE_REJECT); }
     Status reject(Error &error) noexcept {
         return detail::call(error, pelton_settle, get(), PELTON_SETTLE_REJECT);

@@ -180,6 +180,17 @@ pub extern "C" fn pelton_nack_after(
     call(error, || take(message).map(|it| it.nack_after(delay)))
 }
 
+/// Like `pelton_nack_after`, but uses no attempt, so the message cannot become a dead letter by this.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_postpone(
+    message: Option<&mut pelton_message>,
+    delay_ns: u64,
+    error: ErrorOut,
+) -> pelton_status {
+    let delay = Duration::from_nanos(delay_ns);
+    call(error, || take(message).map(|it| it.postpone(delay)))
+}
+
 /// Acknowledges `count` messages, or none if one of them is empty.
 ///
 /// # Safety

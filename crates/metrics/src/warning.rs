@@ -59,6 +59,9 @@ pub enum Warning {
     TrackingFull,
     /// The atomic write of a job was refused, so the job runs again after its backoff. Counts writes.
     CommitRefused,
+    /// No worker of a pool has returned from a job that has timed out or was cancelled, so no job starts.
+    /// Counts how often this was found, which is once a minute while it lasts.
+    WorkersHung,
 }
 
 impl Warning {
@@ -86,6 +89,7 @@ impl Warning {
         Warning::ExpiredBeforeDue,
         Warning::TrackingFull,
         Warning::CommitRefused,
+        Warning::WorkersHung,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -114,6 +118,7 @@ impl Warning {
             Warning::ExpiredBeforeDue => "expired_before_due",
             Warning::TrackingFull => "tracking_full",
             Warning::CommitRefused => "commit_refused",
+            Warning::WorkersHung => "workers_hung",
         }
     }
 }

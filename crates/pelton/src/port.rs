@@ -9,13 +9,13 @@ pub(crate) use pelton_shard::broker::storage::{
     SHARED_BODY_BYTES_MAX, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, Address, AtomicWrite, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp, Delays,
-    DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin, KeepNewest,
-    KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer, OfferPart, Offered,
-    OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request,
-    RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe, SubscribeOption, Subscriber,
-    SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome, WriteSend, WriterState,
-    producer_number,
+    AckSet, Address, AtomicWrite, Author, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp,
+    Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin, JobRules,
+    KeepNewest, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer, OfferPart,
+    Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply,
+    Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe, SubscribeOption,
+    Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome, WriteSend, WriterState,
+    earlier, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason,

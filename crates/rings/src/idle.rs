@@ -78,8 +78,8 @@ impl<T> IdleSet<T> {
         std::iter::successors(Some(&self.0), |it| it.next.get())
     }
 
-    /// Calls `wake` for waiting workers until it has returned `true` for `count`. They no longer count as waiting.
-    pub fn wake(&self, mut count: u32, mut wake: impl FnMut(&T) -> bool) {
+    /// Calls `wake` for up to `count` waiting workers. They no longer count as waiting.
+    pub fn wake(&self, mut count: u32, mut wake: impl FnMut(&T)) {
         // Pairs with the fence in `begin_wait`. Either we see the worker's bit, or it sees our items.
         fence(Ordering::SeqCst);
         for group in self.groups() {
@@ -88,7 +88,8 @@ impl<T> IdleSet<T> {
                 let index = waiting.trailing_zeros();
                 waiting &= !(1 << index);
                 if group.waiting.fetch_and(!(1 << index), Ordering::AcqRel) & (1 << index) != 0 {
-                    count -= u32::from(wake(&group.values[index as usize]));
+                    wake(&group.values[index as usize]);
+                    count -= 1;
                 }
             }
             if count == 0 {
@@ -138,7 +139,7 @@ impl<T> Seat<T> {
         &self,
         set: &IdleSet<T>,
         has_items: impl FnOnce() -> bool,
-        wake: impl FnMut(&T) -> bool,
+        wake: impl FnMut(&T),
     ) {
         // Acquire: if this worker was woken, `has_items` sees the item for which that was done.
         self.group.waiting.fetch_and(!self.bit(), Ordering::AcqRel);

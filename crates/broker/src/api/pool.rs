@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use pelton_flow::{AckSender, Granter};
 pub use pelton_rings::{Claim, Offered};
@@ -28,7 +29,46 @@ pub struct NewPool {
     pub(crate) writer: OfferWriter<Offer>,
     pub(crate) granter: Granter,
     pub(crate) window: u32,
+    pub(crate) rules: Option<Arc<JobRules>>,
     pub(crate) workers: Arc<dyn PoolWorkers>,
+}
+
+/// The rules of a pool whose loop the library runs, and not the application. Its partitions share them.
+///
+/// Such a pool closes only when its workers stop, so that costs its running jobs no attempt. And each of its
+/// workers receives again as soon as its job has returned, so one that does not is still in that job.
+#[derive(Debug)]
+pub struct JobRules {
+    /// The limit that the workers have named, or 0.
+    attempts: AtomicU32,
+}
+
+impl JobRules {
+    /// `attempts` replaces the limits of the topic's policy for this pool, until an [`Author::Other`]
+    /// changes those.
+    #[must_use]
+    pub fn new(attempts: Option<u32>) -> JobRules {
+        let attempts = attempts.unwrap_or(0).into();
+        JobRules { attempts }
+    }
+
+    /// Returns the limit for a partition that attaches now.
+    pub(crate) fn attempts(&self) -> Option<u32> {
+        Some(self.attempts.load(Ordering::Relaxed)).filter(|&it| it > 0)
+    }
+
+    pub(crate) fn forget_attempts(&self) {
+        self.attempts.store(0, Ordering::Relaxed);
+    }
+}
+
+/// The origin of a change of a topic's policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Author {
+    /// Workers that open, and store their limit of attempts. Other workers keep their own limits.
+    Workers,
+    /// The program or an operator.
+    Other,
 }
 
 impl NewPool {
@@ -37,6 +77,7 @@ impl NewPool {
     pub fn new<W: PoolWorkers + 'static>(
         window: u32,
         granter: Granter,
+        rules: Option<Arc<JobRules>>,
         workers: impl FnOnce(Offers) -> W,
     ) -> (Box<NewPool>, Arc<W>) {
         let (writer, reader) = pelton_rings::offers(window.clamp(SLOTS_MIN, SLOTS_MAX) as usize);
@@ -45,6 +86,7 @@ impl NewPool {
             writer,
             granter,
             window,
+            rules,
             workers: workers.clone(),
         };
         (Box::new(pool), workers)
@@ -63,8 +105,9 @@ pub trait PoolWorkers: Debug + Send + Sync {
     /// offer while a lease lasts.
     fn set_lease(&self, lease: Option<Arc<PoolLease>>);
 
-    /// Tells the workers that are running these entries that they no longer hold them.
-    fn interrupt(&self, ordinals: Range<u64>, why: Interruption);
+    /// Tells the workers that are running these entries that they no longer hold them. Returns whether
+    /// there were any.
+    fn interrupt(&self, ordinals: Range<u64>, why: Interruption) -> bool;
 
     /// Makes all receives fail from now on.
     fn stop(&self);
@@ -75,8 +118,32 @@ pub trait PoolWorkers: Debug + Send + Sync {
     /// Returns the number of workers that wait for an entry.
     fn waiting(&self) -> u32;
 
-    /// Returns the number of workers whose entry has timed out, and that have not received since.
-    fn overdue(&self) -> u32;
+    /// Returns whether the wake-up for a new offer may be lost, while another worker waits.
+    fn may_lose_wake_up(&self) -> bool;
+
+    /// Returns whether a producer has sent such a wake-up for an entry of the lease, since the last
+    /// [`PoolWorkers::begin_check`]. The first one to do so has notified the shard.
+    fn is_check_requested(&self) -> bool;
+
+    /// Precedes a look at what the workers have claimed. Later wake-ups request another.
+    fn begin_check(&self);
+
+    /// Wakes every worker that waits.
+    fn wake_all(&self);
+
+    /// Counts the workers by what has become of their last entry.
+    fn interrupted(&self) -> Interrupted;
+}
+
+/// The workers that have not received again since their entry was taken from them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Interrupted {
+    /// Those whose entry is of this partition, and has [timed out](Interruption::TimedOut).
+    pub timed_out: u32,
+    /// Those whose entry is of this partition, and was [cancelled](Interruption::Cancelled).
+    pub cancelled: u32,
+    /// The pool's workers that are not interrupted on any partition.
+    pub others: u32,
 }
 
 /// Why an entry was taken from the worker that runs it.
@@ -105,6 +172,9 @@ pub struct Offer {
     pub messages_each: u32,
     /// The redelivery count of each entry.
     pub redeliveries: u32,
+    /// The attempts that each entry has used, as the limits count them. A policy can hide the redelivery
+    /// count, but not this.
+    pub used_attempts: u32,
     /// See [`crate::Run::missed`]. The worker that claims the first entry reports them.
     pub missed: u32,
     /// The serial of the id that the pool had at the dispatch.

@@ -370,7 +370,7 @@ pub enum Why {
         /// The messages that workers have received and not settled.
         running: u64,
     },
-    /// Workers of a pool have not asked for another message since theirs timed out.
+    /// Workers of a pool have not asked for another message since theirs timed out or was cancelled.
     #[non_exhaustive]
     WorkersHung {
         /// The pool's name.
@@ -734,7 +734,7 @@ impl fmt::Display for Why {
             ),
             Why::WorkersHung { consumer, workers } => write!(
                 f,
-                "{workers} worker(s) of pool {consumer:?} have not returned from a job that has timed out"
+                "{workers} worker(s) of pool {consumer:?} have not returned from a job that has timed out or was cancelled"
             ),
             Why::WorkersStopped { consumer } => write!(f, "pool {consumer:?} is stopped"),
             Why::KeyBusy {

@@ -99,6 +99,8 @@ pub enum DeliveryOp {
     Nack,
     /// Like [`DeliveryOp::Nack`], after this many milliseconds from when the shard receives it.
     NackLater(u32),
+    /// Redelivers the entry after this many milliseconds, which uses no attempt.
+    Postpone(u32),
     /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
     NackForRewind,
     /// Reports that a [`DeliveryOp::NackForRewind`] was meant to have a delay.
@@ -149,6 +151,18 @@ impl Settlement {
             still,
             cumulative: true,
         }))
+    }
+
+    /// Lengthens the delay that it asks for, if there is one, by the milliseconds that `extra` returns.
+    #[inline(always)]
+    pub fn lengthen_delay(&mut self, extra: impl FnOnce() -> u32) {
+        if let Self::OfDelivery {
+            op: DeliveryOp::NackLater(ms @ 1..) | DeliveryOp::Postpone(ms @ 1..),
+            ..
+        } = self
+        {
+            *ms = ms.saturating_add(extra());
+        }
     }
 
     /// Returns the end of what is acked, or `None` if entries are returned instead.

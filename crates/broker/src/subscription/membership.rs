@@ -134,6 +134,10 @@ impl Subscription {
     pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
         self.resume_consumer(port, cx);
         self.recall_from(port, super::pool::ALL, cx);
+        let why = match self.pools.runs_jobs(port) {
+            true => Return::Unreceived,
+            false => Return::Ended,
+        };
         self.pools.remove(port);
         self.missed.add(cx.consumers[port].unreported_at_close());
         self.members.remove(port);
@@ -145,7 +149,7 @@ impl Subscription {
         self.selector.remove(port, &mut cx.consumers[port]);
         self.chunks.unpark_all(port, &mut self.replay);
         let received = cx.consumers[port].received_at_close();
-        self.take_back_received(port, received, Return::Ended, cx);
+        self.take_back_received(port, received, why, cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.leave(port.0, cx.now.mono_ns);
             self.apply_election(step, cx);

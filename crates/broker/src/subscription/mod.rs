@@ -65,8 +65,8 @@ use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
 use crate::api::{
-    KeepNewest, Policy, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings,
-    Wait,
+    Author, KeepNewest, Policy, Settings, SubscriptionProperties, SubscriptionRecord,
+    SubscriptionSettings, Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -329,7 +329,10 @@ impl Subscription {
     }
 
     /// Applies a new policy, also to pending entries.
-    pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, cx: &mut Ctx) {
+    pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, author: Author, cx: &mut Ctx) {
+        if author == Author::Other {
+            self.pools.on_policy(&self.policy, &policy);
+        }
         // An offer has the expiry time of the old policy.
         self.recall(pool::ALL, cx);
         self.policy = policy;

@@ -214,7 +214,7 @@ impl Subscription {
             cx.effects.push_back(match self.pools.get_mut(port) {
                 // A pool's permits stay in the core.
                 Some(pool) => {
-                    pool.reset(granter, consumer);
+                    pool.reset(granter, consumer, now_ns);
                     Effect::PoolReset {
                         consumer: old,
                         becomes,

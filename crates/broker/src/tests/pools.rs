@@ -24,7 +24,9 @@ struct Workers(Offers);
 
 impl PoolWorkers for Workers {
     fn attach(&self, _: ConsumerId, _: AckSender) {}
-    fn interrupt(&self, _: Range<u64>, _: Interruption) {}
+    fn interrupt(&self, _: Range<u64>, _: Interruption) -> bool {
+        false
+    }
     fn set_lease(&self, _: Option<Arc<PoolLease>>) {}
     fn stop(&self) {}
     fn is_stopped(&self) -> bool {
@@ -33,8 +35,16 @@ impl PoolWorkers for Workers {
     fn waiting(&self) -> u32 {
         0
     }
-    fn overdue(&self) -> u32 {
-        0
+    fn may_lose_wake_up(&self) -> bool {
+        false
+    }
+    fn is_check_requested(&self) -> bool {
+        false
+    }
+    fn begin_check(&self) {}
+    fn wake_all(&self) {}
+    fn interrupted(&self) -> crate::Interrupted {
+        crate::Interrupted::default()
     }
 }
 
@@ -61,7 +71,7 @@ impl Pool {
     fn open(kind: SubscriptionKind, window: u32) -> Pool {
         let (mut world, (granter, account)) = (World::new(), Granter::pair());
         world.config.capped = true;
-        let (pool, workers) = NewPool::new(window, granter, Workers);
+        let (pool, workers) = NewPool::new(window, granter, None, Workers);
         let id = world.subscribe("s", 0, |it| {
             (it.kind, it.account, it.pool) = (kind, account, Some(pool));
             it.delays.ack_timeout_ms = (TIMEOUT_NS / 1_000_000) as u32;

@@ -34,7 +34,7 @@ use self::publishing::access::Access;
 use self::tail::shared_tail::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
+    Author, Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
     SubscriptionSettings, SubscriptionStats, TopicRecord, TopicStats,
 };
 use crate::context::{Ctx, Serials};
@@ -281,6 +281,7 @@ impl Topic {
         &mut self,
         settings: Arc<Settings>,
         overridden: BTreeSet<String>,
+        author: Author,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
@@ -292,7 +293,7 @@ impl Topic {
         self.has_own_policy = true;
         self.update_gate();
         for &id in &self.subs {
-            subs[id].set_policy(Arc::clone(&self.policy), cx);
+            subs[id].set_policy(Arc::clone(&self.policy), author, cx);
         }
         self.recheck_entries(subs, cx);
     }

@@ -18,9 +18,9 @@ use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
-    Account, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter, KeepNewest,
-    KeyShared, NewPool, OnGap, Ports, ShardCall, Subscribe, SubscribeOption, Subscriber, Support,
-    UnattachedConsumer, nanos,
+    Account, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter, JobRules,
+    KeepNewest, KeyShared, NewPool, OnGap, Ports, ShardCall, Subscribe, SubscribeOption,
+    Subscriber, Support, UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
 use crate::{Backoff, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict};
@@ -53,6 +53,8 @@ pub struct SubscribeBuilder {
     is_exactly_once: bool,
     is_handler: bool,
     is_pool: bool,
+    /// Present for the pool of [`Workers`](crate::workers::Workers).
+    job_rules: Option<Arc<JobRules>>,
     /// Whether `kind` was given. The default differs for a pool.
     has_kind: bool,
     keep_newest: Option<KeepNewest>,
@@ -80,6 +82,7 @@ impl SubscribeBuilder {
             is_exactly_once: false,
             is_handler: false,
             is_pool: false,
+            job_rules: None,
             has_kind: false,
             keep_newest: None,
             has_ack_timeout: false,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Topic;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
-use crate::port::{IdWindow, Request, ShardCall, TopicOp, nanos};
+use crate::port::{Author, IdWindow, Request, ShardCall, TopicOp, nanos};
 use crate::{DeduplicationLimits, Policy};
 
 impl Topic {
@@ -76,6 +76,14 @@ impl Topic {
     /// If the future is dropped, the update takes effect either completely or not at all.
     pub async fn update_policy_async(
         &self,
+        update: impl FnMut(&mut Policy),
+    ) -> Result<Policy, PolicyError> {
+        self.update_policy_as(Author::Other, update).await
+    }
+
+    pub(crate) async fn update_policy_as(
+        &self,
+        author: Author,
         mut update: impl FnMut(&mut Policy),
     ) -> Result<Policy, PolicyError> {
         let topic = self.inner.id;
@@ -85,7 +93,7 @@ impl Topic {
         loop {
             let mut updated = expected.clone();
             update(&mut updated);
-            let call = ShardCall::replace_policy(topic, expected, updated.clone());
+            let call = ShardCall::replace_policy(topic, expected, updated.clone(), author);
             match self.inner.request(call, identity).await.map_err(to_error)? {
                 Some(current) => expected = current,
                 None => return Ok(updated),

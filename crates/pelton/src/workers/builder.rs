@@ -9,7 +9,7 @@ use super::Workers;
 use super::options::Options;
 use crate::error::{Failure, SubscribeError, WorkersError};
 use crate::pending::Pending;
-use crate::port::COMPACTION_SUBSCRIPTION;
+use crate::port::{Author, COMPACTION_SUBSCRIPTION, JobRules};
 use crate::{PartitionedTopic, Policy, Topic};
 
 impl Topic {
@@ -53,11 +53,25 @@ impl WorkersBuilder {
         self
     }
 
+    /// Lets [`Workers::run`] start up to this many further threads, in place of those whose jobs have
+    /// [timed out](WorkersBuilder::timeout). The default is 0, and the maximum 10,000. It needs a timeout.
+    ///
+    /// A thread that was replaced ends if its job returns, which frees its spare. A stop does not wait for
+    /// it. The thread of a cancelled job is replaced a whole timeout after the cancellation.
+    ///
+    /// Each attempt at a job that hangs for good uses up a spare, so allow `attempts` of them for each
+    /// such job. Async workers need none, because they drop a job at its timeout.
+    pub fn spare_threads(mut self, threads: usize) -> WorkersBuilder {
+        self.options.spare_threads = threads;
+        self
+    }
+
     /// Sets how often a job runs before it becomes a [dead letter](crate::policy#dead-letters). It must
     /// not be zero. By default the topic keeps its limit, or gets one of 10 if it has none.
     ///
-    /// This replaces both limits of the topic's [`Policy::dead_letter`], so it also applies to the
-    /// topic's other subscriptions. If there are any, opening logs the warning `attempts_shared`.
+    /// These workers keep their limit until the program or an operator changes the limits of the topic's
+    /// [`Policy::dead_letter`]. Opening also writes it to that policy, so it applies to the topic's other
+    /// consumers that name no limit. If there are other subscriptions, that logs `attempts_shared`.
     pub fn attempts(mut self, attempts: u32) -> WorkersBuilder {
         self.options.attempts = Some(attempts);
         self
@@ -78,8 +92,8 @@ impl WorkersBuilder {
     /// is no limit. A job can ask for [more time](crate::ReceivedMessage::extend_ack_timeout).
     ///
     /// An async job is then dropped. A thread cannot be stopped, so it may overlap the next attempt,
-    /// and its worker is lost until it returns. It can check
-    /// [`Job::has_timed_out`](super::Job::has_timed_out).
+    /// and its worker is lost until it returns, unless there are [spares](WorkersBuilder::spare_threads).
+    /// It can check [`Job::has_timed_out`](super::Job::has_timed_out).
     pub fn timeout(mut self, timeout: Duration) -> WorkersBuilder {
         self.options.timeout = Some(timeout);
         self
@@ -127,17 +141,19 @@ impl WorkersBuilder {
                 why,
             })?;
         // Subscribing comes first, so that workers that are refused leave the policy as it is.
+        let rules = Arc::new(JobRules::new(options.attempts));
+        let configure = |builder| options.configure(builder, &rules);
         let opening = match &self.partitioned {
-            Some(all) => all.begin_subscribe_shared(name, |it| options.configure(it)),
-            None => options.configure(self.topic.subscribe(name)).begin_shared(),
+            Some(all) => all.begin_subscribe_shared(name, configure),
+            None => configure(self.topic.subscribe(name)).begin_shared(),
         };
         let pool = opening.await?;
 
         let mut limit = None;
         let update = |policy: &mut Policy| limit = options.limit_attempts(policy);
         match &self.partitioned {
-            Some(all) => all.update_policy_async(update).await?,
-            None => drop(self.topic.update_policy_async(update).await?),
+            Some(all) => all.update_policy_as(Author::Workers, update).await?,
+            None => drop(self.topic.update_policy_as(Author::Workers, update).await?),
         }
         if let Some(attempts) = limit {
             self.warn_if_shared(attempts).await;
@@ -160,7 +176,7 @@ impl WorkersBuilder {
                 WARN,
                 "attempts_shared",
                 "the workers {:?} have limited {:?} to {attempts} attempts, which also applies to its \
-                 subscriptions {others:?}; use separate topics for different limits",
+                 subscriptions {others:?} unless their workers name a limit of their own",
                 self.subscription,
                 self.topic.name()
             );

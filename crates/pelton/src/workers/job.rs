@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use crate::error::WriteError;
 use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
@@ -14,6 +15,7 @@ use crate::{ReceivedMessage, Write, WriteReceipt};
 pub struct Job {
     /// `None` between attempts. A worker reuses its `Job`, so that an async one needs no new `Arc`.
     message: Option<ReceivedMessage>,
+    attempt: u32,
     watch: JobWatch,
     /// Whether a write or the worker has taken on settling the message.
     is_taken: AtomicBool,
@@ -25,10 +27,25 @@ impl Job {
     pub(super) fn new(watch: JobWatch) -> Job {
         Job {
             message: None,
+            attempt: 0,
             watch,
             is_taken: AtomicBool::new(false),
             ended_with: OnceLock::new(),
         }
+    }
+
+    /// Returns the number of this attempt, from 1. It counts as the [limit](super::WorkersBuilder::attempts)
+    /// does, so it stays the same after a [postponement](JobError::postpone) or a stop.
+    #[must_use]
+    pub fn attempt(&self) -> u32 {
+        self.attempt
+    }
+
+    /// Returns whether the workers have begun to [stop](super::Workers#stopping). A long job can then save
+    /// its progress and return [`JobError::postpone`], which uses no attempt.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.watch.is_stopped()
     }
 
     /// Returns whether the job has been [cancelled](crate::Topic::cancel), or was taken away by a seek,
@@ -119,8 +136,8 @@ impl Job {
     }
 
     #[inline]
-    pub(super) fn begin(&mut self, message: ReceivedMessage) {
-        self.message = Some(message);
+    pub(super) fn begin(&mut self, message: ReceivedMessage, attempt: u32) {
+        (self.message, self.attempt) = (Some(message), attempt);
     }
 
     /// Ends the attempt. Returns the message to settle, unless a write does that.
@@ -172,10 +189,11 @@ impl fmt::Debug for Job {
     }
 }
 
-/// The failure of an attempt.
+/// Why a job has not completed, and when it runs again.
 ///
-/// Everything that implements [`Display`](fmt::Display) converts into one that is retried. So a job's
-/// function can return its own error type, and needs this one only for [`JobError::permanent`].
+/// Everything that implements [`Display`](fmt::Display) converts into one that is retried after the
+/// backoff. So a job's function can return its own error type, and needs this one only to choose another
+/// delay, or none.
 ///
 /// # Examples
 /// ```
@@ -189,22 +207,73 @@ impl fmt::Debug for Job {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobError {
     text: Box<str>,
-    is_permanent: bool,
+    retry: Retry,
+}
+
+/// When a job runs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    AfterBackoff,
+    After(Duration),
+    /// It has used no attempt.
+    Postponed(Duration),
+    Never,
 }
 
 impl JobError {
     /// Creates an error that no retry can cure, so that the job becomes a dead letter at once.
     pub fn permanent(error: impl fmt::Display) -> JobError {
         JobError {
-            is_permanent: true,
+            retry: Retry::Never,
             ..error.into()
         }
+    }
+
+    /// Creates an error after which the job waits for `delay` instead of the backoff. It uses an attempt
+    /// like any other error, so after the last one the job becomes a dead letter at once.
+    ///
+    /// The delay is kept as that of [`Delivery::postpone`](crate::Delivery::postpone) is.
+    pub fn retry_after(delay: Duration, error: impl fmt::Display) -> JobError {
+        JobError {
+            retry: Retry::After(delay),
+            ..error.into()
+        }
+    }
+
+    /// Has the job run again after `delay`, without using an attempt. It is no failure, and is not logged.
+    /// See [`Delivery::postpone`](crate::Delivery::postpone).
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use pelton::workers::JobError;
+    ///
+    /// fn check(status: u16, retry_after: Duration) -> Result<(), JobError> {
+    ///     match status {
+    ///         200..300 => Ok(()),
+    ///         429 => Err(JobError::postpone(retry_after)),
+    ///         503 => Err(JobError::retry_after(retry_after, "503")),
+    ///         400..500 => Err(JobError::permanent(status)),
+    ///         _ => Err(status.into()),
+    ///     }
+    /// }
+    /// ```
+    #[must_use]
+    pub fn postpone(delay: Duration) -> JobError {
+        JobError {
+            text: "the job was postponed".into(),
+            retry: Retry::Postponed(delay),
+        }
+    }
+
+    pub(super) fn retry(&self) -> Retry {
+        self.retry
     }
 
     /// Returns whether the error was created by [`JobError::permanent`].
     #[must_use]
     pub fn is_permanent(&self) -> bool {
-        self.is_permanent
+        self.retry == Retry::Never
     }
 
     /// Returns at most the first 1,024 bytes of the error's text.
@@ -221,7 +290,7 @@ impl<E: fmt::Display> From<E> for JobError {
         let text = format!("{error:#}");
         JobError {
             text: text[..text.floor_char_boundary(ERROR_BYTES_MAX)].into(),
-            is_permanent: false,
+            retry: Retry::AfterBackoff,
         }
     }
 }

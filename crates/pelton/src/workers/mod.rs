@@ -23,6 +23,8 @@
 //! |---|---|
 //! | returns `Ok` | is acknowledged |
 //! | returns an error, panics or [times out](WorkersBuilder::timeout) | runs again after a [backoff](WorkersBuilder::backoff), or becomes a dead letter after its last [attempt](WorkersBuilder::attempts) |
+//! | returns [`JobError::retry_after`] | likewise, but after the delay that it names |
+//! | returns [`JobError::postpone`] | runs again after that delay, and has used no attempt |
 //! | returns [`JobError::permanent`] | becomes a dead letter at once |
 //! | has called [`Job::commit`] | is acknowledged by that atomic write |
 //!
@@ -37,6 +39,7 @@ mod job;
 mod options;
 mod progress;
 mod run;
+mod spares;
 mod stop;
 mod tasks;
 mod threads;
@@ -63,6 +66,9 @@ pub use tasks::Task;
 /// After the stop, no job starts. Running jobs get the [grace period](WorkersBuilder::grace_period)
 /// to finish. Then all acks are stored, and the call returns a [`Report`]. Shut the engine down only
 /// after that, because it cannot store later acks.
+///
+/// A stop costs a job no attempt. A long job can ask [`Job::is_stopping`], and end early with
+/// [`JobError::postpone`].
 ///
 /// The workers also stop when the topic is [terminated](crate::Topic::terminate) and no job is left.
 #[derive(Debug)]

@@ -1,7 +1,9 @@
 //! The settings of workers, and the rules that follow from them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::port::JobRules;
 use crate::{InitialPosition, Policy, SubscribeBuilder, SubscriptionKind};
 
 /// The limit for a topic that has none.
@@ -10,6 +12,7 @@ const ATTEMPTS_DEFAULT: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {
     pub(super) concurrency: usize,
+    pub(super) spare_threads: usize,
     pub(super) attempts: Option<u32>,
     pub(super) first_delay: Duration,
     pub(super) max_delay: Duration,
@@ -21,6 +24,7 @@ pub(super) struct Options {
 impl Options {
     pub(super) const DEFAULT: Options = Options {
         concurrency: 1,
+        spare_threads: 0,
         attempts: None,
         first_delay: Duration::from_secs(1),
         max_delay: Duration::from_secs(600),
@@ -38,19 +42,28 @@ impl Options {
             Err("attempts is zero, so no job would run; use 1 for no retries")
         } else if self.timeout == Some(Duration::ZERO) {
             Err("timeout is zero; leave it out for no timeout")
+        } else if self.spare_threads > 10_000 {
+            Err("spare_threads is too high; use at most 10,000")
+        } else if self.spare_threads > 0 && self.timeout.is_none() {
+            Err("spare_threads replaces threads whose jobs have timed out, so it needs a timeout")
         } else {
             Ok(())
         }
     }
 
-    pub(super) fn configure(&self, builder: SubscribeBuilder) -> SubscribeBuilder {
+    pub(super) fn configure(
+        &self,
+        builder: SubscribeBuilder,
+        rules: &Arc<JobRules>,
+    ) -> SubscribeBuilder {
         let kind = match self.is_keyed {
             true => SubscriptionKind::KeyShared,
             false => SubscriptionKind::Shared,
         };
         // A worker chooses the delay after an error. This backoff is for timeouts, which the shard nacks.
         let builder = (builder.kind(kind).initial(InitialPosition::Earliest))
-            .redelivery_backoff(self.first_delay, self.max_delay);
+            .redelivery_backoff(self.first_delay, self.max_delay)
+            .job_rules(Arc::clone(rules));
         match self.timeout {
             Some(timeout) => builder.ack_timeout(timeout),
             None => builder,

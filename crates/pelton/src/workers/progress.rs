@@ -1,7 +1,7 @@
 //! What each worker has done, and the report that sums it up.
 
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Waker;
 
 use crate::Position;
@@ -13,10 +13,13 @@ use crate::port::UserWaker;
 pub struct Report {
     /// The attempts that returned `Ok`.
     pub succeeded: u64,
-    /// The attempts that returned an error, panicked, or were dropped at their timeout.
+    /// The attempts that returned an error or panicked, were dropped at their timeout, or still hang on a
+    /// thread that has been [replaced](super::WorkersBuilder::spare_threads).
     pub failed: u64,
-    /// The jobs that were still running at the end of the grace period. They have used an attempt, and
-    /// return to the subscription.
+    /// The runs of jobs that ended with [`JobError::postpone`](super::JobError::postpone).
+    pub postponed: u64,
+    /// The jobs that were still running at the end of the grace period. They return to the subscription,
+    /// and have used an attempt only if they have timed out.
     pub unfinished: Vec<Unfinished>,
 }
 
@@ -30,16 +33,34 @@ pub struct Unfinished {
     pub position: Position,
 }
 
-const RUNNING: u8 = 1;
+/// How the run of a job has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Outcome {
+    Succeeded,
+    Failed,
+    Postponed,
+}
+
+/// A worker's state counts the starts and the ends of its jobs, below these flags. So it is odd while a job
+/// runs, and differs for each job.
+const RUNNING: u64 = 1;
 /// The report has been made, so no job may start, and an async one has to be dropped.
-const ABANDONED: u8 = 2;
+const ABANDONED: u64 = 1 << 63;
+/// The worker's job is overdue and the run no longer counts on the worker, which ends with that job.
+const REPLACED: u64 = 1 << 62;
+/// The worker is gone.
+const ENDED: u64 = 1 << 61;
+
+/// Identifies a job among those of one worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct JobNumber(u64);
 
 /// The progress of one worker. It is shared, because a worker that hangs cannot report it.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    state: AtomicU8,
-    succeeded: AtomicU64,
-    failed: AtomicU64,
+    state: AtomicU64,
+    /// By [`Outcome`].
+    counts: [AtomicU64; 3],
     /// These three identify the running job. The report reads them after the pool has stopped, so no
     /// later job overwrites them meanwhile.
     partition: AtomicUsize,
@@ -55,15 +76,47 @@ impl Progress {
         self.partition.store(partition, Relaxed);
         self.ledger.store(position.ledger, Relaxed);
         self.entry.store(position.entry, Relaxed);
-        (self.state.compare_exchange(0, RUNNING, AcqRel, Acquire)).is_ok()
+        self.state.fetch_add(1, AcqRel) & ABANDONED == 0
     }
 
-    /// Must follow the job's ack, so that the last flush covers every job that is not unfinished.
+    /// Must follow the job's ack, so that the last flush covers every job that is not unfinished. Returns
+    /// `false` if the worker has been replaced.
     #[inline]
-    pub(super) fn finish(&self, is_ok: bool) {
-        let count = if is_ok { &self.succeeded } else { &self.failed };
+    pub(super) fn finish(&self, outcome: Outcome) -> bool {
+        let count = &self.counts[outcome as usize];
         count.store(count.load(Relaxed) + 1, Relaxed);
-        self.state.fetch_and(!RUNNING, AcqRel);
+        self.state.fetch_add(1, AcqRel) & REPLACED == 0
+    }
+
+    /// Returns the job that is running, if there is one.
+    pub(super) fn running(&self) -> Option<JobNumber> {
+        let state = self.state.load(Acquire);
+        (state & (RUNNING | ENDED) == RUNNING).then_some(JobNumber(state))
+    }
+
+    /// Marks the worker as replaced. Returns `false` if it has finished that job meanwhile.
+    pub(super) fn replace(&self, JobNumber(state): JobNumber) -> bool {
+        let replaced = state | REPLACED;
+        (self
+            .state
+            .compare_exchange(state, replaced, AcqRel, Acquire))
+        .is_ok()
+    }
+
+    /// Records that the worker is gone. Returns whether it had been replaced.
+    pub(super) fn end(&self) -> bool {
+        self.state.fetch_or(ENDED, AcqRel) & REPLACED != 0
+    }
+
+    /// Frees this record for another worker, if its own was replaced and is gone. Returns whether it did.
+    pub(super) fn recycle(&self) -> bool {
+        let state = self.state.load(Acquire);
+        let is_free = state & (REPLACED | ENDED) == REPLACED | ENDED;
+        if is_free {
+            // A thread that has panicked outside a job may have left the count odd.
+            self.state.fetch_and(!(REPLACED | ENDED | RUNNING), AcqRel);
+        }
+        is_free
     }
 
     /// Returns whether the worker has been abandoned, after registering `waker` for that.
@@ -74,15 +127,20 @@ impl Progress {
 
     /// Gives up waiting for the worker, and adds its work to `report`.
     pub(super) fn abandon(&self, report: &mut Report) {
-        if self.state.fetch_or(ABANDONED, AcqRel) & RUNNING != 0 {
+        let state = self.state.fetch_or(ABANDONED, AcqRel);
+        if state & (RUNNING | REPLACED) == RUNNING | REPLACED {
+            report.failed += 1;
+        } else if state & RUNNING != 0 {
             let (ledger, entry) = (self.ledger.load(Relaxed), self.entry.load(Relaxed));
             report.unfinished.push(Unfinished {
                 partition: self.partition.load(Relaxed),
                 position: Position { ledger, entry },
             });
         }
-        report.succeeded += self.succeeded.load(Relaxed);
-        report.failed += self.failed.load(Relaxed);
+        let count = |outcome: Outcome| self.counts[outcome as usize].load(Relaxed);
+        report.succeeded += count(Outcome::Succeeded);
+        report.failed += count(Outcome::Failed);
+        report.postponed += count(Outcome::Postponed);
         self.waker.wake();
     }
 }

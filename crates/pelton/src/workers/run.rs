@@ -19,7 +19,7 @@ pub(super) struct Run {
     pub(super) progress: Box<[CachePadded<Progress>]>,
     /// The first cause to stop.
     outcome: OnceLock<Result<(), WorkersError>>,
-    /// The number of workers that have not ended.
+    /// The number of workers that have neither ended nor been replaced.
     alive: AtomicUsize,
     /// The call that waits for the stop, and then for the last worker.
     caller: UserWaker,
@@ -52,10 +52,18 @@ impl Run {
         self.alive.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn remove_worker(&self) {
+    pub(super) fn remove_worker(&self, index: usize) {
+        if self.progress[index].end() {
+            // Another thread may be waiting for the spare that this frees.
+            return self.caller.wake();
+        }
         if !self.is_stopped(None) {
             self.lose_worker("its task was dropped, or it panicked outside a job".to_owned());
         }
+        self.stop_waiting_for_worker();
+    }
+
+    pub(super) fn stop_waiting_for_worker(&self) {
         if self.alive.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.caller.wake();
         }
@@ -89,7 +97,8 @@ impl RunGuard {
     pub(super) fn new(mut workers: Workers) -> RunGuard {
         let pool = workers.pool;
         workers.pool = pool.weak_clone();
-        let progress = (0..workers.options.concurrency).map(|_| CachePadded::default());
+        let most = workers.options.concurrency + workers.options.spare_threads;
+        let progress = (0..most).map(|_| CachePadded::default());
         let run = Arc::new(Run {
             progress: progress.collect(),
             workers,

@@ -25,6 +25,8 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 impl Workers {
     /// Runs async jobs until `stop` has completed and the workers have [stopped](Workers#stopping).
     ///
+    /// `stop` is any future, such as a [`Stop`](super::Stop).
+    ///
     /// It works on any executor, and needs no timer from it. The jobs run concurrently within the calling
     /// task, so they can borrow and need not be `Send`. To use several threads, see
     /// [`Workers::run_async_on`]. Each worker calls its own clone of `work`.
@@ -36,8 +38,8 @@ impl Workers {
     /// Fails if the engine shuts down or the topic is deleted, or if the acks cannot be stored.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the running jobs, which return to the subscription. It does not wait
-    /// for acks to be stored.
+    /// Dropping the future drops the running jobs, which return to the subscription as after a stop. It
+    /// does not wait for acks to be stored.
     ///
     /// # Examples
     /// ```
@@ -124,11 +126,11 @@ where
 {
     let mut job = Arc::new(Job::new(worker.pool.watch()));
     loop {
-        match worker.pool.recv_message_async().await {
+        match worker.pool.recv_message_attended().await {
             Ok(message) if worker.start(&message) => {
                 Arc::get_mut(&mut job)
                     .expect("a job that is kept is replaced")
-                    .begin(message);
+                    .begin(message, worker.pool.last_attempt());
                 let future = async { work(Arc::clone(&job)).await.map_err(Into::into) };
                 let Some(result) = attempt(&worker, &job, future).await else {
                     return;

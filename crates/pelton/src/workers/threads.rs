@@ -1,16 +1,20 @@
 //! Workers that are threads.
 
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
+use std::task::Waker;
 use std::thread;
+use std::time::Duration;
 
 use super::Workers;
 use super::job::{Job, JobError, catch_panic};
 use super::progress::Report;
-use super::run::RunGuard;
+use super::run::{Run, RunGuard};
+use super::spares::Spares;
 use super::stop::Stop;
 use super::worker::Worker;
+use crate::Clock;
 use crate::error::WorkersError;
-use crate::port::block_on;
+use crate::port::{block_on, nanos};
 use crate::wait::{WaitPolicy, Waiter};
 
 impl Workers {
@@ -18,7 +22,8 @@ impl Workers {
     ///
     /// Each thread calls its own clone of `work`, so that can own a
     /// [`Sender`](crate::Sender) or a buffer. It cannot borrow, because a thread
-    /// that hangs is left behind after the grace period.
+    /// that hangs is left behind after the grace period. To go on beside such threads, set
+    /// [`spare_threads`](super::WorkersBuilder::spare_threads).
     ///
     /// # Errors
     /// Fails if the engine shuts down or the topic is deleted, if the acks cannot be stored, or if a
@@ -37,28 +42,87 @@ impl Workers {
         let guard = RunGuard::new(self);
         let run = &guard.run;
         stop.attach(run);
-        for worker in Worker::all(run) {
-            // A spawn that fails drops its closure. If that owned the worker, the run would stop without
-            // the system's error. So the worker is sent to the thread afterwards.
-            let ((to_thread, sent), work) = (mpsc::sync_channel(1), work.clone());
-            let body = move || sent.recv().map(|mut it| run_jobs(&mut it, work));
-            // These threads run the application's code. So unlike the engine's, they keep the caller's
-            // signal mask, which the processes that a job starts inherit.
-            if let Err(error) = thread::Builder::new()
-                .name("pelton-worker".into())
-                .spawn(body)
-            {
-                run.lose_worker(format!("its thread could not be started: {error}"));
-                break;
-            }
-            to_thread.send(worker).expect("the thread waits for it");
+        let mut threads = Threads {
+            spares: Spares::new(run),
+            clock: Clock::new(),
+            run,
+            work,
+        };
+        let _ = (0..run.workers.options.concurrency).all(|index| threads.start(index));
+        threads.supervise(Duration::MAX, Run::is_stopped);
+        threads.supervise(run.workers.options.grace_period, Run::have_all_ended);
+        block_on(guard.finish())
+    }
+}
+
+/// Starts the threads of a run, and replaces those that hang.
+struct Threads<'a, F> {
+    run: &'a Arc<Run>,
+    work: F,
+    spares: Option<Spares>,
+    clock: Clock,
+}
+
+impl<F, E> Threads<'_, F>
+where
+    F: FnMut(&Job) -> Result<(), E> + Clone + Send + 'static,
+    E: Into<JobError>,
+{
+    /// Starts a worker, or stops the run and returns `false`.
+    fn start(&mut self, index: usize) -> bool {
+        // A spawn that fails drops its closure. If that owned the worker, the run would stop without the
+        // system's error. So the worker is sent to the thread afterwards.
+        let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
+        let body = move || sent.recv().map(|mut it| run_jobs(&mut it, work));
+        // These threads run the application's code. So unlike the engine's, they keep the caller's signal
+        // mask, which the processes that a job starts inherit.
+        if let Err(error) = thread::Builder::new()
+            .name("pelton-worker".into())
+            .spawn(body)
+        {
+            (self.run).lose_worker(format!("its thread could not be started: {error}"));
+            return false;
         }
+        let worker = Worker::new(self.run, index);
+        if let Some(spares) = &mut self.spares {
+            spares.on_started(index, worker.pool.watch());
+        }
+        to_thread.send(worker).expect("the thread waits for it");
+        true
+    }
+
+    /// Replaces threads until `is_done` returns `true`, for at most `limit`.
+    fn supervise(&mut self, limit: Duration, is_done: fn(&Run, Option<&Waker>) -> bool) {
         // These waits are long, so they never spin, even if the engine's handles do.
         let mut waiter = Waiter::new(WaitPolicy::DETACHED);
-        waiter.wait(None, |waker| run.is_stopped(waker).then_some(()));
-        let grace = Some(run.workers.options.grace_period);
-        waiter.wait(grace, |waker| run.have_all_ended(waker).then_some(()));
-        block_on(guard.finish())
+        let end_ns = self.clock.now_ns().saturating_add(nanos(limit));
+        loop {
+            let wake_ns = self.recheck_ns().min(end_ns);
+            let timeout = Duration::from_nanos(wake_ns.saturating_sub(self.clock.now_ns()));
+            // The wait also ends if a thread has to be looked at sooner than planned. `is_done` comes
+            // first, because it registers the waker that hears of a spare becoming free.
+            waiter.wait(Some(timeout).filter(|_| wake_ns < u64::MAX), |waker| {
+                let was_done = is_done(self.run, waker);
+                self.replace_overdue(waker);
+                (was_done || self.recheck_ns() < wake_ns).then_some(())
+            });
+            if is_done(self.run, None) || self.clock.now_ns() >= end_ns {
+                return;
+            }
+        }
+    }
+
+    fn replace_overdue(&mut self, waker: Option<&Waker>) {
+        while let Some(spares) = &mut self.spares
+            && let Some(index) = spares.next_to_start(self.run, self.clock.now_ns(), waker)
+        {
+            self.start(index);
+        }
+    }
+
+    fn recheck_ns(&self) -> u64 {
+        let spares = self.spares.as_ref();
+        spares.and_then(Spares::recheck_ns).unwrap_or(u64::MAX)
     }
 }
 
@@ -67,9 +131,11 @@ fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -
     loop {
         match worker.pool.recv_message() {
             Ok(message) if worker.start(&message) => {
-                job.begin(message);
+                job.begin(message, worker.pool.last_attempt());
                 let result = catch_panic(|| work(&job).map_err(Into::into));
-                worker.finish(job.end(), result.flatten());
+                if !worker.finish(job.end(), result.flatten()) {
+                    return;
+                }
             }
             Ok(message) => message.give_back(),
             Err(error) => {

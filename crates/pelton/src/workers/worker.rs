@@ -3,54 +3,60 @@
 use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pelton_shard::log;
 
-use super::job::JobError;
-use super::progress::Progress;
+use super::job::{JobError, Retry};
+use super::progress::{Outcome, Progress};
 use super::run::Run;
 use crate::error::RecvError;
 use crate::port::murmur3_32;
-use crate::{ReceivedMessage, SharedConsumer};
+use crate::{Position, ReceivedMessage, SharedConsumer};
 
 pub(super) struct Worker {
     /// It comes first so that it is dropped first. That settles an unfinished batch, which has to
     /// precede the last flush.
     pub(super) pool: SharedConsumer,
     member: Member,
-    index: usize,
 }
 
 /// Counts a worker as alive until it is dropped.
-struct Member(Arc<Run>);
+struct Member {
+    run: Arc<Run>,
+    /// The index of its progress.
+    index: usize,
+}
 
 impl Drop for Member {
     fn drop(&mut self) {
-        self.0.remove_worker();
+        self.run.remove_worker(self.index);
     }
 }
 
 impl Worker {
-    /// Creates the workers of a run, one by one.
+    pub(super) fn new(run: &Arc<Run>, index: usize) -> Worker {
+        run.add_worker();
+        let run = Arc::clone(run);
+        Worker {
+            pool: run.workers.pool.clone(),
+            member: Member { run, index },
+        }
+    }
+
+    /// Creates the workers with which a run starts, one by one.
     pub(super) fn all(run: &Arc<Run>) -> impl Iterator<Item = Worker> {
-        (0..run.progress.len()).map(|index| {
-            run.add_worker();
-            Worker {
-                pool: run.workers.pool.clone(),
-                member: Member(Arc::clone(run)),
-                index,
-            }
-        })
+        (0..run.workers.options.concurrency).map(|index| Worker::new(run, index))
     }
 
     #[inline]
     pub(super) fn run(&self) -> &Run {
-        &self.member.0
+        &self.member.run
     }
 
     #[inline]
     pub(super) fn progress(&self) -> &Progress {
-        &self.run().progress[self.index]
+        &self.run().progress[self.member.index]
     }
 
     /// Records that a job starts, or returns `false` if its message is to be given back instead.
@@ -60,50 +66,66 @@ impl Worker {
         self.progress().start(partition, message.position())
     }
 
-    /// Settles a job. `message` is `None` if an atomic write does that.
+    /// Settles a job. `message` is `None` if an atomic write does that. Returns `false` if the worker has
+    /// been replaced meanwhile, and so has to end.
     #[inline]
     pub(super) fn finish(
         &mut self,
         message: Option<ReceivedMessage>,
         result: Result<(), JobError>,
-    ) {
-        match (message, &result) {
-            (Some(message), Ok(())) => message.ack(),
+    ) -> bool {
+        let outcome = match (message, &result) {
             (Some(message), Err(error)) => self.fail(message, error),
-            (None, Ok(())) => {}
-            (None, Err(error)) => self.log_failure("a committed job", error.text()),
-        }
-        self.progress().finish(result.is_ok());
+            (None, Err(error)) => {
+                self.log_failure("a committed job", error.text());
+                Outcome::Failed
+            }
+            (Some(message), Ok(())) => {
+                message.ack();
+                Outcome::Succeeded
+            }
+            (None, Ok(())) => Outcome::Succeeded,
+        };
+        self.progress().finish(outcome)
     }
 
     #[cold]
-    fn fail(&mut self, message: ReceivedMessage, error: &JobError) {
-        let (attempt, position) = (
-            u64::from(message.redelivery_count()) + 1,
-            message.position(),
-        );
+    fn fail(&mut self, message: ReceivedMessage, error: &JobError) -> Outcome {
+        let (attempt, position) = (self.pool.last_attempt(), message.position());
+        let delay = match error.retry() {
+            Retry::Postponed(delay) => {
+                message.postpone(delay);
+                return Outcome::Postponed;
+            }
+            Retry::After(delay) => Some(delay),
+            Retry::AfterBackoff => Some(self.backoff(attempt, position)),
+            Retry::Never => None,
+        };
         self.log_failure(
             format_args!("attempt {attempt} at job {position}"),
             error.text(),
         );
         message.note_error(error.text());
-        if error.is_permanent() {
-            // A batch has one dead letter. If a later job of it were retried, this one would return with
-            // that, out of order.
-            if self.run().workers.options.is_keyed {
-                self.pool.reject_rest_of_batch();
+        match delay {
+            Some(delay) => message.nack_after(delay),
+            None => {
+                // A batch has one dead letter. If a later job of it were retried, this one would return
+                // with that, out of order.
+                if self.run().workers.options.is_keyed {
+                    self.pool.reject_rest_of_batch();
+                }
+                message.reject();
             }
-            return message.reject();
         }
+        Outcome::Failed
+    }
+
+    fn backoff(&self, attempt: u32, position: Position) -> Duration {
         // A hash stands in for a random number, so that a simulated run can be repeated.
         let workers = &self.run().workers;
-        let seed = [
-            message.position().entry,
-            workers.topic.engine.clock.now_ns(),
-        ];
+        let seed = [position.entry, workers.topic.engine.clock.now_ns()];
         let random = murmur3_32(seed.map(u64::to_le_bytes).as_flattened());
-        let delay = (workers.options).retry_delay(message.redelivery_count(), random);
-        message.nack_after(delay);
+        workers.options.retry_delay(attempt - 1, random)
     }
 
     #[cold]

@@ -1,5 +1,6 @@
 //! The guarantees of pools, one at a time.
 
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Barrier};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -155,13 +156,62 @@ fn a_job_wakes_one_waiter_and_a_dropped_future_passes_that_on() {
                 .is_pending()
         );
     }
-    send(&mut f, "a".into());
+    // This ends before the shard looks whether the job has been claimed.
+    let mut send = |payload: &str| {
+        f.send(payload);
+        f.driver.run_for(Duration::from_micros(200));
+    };
+    send("a");
     assert_eq!(wakes.each_ref().map(|it| it.take()), [1, 0, 0]);
     drop(futures.remove(0));
     assert_eq!(wakes.each_ref().map(|it| it.take()), [0, 1, 0]);
     // The second is not polled, and must not hold up the next job.
-    send(&mut f, "b".into());
+    send("b");
     assert_eq!(wakes.each_ref().map(|it| it.take()), [0, 0, 1]);
+}
+
+#[test]
+fn futures_that_are_not_polled_keep_no_job_from_a_free_worker() {
+    let synced = || {
+        let mut f = Fixture::new(Durability::Synced);
+        let pool = open(&mut f, |it| it);
+        (f, pool)
+    };
+    for (mut f, pool) in [synced(), start(|it| it), leased(|it| it)] {
+        let (mut clones, clock) = (vec![pool; 4], f.engine.clock().clone());
+        // The lowest seat is woken first.
+        clones.rotate_right(1);
+        let [first, second, third, free] = &mut clones[..] else {
+            unreachable!()
+        };
+        let (mut select, mut selected) = (Select::new(), [third]);
+        for _ in 0..5 {
+            let mut away: [Pin<Box<dyn Future<Output = ()>>>; 3] = [
+                Box::pin(async { drop(first.recv_message_async().await) }),
+                Box::pin(async { drop(second.recv_async().await) }),
+                Box::pin(async { drop(select.recv_async(&mut selected).await) }),
+            ];
+            let mut job = pin!(free.recv_message_async());
+            let unheard = &mut Context::from_waker(Waker::noop());
+            let wakes = Arc::new(Wakes::default());
+            let waker = Waker::from(Arc::clone(&wakes));
+            // A first poll may only yield.
+            for _ in 0..2 {
+                assert!((away.iter_mut()).all(|it| it.as_mut().poll(unheard).is_pending()));
+                assert!((job.as_mut().poll(&mut Context::from_waker(&waker))).is_pending());
+            }
+            wakes.take();
+            f.send("a");
+            let sent_ns = clock.now_ns();
+            while wakes.take() == 0 {
+                assert!(clock.now_ns() - sent_ns < 2_500_000, "the job waits");
+                f.driver.run_for(Duration::from_micros(100));
+            }
+            f.driver.run_until(job).unwrap().ack();
+            drop(away);
+            f.driver.run_for(SECOND);
+        }
+    }
 }
 
 #[test]

@@ -1,5 +1,10 @@
 //! `Topic::workers`, on threads and in async code.
 
+mod delays;
+mod hangs;
+mod limits;
+mod stops;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::{pending, poll_fn, ready};
@@ -595,6 +600,11 @@ fn workers_that_are_refused_change_nothing() {
         (
             topic.workers("s").timeout(Duration::ZERO),
             "timeout is zero",
+        ),
+        (topic.workers("s").spare_threads(1), "needs a timeout"),
+        (
+            topic.workers("s").timeout(SECOND).spare_threads(usize::MAX),
+            "spare_threads is too high",
         ),
         (topic.workers("taken").attempts(3), "Exclusive"),
     ] {

@@ -54,9 +54,8 @@ struct Pool {
     fault: Option<Fault>,
 }
 
-pub(super) fn wake(is_woken: &AtomicBool) -> bool {
+pub(super) fn wake(is_woken: &AtomicBool) {
     is_woken.store(true, Ordering::Relaxed);
-    true
 }
 
 impl Pool {

@@ -107,6 +107,10 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
             "has a job whose atomic write was refused, so it is not done; the receipt of Job::commit \
              has the cause"
         }
+        Warning::WorkersHung => {
+            "runs no job, because all workers of its pool hang in jobs that have timed out or were \
+             cancelled; let jobs check has_timed_out and is_cancelled, or raise spare_threads"
+        }
         other => other.name(),
     };
     SITES[warned.kind as usize].log(Some(shard), format_args!("{subject} {problem}"));

@@ -15,7 +15,8 @@ use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
 use pelton_broker::storage::LeaseReader;
 use pelton_broker::{
-    Address, BrokerStats, ConsumerId, Event, HotTopic, Paged, Reply, Request, RequestError, Run,
+    Address, BrokerStats, ConsumerId, Event, HotTopic, Now, Paged, Reply, Request, RequestError,
+    Run,
 };
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
@@ -297,8 +298,16 @@ impl Data {
         Data { consumer, how }
     }
 
+    /// Returns the event for a turn that began at `now`.
+    ///
+    /// The broker counts a delay from that time, but the item may have been sent later, while the turn was
+    /// under way. So the age of the turn is added, and the delay never ends early.
     #[inline(always)]
-    pub(crate) fn event(&self) -> Event<'_> {
+    pub(crate) fn event(&mut self, now: Now, clock: &Clock) -> Event<'_> {
+        self.how.lengthen_delay(|| {
+            let age_ns = clock.now_ns().saturating_sub(now.mono_ns);
+            u32::try_from(age_ns.div_ceil(1_000_000)).unwrap_or(u32::MAX)
+        });
         Event::Settle {
             consumer: self.consumer,
             how: &self.how,

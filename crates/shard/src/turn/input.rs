@@ -192,9 +192,9 @@ impl Shard {
                     Input::Publish(producer, entry) => {
                         published.offer(broker, producer, entry, now)
                     }
-                    Input::Data(data) => {
+                    Input::Data(mut data) => {
                         match migrations.locations().of_consumer(data.consumer.slot) {
-                            Location::Local => broker.handle(data.event(), now),
+                            Location::Local => broker.handle(data.event(now, &self.clock), now),
                             location => {
                                 migrations.redirect(Redirected::Data(data), location, outbox);
                                 Handled::Taken
@@ -278,8 +278,8 @@ impl Shard {
             return self.migrations.redirect(item, location, &mut self.outbox);
         }
         match item {
-            Redirected::Data(data) => {
-                let _ = self.broker.handle(data.event(), now);
+            Redirected::Data(mut data) => {
+                let _ = self.broker.handle(data.event(now, &self.clock), now);
             }
             Redirected::Control(item) => {
                 // A producer's entries moved with its ring, so its close must still wait for them.

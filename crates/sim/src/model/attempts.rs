@@ -60,7 +60,7 @@ pub(crate) fn attempts_at(cursor: &CursorState, position: Position) -> Option<At
 pub(crate) fn due_ms(delay_ns: u64, now: Now) -> u64 {
     match delay_ns {
         0 => 0,
-        _ => now.wall_ms + delay_ns.div_ceil(1_000_000),
+        _ => now.wall_ms + delay_ns.div_ceil(1_000_000) + 1,
     }
 }
 

@@ -108,7 +108,7 @@ impl Subscription {
             // The ack may be that of an attempt that has timed out, and the retry need not run.
             self.recall(ordinals.clone(), cx);
             self.pools
-                .interrupt(ordinals.clone(), Interruption::Cancelled);
+                .interrupt(ordinals.clone(), Interruption::Cancelled, cx);
         }
         // Competing consumers ack runs, but not in the order of the topic.
         if ordinals.end - ordinals.start > 1
@@ -331,6 +331,8 @@ impl Subscription {
         self.wakeup.dequeue_acks();
         if !self.pools.is_empty() {
             self.pools.observe(cx);
+            // A cancellation is an ack, and may have started a check of the workers.
+            (self.pools).advance_timer(self.info.id, &mut self.wakeup, cx);
         }
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
@@ -393,7 +395,7 @@ impl Subscription {
                 let account = cx.consumers[port].account();
                 account.report_removed(first..ordinals.start, held - held_before);
                 self.pools
-                    .interrupt(first..ordinals.start, Interruption::Cancelled);
+                    .interrupt(first..ordinals.start, Interruption::Cancelled, cx);
             }
         }
         held

@@ -131,7 +131,8 @@ impl Subscription {
         let chunks = self.chunks.entries_with(ordinal);
         for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
             if result == Cancellation::MayHaveStarted {
-                self.pools.interrupt(at..at + 1, Interruption::Cancelled);
+                self.pools
+                    .interrupt(at..at + 1, Interruption::Cancelled, cx);
             }
             self.ack(at..at + 1, cx);
         }
@@ -160,7 +161,8 @@ impl Subscription {
             self.discard(floor..end, Removal::Expired, cx);
         } else if end > floor {
             self.recall(floor..end, cx);
-            self.pools.interrupt(floor..end, Interruption::Cancelled);
+            self.pools
+                .interrupt(floor..end, Interruption::Cancelled, cx);
             self.ack(floor..end, cx);
             self.schedule(cx);
         }

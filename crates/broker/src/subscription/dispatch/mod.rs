@@ -613,6 +613,8 @@ impl Subscription {
         run.still.is_none()
             && self.cursor.partial(ordinal).is_none()
             && self.reported_count(ordinal) == run.redeliveries
+            && self.redeliveries.used_attempts(ordinal)
+                == self.redeliveries.used_attempts(ordinal - 1)
             && !self.redeliveries.is_withheld(ordinal)
     }
 

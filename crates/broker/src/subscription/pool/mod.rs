@@ -11,21 +11,26 @@
 //! [`Pool`] has the state of one pool. This file connects it to the other parts of the subscription.
 
 mod assembly;
+mod hang;
 mod queue;
+mod reminder;
 mod state;
 mod ticks;
 
 use std::ops::Range;
 
 use pelton_flow::Limits;
+use pelton_metrics::Warning;
 
 use self::queue::Amount;
 use self::state::Pool;
 use super::cursor::window::State;
+use super::wakeup::Wakeup;
 use super::{Lifetime, Pass, Subscription};
-use crate::api::{Chunk, Effect, Interruption, NewPool, Reason, Run};
+use crate::api::{Chunk, DeadLetter, Effect, Interruption, NewPool, Policy, Reason, Run};
 use crate::context::Ctx;
-use crate::ids::Port;
+use crate::ids::{Port, SubId};
+use crate::warning::Warner;
 
 /// Every ordinal.
 pub(super) const ALL: Range<u64> = 0..u64::MAX;
@@ -102,10 +107,48 @@ impl Pools {
         self.all.iter().any(|it| it.is_on_offer(ordinal))
     }
 
-    pub(super) fn interrupt(&self, ordinals: Range<u64>, why: Interruption) {
-        self.all
-            .iter()
-            .for_each(|it| it.workers().interrupt(ordinals.clone(), why));
+    pub(super) fn interrupt(&mut self, ordinals: Range<u64>, why: Interruption, cx: &Ctx) {
+        for pool in &mut self.all {
+            let consumer = &cx.consumers[pool.port()];
+            pool.interrupt(ordinals.clone(), why, consumer, cx.now.mono_ns);
+        }
+    }
+
+    /// Returns whether the consumer at `port` is a pool with [`JobRules`](crate::api::JobRules).
+    pub(super) fn runs_jobs(&self, port: Port) -> bool {
+        (self.all.iter()).any(|it| it.port() == port && it.runs_jobs())
+    }
+
+    /// Returns the limits on attempts that replace those of the policy for the consumer at `port`. Without a
+    /// port, returns the highest of any pool.
+    pub(super) fn limits(&self, port: Option<Port>) -> Option<&DeadLetter> {
+        let pools = (self.all.iter()).filter(|it| port.is_none_or(|port| it.port() == port));
+        (pools.filter_map(Pool::limits)).max_by_key(|it| it.max_deliveries)
+    }
+
+    /// Lets the limits of a new policy replace those of the pools, if they have changed.
+    pub(super) fn on_policy(&mut self, old: &Policy, new: &Policy) {
+        let limits_of = |policy: &Policy| {
+            let limits = policy.dead_letter.as_ref();
+            limits.map(|it| (it.max_deliveries, it.max_redeliver_count))
+        };
+        if limits_of(old) != limits_of(new) {
+            self.all.iter_mut().for_each(Pool::forget_limits);
+        }
+    }
+
+    /// Handles a notification by the workers or the producers of the pool at `port`.
+    pub(super) fn on_notified(&mut self, port: Port, cx: &Ctx) {
+        if let Some(pool) = self.get_mut(port) {
+            pool.on_notified(&cx.consumers[port], cx.now.mono_ns);
+        }
+    }
+
+    /// Makes the subscription's timer fire no later than the next tick.
+    pub(super) fn advance_timer(&self, id: SubId, wakeup: &mut Wakeup, cx: &mut Ctx) {
+        if let Some(tick_ns) = self.next_tick_ns() {
+            wakeup.advance_timer(id, tick_ns, &mut cx.scheduler);
+        }
     }
 
     /// Returns how many more workers wait than there are pools.
@@ -172,10 +215,12 @@ impl Subscription {
             let hints = cx.log.hints(self.info.topic.slot, ordinal);
             hints.map_or(u64::MAX, |it| Lifetime::of(&it, &self.policy).end_ms())
         };
+        let used_attempts = self.redeliveries.used_attempts(run.first_ordinal);
         let pool = self.pools.get_mut(port).expect("the consumer is a pool");
         let expiry_of = self.is_timed.then_some(expiry_of);
         pool.push(
             (run, bytes),
+            used_attempts,
             chunk,
             expiry_of,
             &cx.consumers[port],
@@ -193,7 +238,8 @@ impl Subscription {
 
     fn publish_pool(&mut self, index: usize, cx: &mut Ctx) {
         let pool = &mut self.pools.all[index];
-        if let Some(tick_ns) = pool.publish(cx) {
+        pool.publish(cx);
+        if let Some(tick_ns) = pool.next_tick_ns() {
             self.wakeup
                 .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
         }
@@ -265,7 +311,7 @@ impl Subscription {
         self.pools.next_tick_ns().is_some_and(|it| it <= now_ns)
     }
 
-    /// Starts the ack timeouts of claimed entries, if a tick is due.
+    /// Starts the ack timeouts of claimed entries and checks the workers, as far as that is due.
     pub(super) fn tick_pools(&mut self, cx: &mut Ctx) {
         for pool in &mut self.pools.all {
             let held = State::Held(pool.port());
@@ -282,6 +328,10 @@ impl Subscription {
                     }
                 }
             });
+            if pool.check_workers(&cx.consumers[pool.port()], cx.now.mono_ns) {
+                // The check itself repeats only once a minute.
+                Warner::default().warn(Warning::WorkersHung, 1, self.info.names(), cx);
+            }
         }
     }
 }

@@ -286,6 +286,7 @@ fn continues(first: &Offer, next: &Offer) -> bool {
         && first.count + next.count <= OFFER_ITEMS_MAX
         && (first.redeliveries, first.expires_ms, 0)
             == (next.redeliveries, next.expires_ms, next.missed)
+        && first.used_attempts == next.used_attempts
         && is_plain(first)
         && is_plain(next)
 }

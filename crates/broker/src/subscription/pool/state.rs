@@ -9,10 +9,13 @@ use pelton_storage::{LeaseReader, PoolLease};
 
 use super::ALL;
 use super::assembly::Assembly;
+use super::hang::HangCheck;
 use super::queue::{Amount, Queue, bytes_of, skip};
+use super::reminder::Reminder;
 use super::ticks::Ticks;
 use crate::api::{
-    Effect, Interruption, NewPool, Now, Offer, OfferPart, PoolWorkers, Reason, Run, Why,
+    DeadLetter, Effect, Interruption, JobRules, NewPool, Now, Offer, OfferPart, PoolWorkers,
+    Reason, Run, Why, earlier,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -32,11 +35,25 @@ pub(crate) struct Pool {
     /// Present if it has an ack timeout.
     ticks: Option<Ticks>,
     lease: Option<Arc<PoolLease>>,
+    rules: Option<Arc<JobRules>>,
+    /// The limit on attempts that replaces those of the policy.
+    limits: Option<Box<DeadLetter>>,
+    reminder: Reminder,
+    hang: HangCheck,
 }
 
 impl Pool {
     pub(super) fn new(new: NewPool, consumer: &Consumer) -> Pool {
+        let limits = |max_deliveries| DeadLetter {
+            max_deliveries,
+            ..DeadLetter::default()
+        };
+        let attempts = new.rules.as_ref().and_then(|it| it.attempts());
         let pool = Pool {
+            limits: attempts.map(|it| Box::new(limits(it))),
+            rules: new.rules,
+            reminder: Reminder::default(),
+            hang: HangCheck::default(),
             port: consumer.port(),
             workers: new.workers,
             granter: new.granter,
@@ -58,11 +75,49 @@ impl Pool {
     }
 
     /// Switches to the consumer's new id and permits after a seek. Nothing may be on offer.
-    pub(crate) fn reset(&mut self, granter: Granter, consumer: &Consumer) {
+    pub(crate) fn reset(&mut self, granter: Granter, consumer: &Consumer, now_ns: u64) {
         self.granter = granter;
         self.ticks.iter_mut().for_each(Ticks::clear);
-        self.workers.interrupt(ALL, Interruption::Cancelled);
+        self.reminder = Reminder::default();
+        self.workers.begin_check();
+        self.interrupt(ALL, Interruption::Cancelled, consumer, now_ns);
         self.attach(consumer);
+    }
+
+    /// See [`PoolWorkers::interrupt`].
+    pub(super) fn interrupt(
+        &mut self,
+        ordinals: Range<u64>,
+        why: Interruption,
+        consumer: &Consumer,
+        now_ns: u64,
+    ) {
+        if self.workers.interrupt(ordinals, why) {
+            let (workers, timeout_ns) = (self.workers.interrupted(), consumer.ack_timeout_ns());
+            self.hang.on_interrupted(why, workers, timeout_ns, now_ns);
+        }
+    }
+
+    /// Returns whether it has [`JobRules`].
+    pub(super) fn runs_jobs(&self) -> bool {
+        self.rules.is_some()
+    }
+
+    pub(super) fn limits(&self) -> Option<&DeadLetter> {
+        self.limits.as_deref()
+    }
+
+    pub(super) fn forget_limits(&mut self) {
+        self.limits = None;
+        self.rules.iter().for_each(|it| it.forget_attempts());
+    }
+
+    /// Sets the reminder if a producer has asked for that.
+    pub(super) fn on_notified(&mut self, consumer: &Consumer, now_ns: u64) {
+        if self.workers.is_check_requested() {
+            let unclaimed = unclaimed(&self.queue, self.lease.as_deref(), consumer);
+            self.reminder.set(unclaimed.end, now_ns);
+        }
     }
 
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
@@ -78,7 +133,8 @@ impl Pool {
     }
 
     pub(super) fn next_tick_ns(&self) -> Option<u64> {
-        self.ticks.as_ref()?.next_ns()
+        let checks_ns = earlier(self.reminder.due_ns(), self.hang.due_ns());
+        earlier(self.ticks.as_ref().and_then(Ticks::next_ns), checks_ns)
     }
 
     /// Sets what may be on offer, given what the rate limits allow. Returns `true` if that has shrunk below
@@ -186,6 +242,7 @@ impl Pool {
     pub(super) fn push(
         &mut self,
         (run, bytes): (Run, u64),
+        used_attempts: u32,
         mut chunk: Option<(u64, bool)>,
         expiry_of: Option<impl Fn(u64) -> u64>,
         consumer: &Consumer,
@@ -199,6 +256,7 @@ impl Pool {
             first_number: consumer.account().delivered() - u64::from(run.messages) + 1,
             messages_each: 1,
             redeliveries: run.redeliveries,
+            used_attempts,
             missed: run.missed as u32,
             serial: consumer.id().serial,
             expires_ms: u64::MAX,
@@ -241,14 +299,17 @@ impl Pool {
         self.queue.push(offer, bytes);
     }
 
-    /// Shows the queued offers to the workers. Returns the time of a tick, if this has started them.
-    pub(super) fn publish(&mut self, cx: &mut Ctx) -> Option<u64> {
+    /// Shows the queued offers to the workers. This can bring the next tick forward.
+    pub(super) fn publish(&mut self, cx: &mut Ctx) {
         let (entries, consumer) = (self.queue.publish(), &mut cx.consumers[self.port]);
         if !self.queue.has_unpublished() {
             consumer.account().set_offered();
         }
         if entries == 0 {
-            return None;
+            return;
+        }
+        if self.workers.may_lose_wake_up() {
+            (self.reminder).set(consumer.account().delivered(), cx.now.mono_ns);
         }
         cx.effects.push_back(Effect::Offered {
             consumer: consumer.id(),
@@ -258,7 +319,9 @@ impl Pool {
         if cx.log.exceeds_lent_limit() {
             cx.effects.extend(consumer.await_demand());
         }
-        self.ticks.as_mut()?.start(cx.now.mono_ns)
+        if let Some(ticks) = &mut self.ticks {
+            ticks.start(cx.now.mono_ns);
+        }
     }
 
     /// Makes sure that a claim notifies the shard if dispatch waits for room. Returns `false` if there is
@@ -296,6 +359,27 @@ impl Pool {
         }
     }
 
+    /// Runs the checks of the workers that are due. Returns whether all workers hang.
+    pub(super) fn check_workers(&mut self, consumer: &Consumer, now_ns: u64) -> bool {
+        let unclaimed = || unclaimed(&self.queue, self.lease.as_deref(), consumer);
+        self.reminder.tick(&*self.workers, unclaimed, now_ns);
+        self.hang.tick(|| self.workers.interrupted(), now_ns)
+            && !self.workers.is_stopped()
+            && self.hung_workers() > 0
+    }
+
+    /// Returns the workers that have not returned from a job that was taken from them.
+    ///
+    /// In an application's own loop, a worker may have settled a cancelled entry and paused. That counts
+    /// only while it keeps other entries waiting.
+    fn hung_workers(&self) -> u32 {
+        let workers = self.workers.interrupted();
+        match self.runs_jobs() || self.queue.unclaimed() > 0 {
+            true => workers.timed_out + workers.cancelled,
+            false => workers.timed_out,
+        }
+    }
+
     /// See [`Ticks::tick`].
     pub(super) fn tick(&mut self, cx: &mut Ctx, start: impl FnMut((Range<u64>, u64), u64)) {
         self.observe(cx);
@@ -330,7 +414,7 @@ impl Pool {
             });
             reasons.push(reason);
         }
-        if let workers @ 1.. = self.workers.overdue() {
+        if let workers @ 1.. = self.hung_workers() {
             reasons.push(consumer.reason(
                 Why::WorkersHung {
                     consumer: name(),
@@ -340,6 +424,16 @@ impl Pool {
             ));
         }
     }
+}
+
+/// Returns the numbers of the messages for which workers have been woken, and that none has claimed.
+fn unclaimed(queue: &Queue, lease: Option<&PoolLease>, consumer: &Consumer) -> Range<u64> {
+    let Some(lease) = lease else {
+        let delivered = consumer.account().delivered();
+        return delivered.saturating_sub(queue.unclaimed())..delivered;
+    };
+    let received = lease.received();
+    received..received + lease.awaiting_workers()
 }
 
 fn record_claims(

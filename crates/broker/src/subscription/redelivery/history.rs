@@ -27,7 +27,8 @@ pub(crate) enum Return {
     Rejected,
     /// The consumer closed.
     Ended,
-    /// The consumer closed or hangs, and had only prefetched the entry. Never causes a dead letter.
+    /// The consumer closed or hangs, and had only prefetched the entry, or its workers have stopped.
+    /// Never causes a dead letter.
     Unreceived,
     /// The subscription was rewound, or an atomic write has failed. Never causes a dead letter.
     Rewound,
@@ -93,6 +94,12 @@ impl Redeliveries {
             .get(&ordinal)
             .map(|it| it.attempts)
             .unwrap_or_default()
+    }
+
+    /// Returns the attempts that an entry has used, under whichever limit counts more.
+    pub(crate) fn used_attempts(&self, ordinal: u64) -> u32 {
+        let attempts = self.attempts(ordinal);
+        attempts.nacks.max(attempts.deliveries)
     }
 
     #[inline(always)]
@@ -164,7 +171,7 @@ impl Redeliveries {
             return false;
         }
         redelivery.due_ns = now.mono_ns.saturating_add(delay_ns);
-        redelivery.attempts.due_ms = now.wall_ms_at(redelivery.due_ns);
+        redelivery.attempts.due_ms = stored_ms_at(redelivery.due_ns, now);
         if self.timers.len() == 0 {
             self.since_ns = now.mono_ns;
         }
@@ -332,6 +339,12 @@ impl Redeliveries {
     }
 }
 
+/// Returns the wall-clock time to store for the end of a delay. `now.wall_ms` is rounded down, so one more
+/// millisecond keeps the delay from ending early after a restart.
+fn stored_ms_at(due_ns: u64, now: Now) -> u64 {
+    now.wall_ms_at(due_ns).saturating_add(1)
+}
+
 /// Returns the monotonic time of a wall-clock time, or the present if that has passed.
 fn mono_ns_at(wall_ms: u64, now: Now) -> u64 {
     let left_ms = wall_ms.saturating_sub(now.wall_ms);
@@ -381,7 +394,7 @@ impl Redeliveries {
                 it.due_ns = it.due_ns.min(mono_ns_at(it.attempts.due_ms, now));
                 self.restored_until_ns = self.restored_until_ns.max(it.due_ns);
             } else if is_armed && it.due_ns > now.mono_ns {
-                it.attempts.due_ms = now.wall_ms_at(it.due_ns);
+                it.attempts.due_ms = stored_ms_at(it.due_ns, now);
                 changed.push(ordinal);
             }
             if is_armed {

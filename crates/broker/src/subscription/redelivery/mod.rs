@@ -191,7 +191,8 @@ impl Subscription {
             // a nack. That returns all held entries, and not only the one that has failed, so the
             // limits on attempts do not apply to it.
             Some(policy) if self.members.reorders().nacks => {
-                self.redeliveries.check_limits(ordinal, why, policy)
+                let limits = self.pools.limits(Some(port)).unwrap_or(policy);
+                self.redeliveries.check_limits(ordinal, why, limits)
             }
             _ => None,
         };

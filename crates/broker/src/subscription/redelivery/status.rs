@@ -35,12 +35,11 @@ impl Subscription {
             State::Committing | State::Acked => "committing",
             State::Damaged => "damaged",
         };
-        let attempts = self.redeliveries.attempts(ordinal);
         let error = self.redeliveries.errors().and_then(|it| it.get(ordinal));
         EntryStatus {
             state,
             consumer,
-            attempts: attempts.nacks.max(attempts.deliveries),
+            attempts: self.redeliveries.used_attempts(ordinal),
             error: error.map(str::to_owned),
         }
     }
@@ -51,7 +50,7 @@ impl Subscription {
         // A reject, or a nack beyond the limit, ends an entry before that attempt is counted.
         let is_last_uncounted = reason == DeadReason::Rejected
             || (reason == DeadReason::MaxRedeliveries && attempts.lone_crashes == 0);
-        let counted = attempts.nacks.max(attempts.deliveries);
+        let counted = self.redeliveries.used_attempts(ordinal);
         counted.saturating_add(is_last_uncounted.into())
     }
 }

@@ -69,6 +69,10 @@ impl Subscription {
             DeliveryOp::NackLater(ms) => {
                 self.nack(port, ordinal, nacked(Some(u64::from(ms) * NS_PER_MS)), cx)
             }
+            DeliveryOp::Postpone(ms) => {
+                let delay_ns = Some(u64::from(ms) * NS_PER_MS);
+                self.nack(port, ordinal, Return::Postponed { delay_ns }, cx)
+            }
             DeliveryOp::NackForRewind => cx.consumers[port].want_rewind(),
             DeliveryOp::Release => self.nack(port, ordinal, Return::Released, cx),
             DeliveryOp::Expired | DeliveryOp::Unstarted => {
@@ -109,7 +113,7 @@ impl Subscription {
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
                 self.pools
-                    .interrupt(ordinal..ordinal + 1, Interruption::TimedOut);
+                    .interrupt(ordinal..ordinal + 1, Interruption::TimedOut, cx);
                 if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {
                     (self.redeliveries).set_error(ordinal, number, "the job timed out");
                 }

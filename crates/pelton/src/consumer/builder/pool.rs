@@ -8,7 +8,7 @@ use crate::consumer::shared::SharedConsumer;
 use crate::consumer::shared::parts::{Attached, Part, Parts};
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
-use crate::port::{Granter, NewPool, PoolPort, Ports};
+use crate::port::{Granter, JobRules, NewPool, PoolPort, Ports};
 
 impl SubscribeBuilder {
     /// Opens a [pool](SharedConsumer): one consumer that any number of workers clone. Blocks until it is
@@ -36,6 +36,11 @@ impl SubscribeBuilder {
         })
     }
 
+    pub(crate) fn job_rules(mut self, rules: Arc<JobRules>) -> SubscribeBuilder {
+        self.job_rules = Some(rules);
+        self
+    }
+
     /// Returns a pool without partitions for the topic of this name.
     pub(crate) fn new_pool(&self, topic: &str) -> Arc<Parts> {
         Parts::new([topic, &self.subscription, &self.name], self.kind)
@@ -55,23 +60,26 @@ impl SubscribeBuilder {
             return Pending::ready(Err(error));
         }
         let (granter, account) = Granter::pair();
-        let new_port =
-            |offers| PoolPort::new(offers, parts.count() as u32, Arc::clone(&parts.workers));
-        let (pool, port) = NewPool::new(self.window, granter, new_port);
-        let part = Arc::new(Part {
-            port,
-            signal: Arc::default(),
-            topic: Arc::clone(&self.topic),
-            options: self.ack_options(),
-            next: OnceLock::new(),
+        let mut pool = None;
+        let part = Arc::new_cyclic(|part| {
+            let (partition, workers) = (parts.count() as u32, Arc::clone(&parts.workers));
+            let new_port =
+                |offers| PoolPort::new(offers, partition, workers, Part::shard_waker(part));
+            let (new, port) = NewPool::new(self.window, granter, self.job_rules.clone(), new_port);
+            pool = Some(new);
+            Part {
+                port,
+                signal: Arc::default(),
+                topic: Arc::clone(&self.topic),
+                options: self.ack_options(),
+                next: OnceLock::new(),
+            }
         });
         parts.push(Arc::clone(&part));
         let ports = Ports::Pool {
             workers: Arc::clone(&parts.workers),
             signal: Arc::clone(&part.signal),
         };
-        self.subscribe(account, ports, Some(pool), |_, id| {
-            convert(Attached(part, id))
-        })
+        self.subscribe(account, ports, pool, |_, id| convert(Attached(part, id)))
     }
 }

@@ -269,6 +269,19 @@ impl Acker {
         self.signal.notify();
     }
 
+    /// A subscription that rewinds has neither delays nor attempts, so there this is a nack.
+    pub(in crate::consumer) fn postpone(
+        &self,
+        delivery: DeliveryId,
+        delay_ms: u32,
+        is_alone: bool,
+    ) {
+        match self.rewinds.is_enabled() {
+            true => self.nack(delivery, Some(delay_ms), is_alone),
+            false => self.apply(delivery, DeliveryOp::Postpone(delay_ms)),
+        }
+    }
+
     /// Asks for a rewind. The consumer receives nothing until the answer.
     pub(in crate::consumer) fn rewind(&self, how: Settlement) {
         self.rewinds.count_request();

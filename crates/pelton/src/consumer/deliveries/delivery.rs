@@ -154,6 +154,29 @@ impl Delivery {
         self.into_parts().0.nack(Some(delay_ms(delay)));
     }
 
+    /// Like [`Delivery::nack_after`], but uses no attempt: the entry's redelivery count stays as it is,
+    /// and it cannot become a dead letter by this.
+    ///
+    /// The entry keeps its position, so it needs no room in a backlog quota. In a
+    /// [keyed pool](crate::SharedConsumer#keyed-pools), the later messages of its key wait for it. It is not
+    /// delivered early, also after a restart once the delay is stored, but a TTL or a deadline still ends it.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// let mut pool = topic.subscribe("workers").open_shared()?;
+    /// producer.send("order 1")?;
+    /// pool.recv()?.postpone(std::time::Duration::from_millis(10));
+    ///
+    /// assert_eq!(pool.recv()?.redelivery_count(), 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn postpone(self, delay: Duration) {
+        self.into_parts().0.postpone(delay_ms(delay));
+    }
+
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
     ///
     /// On a subscription that [rewinds](Delivery::nack), it comes next if the program holds no other

@@ -108,6 +108,10 @@ impl Held {
         self.acker().nack(self.id(), delay_ms, self.is_alone());
     }
 
+    pub(in crate::consumer) fn postpone(self, delay_ms: u32) {
+        self.acker().postpone(self.id(), delay_ms, self.is_alone());
+    }
+
     pub(in crate::consumer) fn release(self) {
         self.acker().release(self.id(), self.is_alone());
     }

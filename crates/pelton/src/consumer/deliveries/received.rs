@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pelton_codec::native::Frame;
@@ -23,8 +23,8 @@ use crate::port::{AckSet, Data, DeliveryOp, Settlement};
 /// # Batches
 /// An ack covers only this message, and takes effect at once. The other outcomes take effect when
 /// every message of the batch is settled, and apply to all of its unacknowledged messages together.
-/// If they differ, the order of precedence is nack, release, drop and reject, so no message is
-/// discarded because another was rejected.
+/// If they differ, the order of precedence is nack, postpone, release, drop and reject, so no message is
+/// discarded because another was rejected. The batch waits for the longest delay that was asked for.
 #[must_use = "a message that is dropped without an ack is redelivered by default"]
 pub struct ReceivedMessage(
     /// `None` only within a method that consumes the message.
@@ -43,49 +43,57 @@ struct Unsettled {
     offset: u32,
 }
 
-/// How a message was settled, in rising precedence. A nack with a delay is `NACK_AFTER` plus
-/// milliseconds.
-type Outcome = u64;
+/// How a message was settled, in rising precedence.
+type Outcome = u32;
 const ACK: Outcome = 0;
 const REJECT: Outcome = 1;
 const UNSTARTED: Outcome = 2;
 const DROP: Outcome = 3;
 const RELEASE: Outcome = 4;
-const NACK: Outcome = 5;
-const NACK_AFTER: Outcome = 6;
+const POSTPONE: Outcome = 5;
+const NACK: Outcome = 6;
+const NACK_AFTER: Outcome = 7;
 
 /// Combines the outcomes of a batch. A nack for each message would redeliver those that are still
 /// being processed, and raise the redelivery count several times.
 #[derive(Debug, Default)]
 pub(in crate::consumer) struct Tally {
     unsettled: AtomicU32,
-    outcome: AtomicU64,
+    outcome: AtomicU32,
+    /// The longest delay of a postponement or a nack.
+    delay_ms: AtomicU32,
 }
 
 impl Tally {
-    /// Returns the outcome of the batch if these were its last `messages`.
-    fn record(&self, outcome: Outcome, messages: u32) -> Option<Outcome> {
+    /// Returns the outcome and the delay of the batch if these were its last `messages`.
+    fn record(&self, outcome: Outcome, delay_ms: u32, messages: u32) -> Option<(Outcome, u32)> {
         if outcome != ACK {
             self.outcome.fetch_max(outcome, Ordering::Relaxed);
+            self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed);
         }
         let is_last = self.unsettled.fetch_sub(messages, Ordering::AcqRel) == messages;
-        is_last.then(|| self.outcome.load(Ordering::Relaxed))
+        let load = |it: &AtomicU32| it.load(Ordering::Relaxed);
+        is_last.then(|| (load(&self.outcome), load(&self.delay_ms)))
     }
 }
 
 /// Settles `messages` of an entry, and the entry itself if they are its last.
-fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
-    // If every message was acked, the entry is acked as a whole too. That is not redundant: with
-    // `acknowledgment_at_batch_index_level_enabled` off, the shard ignores acks of single messages.
-    match tally.map_or(Some(outcome), |it| it.record(outcome, messages)) {
-        None => {}
-        Some(ACK) => held.ack(),
-        Some(REJECT) => held.reject(),
-        Some(UNSTARTED) => held.acker().apply(held.id(), DeliveryOp::Unstarted),
-        Some(DROP) => held.abandon(),
-        Some(RELEASE) => held.release(),
-        Some(NACK) => held.nack(None),
-        Some(outcome) => held.nack(Some((outcome - NACK_AFTER) as u32)),
+fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay_ms: u32, messages: u32) {
+    let own = Some((outcome, delay_ms));
+    let Some(settled) = tally.map_or(own, |it| it.record(outcome, delay_ms, messages)) else {
+        return;
+    };
+    match settled {
+        // If every message was acked, the entry is acked as a whole too. That is not redundant: with
+        // `acknowledgment_at_batch_index_level_enabled` off, the shard ignores acks of single messages.
+        (ACK, _) => held.ack(),
+        (REJECT, _) => held.reject(),
+        (UNSTARTED, _) => held.acker().apply(held.id(), DeliveryOp::Unstarted),
+        (DROP, _) => held.abandon(),
+        (RELEASE, _) => held.release(),
+        (POSTPONE, delay_ms) => held.postpone(delay_ms),
+        (NACK, 0) => held.nack(None),
+        (_, delay_ms) => held.nack(Some(delay_ms)),
     }
 }
 
@@ -95,7 +103,7 @@ fn ack_in_batch(held: Held, tally: Arc<Tally>, index: u32) {
     // message and nack the entry. If that nack reached the shard first, this message would be
     // redelivered.
     held.acker().ack_message(held.position(), index);
-    settle(held, Some(&tally), ACK, 1);
+    settle(held, Some(&tally), ACK, 0, 1);
 }
 
 impl ReceivedMessage {
@@ -264,7 +272,7 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn nack(mut self) {
-        self.settle(NACK);
+        self.settle(NACK, 0);
     }
 
     /// Has this message redelivered after `delay`. See [`Delivery::nack_after`]. A batch uses its
@@ -288,12 +296,18 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn nack_after(mut self, delay: Duration) {
-        self.settle(NACK_AFTER + u64::from(delay_ms(delay)));
+        self.settle(NACK_AFTER, delay_ms(delay));
+    }
+
+    /// Has this message redelivered after `delay`, without using an attempt. See [`Delivery::postpone`].
+    /// A batch uses an attempt if another of its messages is nacked.
+    pub fn postpone(mut self, delay: Duration) {
+        self.settle(POSTPONE, delay_ms(delay));
     }
 
     /// Has this message redelivered without raising its redelivery count. See [`Delivery::release`].
     pub fn release(mut self) {
-        self.settle(RELEASE);
+        self.settle(RELEASE, 0);
     }
 
     /// Sends this message to the dead-letter topic. See [`Delivery::reject`].
@@ -315,12 +329,12 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reject(mut self) {
-        self.settle(REJECT);
+        self.settle(REJECT, 0);
     }
 
-    fn settle(&mut self, outcome: Outcome) {
+    fn settle(&mut self, outcome: Outcome, delay_ms: u32) {
         if let Some(Unsettled { held, tally, .. }) = self.0.take() {
-            settle(held, tally.as_deref(), outcome, 1);
+            settle(held, tally.as_deref(), outcome, delay_ms, 1);
         }
     }
 }
@@ -345,7 +359,7 @@ impl ReceivedMessage {
 
     /// Returns a message that the application has not seen, without counting an attempt.
     pub(crate) fn give_back(mut self) {
-        self.settle(UNSTARTED);
+        self.settle(UNSTARTED, 0);
     }
 
     /// See [`Settlement::NoteError`].
@@ -358,7 +372,7 @@ impl ReceivedMessage {
 
 impl Drop for ReceivedMessage {
     fn drop(&mut self) {
-        self.settle(DROP);
+        self.settle(DROP, 0);
     }
 }
 
@@ -403,7 +417,7 @@ impl IntoMessages {
         if held.batch_messages() > 1 {
             let fresh = Tally {
                 unsettled: left.into(),
-                outcome: ACK.into(),
+                ..Tally::default()
             };
             match spare.as_mut().and_then(Arc::get_mut) {
                 Some(unused) => *unused = fresh,
@@ -424,7 +438,7 @@ impl IntoMessages {
     /// Returns the messages that have not been yielded, without counting an attempt.
     pub(in crate::consumer) fn give_back(&mut self) {
         if let Some(held) = self.held.take() {
-            settle(held, self.tally.as_deref(), UNSTARTED, self.left);
+            settle(held, self.tally.as_deref(), UNSTARTED, 0, self.left);
         }
     }
 
@@ -489,7 +503,7 @@ impl Drop for IntoMessages {
     #[inline]
     fn drop(&mut self) {
         if let Some(held) = self.held.take() {
-            settle(held, self.tally.as_deref(), DROP, self.left);
+            settle(held, self.tally.as_deref(), DROP, 0, self.left);
         }
     }
 }

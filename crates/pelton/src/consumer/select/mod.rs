@@ -146,9 +146,10 @@ impl Select {
     ) -> Poll<Result<(usize, T), SelectError>> {
         let first = consumers.first_mut().ok_or(SelectError::Empty)?;
         ready!(first.select_source().coop().poll_proceed(context));
-        let found = self
-            .poll(consumers, None, take, true)
-            .or_else(|| self.poll(consumers, Some(context.waker()), take, true));
+        let found = self.poll(consumers, None, take, true).or_else(|| {
+            (consumers.iter_mut()).for_each(|it| it.select_source().expect_unpolled());
+            self.poll(consumers, Some(context.waker()), take, true)
+        });
         let polled = found.map_or(Poll::Pending, Poll::Ready);
         consumers[0].select_source().coop().record(context, polled)
     }

@@ -100,6 +100,13 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// See [`SharedConsumer::expect_unpolled`]. No other worker depends on the wake-up of a consumer.
+    pub(in crate::consumer) fn expect_unpolled(self) {
+        if let Source::Pool(it) = self {
+            it.expect_unpolled();
+        }
+    }
+
     pub(in crate::consumer) fn is_drained(&mut self) -> bool {
         match self {
             Source::Consumer(it) => it.is_drained(),

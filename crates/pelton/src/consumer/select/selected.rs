@@ -95,7 +95,6 @@ impl<C: Selectable> Sealed for SelectedMessages<C> {
     fn poll_item(&mut self, context: &mut Context<'_>, _: &mut bool) -> Poll<Option<Selected>> {
         let mut item = None;
         while item.is_none() && !self.consumers.is_empty() {
-            self.pools().for_each(|it| it.begin_stream_poll());
             let selected = ready!(self.select.poll_in_task(
                 &mut self.consumers,
                 context,

@@ -233,6 +233,12 @@ impl Claimer {
         }
     }
 
+    /// Returns the attempts that the entry of the last claim had used before. A lease has only new entries.
+    #[inline]
+    pub(super) fn used_attempts(&self) -> u32 {
+        self.offer.as_ref().map_or(0, |it| it.value.used_attempts)
+    }
+
     /// Lets go of the block of the last claim.
     pub(super) fn leave(&mut self) {
         (self.offer, self.is_plain, self.lease) = (None, false, None);

@@ -140,9 +140,6 @@ impl SharedConsumer {
     }
 
     /// The async form of [`SharedConsumer::messages`].
-    ///
-    /// A pool cannot tell whether a stream is still being polled, so a message may wake all of its idle
-    /// streams. With many workers, [`SharedConsumer::recv_message_async`] is cheaper.
     pub fn into_message_stream(self) -> MessageStream<SharedConsumer> {
         MessageStream::new(self)
     }
@@ -194,8 +191,15 @@ impl SharedConsumer {
     /// Same as [`SharedConsumer::recv_message`], except for `WouldBlock`.
     ///
     /// # Cancel safety
-    /// This method is cancel safe. If the future is dropped, another worker gets the message.
+    /// This method is cancel safe. If the future is dropped, another worker gets the message. If it is
+    /// kept but not polled, as across a `select!`, another worker gets the message after about 2 ms.
     pub async fn recv_message_async(&mut self) -> Result<ReceivedMessage, RecvError> {
+        self.expect_unpolled();
+        self.wait_async(Self::take_message).await
+    }
+
+    /// Like [`SharedConsumer::recv_message_async`], for a caller that polls the future whenever it is woken.
+    pub(crate) async fn recv_message_attended(&mut self) -> Result<ReceivedMessage, RecvError> {
         self.wait_async(Self::take_message).await
     }
 
@@ -236,8 +240,9 @@ impl SharedConsumer {
     /// Same as [`SharedConsumer::recv_message`], except for `WouldBlock`.
     ///
     /// # Cancel safety
-    /// This method is cancel safe. If the future is dropped, another worker gets the entry.
+    /// Same as [`SharedConsumer::recv_message_async`].
     pub async fn recv_async(&mut self) -> Result<Delivery, RecvError> {
+        self.expect_unpolled();
         self.wait_async(Self::take).await
     }
 
@@ -317,7 +322,13 @@ impl SharedConsumer {
 
     /// Returns a view of the entry that this clone has received last, until its next receive.
     pub(crate) fn watch(&self) -> JobWatch {
-        self.seat.watch()
+        self.seat.watch(&self.parts.workers)
+    }
+
+    /// Returns the number of the attempt at that entry, from 1.
+    #[inline]
+    pub(crate) fn last_attempt(&self) -> u32 {
+        self.claimers[self.last].used_attempts().saturating_add(1)
     }
 
     /// Returns the partition of that entry.

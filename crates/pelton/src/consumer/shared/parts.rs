@@ -2,7 +2,8 @@
 
 use std::any::Any;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Wake, Waker};
 
 use crate::SubscriptionKind;
 use crate::consumer::deliveries::acks::AckOptions;
@@ -35,6 +36,27 @@ impl Part {
 
     pub(super) fn shard(&self) -> &ShardHandle {
         self.topic.shards().at(self.signal.home())
+    }
+
+    /// Makes the shard look at the pool.
+    fn notify_shard(&self) {
+        if let Some(attachment) = self.port.attachment() {
+            self.shard().granted(attachment.id.slot);
+        }
+    }
+
+    /// Returns a waker that calls [`Part::notify_shard`]. The shard owns it, so it must not keep the part
+    /// and its engine alive.
+    pub(in crate::consumer) fn shard_waker(part: &Weak<Part>) -> Waker {
+        struct Notify(Weak<Part>);
+
+        impl Wake for Notify {
+            fn wake(self: Arc<Self>) {
+                self.0.upgrade().inspect(|it| it.notify_shard());
+            }
+        }
+
+        Arc::new(Notify(Weak::clone(part))).into()
     }
 }
 
@@ -112,11 +134,7 @@ impl Parts {
     /// Ends all receives, and has the shards take their offers back.
     pub(super) fn stop(&self) {
         self.workers.stop();
-        for part in self.iter() {
-            if let Some(attachment) = part.port.attachment() {
-                part.shard().granted(attachment.id.slot);
-            }
-        }
+        self.iter().for_each(|it| it.notify_shard());
     }
 
     /// Stops the pool because a new partition has refused it.

@@ -36,6 +36,7 @@ impl SharedConsumer {
     /// Tries each partition once, starting after the one that delivered last.
     pub(in crate::consumer) fn take(&mut self) -> Option<Result<Delivery, RecvError>> {
         if self.claimers.len() < self.parts.count() {
+            self.seat.set_receiving();
             let added = self.parts.iter().skip(self.claimers.len());
             self.claimers
                 .extend(added.map(|it| Claimer::new(Arc::clone(it))));
@@ -187,9 +188,9 @@ impl SharedConsumer {
             .record(context, found.map_or(Poll::Pending, Poll::Ready))
     }
 
-    /// Must precede each poll by a stream, which may be left in the middle of its wait.
-    pub(in crate::consumer) fn begin_stream_poll(&self) {
-        self.seat.set_may_be_away(true);
+    /// Must precede a wait by a future or a stream, which the application may keep without polling it.
+    pub(in crate::consumer) fn expect_unpolled(&self) {
+        self.parts.workers.expect_unpolled();
     }
 }
 
@@ -201,7 +202,7 @@ impl Sealed for SharedConsumer {
         context: &mut Context<'_>,
         is_over: &mut bool,
     ) -> Poll<Option<Received>> {
-        self.begin_stream_poll();
+        self.expect_unpolled();
         let received = ready!(self.poll_take(context, Self::take_message));
         self.end_stream();
         Poll::Ready(to_item(received, is_over))
@@ -209,6 +210,5 @@ impl Sealed for SharedConsumer {
 
     fn end_stream(&mut self) {
         self.end_wait();
-        self.seat.set_may_be_away(false);
     }
 }

@@ -1,14 +1,14 @@
 //! What the workers of a pool share with its shards. No call blocks.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
 use arc_swap::ArcSwapOption;
 use pelton_broker::flow::{AckSender, Need};
 use pelton_broker::storage::PoolLease;
-use pelton_broker::{ConsumerId, Interruption, Offers, PoolWorkers};
+use pelton_broker::{ConsumerId, Interrupted, Interruption, Offers, PoolWorkers};
 use pelton_rings::{IdleSet, Seat};
 
 use super::pool_lease::LeasedPool;
@@ -30,16 +30,15 @@ const _: () = assert!(crate::partition::PARTITIONS_MAX <= 1 << (64 - PARTITION_S
 struct Worker {
     /// The entry that the worker has claimed last, or is about to claim.
     job: AtomicU64,
-    may_be_away: AtomicBool,
+    /// Whether its clone has ever asked for an entry. Some clones only keep the pool open.
+    is_receiving: AtomicBool,
     on_offer: UserWaker,
     on_interruption: UserWaker,
 }
 
 impl Worker {
-    /// Returns whether it is certain to look for an entry, or to pass the wake-up on.
-    fn wake(&self) -> bool {
+    fn wake(&self) {
         self.on_offer.wake();
-        !self.may_be_away.load(Ordering::Relaxed)
     }
 }
 
@@ -47,6 +46,8 @@ impl Worker {
 #[derive(Debug, Default)]
 pub struct WorkerSet {
     idle: IdleSet<Worker>,
+    /// See [`WorkerSet::expect_unpolled`].
+    may_be_unpolled: AtomicBool,
     is_stopped: AtomicBool,
     on_stop: UserWaker,
 }
@@ -58,9 +59,25 @@ impl WorkerSet {
         WorkerSeat(Arc::new(self.idle.join()))
     }
 
-    /// Wakes up to `count` waiting workers, not counting those that [may be away](WorkerSeat::set_may_be_away).
+    /// Wakes up to `count` waiting workers.
     pub fn wake(&self, count: u32) {
         self.idle.wake(count, Worker::wake);
+    }
+
+    /// Announces that workers wait through futures that the application may keep without polling them.
+    /// The wake-up of such a worker is lost, so from now on the shard checks that entries are claimed.
+    #[inline]
+    pub fn expect_unpolled(&self) {
+        if !self.may_be_unpolled.load(Ordering::Relaxed) {
+            self.may_be_unpolled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether a wake-up may be lost while another worker could take its entry.
+    fn may_lose_wake_up(&self) -> bool {
+        // Pairs with the fence of a wait. Either we see the flag, or that worker sees the new entries.
+        fence(Ordering::SeqCst);
+        self.may_be_unpolled.load(Ordering::Relaxed) && self.idle.waiting() > 1
     }
 
     fn arm(&self, lease: &PoolLease) {
@@ -107,10 +124,9 @@ impl WorkerSeat {
         self.0.begin_wait();
     }
 
-    /// Sets whether the worker may stop polling without ending its next wait, as a stream can. A wake-up for
-    /// it then goes to another worker too.
-    pub fn set_may_be_away(&self, may_be_away: bool) {
-        self.0.may_be_away.store(may_be_away, Ordering::Relaxed);
+    /// Must precede the worker's first claim.
+    pub fn set_receiving(&self) {
+        self.0.is_receiving.store(true, Ordering::Relaxed);
     }
 
     /// Records the entry that the worker is about to claim. The claim publishes this, so a shard that knows
@@ -135,15 +151,15 @@ impl WorkerSeat {
 
     /// Returns a view of the worker's current entry.
     #[must_use]
-    pub fn watch(&self) -> JobWatch {
-        JobWatch(Arc::clone(&self.0))
+    pub fn watch(&self, workers: &Arc<WorkerSet>) -> JobWatch {
+        JobWatch(Arc::clone(&self.0), Arc::clone(workers))
     }
 }
 
 impl Drop for WorkerSeat {
     fn drop(&mut self) {
         self.clear_job();
-        self.set_may_be_away(false);
+        self.0.is_receiving.store(false, Ordering::Relaxed);
         self.0.on_offer.clear();
         self.0.on_interruption.clear();
     }
@@ -151,7 +167,7 @@ impl Drop for WorkerSeat {
 
 /// Tells whether the entry that a worker has received last was taken from it.
 #[derive(Clone, Debug)]
-pub struct JobWatch(Arc<Seat<Worker>>);
+pub struct JobWatch(Arc<Seat<Worker>>, Arc<WorkerSet>);
 
 impl JobWatch {
     /// Returns why the worker no longer holds the entry.
@@ -162,6 +178,12 @@ impl JobWatch {
             CANCELLED => Some(Interruption::Cancelled),
             _ => None,
         }
+    }
+
+    /// Returns whether the pool has stopped.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.1.is_stopped()
     }
 
     /// Registers `waker` for an interruption. The caller must check for one afterwards.
@@ -192,12 +214,32 @@ pub struct PoolPort {
     /// The serial of that attachment's id, which is cheaper to read.
     serial: AtomicU32,
     lease: ArcSwapOption<LeasedPool>,
+    shard: Arc<ShardNotifier>,
+}
+
+/// Lets producers ask the shard to check that the workers which they have woken claim their entries.
+#[derive(Debug)]
+struct ShardNotifier {
+    waker: Waker,
+    /// Set from a request until the shard's next check, so that a busy producer asks only once for each.
+    is_asked: AtomicBool,
+}
+
+impl ShardNotifier {
+    /// Follows the wake-ups for entries of a lease.
+    fn request_check(&self, workers: &WorkerSet) {
+        if workers.may_be_unpolled.load(Ordering::Relaxed)
+            && !self.is_asked.swap(true, Ordering::AcqRel)
+        {
+            self.waker.wake_by_ref();
+        }
+    }
 }
 
 impl PoolPort {
-    /// Creates the port of one partition.
+    /// Creates the port of one partition. `shard` notifies its shard as a grant of permits does.
     #[must_use]
-    pub fn new(offers: Offers, partition: u32, workers: Arc<WorkerSet>) -> PoolPort {
+    pub fn new(offers: Offers, partition: u32, workers: Arc<WorkerSet>, shard: Waker) -> PoolPort {
         PoolPort {
             offers,
             partition: partition.into(),
@@ -205,6 +247,10 @@ impl PoolPort {
             attachment: ArcSwapOption::empty(),
             serial: AtomicU32::new(0),
             lease: ArcSwapOption::empty(),
+            shard: Arc::new(ShardNotifier {
+                waker: shard,
+                is_asked: AtomicBool::new(false),
+            }),
         }
     }
 
@@ -265,7 +311,11 @@ impl PoolPort {
 const BURST_WORKERS: u32 = 6;
 
 /// The waker of a pool's lease, which producers call. The lease owns it.
-struct OnAppend(Weak<PoolLease>, Arc<WorkerSet>);
+struct OnAppend {
+    lease: Weak<PoolLease>,
+    workers: Arc<WorkerSet>,
+    shard: Arc<ShardNotifier>,
+}
 
 impl Wake for OnAppend {
     fn wake(self: Arc<Self>) {
@@ -274,10 +324,13 @@ impl Wake for OnAppend {
 
     fn wake_by_ref(self: &Arc<Self>) {
         // A worker that begins to wait later arms the lease itself.
-        if let waiting @ 1.. = self.1.idle.waiting()
-            && let Some(lease) = self.0.upgrade()
+        if let waiting @ 1.. = self.workers.idle.waiting()
+            && let Some(lease) = self.lease.upgrade()
         {
-            self.1.arm(&lease);
+            self.workers.arm(&lease);
+            if waiting > 1 {
+                self.shard.request_check(&self.workers);
+            }
             if waiting >= BURST_WORKERS && lease.awaiting_workers() >= BURST_WORKERS.into() {
                 lease.lease().terms().report(Need::Pass);
             }
@@ -299,18 +352,28 @@ impl PoolWorkers for PoolPort {
             // The shard has forgotten that workers are waiting, and one of them has to ask again.
             return self.workers.wake(1);
         };
-        let on_append = OnAppend(Arc::downgrade(&lease), Arc::clone(&self.workers));
+        let on_append = OnAppend {
+            lease: Arc::downgrade(&lease),
+            workers: Arc::clone(&self.workers),
+            shard: Arc::clone(&self.shard),
+        };
         lease.lease().set_waker(Arc::new(on_append).into());
         self.lease
             .store(Some(Arc::new(LeasedPool::new(lease, self.serial()))));
+        // A request for an earlier lease may have been lost in a move.
+        self.begin_check();
         self.arm();
+        if self.has_entry() {
+            self.shard.request_check(&self.workers);
+        }
     }
 
-    fn interrupt(&self, ordinals: Range<u64>, why: Interruption) {
+    fn interrupt(&self, ordinals: Range<u64>, why: Interruption) -> bool {
         let state = match why {
             Interruption::TimedOut => TIMED_OUT,
             Interruption::Cancelled => CANCELLED,
         };
+        let mut has_any = false;
         for (worker, job) in self.jobs(RUNNING) {
             let offset = (job >> STATE_BITS).wrapping_sub(ordinals.start) & ORDINAL_MASK;
             let interrupted = job & !STATE_MASK | state;
@@ -325,8 +388,10 @@ impl PoolWorkers for PoolPort {
                 .is_ok()
             {
                 worker.on_interruption.wake();
+                has_any = true;
             }
         }
+        has_any
     }
 
     fn stop(&self) {
@@ -341,7 +406,33 @@ impl PoolWorkers for PoolPort {
         self.workers.idle.waiting()
     }
 
-    fn overdue(&self) -> u32 {
-        self.jobs(TIMED_OUT).count() as u32
+    fn may_lose_wake_up(&self) -> bool {
+        self.workers.may_lose_wake_up()
+    }
+
+    fn is_check_requested(&self) -> bool {
+        self.shard.is_asked.load(Ordering::Acquire)
+    }
+
+    fn begin_check(&self) {
+        self.shard.is_asked.swap(false, Ordering::AcqRel);
+    }
+
+    fn wake_all(&self) {
+        self.workers.wake(u32::MAX);
+    }
+
+    fn interrupted(&self) -> Interrupted {
+        let mut found = Interrupted::default();
+        for worker in self.workers.idle.values() {
+            let job = worker.job.load(Ordering::Relaxed);
+            let is_ours = job >> PARTITION_SHIFT == self.partition;
+            match job & STATE_MASK {
+                TIMED_OUT => found.timed_out += u32::from(is_ours),
+                CANCELLED => found.cancelled += u32::from(is_ours),
+                _ => found.others += u32::from(worker.is_receiving.load(Ordering::Relaxed)),
+            }
+        }
+        found
     }
 }

@@ -213,7 +213,7 @@ impl Subscription {
                 break Clearance::Wait;
             }
             let entry = (ordinal, self.redeliveries.attempts(ordinal));
-            let limits = self.policy.dead_letter.as_ref();
+            let limits = (self.pools.limits(None)).or(self.policy.dead_letter.as_ref());
             match (probation.search).step(entry, limits, &cx.isolation, cx.now.mono_ns) {
                 Step::Free if probation.written == Written::Nothing => {
                     // A run that writes nothing leaves the end of the previous run in place, so its

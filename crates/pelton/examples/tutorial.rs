@@ -58,7 +58,9 @@ fn run(dir: &Path, input: impl BufRead) -> Result<(), BoxError> {
     let engine = Engine::builder(dir).open()?;
     let (orders, invoices) = open_topics(&engine)?;
 
-    let workers = orders.workers("billing").attempts(3).open()?;
+    let workers = orders.workers("billing").attempts(3);
+    let timeout = Duration::from_secs(30);
+    let workers = workers.timeout(timeout).spare_threads(30).open()?;
     let sender = invoices.sender().open()?;
     let stop = Stop::new();
     let signal = stop.clone();

@@ -30,7 +30,7 @@ fn send(sender: &pelton::Sender, payload: &[u8], id: &[u8]) -> Result<Receipt> {
 
 #[rustfmt::skip]
 fn open_workers(jobs: &Topic) -> Result<Workers> {
-    let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).open()?; // recipe
+    let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).spare_threads(100).open()?; // recipe
     Ok(workers)
 }
 

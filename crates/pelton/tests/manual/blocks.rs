@@ -214,7 +214,7 @@ let receipt = sender.send(Message::new(payload).id(id))?;
 }
 
 ("docs/RECIPES.md", 3) => {
-let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).open()?;
+let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).spare_threads(100).open()?;
 workers.run(stop, move |job| run(job.payload()))?;
 }
 

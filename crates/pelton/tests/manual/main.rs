@@ -62,6 +62,7 @@ async fn blocks() -> Outcome {
     let process: fn(ReceivedMessage) = given();
     let bill: fn(&[u8]) -> Outcome = given();
     let run = bill;
+    let post: fn(&[u8]) -> (u16, Duration) = given();
     let show: fn(&[u8], &str) = given();
     let price: fn(&[u8]) -> Vec<u8> = given();
     let price_of = price;

@@ -125,7 +125,7 @@ fn job_queue(engine: &Engine) -> Outcome {
     jobs.terminate()?;
     let stop = Stop::new();
     let run = move |job: &[u8]| (job == payload).then_some(()).ok_or(JobError::permanent("another job"));
-    let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).open()?;
+    let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).spare_threads(100).open()?;
     workers.run(stop, move |job| run(job.payload()))?;
     assert_eq!(backlog(&jobs)?, 0);
     expect_and_return_letters(engine, &[])

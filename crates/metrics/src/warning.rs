@@ -21,8 +21,8 @@ pub enum Warning {
     /// The lossy subscriptions of a memory topic lost its newest entry, because the newest entries of a
     /// shard exceeded their share of its memory. Counts entries.
     NewestDropped,
-    /// A stage or an atomic writer waits for a topic whose consumers wait, in the end, for it. Counts
-    /// consumers, not messages.
+    /// A stage, an atomic writer or the jobs of workers wait for a topic whose consumers wait, in
+    /// the end, for them. Counts consumers, not messages.
     WaitCycle,
     /// An option or a policy has no effect on the type of a subscription or its topic. Counts the
     /// subscribes and nacks that it concerns, not messages.
@@ -57,7 +57,8 @@ pub enum Warning {
     /// A subscription gets no new entries, because too many of its entries are unacked. Counts how often
     /// it began to wait, not messages.
     TrackingFull,
-    /// The atomic write of a job was refused, so the job runs again after its backoff. Counts writes.
+    /// The atomic write of a job was refused, so the job runs again after its backoff. Counts
+    /// writes.
     CommitRefused,
     /// No worker of a pool has returned from a job that has timed out or was cancelled, so no job starts.
     /// Counts how often this was found, which is once a minute while it lasts.

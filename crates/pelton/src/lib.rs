@@ -105,6 +105,7 @@ mod coop;
 mod crowd;
 mod eager;
 mod engine;
+mod job_sends;
 mod link;
 mod message;
 mod ownership;

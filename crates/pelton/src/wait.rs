@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use pelton_shard::fork::Process;
 
-use crate::port::{Flag, nanos, on_shard_thread};
-use crate::{Clock, Idle, crowd};
+use crate::port::{Flag, ProducerSignal, nanos, on_shard_thread};
+use crate::{Clock, Idle, crowd, job_sends};
 
 /// The default spin time, roughly the cost of a wake-up.
 const SPIN_NS_DEFAULT: u64 = 20_000;
@@ -42,6 +42,10 @@ const SKIPPED_WAITS: u32 = 64;
 /// includes the time to wake it. If that is longer than a spin, the other one parks too, and so on.
 /// One spin that outlasts a wake-up gets both back to spinning.
 const LONG_SPIN_FACTOR: u64 = 5;
+
+/// A worker that never parks gives its wait a waker after this long, because a send tells the job's
+/// pool of its wait only then.
+const BUSY_WAKER_NS: u64 = 10_000_000;
 
 /// Determines whether and how a thread waits for one engine.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +93,16 @@ impl WaitPolicy {
     pub(crate) fn may_block(self) -> bool {
         let drives = |ids: &RefCell<Vec<u32>>| ids.borrow().contains(&self.engine_id);
         (!on_shard_thread() && !DRIVES.try_with(drives).unwrap_or(false)) || self.is_forked()
+    }
+
+    pub(crate) fn engine_id(self) -> u32 {
+        self.engine_id
+    }
+
+    /// Must be called when a waker is registered for room or a receipt of a producer of this
+    /// engine.
+    pub(crate) fn note_send_wait(self, producer: &Arc<ProducerSignal>) {
+        job_sends::begin_wait(self.engine_id, producer);
     }
 
     /// Records that the current thread drives the engine.
@@ -152,6 +166,7 @@ impl Waiter {
         let last_skip_ns = (self.skip == 1).then(|| clock.now_ns());
         let value = (self.spin(&clock, deadline_ns, &mut attempt))
             .or_else(|| Self::park(&clock, deadline_ns, &mut attempt));
+        job_sends::end_wait();
         if let (Some(start_ns), Idle::Adaptive { ceiling_ns }) = (last_skip_ns, self.policy.idle) {
             self.is_long_spin_due = (clock.now_ns() - start_ns) / LONG_SPIN_FACTOR < ceiling_ns;
         }
@@ -236,6 +251,7 @@ impl Waiter {
         // yields and is not counted.
         let is_crowded = ceiling_ns != u64::MAX && crowd::join(start_ns);
         let (mut now_ns, mut yields) = (start_ns, 0);
+        let mut waker_ns = start_ns.saturating_add(BUSY_WAKER_NS);
         loop {
             // Even in a crowd, spin for a moment first: an answer that is already on its way
             // arrives sooner than a yield returns.
@@ -257,6 +273,14 @@ impl Waiter {
                 std::hint::spin_loop();
             }
             now_ns = clock.now_ns();
+            if now_ns >= waker_ns {
+                waker_ns = u64::MAX;
+                if job_sends::is_watched()
+                    && let Some(value) = attempt(Some(&this_thread().waker))
+                {
+                    return Some(value);
+                }
+            }
             // The spin ends at its time limit, but not before `YIELDS_MIN` yields if it is
             // yielding. The caller's deadline ends it in any case.
             let is_over = now_ns >= end_ns && (!does_yield || yields >= YIELDS_MIN);

@@ -292,7 +292,11 @@ impl Shard {
 
     fn search_cycles(&mut self, now: Now) {
         let stall_of = |id: ConsumerId| self.consumers.stall(id.slot);
-        let forwards = (self.broker).forwards_of_full_topics(STUCK_NS, now, stall_of);
+        let has_timed_out_in = |id: ConsumerId, topic: &str| {
+            (self.consumers.workers(id.slot)).is_some_and(|it| it.take_timeout_in_send(topic))
+        };
+        let forwards =
+            (self.broker).forwards_of_full_topics(STUCK_NS, now, stall_of, has_timed_out_in);
         for forward in self.cycles.search(forwards) {
             let warned = Warned {
                 kind: Warning::WaitCycle,

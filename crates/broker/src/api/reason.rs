@@ -352,6 +352,9 @@ pub enum Why {
         consumer: String,
         /// The topics from its destination to its own. A name is empty if the caller may not see it.
         topics: Vec<String>,
+        /// Whether the consumer is a pool whose own topic is at its backlog quota. Its jobs should
+        /// then send with `Job::send_follow_up`.
+        needs_follow_ups: bool,
     },
     /// A send on the consumer's connection waits for room, so the acks and permits behind it are not read.
     /// If only those could make the room, it ends when the client closes the connection.
@@ -690,12 +693,23 @@ impl fmt::Display for Why {
             Why::BacklogQuota => {
                 f.write_str("sends wait: its backlog has reached the topic's quota")
             }
-            Why::WaitCycle { consumer, topics } => {
+            Why::WaitCycle {
+                consumer,
+                topics,
+                needs_follow_ups,
+            } => {
                 let topics = topics.join(", which waits for ");
                 write!(
                     f,
                     "consumer {consumer} is in a cycle: it waits for {topics}"
-                )
+                )?;
+                f.write_str(match needs_follow_ups {
+                    true => {
+                        ", whose sends wait for the quota that these jobs would free; send \
+                         follow-ups with Job::send_follow_up"
+                    }
+                    false => "",
+                })
             }
             Why::ConnectionBlocked { consumer } => {
                 write!(

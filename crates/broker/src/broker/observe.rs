@@ -5,8 +5,8 @@ use pelton_storage::SegmentId;
 
 use super::Broker;
 use crate::api::{
-    BrokerStats, ConsumerId, Explanation, Forward, Needs, Now, Paged, Reply, RequestId, Response,
-    Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
+    BrokerStats, ConsumerId, Explanation, Forward, Needs, Now, Obstacle, Paged, Reply, RequestId,
+    Response, Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
 };
 use crate::ids::Port;
 use crate::topic::{HotTopic, Room, Topic, TopicLoad};
@@ -175,7 +175,18 @@ impl Broker {
             for &port in sub.map_or(&[][..], |sub| self.subs[sub].ports()) {
                 let consumer = &self.cx.consumers[port];
                 let id = consumer.id();
-                let stall = stall_of(id).or_else(|| self.write_stall(id, &explanation.topic));
+                let mut stall = stall_of(id).or_else(|| self.write_stall(id, &explanation.topic));
+                // The producer of a job knows that its entry is held, but not by what.
+                if consumer.is_pool()
+                    && let Some(Stall::Destination {
+                        topic,
+                        cause: Some(cause @ Obstacle::Full),
+                    }) = &mut stall
+                    && let Some((Room::Quota, _)) =
+                        self.topics.named(topic).and_then(Topic::shortage)
+                {
+                    *cause = Obstacle::BacklogQuota;
+                }
                 // The search for cycles is periodic, so the consumer may have gone on since.
                 let cycle = stall.as_ref().and_then(|_| cycle_of(id)).map(Stall::Cycle);
                 for stall in stall.into_iter().chain(cycle) {
@@ -186,21 +197,30 @@ impl Broker {
     }
 
     /// Returns what the consumers of each topic forward to, if its sends have found no room for `least_ns`.
+    ///
+    /// Jobs with a timeout do not stay in a cycle for that long: they become dead letters, which
+    /// makes room. So a pool also counts if `has_timed_out_in` says that a job has timed out in a
+    /// send to its topic.
     pub fn forwards_of_full_topics(
         &mut self,
         least_ns: u64,
         now: Now,
         stall_of: impl Fn(ConsumerId) -> Option<Stall>,
+        has_timed_out_in: impl Fn(ConsumerId, &str) -> bool,
     ) -> Vec<Forward> {
         let shortage = |id| self.topics.get(id).and_then(Topic::shortage);
         (self.cx.scheduler.full_topics).retain(|&id| shortage(id).is_some());
-        let is_stuck =
-            |&&id: &&TopicId| shortage(id).is_some_and(|it| now.mono_ns >= it.1 + least_ns);
+        let is_old = |since_ns: u64| now.mono_ns >= since_ns + least_ns;
         let mut forwards = Vec::new();
-        for topic in
-            (self.cx.scheduler.full_topics.iter().filter(is_stuck)).map(|&id| &self.topics[id])
+        for topic in self
+            .cx
+            .scheduler
+            .full_topics
+            .iter()
+            .map(|&id| &self.topics[id])
         {
             let source = &topic.info().name;
+            let is_stuck = topic.shortage().is_some_and(|it| is_old(it.1));
             // Only the subscriptions that have to make room can be part of a cycle.
             let holders = match topic.shortage() {
                 Some((Room::Quota, _)) => Vec::from_iter(topic.at_quota(&self.subs, &self.cx)),
@@ -211,16 +231,27 @@ impl Broker {
                 ),
             };
             for sub in holders {
-                for consumer in sub.ports().iter().map(|&it| self.cx.consumers[it].id()) {
-                    let stall = stall_of(consumer).or_else(|| self.write_stall(consumer, source));
-                    if let Some(Stall::Destination { topic, .. }) = stall {
-                        forwards.push(Forward {
-                            consumer,
-                            subscription: sub.info().name.to_string(),
-                            source: source.to_string(),
-                            destination: topic,
-                        });
-                    }
+                for consumer in sub.ports().iter().map(|&it| &self.cx.consumers[it]) {
+                    let id = consumer.id();
+                    // While some workers of a pool wait, the others can work off a large backlog.
+                    let is_draining = consumer.is_pool() && !is_old(consumer.last_active_ns().1);
+                    let destination = if has_timed_out_in(id, source) {
+                        source.to_string()
+                    } else if is_stuck
+                        && !is_draining
+                        && let Some(Stall::Destination { topic, .. }) =
+                            stall_of(id).or_else(|| self.write_stall(id, source))
+                    {
+                        topic
+                    } else {
+                        continue;
+                    };
+                    forwards.push(Forward {
+                        consumer: id,
+                        subscription: sub.info().name.to_string(),
+                        source: source.to_string(),
+                        destination,
+                    });
                 }
             }
         }

@@ -177,7 +177,12 @@ impl Consumer {
                 retry_in_ms: now.ms_until(until_ns),
             },
             Stall::Connection => Why::ConnectionBlocked { consumer },
-            Stall::Cycle(topics) => Why::WaitCycle { consumer, topics },
+            Stall::Cycle(topics) => Why::WaitCycle {
+                consumer,
+                topics,
+                needs_follow_ups: self.is_pool()
+                    && reasons.iter().any(|it| it.why == Why::BacklogQuota),
+            },
             Stall::Destination { topic, cause } => {
                 let Some(cause) = cause.or(self.unwritable_ns.map(|_| Obstacle::Full)) else {
                     return;

@@ -27,6 +27,7 @@ pub struct ProducerBuilder {
     topic_epoch: Option<u64>,
     queue: usize,
     opens_over_quota: bool,
+    passes_quota: bool,
     stop_on: StopOn,
     is_shared: bool,
 }
@@ -40,6 +41,7 @@ impl ProducerBuilder {
             topic_epoch: None,
             queue: QUEUE_ENTRIES,
             opens_over_quota: false,
+            passes_quota: false,
             stop_on: StopOn::Never,
             is_shared: false,
         }
@@ -139,6 +141,12 @@ impl ProducerBuilder {
         self
     }
 
+    /// Returns the options for the follow-ups of jobs.
+    pub(super) fn for_follow_ups(mut self) -> ProducerBuilder {
+        self.passes_quota = true;
+        self.over_quota()
+    }
+
     /// Like [`ProducerBuilder::begin`], for a type that wraps the producer.
     pub(super) fn begin_as<T: 'static>(
         self,
@@ -151,6 +159,7 @@ impl ProducerBuilder {
             topic_epoch,
             queue,
             opens_over_quota,
+            passes_quota,
             stop_on,
             is_shared,
         } = self;
@@ -164,6 +173,7 @@ impl ProducerBuilder {
             access,
             topic_epoch,
             opens_over_quota,
+            passes_quota,
             stop_on,
             ..OpenProducer::shared(topic.id, name.clone())
         };

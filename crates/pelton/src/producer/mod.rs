@@ -397,7 +397,7 @@ impl Producer {
             return Poll::Ready(Ok(()));
         }
         let waker = context.waker();
-        self.handle.signal().wait_for_space(waker);
+        self.wait_for_space(waker);
         match self.has_room()? && self.handle.poll_memory(Some(waker)) {
             true => Poll::Ready(Ok(())),
             false => Poll::Pending,
@@ -512,6 +512,14 @@ impl Producer {
         self.opened.id
     }
 
+    /// Registers `waker` for room in the queue, or a change of the producer's state.
+    fn wait_for_space(&self, waker: &Waker) {
+        self.handle.signal().wait_for_space(waker);
+        self.topic
+            .wait_policy()
+            .note_send_wait(self.handle.signal());
+    }
+
     #[cold]
     fn id_error(&self, bytes: usize) -> SendError {
         let (topic, max) = (self.topic.name.clone(), ID_BYTES_MAX);
@@ -570,7 +578,7 @@ impl Producer {
 
     fn poll_room(&mut self, bytes: usize, waker: Option<&Waker>) -> Option<Result<(), SendError>> {
         if let Some(waker) = waker {
-            self.handle.signal().wait_for_space(waker);
+            self.wait_for_space(waker);
         }
         match self.reserve(bytes, waker) {
             Ok(true) => Some(Ok(())),
@@ -697,6 +705,9 @@ impl Producer {
     fn try_flush(&mut self, waker: Option<&Waker>) -> Option<Result<(), ReceiptError>> {
         if let Some(waker) = waker {
             self.handle.signal().wait_for_progress(waker);
+            self.topic
+                .wait_policy()
+                .note_send_wait(self.handle.signal());
         }
         let sent = self.handle.sent();
         let receipts = self.handle.pages();

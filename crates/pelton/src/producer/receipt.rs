@@ -154,6 +154,9 @@ impl Receipt {
             None => page.get(index),
             Some(waker) => page.poll(index, waker),
         };
+        if waker.is_some() && state == ReceiptState::Pending {
+            wait.note_send_wait(&page.producer);
+        }
         if let ReceiptState::Refused(_) = state {
             let sequence = page.first_sequence + u64::from(index);
             page.producer.report_failure(sequence + 1);

@@ -49,7 +49,7 @@ impl Producer {
     pub fn ready_timeout(&mut self, timeout: Duration) -> Result<bool, SendError> {
         let attempt = |this: &mut Self, waker: Option<&Waker>| {
             if let Some(waker) = waker {
-                this.handle.signal().wait_for_space(waker);
+                this.wait_for_space(waker);
             }
             let is_ready = this
                 .has_room()

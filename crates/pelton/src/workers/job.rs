@@ -69,9 +69,13 @@ impl Job {
     /// From then on the write settles the job, whatever the function returns. Wait for the receipt, so
     /// that a stop waits for the write too.
     ///
-    /// If the write is refused, the job runs again after its [backoff](super::WorkersBuilder::backoff),
-    /// and the writer goes on. That uses an attempt only if the cause lies in the write's messages, such
-    /// as a delay that is too long, and not if it lies in a destination or the engine.
+    /// If the write is refused, the job runs again after its
+    /// [backoff](super::WorkersBuilder::backoff), and the writer goes on. That uses an attempt only
+    /// if the cause lies in the write's messages, such as a delay that is too long, and not if it
+    /// lies in a destination or the engine.
+    ///
+    /// The write's messages to the job's own topic are [follow-ups](Job::send_follow_up), so that
+    /// topic's backlog quota does not hold it.
     ///
     /// # Errors
     /// Fails like [`Write::ack`], and if the job is part of a batch or is settled already. The write

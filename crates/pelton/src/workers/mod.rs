@@ -34,6 +34,7 @@
 //! To write the loop yourself, use a [`SharedConsumer`].
 
 mod builder;
+mod follow_up;
 mod group;
 mod job;
 mod options;

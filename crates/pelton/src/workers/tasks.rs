@@ -61,7 +61,7 @@ impl Workers {
         E: Into<JobError>,
     {
         let guard = RunGuard::new(self);
-        let workers = Worker::all(&guard.run).map(move |it| run_jobs(it, work.clone()));
+        let workers = Worker::all(&guard.run).map(move |it| run_worker(it, work.clone()));
         let mut group = Group::new(workers.collect());
         supervise(&guard.run, stop, move |waker| group.poll(waker)).await;
         guard.finish().await
@@ -90,8 +90,9 @@ impl Workers {
         // The tasks are spawned after the first look at `stop`, which may have completed already.
         let spawn_once = move |_: &Waker| {
             if handles.is_empty() {
-                handles
-                    .extend(Worker::all(run).map(|it| spawn(Box::pin(run_jobs(it, work.clone())))));
+                handles.extend(
+                    Worker::all(run).map(|it| spawn(Box::pin(run_worker(it, work.clone())))),
+                );
             }
         };
         supervise(run, stop, spawn_once).await;
@@ -117,6 +118,16 @@ async fn supervise(run: &Run, stop: impl Future, mut drive: impl FnMut(&Waker)) 
         }
     })
     .await;
+}
+
+async fn run_worker<A, E>(worker: Worker, work: impl FnMut(Arc<Job>) -> A)
+where
+    A: Future<Output = Result<(), E>>,
+    E: Into<JobError>,
+{
+    let mut sends = worker.sends();
+    let mut jobs = pin!(run_jobs(worker, work));
+    poll_fn(|context| sends.watch(|| jobs.as_mut().poll(context))).await;
 }
 
 async fn run_jobs<A, E>(mut worker: Worker, mut work: impl FnMut(Arc<Job>) -> A)

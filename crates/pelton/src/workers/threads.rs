@@ -73,7 +73,8 @@ where
         // A spawn that fails drops its closure. If that owned the worker, the run would stop without the
         // system's error. So the worker is sent to the thread afterwards.
         let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
-        let body = move || sent.recv().map(|mut it| run_jobs(&mut it, work));
+        let serve = move |mut it: Worker| it.sends().watch(|| run_jobs(&mut it, work));
+        let body = move || sent.recv().map(serve);
         // These threads run the application's code. So unlike the engine's, they keep the caller's signal
         // mask, which the processes that a job starts inherit.
         if let Err(error) = thread::Builder::new()

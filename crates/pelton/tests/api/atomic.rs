@@ -1,6 +1,6 @@
 //! Atomic writes.
 
-pub(crate) mod job_commits;
+mod job_commits;
 
 use std::time::Duration;
 

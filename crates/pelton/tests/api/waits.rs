@@ -1,5 +1,7 @@
 //! Whatever waits for room takes turns, and a wait that cannot end is refused or reported.
 
+mod follow_ups;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 

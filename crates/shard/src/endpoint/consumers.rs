@@ -334,12 +334,21 @@ impl Consumers {
         ports.any(|port| matches!(&port.sink, Sink::Handler(it) if it.is_forwarding()))
     }
 
+    /// Returns the workers of a pool.
+    pub(crate) fn workers(&self, slot: u32) -> Option<&WorkerSet> {
+        match &self.ports.get(slot)?.sink {
+            Sink::Pool { workers, .. } => Some(workers),
+            Sink::Ring { .. } | Sink::Handler(_) => None,
+        }
+    }
+
     /// Returns what a consumer waits for, outside its subscription.
     pub(crate) fn stall(&self, slot: u32) -> Option<Stall> {
         let port = self.ports.get(slot)?;
         let postponed = match &port.sink {
             Sink::Handler(handler) => handler.postponed_until_ns(),
-            Sink::Ring { .. } | Sink::Pool { .. } => None,
+            Sink::Pool { workers, .. } => return workers.stall(),
+            Sink::Ring { .. } => None,
         };
         let postponed = postponed.map(|until_ns| Stall::Postponed { until_ns });
         postponed.or_else(|| port.signal.stall())

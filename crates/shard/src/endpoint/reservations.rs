@@ -17,7 +17,8 @@ use crate::port::memory::{ClientMemory, Lender, WaitQueue, Waiter};
 pub(crate) struct Reservations {
     memory: Arc<ClientMemory>,
     lender: Lender,
-    queues: BTreeMap<Box<str>, Weak<WaitQueue>>,
+    /// By topic, and by whether they are for follow-ups.
+    queues: BTreeMap<(Box<str>, bool), Weak<WaitQueue>>,
     /// The size of `queues` at which those without producers are removed.
     sweep_at: usize,
     arrivals: Receiver<Arc<Waiter>>,
@@ -55,8 +56,13 @@ impl Reservations {
     }
 
     /// Returns the queue that the producers of `topic` share.
-    pub(crate) fn queue(&mut self, topic: &str) -> Arc<WaitQueue> {
-        if let Some(queue) = self.queues.get(topic).and_then(Weak::upgrade) {
+    ///
+    /// Those that pass the backlog quota have one of their own. The sends that the quota holds can
+    /// use up the topic's part of the memory, and would otherwise hold up the follow-ups that have
+    /// to free it.
+    pub(crate) fn queue(&mut self, topic: &str, passes_quota: bool) -> Arc<WaitQueue> {
+        let key = (topic.into(), passes_quota);
+        if let Some(queue) = self.queues.get(&key).and_then(Weak::upgrade) {
             return queue;
         }
         if self.queues.len() >= self.sweep_at {
@@ -64,7 +70,7 @@ impl Reservations {
             self.sweep_at = 2 * self.queues.len();
         }
         let queue = self.lender.open_queue(topic);
-        self.queues.insert(topic.into(), Arc::downgrade(&queue));
+        self.queues.insert(key, Arc::downgrade(&queue));
         queue
     }
 

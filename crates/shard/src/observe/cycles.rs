@@ -1,4 +1,4 @@
-//! Finds stages that wait for each other in a cycle.
+//! Finds stages and workers that wait for each other in a cycle.
 //!
 //! The topics of a cycle can be on different shards. So each shard publishes what the consumers of its full
 //! topics wait for, and follows those of all shards from its own.

@@ -48,8 +48,9 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
              quarter of the shard's backlog; raise memory_backlog_bytes"
         }
         Warning::WaitCycle => {
-            "forwards in a cycle of full topics, so none of them can drain; explain names them, of \
-             which one needs a higher limit"
+            "forwards in a cycle of full topics: their sends wait for room, while the stages or jobs \
+             that would make it wait in those sends; at a quota, jobs should use Job::send_follow_up, \
+             and otherwise one of the topics that explain names needs a higher limit"
         }
         Warning::OptionIgnored => warned.option.map_or("", SubscribeOption::warning),
         Warning::BacklogDiscarded => {

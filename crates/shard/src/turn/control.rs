@@ -176,7 +176,7 @@ impl Shard {
                         let topic = self.broker.topic_name(args.topic).unwrap_or_default();
                         signal
                             .wait_queue
-                            .get_or_init(|| self.reservations.queue(topic));
+                            .get_or_init(|| self.reservations.queue(topic, args.passes_quota));
                         if args.encoding == Encoding::Native
                             && let Some(tail) = self.broker.share_tail(args.topic)
                         {

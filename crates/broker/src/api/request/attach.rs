@@ -24,6 +24,8 @@ pub struct OpenProducer {
     /// Whether it opens while any backlog quota is exceeded. Its entries are still subject to that. A
     /// producer of the library needs this only if the quota refuses producers.
     pub opens_over_quota: bool,
+    /// Whether its entries are the follow-ups of jobs, which no backlog quota holds or refuses.
+    pub passes_quota: bool,
     /// The refusals that stop it.
     pub stop_on: StopOn,
     /// The format of the bodies that it publishes, which is stored with each entry.
@@ -68,6 +70,7 @@ impl OpenProducer {
             access: ProducerAccess::Shared,
             topic_epoch: None,
             opens_over_quota: false,
+            passes_quota: false,
             stop_on: StopOn::Never,
             encoding: Encoding::Native,
             token: 0,

@@ -19,6 +19,7 @@ pub(crate) struct Producer {
     encoding: Encoding,
     fenced: bool,
     stop_on: StopOn,
+    passes_quota: bool,
     /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
     stopped: bool,
     barrier: Option<Barrier>,
@@ -41,6 +42,7 @@ impl Producer {
             encoding: request.encoding,
             fenced: false,
             stop_on: request.stop_on,
+            passes_quota: request.passes_quota,
             stopped: false,
             barrier: None,
             credit: 0,
@@ -93,7 +95,12 @@ impl Producer {
 
     /// Returns whether a quota that holds producers does so for this one, instead of refusing its entry.
     pub(in crate::topic) fn waits_at_quota(&self) -> bool {
-        self.stop_on == StopOn::Never || self.is_forwarder()
+        !self.passes_quota && (self.stop_on == StopOn::Never || self.is_forwarder())
+    }
+
+    /// See [`OpenProducer::passes_quota`].
+    pub(in crate::topic) fn passes_quota(&self) -> bool {
+        self.passes_quota
     }
 
     pub(in crate::topic) fn is_waiting(&self) -> bool {

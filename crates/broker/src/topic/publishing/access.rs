@@ -144,7 +144,8 @@ impl Topic {
         request.access != ProducerAccess::Shared
             || self.access.exclusive
             || self.has_waiting_producer()
-            || self.policy.deduplication_enabled
+            // Follow-ups have no sequence ids, and must not wait for entries that the quota holds.
+            || (self.policy.deduplication_enabled && !request.passes_quota)
     }
 
     /// Refuses the waiting producers that are `selected`.

@@ -577,6 +577,8 @@ impl Topic {
             None => {
                 (self.wait_for_turn(producer, cx)).map_or(Ok(chunk), |it| Err(Rejection::Waits(it)))
             }
+            // It does not join the line, whose first may be waiting for the job that has sent it.
+            Some(_) if producer.passes_quota() => Ok(chunk),
             Some(policy)
                 if producer.is_forwarder()
                     || (producer.waits_at_quota()

@@ -59,11 +59,13 @@ impl Sender {
     /// Notes what has been sent, and returns a function that polls for its outcome.
     fn begin_flush(&self) -> impl FnMut(Option<&Waker>) -> Option<Result<(), ReceiptError>> {
         let (mut queues, mut complete, mut ticket) = (Vec::new(), 0, Ticket::default());
-        for (index, partition) in self.0.partitions.iter().enumerate() {
-            let own = self.with_local(|it| Ok(it.queues[index].outcomes().map(Arc::as_ptr)));
-            let own = own.unwrap_or(None);
-            for outcomes in partition.outcomes.load().iter() {
-                queues.extend(Unflushed::of(outcomes, own == Some(Arc::as_ptr(outcomes))));
+        for sender in [self].into_iter().chain(self.0.follow_ups.get()) {
+            for (index, partition) in sender.0.partitions.iter().enumerate() {
+                let own = sender.with_local(|it| Ok(it.queues[index].outcomes().map(Arc::as_ptr)));
+                let own = own.unwrap_or(None);
+                for outcomes in partition.outcomes.load().iter() {
+                    queues.extend(Unflushed::of(outcomes, own == Some(Arc::as_ptr(outcomes))));
+                }
             }
         }
         move |waker| {
@@ -72,7 +74,11 @@ impl Sender {
                 Waker::from(Arc::clone(&self.0.flushes))
             });
             while let Some(queue) = queues.get(complete) {
-                complete += queue.is_complete(waker.as_ref()).then_some(1)?;
+                if !queue.is_complete(waker.as_ref()) {
+                    waker.inspect(|_| self.wait_policy().note_send_wait(queue.signal()));
+                    return None;
+                }
+                complete += 1;
             }
             let failure = queues
                 .drain(..)

@@ -13,7 +13,7 @@ mod wait_list;
 use std::cell::RefCell;
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -78,6 +78,9 @@ struct Shared {
     partitions: Vec<Partition>,
     threads: PerThread<CachePadded<RefCell<Local>>>,
     flushes: Arc<WaitList>,
+    /// The queues for the follow-ups of jobs. In the others, they would wait behind the sends that
+    /// a quota holds.
+    follow_ups: OnceLock<Sender>,
 }
 
 /// The state of one thread.
@@ -117,7 +120,17 @@ impl Sender {
             topic,
             partitions,
             threads: PerThread::default(),
+            follow_ups: OnceLock::new(),
         }))
+    }
+
+    /// Returns a sender to the same partitions whose messages pass the backlog quota. A flush of
+    /// this one covers them.
+    pub(crate) fn for_follow_ups(&self) -> &Sender {
+        self.0.follow_ups.get_or_init(|| {
+            let partitions = self.0.partitions.iter().map(Partition::for_follow_ups);
+            Sender::new(self.0.topic.clone(), partitions.collect())
+        })
     }
 
     /// Returns the topic's name.

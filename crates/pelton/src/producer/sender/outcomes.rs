@@ -118,6 +118,10 @@ impl Unflushed {
         })
     }
 
+    pub(super) fn signal(&self) -> &Arc<ProducerSignal> {
+        &self.outcomes.signal
+    }
+
     /// Returns whether all have an outcome, after registering `waker`.
     pub(super) fn is_complete(&self, waker: Option<&Waker>) -> bool {
         waker.inspect(|it| self.outcomes.signal.wait_for_progress(it));

@@ -40,6 +40,16 @@ impl Partition {
         }
     }
 
+    /// Returns the same partition without any queue, for messages that pass the backlog quota.
+    pub(super) fn for_follow_ups(&self) -> Partition {
+        Partition {
+            options: self.options.clone().for_follow_ups(),
+            first: AtomicCell::new(None),
+            first_signal: Arc::clone(&self.first_signal),
+            outcomes: ArcSwap::default(),
+        }
+    }
+
     fn is_fenced(&self) -> bool {
         self.first_signal.state() == ProducerState::Fenced
             || self.outcomes.load().iter().any(|it| it.is_fenced())

@@ -3,12 +3,12 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use pelton::Durability::{Memory, Synced};
+use pelton::Durability::Synced;
 use pelton::error::WriteError;
 use pelton::workers::{ERROR_PROPERTY, Job, JobError, Workers};
 use pelton::{
-    AtomicWriter, Consumer, Fault, Message, OnDrop, Policy, ProducerAccess, ReceiptError,
-    SubscriptionKind, Topic, Warning, WriteReceipt,
+    AtomicWriter, Consumer, Fault, Message, OnDrop, Policy, ProducerAccess, ReceiptError, Topic,
+    Warning, WriteReceipt,
 };
 
 use crate::fixture::Fixture;
@@ -78,7 +78,7 @@ impl Rig {
             }
             job.commit(write)
         };
-        let stop = timer(&mut self.f, time);
+        let stop = self.f.world.sleep(time);
         let running = workers.run_async(stop, async |job| end(commit(&job)?).await);
         self.f.driver.run_until(running).unwrap();
         runs.take()
@@ -94,17 +94,6 @@ impl Rig {
         let metrics = self.f.driver.run_until(self.f.engine.begin_metrics());
         (metrics.unwrap().merged().counters).warnings(Warning::CommitRefused)
     }
-}
-
-/// Completes after `time`, with the arrival of a delayed message.
-pub(crate) fn timer(f: &mut Fixture, time: Duration) -> impl Future<Output = ()> + use<> {
-    let topic = f.engine.topic("timer").durability(Memory).begin();
-    let topic = f.driver.run_until(topic).unwrap();
-    let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
-    let mut consumer = f.driver.run_until(subscribe.begin()).unwrap();
-    let mut producer = f.driver.run_until(topic.producer().begin()).unwrap();
-    (producer.send_message(Message::from("").deliver_after(time))).unwrap();
-    async move { consumer.recv_async().await.unwrap().ack() }
 }
 
 /// Returns the whole seconds between the runs of a job.
@@ -198,7 +187,7 @@ fn a_refused_plain_commit_stops_the_writer_and_blames_no_job_behind_it() {
         drop(write.commit());
         job.commit(writer.try_write()?.unwrap())
     };
-    let running = workers.run_async(timer(&mut rig.f, SECOND / 2), async |job| {
+    let running = workers.run_async(rig.f.world.sleep(SECOND / 2), async |job| {
         let result = commit(&job)?.await;
         errors.borrow_mut().extend(result.clone().err());
         result.map(drop)
@@ -223,7 +212,7 @@ fn a_log_that_fails_does_not_make_the_writer_fail_other_jobs() {
     let workers = rig.workers(1);
     rig.f.send("a");
     let (writer, results) = (RefCell::new(&mut rig.writer), RefCell::new(Vec::new()));
-    let stop = timer(&mut rig.f, SECOND / 2);
+    let stop = rig.f.world.sleep(SECOND / 2);
     let commit = |job: &Job| {
         rig.f.world.fault(Fault::Sync);
         job.commit(writer.borrow_mut().try_write()?.unwrap())

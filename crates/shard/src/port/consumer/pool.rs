@@ -1,5 +1,7 @@
 //! What the workers of a pool share with its shards. No call blocks.
 
+mod sends;
+
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
@@ -12,7 +14,7 @@ use pelton_broker::{ConsumerId, Interrupted, Interruption, Offers, PoolWorkers};
 use pelton_rings::{IdleSet, Seat};
 
 use super::pool_lease::LeasedPool;
-use crate::port::UserWaker;
+use crate::port::{ProducerSignal, UserWaker};
 
 /// A job word has the partition in its highest bits, then the low bits of the ordinal, and then the state.
 const PARTITION_SHIFT: u32 = 54;
@@ -34,6 +36,9 @@ struct Worker {
     is_receiving: AtomicBool,
     on_offer: UserWaker,
     on_interruption: UserWaker,
+    /// The producer for whose room or receipt a job waits, and the word of that job.
+    awaited: ArcSwapOption<ProducerSignal>,
+    awaited_by: AtomicU64,
 }
 
 impl Worker {
@@ -50,6 +55,8 @@ pub struct WorkerSet {
     may_be_unpolled: AtomicBool,
     is_stopped: AtomicBool,
     on_stop: UserWaker,
+    /// The last producer that was holding up a job when that timed out.
+    timed_out_in: ArcSwapOption<ProducerSignal>,
 }
 
 impl WorkerSet {
@@ -387,6 +394,9 @@ impl PoolWorkers for PoolPort {
                 ))
                 .is_ok()
             {
+                if why == Interruption::TimedOut {
+                    self.workers.note_timeout(worker);
+                }
                 worker.on_interruption.wake();
                 has_any = true;
             }

@@ -77,6 +77,10 @@ impl WaitQueue {
         &self.topic
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.waiting.load(SeqCst) > 0
+    }
+
     pub(crate) fn set_feed(&self, is_feed: bool) {
         self.account.set_feed(is_feed);
     }

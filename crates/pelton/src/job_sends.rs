@@ -1,0 +1,92 @@
+//! Tells the pool of a job in which send that job waits.
+//!
+//! A job sends through handles that know nothing of it. So a worker names itself in a thread-local
+//! while its code runs, and a send looks there when it is about to wait. The shard can then tell
+//! jobs that wait for their own topic from jobs that are slow.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use crate::port::{JobWatch, ProducerSignal};
+
+thread_local! {
+    static WORKER: RefCell<Option<Watched>> = const { RefCell::new(None) };
+}
+
+struct Watched {
+    watch: JobWatch,
+    engine_id: u32,
+    is_waiting: bool,
+}
+
+impl Watched {
+    fn end_wait(&mut self) {
+        if std::mem::take(&mut self.is_waiting) {
+            self.watch.set_awaited(None);
+        }
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.end_wait();
+    }
+}
+
+/// One worker, whose jobs' sends are watched.
+pub(crate) struct JobSends(Option<Watched>);
+
+impl JobSends {
+    pub(crate) fn new(watch: JobWatch, engine_id: u32) -> JobSends {
+        JobSends(Some(Watched {
+            watch,
+            engine_id,
+            is_waiting: false,
+        }))
+    }
+
+    /// Runs a worker's thread, or one poll of its task. A send that is still pending records itself
+    /// again in each poll.
+    pub(crate) fn watch<T>(&mut self, run: impl FnOnce() -> T) -> T {
+        struct Entered<'a>(&'a mut JobSends);
+        impl Drop for Entered<'_> {
+            fn drop(&mut self) {
+                self.0.swap();
+            }
+        }
+        self.0.iter_mut().for_each(Watched::end_wait);
+        self.swap();
+        let _entered = Entered(self);
+        run()
+    }
+
+    fn swap(&mut self) {
+        with_worker(|current| std::mem::swap(current, &mut self.0));
+    }
+}
+
+/// Records that the job on this thread, if there is one, waits for a producer of the given engine.
+pub(crate) fn begin_wait(engine_id: u32, producer: &Arc<ProducerSignal>) {
+    with_worker(|current| {
+        // The shard knows topics by their names, which another engine can have too.
+        if let Some(worker) = current.as_mut().filter(|it| it.engine_id == engine_id) {
+            worker.is_waiting = true;
+            worker.watch.set_awaited(Some(producer));
+        }
+    });
+}
+
+/// Must follow each blocking wait.
+pub(crate) fn end_wait() {
+    with_worker(|current| current.iter_mut().for_each(Watched::end_wait));
+}
+
+/// Returns whether this thread is running a worker.
+pub(crate) fn is_watched() -> bool {
+    with_worker(|current| current.is_some()) == Some(true)
+}
+
+/// Returns `None` if the thread-local is destroyed already, as it can be during thread exit.
+fn with_worker<T>(access: impl FnOnce(&mut Option<Watched>) -> T) -> Option<T> {
+    WORKER.try_with(|it| access(&mut it.borrow_mut())).ok()
+}

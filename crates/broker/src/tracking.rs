@@ -37,6 +37,8 @@ impl Charge {
 pub(crate) struct Tracking {
     limit: u64,
     used: Charge,
+    /// The ids that the windows of the topics allow together.
+    windows: u64,
     /// Topics with a subscription that waits for room.
     waiting: BTreeSet<TopicSlot>,
 }
@@ -46,6 +48,7 @@ impl Tracking {
         Self {
             limit,
             used: Charge::default(),
+            windows: 0,
             waiting: BTreeSet::new(),
         }
     }
@@ -55,13 +58,30 @@ impl Tracking {
         (self.used.total(), self.limit)
     }
 
-    /// Returns how many ids fit in their half of the limit.
+    /// Returns how many ids fit in half of the limit, which any topic may fill.
     pub(crate) fn ids_max(&self) -> u64 {
         self.limit / 2 / ID_MEMORY_BYTES
     }
 
-    pub(crate) fn has_room_for_id(&self) -> bool {
-        self.used.ids / ID_MEMORY_BYTES < self.ids_max()
+    /// Returns whether a topic that remembers `held` ids may add one.
+    ///
+    /// Beyond [`Self::ids_max`] there is a reserve for topics that hold few ids, so that the topics
+    /// which have filled the memory are the ones that are refused. With the default limit, the
+    /// reserve leaves one further topic its whole default window.
+    pub(crate) fn has_room_for_id(&self, held: u64) -> bool {
+        let reserve = self.ids_max() / 4;
+        let limit = SharedMemoryLimit {
+            bytes: self.ids_max() + reserve,
+            reserve,
+        };
+        limit.has_room(self.used.ids / ID_MEMORY_BYTES, held, 1)
+    }
+
+    /// Replaces the number of ids that a topic's window allows. Returns whether it has grown, and
+    /// the windows now exceed [`Self::ids_max`].
+    pub(crate) fn replace_window(&mut self, old: u32, new: u32) -> bool {
+        self.windows = self.windows + u64::from(new) - u64::from(old);
+        new > old && self.windows > self.ids_max()
     }
 
     /// Returns the bytes that a subscription may use without being charged.

@@ -78,7 +78,8 @@ impl UnackedLimit {
     pub(crate) fn on_arrived(&mut self, topic: &Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.migrated -= sum_unacked(topic.subs_in(subs));
         if self.limit == 0 {
-            // The limit may have been removed during the migration. No count would then end its holds.
+            // The limit may have been removed during the migration. No count would then end its
+            // holds.
             for &id in topic.subs() {
                 subs[id].set_engine_hold(false, cx);
             }

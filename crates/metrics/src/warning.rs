@@ -63,6 +63,14 @@ pub enum Warning {
     /// No worker of a pool has returned from a job that has timed out or was cancelled, so no job starts.
     /// Counts how often this was found, which is once a minute while it lasts.
     WorkersHung,
+    /// The id windows of a shard's topics add up to more ids than it has room for. Counts the
+    /// windows that were set or first used beyond that room, not messages.
+    IdWindowsTooLarge,
+    /// A message was refused, because its shard has no memory for another id.
+    IdMemoryFull,
+    /// Unread dead letters take more than a quarter of the backlog of a shard's memory topics.
+    /// Counts how often this was found, not messages.
+    DeadLettersUnread,
 }
 
 impl Warning {
@@ -91,6 +99,9 @@ impl Warning {
         Warning::TrackingFull,
         Warning::CommitRefused,
         Warning::WorkersHung,
+        Warning::IdWindowsTooLarge,
+        Warning::IdMemoryFull,
+        Warning::DeadLettersUnread,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -120,6 +131,9 @@ impl Warning {
             Warning::TrackingFull => "tracking_full",
             Warning::CommitRefused => "commit_refused",
             Warning::WorkersHung => "workers_hung",
+            Warning::IdWindowsTooLarge => "id_windows_too_large",
+            Warning::IdMemoryFull => "id_memory_full",
+            Warning::DeadLettersUnread => "dead_letters_unread",
         }
     }
 }

@@ -23,7 +23,8 @@ pub struct Paged<T> {
 pub struct TopicMemory {
     /// The state of the topics and their subscriptions, without that of their entries.
     pub state: u64,
-    /// The state with which the subscriptions track unacked and delayed entries.
+    /// The state with which the subscriptions track unacked and delayed entries, and the topics'
+    /// ids.
     pub tracking: u64,
     /// The index records that count both in `tracking` and in the log's index.
     pub tracked_index: u64,

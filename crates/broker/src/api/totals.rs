@@ -65,8 +65,9 @@ pub struct TopicTimes {
     pub published_ms: u64,
     /// When messages last expired since the engine was opened, by subscription.
     pub expired_ms: BTreeMap<String, u64>,
-    /// For each subscription without a consumer, when the last one left, or else when the subscription was
-    /// created or restored. The time is monotonic, so it is the same in every reply.
+    /// For each subscription without a consumer, when the last one left, or else when the
+    /// subscription was created or restored. The time is monotonic, so it is the same in every
+    /// reply.
     pub unused_since_ns: BTreeMap<String, u64>,
 }
 

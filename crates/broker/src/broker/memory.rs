@@ -2,7 +2,7 @@
 
 use std::cell::LazyCell;
 
-use pelton_storage::MemoryUse;
+use pelton_storage::{ID_MEMORY_BYTES, MemoryUse};
 
 use super::Broker;
 use crate::api::{Explanation, MemoryPart, Now, Paged, Reason, TopicId, TopicMemory, Why};
@@ -61,6 +61,7 @@ impl Broker {
                 sum.tracking += sub.tracking_bytes(log);
             }
             sum.state += state as u64;
+            sum.tracking += log.id_count(slot) * ID_MEMORY_BYTES;
             sum.tracked_index += records;
             sum.untouched_backlog += log.untouched_bytes(slot);
         }

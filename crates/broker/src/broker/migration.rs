@@ -307,8 +307,9 @@ impl Broker {
         };
         let (topic, mut subs) = self.topics.release(id, subs, cx);
         subs.iter_mut().for_each(|sub| sub.suspend(cx.now.mono_ns));
-        // Closing the tail and recording the last acks can notify handles, for example of the end of
-        // the topic. Their ports leave before this shard executes another effect, so the target does it.
+        // Closing the tail and recording the last acks can notify handles, for example of the end
+        // of the topic. Their ports leave before this shard executes another effect, so the target
+        // does it.
         let effects;
         (effects, cx.effects) = (cx.effects.drain(..)).partition(|it| is_for_ports(it, &ports));
         let consumers = ports.consumers.into_iter().map(Port);

@@ -1,5 +1,6 @@
 //! The ids of idempotent sends, in a shard with little memory for tracking.
 
+use pelton_metrics::Warning;
 use pelton_storage::{Durability, ID_MEMORY_BYTES, IdHash};
 
 use super::disk::FakeDisk;
@@ -101,4 +102,46 @@ fn a_subscription_that_waits_for_the_memory_of_ids_goes_on_however_they_are_free
         world.pass_ns(SECOND_NS);
         assert_eq!(world.got.len(), 600, "way {way}");
     }
+}
+
+#[test]
+fn topics_that_fill_the_room_for_ids_leave_some_to_others_and_forget_none() {
+    let mut world = world();
+    let large = [("u", 1), ("v", 2)].map(|(name, slot)| Other::open(&mut world, name, slot));
+    large.iter().for_each(|it| it.set_window(&mut world, ROOM));
+    assert_eq!(large[0].send(&mut world, ROOM / 2), ROOM / 2);
+    assert_eq!(large[1].send(&mut world, ROOM / 2 + 7), ROOM / 2);
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 7);
+    assert_eq!(world.broker.memory_page("").content.tracking, LIMIT / 2);
+
+    // Each takes a fifth of what is left of the reserve.
+    let small = [("w", 3), ("x", 4)].map(|(name, slot)| Other::open(&mut world, name, slot));
+    assert_eq!(small.each_ref().map(|it| it.send(&mut world, 30)), [25, 20]);
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 5 + 10);
+    for topic in &large {
+        assert_eq!(topic.send(&mut world, ROOM / 2), 0);
+    }
+    assert_eq!(world.take_warnings(Warning::IdMemoryFull), 0, "duplicates");
+
+    world.pass_until_ms(11 * MINUTE_MS);
+    assert_eq!(world.broker.memory_page("").content.tracking, 0);
+    assert_eq!(large[1].send(&mut world, ROOM), ROOM);
+}
+
+#[test]
+fn windows_that_exceed_the_room_together_are_warned_of() {
+    let warnings = |world: &mut World| world.take_warnings(Warning::IdWindowsTooLarge);
+    let mut world = world();
+    let [u, v, w] = [("u", 1), ("v", 2), ("w", 3)].map(|it| Other::open(&mut world, it.0, it.1));
+    u.set_window(&mut world, ROOM / 2);
+    v.set_window(&mut world, ROOM / 2);
+    assert_eq!(warnings(&mut world), 0, "w has had no id");
+    v.set_window(&mut world, ROOM / 2 + 1);
+    assert_eq!(warnings(&mut world), 1);
+    v.send(&mut world, 3);
+    world.broker.force_delete(u.id);
+    v.set_window(&mut world, ROOM);
+    assert_eq!(warnings(&mut world), 0);
+    w.send(&mut world, 3);
+    assert_eq!(warnings(&mut world), 1, "its default window");
 }

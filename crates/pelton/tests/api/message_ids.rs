@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Shared;
-use pelton::{Durability, Engine, ID_BYTES_MAX, Message, Position, ReceiptError, SendError};
+use pelton::{
+    Durability, Engine, ID_BYTES_MAX, Message, Position, ReceiptError, SendError, Warning,
+};
 
 use crate::common::{LONG, memory, small};
 use crate::fixture::Fixture;
+use crate::silent_losses::{assert_logged, logged};
 
 fn send(f: &mut Fixture, id: &str) -> (Position, bool) {
     let message = Message::new(id.as_bytes()).id(id.as_bytes());
@@ -141,6 +144,33 @@ fn a_shard_without_memory_refuses_new_ids_and_keeps_the_old() {
         .find(|&it| fill(it) == Err(ReceiptError::IdMemoryFull))
         .unwrap();
     assert_eq!(fill(0), Ok(true));
+    let counters = engine.stats().unwrap().merged().counters;
+    assert!((1..=5_000).contains(&counters.warnings(Warning::IdMemoryFull)));
+    let idle = engine
+        .topic("idle")
+        .open()
+        .unwrap()
+        .sender()
+        .open()
+        .unwrap();
+    idle.store(Message::new(b"").id(b"first")).unwrap();
     engine.delete_topic("0").unwrap();
     assert_eq!(fill(full), Ok(false));
+}
+
+#[test]
+fn windows_of_partitions_that_exceed_the_room_are_logged_also_after_a_restart() {
+    let set_windows = |ids| {
+        logged(|| {
+            let mut f = Fixture::new(Durability::Synced);
+            let topic = f.engine.topic("p").begin_partitioned(4);
+            let topic = f.driver.run_until(topic).unwrap();
+            let set = topic.begin_set_id_window(LONG, ids);
+            f.driver.run_until(set).unwrap();
+            f.after_shutdown().run_briefly();
+        })
+    };
+    assert_logged(&set_windows(65_536), &[]);
+    let line: &[&str] = &["id_windows_too_large", "p-partition-", "set_id_window"];
+    assert_logged(&set_windows(100_000), &[line, line]);
 }

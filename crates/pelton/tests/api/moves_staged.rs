@@ -103,7 +103,8 @@ fn at_every_step(durability: Durability, mut scenario: impl FnMut(Migration, Mov
     at_every_step_after(durability, |_| (), |it, moving, ()| scenario(it, moving));
 }
 
-/// Like [`at_every_step`]. `prepare` runs before each migration, and its result goes to the scenario.
+/// Like [`at_every_step`]. `prepare` runs before each migration, and its result goes to the
+/// scenario.
 fn at_every_step_after<T>(
     durability: Durability,
     prepare: impl Fn(&mut Migration) -> T,

@@ -112,6 +112,20 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
             "runs no job, because all workers of its pool hang in jobs that have timed out or were \
              cancelled; let jobs check has_timed_out and is_cancelled, or raise spare_threads"
         }
+        Warning::IdWindowsTooLarge => {
+            "has an id window that, with those of the shard's other topics and partitions, exceeds the \
+             memory for ids, so new ids can be refused; lower the counts with set_id_window, or raise \
+             the memory limit"
+        }
+        Warning::IdMemoryFull => {
+            "refuses messages with new ids, because the shard's memory for ids is full; shorten the \
+             windows of its topics with set_id_window, or raise the memory limit"
+        }
+        Warning::DeadLettersUnread => {
+            "has most of the unread dead letters that take over a quarter of the shard's backlog, \
+             and sends to memory topics will wait once that is full; ack or return the letters, or give \
+             the topic a backlog quota that evicts"
+        }
         other => other.name(),
     };
     SITES[warned.kind as usize].log(Some(shard), format_args!("{subject} {problem}"));

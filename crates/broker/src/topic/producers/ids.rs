@@ -1,5 +1,6 @@
 //! Idempotent sends: recognizes ids that were sent before, and forgets them when they leave the window.
 
+use pelton_metrics::Warning;
 use pelton_storage::{Durability, IdHash, Position};
 
 use crate::api::{IdWindow, Refusal, RequestError};
@@ -18,7 +19,20 @@ const EXPIRY_STEP_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Ids {
     charged: u64,
+    /// The size of the window, as the shard counts it. Most topics never see an id, so the default
+    /// window counts only from the first one on.
+    window: u32,
     deadline: Deadline,
+}
+
+impl Ids {
+    #[cold]
+    fn set_window(&mut self, ids: u32, topic: &str, cx: &mut Ctx) {
+        let old = std::mem::replace(&mut self.window, ids);
+        if cx.tracking.replace_window(old, ids) {
+            cx.warn(Warning::IdWindowsTooLarge, 1, (topic, None));
+        }
+    }
 }
 
 impl Topic {
@@ -54,10 +68,11 @@ impl Topic {
             return Err(Refusal::IdUnsupported);
         }
         // Forgetting an id early to make room would let its resend be stored twice.
-        match cx.tracking.has_room_for_id() || self.ids.charged >= window.ids.into() {
-            true => Ok(None),
-            false => Err(Refusal::IdMemoryFull),
+        if self.ids.charged >= window.ids.into() || cx.tracking.has_room_for_id(self.ids.charged) {
+            return Ok(None);
         }
+        cx.warn(Warning::IdMemoryFull, 1, (&self.info.name, None));
+        Err(Refusal::IdMemoryFull)
     }
 
     /// Forgets the ids that have left the window. It follows any change of the ids or of the window.
@@ -79,6 +94,11 @@ impl Topic {
         let at_ms = expires_ms(cx).checked_next_multiple_of(EXPIRY_STEP_MS);
         let at_ms = at_ms.unwrap_or(u64::MAX).max(cx.now.wall_ms + 1);
         self.charge_ids(cx.log.id_count(slot), at_ms, cx);
+        if self.ids.window != window.ids
+            && (self.ids.window > 0 || self.ids.charged > 0 || window != IdWindow::default())
+        {
+            self.ids.set_window(window.ids, &self.info.name, cx);
+        }
     }
 
     pub(in crate::topic) fn on_id_timer(&mut self, cx: &mut Ctx) {
@@ -89,6 +109,7 @@ impl Topic {
     /// Returns the memory and the timer to the shard, which the topic is leaving.
     pub(in crate::topic) fn refund_ids(&mut self, cx: &mut Ctx) {
         self.charge_ids(0, u64::MAX, cx);
+        self.ids.set_window(0, &self.info.name, cx);
     }
 
     fn charge_ids(&mut self, count: u64, expires_ms: u64, cx: &mut Ctx) {

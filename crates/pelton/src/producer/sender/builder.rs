@@ -42,7 +42,8 @@ impl SenderBuilder {
 
     /// Opens the sender, with the queues for one thread. Blocks until those are attached.
     ///
-    /// It opens at any full backlog quota. Its sends then wait or are refused, as the quota's policy says.
+    /// It opens at any full backlog quota. Its sends then wait or are refused, as the quota's
+    /// policy says.
     ///
     /// # Errors
     /// Otherwise the same as [`ProducerBuilder::open`].

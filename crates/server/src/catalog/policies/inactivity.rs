@@ -114,11 +114,11 @@ impl<S: PartialEq> Timer<S> {
     }
 }
 
-/// The values that change when a subscription is used, and only then: its read epoch, and since when it
-/// has had no consumer.
+/// The values that change when a subscription is used, and only then: its read epoch, and since
+/// when it has had no consumer.
 ///
-/// The Unix times in its statistics are not suitable. Each reply converts them from the monotonic clock
-/// again, so they vary by a millisecond, and every such change would restart the timer.
+/// The Unix times in its statistics are not suitable. Each reply converts them from the monotonic
+/// clock again, so they vary by a millisecond, and every such change would restart the timer.
 type SubscriptionState = (u64, Option<u64>);
 
 /// The timers of one topic or partition.

@@ -40,7 +40,7 @@ pub struct MemoryStats {
     /// The index of durable topics, and the buffer for writing packs.
     pub index: u64,
     /// Subscription state for unacked and delayed entries with their index records, and for the acks
-    /// between them.
+    /// between them. It includes the ids of idempotent sends.
     pub tracking: u64,
     /// Empty buffers that are kept for reuse.
     pub free: u64,

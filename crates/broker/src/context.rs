@@ -13,6 +13,7 @@ use crate::isolation::Isolation;
 use crate::metrics::{Metrics, Sampler};
 use crate::scheduler::{Scheduler, Timer};
 use crate::tracking::{Charge, Tracking};
+use crate::unread_letters::UnreadLetters;
 
 /// The delay of [`Ctx::retry_soon`].
 const RETRY_NS: u64 = 5_000_000;
@@ -28,6 +29,7 @@ pub(crate) struct Ctx {
     pub(crate) effects: VecDeque<Effect>,
     pub(crate) consumers: Consumers,
     pub(crate) dead_letters: DeadLetters,
+    pub(crate) unread_letters: UnreadLetters,
     pub(crate) scheduler: Scheduler,
     pub(crate) tracking: Tracking,
     pub(crate) isolation: Isolation,
@@ -55,6 +57,7 @@ impl Ctx {
             effects: VecDeque::new(),
             consumers: Consumers::default(),
             dead_letters: DeadLetters::default(),
+            unread_letters: UnreadLetters::default(),
             scheduler: Scheduler::default(),
             metrics: Metrics::default(),
             sampler: Sampler::default(),
@@ -85,16 +88,16 @@ impl Ctx {
 
     /// Sets a timer that schedules a topic's subscriptions, and returns its time.
     pub(crate) fn retry_soon(&mut self, slot: TopicSlot) -> u64 {
-        // The time is rounded, so that the subscriptions of a topic share a timer. The timer for read
-        // retries schedules them all, so it is used here, with an ordinal that no read has.
+        // The time is rounded, so that the subscriptions of a topic share a timer. The timer for
+        // read retries schedules them all, so it is used here, with an ordinal that no read has.
         let retry_ns = (self.now.mono_ns + 1).next_multiple_of(RETRY_NS);
         let timer = Timer::ReadRetry(slot, self.log.topic_key(slot), u64::MAX);
         self.scheduler.timers.insert(timer, retry_ns);
         retry_ns
     }
 
-    /// Changes what a subscription or topic uses of the memory for tracking. If that frees some, the
-    /// subscriptions that wait for it try again.
+    /// Changes what a subscription or topic uses of the memory for tracking. If that frees some,
+    /// the subscriptions that wait for it try again.
     pub(crate) fn replace_charge(&mut self, old: Charge, new: Charge) {
         if old != new {
             for slot in self.tracking.replace(old, new) {

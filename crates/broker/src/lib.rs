@@ -45,6 +45,7 @@ mod subscription;
 mod topic;
 mod tracking;
 mod unacked_limit;
+mod unread_letters;
 mod warning;
 mod watchdog;
 

@@ -1,11 +1,14 @@
 //! Rejection, redelivery limits, and dead-letter topics on the same or another shard.
 
+use std::time::Duration;
+
 use pelton::{
-    DeadLetter, Durability, Engine, InitialPosition, Message, Policy, SubscriptionKind, Topic,
-    Verdict,
+    BacklogPolicy, Consumer, DeadLetter, Driver, Durability, Engine, InitialPosition, Message,
+    Policy, Producer, SubscriptionKind, Topic, Verdict, Warning,
 };
 
 use crate::common::{LONG, eventually, memory, shared, small};
+use crate::silent_losses::logged;
 
 fn policy(max_redeliver_count: u32) -> Policy {
     Policy {
@@ -228,4 +231,164 @@ fn dead_letters_reach_the_subscribers_of_a_partitioned_topic() {
     consumer.recv().unwrap().reject();
     let (_, letter) = dead.recv_timeout(LONG).unwrap().expect("a letter");
     assert_eq!(letter.payload(), b"bad");
+}
+
+/// A simulated engine with little memory, and queues whose jobs are all rejected.
+struct Failing {
+    engine: Engine,
+    driver: Driver,
+    queues: Vec<(Producer, Consumer)>,
+}
+
+impl Failing {
+    const BACKLOG_BYTES: u64 = 2 << 20;
+
+    fn new() -> Failing {
+        let world = Engine::simulated(1).memory_backlog_bytes(Failing::BACKLOG_BYTES);
+        let (engine, driver) = world.open().unwrap();
+        let queues = Vec::new();
+        Failing {
+            engine,
+            driver,
+            queues,
+        }
+    }
+
+    /// Opens a memory topic, or each of its partitions.
+    fn open(&mut self, name: &str, partitions: u32) -> Vec<Topic> {
+        let topic = self.engine.topic(name).durability(Durability::Memory);
+        if partitions == 0 {
+            return vec![self.driver.run_until(topic.begin()).unwrap()];
+        }
+        let topic = self.driver.run_until(topic.begin_partitioned(partitions));
+        topic.unwrap().partitions().to_vec()
+    }
+
+    fn add_queue(&mut self, name: &str, partitions: u32) {
+        for topic in self.open(name, partitions) {
+            let driver = &mut self.driver;
+            driver
+                .run_until(topic.begin_set_policy(&policy(1)))
+                .unwrap();
+            let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
+            self.queues.push((
+                driver.run_until(topic.producer().begin()).unwrap(),
+                driver.run_until(subscribe.begin()).unwrap(),
+            ));
+        }
+    }
+
+    /// Sends `jobs` of `bytes` to each queue and rejects them. Returns whether all have arrived.
+    fn fail(&mut self, jobs: usize, bytes: usize) -> bool {
+        let mut missing = jobs * self.queues.len();
+        for (producer, _) in &mut self.queues {
+            (0..jobs).for_each(|_| drop(producer.send(vec![0; bytes]).unwrap()));
+        }
+        (0..100).any(|_| {
+            for (_, consumer) in &mut self.queues {
+                while let Some(job) = consumer.try_recv().unwrap() {
+                    job.reject();
+                    missing -= 1;
+                }
+            }
+            self.driver.run_for(Duration::from_millis(1));
+            missing == 0
+        })
+    }
+
+    fn warnings(&mut self) -> u64 {
+        let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
+        stats.merged().counters.warnings(Warning::DeadLettersUnread)
+    }
+}
+
+#[test]
+fn unread_letters_are_warned_of_long_before_they_stop_the_queues() {
+    // With eight queues, no dead-letter topic alone takes much of the memory.
+    for (queues, bytes) in [(1, 15_000), (8, 3_000)] {
+        let mut it = Failing::new();
+        (0..queues).for_each(|n| it.add_queue(&format!("t{n}"), 0));
+        let warned = (0..1_000).position(|_| {
+            assert!(it.fail(1, bytes));
+            it.warnings() > 0
+        });
+        let further = (0..1_000).position(|_| !it.fail(1, bytes));
+        let (warned, further) = (warned.unwrap(), further.unwrap());
+        assert!(
+            (warned..4 * warned).contains(&further),
+            "{warned} {further}"
+        );
+    }
+}
+
+#[test]
+fn the_warning_of_unread_letters_names_their_topic_and_the_remedy() {
+    let lines = logged(|| {
+        let mut it = Failing::new();
+        it.add_queue("t", 0);
+        assert!((0..6).all(|_| it.fail(1, 120_000)));
+    });
+    let parts = ["dead_letters_unread", r#"topic "t-s-DLQ""#, "evict"];
+    let is_warning = |line: &&String| parts.iter().all(|it| line.contains(it));
+    assert_eq!(lines.iter().filter(is_warning).count(), 1, "{lines:#?}");
+}
+
+#[test]
+fn letters_that_are_read_get_no_warning() {
+    let mut it = Failing::new();
+    it.add_queue("t", 0);
+    let subscribe = it.open("t-s-DLQ", 0)[0].subscribe("dlq");
+    let mut reader = it.driver.run_until(subscribe.begin()).unwrap();
+    for _ in 0..200 {
+        assert!(it.fail(1, 15_000));
+        std::iter::from_fn(|| reader.try_recv().unwrap()).for_each(|it| it.ack());
+    }
+    assert_eq!(it.warnings(), 0);
+}
+
+#[test]
+fn an_evicting_quota_on_the_dead_letter_topic_keeps_the_queue_running() {
+    const QUOTA_BYTES: u64 = Failing::BACKLOG_BYTES / 32;
+    // The partitions of the queue and of the dead-letter topic, whether that has its subscription
+    // before the first letter, and the size of a job.
+    for case @ (partitions, dead_partitions, has_subscription, bytes) in [
+        (0, 0, true, 4_000),
+        (0, 0, false, 4_000),
+        (0, 0, false, 1),
+        (2, 0, false, 4_000),
+        (2, 2, false, 4_000),
+        (2, 2, true, 4_000),
+    ] {
+        let mut it = Failing::new();
+        it.add_queue("t", partitions);
+        let dead = it.open("t-s-DLQ", dead_partitions);
+        for topic in &dead {
+            let mut policy = Policy::default();
+            policy.backlog_quota.limit_size = QUOTA_BYTES as i64;
+            policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;
+            it.driver
+                .run_until(topic.begin_set_policy(&policy))
+                .unwrap();
+            if has_subscription {
+                let create = topic.begin_create_subscription("dlq", InitialPosition::Earliest);
+                it.driver.run_until(create).unwrap();
+            }
+        }
+        // The properties of a letter take more than 100 bytes.
+        let (per_round, mut jobs) = (10 * it.queues.len() as u64, 0);
+        while jobs * (bytes as u64 + 100) < Failing::BACKLOG_BYTES {
+            assert!(it.fail(10, bytes), "{case:?}: {jobs}");
+            jobs += per_round;
+        }
+        it.driver.run_for(Duration::from_millis(100));
+        assert_eq!(it.warnings(), 0, "{case:?}");
+        let stats = it.driver.run_until(it.engine.begin_stats()).unwrap();
+        let letters = stats.subscription(dead[0].name(), "dlq").unwrap();
+        assert_eq!(letters.evicted_messages + letters.backlog_messages, jobs);
+        let kept = QUOTA_BYTES - 5_000..=QUOTA_BYTES;
+        assert!(
+            kept.contains(&letters.backlog_bytes),
+            "{case:?}: {letters:?}"
+        );
+    }
 }

@@ -1,12 +1,12 @@
 //! Appends dead letters, and those that are returned to their source.
 
 use pelton_metrics::Warning;
-use pelton_storage::{NewEntry, Refused, SubKey, Ticket};
+use pelton_storage::{Log, NewEntry, Refused, SubKey, Ticket};
 
 use super::appends::Added;
-use crate::api::{AckSet, Chunk, Letter, RequestError, Resource, TopicId};
+use crate::api::{AckSet, Chunk, Letter, Properties, RequestError, Resource, TopicId};
 use crate::context::Ctx;
-use crate::subscription::Subscriptions;
+use crate::subscription::{Subscription, Subscriptions};
 use crate::topic::Topics;
 use crate::topic::shares::Verdict;
 
@@ -98,6 +98,35 @@ impl Topics {
         if let Some(turns) = &mut topic.gate.turns {
             turns.on_letter(true, end);
         }
+        // A letter that is returned to its source has lost the properties of its origin.
+        if !topic.is_stored()
+            && Properties::of(&letter.properties)
+                .get("REAL_TOPIC")
+                .is_some()
+        {
+            self.warn_of_unread_letters(id, entry.payload_bytes(), subs, cx);
+        }
         Ok(appended.ticket)
+    }
+
+    /// Follows the append of a dead letter of `bytes` to the memory topic `id`.
+    fn warn_of_unread_letters(
+        &self,
+        id: TopicId,
+        bytes: usize,
+        subs: &Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let log = &cx.log;
+        let unread_bytes = |name: &str| {
+            let topic = self.named(name).filter(|it| !it.is_stored())?;
+            let keeping = topic.subs_in(subs).filter(|it| it.keeps_backlog());
+            let first = keeping.map(Subscription::floor).min();
+            Some(first.map_or(0, |it| log.memory_bytes_from(topic.info.slot, it)))
+        };
+        let sizes = (Log::buffer_bytes(bytes), log.backlog_memory().1);
+        if let Some(topic) = (cx.unread_letters).add(&self[id].info.name, sizes, unread_bytes) {
+            cx.warn(Warning::DeadLettersUnread, 1, (&topic, None));
+        }
     }
 }

@@ -240,13 +240,20 @@ let returned = dead.return_dead_letters("dlq", Letters::All)?;
 }
 
 ("docs/RECIPES.md", 7) => {
+dead.update_policy(|policy| {
+    policy.backlog_quota.limit_size = 4 << 20;
+    policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;
+})?;
+}
+
+("docs/RECIPES.md", 8) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
 let sender = quotes.sender().open()?;
 sender.send(Message::new(b"101.5").key(b"ACME"))?;
 }
 
-("docs/RECIPES.md", 8) => {
+("docs/RECIPES.md", 9) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
     for quote in consumer.messages() {
@@ -269,12 +276,12 @@ loop {
 }
 }
 
-("docs/RECIPES.md", 9) => {
+("docs/RECIPES.md", 10) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/RECIPES.md", 10) => {
+("docs/RECIPES.md", 11) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).fail_on_gap().open()?;
@@ -287,14 +294,14 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/RECIPES.md", 11) => {
+("docs/RECIPES.md", 12) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
 }
 
-("docs/RECIPES.md", 12) => {
+("docs/RECIPES.md", 13) => {
 let topic = engine.topic("work").durability(Durability::Memory).open()?;
 topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
 let mut consumer = topic.subscribe("main").open()?;
@@ -315,13 +322,13 @@ for message in consumer.messages() {
 }
 }
 
-("docs/RECIPES.md", 13) => {
+("docs/RECIPES.md", 14) => {
 let jobs = engine.topic("jobs").open_partitioned(1)?;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/RECIPES.md", 14) => {
+("docs/RECIPES.md", 15) => {
 let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 
@@ -339,6 +346,28 @@ workers.run_async(sigterm, |job| async move { deliver(job.payload()).await }).aw
 }
 
 ("docs/WORKERS.md", 2) => {
+use pelton::workers::JobError;
+
+let workers = jobs.workers("hooks").attempts(5).open()?;
+workers.run(stop, move |job| match post(job.payload()) {
+    (200..300, _) => Ok(()),
+    (429, delay) => Err(JobError::postpone(delay)),           // uses no attempt
+    (503, delay) => Err(JobError::retry_after(delay, "503")), // uses an attempt
+    (status, _) => Err(status.into()),                        // waits for the backoff
+})?;
+}
+
+("docs/WORKERS.md", 3) => {
+let workers = jobs.workers("workers").concurrency(4).open()?;
+workers.run(stop, move |job| {
+    if let Some(rest) = job.payload().strip_prefix(b"again ") {
+        job.send_follow_up(&sender, rest)?.wait()?;
+    }
+    run(job.payload())
+})?;
+}
+
+("docs/WORKERS.md", 4) => {
 let pool = jobs.subscribe("workers").open_shared()?;
 std::thread::scope(|scope| {
     for mut worker in vec![pool.clone(); 4] {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use pelton::policy::Letters;
+use pelton::policy::{BacklogPolicy, Letters};
 use pelton::workers::{JobError, Stop};
 use pelton::{Durability, Engine, InitialPosition, Message, Position, Topic};
 
@@ -172,6 +172,11 @@ fn expect_and_return_letters(engine: &Engine, expected: &[&str]) -> Outcome {
 
     let returned = dead.return_dead_letters("dlq", Letters::All)?;
     assert_eq!(returned, expected.len() as u64);
+
+    dead.update_policy(|policy| {
+        policy.backlog_quota.limit_size = 4 << 20;
+        policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;
+    })?;
     Ok(())
 }
 

@@ -23,8 +23,12 @@ mod lives;
 #[path = "../mappable.rs"]
 mod mappable;
 mod power;
+#[path = "../ptrace.rs"]
+mod ptrace;
 #[path = "../skip.rs"]
 mod skip;
+#[cfg(test)]
+mod steps;
 mod upgrade;
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 #![forbid(unsafe_code)]
 
 mod calls;
+#[path = "../ptrace.rs"]
+mod ptrace;
 #[path = "../skip.rs"]
 mod skip;
 mod trace;

@@ -19,8 +19,8 @@ use pelton_sys::{
 };
 
 use crate::backend::layout::{
-    META_FILE, Records, create_shard_dirs, failed, lacks_metadata, lock_dir, note_unclaimed,
-    shard_dir,
+    META_FILE, Records, count_shards, create_shard_dirs, failed, lacks_metadata, lock_dir,
+    note_unclaimed, shard_dir,
 };
 use crate::backend::local::LocalDisk;
 use crate::backend::prepare::prepare_files;
@@ -103,7 +103,12 @@ impl Resources {
         if lacks_metadata(dir, options.shards) {
             return Err(OpenError::NoMetadata { path: path.shown() });
         }
-        let kv = Kv::open_at(&path).map_err(OpenError::metadata)?;
+        // The first open creates the shards' folders after the store, and before it writes a record.
+        let kv = match count_shards(dir)? {
+            0 => Kv::open_unused(&path),
+            _ => Kv::open_at(&path),
+        };
+        let kv = kv.map_err(OpenError::metadata)?;
         let mut records = join_amendments(kv.load().map_err(OpenError::Metadata)?);
         for shard in lost_shards(dir, options.shards, &records)? {
             let reached = high_water::load(&records, options.shards)[shard as usize];

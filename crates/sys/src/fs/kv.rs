@@ -1,6 +1,7 @@
 //! Local metadata: a small durable key-value store (redb) in one file.
 
 mod checked;
+mod creation;
 
 use std::fmt;
 use std::fs::File;
@@ -65,7 +66,7 @@ impl Kv {
         Self::open_at(&anchored.map_err(|error| with_path("open metadata", path, &error))?)
     }
 
-    /// Opens or creates the store at `path`.
+    /// Opens or creates the store at `path`. A new one gets its name only when it is complete.
     ///
     /// # Errors
     /// `InvalidData` if the file is corrupt or not a store; it is left unchanged. Also fails on I/O
@@ -84,14 +85,34 @@ impl Kv {
         })
     }
 
+    /// Like [`Kv::open_at`], for a store that the caller knows to have never had a record. It is created
+    /// again if a crash has interrupted its creation in place, which is how version 0.5.0 created all.
+    ///
+    /// Such a file looks like a store that was overwritten with zeros, so its contents alone do not show that.
+    ///
+    /// # Errors
+    /// As [`Kv::open_at`].
+    pub fn open_unused(path: &AnchoredPath) -> io::Result<Self> {
+        creation::discard_unfinished(path, &read_file("open metadata", path)?)
+            .map_err(|error| with_path("open metadata", &path.shown(), &error))?;
+        Self::open_at(path)
+    }
+
     fn open_with(path: &AnchoredPath, opener: Opener) -> io::Result<Self> {
+        let draft = creation::draft_of(path);
         let open = || -> Result<Database, redb::Error> {
-            let database = opener(path.open_or_create()?)?;
+            if let Some(draft) = &draft {
+                let _left_by_a_crash_or_a_full_disk = draft.remove_file();
+            }
+            let database = opener(draft.as_ref().unwrap_or(path).open_or_create()?)?;
             // Create the table so that `load` needs no special case for a new store.
             let mut transaction = database.begin_write()?;
             transaction.set_two_phase_commit(true);
             transaction.open_table(META)?;
             transaction.commit()?;
+            if let Some(draft) = &draft {
+                draft.rename_new(path)?;
+            }
             Ok(database)
         };
         let fresh = !path.exists();

@@ -49,7 +49,10 @@ impl Store {
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         // The file is durable before the mark, so no crash looks like a loss.
-        let store = Arc::new(Kv::open_at(&path)?);
+        let store = Arc::new(match is_marked {
+            true => Kv::open_at(&path)?,
+            false => Kv::open_unused(&path)?,
+        });
         runtime.watch_store(&store);
         if !is_marked {
             let (key, value) = (SERVER_MARK.to_owned(), Some(b"1".to_vec()));

@@ -21,6 +21,8 @@ pub struct Notices {
     /// One more than the messages that the consumer must receive before it asks for more, or 0.
     awaited: AtomicU64,
     dropped_end: AtomicU64,
+    /// See [`Notices::request_copies`].
+    copied: AtomicU64,
     /// See [`Notices::report_busy`].
     busy_us: AtomicU32,
     refuses_acks: AtomicBool,
@@ -166,6 +168,20 @@ impl Notices {
     #[must_use]
     pub fn dropped_end(&self) -> u64 {
         self.dropped_end.load(Ordering::Acquire)
+    }
+
+    /// Asks the consumer to copy each entry out of its shared buffer when the application receives it, until
+    /// that has received this many `messages` in all.
+    pub fn request_copies(&self, messages: u64) {
+        self.copied.store(messages, Ordering::Release);
+        self.raise_attention();
+    }
+
+    /// Returns whether the entry that follows the `received` messages is to be copied.
+    #[inline(always)]
+    #[must_use]
+    pub fn wants_copy(&self, received: u64) -> bool {
+        received < self.copied.load(Ordering::Acquire)
     }
 
     /// Tells the consumer that nothing is ready for it after the `delivered` messages. The caller must wake it.

@@ -229,6 +229,7 @@ impl Broker {
             Timer::RetryWrites => self.writes.on_timer(cx),
             Timer::SweepTails => self.sweep_tails(),
             Timer::ShrinkTail(id) => self.topics.get_mut(id)?.set_tail_awake(cx),
+            Timer::Sweep(id) => self.topics.on_sweep_timer(id, subs, cx),
             Timer::Watchdog(id, _) => {
                 (self.watchdog).rescue(timer, subs.get_mut(id)?, &self.rate_limits, cx);
             }

@@ -24,6 +24,8 @@ pub(crate) enum Timer {
     RetryWrites,
     /// The check whether a dormant shared tail still needs its spare blocks.
     ShrinkTail(TopicId),
+    /// The next step in freeing the acked entries that lie behind an unacked one of a memory topic.
+    Sweep(TopicId),
     /// The watchdog's second check of a subscription that had delivered this many messages.
     Watchdog(SubId, u64),
     /// The end of a [`ShardOp::Sleep`](crate::ShardOp::Sleep).

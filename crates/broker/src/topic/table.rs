@@ -8,6 +8,7 @@ use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
 
 use super::Topic;
 use super::backlog::retention::Trimmer;
+use super::backlog::sweeper::Sweeper;
 use super::shares::Shares;
 use crate::api::{Options, RequestError, Resource, SendFallback, Settings, TopicId};
 use crate::context::Ctx;
@@ -28,6 +29,7 @@ pub(crate) struct Topics {
     vacated: Vec<TopicId>,
     default_policy: Arc<Settings>,
     trimmer: Trimmer,
+    sweeper: Sweeper,
     pub(super) shares: Shares,
     /// The time of the latest expiry sweep, to detect a backward step of the wall clock.
     swept_ms: u64,
@@ -42,6 +44,7 @@ impl Topics {
             vacated: Vec::new(),
             default_policy: Arc::default(),
             trimmer: Trimmer::new(options),
+            sweeper: Sweeper::default(),
             shares: Shares::default(),
             swept_ms: 0,
         }
@@ -131,6 +134,7 @@ impl Topics {
         self.by_name.remove(&topic.info.name);
         self.by_slot.remove(topic.info.slot);
         self.trimmer.remove(&mut topic, cx);
+        self.sweeper.remove(id, cx);
         topic.cancel_sweep(cx);
         topic.cancel_eviction(cx);
         topic.refund_ids(cx);
@@ -229,6 +233,27 @@ impl Topics {
     #[cold]
     pub(super) fn reclaim_memory(&mut self, subs: &Subscriptions, cx: &mut Ctx) {
         self.trimmer.reclaim_memory(&mut self.by_id, subs, cx);
+    }
+
+    /// Has the acked entries behind unacked ones freed, because a send to `waiting` lacks memory.
+    pub(super) fn request_sweeps(
+        &mut self,
+        waiting: TopicId,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let (by_id, by_name) = (&self.by_id, &self.by_name);
+        let after = |name: &str| {
+            let names = (Bound::Excluded(name), Bound::Unbounded);
+            by_name.range::<str, _>(names).map(|(_, &id)| &*by_id[id])
+        };
+        self.sweeper.on_shortage(&by_id[waiting], after, subs, cx);
+    }
+
+    pub(crate) fn on_sweep_timer(&mut self, id: TopicId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if let Some(topic) = self.by_id.get(id) {
+            self.sweeper.on_timer(topic, subs, cx);
+        }
     }
 
     #[cold]

@@ -1,5 +1,7 @@
 //! The memory limit.
 
+mod waiting_jobs;
+
 use std::task::{Context, Waker};
 
 use pelton::{

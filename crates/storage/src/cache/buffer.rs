@@ -133,6 +133,20 @@ impl EntryBuf {
         buffer
     }
 
+    /// Returns a buffer with a copy of the entry in `slot` as its slot 0, unless the entry fills so much of
+    /// this one that little would be gained.
+    #[must_use]
+    pub fn isolate(&self, slot: u32) -> Option<EntryBuf> {
+        let meta = self.meta(slot);
+        let entry = meta.to_new(self.properties(slot), self.body(slot));
+        let bytes = entry.payload_bytes() + size_of::<EntryBuf>() + size_of::<EntryMeta>();
+        (bytes <= self.capacity() / 4).then(|| {
+            let mut copy = EntryBuf::with_room(1, entry.payload_bytes());
+            copy.push::<false>(&entry, &meta.position, meta.appended_ns);
+            copy
+        })
+    }
+
     pub(super) fn of_block(block: SharedBlock) -> EntryBuf {
         let mut buffer = EntryBuf::default();
         buffer.shared = Some(Arc::new(block));

@@ -18,13 +18,14 @@ use crate::cache::limits::{
 };
 use crate::cache::mapped::MappedBlocks;
 use crate::cache::pool::{
-    BufKind, BufPool, Fit, class_charge, class_for, condensed_charge, shared_charge,
+    BufKind, BufPool, Fit, Overhead, class_charge, class_for, condensed_charge, shared_charge,
 };
 use crate::cache::record::Origin;
 use crate::cache::reserve::Reserves;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
 use crate::format::tail::Owner;
+use crate::options::Options;
 use crate::page::PageBuf;
 use crate::stats::LogStats;
 
@@ -89,6 +90,11 @@ impl FrozenBuf {
         self.kind == BufKind::Continued
     }
 
+    /// Returns whether these are the last entries of a condensed buffer.
+    pub(crate) fn is_condensed(&self) -> bool {
+        matches!(self.kind, BufKind::Condensed(_))
+    }
+
     /// Returns the slot of an entry in [`FrozenBuf::entries`].
     #[inline(always)]
     pub(crate) fn slot_of(&self, ordinal: u64) -> u32 {
@@ -134,7 +140,7 @@ impl FrozenBuf {
         match self.kind {
             BufKind::Memory(class) => class_charge(class),
             BufKind::Shared(class) => shared_charge(class),
-            BufKind::Condensed => condensed_charge(&self.entries),
+            BufKind::Condensed(overhead) => condensed_charge(&self.entries, overhead),
             BufKind::Reserved | BufKind::Continued | BufKind::TailCache(_) | BufKind::Read => 0,
         }
     }
@@ -154,7 +160,9 @@ pub(crate) struct Cache {
     /// Below this, no topic has to wait.
     backlog_bytes_open: u64,
     held_max: HeldLimit,
-    /// While no more than this is lent, deliveries are within the limits for both kinds of topic.
+    /// See [`Options::lent_bytes_max`].
+    lent_bytes_max: u64,
+    /// While no more than this is lent, deliveries are within that and the limits for both kinds of topic.
     lent_bytes_safe: u64,
     /// The part of `held_max` that subscriptions have taken.
     tracking_bytes: u64,
@@ -171,17 +179,18 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(crate) fn new(pool: BufPool, tail_bytes_max: u64, backlog_bytes_max: u64) -> Cache {
-        let backlog_max = BacklogLimit(backlog_bytes_max);
+    pub(crate) fn new(pool: BufPool, options: &Options) -> Cache {
+        let backlog_max = BacklogLimit(options.memory_backlog_bytes);
         Cache {
             pool,
             eviction: EvictionList::default(),
-            tail_bytes_max,
+            tail_bytes_max: options.tail_bytes,
             backlog_bytes: 0,
             backlog_max,
             backlog_bytes_open: backlog_max.open(),
             held_max: HeldLimit(u64::MAX),
-            lent_bytes_safe: backlog_max.deliveries(),
+            lent_bytes_max: options.lent_bytes_max,
+            lent_bytes_safe: backlog_max.deliveries().min(options.lent_bytes_max),
             tracking_bytes: 0,
             withheld: 0,
             starved: false,
@@ -199,7 +208,8 @@ impl Cache {
 
     fn set_held_max(&mut self, held_max: HeldLimit) {
         self.held_max = held_max;
-        self.lent_bytes_safe = (self.held_max.deliveries_min()).min(self.backlog_max.deliveries());
+        let deliveries = (self.held_max.deliveries_min()).min(self.backlog_max.deliveries());
+        self.lent_bytes_safe = deliveries.min(self.lent_bytes_max);
     }
 
     pub(crate) fn set_tracking_bytes(&mut self, bytes: u64) {
@@ -240,8 +250,9 @@ impl Cache {
         &mut self,
         entries: EntryBuf,
         runs: &[Range<u64>],
+        overhead: Overhead,
     ) -> impl Iterator<Item = FrozenBuf> {
-        self.backlog_bytes += condensed_charge(&entries);
+        self.backlog_bytes += condensed_charge(&entries, overhead);
         let (entries, mut next_slot) = (Arc::new(entries), 0);
         runs.iter().map(move |run| {
             let (first_slot, count) = (next_slot, (run.end - run.start) as u32);
@@ -252,7 +263,7 @@ impl Cache {
                 first_slot,
                 node: None,
                 kind: match next_slot == entries.len() {
-                    true => BufKind::Condensed,
+                    true => BufKind::Condensed(overhead),
                     false => BufKind::Continued,
                 },
                 entries: Arc::clone(&entries),
@@ -496,7 +507,7 @@ impl Cache {
         self.backlog_bytes.saturating_sub(uncounted)
     }
 
-    /// Returns false if [`Cache::delivery_memory`] is certainly within its limits.
+    /// Returns false if lent memory is certainly within all its limits.
     #[inline(always)]
     pub(crate) fn may_be_short_for_deliveries(&self) -> bool {
         self.pool.lent_bytes() > self.lent_bytes_safe
@@ -524,6 +535,12 @@ impl Cache {
     pub(crate) fn is_short_for_deliveries(&self) -> bool {
         let memory = [Home::Disk, Home::Memory].map(|it| self.delivery_memory(it));
         memory.iter().any(|(used, limit)| used > limit)
+    }
+
+    /// See [`crate::Log::exceeds_lent_limit`].
+    #[inline(never)]
+    pub(crate) fn exceeds_lent_limit(&self) -> bool {
+        self.pool.lent_bytes() > self.lent_bytes_max || self.is_short_for_deliveries()
     }
 
     /// Reclaims dropped buffers, and returns whether a large one may be delivered.
@@ -619,7 +636,11 @@ mod tests {
 
     #[test]
     fn room_is_reported_once_when_a_quarter_is_free() {
-        let mut cache = Cache::new(BufPool::new(0, 1, 4096), 0, 800);
+        let options = Options {
+            memory_backlog_bytes: 800,
+            ..Options::default()
+        };
+        let mut cache = Cache::new(BufPool::new(0, 1, 4096), &options);
         let mut events = Events::new();
         cache.charge_backlog(800);
         assert_eq!(

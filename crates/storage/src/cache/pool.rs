@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::cache::buffer::{EntryBuf, SLOTS_MAX};
+use crate::cache::buffer::{EntryBuf, PADDING_MAX, SLOTS_MAX};
 use crate::cache::limits::MemoryLimits;
 use crate::cache::record::{Origin, SharedBlock};
 use crate::entry::EntryMeta;
@@ -99,7 +99,7 @@ pub(crate) enum BufKind {
     Memory(u8),
     /// Entries of a memory topic that were copied into a buffer of their exact size.
     /// They can have holes between them. Each run is then frozen apart, and this marks the last.
-    Condensed,
+    Condensed(Overhead),
 
     /// Entries of a durable topic, with the size class.
     TailCache(u8),
@@ -429,7 +429,7 @@ impl BufPool {
                 class
             }
             BufKind::TailCache(class) => class,
-            BufKind::Condensed | BufKind::Continued | BufKind::Reserved => {
+            BufKind::Condensed(_) | BufKind::Continued | BufKind::Reserved => {
                 self.recycled_backlog += charge(&buf, kind);
                 return Ok(());
             }
@@ -443,21 +443,41 @@ impl BufPool {
     }
 }
 
-/// What each entry of a condensed buffer is charged beside its payload.
-///
-/// It is less than the head of a record in a shared tail, so a condensed entry never counts for more than
-/// it did when it was accepted. The rest of its metadata is outside the limit, like its key.
-const ENTRY_CHARGE_BYTES: u64 = 32;
+/// What the entries of a condensed buffer are charged beside their payloads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Overhead {
+    /// Less than the head of a record in a shared tail, so a condensed entry never counts for more than it
+    /// did when it was accepted. The rest of its metadata is outside the limit, like its key.
+    #[default]
+    Nominal,
+    /// All the memory that they take if no two of them are adjacent.
+    Actual,
+}
 
-/// Returns what entries with `bytes` of payload count in the backlog once they are condensed.
+impl Overhead {
+    /// Returns the charge of a condensed buffer whose entries have `bytes` of payload.
+    pub(crate) fn charge(self, entries: u64, bytes: u64) -> u64 {
+        const NOMINAL_BYTES: u64 = 32;
+        /// The record of a run in its topic's list of buffers.
+        const RUN_BYTES: usize = 64;
+        const ACTUAL_BYTES: u64 = (size_of::<EntryMeta>() + PADDING_MAX + RUN_BYTES) as u64;
+        match self {
+            Overhead::Nominal => bytes + entries * NOMINAL_BYTES,
+            Overhead::Actual => bytes + entries * ACTUAL_BYTES + size_of::<EntryBuf>() as u64,
+        }
+    }
+}
+
+/// Returns what entries with `bytes` of payload count in the backlog once they are condensed with the
+/// [nominal](Overhead::Nominal) overhead.
 #[must_use]
 pub fn condensed_bytes(entries: u64, bytes: u64) -> u64 {
-    bytes + entries * ENTRY_CHARGE_BYTES
+    Overhead::Nominal.charge(entries, bytes)
 }
 
 #[inline(never)]
-pub(super) fn condensed_charge(buf: &EntryBuf) -> u64 {
-    condensed_bytes(buf.len().into(), buf.room_bytes() as u64)
+pub(super) fn condensed_charge(buf: &EntryBuf, overhead: Overhead) -> u64 {
+    overhead.charge(buf.len().into(), buf.room_bytes() as u64)
 }
 
 /// Returns the bytes accounted for a lent buffer.
@@ -465,7 +485,7 @@ fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
     match kind {
         BufKind::Memory(class) | BufKind::TailCache(class) => class_charge(class),
         BufKind::Shared(class) => shared_charge(class),
-        BufKind::Condensed => condensed_charge(buf),
+        BufKind::Condensed(overhead) => condensed_charge(buf, overhead),
         BufKind::Continued | BufKind::Reserved => 0,
         BufKind::Read => buf.capacity() as u64,
     }

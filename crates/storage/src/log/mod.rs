@@ -397,12 +397,12 @@ impl Log {
 
     /// Returns whether deliveries hold more than [`Options::lent_bytes_max`] of released buffers, or
     /// [memory is short](Log::is_short_for_deliveries) for them. Consumers with unread deliveries
-    /// should then get no more. Appends are not affected.
+    /// should then get no more, and copy what they may keep for long. Appends are not affected.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn exceeds_lent_limit(&self) -> bool {
-        self.topics.cache().pool().lent_bytes() > self.options.lent_bytes_max
-            || self.is_short_for_deliveries()
+        let cache = self.topics.cache();
+        cache.may_be_short_for_deliveries() && cache.exceeds_lent_limit()
     }
 
     /// Returns the current counters and gauges.

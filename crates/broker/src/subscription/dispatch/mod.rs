@@ -6,6 +6,7 @@
 
 pub(super) mod backpressure;
 pub(super) mod chunks;
+mod copies;
 pub(super) mod drained;
 pub(super) mod fetch;
 pub(super) mod key_shared;
@@ -367,10 +368,15 @@ impl Subscription {
         {
             return OfferOutcome::Throttled;
         }
-        if cx.log.is_short_for_deliveries()
-            && !self.memory.admit(&self.info.topic, ordinal, port, pass, cx)
-        {
-            return OfferOutcome::Pending;
+        if cx.log.exceeds_lent_limit() {
+            if !self.memory.admit(&self.info.topic, ordinal, port, pass, cx) {
+                return OfferOutcome::Pending;
+            }
+            copies::request_copies(
+                &cx.consumers[port],
+                self.members.kind(),
+                self.cursor.window(),
+            );
         }
         let mut wanted = (candidate.end - ordinal)
             .min(pass.entries_left)

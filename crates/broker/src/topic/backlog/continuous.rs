@@ -1,9 +1,8 @@
 //! Tells continuous compaction what the topic's other subscriptions and its retention still need.
 
-use std::ops::Range;
+use pelton_storage::{Durability, Log, Overhead};
 
-use pelton_storage::{AckedExtent, Condensation, Durability, Kept, Log};
-
+use super::sweep::{ROOM_BYTES_MIN, Sweep};
 use crate::api::{RequestError, Resource};
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -12,13 +11,6 @@ use crate::topic::Topic;
 
 /// The most steps that a subscribe or a seek takes in its own turn.
 const REFRESH_STEPS_MAX: usize = 8;
-
-/// One step examines buffers with this much work, counted in entries.
-const SWEEP_WORK_MAX: u64 = 8_192;
-const BUFFER_WORK: u64 = 16;
-
-/// With less room than this in the backlog, retention gives way to new entries.
-const ROOM_BYTES_MIN: u64 = 128 << 10;
 
 impl Topic {
     /// Returns the view if the shard keeps it up to date, and its log can still store that.
@@ -130,60 +122,23 @@ impl Topic {
         let (slot, now_ns) = (self.info.slot, cx.now.mono_ns);
         let (bytes, topic_end) = (cx.log.occupied_bytes(slot), cx.log.end(slot));
         let sweeps = subs[view].sweeps_mut();
-        let (gain_divisor, Some(mut next)) = (sweeps.gain_divisor(), sweeps.resume(bytes, now_ns))
+        let (gain_divisor, Some(next)) = (sweeps.gain_divisor(), sweeps.resume(bytes, now_ns))
         else {
             return;
         };
-        let (mut plan, mut work, mut is_held) = (Condensation::default(), 0, false);
-        let window = subs[view].cursor().window();
-        while work < SWEEP_WORK_MAX
-            && let runs = cx.log.runs_of_buffer(slot, next)
-            && let Some((first, last)) = runs.first().zip(runs.last())
-        {
-            // A lease at the end of a block still needs its link to the next.
-            let is_needed = last.end + u64::from(self.has_open_tail()) > end;
-            if is_needed || self.retains(&(first.start..last.end), subs, cx) {
-                is_held = last.end < topic_end;
-                break;
-            }
-            let kept = runs.iter().flat_map(|run| {
-                let unread = Some(run.start.max(window.end())..run.end).filter(|it| !it.is_empty());
-                window.runs(run.clone(), |_| true).chain(unread)
-            });
-            let kept = Kept {
-                runs: kept.collect(),
-                thinned: subs[view].thin_batches(first.start..last.end, &mut work, cx),
-            };
-            (cx.log).plan_condensing(slot, &runs, kept, gain_divisor, &mut plan);
-            work += BUFFER_WORK + runs.iter().map(|it| it.end - it.start).sum::<u64>();
-            next = last.end;
-        }
-        // This needs the sizes of the entries that are about to go.
-        subs[view].update_backlog_bytes(&cx.log);
-        self.skip_holes(plan.holes(), subs, cx);
-        for ordinal in plan.thinned() {
-            let kept = subs[view].cursor().partial(ordinal).cloned();
-            let kept = kept.expect("the view has a part of it");
-            for &id in &self.subs {
-                subs[id].before_thinning(ordinal, &kept, cx);
-            }
-        }
-        cx.log.condense(slot, &plan);
-        match subs[view].sweeps_mut() {
-            sweeps if work >= SWEEP_WORK_MAX => sweeps.pause_at(next),
-            sweeps => sweeps.finish(is_held, (cx.log.occupied_bytes(slot), topic_end), now_ns),
-        }
-    }
-
-    fn retains(&self, buffer: &Range<u64>, subs: &Subscriptions, cx: &Ctx) -> bool {
-        let (slot, log) = (self.info.slot, &cx.log);
-        let extent = || AckedExtent {
-            slot,
-            max_ms: (log.aging_since_ms(slot, buffer.end - 1, cx.now.wall_ms)).unwrap_or(0),
-            later_bytes: log.bytes_from(slot, buffer.end),
+        let sweep = Sweep {
+            keepers: &[view],
+            thinning: Some(view),
+            end,
+            honors_retention: true,
+            gain_divisor,
+            overhead: Overhead::Nominal,
         };
-        self.policy.retention.keeps()
-            && log.has_room_for(ROOM_BYTES_MIN)
-            && !self.releases(&extent(), subs, cx.now.wall_ms)
+        let step = sweep.step(self, next, subs, cx);
+        let (sweeps, size) = (subs[view].sweeps_mut(), cx.log.occupied_bytes(slot));
+        match step.next {
+            Some(next) => sweeps.pause_at(next),
+            None => sweeps.finish(step.is_held, (size, topic_end), now_ns),
+        }
     }
 }

@@ -8,3 +8,5 @@ mod packed;
 pub(super) mod quota;
 mod release;
 pub(super) mod retention;
+mod sweep;
+pub(super) mod sweeper;

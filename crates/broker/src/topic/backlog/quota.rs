@@ -109,6 +109,12 @@ impl Topic {
             (self.subs_in(subs).filter(|sub| sub.keeps_backlog())).map(Subscription::floor);
         let unacked = (floors.min()).map_or(0, |floor| cx.log.bytes_from(self.info.slot, floor));
         self.quota.bytes = self.quota.bytes.min(unacked);
+        // An entry that waits holds its floor back, so that bound grows although the later entries are
+        // acked. The tail would close each time that it reaches the limit.
+        if self.quota.bytes > limit / 2 && self.backlogs(subs, cx).any(|it| is_sparse(it, cx)) {
+            let sizes = self.backlogs(subs, cx).map(|it| bytes_at_most(it, cx));
+            self.quota.bytes = sizes.fold(0, u64::max);
+        }
         limit.saturating_sub(self.quota.bytes)
     }
 
@@ -315,6 +321,22 @@ impl Topic {
         if again {
             self.schedule_eviction(cx);
         }
+    }
+}
+
+/// Returns whether most entries after the floor are acked.
+fn is_sparse(sub: &Subscription, cx: &Ctx) -> bool {
+    let (cursor, end) = (sub.cursor(), cx.log.end(sub.info().topic.slot));
+    cursor.window().acked_entries() > cursor.backlog_entries(end, u64::MAX)
+}
+
+/// Returns an upper bound of a backlog's size. Keeping the exact size up to date slows acks down, so that is
+/// used only where it is much lower.
+fn bytes_at_most(sub: &Subscription, cx: &Ctx) -> u64 {
+    let slot = sub.info().topic.slot;
+    match is_sparse(sub, cx).then(|| sub.cursor().backlog_bytes(slot, &cx.log)) {
+        Some((exact, None)) => exact,
+        _ => cx.log.bytes_from(slot, sub.floor()),
     }
 }
 

@@ -19,6 +19,7 @@ use pelton_metrics::Warning;
 use pelton_storage::{BacklogLimit, Log, NewEntry};
 
 use self::lossy::LossyBacklog;
+use super::backlog::sweeper::is_lossless;
 use super::{Room, Topic, Topics};
 use crate::api::{Chunk, TopicId};
 use crate::context::Ctx;
@@ -111,6 +112,7 @@ impl Topics {
         }
         self.close_tails(subs, cx);
         self.reclaim_memory(subs, cx);
+        self.request_sweeps(id, subs, cx);
         let has_share = |topic: &Topic| topic.has_share(subs);
         (cx.scheduler.share_holders).retain(|&id| self.get(id).is_some_and(has_share));
         if cx.scheduler.share_holders.is_empty() {
@@ -175,11 +177,6 @@ impl Topics {
         }
         census
     }
-}
-
-/// A view that the server's jobs compact is lossless too: it frees nothing after its oldest entry.
-fn is_lossless(sub: &Subscription) -> bool {
-    sub.info().durable && !sub.is_lossy() && !sub.is_continuous()
 }
 
 impl Topic {

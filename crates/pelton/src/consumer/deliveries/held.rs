@@ -7,7 +7,7 @@ use super::acks::Acker;
 use super::converted::Converted;
 use super::entry::{Entry, Meta};
 use crate::Position;
-use crate::port::{DeliveryId, DeliveryOp, EntryBuf, Loan};
+use crate::port::{DeliveryId, DeliveryOp, EntryBuf, Lender, Loan};
 
 /// The part that a delivery and a message have in common. Dropping it settles nothing.
 ///
@@ -61,6 +61,15 @@ impl Held {
         let messages = self.batch_messages();
         Entry::new(self.body(), meta, messages, self.redeliveries, unacked)
             .after_missing(self.missed.into())
+    }
+
+    /// Replaces the block by a copy of the entry, so that the other entries' memory can be freed however long
+    /// the application keeps this one. `acker` must be the lender of the delivery.
+    #[cold]
+    pub(in crate::consumer) fn isolate(&mut self, acker: &Lender<Acker, EntryBuf>) {
+        if let Some(copy) = self.loan.item().and_then(|it| it.isolate(self.slot)) {
+            (self.loan, self.slot) = (acker.lend(Some(Arc::new(copy))), 0);
+        }
     }
 
     pub(in crate::consumer) fn id(&self) -> DeliveryId {

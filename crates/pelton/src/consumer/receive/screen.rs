@@ -1,8 +1,9 @@
 //! The slow path of a receive, which examines each prefetched entry before the application gets it.
 //!
 //! It skips the entries that the shard has taken back, dropped or cancelled since their dispatch. It also
-//! reports missed messages and starts ack timeouts. A receive comes here only while the attention flag
-//! of the consumer's notices is set, so none of this costs other consumers anything.
+//! reports missed messages, starts ack timeouts, and copies entries while memory is short. A receive comes
+//! here only while the attention flag of the consumer's notices is set, so none of this costs other
+//! consumers anything.
 
 use crate::Durability;
 use crate::consumer::{Consumer, Delivery, Next};
@@ -143,14 +144,15 @@ impl Consumer {
         // The shard sets the flag only once for a notice, but some take several receives to deal
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
-        // missed messages are yet to be reported, an exemption is being counted down, or a
-        // cancelled entry may be queued.
+        // missed messages are yet to be reported, an exemption is being counted down, entries are
+        // to be copied, or a cancelled entry may be queued.
         let (screen, notices) = (&mut self.screen, self.handle.notices());
         let is_needed = awaits_rewind
             || self.handle.granter().is_next_stale()
             || notices.awaits_demand()
             || screen.unreported > 0
             || screen.spared > 0
+            || notices.wants_copy(self.handle.granter().received_total())
             || (screen.removals()).has_cancelled_from(self.handle.granter().received_total());
         if is_needed {
             notices.raise_attention();
@@ -261,7 +263,11 @@ impl Consumer {
     /// Removes what [`Next::Screened`] or [`Next::Converted`] refers to.
     #[inline(never)]
     pub(super) fn take_screened(&mut self) -> Option<Delivery> {
+        let received = self.handle.granter().received_total();
         let (mut held, part) = self.take_queued()?.into_parts();
+        if self.handle.notices().wants_copy(received) {
+            held.isolate(&self.acker);
+        }
         if self.screen.busy_since_ns.is_none()
             && (self.screen.spared > 0 || self.handle.notices().awaits_demand())
         {

@@ -26,7 +26,8 @@ pub(super) struct Claimer {
     acker: Option<Lender<Acker, EntryBuf>>,
     /// A copy of the offer of the last claim. It belongs to the id of `acker`.
     offer: Option<Offered<Offer>>,
-    /// Whether all of its entries are single messages in the library's format that never expire.
+    /// Whether all of its entries are single messages in the library's format that never expire, and need no
+    /// copy.
     is_plain: bool,
     /// Takes the place of `offer` while the pool has a read lease.
     lease: Option<(Arc<LeasedPool>, PoolReader)>,
@@ -181,6 +182,11 @@ impl Claimer {
                 Some(OfferPart::Unacked(still)) => Some(AckSet::of(stored.meta.messages, still)),
                 _ => None,
             };
+            if is_copied(offer, held.acker()) {
+                held.isolate(self.acker.as_ref()?);
+                // The copy of the offer would keep the block for as long as the job runs.
+                self.leave();
+            }
             return Some(Ok(Delivery::new(held, part)));
         }
     }
@@ -226,6 +232,7 @@ impl Claimer {
                 self.is_plain = (offer.messages_each, offer.expires_ms, self.missed)
                     == (1, u64::MAX, 0)
                     && offer.part.is_none()
+                    && !is_copied(offer, acker)
                     && offer.block.count_native(slots) == offer.count;
                 self.offer = Some(offered);
                 return Some(());
@@ -260,6 +267,13 @@ impl Claimer {
         }
         is_drained
     }
+}
+
+/// Returns whether the shard is short of memory, and wants the entries of an offer copied out of their block.
+#[inline(always)]
+fn is_copied(offer: &Offer, acker: &Acker) -> bool {
+    let before = (offer.first_number).wrapping_sub(offer.messages_each.into());
+    acker.counter().notices().wants_copy(before)
 }
 
 /// Converts the entry of a Pulsar client, together with the earlier chunks of its message.

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use super::{Buffers, Frozen};
 use crate::cache::buffer::EntryBuf;
-use crate::cache::pool::condensed_bytes;
+use crate::cache::pool::Overhead;
 use crate::cache::{Cache, FrozenBuf};
 use crate::topic::index::Totals;
 
@@ -43,9 +43,19 @@ pub struct Condensation {
     spans: Vec<Range<u64>>,
     holes: Vec<Range<u64>>,
     thinned: BTreeMap<u64, Thinned>,
+    overhead: Overhead,
 }
 
 impl Condensation {
+    /// Returns an empty plan whose copies are charged this overhead.
+    #[must_use]
+    pub fn new(overhead: Overhead) -> Condensation {
+        Condensation {
+            overhead,
+            ..Condensation::default()
+        }
+    }
+
     /// Returns the entries that are left out, in ascending order.
     #[must_use]
     pub fn holes(&self) -> &[Range<u64>] {
@@ -82,8 +92,11 @@ impl<'a> Group<'a> {
         self.parts.push((buf, run));
     }
 
-    fn charge(&self) -> u64 {
-        condensed_bytes(self.entries, self.bytes)
+    fn charge(&self, plan: &Condensation) -> u64 {
+        match self.entries {
+            0 => 0,
+            entries => plan.overhead.charge(entries, self.bytes),
+        }
     }
 
     /// Copies the entries, adds their runs to `out`, and leaves the group empty.
@@ -110,7 +123,7 @@ impl<'a> Group<'a> {
                 _ => runs.push(run),
             }
         }
-        out.extend(cache.freeze_condensed(copy, &runs));
+        out.extend(cache.freeze_condensed(copy, &runs, plan.overhead));
     }
 }
 
@@ -159,15 +172,34 @@ impl Buffers {
             .for_each(|it| group.add(buf(it), it.clone(), &thinned));
         // A copy frees a block of the reserve for new entries, but it takes a part of the backlog.
         let charge = match buf(last).is_reserved() {
-            true if group.entries > 0 && !cache.backlog_has_room(group.charge()) => return,
+            true if group.entries > 0 && !cache.backlog_has_room(group.charge(plan)) => return,
             true => buf(last).entries().capacity() as u64,
             false => buf(last).backlog_charge(),
         };
-        if group.charge() + charge.div_ceil(gain_divisor) <= charge {
+        if group.charge(plan) + charge.div_ceil(gain_divisor) <= charge {
             plan.thinned.extend(thinned);
+            if plan.overhead == Overhead::Actual && group.entries > 0 {
+                let small = self.small_copy_before(first.start);
+                let planned_end = plan.spans.last().map_or(0, |it| it.end);
+                plan.spans
+                    .extend(small.filter(|it| it.start >= planned_end));
+            }
             plan.spans.push(first.start..last.end);
             (plan.holes).extend(runs.iter().flat_map(|it| without(it.clone(), &kept)));
         }
+    }
+
+    /// Returns the span of the buffer before the entry `ordinal`, if it is condensed and could take more.
+    ///
+    /// Each of many sweeps may leave only one entry. Without joining those, the heap would be strewn with
+    /// small allocations that last, between which no buffer fits.
+    fn small_copy_before(&self, ordinal: u64) -> Option<Range<u64>> {
+        let index = self.frozen.partition_point(|it| it.buf.end() <= ordinal);
+        let mut earlier = self.frozen.range(..index).rev().map(|it| &it.buf);
+        let is_small = |it: &&FrozenBuf| it.backlog_charge() < CONDENSED_BYTES_FULL;
+        let last = (earlier.next()).filter(|it| it.is_condensed() && is_small(it))?;
+        let first = earlier.take_while(|it| it.is_continued()).last();
+        Some(first.unwrap_or(last).first()..last.end())
     }
 
     /// Replaces buffers, in a topic whose live entries start at `first`.
@@ -228,7 +260,7 @@ fn copy_kept(old: &[Frozen], plan: &Condensation, first: u64, cache: &mut Cache)
     for Frozen { buf, .. } in old {
         let is_replaced = plan.replaces(buf);
         // The runs of a buffer follow each other, so a buffer that stays ends the group.
-        if !is_replaced || group.charge() >= CONDENSED_BYTES_FULL {
+        if !is_replaced || group.charge(plan) >= CONDENSED_BYTES_FULL {
             group.flush(plan, &mut copies, cache);
         }
         if is_replaced {

@@ -7,6 +7,7 @@ pub(crate) mod attempts;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
 mod failover;
+pub(crate) mod holes;
 pub(crate) mod key_shared;
 pub(crate) mod non_persistent;
 pub(crate) mod non_persistent_state;
@@ -18,7 +19,7 @@ mod retention;
 mod stats;
 pub(crate) mod subscription;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{
@@ -80,9 +81,11 @@ pub(crate) struct Incarnation {
     pub(crate) ended: bool,
     /// First entry appended since the engine was opened.
     pub(crate) opened_at: usize,
-    /// Number of retained entries in the last statistics.
+    /// Number of retained entries in the last statistics, and of the holes between them.
     pub(crate) stored: usize,
     pub(crate) known: usize,
+    /// The entries that were freed from the middle of a memory topic.
+    pub(crate) holes: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -227,7 +230,11 @@ impl Incarnation {
     pub(crate) fn start_of(&self, durability: Durability, to: &SeekTo) -> Start {
         let (len, ready) = (self.entries.len(), self.ready(durability));
         let earliest = len - self.stored;
-        let whole = |may| Start { may, part: None };
+        let whole = |may| Start {
+            may,
+            part: None,
+            holes: self.holes.clone(),
+        };
         // A missing entry resolves to its successor.
         let at = |position: Position| {
             let mut of_ledger = self.ledgers.iter().rev();
@@ -240,7 +247,7 @@ impl Incarnation {
             SeekTo::Start(InitialPosition::Earliest) => return exactly(earliest),
             SeekTo::Start(InitialPosition::At(position)) => return exactly(at(position)),
             SeekTo::Start(InitialPosition::Since(ms)) => {
-                let mut there = earliest..len;
+                let mut there = (earliest..len).filter(|at| !self.holes.contains(at));
                 let first = there.find(|&at| self.entries[at].publish_ms >= ms);
                 return exactly(first.unwrap_or(len));
             }
@@ -274,8 +281,8 @@ impl Incarnation {
         match count(&left) {
             0 => exactly(there + 1),
             _ => Start {
-                may: there..=there,
-                part: Some(left).filter(|left| *left != all),
+                part: Some(left).filter(|left| *left != all && !self.holes.contains(&there)),
+                ..exactly(there)
             },
         }
     }

@@ -37,8 +37,9 @@ impl Incarnation {
         let age_max_ms = limit(retention.retention_time_in_minutes, 60_000);
         let is_young =
             now_ms.saturating_sub(aging_since_ms(&self.entries, at, now_ms)) <= age_max_ms;
-        let is_small =
-            bytes_of(&self.entries[at..]) <= limit(retention.retention_size_in_mb, 1 << 20);
+        let freed = (self.holes.range(at..)).map(|&hole| self.entries[hole].body.len() as u64);
+        let bytes = bytes_of(&self.entries[at..]) - freed.sum::<u64>();
+        let is_small = bytes <= limit(retention.retention_size_in_mb, 1 << 20);
         age_max_ms > 0 && is_young && is_small
     }
 

@@ -222,7 +222,7 @@ fn check_kept(
     now_ms: u64,
 ) -> Check {
     let len = life.entries.len();
-    let stored = usize::try_from(reported.entries).unwrap_or(usize::MAX);
+    let stored = life.with_holes(usize::try_from(reported.entries).unwrap_or(usize::MAX));
     let needs = life.subs.iter().map(|sub| sub.needs(len)).min();
     let needed = len - needs.unwrap_or(len);
     ensure("trimmed", (needed..=len).contains(&stored), || {
@@ -243,7 +243,7 @@ fn check_kept(
     })?;
     (life.stored, life.known) = (stored, len);
     for sub in &mut life.subs {
-        sub.jump(len - stored, &life.entries);
+        sub.jump(0..len - stored, &life.entries);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Model of a subscription: the state of each entry and the consumers eligible to receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use pelton_broker::storage::Attempts;
 use pelton_broker::{Now, Policy, SubscriptionKind, SubscriptionStats};
@@ -84,6 +84,8 @@ pub(crate) struct Seek {
 pub(crate) struct Start {
     pub(crate) may: RangeInclusive<usize>,
     pub(crate) part: Option<AckSet>,
+    /// The topic's holes, which count as acked.
+    pub(crate) holes: BTreeSet<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,7 +140,10 @@ impl Subscription {
         if let Some(part) = start.part {
             self.cursor.set_part(first, ack, part);
         }
-        self.may_start = Some((start.may, ack));
+        let holes = start.holes.range(first..);
+        (holes.clone()).for_each(|&at| self.cursor.set_acked(at, ack));
+        // Only memory topics have holes, and their start is certain. The backlog would not tell it.
+        self.may_start = (holes.count() == 0).then_some((start.may, ack));
     }
 
     pub(crate) fn is_seeking(&self) -> bool {
@@ -177,9 +182,9 @@ impl Subscription {
         if self.durable { needs } else { entries }
     }
 
-    /// Advances a non-durable subscription past the entries trimmed before `first`.
-    pub(crate) fn jump(&mut self, first: usize, entries: &[Entry]) {
-        for at in (0..first).filter(|_| !self.durable) {
+    /// Advances a non-durable subscription past entries that are `gone`.
+    pub(crate) fn jump(&mut self, gone: Range<usize>, entries: &[Entry]) {
+        for at in gone.filter(|_| !self.durable) {
             if self.cursor.is_acked(at) {
                 continue;
             }

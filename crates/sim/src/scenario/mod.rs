@@ -69,6 +69,8 @@ pub struct Totals {
     pub duplicates: u64,
     /// Expired entries that had to be removed from a subscription.
     pub expired: u64,
+    /// Acked entries that were freed from the middle of a topic with a shared tail.
+    pub freed: u64,
     /// Requests for a rewind or a redelivery, as the library sends them.
     pub rewinds: u64,
     /// Nacks of a stale delivery whose entry the consumer held again.
@@ -98,6 +100,7 @@ impl std::ops::AddAssign for Totals {
         self.under_quota += other.under_quota;
         self.duplicates += other.duplicates;
         self.expired += other.expired;
+        self.freed += other.freed;
         self.rewinds += other.rewinds;
         self.stale_nacks += other.stale_nacks;
     }

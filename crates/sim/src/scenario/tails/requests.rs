@@ -221,7 +221,7 @@ impl World {
                 name,
                 SubscriptionOp::Seek(self.start(to).into()),
             ))?;
-            self.model.sub(sub).start_at(to, self.now);
+            self.model.seek(sub, to);
             (0..self.consumers.len()).for_each(|at| self.grant(at, pick as u32 % 50));
         } else if let Some(last) = self.model.position(to).filter(|_| to < end) {
             self.ask(Request::Subscription(

@@ -1,10 +1,12 @@
 //! Runs the core as a shard would.
 
+use pelton_broker::storage::TopicSlot;
 use pelton_broker::{Event, Reply, Request};
 
 use super::clients::Arrival;
 use crate::check::{Check, Violation, violation};
 use crate::driver::Output;
+use crate::model::holes::holes_of;
 use crate::scenario::{ROUNDS_MAX, advance};
 
 use super::World;
@@ -26,6 +28,7 @@ impl World {
                 return Ok(reply);
             }
             self.core.tick(self.now);
+            self.note_holes()?;
         }
         Err(violation("missing reply", what))
     }
@@ -65,6 +68,7 @@ impl World {
         self.notify_of_consumers()?;
         (self.model.subs.iter_mut().flatten()).for_each(|it| it.end_delays(self.now));
         self.core.broker().dispatch(self.now);
+        self.note_holes()?;
         self.pump()?;
         if races & 3 == 3 {
             let draft = self.draft(1, 0, races);
@@ -81,6 +85,17 @@ impl World {
         }
         self.core.commit();
         self.pump()
+    }
+
+    /// Must follow each dispatch, which may have swept the topic.
+    fn note_holes(&mut self) -> Check {
+        // The only topic has the log's first slot, also after a move.
+        if !self.model.entries.is_empty() {
+            for ordinal in holes_of(self.core.broker().log(), TopicSlot(0)) {
+                self.totals.freed += u64::from(self.model.note_hole(ordinal)?);
+            }
+        }
+        Ok(())
     }
 
     /// Runs until the shard would sleep, and checks that nobody who sleeps has anything to do.

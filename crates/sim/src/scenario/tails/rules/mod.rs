@@ -3,7 +3,7 @@
 pub(super) mod admission;
 pub(super) mod order;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use pelton_broker::storage::Position;
 use pelton_broker::{Now, Policy, SubscriptionKind};
@@ -13,7 +13,7 @@ use self::order::Member;
 use super::CONSUMERS;
 use super::entry::Entry;
 use super::pace::Pace;
-use crate::check::{Check, ensure};
+use crate::check::{Check, Violation, ensure};
 use crate::driver::Delivery;
 use crate::model::key_shared::Keys;
 
@@ -96,9 +96,10 @@ impl Sub {
         self.keys.as_ref()?.owner(hash)
     }
 
-    pub(super) fn start_at(&mut self, first: usize, now: Now) {
+    fn start_at(&mut self, first: usize, holes: &BTreeSet<usize>, now: Now) {
         self.states[..first].fill(State::Acked);
         self.states[first..].fill(State::Unread);
+        (holes.iter()).for_each(|&at| self.states[at] = State::Acked);
         self.delays.clear();
         (self.acked_end, self.fronts) = (first, [0; _]);
         (self.reassigned_end, self.permitted_end) = (0, 0);
@@ -137,6 +138,8 @@ pub(super) struct Model {
     pub(super) entries: Vec<Entry>,
     /// The ordinal and the position of the first entry of each ledger.
     ledgers: BTreeMap<usize, Option<Position>>,
+    /// The entries that were freed from the middle of the topic.
+    holes: BTreeSet<usize>,
     pub(super) subs: [Option<Sub>; SUBS],
     pub(super) policy: Policy,
     pub(super) pace: Pace,
@@ -155,9 +158,27 @@ impl Model {
     pub(super) fn subscribe(&mut self, sub: usize, kind: SubscriptionKind, first: usize) {
         if self.subs[sub].is_none() {
             let new = self.subs[sub].insert(Sub::new(kind, self.entries.len()));
-            new.start_at(first, self.now);
+            new.start_at(first, &self.holes, self.now);
             self.set_time(self.now);
         }
+    }
+
+    pub(super) fn seek(&mut self, sub: usize, first: usize) {
+        let sub = self.subs[sub].as_mut().expect("it exists");
+        sub.start_at(first, &self.holes, self.now);
+    }
+
+    /// Checks that no subscription needs an entry that the broker has freed. Returns whether that is news.
+    pub(super) fn note_hole(&mut self, ordinal: usize) -> Result<bool, Violation> {
+        if !self.holes.insert(ordinal) {
+            return Ok(false);
+        }
+        let mut states = self.subs.iter().flatten().map(|it| it.states[ordinal]);
+        let needed = states.find(|&it| it != State::Acked && self.is_live(it, ordinal));
+        ensure("freed", needed.is_none(), || {
+            format!("entry {ordinal} is {needed:?}")
+        })?;
+        Ok(true)
     }
 
     /// Moves the clock, and refills the token buckets.

@@ -19,6 +19,8 @@ mod collecting;
 mod faults;
 #[cfg(test)]
 mod full;
+#[cfg(test)]
+mod full_tail;
 mod lives;
 #[path = "../mappable.rs"]
 mod mappable;

@@ -20,6 +20,7 @@ use crate::segment::table::Segments;
 use crate::stats::LogStats;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
+use crate::topic::missing::MissingEntries;
 use crate::topic::table::{TopicRef, Topics};
 use crate::write::Writer;
 
@@ -102,6 +103,7 @@ pub(crate) struct Store {
     collector: Collector,
     evictor: Evictor,
     links: Links,
+    missing: MissingEntries,
     /// The segments sealed, and whether the disk was full, when the collector was last told.
     observed: (u64, bool),
 }
@@ -123,6 +125,7 @@ impl Store {
             collector: Collector::new(options, &segments),
             evictor: Evictor::new(options.index_bytes),
             links: Links::default(),
+            missing: MissingEntries::default(),
             observed: (0, false),
             io: Io {
                 segments,
@@ -178,6 +181,11 @@ impl Store {
 
     pub(crate) fn writer_mut(&mut self) -> &mut Writer {
         &mut self.writer
+    }
+
+    /// Returns the entries of a tail file that have yet to be appended.
+    pub(crate) fn missing_mut(&mut self) -> &mut MissingEntries {
+        &mut self.missing
     }
 
     pub(crate) fn fetcher(&self) -> &Fetcher {

@@ -111,6 +111,7 @@ impl Broker {
                     let topic = self
                         .topics
                         .create(&record.name, key, durability, &mut cx.log);
+                    cx.log.append_missing(topic.info().slot);
                     topic.restore(&record, &by_key, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                     let slot = topic.info().slot;

@@ -47,6 +47,16 @@ pub(crate) fn awaits_erasure(log: &Log) -> bool {
     log.last_erasure() > log.done_through(Durability::Synced)
 }
 
+/// Like [`store`], for a mark above the stored one. That one stays true, so a full disk is no error: the
+/// engine has to open, so that consumers can free space.
+pub(crate) fn raise(kv: &Kv, shard: u32, sequence: u64) -> std::io::Result<()> {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    match store(kv, shard, sequence) {
+        Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => Ok(()),
+        stored => stored,
+    }
+}
+
 /// Stores a shard's mark durably.
 pub(crate) fn store(kv: &Kv, shard: u32, sequence: u64) -> std::io::Result<()> {
     kv.apply(&[KvWrite {

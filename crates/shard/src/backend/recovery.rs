@@ -6,8 +6,7 @@ use std::io;
 use std::path::Path;
 
 use pelton_broker::storage::{
-    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, Replayed, SegmentId,
-    SegmentInfo,
+    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
 use pelton_sys::{Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, zero_range};
 
@@ -137,7 +136,7 @@ pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverRep
 }
 
 /// Counts and logs the entries of a tail file that could not be replayed.
-pub(crate) fn report_replay(monitor: &Monitor, dir: &Path, Replayed { discarded, .. }: Replayed) {
+pub(crate) fn report_replay(monitor: &Monitor, dir: &Path, discarded: u64) {
     if discarded > 0 {
         monitor.report(
             FailureKind::TailCut,

@@ -1,14 +1,16 @@
 //! A shard's tail file: the mapped memory of the shared tails of its `Written` topics.
 //!
 //! Each open creates a new file, because handles of an earlier engine may still map the old one. A clean
-//! shutdown removes it. After a crash, the next open replays its entries and then removes it.
+//! shutdown removes it. After a crash, the next open replays its entries and then removes it. If
+//! the disk has no room for them, the file stays until that engine shuts down cleanly.
 
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use pelton_broker::storage::{DiskDone, DiskOp, Log, Replayed, TailFile};
+use pelton_broker::storage::{DiskDone, DiskOp, Log, TailFile};
 use pelton_metrics::ShardMetrics;
-use pelton_sys::{AnchoredPath, MappedWords, log};
+use pelton_sys::{Access, AnchoredPath, MappedWords, log};
 
 use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::TAIL_FILE;
@@ -30,16 +32,38 @@ pub(crate) fn read(folder: &AnchoredPath) -> Result<Option<TailFile>, OpenError>
     }
 }
 
-/// Stores the entries of `file` that the newly recovered `log` lacks. See [`Log::replay_tail`].
+/// Stores the entries that `log` has loaded from the file, and returns whether the disk had room for
+/// all of them. See [`Log::replay_tail`].
 pub(crate) fn replay(
-    file: &TailFile,
     log: &mut Log,
     mut backend: Backend,
     folder: &AnchoredPath,
-) -> Result<Replayed, OpenError> {
+) -> Result<bool, OpenError> {
     let mut metrics = Box::new(ShardMetrics::new());
-    let replayed = log.replay_tail(file, &mut |op| execute(op, &mut backend, &mut metrics));
+    let replayed = log.replay_tail(&mut |op| execute(op, &mut backend, &mut metrics));
     replayed.map_err(|error| replay_error(folder, io::Error::other(error.to_string())))
+}
+
+/// Lets the newly recovered `log` start with the entries of `file` in memory, because the disk has no room
+/// for them. The file remains their only stored copy, so the shard cannot map a new one.
+pub(crate) fn keep(file: &TailFile, log: &mut Log, folder: &AnchoredPath) -> Result<(), OpenError> {
+    let (loaded, path) = (log.load_tail(file), folder.join(TAIL_FILE));
+    // The file has all its blocks, so this takes no space.
+    let update = || {
+        let file = path.open_file(Access::ReadWrite)?;
+        (loaded.updates.iter()).try_for_each(|(at, word)| file.write_all_at(word, *at))?;
+        file.sync_data()
+    };
+    update().map_err(|error| replay_error(folder, error))?;
+    log!(
+        WARN,
+        "tail_not_mapped",
+        "the disk has no room for {} entries of {}: they are delivered, and stored once there is \
+         space; keep the file; Written topics have no fast path until the engine is opened again",
+        loaded.entries,
+        path.display()
+    );
+    Ok(())
 }
 
 /// Executes an operation and waits for it.

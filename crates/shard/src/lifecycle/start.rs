@@ -19,8 +19,8 @@ use pelton_sys::{
 };
 
 use crate::backend::layout::{
-    META_FILE, Records, count_shards, create_shard_dirs, failed, lacks_metadata, lock_dir,
-    note_unclaimed, shard_dir,
+    META_FILE, Records, TAIL_FILE, count_shards, create_shard_dirs, failed, lacks_metadata,
+    lock_dir, note_unclaimed, shard_dir,
 };
 use crate::backend::local::LocalDisk;
 use crate::backend::prepare::prepare_files;
@@ -245,7 +245,7 @@ impl ShardConfig {
         if self.options.mapped_tail {
             tail_file::check_folder(dir)?;
         }
-        let mut recovered = self.recover_with_tail(data, &poller, log_options)?;
+        let (mut recovered, keeps_tail) = self.recover_with_tail(data, &poller, log_options)?;
         let (end, mark) = (recovered.report.end, self.options.log.reached);
         if self.options.log.prepare {
             let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, &poller)?)));
@@ -253,7 +253,9 @@ impl ShardConfig {
         }
         let mut disk = self.open_disk(data, &poller)?;
         (self.notes).push(format!("shard {shard}: {}", disk.driver().report()));
-        if self.options.mapped_tail {
+        if keeps_tail {
+            disk.files().add_tail(dir.join(TAIL_FILE));
+        } else if self.options.mapped_tail {
             tail_file::map(
                 dir,
                 &mut recovered.log,
@@ -263,41 +265,51 @@ impl ShardConfig {
         }
         let broker = self.restore_broker(recovered)?;
         let keeps_mark = end < mark && high_water::awaits_erasure(broker.log());
-        if end != mark && !keeps_mark {
+        if end > mark {
+            high_water::raise(&data.kv, shard, end).map_err(OpenError::Metadata)?;
+        } else if end < mark && !keeps_mark {
             high_water::store(&data.kv, shard, end).map_err(OpenError::Metadata)?;
         }
         let shard = self.assemble(poller, broker, Device::Local(Box::new(disk)));
         Ok(shard.with_stale_mark(keeps_mark))
     }
 
-    /// Recovers the shard's log, with the entries that a crash has left in its tail file.
+    /// Recovers the shard's log, with the entries that a crash has left in its tail file. Also returns
+    /// whether that file is still needed.
     fn recover_with_tail(
         &mut self,
         data: &DataDir,
         poller: &Poller,
         options: LogOptions,
-    ) -> Result<Recovered, OpenError> {
+    ) -> Result<(Recovered, bool), OpenError> {
         let dir = &data.folders[self.links.shared.index as usize];
         let mut recovered = recover(dir, options.clone())?;
         self.report(&dir.shown(), &recovered.report);
         let Some(file) = tail_file::read(dir)? else {
-            return Ok(recovered);
+            return Ok((recovered, false));
         };
         // The file continues the end of the log. If the loss of that is accepted, so is the file's.
         if recovered.report.reached.is_none() {
-            let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, poller)?)));
-            let replayed = tail_file::replay(&file, &mut recovered.log, backend, dir)?;
+            let loaded = recovered.log.load_tail(&file);
             let Shared { index, monitor, .. } = &*self.links.shared;
-            let note = format!("shard {index} replayed {} mapped entries", replayed.entries);
-            self.notes.push(note);
-            report_replay(monitor, &dir.shown(), replayed);
-            if replayed.entries > 0 {
+            report_replay(monitor, &dir.shown(), loaded.discarded);
+            if loaded.entries > 0 {
+                let disk = Device::Local(Box::new(self.open_disk(data, poller)?));
+                let is_stored = tail_file::replay(&mut recovered.log, Backend::new(disk), dir)?;
                 drop(recovered);
                 recovered = recover(dir, options)?;
+                if !is_stored {
+                    tail_file::keep(&file, &mut recovered.log, dir)?;
+                    let note = format!("the tail file of shard {index} waits for disk space");
+                    self.notes.push(note);
+                    return Ok((recovered, true));
+                }
             }
+            let note = format!("shard {index} replayed {} mapped entries", loaded.entries);
+            self.notes.push(note);
         }
         tail_file::remove(dir)?;
-        Ok(recovered)
+        Ok((recovered, false))
     }
 
     /// Opens the files of the shard's recovered log.

@@ -87,12 +87,12 @@ impl TailFile {
     pub(crate) fn runs(&self) -> impl Iterator<Item = StoredRun<'_>> {
         let mut offset = HEADER_WORDS * 8;
         let blocks = block_capacities().map_while(move |bytes| {
-            let memory = &self.0[offset..];
+            let start = offset;
             offset += lent_words(bytes) * 8;
-            StoredBlock::new(memory, bytes)
+            Some((start, StoredBlock::new(&self.0[start..], bytes)?))
         });
-        (blocks.filter(|block| block.label[SERIAL] != 0))
-            .map(StoredRun::of)
+        (blocks.filter(|(_, block)| block.label[SERIAL] != 0))
+            .map(|(offset, block)| StoredRun::of(offset, block))
             .filter(|run| !run.records.is_empty())
     }
 }
@@ -102,9 +102,15 @@ pub(crate) fn block_capacities() -> impl Iterator<Item = usize> {
     (BLOCKS.into_iter()).flat_map(|(bytes, count)| std::iter::repeat_n(bytes, count))
 }
 
+/// The offset of a word in a tail file, and its new value. No stamp covers it, so the file is valid with
+/// either value.
+pub(crate) type LabelUpdate = (u64, [u8; 8]);
+
 /// The intact records of a block of a [`TailFile`].
 #[derive(Debug)]
 pub(crate) struct StoredRun<'a> {
+    /// The offset of the block in the file.
+    offset: usize,
     pub(crate) topic: TopicKey,
     pub(crate) ledger: u64,
     /// The entry number of the record in the first cell.
@@ -115,8 +121,14 @@ pub(crate) struct StoredRun<'a> {
 }
 
 impl StoredRun<'_> {
-    fn of(block: StoredBlock<'_>) -> StoredRun<'_> {
+    /// Returns the update by which the block says that the entries before the number `entry` are synced.
+    pub(crate) fn with_synced_end(&self, entry: u64) -> LabelUpdate {
+        ((self.offset + SYNCED_END * 8) as u64, entry.to_le_bytes())
+    }
+
+    fn of(offset: usize, block: StoredBlock<'_>) -> StoredRun<'_> {
         StoredRun {
+            offset,
             topic: TopicKey(block.label[TOPIC]),
             ledger: block.label[LEDGER],
             first: block.label[FIRST],

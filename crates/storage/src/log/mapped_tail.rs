@@ -3,7 +3,7 @@
 use pelton_rings::LentMemory;
 
 use crate::cache::mapped::MappedBlocks;
-use crate::entry::{Durability, TopicSlot};
+use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::page::PAGE_BYTES;
 use crate::topic::Reconciled;
@@ -29,7 +29,7 @@ fn touch(words: &mut [u64]) {
 
 impl Log {
     /// Gives `Written` topics a shared tail. `take_words` returns the next words of a mapping of
-    /// [`TailFile::empty`](crate::TailFile::empty), which [`Log::replay_tail`] needs after a crash.
+    /// [`TailFile::empty`](crate::TailFile::empty), which [`Log::load_tail`] needs after a crash.
     pub fn map_tails(&mut self, mut take_words: impl FnMut(usize) -> LentMemory) {
         let is_prepared = self.options.prepare;
         let take_words = |count| {
@@ -68,7 +68,7 @@ impl Log {
     /// Returns whether reconciled entries are in the tail file only.
     #[must_use]
     pub fn has_unwritten_appends(&self) -> bool {
-        self.last_mapped > self.done_through(Durability::Written)
+        (self.store.as_ref()).is_some_and(|it| self.last_mapped > it.writer().entries_written())
     }
 
     /// Releases the mapped blocks that are written, except for those from the ordinal `needed_from` on.

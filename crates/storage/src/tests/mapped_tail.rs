@@ -170,8 +170,37 @@ fn run(seed: u64, steps: u64) -> (Disk, Vec<u8>, Promised) {
     (run.world.disk, file, run.promised)
 }
 
+/// Starts a log without a replay, as on a full disk, and crashes it again. Returns the number of entries
+/// that it had from `file`.
+fn run_without_replay(disk: &mut Disk, file: &mut [u8], rng: &mut Rng) -> u64 {
+    let parse = |file: &[u8]| TailFile::parse(file.to_vec()).unwrap();
+    let (mut world, _) = World::open(std::mem::take(disk), options()).unwrap();
+    let loaded = world.log.load_tail(&parse(file));
+    for (offset, word) in &loaded.updates {
+        file[*offset as usize..][..8].copy_from_slice(word);
+    }
+    let slot = world.log.open_topic(TopicKey(1), Durability::Written);
+    world.log.append_missing(slot);
+    let log = &world.log;
+    assert_eq!(log.ready_end(slot), log.written_end(slot) + loaded.entries);
+    assert_eq!(log.has_unwritten_appends(), loaded.entries > 0);
+    (0..rng.below(3)).for_each(|_| world.turn());
+    *disk = world.disk;
+    disk.crash(true, rng);
+
+    // Consumers could have freed all earlier entries, which leaves only the topic's description.
+    let mut freed = World::new(options());
+    let slot = freed.topic(1);
+    freed.log.describe(slot, b"t");
+    freed.log.commit_soon();
+    freed.run_until_idle();
+    let (mut freed, _) = World::open(freed.disk, options()).unwrap();
+    assert!(loaded.updates.is_empty() || freed.log.load_tail(&parse(file)) == loaded);
+    loaded.entries
+}
+
 /// Crashes a run, recovers and checks it. Returns the number of entries that were replayed.
-fn check(seed: u64, is_power_cut: bool) -> u64 {
+fn check(seed: u64, is_power_cut: bool, is_deferred: bool) -> u64 {
     let mut rng = Rng(!seed);
     let steps = 20 + rng.below(200);
     let (mut disk, mut file, promised) = run(seed, steps);
@@ -184,12 +213,15 @@ fn check(seed: u64, is_power_cut: bool) -> u64 {
             }
         }
     }
+    let deferred = is_deferred.then(|| run_without_replay(&mut disk, &mut file, &mut rng));
     let (file, mut replayed) = (TailFile::parse(file).unwrap(), [0; 2]);
     // The power fails again before the file is removed.
     for entries in &mut replayed {
         let (mut world, _) = World::open(disk, options()).unwrap();
-        let replay = (world.log).replay_tail(&file, &mut |op| world.disk.execute(op));
-        (*entries, disk) = (replay.unwrap().entries, world.disk);
+        *entries = world.log.load_tail(&file).entries;
+        let replay = (world.log).replay_tail(&mut |op| world.disk.execute(op));
+        assert_eq!(replay, Ok(true));
+        disk = world.disk;
         disk.crash(true, &mut rng);
     }
     assert!(replayed[1] == 0, "seed {seed}: a replay was repeated");
@@ -219,13 +251,15 @@ fn check(seed: u64, is_power_cut: bool) -> u64 {
         &promised.positions[..promised.receipted],
     );
     assert!(Some(&new) > given.last(), "seed {seed}: {new:?} is reused");
-    replayed[0]
+    deferred.unwrap_or(replayed[0])
 }
 
-fn check_seeds(is_power_cut: bool) {
+fn check_seeds(is_power_cut: bool, is_deferred: bool) {
     // Each seed sets up a whole tail file, so it takes longer than one of the broker's simulator.
     let seeds = std::env::var("PELTON_SIM_SEEDS").map_or(200, |it| it.parse().unwrap()) / 4;
-    let replayed: u64 = (0..seeds).map(|seed| check(seed, is_power_cut)).sum();
+    let replayed: u64 = (0..seeds)
+        .map(|seed| check(seed, is_power_cut, is_deferred))
+        .sum();
     assert!(
         replayed >= seeds / 4,
         "only {replayed} entries were replayed"
@@ -234,10 +268,15 @@ fn check_seeds(is_power_cut: bool) {
 
 #[test]
 fn a_kill_keeps_every_receipted_entry_at_its_position() {
-    check_seeds(false);
+    check_seeds(false, false);
 }
 
 #[test]
 fn a_power_cut_leaves_a_prefix_with_every_synced_entry() {
-    check_seeds(true);
+    check_seeds(true, false);
+}
+
+#[test]
+fn entries_that_wait_for_space_survive_another_crash() {
+    check_seeds(false, true);
 }

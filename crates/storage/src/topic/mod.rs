@@ -8,6 +8,7 @@ pub(crate) mod ids;
 pub(crate) mod index;
 pub(crate) mod ledgers;
 mod mapped;
+pub(crate) mod missing;
 pub(crate) mod positions;
 pub(crate) mod reads;
 pub(crate) mod recovered;

@@ -133,24 +133,38 @@ impl RecoveredTopic {
         if !self.has_state() {
             return None;
         }
-        let mut cursors = Cursors::default();
-        for (&key, recovered) in &self.cursors {
-            cursors.insert(self.open_cursor(key, recovered));
-        }
         let ids = self.latest_ids();
         let mut state = TopicState {
             sequences: self.sequences,
-            cursors,
             ..TopicState::stored(self.first, self.ledgers, self.index)
         };
+        state.restore_cursors(&self.cursors);
         for sent in ids {
             state.ids_mut(seed).restore(sent);
         }
         Some(state)
     }
+}
+
+impl TopicState {
+    /// Completes a newly opened topic to which the entries of a tail file have been appended. `cursors`
+    /// are those that it was opened with.
+    pub(crate) fn finish_replay(&mut self, cursors: &BTreeMap<SubKey, RecoveredCursor>) {
+        // The positions that follow may have been given to entries that a power cut has lost.
+        self.close_ledger();
+        self.set_all_ready();
+        self.restore_cursors(cursors);
+    }
+
+    fn restore_cursors(&mut self, recovered: &BTreeMap<SubKey, RecoveredCursor>) {
+        self.cursors = Cursors::default();
+        for (&key, recovered) in recovered {
+            self.cursors.insert(self.convert_cursor(key, recovered));
+        }
+    }
 
     /// Converts a cursor from positions to ordinals.
-    fn open_cursor(&self, key: SubKey, recovered: &RecoveredCursor) -> Cursor {
+    fn convert_cursor(&self, key: SubKey, recovered: &RecoveredCursor) -> Cursor {
         let (first, end, ledgers) = (self.first, self.index.end(), &self.ledgers);
         let mark = recovered
             .mark_position()
@@ -166,7 +180,7 @@ impl RecoveredTopic {
                 cursor.set_attempts(ordinal, attempts);
             }
         }
-        let messages = |at| self.messages(at);
+        let messages = |at| Some(self.index.get(ledgers.ordinal(at, end)?)?.messages);
         for (at, words) in recovered.partial_from((0, 0), messages) {
             if let Some(ordinal) = ledgers.ordinal(at, end)
                 && let Some(location) = self.index.get(ordinal)

@@ -65,6 +65,8 @@ pub(super) struct Batch {
     /// Its block is synced at once. That is so for everything but the entries and acks of `Written`
     /// topics.
     needs_sync: bool,
+    /// Its entries come from a tail file, so no receipt waits for its ticket.
+    is_replayed: bool,
 }
 
 /// The records that must be in the same block as the entries, and so are never hoisted.
@@ -138,6 +140,14 @@ impl Batch {
         self.needs_sync = true;
     }
 
+    pub(super) fn is_replayed(&self) -> bool {
+        self.is_replayed
+    }
+
+    pub(super) fn set_replayed(&mut self) {
+        self.is_replayed = true;
+    }
+
     pub(super) fn has_records(&self) -> bool {
         !self.records.is_empty() || !self.marks.is_empty() || !self.freed.is_empty()
     }
@@ -174,6 +184,7 @@ impl Batch {
         self.clear_records();
         self.written_bytes = 0;
         self.needs_sync = false;
+        self.is_replayed = false;
     }
 
     fn clear_records(&mut self) {

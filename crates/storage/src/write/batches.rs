@@ -21,7 +21,8 @@ const IDS_MAX: usize = 64;
 
 /// The open batch and the closed ones that wait to be encoded.
 ///
-/// Tickets increase from batch to batch, except for hoisted records, whose batch may have ticket 0.
+/// Tickets increase from batch to batch, except for hoisted records. Their batch has ticket 0, or a
+/// higher one than the replayed entries that it has overtaken.
 /// An entry counts in `waiting_bytes` from its append until it is [released](Batches::release).
 #[derive(Debug)]
 pub(super) struct Batches {
@@ -111,6 +112,12 @@ impl Batches {
         self.closed
             .push_back(std::mem::replace(&mut self.open, next));
         self.urgent = false;
+    }
+
+    /// Notes that all waiting entries come from a tail file.
+    pub(super) fn set_replayed(&mut self) {
+        self.close();
+        self.closed.iter_mut().for_each(Batch::set_replayed);
     }
 
     /// Stops counting entries that have reached their durability.
@@ -314,15 +321,17 @@ impl Batches {
             }
             moved += 1;
         }
-        let Some(last) = closed.back().filter(|_| moved > 0) else {
+        let waiting = closed.len();
+        let Some(ticket) = closed.iter().map(Batch::ticket).max().filter(|_| moved > 0) else {
             return false;
         };
-        let (ticket, waiting) = (last.ticket(), closed.len());
         closed.retain(|batch| !batch.is_empty());
         // The tickets of dropped batches promise a sync.
         let dropped = closed.len() < waiting;
-        closed
-            .back_mut()
+        // Replayed entries have had their receipts, and must not hold up a consumer that waits for the
+        // receipt of an ack before it goes on to free their space.
+        let are_awaited = (closed.iter()).any(|it| !it.is_replayed() || it.has_records());
+        (closed.back_mut().filter(|_| are_awaited))
             .unwrap_or(&mut ahead)
             .assign(ticket, dropped);
         closed.push_front(ahead);
@@ -351,5 +360,19 @@ mod tests {
         assert!(records.has_records() && entries.needs_sync());
         batches.release(entries.entry_bytes() as u64);
         assert_eq!(batches.waiting_bytes(), 0);
+    }
+
+    #[test]
+    fn hoisted_records_keep_their_tickets_ahead_of_replayed_entries() {
+        let mut topics = Topics::new(&Options::default(), RecoveredTopics::new(), 1, 1);
+        let slot = topics.open(TopicKey(1), Durability::Written);
+        let mut batches = Batches::new(4096);
+        let replayed = batches.append(&mut topics, slot, &NewEntry::default(), 0);
+        batches.set_replayed();
+        let ticket = batches.push_sequences(TopicKey(1), &[]);
+        assert!(batches.hoist_records());
+        assert!(!batches.hoist_records());
+        let tickets = [(); 2].map(|()| batches.pop().unwrap().ticket());
+        assert_eq!(tickets, [ticket, replayed.ticket]);
     }
 }

@@ -183,6 +183,17 @@ impl Writer {
         self.batches.sync_soon(topic)
     }
 
+    /// Lets the tickets of later records complete before the waiting entries, which must all come from a
+    /// tail file.
+    pub(crate) fn set_replayed(&mut self) {
+        self.batches.set_replayed();
+    }
+
+    /// Returns the ticket through which all entries are written.
+    pub(crate) fn entries_written(&self) -> Ticket {
+        self.syncs.entries_written()
+    }
+
     pub(crate) fn enable_lingering(&mut self) {
         self.linger.enable();
     }

@@ -17,8 +17,13 @@ impl Writer {
         topics: &Topics,
         io: &mut Io,
     ) {
+        // Entries that have been accepted may be waiting for that very space.
+        let is_blocked = self.schedule.segment_wait_ns.is_some()
+            && self.buffered.is_idle()
+            && self.direct.is_idle()
+            && self.syncs.is_idle();
         if self.is_open()
-            && self.is_idle()
+            && (self.is_idle() || is_blocked)
             && io.segments.is_active_consumed()
             && let Some(spare) = io.segments.next_spare()
             && allocator.writable_pages(self.position(), io).is_none()

@@ -81,6 +81,8 @@ pub(super) struct SyncTracker {
     /// The last block that the sync or commit in flight covers.
     in_flight: Option<u64>,
     written: Ticket,
+    /// The ticket of the last written batch with entries. Records can overtake replayed ones.
+    entries_written: Ticket,
     synced: Ticket,
     /// A block of this epoch is synced, so the epoch cannot be reused. `Written` entries wait for
     /// this, because after a power loss their positions could otherwise be assigned again.
@@ -102,6 +104,10 @@ impl SyncTracker {
 
     pub(super) fn written(&self) -> Ticket {
         self.written
+    }
+
+    pub(super) fn entries_written(&self) -> Ticket {
+        self.entries_written
     }
 
     pub(super) fn synced(&self) -> Ticket {
@@ -157,6 +163,9 @@ impl SyncTracker {
             return;
         };
         self.written = self.written.max(batch.ticket());
+        if batch.has_entries() {
+            self.entries_written = batch.ticket();
+        }
         span.ticket = self.written;
         let is_ready = self.epoch_synced && batch.has_written();
         for group in batch.groups() {

@@ -6,6 +6,7 @@ mod cases;
 mod cycles;
 mod lex;
 mod manual;
+mod methods;
 mod mutants;
 mod skips;
 mod source;

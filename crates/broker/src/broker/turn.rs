@@ -248,13 +248,13 @@ impl Broker {
 
     fn nack_timed_out(&mut self, id: SubId) {
         let (topic, now_ns) = (self.subs[id].info().topic.id, self.cx.now.mono_ns);
-        if self.subs[id].has_timed_out(now_ns) || self.subs[id].is_tick_due(now_ns) {
+        if self.subs[id].deliveries().is_due(now_ns) {
             // The entry has usually been acked without notice, and the leases can go on.
             self.reconcile_topic(topic);
             self.subs.collect_all_acks(id, &mut self.cx);
             self.subs[id].update_stall(&self.cx);
         }
-        if self.subs[id].has_timed_out(now_ns) {
+        if self.subs[id].deliveries().has_timed_out(now_ns) {
             self.subs[id].revoke_leases(ReceiveFallback::Order, &mut self.cx);
             self.reconcile_topic(topic);
             self.writes.excuse_waiting(&mut self.cx);

@@ -38,6 +38,9 @@ impl Subscription {
 
     pub(crate) fn set_keep_newest(&mut self, limit: KeepNewest, cx: &mut Ctx) {
         self.keep_newest = limit.if_lossy().map(Box::new);
+        if self.is_lossy() {
+            self.deliveries.watch_runs();
+        }
         self.register_share(cx);
         self.schedule(cx);
     }

@@ -2,6 +2,7 @@
 
 use super::Subscription;
 use super::compaction::Compacted;
+use super::deliveries::{ALL, Exit};
 use super::members::Reorders;
 use super::redelivery::Return;
 use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
@@ -105,15 +106,19 @@ impl Subscription {
             // The application has no handle yet, so there is nobody to wake.
             consumer.await_demand();
         }
-        self.has_ack_timeouts |= consumer.has_ack_timeout();
+        if consumer.has_ack_timeout() {
+            self.deliveries.watch_runs();
+        }
         cx.consumers.insert(port, consumer);
         if let Some(pool) = pool {
-            self.pools.add(*pool, port, cx);
+            self.deliveries.pools_mut().add(*pool, port, cx);
         }
         self.members.add(port);
         if self.ports().len() == 2 {
             // Until now, nobody could have taken over from the first consumer.
-            self.watch_for_stall(self.ports()[0], cx);
+            let (all, id) = (self.members.ports(), self.info.id);
+            self.deliveries
+                .watch_for_stall(all[0], all, id, &mut self.wakeup, cx);
         }
         self.seeks.end_grace();
         if is_first {
@@ -133,12 +138,12 @@ impl Subscription {
     /// Detaches a consumer and redelivers what it held. Returns false if its permits do not add up.
     pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
         self.resume_consumer(port, cx);
-        self.recall_from(port, super::pool::ALL, cx);
-        let why = match self.pools.runs_jobs(port) {
+        self.take_back(ALL, Some(port), Exit::Stay, cx);
+        let why = match self.deliveries.pools().runs_jobs(port) {
             true => Return::Unreceived,
             false => Return::Ended,
         };
-        self.pools.remove(port);
+        self.deliveries.pools_mut().remove(port);
         self.missed.add(cx.consumers[port].unreported_at_close());
         self.members.remove(port);
         let is_last = self.ports().is_empty();
@@ -149,7 +154,7 @@ impl Subscription {
         self.selector.remove(port, &mut cx.consumers[port]);
         self.chunks.unpark_all(port, &mut self.replay);
         let received = cx.consumers[port].received_at_close();
-        self.take_back_received(port, received, why, cx);
+        self.take_back(ALL, Some(port), Exit::Return(why, received), cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.leave(port.0, cx.now.mono_ns);
             self.apply_election(step, cx);
@@ -280,7 +285,7 @@ impl Subscription {
             at += 1;
             self.collect_acks(port, cx);
             if port != active && cx.consumers[port].unacked() > 0 {
-                self.take_back_all(Some(port), Return::Rewound, cx);
+                self.take_back(ALL, Some(port), Exit::REWIND, cx);
                 cx.consumers[port].account().mark_stale();
             }
             // A handler drops the runs that wait for it.

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `continuous` | the key table and the pace of a compacted view that the shard keeps up to date |
 //! | `cursor` | the state of each entry, acks, skips and the size of the backlog |
+//! | `deliveries` | whether a held entry has started, its number and timeout, and how it is taken back |
 //! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
 //! | `redelivery` | nacks, timeouts, stored attempts, the replay set, delays, expiry and dead letters |
 //! | `pool` | the entries that are on offer to the workers of pools |
@@ -20,6 +21,7 @@
 mod compaction;
 mod continuous;
 mod cursor;
+mod deliveries;
 mod dispatch;
 mod gaps;
 mod info;
@@ -42,6 +44,7 @@ use self::compaction::Compacted;
 use self::continuous::Compactor;
 use self::cursor::Cursor;
 use self::cursor::pages::Estimates;
+use self::deliveries::{ALL, Deliveries, Exit};
 use self::dispatch::backpressure::Backpressure;
 use self::dispatch::chunks::Chunks;
 use self::dispatch::drained::Questions;
@@ -57,7 +60,6 @@ use self::missed::Missed;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
 use self::observe::warnings::Warnings;
-use self::pool::Pools;
 use self::redelivery::Redeliveries;
 use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::probation::Probation;
@@ -94,12 +96,10 @@ pub(crate) struct Subscription {
     /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
     /// checks.
     is_timed: bool,
-    /// Whether a consumer with an ack timeout has ever joined.
-    has_ack_timeouts: bool,
     /// Whether an atomic write has acked one of its entries.
     has_writes: bool,
     lease_state: LeaseState,
-    pools: Pools,
+    deliveries: Deliveries,
     backpressure: Backpressure,
     replay: Replay,
     redeliveries: Redeliveries,
@@ -130,6 +130,8 @@ pub(crate) struct Subscription {
 impl Subscription {
     /// Creates a subscription whose first unacked entry is `floor`.
     pub(crate) fn new(info: SubInfo, policy: Arc<Settings>, floor: u64, now_ns: u64) -> Self {
+        let mut deliveries = Deliveries::default();
+        deliveries.apply_policy(&policy);
         Self {
             info,
             policy,
@@ -138,10 +140,9 @@ impl Subscription {
             selector: Selector::default(),
             chunks: Chunks::default(),
             is_timed: false,
-            has_ack_timeouts: false,
             has_writes: false,
             lease_state: LeaseState::default(),
-            pools: Pools::default(),
+            deliveries,
             backpressure: Backpressure::default(),
             replay: Replay::default(),
             redeliveries: Redeliveries::default(),
@@ -262,6 +263,11 @@ impl Subscription {
     }
 
     #[inline]
+    pub(crate) fn deliveries(&self) -> &Deliveries {
+        &self.deliveries
+    }
+
+    #[inline]
     pub(crate) fn seeks(&self) -> &Seeks {
         &self.seeks
     }
@@ -331,10 +337,11 @@ impl Subscription {
     /// Applies a new policy, also to pending entries.
     pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, author: Author, cx: &mut Ctx) {
         if author == Author::Other {
-            self.pools.on_policy(&self.policy, &policy);
+            self.deliveries.pools_mut().on_policy(&self.policy, &policy);
         }
         // An offer has the expiry time of the old policy.
-        self.recall(pool::ALL, cx);
+        self.take_back(ALL, None, Exit::Stay, cx);
+        self.deliveries.apply_policy(&policy);
         self.policy = policy;
         self.backpressure
             .apply_caps(&self.members, &self.policy, &mut cx.consumers);
@@ -371,12 +378,12 @@ impl Subscription {
             self.redeliveries.next_due_ns(),
             self.redeliveries.next_clock_check_ns(cx.now.mono_ns),
             // Timeouts that one turn has left are due in the next, not again in this one.
-            self.redeliveries
+            self.deliveries
                 .next_timeout_ns()
                 .map(|it| it.max(cx.now.mono_ns + 1)),
             self.probation.as_ref().and_then(|it| it.next_deadline_ns()),
             self.chunks.next_due_ns(),
-            self.pools.next_tick_ns(),
+            self.deliveries.pools().next_tick_ns(),
             election,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
@@ -391,7 +398,7 @@ impl Subscription {
         let now_ns = cx.now.mono_ns;
         self.wakeup.on_timer(self.info.id, &mut cx.scheduler);
         self.rate.expire(now_ns);
-        self.tick_pools(cx);
+        self.deliveries.tick(&self.info, self.cursor.window(), cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.tick(now_ns);
             self.apply_election(step, cx);

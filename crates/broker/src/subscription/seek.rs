@@ -7,9 +7,9 @@
 use pelton_storage::{Log, Position, Ticket, TopicSlot};
 
 use super::Subscription;
+use super::deliveries::{ALL, Exit};
 use super::dispatch::chunks::Chunks;
 use super::missed::Missed;
-use super::redelivery::Return;
 use super::redelivery::timing::{Lifetime, Timing};
 use crate::api::{
     AckSet, ConsumerId, Effect, InitialPosition, LastPosition, Policy, Reason, Reply, SeekTo, Why,
@@ -195,8 +195,7 @@ impl Subscription {
     /// Takes back all entries and resets every consumer. Returns the number whose permits did not
     /// add up.
     pub(crate) fn reset_consumers(&mut self, serials: &mut Serials, cx: &mut Ctx) -> u64 {
-        self.recall(super::pool::ALL, cx);
-        self.take_back_all(None, Return::Rewound, cx);
+        self.take_back(ALL, None, Exit::REWIND, cx);
         self.wake_unblocked(cx);
         self.seeks.fence(*serials);
         if let Some(probation) = &mut self.probation {
@@ -211,7 +210,8 @@ impl Subscription {
             let old = consumer.id();
             let granter = consumer.reset(serials.issue(), paused, now_ns);
             let becomes = consumer.id();
-            cx.effects.push_back(match self.pools.get_mut(port) {
+            let pool = self.deliveries.pools_mut().get_mut(port);
+            cx.effects.push_back(match pool {
                 // A pool's permits stay in the core.
                 Some(pool) => {
                     pool.reset(granter, consumer, now_ns);

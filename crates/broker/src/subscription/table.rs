@@ -302,8 +302,9 @@ impl Subscriptions {
         if consumer.is_pool() {
             // Its workers have made room, run out of offers or stopped. A pass deals with each of those.
             consumer.report_busy(cx.now.mono_ns);
-            sub.pools.on_notified(Port(id.slot), cx);
-            sub.pools.advance_timer(sub.info.id, &mut sub.wakeup, cx);
+            let pools = sub.deliveries.pools_mut();
+            pools.on_notified(Port(id.slot), cx);
+            pools.advance_timer(sub.info.id, &mut sub.wakeup, cx);
             sub.schedule(cx);
         } else if consumer.unpark(cx.now.mono_ns) {
             sub.wake_consumer(Port(id.slot), cx);

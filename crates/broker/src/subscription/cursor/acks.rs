@@ -11,6 +11,7 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::deliveries::Exit;
 use crate::subscription::observe::stats::Removal;
 
 impl Subscription {
@@ -94,6 +95,7 @@ impl Subscription {
     fn tracks_entries(&self) -> bool {
         self.cursor.has_partial()
             || !self.redeliveries.is_empty()
+            || self.deliveries.has_numbers()
             || !self.chunks.is_empty()
             || matches!(self.selector, Selector::KeyShared(_))
     }
@@ -104,10 +106,11 @@ impl Subscription {
         if let Some(port) = acker.filter(|_| self.has_writes) {
             self.check_plain_acks(port, ordinals.clone(), cx);
         }
-        if !self.pools.is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
+        if !self.deliveries.pools().is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
             // The ack may be that of an attempt that has timed out, and the retry need not run.
-            self.recall(ordinals.clone(), cx);
-            self.pools
+            self.take_back(ordinals.clone(), None, Exit::Stay, cx);
+            self.deliveries
+                .pools_mut()
                 .interrupt(ordinals.clone(), Interruption::Cancelled, cx);
         }
         // Competing consumers ack runs, but not in the order of the topic.
@@ -130,7 +133,10 @@ impl Subscription {
                     (self.cursor).ack_again(ordinal..ordinals.start, self.slot(), &cx.log);
                     continue;
                 }
-                State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
+                State::Held(port) => {
+                    self.release_held(port, ordinal, messages.into(), cx);
+                    self.deliveries.end(ordinal);
+                }
                 State::Committing => self.backpressure.request_pass(),
                 waiting => {
                     self.backpressure.request_pass();
@@ -302,9 +308,9 @@ impl Subscription {
         let mut any_unknown = false;
         for (position, unacked) in &acks.entries {
             let ordinal = cx.log.ordinal(slot, *position);
-            ordinal
-                .into_iter()
-                .for_each(|it| self.recall(it..it + 1, cx));
+            if let Some(it) = ordinal {
+                self.take_back(it..it + 1, None, Exit::Stay, cx);
+            }
             match ordinal {
                 Some(last) if acks.cumulative => self.ack_cumulative(last, unacked, cx),
                 Some(ordinal) => self.ack_batch(ordinal, unacked, cx),
@@ -329,10 +335,11 @@ impl Subscription {
     #[inline(always)]
     pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
         self.wakeup.dequeue_acks();
-        if !self.pools.is_empty() {
-            self.pools.observe(cx);
+        if !self.deliveries.pools().is_empty() {
+            let pools = self.deliveries.pools_mut();
+            pools.observe(cx);
             // A cancellation is an ack, and may have started a check of the workers.
-            (self.pools).advance_timer(self.info.id, &mut self.wakeup, cx);
+            pools.advance_timer(self.info.id, &mut self.wakeup, cx);
         }
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
@@ -361,7 +368,8 @@ impl Subscription {
     pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
         let before = self.stats.acked();
         self.stop_before(ordinals.clone(), cx);
-        let held = self.prepare_removal(ordinals.clone(), cx);
+        self.samples.remove(&ordinals);
+        let held = self.take_back(ordinals.clone(), None, Exit::Removal, cx);
         self.ack(ordinals.clone(), cx);
         if !matches!(cause, Removal::DeadLettered | Removal::Rejected) {
             let undelivered = self.stats.acked() - before - held;
@@ -371,40 +379,11 @@ impl Subscription {
         self.schedule(cx);
     }
 
-    /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
-    /// counts. Returns the messages of those that consumers hold.
-    ///
-    /// A consumer may still receive an entry that it has prefetched, so only it can count that as missed.
-    /// It gets a notice for each run of such entries.
-    fn prepare_removal(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) -> u64 {
-        let mut held = 0;
-        self.recall(ordinals.clone(), cx);
-        self.samples.remove(&ordinals);
-        while let Some(first) = self.cursor.first_active(ordinals.clone()) {
-            let (state, held_before) = (self.cursor.state(first), held);
-            ordinals.start = first;
-            while !ordinals.is_empty() && self.cursor.state(ordinals.start) == state {
-                let messages = self.cursor.window().messages(ordinals.start);
-                if let State::Held(port) = state {
-                    cx.consumers[port].count_discarded(messages);
-                }
-                held += u64::from(messages);
-                ordinals.start += 1;
-            }
-            if let State::Held(port) = state {
-                let account = cx.consumers[port].account();
-                account.report_removed(first..ordinals.start, held - held_before);
-                self.pools
-                    .interrupt(first..ordinals.start, Interruption::Cancelled, cx);
-            }
-        }
-        held
-    }
-
     /// Moves a non-durable cursor past entries that are being trimmed or removed.
     pub(crate) fn jump(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         self.stop_before(ordinals.clone(), cx);
-        self.prepare_removal(ordinals.clone(), cx);
+        self.samples.remove(&ordinals);
+        self.take_back(ordinals.clone(), None, Exit::Removal, cx);
         let (mut rest, mut missed) = (ordinals.clone(), 0);
         while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
             let (end, messages) = match self.cursor.unacked_in(ordinal, self.slot(), &cx.log) {
@@ -417,7 +396,10 @@ impl Subscription {
                 ),
             };
             match self.cursor.state(ordinal) {
-                State::Held(port) => self.release_held(port, ordinal, messages, cx),
+                State::Held(port) => {
+                    self.release_held(port, ordinal, messages, cx);
+                    self.deliveries.end(ordinal);
+                }
                 waiting => {
                     self.stats.count_removed(Removal::Trimmed, messages);
                     missed += messages;

@@ -33,7 +33,8 @@ impl Subscription {
                 .iter()
                 .map(|&ordinal| AtomicAck { slot, sub, ordinal }),
         );
-        self.is_current(port, delivery, cx)
+        self.deliveries
+            .is_current(delivery, &cx.consumers[port], self.cursor.window())
             && entries
                 .iter()
                 .all(|&it| self.cursor.state(it) == State::Held(port))
@@ -47,6 +48,7 @@ impl Subscription {
             let messages = self.cursor.begin_commit(ordinal);
             self.release_held(port, ordinal, messages.into(), cx);
             self.redeliveries.on_returned(ordinal);
+            self.deliveries.end(ordinal);
             cx.consumers[port].count_ack(cx.now.mono_ns);
             self.wake_unblocked(cx);
         }
@@ -67,7 +69,10 @@ impl Subscription {
         why: Return,
         cx: &mut Ctx,
     ) {
-        if self.is_current(port, delivery, cx) {
+        if self
+            .deliveries
+            .is_current(delivery, &cx.consumers[port], self.cursor.window())
+        {
             self.nack(port, delivery.ordinal, why, cx);
         }
     }

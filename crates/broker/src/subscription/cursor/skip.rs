@@ -6,9 +6,10 @@ use pelton_storage::{Durability, Log, Position, TopicSlot};
 
 use super::Cursor;
 use super::window::State;
-use crate::api::{BacklogCount, Cancellation, Interruption, Reply, RequestError, SkipPlan, SkipTo};
+use crate::api::{BacklogCount, Cancellation, Reply, RequestError, SkipPlan, SkipTo};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
+use crate::subscription::deliveries::Exit;
 use crate::subscription::observe::stats::Removal;
 
 /// The most entries that one request acks or counts, to keep the turn short.
@@ -64,8 +65,7 @@ impl Subscription {
     /// Acks entries that this subscription was not given, and has no use for.
     pub(crate) fn pass_by(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         self.samples.remove(&ordinals);
-        self.recall(ordinals.clone(), cx);
-        self.ack(ordinals, cx);
+        self.take_back(ordinals, None, Exit::Ack, cx);
     }
 
     pub(crate) fn plan_skip(
@@ -117,24 +117,21 @@ impl Subscription {
         let Some(ordinal) = cx.log.ordinal(self.slot(), position) else {
             return Ok(Cancellation::NotFound);
         };
-        self.recall(ordinal..ordinal + 1, cx);
-        let result = match self.cursor.state(ordinal) {
-            State::Acked | State::DeadLettering | State::Committing => {
-                return Ok(Cancellation::NotFound);
-            }
-            State::Held(port) => {
-                cx.consumers[port].account().report_cancelled(ordinal);
-                Cancellation::MayHaveStarted
-            }
-            _ => Cancellation::Cancelled,
-        };
+        let state = self.cursor.state(ordinal);
+        if let State::Acked | State::DeadLettering | State::Committing = state {
+            return Ok(Cancellation::NotFound);
+        }
+        let mut result = Cancellation::Cancelled;
         let chunks = self.chunks.entries_with(ordinal);
         for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
-            if result == Cancellation::MayHaveStarted {
-                self.pools
-                    .interrupt(at..at + 1, Interruption::Cancelled, cx);
+            let held = self.take_back(at..at + 1, None, Exit::Ack, cx);
+            if let State::Held(port) = state
+                && held > 0
+                && at == ordinal
+            {
+                cx.consumers[port].account().report_cancelled(ordinal);
+                result = Cancellation::MayHaveStarted;
             }
-            self.ack(at..at + 1, cx);
         }
         self.schedule(cx);
         Ok(result)
@@ -160,10 +157,7 @@ impl Subscription {
         if end > floor && expires {
             self.discard(floor..end, Removal::Expired, cx);
         } else if end > floor {
-            self.recall(floor..end, cx);
-            self.pools
-                .interrupt(floor..end, Interruption::Cancelled, cx);
-            self.ack(floor..end, cx);
+            self.take_back(floor..end, None, Exit::Ack, cx);
             self.schedule(cx);
         }
         let messages = self.stats.acked_or_expired() - before;

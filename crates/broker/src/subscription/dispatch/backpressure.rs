@@ -11,6 +11,7 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::deliveries::{ALL, Exit};
 use crate::subscription::members::Members;
 
 /// Decides whether the subscription and its consumers are blocked. `unacked` and `uncapped` are
@@ -401,7 +402,7 @@ impl Subscription {
     pub(crate) fn update_pause(&mut self, cx: &mut Ctx) {
         self.backpressure.update_pause(&self.policy, cx.now.mono_ns);
         if self.backpressure.is_paused() {
-            self.recall(crate::subscription::pool::ALL, cx);
+            self.take_back(ALL, None, Exit::Stay, cx);
         }
         for &port in self.ports() {
             cx.consumers[port].set_paused(self.backpressure.is_paused());

@@ -172,7 +172,7 @@ impl Subscription {
         look_ahead_limit(
             self.ports().len() as u64,
             // A pool stands for any number of workers.
-            match self.pools.is_empty() {
+            match self.deliveries.pools().is_empty() {
                 true => policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
                 false => 0,
             },

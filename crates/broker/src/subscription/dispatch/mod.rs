@@ -183,7 +183,7 @@ impl Subscription {
             self.prepare_lossy_pass(pass, cx);
             self.update_probation(cx);
         }
-        if !self.pools.is_empty() {
+        if !self.deliveries.pools().is_empty() {
             self.begin_pool_pass(pass, cx);
         }
         let entries_max = pass.entries_left;
@@ -198,8 +198,9 @@ impl Subscription {
                 self.plan_compaction(cx);
             }
         }
-        if !self.pools.is_empty() {
-            self.publish_offers(cx);
+        let pools = self.deliveries.pools_mut();
+        if !pools.is_empty() && pools.publish(self.info.id, &mut self.wakeup, cx) {
+            self.schedule(cx);
         }
         self.check_tracking(cx);
         if !self.questions.is_empty() {
@@ -394,14 +395,7 @@ impl Subscription {
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
-        // These features need work before and after each run. Most subscriptions use none of them,
-        // and pay for one test.
-        let is_special = !self.redeliveries.is_empty()
-            || self.has_ack_timeouts
-            || self.policy.dead_letter.is_some()
-            || !self.missed.is_empty()
-            || self.is_lossy()
-            || self.probation.is_some();
+        let is_special = self.deliveries.is_special(&self.redeliveries, &self.missed);
         let mut recorded = None;
         if is_special {
             match self.check_history(ordinal, Chunk::at(&block, first_slot), pass, cx) {
@@ -538,14 +532,17 @@ impl Subscription {
         let has_share = recorded.is_some_and(|it| self.count_share(port, &run, it, cx));
         let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));
         let before = consumer.account().delivered() - u64::from(messages);
-        self.redeliveries
-            .on_delivered(run, before, self.cursor.window(), needs_numbers);
+        let history = (!needs_numbers).then_some(&self.redeliveries);
+        self.deliveries
+            .on_delivered(run, before, history, self.cursor.window());
         consumer.on_prefetched(before, cx.now.mono_ns);
         consumer.count_missed(missed);
         if consumer.count_prefetched(bytes) >= prefetch_max || has_share {
             cx.effects.extend(consumer.await_demand());
         }
-        self.watch_for_stall(port, cx);
+        let (all, id) = (self.members.ports(), self.info.id);
+        self.deliveries
+            .watch_for_stall(port, all, id, &mut self.wakeup, cx);
         missed
     }
 

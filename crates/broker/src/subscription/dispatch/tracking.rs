@@ -147,7 +147,10 @@ impl Subscription {
             _ => 0,
         };
         // The history of an entry is larger than the other details, and the log may have a copy.
-        self.cursor.partial_entries() + 2 * self.redeliveries.len() + keyed
+        self.cursor.partial_entries()
+            + 2 * self.redeliveries.len()
+            + self.deliveries.numbered()
+            + keyed
     }
 
     /// Estimates the memory of all state for single entries: the charge, and what is outside the limit.

@@ -52,7 +52,7 @@ impl Subscription {
             reasons.retain(|it| !matches!(it.why, Why::CaughtUp { .. }));
             reasons.push(held);
         }
-        self.pools.explain(&mut reasons, cx);
+        self.deliveries.pools().explain(&mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons

@@ -1,9 +1,8 @@
 //! Pools: consumers whose entries go to whichever of their workers is free.
 //!
 //! A pass treats a pool like any consumer. It debits permits and tokens, and marks the entries as held. But
-//! the runs are only *offered*, and an entry is received when a worker *claims* it. Whatever must keep an
-//! entry from starting first *recalls* it: if no worker has claimed it, it returns to the replay set without
-//! an attempt. So the code for cancellations, expiry and seeks sees only entries as held that have started.
+//! the runs are only *offered*, and an entry is received when a worker *claims* it. An entry that no
+//! worker has claimed can still be [recalled](Subscription::take_back).
 //!
 //! A pool that is the only consumer of a Shared subscription can also hold a read lease. Its workers then
 //! claim entries straight from the shared tail, and the subscription learns of that when it is reconciled.
@@ -24,16 +23,12 @@ use pelton_metrics::Warning;
 
 use self::queue::Amount;
 use self::state::Pool;
-use super::cursor::window::State;
 use super::wakeup::Wakeup;
-use super::{Lifetime, Pass, Subscription};
-use crate::api::{Chunk, DeadLetter, Effect, Interruption, NewPool, Policy, Reason, Run};
+use super::{ALL, Exit, Lifetime, Pass, SubInfo, Subscription};
+use crate::api::{Chunk, DeadLetter, Effect, Interruption, NewPool, Offer, Policy, Reason, Run};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::warning::Warner;
-
-/// Every ordinal.
-pub(super) const ALL: Range<u64> = 0..u64::MAX;
 
 /// Tokens are spent when an entry is offered, so workers that have paused could start all offers at once.
 /// Under a rate limit, only this long a stretch of the rate is therefore on offer.
@@ -78,10 +73,6 @@ impl Pools {
 
     pub(super) fn are_ready_for_lease(&self) -> bool {
         self.all.iter().all(Pool::is_ready_for_lease)
-    }
-
-    fn index_of(&self, port: Port) -> Option<usize> {
-        self.all.iter().position(|it| it.port() == port)
     }
 
     pub(super) fn add(&mut self, new: NewPool, port: Port, cx: &Ctx) {
@@ -163,6 +154,61 @@ impl Pools {
         self.all.iter().filter_map(Pool::next_tick_ns).min()
     }
 
+    /// Runs the ticks that are due, and passes the claims whose ack timeouts start to `start`.
+    /// Warns if all workers of a pool hang.
+    pub(super) fn tick(
+        &mut self,
+        info: &SubInfo,
+        cx: &mut Ctx,
+        mut start: impl FnMut(Port, (Range<u64>, u64), u64),
+    ) {
+        for pool in &mut self.all {
+            let port = pool.port();
+            pool.tick(cx, |claimed, due_ns| start(port, claimed, due_ns));
+            if pool.check_workers(&cx.consumers[port], cx.now.mono_ns) {
+                // The check itself repeats only once a minute.
+                Warner::default().warn(Warning::WorkersHung, 1, info.names(), cx);
+            }
+        }
+    }
+
+    /// Publishes what the pools of the subscription `id` have been given. Returns whether one has
+    /// room for more, so that another pass is due.
+    #[inline(never)]
+    #[must_use]
+    pub(super) fn publish(&mut self, id: SubId, wakeup: &mut Wakeup, cx: &mut Ctx) -> bool {
+        let mut has_room = false;
+        for pool in &mut self.all {
+            pool.publish(cx);
+            if let Some(tick_ns) = pool.next_tick_ns() {
+                wakeup.advance_timer(id, tick_ns, &mut cx.scheduler);
+            }
+            has_room |= !pool.watch(&cx.consumers[pool.port()]);
+        }
+        has_room
+    }
+
+    /// Removes the unclaimed offers among `ordinals` from one pool, or from all. Unless it returns
+    /// `None`, the other offers have to be [published](Pools::publish) again.
+    pub(super) fn withdraw(
+        &mut self,
+        ordinals: &Range<u64>,
+        holder: Option<Port>,
+        cx: &mut Ctx,
+    ) -> Option<Vec<(Port, Offer)>> {
+        let mut offers: Option<Vec<_>> = None;
+        for pool in &mut self.all {
+            let port = pool.port();
+            if holder.is_none_or(|it| it == port)
+                && let (removed, true) = pool.withdraw(ordinals, cx)
+            {
+                let removed = removed.into_iter().map(|it| (port, it));
+                offers.get_or_insert_default().extend(removed);
+            }
+        }
+        offers
+    }
+
     pub(super) fn explain(&self, reasons: &mut Vec<Reason>, cx: &Ctx) {
         self.all
             .iter()
@@ -174,9 +220,9 @@ impl Subscription {
     /// Gives the pools permits for what their workers have claimed.
     #[inline(never)]
     pub(super) fn begin_pool_pass(&mut self, pass: &mut Pass, cx: &mut Ctx) {
-        self.pools.observe(cx);
+        self.deliveries.pools_mut().observe(cx);
         self.limit_pools(cx);
-        for pool in &mut self.pools.all {
+        for pool in &mut self.deliveries.pools_mut().all {
             let consumer = &mut cx.consumers[pool.port()];
             pass.limit_bytes(pool.grant(consumer));
             if cx.log.is_short_for_deliveries() {
@@ -216,7 +262,11 @@ impl Subscription {
             hints.map_or(u64::MAX, |it| Lifetime::of(&it, &self.policy).end_ms())
         };
         let used_attempts = self.redeliveries.used_attempts(run.first_ordinal);
-        let pool = self.pools.get_mut(port).expect("the consumer is a pool");
+        let pool = self
+            .deliveries
+            .pools_mut()
+            .get_mut(port)
+            .expect("the consumer is a pool");
         let expiry_of = self.is_timed.then_some(expiry_of);
         pool.push(
             (run, bytes),
@@ -228,66 +278,12 @@ impl Subscription {
         );
     }
 
-    /// Publishes what the pools have been given.
-    #[inline(never)]
-    pub(super) fn publish_offers(&mut self, cx: &mut Ctx) {
-        for index in 0..self.pools.all.len() {
-            self.publish_pool(index, cx);
-        }
-    }
-
-    fn publish_pool(&mut self, index: usize, cx: &mut Ctx) {
-        let pool = &mut self.pools.all[index];
-        pool.publish(cx);
-        if let Some(tick_ns) = pool.next_tick_ns() {
-            self.wakeup
-                .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
-        }
-        if !pool.watch(&cx.consumers[pool.port()]) {
-            self.schedule(cx);
-        }
-    }
-
-    /// Takes back the entries among `ordinals` that are on offer.
-    #[inline]
-    pub(super) fn recall(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
-        for index in 0..self.pools.all.len() {
-            self.recall_pool(index, ordinals.clone(), cx);
-        }
-    }
-
-    /// Like [`Subscription::recall`], for one consumer, which need not be a pool.
-    pub(super) fn recall_from(&mut self, port: Port, ordinals: Range<u64>, cx: &mut Ctx) {
-        if let Some(index) = self.pools.index_of(port) {
-            self.recall_pool(index, ordinals, cx);
-        }
-    }
-
-    #[inline(never)]
-    fn recall_pool(&mut self, index: usize, ordinals: Range<u64>, cx: &mut Ctx) {
-        let pool = &mut self.pools.all[index];
-        let (removed, true) = pool.withdraw(&ordinals, cx) else {
-            return;
-        };
-        let port = pool.port();
-        self.publish_pool(index, cx);
-        for offer in &removed {
-            self.missed.add(offer.missed.into());
-            let chunks = offer.earlier_chunks().iter().map(|it| it.first_ordinal);
-            for ordinal in chunks.chain(offer.ordinals()) {
-                self.return_unclaimed(port, ordinal, cx);
-            }
-        }
-        self.wake_unblocked(cx);
-        self.schedule(cx);
-    }
-
     /// Sets the strictest of the rate limits that apply.
     pub(crate) fn set_pool_rate(&mut self, limits: Limits, cx: &mut Ctx) {
         let [messages, bytes] = [limits.messages, limits.bytes]
             .map(|it| it.map_or(u64::MAX, |it| it.tokens_in(OFFERED_NS).max(1)));
-        self.pools.by_rate = Amount { messages, bytes };
-        if !self.pools.is_empty() {
+        self.deliveries.pools_mut().by_rate = Amount { messages, bytes };
+        if !self.deliveries.pools().is_empty() {
             self.limit_pools(cx);
             self.schedule(cx);
         }
@@ -295,42 +291,20 @@ impl Subscription {
 
     /// Lets no further entry start, because the engine shuts down.
     pub(crate) fn stop_pools(&mut self, cx: &mut Ctx) {
-        self.pools.all.iter().for_each(|it| it.workers().stop());
+        self.deliveries
+            .pools()
+            .all
+            .iter()
+            .for_each(|it| it.workers().stop());
         self.limit_pools(cx);
     }
 
     fn limit_pools(&mut self, cx: &mut Ctx) {
-        for index in 0..self.pools.all.len() {
-            if self.pools.all[index].set_limit(self.pools.by_rate) {
-                self.recall_pool(index, ALL, cx);
-            }
-        }
-    }
-
-    pub(crate) fn is_tick_due(&self, now_ns: u64) -> bool {
-        self.pools.next_tick_ns().is_some_and(|it| it <= now_ns)
-    }
-
-    /// Starts the ack timeouts of claimed entries and checks the workers, as far as that is due.
-    pub(super) fn tick_pools(&mut self, cx: &mut Ctx) {
-        for pool in &mut self.pools.all {
-            let held = State::Held(pool.port());
-            pool.tick(cx, |(claimed, first_number), due_ns| {
-                for ordinal in self
-                    .cursor
-                    .window()
-                    .runs(claimed.clone(), |it| it == held)
-                    .flatten()
-                {
-                    let number = first_number + (ordinal - claimed.start);
-                    if self.redeliveries.is_latest(ordinal, number) {
-                        self.redeliveries.set_timeout(ordinal, number, due_ns);
-                    }
-                }
-            });
-            if pool.check_workers(&cx.consumers[pool.port()], cx.now.mono_ns) {
-                // The check itself repeats only once a minute.
-                Warner::default().warn(Warning::WorkersHung, 1, self.info.names(), cx);
+        for index in 0..self.deliveries.pools().all.len() {
+            let Pools { all, by_rate, .. } = self.deliveries.pools_mut();
+            if all[index].set_limit(*by_rate) {
+                let port = all[index].port();
+                self.take_back(ALL, Some(port), Exit::Stay, cx);
             }
         }
     }

@@ -7,7 +7,6 @@ use pelton_flow::Granter;
 use pelton_rings::OFFER_ITEMS_MAX;
 use pelton_storage::{LeaseReader, PoolLease};
 
-use super::ALL;
 use super::assembly::Assembly;
 use super::hang::HangCheck;
 use super::queue::{Amount, Queue, bytes_of, skip};
@@ -80,7 +79,7 @@ impl Pool {
         self.ticks.iter_mut().for_each(Ticks::clear);
         self.reminder = Reminder::default();
         self.workers.begin_check();
-        self.interrupt(ALL, Interruption::Cancelled, consumer, now_ns);
+        self.interrupt(0..u64::MAX, Interruption::Cancelled, consumer, now_ns);
         self.attach(consumer);
     }
 

@@ -10,7 +10,6 @@ use crate::api::{
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
-use crate::ids::Port;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::reads::read_failed;
@@ -31,9 +30,11 @@ impl Subscriptions {
             return;
         };
         let sub = &mut self[consumer.sub()];
-        let number = consumer.delivery_number(delivery.number);
-        if sub.is_current(Port(id.slot), delivery, cx) {
-            sub.redeliveries.set_error(delivery.ordinal, number, text);
+        if sub
+            .deliveries
+            .is_current(delivery, consumer, sub.cursor.window())
+        {
+            sub.redeliveries.set_error(delivery.ordinal, text);
         }
     }
 
@@ -190,7 +191,7 @@ impl Subscription {
         add("PELTON_REASON", reason.name());
         let count = self.redelivery_count(ordinal);
         add("PELTON_REDELIVERY_COUNT", &count.to_string());
-        let attempts = self.final_attempts(ordinal, reason);
+        let attempts = self.redeliveries.final_attempts(ordinal, reason);
         if attempts != count.saturating_add(1) {
             add(ATTEMPTS_PROPERTY, &attempts.to_string());
         }

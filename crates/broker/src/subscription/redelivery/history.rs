@@ -1,4 +1,4 @@
-//! The attempts at unacked entries, with their redelivery delays and ack timeouts.
+//! The attempts at unacked entries, with their redelivery delays.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,10 +6,9 @@ use std::ops::Range;
 use pelton_storage::{Attempts, Running};
 
 use super::errors::LastErrors;
-use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why, earlier};
+use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
 use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
-use crate::subscription::cursor::window::Window;
 
 /// A smaller difference between the clocks is not taken for a step.
 const CLOCK_STEP_MS: u64 = 1_000;
@@ -44,10 +43,6 @@ pub(crate) struct Redeliveries {
     timers: DueQueue,
     /// When `timers` last became non-empty.
     since_ns: u64,
-    /// Held entries that have an ack timeout.
-    timeouts: DueQueue,
-    /// No consumer [stalls](crate::consumer::Consumer::stalls_at_ns) before this time.
-    stall_ns: Option<u64>,
     /// The wall clock minus the monotonic one, when the two were last compared.
     clock_offset_ms: u64,
     /// No delay from before the restart ends after this time.
@@ -57,11 +52,8 @@ pub(crate) struct Redeliveries {
 #[derive(Clone, Copy, Debug, Default)]
 struct Redelivery {
     attempts: Attempts,
-    /// The time of its entry in `timers` or `timeouts`.
+    /// The time of its entry in `timers`.
     due_ns: u64,
-    /// Its number among its consumer's deliveries.
-    delivery: u64,
-    has_timeout: bool,
     /// Whether the log has a record of its attempts, which must then be kept up to date.
     is_stored: bool,
     /// Whether its delay is from before a restart, and dispatch has not reached the entry since.
@@ -102,6 +94,16 @@ impl Redeliveries {
         attempts.nacks.max(attempts.deliveries)
     }
 
+    /// Returns the failed deliveries of an entry that becomes a dead letter.
+    pub(super) fn final_attempts(&self, ordinal: u64, reason: DeadReason) -> u32 {
+        let attempts = self.attempts(ordinal);
+        // A reject, or a nack beyond the limit, ends an entry before that attempt is counted.
+        let is_last_uncounted = reason == DeadReason::Rejected
+            || (reason == DeadReason::MaxRedeliveries && attempts.lone_crashes == 0);
+        let counted = self.used_attempts(ordinal);
+        counted.saturating_add(is_last_uncounted.into())
+    }
+
     #[inline(always)]
     pub(crate) fn forget(&mut self, ordinal: u64) {
         if !self.is_empty() {
@@ -114,9 +116,7 @@ impl Redeliveries {
         if let Some(errors) = &mut self.errors {
             errors.remove(ordinal);
         }
-        if let Some(removed) = self.entries.remove(&ordinal).filter(|it| it.has_timeout) {
-            self.timeouts.disarm(removed.due_ns, ordinal);
-        }
+        self.entries.remove(&ordinal);
     }
 
     /// Gives a chunk without a timer the counts and the delay of the first chunk of its message.
@@ -225,42 +225,14 @@ impl Redeliveries {
         self.timers.pop_due(until_ns)
     }
 
-    /// Records that a run is given to a consumer after `delivered` other messages. Its entries keep their
-    /// numbers if they have a history, or with `numbers_all`.
-    pub(crate) fn on_delivered(
-        &mut self,
-        run: Range<u64>,
-        mut delivered: u64,
-        window: &Window,
-        numbers_all: bool,
-    ) {
-        if numbers_all {
-            run.clone()
-                .for_each(|it| _ = self.entries.entry(it).or_default());
-        }
-        let mut next = run.start;
-        for (&ordinal, redelivery) in self.entries.range_mut(run) {
-            delivered += (next..=ordinal)
-                .map(|it| u64::from(window.messages(it)))
-                .sum::<u64>();
-            (redelivery.delivery, next) = (delivered, ordinal + 1);
-        }
+    /// Returns the entries among `ordinals` that have a history.
+    pub(crate) fn ordinals_in(&self, ordinals: Range<u64>) -> impl Iterator<Item = u64> {
+        self.entries.range(ordinals).map(|(&ordinal, _)| ordinal)
     }
 
-    /// Returns the number of a held entry among its consumer's deliveries, if it has a history.
-    pub(super) fn delivery(&self, ordinal: u64) -> Option<u64> {
-        Some(self.entries.get(&ordinal)?.delivery)
-    }
-
-    /// Makes the later deliveries of an entry keep their numbers.
-    pub(super) fn track(&mut self, ordinal: u64) {
+    /// Gives an entry a history, so that its later deliveries are numbered.
+    pub(crate) fn track(&mut self, ordinal: u64) {
         self.entries.entry(ordinal).or_default();
-    }
-
-    /// Returns whether `number` is that of a held entry's present delivery. The entry must be
-    /// [tracked](Redeliveries::track) if it has had another.
-    pub(crate) fn is_latest(&self, ordinal: u64, number: u64) -> bool {
-        self.delivery(ordinal).is_none_or(|it| it == number)
     }
 
     pub(crate) fn has_retry_in(&self, ordinals: Range<u64>) -> bool {
@@ -273,9 +245,6 @@ impl Redeliveries {
     pub(crate) fn on_returned(&mut self, ordinal: u64) {
         if let Some(redelivery) = self.entries.get_mut(&ordinal) {
             redelivery.attempts.running = Running::Unrecorded;
-            if std::mem::take(&mut redelivery.has_timeout) {
-                self.timeouts.disarm(redelivery.due_ns, ordinal);
-            }
         }
     }
 }
@@ -286,9 +255,9 @@ impl Redeliveries {
         self.errors.as_deref()
     }
 
-    /// Records why the current delivery of a held entry, which has this number, has failed.
-    pub(super) fn set_error(&mut self, ordinal: u64, delivery: u64, text: &str) {
-        self.entries.entry(ordinal).or_default().delivery = delivery;
+    /// Records why the current delivery of a held entry has failed.
+    pub(super) fn set_error(&mut self, ordinal: u64, text: &str) {
+        self.track(ordinal);
         self.errors.get_or_insert_default().set(ordinal, text);
     }
 
@@ -296,46 +265,6 @@ impl Redeliveries {
         if let Some(errors) = &mut self.errors {
             errors.on_retry(ordinal);
         }
-    }
-}
-
-/// Ack timeouts.
-impl Redeliveries {
-    pub(crate) fn next_timeout_ns(&self) -> Option<u64> {
-        earlier(self.timeouts.next_due(), self.stall_ns)
-    }
-
-    pub(super) fn set_stall(&mut self, at_ns: Option<u64>) {
-        self.stall_ns = at_ns;
-    }
-
-    pub(super) fn advance_stall(&mut self, at_ns: u64) {
-        self.stall_ns = earlier(self.stall_ns, Some(at_ns));
-    }
-
-    /// Returns the number of the delivery whose timeout is running.
-    pub(super) fn timed_delivery(&self, ordinal: u64) -> Option<u64> {
-        Some(
-            self.entries
-                .get(&ordinal)
-                .filter(|it| it.has_timeout)?
-                .delivery,
-        )
-    }
-
-    /// Starts the timeout of a held entry, or moves it to a later time.
-    pub(crate) fn set_timeout(&mut self, ordinal: u64, delivery: u64, mut due_ns: u64) {
-        let redelivery = self.entries.entry(ordinal).or_default();
-        if std::mem::replace(&mut redelivery.has_timeout, true) {
-            self.timeouts.disarm(redelivery.due_ns, ordinal);
-            due_ns = due_ns.max(redelivery.due_ns);
-        }
-        (redelivery.delivery, redelivery.due_ns) = (delivery, due_ns);
-        self.timeouts.arm(due_ns, ordinal);
-    }
-
-    pub(super) fn pop_timed_out(&mut self, now_ns: u64) -> Option<u64> {
-        self.timeouts.pop_due(now_ns)
     }
 }
 

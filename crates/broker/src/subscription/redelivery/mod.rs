@@ -23,6 +23,7 @@ use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
 use crate::keys::KeyOrder;
+use crate::subscription::deliveries::{ALL, Exit};
 
 use crate::selector::Selector;
 use crate::subscription::Subscription;
@@ -55,10 +56,9 @@ impl Subscription {
             return self.nack_all(port, Received::ALL, cx);
         }
         let chunks = self.chunks.entries_with(ordinal);
-        for &entry in chunks.as_deref().unwrap_or(&[ordinal]) {
-            if self.cursor.state(entry) == State::Held(port) {
-                self.take_back(port, entry, why, cx);
-            }
+        for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
+            let exit = Exit::Return(why, Received::ALL);
+            self.take_back(at..at + 1, Some(port), exit, cx);
         }
         self.wake_unblocked(cx);
         self.schedule(cx);
@@ -75,7 +75,8 @@ impl Subscription {
         if !self.members.reorders().nacks {
             return self.rewind_from(port, 0, cx);
         }
-        self.take_back_received(port, received, Return::Nacked { delay_ns: None }, cx);
+        let why = Return::Nacked { delay_ns: None };
+        self.take_back(ALL, Some(port), Exit::Return(why, received), cx);
         self.wake_unblocked(cx);
         self.schedule(cx);
     }
@@ -85,105 +86,21 @@ impl Subscription {
     pub(in crate::subscription) fn rewind_from(&mut self, port: Port, first: u64, cx: &mut Ctx) {
         self.stats.next_read_epoch();
         self.check_nack_policies(port, cx);
-        self.take_back_from(first, None, Return::Rewound, cx);
+        self.take_back(first..u64::MAX, None, Exit::REWIND, cx);
         self.wake_unblocked(cx);
         self.schedule(cx);
     }
 
-    /// Takes back the entries of one consumer, or of all.
-    pub(in crate::subscription) fn take_back_all(
-        &mut self,
-        port: Option<Port>,
-        why: Return,
-        cx: &mut Ctx,
-    ) {
-        self.take_back_from(0, port, why, cx);
-    }
-
-    /// Takes back all entries of a consumer. `why` applies to those that its application has received. The
-    /// others were only prefetched, so a few restarts must not turn them into dead letters.
-    pub(in crate::subscription) fn take_back_received(
-        &mut self,
-        port: Port,
-        received: Received,
-        why: Return,
-        cx: &mut Ctx,
-    ) {
-        let mut next = 0;
-        while let Some(ordinal) = self.next_held(port, next, cx) {
-            next = ordinal + 1;
-            let why = match received.includes(ordinal, self.redeliveries.delivery(ordinal)) {
-                true => why,
-                false => Return::Unreceived,
-            };
-            self.take_back(port, ordinal, why, cx);
-        }
-    }
-
-    /// Returns the first entry from the ordinal `from` on that the consumer at `port` holds.
-    fn next_held(&self, port: Port, from: u64, cx: &Ctx) -> Option<u64> {
-        let find = || {
-            self.cursor
-                .window()
-                .find(from..u64::MAX, |it| it == State::Held(port))
-        };
-        (cx.consumers[port].unacked() > 0).then(find)?
-    }
-
-    fn take_back_from(&mut self, mut next: u64, port: Option<Port>, why: Return, cx: &mut Ctx) {
-        while port.is_none_or(|port| cx.consumers[port].unacked() > 0)
-            && let Some(ordinal) = self.cursor.first_active(next..u64::MAX)
-        {
-            next = ordinal + 1;
-            if let State::Held(holder) = self.cursor.state(ordinal)
-                && port.is_none_or(|port| port == holder)
-            {
-                self.take_back(holder, ordinal, why, cx);
-            }
-        }
-    }
-
-    /// Accounts for an entry that its consumer has not acked, and returns its messages. The caller
-    /// sets its new state.
-    pub(in crate::subscription) fn return_held(
+    /// Disposes of an entry of this many `messages` that was taken back from the consumer at `port`.
+    /// It becomes a dead letter, waits for a delay, is queued for redelivery, or is discarded.
+    pub(in crate::subscription) fn retry(
         &mut self,
         port: Port,
         ordinal: u64,
-        cx: &mut Ctx,
-    ) -> u32 {
-        let messages = self.cursor.window().messages(ordinal);
-        self.release_held(port, ordinal, messages.into(), cx);
-        self.lease_state.on_returned(ordinal);
-        self.redeliveries.on_returned(ordinal);
-        self.stats.count_returned(messages);
-        cx.consumers[port].count_returned(messages);
-        if self.chunks.message_of(ordinal).is_some() {
-            self.chunks.unpark_all(port, &mut self.replay);
-        }
-        messages
-    }
-
-    /// Queues an entry again that was only on offer to the pool at `port`, unless it has been acked.
-    pub(in crate::subscription) fn return_unclaimed(
-        &mut self,
-        port: Port,
-        ordinal: u64,
+        messages: u32,
+        why: Return,
         cx: &mut Ctx,
     ) {
-        if self.cursor.state(ordinal) == State::Held(port) {
-            self.return_held(port, ordinal, cx);
-            self.queue_replay(&cx.log, ordinal);
-            self.store_attempts(ordinal, cx);
-        }
-    }
-
-    /// Takes a held entry from its consumer. It becomes a dead letter, waits for a redelivery
-    /// delay, is queued for redelivery, or is discarded.
-    fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
-        let messages = self.return_held(port, ordinal, cx);
-        if cx.consumers[port].is_pool() {
-            self.redeliveries.track(ordinal);
-        }
         let dead = match &self.policy.dead_letter {
             // A rejected entry is never redelivered. Without a policy, `dead_letter` discards it.
             _ if why == Return::Rejected => Some(DeadReason::Rejected),
@@ -191,7 +108,7 @@ impl Subscription {
             // a nack. That returns all held entries, and not only the one that has failed, so the
             // limits on attempts do not apply to it.
             Some(policy) if self.members.reorders().nacks => {
-                let limits = self.pools.limits(Some(port)).unwrap_or(policy);
+                let limits = self.deliveries.pools().limits(Some(port)).unwrap_or(policy);
                 self.redeliveries.check_limits(ordinal, why, limits)
             }
             _ => None,

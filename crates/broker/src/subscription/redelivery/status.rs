@@ -1,10 +1,10 @@
 //! Reports what has happened to unacked entries, without delivering them.
 
+use pelton_flow::Received;
 use pelton_storage::Position;
 
 use crate::api::{Entries, EntryStatus};
 use crate::context::Ctx;
-use crate::dead_letter::DeadReason;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 
@@ -24,7 +24,7 @@ impl Subscription {
         let mut consumer = None;
         let state = match self.cursor.state(ordinal) {
             // A pool also holds the entries that none of its workers has taken yet.
-            State::Held(port) if !self.pools.is_on_offer(ordinal) => {
+            State::Held(port) if self.deliveries.has_started(ordinal, Some(Received::ALL)) => {
                 consumer = Some(cx.consumers[port].name().to_owned());
                 "delivered"
             }
@@ -42,15 +42,5 @@ impl Subscription {
             attempts: self.redeliveries.used_attempts(ordinal),
             error: error.map(str::to_owned),
         }
-    }
-
-    /// Returns the failed deliveries of an entry that becomes a dead letter.
-    pub(super) fn final_attempts(&self, ordinal: u64, reason: DeadReason) -> u32 {
-        let attempts = self.redeliveries.attempts(ordinal);
-        // A reject, or a nack beyond the limit, ends an entry before that attempt is counted.
-        let is_last_uncounted = reason == DeadReason::Rejected
-            || (reason == DeadReason::MaxRedeliveries && attempts.lone_crashes == 0);
-        let counted = self.redeliveries.used_attempts(ordinal);
-        counted.saturating_add(is_last_uncounted.into())
     }
 }

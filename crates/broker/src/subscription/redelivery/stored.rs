@@ -11,7 +11,7 @@ use crate::subscription::cursor::window::State;
 impl Subscription {
     /// Records the attempts at an entry if they matter after a restart. Like an ack, the record waits
     /// for the next commit.
-    pub(super) fn store_attempts(&mut self, ordinal: u64, cx: &mut Ctx) {
+    pub(in crate::subscription) fn store_attempts(&mut self, ordinal: u64, cx: &mut Ctx) {
         let has_policy = self.policy.dead_letter.is_some();
         if self.info.is_stored()
             && !self.is_seeking()

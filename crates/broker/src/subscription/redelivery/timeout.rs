@@ -1,8 +1,4 @@
 //! Actions on single deliveries, and their ack timeouts.
-//!
-//! An entry can be taken back while the application still has its delivery: after a timeout, a rewind or
-//! a failover. That delivery is then *stale*. The same consumer may hold the entry again, so the entry's
-//! state cannot tell the two deliveries apart. Their numbers do.
 
 use pelton_metrics::{Counter, ShardCounter};
 
@@ -12,23 +8,12 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::deliveries::{ALL, Exit, stalls_at_ns};
 
 /// The most entries that time out in one turn.
 const TIMED_OUT_MAX: usize = 1_024;
 
 impl Subscription {
-    /// Returns whether the consumer at `port` still holds an entry through this delivery.
-    pub(crate) fn is_current(&self, port: Port, delivery: DeliveryId, cx: &Ctx) -> bool {
-        let consumer = &cx.consumers[port];
-        let number = consumer.delivery_number(delivery.number);
-        self.cursor.state(delivery.ordinal) == State::Held(port)
-            && match consumer.has_ack_timeout() {
-                _ if consumer.is_pool() => self.redeliveries.is_latest(delivery.ordinal, number),
-                true => self.redeliveries.timed_delivery(delivery.ordinal) == Some(number),
-                false => number > consumer.account().stale(),
-            }
-    }
-
     pub(in crate::subscription) fn apply_to_delivery(
         &mut self,
         port: Port,
@@ -37,34 +22,22 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let (ordinal, now_ns) = (delivery.ordinal, cx.now.mono_ns);
-        let number = cx.consumers[port].delivery_number(delivery.number);
+        let (window, consumer) = (self.cursor.window(), &mut cx.consumers[port]);
+        let is_current = || self.deliveries.is_current(delivery, consumer, window);
         let nacked = |delay_ns| Return::Nacked { delay_ns };
         match op {
             DeliveryOp::Start => {
-                if let Some(due_ns) = cx.consumers[port].on_received(number, now_ns)
-                    && self.cursor.state(ordinal) == State::Held(port)
-                {
-                    self.redeliveries.set_timeout(ordinal, number, due_ns);
-                    self.wakeup
-                        .advance_timer(self.info.id, due_ns, &mut cx.scheduler);
+                let (all, id) = (self.members.ports(), self.info.id);
+                if let Some(due_ns) = self.deliveries.start(delivery, consumer, window, now_ns) {
+                    self.wakeup.advance_timer(id, due_ns, &mut cx.scheduler);
                 }
-                self.watch_for_stall(port, cx);
+                self.deliveries
+                    .watch_for_stall(port, all, id, &mut self.wakeup, cx);
             }
-            DeliveryOp::Extend(ms) => {
-                if let Some(timeout_ns) = cx.consumers[port].ack_timeout_ns()
-                    && self.is_current(port, delivery, cx)
-                {
-                    // In a pool the timeout may not have started yet, and must not become shorter.
-                    let least_ns = self
-                        .redeliveries
-                        .timed_delivery(ordinal)
-                        .map_or(timeout_ns, |_| 0);
-                    let due_ns = now_ns + least_ns.max(u64::from(ms) * NS_PER_MS);
-                    self.redeliveries.set_timeout(ordinal, number, due_ns);
-                }
-            }
+            DeliveryOp::Extend(_) if !is_current() => {}
+            DeliveryOp::Extend(ms) => self.deliveries.extend(delivery, consumer, ms, now_ns),
             DeliveryOp::IgnoredDelay => self.check_option(SubscribeOption::NackDelay, port, cx),
-            _ if !self.is_current(port, delivery, cx) => cx.metrics.count(Counter::NacksNotHeld),
+            _ if !is_current() => cx.metrics.count(Counter::NacksNotHeld),
             DeliveryOp::Nack => self.nack(port, ordinal, nacked(None), cx),
             DeliveryOp::NackLater(ms) => {
                 self.nack(port, ordinal, nacked(Some(u64::from(ms) * NS_PER_MS)), cx)
@@ -86,36 +59,31 @@ impl Subscription {
         }
     }
 
-    pub(crate) fn has_timed_out(&self, now_ns: u64) -> bool {
-        self.redeliveries
-            .next_timeout_ns()
-            .is_some_and(|it| it <= now_ns)
-    }
-
     /// Nacks the entries whose ack timeouts have passed. All acks must have been collected, and there
     /// must be no leases.
     pub(crate) fn nack_timed_out(&mut self, cx: &mut Ctx) {
         let (now_ns, mut hung) = (cx.now.mono_ns, Vec::new());
         for _ in 0..TIMED_OUT_MAX {
-            let Some(ordinal) = self.redeliveries.pop_timed_out(now_ns) else {
+            let Some((ordinal, number)) = self.deliveries.pop_timed_out(now_ns) else {
                 break;
             };
-            if let State::Held(port) = self.cursor.state(ordinal)
-                && let Some(number) = self.redeliveries.timed_delivery(ordinal)
-            {
+            if let State::Held(port) = self.cursor.state(ordinal) {
                 let excused_until_ns = cx.consumers[port].excused_until_ns();
                 if now_ns < excused_until_ns {
-                    (self.redeliveries).set_timeout(ordinal, number, excused_until_ns);
+                    self.deliveries.excuse(ordinal, number, excused_until_ns);
                     continue;
                 }
                 if cx.consumers[port].seems_hung(number, now_ns) && !hung.contains(&port) {
                     hung.push(port);
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
-                self.pools
-                    .interrupt(ordinal..ordinal + 1, Interruption::TimedOut, cx);
+                self.deliveries.pools_mut().interrupt(
+                    ordinal..ordinal + 1,
+                    Interruption::TimedOut,
+                    cx,
+                );
                 if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {
-                    (self.redeliveries).set_error(ordinal, number, "the job timed out");
+                    self.redeliveries.set_error(ordinal, "the job timed out");
                 }
                 cx.consumers[port].account().mark_timed_out(number);
                 self.nack(port, ordinal, Return::Nacked { delay_ns: None }, cx);
@@ -123,7 +91,7 @@ impl Subscription {
         }
         hung.into_iter().for_each(|port| self.bypass_hung(port, cx));
         for port in self.ports().to_vec() {
-            if self.stalls_at_ns(port, cx).is_some_and(|it| it <= now_ns) {
+            if stalls_at_ns(port, self.ports(), cx).is_some_and(|it| it <= now_ns) {
                 cx.consumers[port].on_stalled();
                 self.bypass_hung(port, cx);
             }
@@ -131,28 +99,9 @@ impl Subscription {
         self.update_stall(cx);
     }
 
-    /// A lone consumer keeps its entries, since no other could take them.
-    fn stalls_at_ns(&self, port: Port, cx: &Ctx) -> Option<u64> {
-        cx.consumers[port]
-            .stalls_at_ns()
-            .filter(|_| self.ports().len() > 1)
-    }
-
-    pub(in crate::subscription) fn watch_for_stall(&mut self, port: Port, cx: &mut Ctx) {
-        if let Some(at_ns) = self.stalls_at_ns(port, cx) {
-            self.redeliveries.advance_stall(at_ns);
-            self.wakeup
-                .advance_timer(self.info.id, at_ns, &mut cx.scheduler);
-        }
-    }
-
-    /// Finds the time of the next stall again. Receives only postpone that, so they do not update it.
+    /// Brings the time of the next stall up to date.
     pub(crate) fn update_stall(&mut self, cx: &Ctx) {
-        let times = self
-            .ports()
-            .iter()
-            .filter_map(|&it| self.stalls_at_ns(it, cx));
-        self.redeliveries.set_stall(times.min());
+        self.deliveries.update_stall(self.members.ports(), cx);
     }
 
     /// Gives the work of a consumer that hangs to the others, until it receives again. Its prefetched
@@ -160,15 +109,22 @@ impl Subscription {
     fn bypass_hung(&mut self, port: Port, cx: &mut Ctx) {
         cx.consumers[port].account().mark_queue_stale();
         cx.effects.extend(cx.consumers[port].await_demand());
-        self.recall_from(port, crate::subscription::pool::ALL, cx);
+        self.take_back(ALL, Some(port), Exit::Stay, cx);
         let mut next = 0;
         while !cx.consumers[port].is_pool()
-            && let Some(ordinal) = self.next_held(port, next, cx)
+            && cx.consumers[port].unacked() > 0
+            && let Some(ordinal) =
+                (self.cursor.window()).find(next..u64::MAX, |it| it == State::Held(port))
         {
             next = ordinal + 1;
             let chunks = self.chunks.entries_with(ordinal);
-            let is_timed = |&at: &u64| self.redeliveries.timed_delivery(at).is_some();
-            if !chunks.as_deref().unwrap_or(&[ordinal]).iter().any(is_timed) {
+            let has_started = |&at: &u64| self.deliveries.has_started(at, None);
+            if !chunks
+                .as_deref()
+                .unwrap_or(&[ordinal])
+                .iter()
+                .any(has_started)
+            {
                 self.nack(port, ordinal, Return::Unreceived, cx);
             }
         }

@@ -15,6 +15,7 @@ use crate::context::Ctx;
 use crate::dead_letter::{ChunkCopy, DeadEntry};
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::{State, Window};
+use crate::subscription::deliveries::Exit;
 use crate::subscription::info::SubInfo;
 use crate::subscription::observe::stats::Removal;
 
@@ -158,10 +159,9 @@ impl Subscription {
 
     /// Takes a chunk of a dead letter out of dispatch, in whatever state it is.
     pub(super) fn withdraw(&mut self, ordinal: u64, cx: &mut Ctx) {
-        self.recall(ordinal..ordinal + 1, cx);
+        self.take_back(ordinal..ordinal + 1, None, Exit::DeadLetter, cx);
         match self.cursor.state(ordinal) {
             State::Acked | State::Damaged => return,
-            State::Held(port) => drop(self.return_held(port, ordinal, cx)),
             waiting => self.unlist(&cx.log, ordinal, waiting),
         }
         self.cursor.set_state(ordinal, State::DeadLettering);

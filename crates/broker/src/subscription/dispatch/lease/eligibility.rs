@@ -63,7 +63,7 @@ impl Subscription {
             drains,
             chunks,
             lease_state,
-            pools,
+            deliveries,
             probation: _, // See `is_on_probation`.
             missed,
             questions,
@@ -77,8 +77,6 @@ impl Subscription {
             compactor: _,
             // The tail's credit and the policy say which times the entries in the tail can have.
             is_timed: _,
-            // Each consumer has its own timeout.
-            has_ack_timeouts: _,
             // It only decides on a warning.
             has_writes: _,
             // An entry that is due again is in `replay`. Key_Shared counts those that still wait.
@@ -98,7 +96,7 @@ impl Subscription {
             warnings: _,
             properties: _,
         } = self;
-        let ports = members.ports();
+        let (ports, pools) = (members.ports(), deliveries.pools());
         let mut is_in_order = !self.is_seeking()
             && !self.is_on_probation()
             // Only a pass can report or answer these.

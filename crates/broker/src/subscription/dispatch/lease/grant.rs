@@ -88,7 +88,7 @@ impl Subscription {
         };
         let pool_reader = self.open_leases(plan, &rules, cx);
         self.widen_terms(room, cx);
-        if let Some((pool, reader)) = self.pools.lessee().zip(pool_reader) {
+        if let Some((pool, reader)) = self.deliveries.pools_mut().lessee().zip(pool_reader) {
             pool.start_lease(reader, cx);
         }
         true
@@ -132,11 +132,11 @@ impl Subscription {
         };
         // The lease of a pool checks neither rates nor times.
         let needs_checks = || {
-            self.pools.has_rate()
+            self.deliveries.pools().has_rate()
                 || tail.credit.takes_deadlines
                 || self.policy.restrictions().max_age_ms != 0
         };
-        if !self.pools.is_empty() && needs_checks() {
+        if !self.deliveries.pools().is_empty() && needs_checks() {
             Err(ReceiveFallback::Limit)
         } else if cx.log.free_leases(self.slot()) < ports.len() {
             Err(ReceiveFallback::Consumer)
@@ -258,7 +258,7 @@ impl Subscription {
             let rules = LeaseRules { filter, ..*rules };
             let reader = cx.log.grant_lease(self.slot(), start, rules);
             let (lease, consumer) = (Arc::clone(reader.lease()), consumer.id());
-            if self.pools.is_empty() {
+            if self.deliveries.pools().is_empty() {
                 let reader = Box::new(reader);
                 cx.effects.push_back(Effect::Lease { consumer, reader });
             } else {

@@ -213,7 +213,8 @@ impl Subscription {
                 break Clearance::Wait;
             }
             let entry = (ordinal, self.redeliveries.attempts(ordinal));
-            let limits = (self.pools.limits(None)).or(self.policy.dead_letter.as_ref());
+            let limits =
+                (self.deliveries.pools().limits(None)).or(self.policy.dead_letter.as_ref());
             match (probation.search).step(entry, limits, &cx.isolation, cx.now.mono_ns) {
                 Step::Free if probation.written == Written::Nothing => {
                     // A run that writes nothing leaves the end of the previous run in place, so its
@@ -262,7 +263,7 @@ impl Subscription {
     fn store_group(&mut self, probation: &mut Probation, first: u64, cx: &mut Ctx) {
         let consumers = self.members.attached(cx);
         let busy_ns = consumers.map(|it| it.account().notices().take_busy_ns());
-        let workers = self.ports().len() as u64 + self.pools.extra_waiters();
+        let workers = self.ports().len() as u64 + self.deliveries.pools().extra_waiters();
         let pace = (workers, busy_ns.max().unwrap_or(0));
         let group = probation.search.next_group(first, pace, |search, at| {
             let attempts = self.redeliveries.attempts(at);

@@ -102,6 +102,13 @@ impl Coordinator {
     /// Changes the limit, as [`TokenBucket::set`] does. The shards' buckets get `rate.allotted()`.
     pub fn set(&mut self, now_ns: u64, rate: Option<Rate>) {
         self.bucket.set(now_ns, rate);
+        self.bucket.allow_refunds(now_ns);
+    }
+
+    /// Returns the `tokens` that a shard has charged at `charged_ns`, as [`crate::Scope::refund`]
+    /// does. The shard's own bucket cannot tell whether the refill has replaced them.
+    pub fn refund(&mut self, now_ns: u64, tokens: u64, charged_ns: u64) {
+        self.bucket.undo_charge(now_ns, tokens, charged_ns);
     }
 
     /// As [`TokenBucket::lower_to`].

@@ -220,6 +220,18 @@ impl Allowance {
         }
     }
 
+    /// Returns whether no bucket is charged.
+    #[must_use]
+    pub fn is_free(&self) -> bool {
+        self.buckets.is_empty()
+    }
+
+    /// See [`Terms::per_entry`].
+    #[must_use]
+    pub fn is_per_entry(&self) -> bool {
+        self.per_entry
+    }
+
     /// Returns whether a refusal would be counted. If not, the caller can skip computing
     /// [`Withheld`].
     #[must_use]

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use serde::Serialize;
 
 use crate::rate::Limits;
+use crate::refund::Refund;
 use crate::token_bucket::TokenBucket;
 
 /// A pass may take `capacity / STEPS_PER_CAPACITY` tokens from a contended bucket.
@@ -121,6 +122,20 @@ impl Scope {
         match unit {
             Unit::Messages => &mut self.messages,
             Unit::Bytes => &mut self.bytes,
+        }
+    }
+
+    /// Makes the charges from now on refundable.
+    pub fn allow_refunds(&mut self, now_ns: u64) {
+        for unit in Unit::ALL {
+            self.bucket_mut(unit).allow_refunds(now_ns);
+        }
+    }
+
+    /// Returns tokens to both buckets. Call [`Scope::wake`] afterwards.
+    pub fn refund(&mut self, now_ns: u64, refund: Refund) {
+        for (unit, tokens) in Unit::ALL.into_iter().zip(refund.tokens) {
+            (self.bucket_mut(unit)).undo_charge(now_ns, tokens, refund.charged_ns);
         }
     }
 

@@ -5,6 +5,7 @@
 //! of a rate, a time and a period.
 
 use crate::rate::{NS_PER_S, Rate};
+use crate::refund::Peaks;
 
 /// A larger backward clock step resets the refill time, so that one reading far in the future
 /// cannot stall the bucket. Smaller steps are jitter between cores and are ignored.
@@ -27,6 +28,8 @@ pub struct TokenBucket {
     /// Tokens taken for reads whose reservations have not ended.
     reserved: u64,
     refilled_ns: u64,
+    /// Present while charges can be refunded. The levels include the reserved tokens.
+    peaks: Option<Box<Peaks>>,
 }
 
 impl TokenBucket {
@@ -36,7 +39,13 @@ impl TokenBucket {
     pub fn set(&mut self, now_ns: u64, rate: Option<Rate>) {
         self.advance(now_ns);
         self.on = rate.is_some();
-        let Some(new) = rate else { return };
+        let Some(new) = rate else {
+            self.peaks = None;
+            return;
+        };
+        if let Some((peaks, old)) = self.peaks.as_mut().zip(self.rate) {
+            peaks.rescale(|level| rescaled(level, old.period_ns, new.period_ns));
+        }
         let full = level_of(new.capacity, new.period_ns);
         self.level = match self.rate {
             Some(old) => rescaled(self.level, old.period_ns, new.period_ns).min(full),
@@ -194,6 +203,27 @@ impl TokenBucket {
         self.level = self.level.saturating_add(self.level_of(tokens)).min(full);
     }
 
+    /// Makes the charges from now on refundable, for as long as the bucket stays on.
+    pub(crate) fn allow_refunds(&mut self, now_ns: u64) {
+        if self.on && self.peaks.is_none() {
+            // For all that is known, it was full until now.
+            let full = self.level_of(self.capacity());
+            self.peaks.insert(Box::default()).record(now_ns, full);
+        }
+    }
+
+    /// Returns the `tokens` of a charge at `charged_ns`, except for those that the refill has
+    /// replaced since.
+    pub(crate) fn undo_charge(&mut self, now_ns: u64, tokens: u64, charged_ns: u64) {
+        self.advance(now_ns);
+        let Some(rate) = self.rate else { return };
+        let room = self.ceiling(rate).saturating_sub(self.level);
+        let [wanted, full] = [tokens, rate.capacity].map(|it| level_of(it, rate.period_ns));
+        if let Some(peaks) = &mut self.peaks {
+            self.level += peaks.raise(charged_ns, wanted.min(room), full);
+        }
+    }
+
     /// Returns the rate in force.
     pub(crate) fn rate(&self) -> Option<Rate> {
         self.rate.filter(|_| self.on)
@@ -216,6 +246,9 @@ impl TokenBucket {
         let room = self.ceiling(rate).saturating_sub(self.level).max(0);
         self.level += gained.min(room);
         self.refilled_ns = now_ns;
+        if let Some(peaks) = &mut self.peaks {
+            peaks.record(now_ns, self.level + level_of(self.reserved, rate.period_ns));
+        }
     }
 
     /// Returns the highest level that refill may reach: the capacity minus reservations.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_flow::{Allotment, AllotmentRequest, DispatchRate, Limits, ScopeKind, Unit};
+use pelton_flow::{Allotment, AllotmentRequest, DispatchRate, Limits, Refund, ScopeKind, Unit};
 use pelton_storage::{Durability, Encoding};
 
 use super::{AckSet, Properties, push_property};
@@ -75,6 +75,8 @@ pub enum LimitMessage {
     AllotmentRequest(Option<Arc<LimitKey>>, Unit, AllotmentRequest),
     /// From shard 0: the reply to `AllotmentRequest`.
     Allotment(Option<Arc<LimitKey>>, Unit, Allotment),
+    /// To shard 0: the tokens of jobs that a pool was offered and never started.
+    Refund(Option<Arc<LimitKey>>, Refund),
     /// To all other shards: the sender's share of the engine's unacked messages.
     Unacked(i64),
 }

@@ -111,8 +111,9 @@ pub enum DeliveryOp {
     Reject,
     /// A worker of a pool has claimed the entry after its deadline or TTL, and has not started it.
     Expired,
-    /// A worker of a pool returns messages that it has not started, which is no attempt.
-    Unstarted,
+    /// A worker of a pool returns this many messages that it has not started, which is no attempt
+    /// and refunds their rate tokens.
+    Unstarted(u32),
     /// A worker of a pool cannot decode the entry. It is rejected if there is a dead-letter policy.
     Undecodable,
 }

@@ -2,9 +2,11 @@
 //!
 //! A pass opens an [`Allowance`], spends from it and closes it. Tokens are debited in the turn that
 //! delivers, so a pending read neither holds nor accumulates any. Read leases get their tokens
-//! in advance. The arithmetic is in `pelton_flow`.
+//! in advance, and a pool gets back those of the jobs that it never starts. The
+//! arithmetic is in `pelton_flow`.
 
 mod lease_tokens;
+mod refunds;
 mod shared;
 mod stats;
 
@@ -296,6 +298,7 @@ impl RateLimits {
     ) -> Option<Allowance> {
         self.sample_publish_rate(topic, subs, cx);
         self.apply_pending(cx);
+        self.apply_refunds(&mut subs[id], cx);
         Some(
             self.limiter(id)?
                 .open(cx.now.mono_ns, subs[id].rate_terms(cx)),
@@ -331,6 +334,7 @@ impl RateLimits {
     /// Withdraws a subscription that cannot use tokens now, so that it does not delay others.
     pub(crate) fn leave(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.apply_pending(cx);
+        self.apply_refunds(&mut subs[id], cx);
         if let Some(mut limiter) = self.limiter(id) {
             limiter.leave();
             self.rearm(id, subs, cx);

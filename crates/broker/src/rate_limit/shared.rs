@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use pelton_flow::{Coordinator, Limits, Requester, Scope, ScopeKind, Unit, Wake};
+use pelton_flow::{Coordinator, Limits, Refund, Requester, Scope, ScopeKind, Unit, Wake};
 use slab::Slab;
 
 use crate::api::{Effect, LimitKey, LimitMessage, Options, TopicId};
@@ -275,6 +275,22 @@ impl SharedRates {
         self.mark_dirty(id);
     }
 
+    /// Returns tokens to the bucket of a limit, and keeps that ready for further refunds.
+    pub(super) fn refund(&mut self, id: LimitId, refunds: &[Refund], cx: &mut Ctx) {
+        let (limit, now_ns) = (&mut self.all[id.0], cx.now.mono_ns);
+        if self.shards == 1 {
+            limit.scope.allow_refunds(now_ns);
+            refunds
+                .iter()
+                .for_each(|&it| limit.scope.refund(now_ns, it));
+        } else if limit.scope.is_on() {
+            for &refund in refunds {
+                let name = self.all[id.0].name.clone();
+                self.send(0, LimitMessage::Refund(name, refund), cx);
+            }
+        }
+    }
+
     pub(super) fn send(&mut self, to: u32, message: LimitMessage, cx: &mut Ctx) {
         if to == self.shard {
             self.receive(to, message, cx);
@@ -287,9 +303,9 @@ impl SharedRates {
     pub(super) fn receive(&mut self, from: u32, message: LimitMessage, cx: &Ctx) {
         let id = self.named(match &message {
             LimitMessage::Parts(name, _) | LimitMessage::Level(name, ..) => Some(Arc::clone(name)),
-            LimitMessage::AllotmentRequest(name, ..) | LimitMessage::Allotment(name, ..) => {
-                name.clone()
-            }
+            LimitMessage::AllotmentRequest(name, ..)
+            | LimitMessage::Allotment(name, ..)
+            | LimitMessage::Refund(name, _) => name.clone(),
             LimitMessage::Rate(_) | LimitMessage::Unacked(_) => return,
         });
         let (limit, now_ns) = (&mut self.all[id.0], cx.now.mono_ns);
@@ -310,6 +326,12 @@ impl SharedRates {
             LimitMessage::AllotmentRequest(_, unit, ask) => {
                 limit.allotments(self.shards).coordinators[unit as usize]
                     .on_request(now_ns, from, ask);
+            }
+            LimitMessage::Refund(_, Refund { tokens, charged_ns }) => {
+                let coordinators = &mut limit.allotments(self.shards).coordinators;
+                for (coordinator, tokens) in coordinators.iter_mut().zip(tokens) {
+                    coordinator.refund(now_ns, tokens, charged_ns);
+                }
             }
             LimitMessage::Allotment(_, unit, allotment) => {
                 if let Some(allotments) = &mut limit.allotments {

@@ -282,6 +282,10 @@ impl Subscription {
         &self.rate
     }
 
+    pub(crate) fn deliveries_mut(&mut self) -> &mut Deliveries {
+        &mut self.deliveries
+    }
+
     pub(crate) fn rate_mut(&mut self) -> &mut RateState {
         &mut self.rate
     }

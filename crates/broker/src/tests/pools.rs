@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
-use pelton_flow::{AckSender, Granter};
+use pelton_flow::{AckSender, DispatchRate, Granter};
 use pelton_storage::{PoolLease, Position};
 use proptest::prelude::*;
 
@@ -12,7 +12,8 @@ use super::world::{DeadLetterMode, World};
 use crate::SubscriptionKind::{self, KeyShared, Shared};
 use crate::{
     Cancellation, Chunk, Claim, ConsumerId, DeliveryId, DeliveryOp, Event, Interruption, NewPool,
-    Offer, OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SubscriptionOp,
+    Offer, OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SkipTo,
+    SubscriptionOp,
 };
 
 const TIMEOUT_NS: u64 = 1_000_000_000;
@@ -166,6 +167,34 @@ fn an_idle_pool_has_no_timer() {
         pool.ack(&job);
         pool.world.pass_ns(100 * TIMEOUT_NS);
         assert_eq!(pool.world.broker.next_deadline(), None);
+    }
+}
+
+#[test]
+fn skipped_offers_and_every_chunk_of_a_cancelled_one_are_refunded() {
+    for mut pool in Pool::of_each_kind() {
+        pool.world.policy(Policy {
+            dispatch_rate: DispatchRate {
+                period_s: 3_600,
+                ..DispatchRate::messages_per_second(20)
+            },
+            ..Policy::default()
+        });
+        pool.world.publish(1, 1);
+        let first = pool.expect(&[0], 0);
+        pool.ack(&first);
+        for message in 0..10 {
+            pool.world.publish(1, 1);
+            pool.world.run_until_idle();
+            let skip = SubscriptionOp::Skip(SkipTo::End);
+            let skip = Request::Subscription(pool.world.topic, "s".to_owned(), skip);
+            pool.world.ask(skip).unwrap();
+            (0..3).for_each(|id| pool.publish_chunk(KEY, message, id, 3));
+            let last = first.positions[0].nth(4 * (message + 1));
+            assert_eq!(pool.cancel(last), Cancellation::Cancelled);
+        }
+        pool.world.publish(30, 1);
+        assert_eq!(std::iter::from_fn(|| pool.claim()).count(), 19);
     }
 }
 

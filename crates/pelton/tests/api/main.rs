@@ -71,6 +71,7 @@ mod partitions_operated;
 mod paths;
 mod permits;
 mod policies;
+mod pool_refunds;
 mod pools;
 mod pools_random;
 mod positions;

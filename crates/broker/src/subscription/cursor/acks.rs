@@ -369,10 +369,17 @@ impl Subscription {
         let before = self.stats.acked();
         self.stop_before(ordinals.clone(), cx);
         self.samples.remove(&ordinals);
-        let held = self.take_back(ordinals.clone(), None, Exit::Removal, cx);
+        let mut delivered = self.take_back(ordinals.clone(), None, Exit::Removal, cx);
+        if self.has_writes {
+            let window = self.cursor.window();
+            let inputs = window
+                .runs(ordinals.clone(), |it| it == State::Committing)
+                .flatten();
+            delivered += inputs.map(|it| u64::from(window.messages(it))).sum::<u64>();
+        }
         self.ack(ordinals.clone(), cx);
         if !matches!(cause, Removal::DeadLettered | Removal::Rejected) {
-            let undelivered = self.stats.acked() - before - held;
+            let undelivered = self.stats.acked() - before - delivered;
             self.missed.add_at(ordinals, undelivered, self.floor());
         }
         self.stats.reclassify_acks(before, cause, cx.now.wall_ms);

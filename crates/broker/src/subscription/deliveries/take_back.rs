@@ -8,6 +8,7 @@ use crate::api::Interruption;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::cursor::window::State;
+use crate::subscription::pool::Unstarted;
 use crate::subscription::{Return, Subscription};
 
 /// Every ordinal.
@@ -112,6 +113,9 @@ impl Subscription {
             for ordinal in chunks.chain(offer.ordinals()) {
                 // Otherwise it has been acked meanwhile.
                 if self.cursor.state(ordinal) == State::Held(port) {
+                    let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), &cx.log);
+                    let unstarted = Unstarted::Whole(messages, bytes);
+                    self.deliveries.pools.refund(port, ordinal, unstarted);
                     self.end_delivery(port, ordinal, cx);
                     self.queue_replay(&cx.log, ordinal);
                     self.store_attempts(ordinal, cx);

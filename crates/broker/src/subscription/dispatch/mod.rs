@@ -466,7 +466,7 @@ impl Subscription {
         };
 
         match is_pool {
-            true => self.offer_to_pool(port, run, taken.bytes, chunk, cx),
+            true => self.offer_to_pool(port, run, taken.bytes, chunk, pass.allowance.as_ref(), cx),
             false => cx.effects.push_back(Effect::HandOver { consumer, run }),
         }
         if self.is_timed {

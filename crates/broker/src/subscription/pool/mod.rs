@@ -2,7 +2,7 @@
 //!
 //! A pass treats a pool like any consumer. It debits permits and tokens, and marks the entries as held. But
 //! the runs are only *offered*, and an entry is received when a worker *claims* it. An entry that no
-//! worker has claimed can still be [recalled](Subscription::take_back).
+//! worker has claimed can still be [recalled](Subscription::take_back), which refunds its tokens.
 //!
 //! A pool that is the only consumer of a Shared subscription can also hold a read lease. Its workers then
 //! claim entries straight from the shared tail, and the subscription learns of that when it is reconciled.
@@ -10,6 +10,7 @@
 //! [`Pool`] has the state of one pool. This file connects it to the other parts of the subscription.
 
 mod assembly;
+mod charges;
 mod hang;
 mod queue;
 mod reminder;
@@ -18,7 +19,7 @@ mod ticks;
 
 use std::ops::Range;
 
-use pelton_flow::Limits;
+use pelton_flow::{Allowance, Limits, Refund};
 use pelton_metrics::Warning;
 
 use self::queue::Amount;
@@ -30,6 +31,8 @@ use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::warning::Warner;
 
+pub(super) use charges::Unstarted;
+
 /// Tokens are spent when an entry is offered, so workers that have paused could start all offers at once.
 /// Under a rate limit, only this long a stretch of the rate is therefore on offer.
 const OFFERED_NS: u64 = 20_000_000;
@@ -40,12 +43,15 @@ pub(crate) struct Pools {
     all: Vec<Pool>,
     /// The limit on the unclaimed offers of each pool, derived from the rate limits.
     by_rate: Amount,
+    /// What the rate limits have yet to take back.
+    refunds: Vec<Refund>,
 }
 
 impl Default for Pools {
     fn default() -> Pools {
         Pools {
             all: Vec::new(),
+            refunds: Vec::new(),
             by_rate: Amount {
                 messages: u64::MAX,
                 bytes: u64::MAX,
@@ -209,6 +215,31 @@ impl Pools {
         offers
     }
 
+    /// Refunds the tokens of an entry that returns from the consumer at `port`, if that is a pool.
+    /// The shard does not know which entries any other consumer has started.
+    pub(super) fn refund(&mut self, port: Port, ordinal: u64, unstarted: Unstarted) {
+        let pool = self.get_mut(port);
+        let Some(refund) = pool.and_then(|it| it.charges().take(ordinal, unstarted)) else {
+            return;
+        };
+        match self.refunds.last_mut() {
+            Some(last) if last.charged_ns == refund.charged_ns => {
+                last.tokens = [0, 1].map(|unit| last.tokens[unit] + refund.tokens[unit]);
+            }
+            _ => self.refunds.push(refund),
+        }
+    }
+
+    /// Returns whether there are refunds, or a pool that can cause them.
+    #[inline(always)]
+    pub(crate) fn may_refund(&self) -> bool {
+        !self.all.is_empty() || !self.refunds.is_empty()
+    }
+
+    pub(crate) fn take_refunds(&mut self) -> Vec<Refund> {
+        std::mem::take(&mut self.refunds)
+    }
+
     pub(super) fn explain(&self, reasons: &mut Vec<Reason>, cx: &Ctx) {
         self.all
             .iter()
@@ -236,7 +267,8 @@ impl Subscription {
         }
     }
 
-    /// Queues a run of this many `bytes` for the pool at `port`.
+    /// Queues a run of this many `bytes` for the pool at `port`. Under a rate limit, `allowance` has
+    /// paid for it.
     #[inline(never)]
     pub(super) fn offer_to_pool(
         &mut self,
@@ -244,6 +276,7 @@ impl Subscription {
         mut run: Run,
         bytes: u64,
         chunk: Option<Chunk>,
+        allowance: Option<&Allowance>,
         cx: &mut Ctx,
     ) {
         // A delivery reports at most this many missed messages, and the next one the rest.
@@ -267,6 +300,12 @@ impl Subscription {
             .pools_mut()
             .get_mut(port)
             .expect("the consumer is a pool");
+        if let Some(allowance) = allowance {
+            let ordinals = run.first_ordinal..run.first_ordinal + u64::from(run.count);
+            let held = cx.consumers[port].unacked();
+            pool.charges()
+                .add(ordinals, allowance, held, cx.now.mono_ns);
+        }
         let expiry_of = self.is_timed.then_some(expiry_of);
         pool.push(
             (run, bytes),

@@ -8,6 +8,7 @@ use pelton_rings::OFFER_ITEMS_MAX;
 use pelton_storage::{LeaseReader, PoolLease};
 
 use super::assembly::Assembly;
+use super::charges::Charges;
 use super::hang::HangCheck;
 use super::queue::{Amount, Queue, bytes_of, skip};
 use super::reminder::Reminder;
@@ -31,6 +32,7 @@ pub(crate) struct Pool {
     limit: Amount,
     queue: Queue,
     assembly: Assembly,
+    charges: Charges,
     /// Present if it has an ack timeout.
     ticks: Option<Ticks>,
     lease: Option<Arc<PoolLease>>,
@@ -60,6 +62,7 @@ impl Pool {
             limit: Amount::default(),
             queue: Queue::new(new.writer),
             assembly: Assembly::default(),
+            charges: Charges::default(),
             lease: None,
             ticks: consumer.ack_timeout_ns().map(Ticks::new),
         };
@@ -121,6 +124,10 @@ impl Pool {
 
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
         self.queue.is_unclaimed(ordinal)
+    }
+
+    pub(super) fn charges(&mut self) -> &mut Charges {
+        &mut self.charges
     }
 
     pub(super) fn port(&self) -> Port {

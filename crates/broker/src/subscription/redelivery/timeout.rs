@@ -1,5 +1,6 @@
 //! Actions on single deliveries, and their ack timeouts.
 
+use pelton_flow::Messages;
 use pelton_metrics::{Counter, ShardCounter};
 
 use super::history::Return;
@@ -9,6 +10,7 @@ use crate::ids::Port;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::deliveries::{ALL, Exit, stalls_at_ns};
+use crate::subscription::pool::Unstarted;
 
 /// The most entries that time out in one turn.
 const TIMED_OUT_MAX: usize = 1_024;
@@ -48,7 +50,22 @@ impl Subscription {
             }
             DeliveryOp::NackForRewind => cx.consumers[port].want_rewind(),
             DeliveryOp::Release => self.nack(port, ordinal, Return::Released, cx),
-            DeliveryOp::Expired | DeliveryOp::Unstarted => {
+            DeliveryOp::Expired | DeliveryOp::Unstarted(_) => {
+                let unstarted = match op {
+                    DeliveryOp::Unstarted(messages) => messages,
+                    _ => u32::MAX,
+                };
+                let chunks = self.chunks.entries_with(ordinal);
+                for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
+                    let part = Messages(unstarted.into());
+                    let whole = cx.log.messages(self.slot(), at);
+                    let (messages, bytes) = self.cursor.cost(at, self.slot(), &cx.log);
+                    let unstarted = match whole.is_some_and(|it| it <= unstarted) {
+                        true => Unstarted::Whole(messages, bytes),
+                        false => Unstarted::Part(part.min(messages)),
+                    };
+                    self.deliveries.pools_mut().refund(port, at, unstarted);
+                }
                 self.nack(port, ordinal, Return::Unreceived, cx)
             }
             // A reject would discard it.

@@ -62,6 +62,8 @@ pub(in crate::consumer) struct Tally {
     outcome: AtomicU32,
     /// The longest delay of a postponement or a nack.
     delay_ms: AtomicU32,
+    /// The messages that were returned before the application saw them.
+    unstarted: AtomicU32,
 }
 
 impl Tally {
@@ -70,6 +72,9 @@ impl Tally {
         if outcome != ACK {
             self.outcome.fetch_max(outcome, Ordering::Relaxed);
             self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed);
+            if outcome == UNSTARTED {
+                self.unstarted.fetch_add(messages, Ordering::Relaxed);
+            }
         }
         let is_last = self.unsettled.fetch_sub(messages, Ordering::AcqRel) == messages;
         let load = |it: &AtomicU32| it.load(Ordering::Relaxed);
@@ -88,7 +93,11 @@ fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay_ms: u32, me
         // `acknowledgment_at_batch_index_level_enabled` off, the shard ignores acks of single messages.
         (ACK, _) => held.ack(),
         (REJECT, _) => held.reject(),
-        (UNSTARTED, _) => held.acker().apply(held.id(), DeliveryOp::Unstarted),
+        (UNSTARTED, _) => {
+            let messages = tally.map_or(messages, |it| it.unstarted.load(Ordering::Relaxed));
+            held.acker()
+                .apply(held.id(), DeliveryOp::Unstarted(messages));
+        }
         (DROP, _) => held.abandon(),
         (RELEASE, _) => held.release(),
         (POSTPONE, delay_ms) => held.postpone(delay_ms),

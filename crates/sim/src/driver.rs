@@ -61,6 +61,18 @@ pub(crate) struct Delivery {
     pub(crate) still: Option<AckSet>,
 }
 
+impl Delivery {
+    /// Returns the position, the ordinal and the unacked messages of each entry.
+    pub(crate) fn each(&self) -> impl Iterator<Item = (Position, u64, u32)> {
+        let entries = self.entries.iter().zip(self.first_ordinal..);
+        entries.map(|(entry, ordinal)| {
+            // A partly acked batch is a run of its own.
+            let messages = (self.still.as_ref()).map_or(entry.messages, |_| self.messages);
+            (entry.position, ordinal, messages)
+        })
+    }
+}
+
 /// A delivered entry.
 #[derive(Clone, Debug)]
 pub(crate) struct DeliveredEntry {

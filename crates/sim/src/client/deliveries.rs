@@ -6,8 +6,6 @@ use pelton_broker::DeliveryId;
 use pelton_broker::flow::Received;
 use pelton_broker::storage::Position;
 
-use crate::driver::Delivery;
-
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
     /// In the order of their arrival.
@@ -25,14 +23,14 @@ struct Delivered {
 }
 
 impl Deliveries {
-    pub(crate) fn record(&mut self, run: &Delivery) {
+    /// Records delivered entries, each with its position, its ordinal and its unacked messages.
+    pub(crate) fn record(&mut self, entries: impl Iterator<Item = (Position, u64, u32)>) {
         let mut number = self.all.last().map_or(0, |it| it.id.number);
-        for (entry, ordinal) in run.entries.iter().zip(run.first_ordinal..) {
-            // A partly acked batch is a run of its own, and only its unacked messages count.
-            number += run.still.as_ref().map_or(entry.messages, |_| run.messages);
-            self.latest.insert(entry.position, self.all.len());
+        for (position, ordinal, messages) in entries {
+            number += messages;
+            self.latest.insert(position, self.all.len());
             self.all.push(Delivered {
-                position: entry.position,
+                position,
                 id: DeliveryId { ordinal, number },
                 is_returned: false,
             });

@@ -295,7 +295,7 @@ impl World {
 
     fn delivered(&mut self, run: &Delivery) -> Check {
         if let Some(consumer) = &mut self.consumer {
-            consumer.deliveries.record(run);
+            consumer.deliveries.record(run.each());
         }
         for delivered in &run.entries {
             self.shards.totals.delivered += 1;

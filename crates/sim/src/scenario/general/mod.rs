@@ -342,7 +342,7 @@ impl World {
             Output::Delivery(run) => {
                 let found = self.attached(at, run.consumer)?;
                 self.totals.delivered += run.entries.len() as u64;
-                self.consumers[found].deliveries.record(&run);
+                self.consumers[found].deliveries.record(run.each());
                 let sync_failed = self.shards[at].disk.sync_failed;
                 self.oracle
                     .delivered(found, &mut self.consumers, &run, sync_failed)

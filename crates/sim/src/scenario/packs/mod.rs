@@ -446,7 +446,7 @@ impl World {
                     let delays = self.kinds[at] != SubscriptionKind::Exclusive;
                     let now_ms = delays.then_some(self.shards.now.wall_ms);
                     if let Some(consumer) = &mut self.topics[topic].consumers[at] {
-                        consumer.deliveries.record(&run);
+                        consumer.deliveries.record(run.each());
                     }
                     for got in &run.entries {
                         let number =

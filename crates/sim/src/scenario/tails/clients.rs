@@ -175,7 +175,7 @@ impl World {
         self.totals.delivered += run.entries.len() as u64;
         let consumer = self.consumer(at);
         consumer.granter.received(run.messages);
-        consumer.deliveries.record(&run);
+        consumer.deliveries.record(run.each());
         let ordinals = run.first_ordinal as usize..;
         consumer.received.extend(ordinals.take(run.entries.len()));
         if consumer.refills {

@@ -434,7 +434,7 @@ impl World {
                     let consumer = self.consumers.get_mut(at).and_then(Option::as_mut);
                     let consumer = consumer.filter(|consumer| consumer.id == Some(run.consumer));
                     if let Some(consumer) = consumer {
-                        consumer.deliveries.record(&run);
+                        consumer.deliveries.record(run.each());
                         self.rules.delivered((at, consumer), &run, self.now)?;
                     } else {
                         let letters = run.entries.into_iter();

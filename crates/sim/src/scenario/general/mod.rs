@@ -201,6 +201,7 @@ impl World {
         }
         self.oracle.tick(at, now.mono_ns);
         shard.core.tick(now);
+        self.oracle.note_holes(at, shard.core.broker().log())?;
         self.pump(at)?;
         self.oracle.check_non_persistent(at, &self.consumers)?;
         self.shards[at].core.check_reasons()?;
@@ -610,7 +611,7 @@ fn log_options(rng: &mut Rng, shard: usize) -> LogOptions {
         read_buffer_bytes: 16 << 10 << rng.below(2),
         gather_bytes_max: 32 << 10 << rng.below(4),
         slice_bytes: 4_096 << rng.below(5),
-        // The model expects no holes. Collection has its own scenario.
+        // The model expects no holes in durable topics. Collection has its own scenario.
         log_bytes: u64::MAX,
         spares_min: 2,
         spares_max: 2 + rng.below(3) as u32,

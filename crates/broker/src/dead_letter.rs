@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use pelton_metrics::Counter;
 pub(crate) use pelton_storage::DeadReason;
+use pelton_storage::{Log, TopicSlot};
 
 use crate::api::Settings;
 use crate::ids::SubId;
@@ -18,6 +19,9 @@ use crate::scheduler::DueQueue;
 const SENT_MAX: usize = 64;
 /// No further copy is sent while this many bytes are in flight.
 const SENT_BYTES_MAX: u64 = 8 << 20;
+/// The pending copies that one read from disk considers, and the bytes that it spans at most.
+const READ_COPIES_MAX: usize = 1_024;
+const READ_BYTES_MAX: u64 = 256 << 10;
 /// The delay after the first failed append. It doubles up to `RETRY_MAX_NS`.
 const RETRY_FIRST_NS: u64 = 100_000_000;
 const RETRY_MAX_NS: u64 = 10_000_000_000;
@@ -150,6 +154,29 @@ impl DeadLetters {
             self.unsent.pop_front();
         }
         None
+    }
+
+    /// Returns how many ordinals to read for `next`, the copy from [`Self::peek`], whose topic is in `slot`.
+    ///
+    /// Copies are sent one after the other, so each would otherwise wait for a read of its own. The read
+    /// therefore includes the subscription's next copies, for as long as they lie close together on disk.
+    pub(crate) fn plan_read(&self, next: &DeadEntry, slot: TopicSlot, log: &Log) -> u32 {
+        let (first, tokens) = (next.ordinal, self.unsent.iter().take(READ_COPIES_MAX));
+        let entries = tokens.filter_map(|token| Some(&self.jobs.get(token)?.entry));
+        let later = entries.filter(|it| it.sub == next.sub && it.ordinal > first);
+        let mut ordinals = Vec::from_iter(later.map(|it| it.ordinal));
+        ordinals.sort_unstable();
+        let mut last = first;
+        for ordinal in ordinals {
+            let span = log.stored_span(slot, first, ordinal);
+            if span.is_none_or(|it| it > READ_BYTES_MAX)
+                || !log.can_merge_reads(slot, last, ordinal)
+            {
+                break;
+            }
+            last = ordinal;
+        }
+        u32::try_from(last - first + 1).unwrap_or(1)
     }
 
     /// Returns how a copy of `sub` must wait so as not to overtake an earlier one, if any is pending.

@@ -8,7 +8,7 @@ use super::explain::{kinds, run_until_durable};
 use super::reads_in_flight::{cold, numbers};
 use super::world::World;
 use crate::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
-use crate::{Chunk, ConsumerId, Publish};
+use crate::{Chunk, ConsumerId, DeadLetter, DeadlineAction, Policy, Publish};
 
 /// Longer than any gap that a read bridges.
 static LARGE: [u8; 25_000] = [7; 25_000];
@@ -81,6 +81,45 @@ fn single_permits_share_the_reads_of_a_backlog() {
             assert_eq!((stats.reads, stats.entries_read), (reads, 300), "{kind:?}");
         }
     }
+}
+
+/// Makes dead letters of the entries that miss a deadline of 9 s. Returns their number, and the reads
+/// and the entries that were read for them.
+fn dead_letter_late_entries(mut world: World) -> (u64, u64, u64) {
+    world.policy(Policy {
+        dead_letter: Some(DeadLetter::default()),
+        deadline_action: DeadlineAction::DeadLetter,
+        ..Policy::default()
+    });
+    world.pass_until_ms(10_000);
+    let log = world.broker.log().stats();
+    let letters = world.stats().dead_lettered_messages;
+    (letters, log.reads, log.entries_read)
+}
+
+#[test]
+fn dead_letters_from_a_backlog_on_disk_are_read_in_ranges() {
+    let mut world = World::with(Durability::Synced);
+    world.attach(0);
+    for _ in 0..200 {
+        (0..100).for_each(|_| world.publish_with(|entry| entry.deadline_ms = 9_000));
+        run_until_durable(&mut world);
+    }
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    world.config.capped = true;
+    world.attach(0);
+    let (letters, reads, entries) = dead_letter_late_entries(world);
+    assert_eq!((letters, entries), (20_000, 20_000));
+    println!("{reads} reads");
+    assert!(reads <= 200, "{reads} reads");
+}
+
+#[test]
+fn the_entries_between_distant_dead_letters_are_not_read() {
+    let (world, _) = large(Shared, 9, |n, entry| {
+        entry.deadline_ms = if n % 4 == 0 { 9_000 } else { 0 };
+    });
+    assert_eq!(dead_letter_late_entries(world), (3, 3, 3));
 }
 
 #[test]

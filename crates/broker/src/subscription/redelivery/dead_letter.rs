@@ -138,7 +138,8 @@ impl Subscription {
                     return SendOutcome::RetryAt(failure.map_or(0, |failure| failure.retry_ns));
                 }
                 Place::OnDisk => {
-                    cx.log.fetch(self.slot(), ordinal, 1, 0);
+                    let entries = cx.dead_letters.plan_read(entry, self.slot(), &cx.log);
+                    cx.log.fetch(self.slot(), ordinal, entries, 0);
                 }
                 Place::Reading | Place::Memory(..) => {}
             }

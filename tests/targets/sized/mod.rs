@@ -1,6 +1,6 @@
 //! Rows that run at one size and at ten times that.
 //!
-//! Rows are selected by name, or together as `storage` or `growth`. [`LONG_ROWS`] run only if they
+//! Rows are selected by name, or together as `storage`, `growth` or `jobs`. [`LONG_ROWS`] run only if they
 //! are named. Every step of a row runs in a child process whose memory is capped. Rows that have
 //! phases end in a Markdown table. `cargo test --workspace --bench targets -- ROW` is a dev build.
 //!
@@ -12,6 +12,7 @@
 //! | `--cap-mib=N` | 512 | `RLIMIT_DATA` of each child |
 //! | `--soak-seconds=N` | 1800 | The duration of `soak` |
 
+mod bad_jobs;
 mod entries;
 mod handles;
 mod latency;
@@ -25,6 +26,7 @@ mod storage;
 use std::process::Command;
 
 use nix::sys::resource::{Resource, setrlimit};
+use pelton::Durability;
 
 use self::report::Outcome;
 use self::run::{MIB, Run, option};
@@ -112,6 +114,12 @@ const GROWTH: &[Row] = &[
     row("keys", &[5_000, 50_000], &[handles::keys]),
 ];
 
+#[rustfmt::skip]
+const JOBS: &[Row] = &[
+    row("bad_jobs_memory", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Memory)]),
+    row("bad_jobs_synced", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Synced)]),
+];
+
 const LONG_ROWS: &[Row] = &[
     row("delayed_large", &[50_000_000], DELAYED),
     row("delayed_random_large", &[50_000_000], SHUFFLED),
@@ -120,14 +128,14 @@ const LONG_ROWS: &[Row] = &[
 ];
 
 fn find(name: &str) -> Option<&'static Row> {
-    [STORAGE, GROWTH, LONG_ROWS]
+    [STORAGE, GROWTH, JOBS, LONG_ROWS]
         .into_iter()
         .flatten()
         .find(|row| row.name == name)
 }
 
 pub(crate) fn is_name(name: &str) -> bool {
-    matches!(name, "storage" | "growth") || find(name).is_some()
+    matches!(name, "storage" | "growth" | "jobs") || find(name).is_some()
 }
 
 /// Runs the rows that `names` select, and returns the names of those that fail the run.
@@ -136,6 +144,7 @@ pub(crate) fn measure(names: &[String]) -> Vec<&'static str> {
     let groups = [
         (STORAGE, names.is_empty() || is_named("storage")),
         (GROWTH, names.is_empty() || is_named("growth")),
+        (JOBS, names.is_empty() || is_named("jobs")),
         (LONG_ROWS, false),
     ];
     let mut table = Vec::new();

@@ -42,6 +42,7 @@ fn deterministic_scenes_pass_and_match_the_docs() {
         "pool-permits",
         "pool-rates",
         "pool-backlog",
+        "pool-refunds",
     ];
     for scene in scenes {
         let (code, table) = flow(&["--scene", scene]);

@@ -17,6 +17,7 @@ mod limits;
 mod permits;
 mod pools;
 mod real_time;
+mod refunds;
 mod table;
 mod wake;
 
@@ -63,6 +64,8 @@ pub enum Scene {
     PoolRates,
     /// Backlog caused by throttling versus the slow workers of a pool.
     PoolBacklog,
+    /// The jobs that a pool starts under a rate limit, after its offers were taken back.
+    PoolRefunds,
 }
 
 /// The time source of a scene.
@@ -106,7 +109,7 @@ pub struct FlowReport {
 
 impl Scene {
     /// All scenes, in execution order.
-    pub const ALL: [Scene; 15] = [
+    pub const ALL: [Scene; 16] = [
         Scene::Permits,
         Scene::Debt,
         Scene::Mixed,
@@ -122,6 +125,7 @@ impl Scene {
         Scene::PoolPermits,
         Scene::PoolRates,
         Scene::PoolBacklog,
+        Scene::PoolRefunds,
     ];
 
     /// Returns the command-line name.
@@ -143,6 +147,7 @@ impl Scene {
             Scene::PoolPermits => "pool-permits",
             Scene::PoolRates => "pool-rates",
             Scene::PoolBacklog => "pool-backlog",
+            Scene::PoolRefunds => "pool-refunds",
         }
     }
 
@@ -165,6 +170,7 @@ impl Scene {
             Scene::PoolPermits => "The window of a pool of 4 workers, with mixed batches",
             Scene::PoolRates => "Message and byte limits for a pool whose workers pause for 5 s",
             Scene::PoolBacklog => "Backlog caused by throttling versus a pool's slow workers",
+            Scene::PoolRefunds => "20 jobs an hour, after 30 were cancelled, expired or paused",
         }
     }
 
@@ -193,6 +199,7 @@ impl Scene {
             Scene::PoolPermits => pools::permits(),
             Scene::PoolRates => pools::rates(),
             Scene::PoolBacklog => pools::backlogs(),
+            Scene::PoolRefunds => refunds::starts(),
         }
     }
 }

@@ -6,7 +6,7 @@
 use crate::api::{Interrupted, Interruption};
 
 /// Lets an async worker drop its job, or a spare thread start.
-const TIMED_OUT_NS: u64 = 1_000_000_000;
+const GRACE_NS: u64 = 1_000_000_000;
 /// The time that a cancelled job may take in a pool without a timeout.
 const CANCELLED_NS: u64 = 10_000_000_000;
 const REPEAT_NS: u64 = 60_000_000_000;
@@ -31,8 +31,8 @@ impl HangCheck {
     ) {
         // A cancelled job that ignores the cancellation is not late before its timeout.
         let allowed_ns = match why == Interruption::TimedOut && workers.cancelled == 0 {
-            true => TIMED_OUT_NS,
-            false => timeout_ns.map_or(CANCELLED_NS, |it| it + TIMED_OUT_NS),
+            true => GRACE_NS,
+            false => timeout_ns.map_or(CANCELLED_NS, |it| it + GRACE_NS),
         };
         self.due_ns = are_all(workers).then_some(now_ns + allowed_ns);
     }

@@ -186,11 +186,9 @@ impl Pools {
         let mut has_room = false;
         for pool in &mut self.all {
             pool.publish(cx);
-            if let Some(tick_ns) = pool.next_tick_ns() {
-                wakeup.advance_timer(id, tick_ns, &mut cx.scheduler);
-            }
             has_room |= !pool.watch(&cx.consumers[pool.port()]);
         }
+        self.advance_timer(id, wakeup, cx);
         has_room
     }
 

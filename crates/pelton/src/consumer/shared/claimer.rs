@@ -29,6 +29,8 @@ pub(super) struct Claimer {
     /// Whether all of its entries are single messages in the library's format that never expire, and need no
     /// copy.
     is_plain: bool,
+    /// See [`Offer::used_attempts`]. It outlasts `offer`, which is dropped after its entry is copied.
+    used_attempts: u32,
     /// Takes the place of `offer` while the pool has a read lease.
     lease: Option<(Arc<LeasedPool>, PoolReader)>,
     /// Whether the last claim has found the shared tail empty.
@@ -46,6 +48,7 @@ impl Claimer {
             acker: None,
             offer: None,
             is_plain: false,
+            used_attempts: 0,
             lease: None,
             is_caught_up: false,
             received: 0,
@@ -214,7 +217,8 @@ impl Claimer {
                 Some(lease) if lease.entries.lease().is_revoked() => lease.entries.received(),
                 Some(lease) => {
                     let reader = PoolReader::new(&lease.entries);
-                    self.lease = Some((lease, reader));
+                    // A lease has only new entries.
+                    (self.lease, self.used_attempts) = (Some((lease, reader)), 0);
                     return Some(());
                 }
             };
@@ -234,16 +238,17 @@ impl Claimer {
                     && offer.part.is_none()
                     && !is_copied(offer, acker)
                     && offer.block.count_native(slots) == offer.count;
+                self.used_attempts = offer.used_attempts;
                 self.offer = Some(offered);
                 return Some(());
             }
         }
     }
 
-    /// Returns the attempts that the entry of the last claim had used before. A lease has only new entries.
+    /// Returns the attempts that the entry of the last claim had used before.
     #[inline]
     pub(super) fn used_attempts(&self) -> u32 {
-        self.offer.as_ref().map_or(0, |it| it.value.used_attempts)
+        self.used_attempts
     }
 
     /// Lets go of the block of the last claim.

@@ -535,3 +535,25 @@ fn random_queues_lose_no_job() {
         queue.finish();
     });
 }
+
+#[test]
+fn a_job_that_is_copied_knows_its_attempt() {
+    let mut queue = Queue::new(Memory, Wait::Running, 50);
+    queue.add_pool("s", Shared);
+    // The running jobs of this topic keep the shard's deliveries short of memory.
+    queue.pass(JOBS / 2);
+    let Queue { engine, driver, .. } = &mut queue;
+    let jobs = driver.run_until(engine.topic("jobs").durability(Memory).begin());
+    let jobs = jobs.unwrap();
+    let workers = driver.run_until(jobs.workers("w").attempts(4).begin());
+    let sender = driver.run_until(jobs.sender().begin()).unwrap();
+    driver.run_until(sender.store_async("fails")).unwrap();
+    driver.run_until(jobs.begin_terminate()).unwrap();
+    let attempts = std::cell::RefCell::new(Vec::new());
+    let run = (workers.unwrap()).run_async(std::future::pending::<()>(), async |job| {
+        attempts.borrow_mut().push(job.attempt());
+        Err::<(), _>("it fails")
+    });
+    driver.run_until(run).unwrap();
+    assert_eq!(attempts.into_inner(), [1, 2, 3, 4]);
+}

@@ -163,7 +163,7 @@ pub enum OpenError {
     /// The entries that a crash has left in a tail file cannot be moved to the log. They are kept.
     #[error(
         "replay {}: {source}; keep that file, which holds receipted entries, and make sure that the \
-         disk is healthy and has space",
+         disk is healthy",
         path.display()
     )]
     ReplayTail {

@@ -225,8 +225,15 @@ impl Log {
     /// Discards the recovered topics and cursors that have not been opened. Call it after opening
     /// all that the metadata lists: the rest were deleted.
     pub fn forget_unopened(&mut self) {
+        let has_replayed = self.has_unwritten_appends();
         if let Some(store) = &mut self.store {
             self.topics.discard_unopened(store.segments_mut());
+            // A deleted topic can have entries in the tail file. The replay of the other topics has
+            // waited for those to be appended, and ends here instead.
+            let has_deleted = std::mem::take(store.missing_mut()).first_topic().is_some();
+            if has_deleted && has_replayed {
+                store.writer_mut().set_replayed();
+            }
         }
     }
 

@@ -32,6 +32,12 @@ impl Broker {
         Some(&self.topics.find(id).ok()?.info().name)
     }
 
+    /// Returns a topic's place in the [log](Broker::log).
+    #[must_use]
+    pub fn topic_slot(&self, id: TopicId) -> Option<pelton_storage::TopicSlot> {
+        Some(self.topics.get(id)?.info().slot)
+    }
+
     /// Returns whether only lossy subscriptions keep the entries of a topic.
     #[must_use]
     pub fn is_feed(&self, topic: &str) -> bool {

@@ -140,7 +140,11 @@ impl Broker {
                 let topics = &mut self.topics;
                 return self.producers.publish(producer, entry, topics, subs, cx);
             }
-            Event::Appended { slot } => self.on_appended(slot),
+            Event::Appended { slot } => {
+                if let Some(id) = self.producers.topic_at(slot) {
+                    self.reconcile_topic(id);
+                }
+            }
             Event::Settle { consumer, how } => self.settle(consumer, how),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),

@@ -180,12 +180,6 @@ impl Broker {
         !holders.is_empty()
     }
 
-    pub(super) fn on_appended(&mut self, slot: u32) {
-        if let Some(id) = self.producers.topic_at(slot) {
-            self.reconcile_topic(id);
-        }
-    }
-
     pub(super) fn reconcile_topic(&mut self, id: TopicId) {
         if let Some(topic) = self.topics.get_mut(id) {
             topic.reconcile_tail(&mut self.subs, &mut self.cx);

@@ -3,7 +3,8 @@
 //! The broker chooses which and when, and no output lists them, so the model reads them from the log. It
 //! checks that nobody needed them, and then expects every subscription to skip them.
 
-use pelton_broker::storage::{Durability, Log, TopicKey, TopicSlot};
+use pelton_broker::Broker;
+use pelton_broker::storage::{Durability, Log, TopicSlot};
 
 use crate::check::{Check, ensure};
 use crate::model::{Incarnation, Oracle};
@@ -15,15 +16,14 @@ pub(crate) fn holes_of(log: &Log, slot: TopicSlot) -> impl Iterator<Item = usize
 
 impl Oracle {
     /// Checks and records the holes that a shard's turn has made. It must precede that turn's deliveries.
-    pub(crate) fn note_holes(&mut self, shard: usize, log: &Log) -> Check {
+    pub(crate) fn note_holes(&mut self, shard: usize, broker: &Broker) -> Check {
         let ours = self.topics.iter_mut().filter(|it| it.shard == shard);
         for topic in ours.filter(|it| it.durability == Durability::Memory) {
-            let Some(life) = topic.life.as_mut().filter(|it| !it.entries.is_empty()) else {
+            let Some((life, id)) = topic.opened() else {
                 continue;
             };
-            let mut slots = (0..).map(TopicSlot);
-            let slot = slots.find(|&it| log.topic_key(it) == TopicKey(life.key));
-            for at in holes_of(log, slot.expect("the topic is open")) {
+            let slot = broker.topic_slot(id);
+            for at in slot.into_iter().flat_map(|it| holes_of(broker.log(), it)) {
                 if life.holes.insert(at) {
                     life.on_freed(at)?;
                 }

@@ -201,7 +201,7 @@ impl World {
         }
         self.oracle.tick(at, now.mono_ns);
         shard.core.tick(now);
-        self.oracle.note_holes(at, shard.core.broker().log())?;
+        self.oracle.note_holes(at, shard.core.broker())?;
         self.pump(at)?;
         self.oracle.check_non_persistent(at, &self.consumers)?;
         self.shards[at].core.check_reasons()?;

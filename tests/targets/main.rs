@@ -12,6 +12,8 @@
 
 #[path = "../syscalls/calls.rs"]
 mod calls;
+#[path = "../ptrace.rs"]
+mod ptrace;
 #[path = "../skip.rs"]
 mod skip;
 #[path = "../syscalls/trace.rs"]

@@ -25,7 +25,6 @@ use crate::cache::reserve::Reserves;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
 use crate::format::tail::Owner;
-use crate::options::Options;
 use crate::page::PageBuf;
 use crate::stats::LogStats;
 
@@ -160,7 +159,7 @@ pub(crate) struct Cache {
     /// Below this, no topic has to wait.
     backlog_bytes_open: u64,
     held_max: HeldLimit,
-    /// See [`Options::lent_bytes_max`].
+    /// See [`crate::Options::lent_bytes_max`].
     lent_bytes_max: u64,
     /// While no more than this is lent, deliveries are within that and the limits for both kinds of topic.
     lent_bytes_safe: u64,
@@ -179,18 +178,23 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(crate) fn new(pool: BufPool, options: &Options) -> Cache {
-        let backlog_max = BacklogLimit(options.memory_backlog_bytes);
+    pub(crate) fn new(
+        pool: BufPool,
+        tail_bytes_max: u64,
+        backlog_bytes_max: u64,
+        lent_bytes_max: u64,
+    ) -> Cache {
+        let backlog_max = BacklogLimit(backlog_bytes_max);
         Cache {
             pool,
             eviction: EvictionList::default(),
-            tail_bytes_max: options.tail_bytes,
+            tail_bytes_max,
             backlog_bytes: 0,
             backlog_max,
             backlog_bytes_open: backlog_max.open(),
             held_max: HeldLimit(u64::MAX),
-            lent_bytes_max: options.lent_bytes_max,
-            lent_bytes_safe: backlog_max.deliveries().min(options.lent_bytes_max),
+            lent_bytes_max,
+            lent_bytes_safe: backlog_max.deliveries().min(lent_bytes_max),
             tracking_bytes: 0,
             withheld: 0,
             starved: false,
@@ -636,11 +640,7 @@ mod tests {
 
     #[test]
     fn room_is_reported_once_when_a_quarter_is_free() {
-        let options = Options {
-            memory_backlog_bytes: 800,
-            ..Options::default()
-        };
-        let mut cache = Cache::new(BufPool::new(0, 1, 4096), &options);
+        let mut cache = Cache::new(BufPool::new(0, 1, 4096), 0, 800, u64::MAX);
         let mut events = Events::new();
         cache.charge_backlog(800);
         assert_eq!(

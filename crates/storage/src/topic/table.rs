@@ -96,7 +96,12 @@ impl Topics {
             rows: Vec::new(),
             vacant: Vec::new(),
             unopened,
-            cache: Cache::new(pool, options),
+            cache: Cache::new(
+                pool,
+                options.tail_bytes,
+                options.memory_backlog_bytes,
+                options.lent_bytes_max,
+            ),
             next_ledger,
             epoch,
             memory_entry_bytes_max: options.memory_entry_bytes_max(),

@@ -290,7 +290,6 @@ impl Redeliveries {
             is_stored: true,
             has_restored_delay: due_ns > now.mono_ns,
             follows_wall_clock: due_ns > now.mono_ns,
-            ..Redelivery::default()
         };
         self.restored_until_ns = self.restored_until_ns.max(due_ns);
         self.entries.insert(ordinal, restored);

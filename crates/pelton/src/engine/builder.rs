@@ -450,6 +450,12 @@ impl Builder {
         Ok((engine, driver))
     }
 
+    /// Sets the memory with which each shard tracks unacked entries and ids.
+    pub(super) fn tracking_bytes(mut self, bytes: u64) -> Builder {
+        self.options.log.tracking_bytes = bytes;
+        self
+    }
+
     /// Like [`Builder::open_driven`], with a simulated clock and disk.
     pub(super) fn open_simulated(self, world: &World) -> Result<(Engine, Driver), OpenError> {
         let log = self.options.log.clone();

@@ -43,6 +43,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 pub struct Simulation {
     world: World,
     memory_backlog_bytes: Option<u64>,
+    tracking_bytes: Option<u64>,
     is_prepared: bool,
 }
 
@@ -53,6 +54,7 @@ impl Engine {
         Simulation {
             world: World::new(seed),
             memory_backlog_bytes: None,
+            tracking_bytes: None,
             is_prepared: false,
         }
     }
@@ -67,10 +69,28 @@ impl Simulation {
         self
     }
 
+    /// Sets the memory with which each shard tracks unacked entries and ids, so that a short run
+    /// can fill it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tracking_bytes(mut self, bytes: u64) -> Simulation {
+        self.tracking_bytes = Some(bytes);
+        self
+    }
+
     /// Sets [`Builder::prepare`](crate::Builder::prepare) for the engines that it opens.
     #[must_use]
     pub fn prepare(mut self, is_prepared: bool) -> Simulation {
         self.is_prepared = is_prepared;
+        self
+    }
+
+    /// Sets [`Builder::mapped_tail`](crate::Builder::mapped_tail) for the engines that it opens.
+    /// The next one then opens only once all handles and deliveries of the last have been dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn mapped_tail(self, is_mapped: bool) -> Simulation {
+        self.world.map_tails(is_mapped);
         self
     }
 
@@ -96,6 +116,9 @@ impl Simulation {
             .prepare(self.is_prepared);
         if let Some(bytes) = self.memory_backlog_bytes {
             builder = builder.memory_backlog_bytes(bytes);
+        }
+        if let Some(bytes) = self.tracking_bytes {
+            builder = builder.tracking_bytes(bytes);
         }
         builder.shards(shards).open_simulated(&self.world)
     }

@@ -4,17 +4,21 @@
 //! The event loop, broker and log are the real ones, run by a [`crate::Driver`]. The world outlives
 //! the engine, so after a crash the next engine recovers what is left.
 
+mod tail;
+
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use pelton_broker::fake::{Disk, Fault, Meta, Rng};
-use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Log, Options as LogOptions, Recovered};
+use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
 use pelton_sys::{Clock, Kv, ManualClock};
 
+use self::tail::SimulatedTail;
 use crate::SHARDS_MAX;
 use crate::backend::BackendDone;
 use crate::backend::alarms::Alarms;
@@ -28,6 +32,8 @@ const START: Now = Now {
     mono_ns: 1_000_000_000,
     wall_ms: 1_700_000_000_000,
 };
+/// What errors show in place of a path.
+const SIMULATED_DIR: &str = "(simulated)";
 /// Simulated duration of a turn.
 const TURN_NS: u64 = 1_000;
 /// Minimum latency and maximum jitter of a disk or metadata operation.
@@ -58,6 +64,7 @@ struct Inner {
     devices: Vec<ShardDevice>,
     meta: Meta,
     epoch: u64,
+    maps_tails: bool,
 }
 
 #[derive(Default)]
@@ -68,6 +75,7 @@ struct ShardDevice {
     meta_due_ns: u64,
     /// The shard runs no turn before this time.
     stalled_until_ns: u64,
+    tail: Option<SimulatedTail>,
 }
 
 impl World {
@@ -85,6 +93,7 @@ impl World {
             devices: vec![ShardDevice::default()],
             meta: Meta::new(SHARDS_MAX),
             epoch: 0,
+            maps_tails: false,
         };
         inner.advance(0);
         World {
@@ -114,6 +123,11 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Sets whether the engines that are opened from now on have a mapped tail.
+    pub fn map_tails(&self, is_mapped: bool) {
+        self.inner.borrow_mut().maps_tails = is_mapped;
     }
 
     /// Returns a random number below `n`, which must not be 0.
@@ -171,6 +185,9 @@ impl World {
         for device in &mut inner.devices {
             device.due_ns.clear();
             device.disk.crash(power, &mut inner.rng);
+            if let Some(tail) = device.tail.as_mut().filter(|_| power) {
+                tail.cut_power();
+            }
         }
         inner.meta.crash(&mut inner.rng);
     }
@@ -230,25 +247,31 @@ impl World {
         self.inner.borrow().meta.records()
     }
 
-    /// Recovers the shard's log and applies its repairs.
+    /// Recovers the shard's log, with the entries that the last engine has left in its tail file.
     pub(crate) fn recover(&self, options: LogOptions) -> Result<Recovered, OpenError> {
         let inner = &mut *self.inner.borrow_mut();
-        let disk = &inner.devices[self.shard].disk;
-        let mut read = |id, offset, into: &mut [u8]| disk.read(id, offset, into);
-        let is_prepared = options.prepare;
-        let recovered = Log::recover(options, &disk.infos(), &mut read);
-        let mut recovered = recovered.map_err(|source| OpenError::Recover {
-            dir: PathBuf::from("(simulated)"),
-            source,
-        })?;
-        for repair in &recovered.repairs {
-            inner.devices[self.shard].disk.repair(repair);
+        let ShardDevice { disk, tail, .. } = &mut inner.devices[self.shard];
+        let mut recovered = recover_log(disk, &options)?;
+        if let Some(tail) = tail.take()
+            && recovered.log.load_tail(&tail.read(&mut inner.rng)?).entries > 0
+        {
+            // A real engine would keep the file and start, but a simulated one has no file to keep.
+            let cause = match recovered.log.replay_tail(&mut |op| disk.execute(op)) {
+                Ok(true) => None,
+                Ok(false) => Some("the simulated disk is full".to_owned()),
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(cause) = cause {
+                let (path, source) = (PathBuf::from(SIMULATED_DIR), io::Error::other(cause));
+                return Err(OpenError::ReplayTail { path, source });
+            }
+            recovered = recover_log(disk, &options)?;
         }
-        if is_prepared {
-            let disk = &mut inner.devices[self.shard].disk;
+        if options.prepare {
             // As on a real disk, the log works without the files that a fault denies it.
             let _ = recovered.log.prepare_files(&mut |op| disk.execute(op));
         }
+        *tail = (inner.maps_tails).then(|| SimulatedTail::map(&mut recovered.log));
         Ok(recovered)
     }
 
@@ -332,6 +355,16 @@ impl World {
         let inner = self.inner.borrow_mut();
         (inner.epoch == self.epoch).then_some(inner)
     }
+}
+
+/// Recovers a log and applies its repairs.
+fn recover_log(disk: &mut Disk, options: &LogOptions) -> Result<Recovered, OpenError> {
+    let recovered = disk.recover(options).map_err(|source| OpenError::Recover {
+        dir: PathBuf::from(SIMULATED_DIR),
+        source,
+    })?;
+    recovered.repairs.iter().for_each(|it| disk.repair(it));
+    Ok(recovered)
 }
 
 impl Inner {

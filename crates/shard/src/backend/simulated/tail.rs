@@ -1,0 +1,80 @@
+//! The tail file of a simulated shard.
+//!
+//! The blocks of a mapped tail own their memory, and handles can keep them after the engine has
+//! gone. So each block hands its words back when it is dropped, and the next open puts the file
+//! together.
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use pelton_broker::fake::Rng;
+use pelton_broker::storage::{Log, TailFile};
+
+use crate::error::OpenError;
+
+const SECTOR_BYTES: usize = 512;
+
+/// Some words of the file, with their offset in bytes.
+type Words = (usize, Vec<u64>);
+
+struct Part(Words, Sender<Words>);
+
+impl AsMut<[u64]> for Part {
+    fn as_mut(&mut self) -> &mut [u64] {
+        &mut self.0.1
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        // This fails only if the simulation has gone.
+        let _ = self.1.send(std::mem::take(&mut self.0));
+    }
+}
+
+pub(super) struct SimulatedTail {
+    parts: Receiver<Words>,
+    has_lost_power: bool,
+}
+
+impl SimulatedTail {
+    /// Creates an empty file, and gives its blocks to `log`.
+    pub(super) fn map(log: &mut Log) -> SimulatedTail {
+        let ((sender, parts), mut end) = (unbounded(), 0);
+        log.map_tails(|count| {
+            end += count * 8;
+            Box::new(Part((end - count * 8, vec![0; count]), sender.clone()))
+        });
+        SimulatedTail {
+            parts,
+            has_lost_power: false,
+        }
+    }
+
+    pub(super) fn cut_power(&mut self) {
+        self.has_lost_power = true;
+    }
+
+    /// Returns what the last engine has left. After a power cut, some sectors were never written
+    /// back.
+    pub(super) fn read(self, rng: &mut Rng) -> Result<TailFile, OpenError> {
+        let (mut file, misses) = (TailFile::empty().as_bytes().to_vec(), 1 << rng.below(5));
+        // The second word of a block names its topic, once it has been used.
+        for (offset, words) in self.parts.try_iter().filter(|it| it.1[1] != 0) {
+            let block = &mut file[offset..][..words.len() * 8];
+            for (bytes, word) in block.chunks_exact_mut(8).zip(words) {
+                bytes.copy_from_slice(&word.to_le_bytes());
+            }
+            if self.has_lost_power {
+                let lost = block
+                    .chunks_mut(SECTOR_BYTES)
+                    .filter(|_| rng.one_in(misses));
+                lost.for_each(|sector| sector.fill(0));
+            }
+        }
+        if self.parts.try_recv() != Err(TryRecvError::Disconnected) {
+            let text =
+                "the last engine's tail is still mapped: drop its handles and deliveries first";
+            return Err(OpenError::Options(text.to_owned()));
+        }
+        Ok(TailFile::parse(file).expect("it has the size of a tail file"))
+    }
+}

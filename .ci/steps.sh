@@ -115,7 +115,7 @@ api_seeds() { PELTON_SIM_SEEDS=100 PELTON_TEST_LIMIT=25m workspace_test --test a
 # plays no part. They are left out for as long as they create no directory.
 pread() {
   local module skips=()
-  for module in {all,atomic,jobs,moves,pools,stages}_random moves_staged shedding simulated stages_memory; do
+  for module in rig moves_staged shedding simulated stages_memory; do
     grep -rq tempfile "crates/pelton/tests/api/$module"* || skips+=(--skip "$module::")
   done
   PELTON_DISK=pread workspace_test --test api --test crash --no-fail-fast -- "${skips[@]}"

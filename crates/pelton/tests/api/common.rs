@@ -1,5 +1,7 @@
 //! Shared helpers: engines, a minimal executor, and waiting for conditions.
 
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -137,19 +139,36 @@ pub(crate) fn some_turns(engine: &Engine) {
     }
 }
 
-/// Runs a simulation for `PELTON_SIM_SEEDS` seeds, or only for `PELTON_SIM_SEED`.
-pub(crate) fn check_seeds(run: fn(u64)) {
+/// The number of seeds unless `PELTON_SIM_SEEDS` sets another.
+pub(crate) const SEEDS_DEFAULT: u64 = 10;
+
+/// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`.
+pub(crate) fn seeds(factor: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
-    let seeds = match number("PELTON_SIM_SEED") {
+    match number("PELTON_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("PELTON_SIM_SEEDS").unwrap_or(10),
+        None => 0..factor * number("PELTON_SIM_SEEDS").unwrap_or(SEEDS_DEFAULT),
+    }
+}
+
+/// Runs a simulation for each of the [`seeds`].
+pub(crate) fn check_seeds(run: fn(u64)) {
+    check_seeds_times(1, run);
+}
+
+pub(crate) fn check_seeds_times(factor: u64, run: impl Fn(u64)) {
+    let has_failed = |&seed: &u64| {
+        let has_failed = catch_unwind(AssertUnwindSafe(|| run(seed))).is_err();
+        if has_failed {
+            println!("seed {seed} has failed");
+        }
+        has_failed
     };
-    let failed = seeds.filter(|&seed| std::panic::catch_unwind(|| run(seed)).is_err());
-    let failed: Vec<u64> = failed.take(20).collect();
+    let failed: Vec<u64> = seeds(factor).filter(has_failed).take(20).collect();
     assert!(failed.is_empty(), "PELTON_SIM_SEED: {failed:?}");
 }
 
-/// What a worker of a random test receives from.
+/// A consumer or a pool, for a test that covers both.
 pub(crate) enum Source {
     Consumer(Box<Consumer>),
     Pool(Box<SharedConsumer>),

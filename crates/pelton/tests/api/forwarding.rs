@@ -13,7 +13,7 @@ use crate::common::{LONG, eventually, memory, small, subscribed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-pub(crate) fn number_of(payload: &[u8]) -> u64 {
+fn number_of(payload: &[u8]) -> u64 {
     u64::from_le_bytes(payload[..8].try_into().unwrap())
 }
 

@@ -1,0 +1,89 @@
+//! A topic stores an id once within its window, and a duplicate names the original.
+
+use std::collections::BTreeMap;
+
+use super::Checker;
+use crate::rig::event::{Event, Outcome};
+use crate::rig::history::History;
+
+#[derive(Default)]
+pub(super) struct Ids {
+    /// The last entry that has been stored with an id, by its topic, partition and id.
+    originals: BTreeMap<(usize, usize, u32), usize>,
+}
+
+/// Returns whether the id of `first` is still in the window when `second` arrives. It may be
+/// although this returns `false`, unless the plan is exact.
+fn is_in_window(first: usize, second: usize, history: &History<'_>) -> bool {
+    let original = &history.entries[first];
+    let (time, ids) = history.plan.topics[original.topic].id_window;
+    // Other ids can be stored in between only if they were sent by now.
+    let all = history.topics[original.topic]
+        .entries
+        .iter()
+        .filter(|&&it| it != first && it != second);
+    let others = all.map(|&it| &history.entries[it]).filter(|it| {
+        let may_be_stored = !matches!(it.outcome, Outcome::Duplicate(_) | Outcome::Refused(_));
+        let may_be_later = it.position.is_none() || it.position > original.position;
+        it.id.is_some() && it.partition == original.partition && may_be_stored && may_be_later
+    });
+    let is_young = history.now - original.sent.min(history.entries[second].sent) < time;
+    is_young && !history.has_clock_steps && !original.may_be_lost && others.count() < ids as usize
+}
+
+impl Checker for Ids {
+    fn check(&mut self, event: &Event, history: &History<'_>) {
+        let (Event::Placed { entry: serial } | Event::Outcome { entry: serial, .. }) = *event
+        else {
+            return;
+        };
+        let entry = &history.entries[serial];
+        let Some(name) = entry.id.map(|id| (entry.topic, entry.partition, id)) else {
+            return;
+        };
+        match *event {
+            Event::Placed { .. } => {
+                let earlier = self.originals.insert(name, serial);
+                assert!(
+                    !earlier.is_some_and(|it| is_in_window(it, serial, history)),
+                    "an id is stored twice: {entry:?}"
+                );
+            }
+            Event::Outcome {
+                outcome: Outcome::Duplicate(position),
+                ..
+            } if history.plan.is_exact => {
+                let original = self.originals[&name];
+                assert_eq!(
+                    history.entries[original].position,
+                    Some(position),
+                    "{entry:?}"
+                );
+                assert!(
+                    is_in_window(original, serial, history),
+                    "the id of {entry:?} has left the window"
+                );
+            }
+            Event::Outcome {
+                outcome: Outcome::Duplicate(position),
+                ..
+            } => {
+                let all = history.topics[entry.topic]
+                    .entries
+                    .iter()
+                    .filter(|&&it| it != serial);
+                let mut same = all
+                    .map(|&it| &history.entries[it])
+                    .filter(|it| it.id == entry.id);
+                let may_be_original =
+                    |outcome: &Outcome| matches!(outcome, Outcome::Pending | Outcome::Hidden(_));
+                let has_original = same.any(|it| {
+                    it.position
+                        .map_or(may_be_original(&it.outcome), |at| at == position)
+                });
+                assert!(has_original, "{entry:?} has no original at {position}");
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! One checker for each promise.
+
+mod atomic;
+mod attempts;
+mod backlog;
+mod backoff;
+mod bad_jobs;
+mod cancel;
+mod feed;
+mod free_workers;
+mod ids;
+mod keys;
+mod killer;
+mod letters;
+mod loss;
+mod order;
+mod outcomes;
+mod payloads;
+mod peek;
+mod pipeline;
+mod precedence;
+mod rate;
+mod starts;
+mod timers;
+mod view;
+mod waits;
+
+pub(super) use self::backlog::Backlog;
+pub(super) use self::feed::Feed;
+pub(super) use self::killer::Killer;
+pub(super) use self::precedence::Precedence;
+pub(super) use self::timers::Timers;
+use super::event::{Event, Moment};
+use super::history::History;
+use super::process::Process;
+
+/// It panics if its promise is broken.
+pub(super) trait Checker {
+    /// Compares an event with the history before it.
+    fn check(&mut self, _: &Event, _: &History<'_>) {}
+
+    /// Compares the engine with the history.
+    fn probe(&mut self, _: &Moment, _: &History<'_>, _: &mut Process<'_>) {}
+}
+
+/// Returns the checkers that hold under every plan. A preset adds those that need its conditions.
+pub(super) fn general() -> Vec<Box<dyn Checker>> {
+    vec![
+        Box::new(payloads::Payloads),
+        Box::new(outcomes::Outcomes::default()),
+        Box::new(ids::Ids::default()),
+        Box::new(cancel::Cancel),
+        Box::new(starts::Starts),
+        Box::new(attempts::Attempts),
+        Box::new(backoff::Backoff),
+        Box::new(order::Order::default()),
+        Box::new(keys::Keys::default()),
+        Box::new(rate::Rates::default()),
+        Box::new(free_workers::FreeWorkers),
+        Box::new(letters::Letters),
+        Box::new(bad_jobs::BadJobs::default()),
+        Box::new(atomic::Atomic::default()),
+        Box::new(pipeline::Pipeline::default()),
+        Box::new(loss::Loss::default()),
+        Box::new(waits::Waits),
+        Box::new(view::View),
+        Box::new(peek::Peek),
+    ]
+}

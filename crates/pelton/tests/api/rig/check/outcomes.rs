@@ -1,0 +1,67 @@
+//! A send fails only for a cause, and a topic stores each sequence number once.
+
+use std::collections::BTreeMap;
+
+use pelton::Position;
+
+use super::Checker;
+use crate::rig::event::{Event, Outcome, Refusal};
+use crate::rig::history::History;
+use crate::rig::plan::Limit;
+use crate::rig::step::Step;
+
+#[derive(Default)]
+pub(super) struct Outcomes {
+    /// The last entry with a sequence number that each topic has stored.
+    numbered: BTreeMap<usize, usize>,
+}
+
+impl Checker for Outcomes {
+    fn check(&mut self, event: &Event, history: &History<'_>) {
+        match *event {
+            Event::Outcome {
+                entry: serial,
+                ref outcome,
+            } => {
+                let (entry, plan) = (&history.entries[serial], history.plan);
+                let topic = &plan.topics[entry.topic];
+                let has_cause = match outcome {
+                    Outcome::Stored(_) => !entry.is_resent,
+                    Outcome::Duplicate(original) => {
+                        entry.id.is_some() || (entry.is_resent && *original == Position::NOWHERE)
+                    }
+                    Outcome::Refused(Refusal::Unsent) => true,
+                    Outcome::Refused(Refusal::DiskFull) => {
+                        plan.has(Step::FillDisk) || plan.reads_backlogs
+                    }
+                    Outcome::Refused(Refusal::MemoryFull) => {
+                        plan.is_tight() && (entry.id.is_some() || topic.is_compacted)
+                    }
+                    Outcome::Refused(Refusal::Quota) => topic.may_refuse(),
+                    Outcome::Refused(Refusal::Terminated) => {
+                        history.topics[entry.topic].is_terminated
+                    }
+                    Outcome::Refused(Refusal::DelayTooLong) => {
+                        entry.due.is_some() && matches!(topic.limits[0], Limit::Ttl { .. })
+                    }
+                    Outcome::Pending | Outcome::Hidden(_) => history.is_broken,
+                };
+                assert!(has_cause, "{outcome:?} for {entry:?}");
+                if entry.sequence.is_some() && matches!(outcome, Outcome::Stored(_)) {
+                    self.numbered.insert(entry.topic, serial);
+                }
+            }
+            Event::Resumed { topic, last } => {
+                let stored = self.numbered.get(&topic).map(|&it| &history.entries[it]);
+                let least = stored
+                    .filter(|it| !it.may_be_lost)
+                    .and_then(|it| it.sequence);
+                assert!(
+                    last >= least,
+                    "t{topic} has forgotten the sequence of {stored:?}"
+                );
+            }
+            _ => {}
+        }
+    }
+}

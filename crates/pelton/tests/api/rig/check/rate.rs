@@ -1,0 +1,139 @@
+//! A rate limit is not exceeded, and a pool spends its tokens only on jobs that start.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Checker;
+use crate::rig::dice::ms;
+use crate::rig::event::{Event, Moment};
+use crate::rig::history::History;
+use crate::rig::plan::{BATCH_MAX, Rate, Style};
+use crate::rig::process::Process;
+use crate::rig::step::Step;
+
+struct Limit {
+    rate: Rate,
+    /// What consumers may have prefetched before it was set, in messages.
+    prefetched: u32,
+    /// For each partition, the time until which the rate pays for the starts so far: at least and
+    /// at most.
+    paid: Vec<[Duration; 2]>,
+}
+
+impl Limit {
+    fn time_of(&self, messages: u32) -> Duration {
+        Duration::from_secs(1) * messages / self.rate.per_second
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Rates(BTreeMap<usize, Limit>);
+
+impl Checker for Rates {
+    fn check(&mut self, event: &Event, history: &History<'_>) {
+        let now = history.now;
+        match *event {
+            Event::RateSet {
+                sub,
+                rate: Some(rate),
+                is_new,
+            } => {
+                let plan = &history.plan.subs[sub];
+                let window = plan.windows.iter().max().unwrap() + BATCH_MAX;
+                let mut limit = Limit {
+                    rate,
+                    prefetched: if !is_new && !plan.is_pool() {
+                        window * plan.members as u32
+                    } else {
+                        0
+                    },
+                    paid: Vec::new(),
+                };
+                // A change grants no new burst, and earlier deliveries still count.
+                let empty = now
+                    + limit.time_of(if is_new {
+                        0
+                    } else {
+                        rate.burst + 2 * BATCH_MAX
+                    });
+                limit.paid = vec![[now, empty]; history.plan.topic_of(sub).partitions.max(1)];
+                self.0.insert(sub, limit);
+            }
+            Event::RateSet { sub, .. } => _ = self.0.remove(&sub),
+            Event::Stopped { .. } => self.0.clear(),
+            Event::Started {
+                attempt,
+                entry,
+                ref seen,
+            } => {
+                let (by, entry) = (history.attempts[attempt].by, &history.entries[entry]);
+                let plan = &history.plan.subs[by.sub];
+                let Some(limit) = self
+                    .0
+                    .get_mut(&by.sub)
+                    .filter(|_| by.is_pool == plan.is_pool())
+                else {
+                    return;
+                };
+                // The limit applies to the first job of a batch.
+                let least = if seen.is_part {
+                    u32::from(seen.messages[0].label.index == 0)
+                } else {
+                    seen.messages.len() as u32
+                };
+                let [at_least, at_most] = limit.paid[entry.partition];
+                // A consumer can receive late what was dispatched in time, so only its total
+                // counts.
+                let from = if plan.style == Style::Consumers || plan.style == Style::Stage {
+                    at_least
+                } else {
+                    at_least.max(now)
+                };
+                let paid = [
+                    from + limit.time_of(least),
+                    at_most.max(now) + limit.time_of(entry.messages),
+                ];
+                limit.paid[entry.partition] = paid;
+                // A batch can overdraw the bucket, and also the offers of a pool.
+                let (batches, offers) = if by.is_pool {
+                    (2 * BATCH_MAX - 1, ms(20))
+                } else {
+                    (BATCH_MAX - 1, ms(0))
+                };
+                let allowed = limit.time_of(limit.rate.burst + batches + limit.prefetched) + offers;
+                assert!(
+                    paid[0] <= now + allowed,
+                    "s{} exceeds its rate with {seen:?}",
+                    by.sub
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn probe(&mut self, moment: &Moment, history: &History<'_>, process: &mut Process<'_>) {
+        let Moment::Rested { since, free } = moment else {
+            return;
+        };
+        // A neighbour's tokens pay for what it prefetches.
+        for &sub in free
+            .iter()
+            .filter(|_| !history.plan.has(Step::ToggleNeighbour))
+        {
+            if let (Some(limit), Some(entry)) = (self.0.get(&sub), history.ready(sub, *since)) {
+                let paid = limit.paid[history.entries[entry].partition][1];
+                let has_tokens =
+                    paid + limit.time_of(2) <= *since + limit.time_of(limit.rate.burst);
+                let whys = process.whys(sub);
+                let is_limited = whys
+                    .iter()
+                    .any(|it| matches!(it, pelton::Why::RateLimited { .. }));
+                let has_partitions = limit.paid.len() > 1;
+                assert!(
+                    !(has_tokens && is_limited) || has_partitions,
+                    "s{sub} has wasted tokens, and entry {entry} waits: {whys:?}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! What the program has done or seen, as the history and the checkers learn it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pelton::{Cancellation, Entry, InitialPosition, Message, Position, StoredWrite, WriteError};
+
+use super::label::Label;
+use super::plan::{Limit, Rate};
+use super::step::{Ending, Fate};
+
+/// Entries, attempts and writes are named by their indices in the history.
+#[derive(Debug)]
+pub(super) enum Event {
+    /// A send has its outcome.
+    Outcome {
+        entry: usize,
+        outcome: Outcome,
+    },
+    /// The position of an entry has become known, from its receipt or from a delivery.
+    Placed {
+        entry: usize,
+    },
+    /// A named producer has opened, and reports the highest sequence number that is stored.
+    Resumed {
+        topic: usize,
+        last: Option<u64>,
+    },
+    /// The program has received `seen`, which begins an attempt at `entry`.
+    Started {
+        attempt: usize,
+        entry: usize,
+        seen: Seen,
+    },
+    Settled {
+        attempt: usize,
+        how: How,
+    },
+    /// These members have closed, or with `is_nack` have called `redeliver_unacked`.
+    TakenBack {
+        sub: usize,
+        members: Vec<usize>,
+        is_nack: bool,
+    },
+    /// All acks and nacks of the subscription's members are stored.
+    Flushed {
+        sub: usize,
+    },
+    /// A dead letter of the subscription has been read.
+    Letter {
+        sub: usize,
+        seen: Seen,
+    },
+    ReturnBegun {
+        sub: usize,
+    },
+    Committed {
+        write: usize,
+    },
+    Written {
+        write: usize,
+        result: Result<StoredWrite, WriteError>,
+    },
+    Fenced,
+    Cancelled {
+        sub: usize,
+        entry: usize,
+        result: Cancellation,
+    },
+    /// Until the seek has ended, any delivery of the subscription may be void.
+    SeekBegun {
+        sub: usize,
+    },
+    /// The subscription has been moved to `to`, or with `is_new` created anew there.
+    Sought {
+        sub: usize,
+        to: InitialPosition,
+        is_new: bool,
+    },
+    /// A request has failed, and may have done anything to the subscription.
+    Doubted {
+        sub: usize,
+    },
+    Paused {
+        sub: usize,
+        is_paused: bool,
+    },
+    /// With `is_new`, the subscription has delivered nothing in this run.
+    RateSet {
+        sub: usize,
+        rate: Option<Rate>,
+        is_new: bool,
+    },
+    Limited {
+        topic: usize,
+        limit: Limit,
+    },
+    Terminated {
+        topic: usize,
+    },
+    Deleted {
+        topic: usize,
+    },
+    ClockStepped {
+        ms: i64,
+    },
+    /// A disk has a fault, or the engine is stopping.
+    Broken,
+    Stopped {
+        ending: Ending,
+        is_clean: bool,
+    },
+    /// After a restart, the backlog of each subscription has these entries.
+    Found {
+        backlogs: Vec<BTreeMap<usize, Seen>>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Outcome {
+    Pending,
+    Stored(Position),
+    /// With the position of the original.
+    Duplicate(Position),
+    Refused(Refusal),
+    /// The engine has stopped or failed, and the entry may be stored.
+    Hidden(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Refusal {
+    /// The queue was full, or the write has failed.
+    Unsent,
+    DiskFull,
+    MemoryFull,
+    Quota,
+    Terminated,
+    DelayTooLong,
+}
+
+/// How an attempt goes on or ends.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum How {
+    Ack,
+    /// The last unacked message of the delivery is acked.
+    AckPart,
+    /// With the subscription's backoff.
+    Nack,
+    NackAfter(Duration),
+    Postpone(Duration),
+    /// An error in `Workers`, after which the backoff is up to a half shorter.
+    Error,
+    Release,
+    Reject,
+    Extend(Duration),
+}
+
+/// Who receives.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Receiver {
+    pub(super) sub: usize,
+    /// A number for the consumer, the handler or the whole pool.
+    pub(super) member: usize,
+    pub(super) is_pool: bool,
+    /// See `SubPlan::is_individual`.
+    pub(super) is_individual: bool,
+    pub(super) timeout: Option<Duration>,
+    /// The subscription that a biased select prefers to this one.
+    pub(super) after: Option<usize>,
+}
+
+#[derive(Debug)]
+pub(super) struct SeenMessage {
+    pub(super) label: Label,
+    pub(super) fate: Fate,
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) payload: Payload,
+}
+
+/// It prints only its length.
+pub(super) struct Payload(pub(super) Vec<u8>);
+
+impl std::fmt::Debug for Payload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+/// A copy of a delivery, or of one message of it.
+#[derive(Debug)]
+pub(super) struct Seen {
+    pub(super) position: Position,
+    pub(super) messages: Vec<SeenMessage>,
+    /// Whether it is one message of a larger batch.
+    pub(super) is_part: bool,
+    pub(super) redeliveries: u32,
+    pub(super) missed: u64,
+}
+
+impl Seen {
+    pub(super) fn entry(entry: &Entry<'_>) -> Seen {
+        Seen::new(entry, entry.messages(), false)
+    }
+
+    pub(super) fn message(message: &pelton::ReceivedMessage) -> Seen {
+        let entry = message.entry();
+        Seen::new(&entry, [message.message()], entry.batch_messages() > 1)
+    }
+
+    fn new<'m>(
+        entry: &Entry<'_>,
+        all: impl IntoIterator<Item = Message<'m>>,
+        is_part: bool,
+    ) -> Seen {
+        let copy = |message: Message<'_>| {
+            let (label, fate) = Label::of(&message);
+            SeenMessage {
+                label,
+                fate,
+                key: message.key.map(Vec::from),
+                payload: Payload(message.payload.into()),
+            }
+        };
+        Seen {
+            position: entry.position(),
+            messages: all.into_iter().map(copy).collect(),
+            is_part,
+            redeliveries: entry.redelivery_count(),
+            missed: entry.missed(),
+        }
+    }
+
+    pub(super) fn serial(&self) -> usize {
+        self.messages[0].label.serial
+    }
+
+    pub(super) fn labels(&self) -> impl Iterator<Item = Label> {
+        self.messages.iter().map(|it| it.label)
+    }
+}
+
+/// A point at which checkers may question the engine.
+#[derive(Debug)]
+pub(super) enum Moment {
+    /// The engine has started, and no member has opened yet.
+    Opened,
+    /// Nothing has been received `since` then, although the pools `free` have a worker that waits.
+    Rested {
+        since: Duration,
+        free: Vec<usize>,
+    },
+    /// The consumers have paused, and sends to the topics `waiting` have no outcome.
+    Paused {
+        waiting: Vec<usize>,
+    },
+    /// All that the program has done is stored, and all dead letters are read.
+    Quiet,
+    /// Two producers have competed for room, and stored so many entries.
+    Competed([usize; 2]),
+    Peek {
+        topic: usize,
+    },
+    View {
+        topic: usize,
+    },
+    /// The engine reports no backlog.
+    Drained,
+    /// The last round is over.
+    Finished,
+}

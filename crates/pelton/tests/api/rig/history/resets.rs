@@ -1,0 +1,206 @@
+//! Events that change many jobs at once: seeks, steps of the clock and restarts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pelton::{Durability, InitialPosition};
+
+use super::job::{Job, State};
+use super::{History, SubHistory, TopicHistory};
+use crate::rig::event::{Outcome, Seen};
+use crate::rig::step::{Ending, Step};
+
+/// It takes two crashes to find suspects. Each further one can count against any job.
+const FREE_CRASHES: u32 = 2;
+
+impl History<'_> {
+    pub(super) fn seek(&mut self, sub: usize, to: InitialPosition, is_new: bool) {
+        let is_retained = self.plan.topic_of(sub).is_retained;
+        let unknown = self.unknown_job();
+        self.subs[sub].has_sought = true;
+        self.begin_epoch(sub);
+        for (&serial, job) in &mut self.subs[sub].jobs {
+            let entry = &self.entries[serial];
+            let is_ahead = match (to, entry.position) {
+                (InitialPosition::Earliest, _) => Some(true),
+                (InitialPosition::At(first), Some(position)) => Some(position >= first),
+                (_, position) => position.map(|_| false),
+            };
+            let is_waiting =
+                matches!(job.state, State::Waiting { .. }) && !job.is_optional && !is_new;
+            let is_kept = (is_retained || is_waiting) && entry.producer.is_some();
+            let state = match is_ahead {
+                Some(false) => State::Done,
+                Some(true) if is_kept && entry.outcome != Outcome::Pending => State::Waiting {
+                    earliest: Duration::ZERO,
+                    latest: self
+                        .now
+                        .max(entry.due.map_or(self.now, |it| it + self.wall_lag)),
+                },
+                _ => State::Unsure,
+            };
+            // A seek erases all attempts except crashes.
+            *job = Job {
+                state,
+                messages: Some(entry.messages).filter(|_| is_kept),
+                is_optional: is_ahead != Some(true) || !is_kept,
+                is_loose: false,
+                deaths: job.deaths
+                    + self.crashes.saturating_sub(FREE_CRASHES)
+                    + u32::from(job.is_unfinished() && job.starts > 0),
+                letters: job.letters,
+                ..unknown.clone()
+            };
+        }
+    }
+
+    pub(super) fn doubt(&mut self, sub: usize) {
+        self.begin_epoch(sub);
+        for job in self.subs[sub].jobs.values_mut() {
+            (job.state, job.messages, job.is_optional) = (State::Unsure, None, true);
+            job.nacks = [0, job.nacks[1] + 1];
+        }
+    }
+
+    /// Makes all deliveries of a subscription void, so that not even their acks count.
+    fn begin_epoch(&mut self, sub: usize) {
+        self.subs[sub].epoch += 1;
+        for attempt in self.attempts.iter_mut().filter(|it| it.by.sub == sub) {
+            attempt.is_stale = true;
+        }
+    }
+
+    /// Delays follow the wall clock.
+    pub(super) fn step_clock(&mut self, ms: i64) {
+        let back = Duration::from_millis(ms.min(0).unsigned_abs());
+        self.has_clock_steps = true;
+        self.wall_lag += back;
+        for job in self.subs.iter_mut().flat_map(|it| it.jobs.values_mut()) {
+            if let State::Waiting { earliest, latest } = &mut job.state {
+                (*earliest, *latest) = (Duration::ZERO, latest.saturating_add(back));
+            }
+        }
+        // The TTL of an entry whose time lies in the future counts from that of a later one.
+        for entry in &mut self.entries {
+            entry.expires_ms[0] = entry.expires_ms[0].saturating_sub(back.as_millis() as u64);
+        }
+    }
+
+    /// Drops all that is known about a topic, which starts empty.
+    pub(super) fn forget(&mut self, topic: usize) {
+        for &entry in &self.topics[topic].entries {
+            self.entries[entry].may_be_lost = true;
+        }
+        let has_copies = self.topics[topic].has_copies;
+        self.topics[topic] = TopicHistory {
+            has_copies,
+            ..TopicHistory::new(self.plan, topic)
+        };
+        self.copies.retain(|it, _| it.0 != topic);
+        for (sub, _) in self.plan.subs_of(topic) {
+            self.begin_epoch(sub);
+            self.subs[sub] = SubHistory {
+                epoch: self.subs[sub].epoch,
+                ..SubHistory::default()
+            };
+        }
+    }
+
+    pub(super) fn stop(&mut self, ending: Ending, is_clean: bool) {
+        self.restarts += 1;
+        self.crashes += u32::from(!is_clean);
+        let is_crash_counted = !is_clean && self.crashes > FREE_CRASHES;
+        for (topic, plan) in self.plan.topics.iter().enumerate() {
+            if plan.durability == Durability::Memory {
+                self.forget(topic);
+                continue;
+            }
+            let loses_cache = ending == Ending::PowerCut && plan.durability == Durability::Written;
+            for &entry in &self.topics[topic].entries {
+                let entry = &mut self.entries[entry];
+                entry.is_synced |= is_clean;
+                entry.may_be_lost |= loses_cache && !entry.is_synced;
+            }
+            if loses_cache {
+                // Lost positions can be used again.
+                self.copies.retain(|it, _| it.0 != topic);
+            }
+            for (sub, _) in self.plan.subs_of(topic) {
+                self.stop_sub(sub, is_clean, loses_cache, is_crash_counted);
+            }
+        }
+        self.is_broken = false;
+    }
+
+    fn stop_sub(&mut self, at: usize, is_clean: bool, loses_cache: bool, is_crash_counted: bool) {
+        let (plan, topic) = (&self.plan.subs[at], self.plan.topic_of(at));
+        // Attempts are stored only with a dead-letter policy, and not on a full disk.
+        let stores_attempts = topic.attempts.is_some() && !self.plan.has(Step::FillDisk);
+        self.begin_epoch(at);
+        let sub = &mut self.subs[at];
+        if is_clean && !plan.forwards() {
+            (sub.flushed, sub.synced) = (self.count, self.count);
+        }
+        let stored = if loses_cache { sub.synced } else { sub.flushed };
+        for job in sub.jobs.values_mut() {
+            let is_durable = job.state == State::Cancelled && !loses_cache;
+            let is_stored = job.changed <= stored || is_durable;
+            if !is_stored || !stores_attempts {
+                (job.nacks[0], job.deliveries[0]) = (0, 0);
+            }
+            job.messages.take_if(|_| !is_stored);
+            job.deaths += u32::from(job.deaths > 0 && job.changed > sub.quiet);
+            let was = job.state;
+            job.state = match was {
+                State::Waiting { latest, .. }
+                    if job.starts > 0 && !(is_stored && stores_attempts) =>
+                {
+                    // An earlier retry's longer delay may be the one that is stored.
+                    let (earliest, longest) = (
+                        Duration::ZERO,
+                        self.now + 3 * self.plan.tick + plan.backoff_after(u32::MAX),
+                    );
+                    State::Waiting {
+                        earliest,
+                        latest: latest.max(longest),
+                    }
+                }
+                State::Running { .. } => State::Waiting {
+                    earliest: Duration::ZERO,
+                    latest: self.now + self.wall_lag + plan.backoff_after(u32::MAX),
+                },
+                State::AckedLate if is_stored => State::Done,
+                State::Dead if !stores_attempts => State::Unsure,
+                State::Waiting { .. } => was,
+                _ if is_stored => was,
+                _ => State::Unsure,
+            };
+            if let State::Running { attempt } = was {
+                let may_time_out = self.attempts[attempt].until < self.now + self.plan.slack;
+                if is_clean || may_time_out {
+                    job.may_fail(may_time_out.into(), topic);
+                }
+            }
+            if is_crash_counted && topic.attempts.is_some() && !job.is_finished() {
+                job.may_fail(1, topic);
+            }
+        }
+    }
+
+    /// Continues from the backlogs that a restart has found.
+    pub(super) fn adopt(&mut self, backlogs: &[BTreeMap<usize, Seen>]) {
+        for (sub, backlog) in self.subs.iter_mut().zip(backlogs) {
+            for (serial, job) in &mut sub.jobs {
+                (job.is_optional, job.is_loose) = (false, false);
+                (job.changed, job.state) = (0, State::Done);
+                if backlog.contains_key(serial) {
+                    let (earliest, latest) = (Duration::ZERO, self.now + self.plan.tick);
+                    job.state = State::Waiting { earliest, latest };
+                    let entry = &mut self.entries[*serial];
+                    entry.outcome = Outcome::Stored(entry.position.unwrap());
+                    entry.expires_ms[0] = u64::MAX;
+                }
+            }
+        }
+    }
+}

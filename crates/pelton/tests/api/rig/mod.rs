@@ -1,0 +1,91 @@
+//! The rig of the seeded tests: a random program on a simulated engine, and a checker for each
+//! promise.
+//!
+//! A *preset* draws a [`Plan`] for each seed. A [`Run`] takes the plan's steps on one [`process`],
+//! until that ends and the next starts on the same disks. What the program does and sees becomes an
+//! [`event`]. The [`check`]ers compare it with the [`history`], and question the engine between
+//! steps. A campaign also fails if it has not reached its [`marks`].
+//!
+//! | To add | Change |
+//! |---|---|
+//! | An option | A field in `plan.rs`, its draw in `all_random.rs`, and a row in `marks.rs` |
+//! | An action | A `Step`, and its arm in `steps/mod.rs` |
+//! | An outcome of a job | A `Fate`, also in `label.rs`, and its arm in `callback::job` |
+//! | A promise | A file in `check/` |
+//!
+//! `PELTON_SIM_SEEDS=N` runs N seeds, or a few times as many for a preset that is quick.
+//! `PELTON_SIM_SEED=N` replays one, and prints its steps and events.
+
+mod callback;
+mod check;
+mod dice;
+mod event;
+mod history;
+mod judge;
+mod label;
+mod marks;
+mod member;
+mod plan;
+mod presets;
+mod process;
+mod run;
+mod step;
+mod steps;
+mod task;
+
+use std::cell::RefCell;
+
+use pelton::{Engine, Simulation};
+
+use self::check::Checker;
+use self::event::Moment;
+use self::judge::Judge;
+use self::marks::Marks;
+use self::plan::Plan;
+use self::run::Run;
+use self::step::{Ending, Step};
+use crate::common::{SEEDS_DEFAULT, check_seeds_times, seeds};
+
+/// Draws a plan, and may add checkers to the general ones.
+type Preset = fn(&Simulation, &mut Vec<Box<dyn Checker>>) -> Plan;
+
+/// Runs a preset for `factor` times the usual seeds. Together they must reach the marks `required`.
+fn campaign(preset: Preset, factor: u64, required: &[&str]) {
+    let marks = RefCell::new(Marks::default());
+    check_seeds_times(factor, |seed| run(seed, preset, &mut marks.borrow_mut()));
+    println!("{:?}", marks.borrow());
+    if seeds(1).count() as u64 >= SEEDS_DEFAULT {
+        marks.borrow().check(required);
+    }
+}
+
+fn run(seed: u64, preset: Preset, marks: &mut Marks) {
+    let (world, mut checkers) = (Engine::simulated(seed), check::general());
+    let plan = preset(&world, &mut checkers);
+    let world = world
+        .memory_backlog_bytes(plan.memory_bytes as u64)
+        .tracking_bytes(plan.tracking_bytes as u64)
+        .prepare(plan.is_prepared)
+        .mapped_tail(plan.is_mapped);
+    let mut judge = Judge::new(&plan, checkers);
+    if judge.is_verbose {
+        println!("{plan:?}");
+    }
+    marks.on_plan(&plan);
+    let mut endings = plan.endings.iter();
+    for round in 0.. {
+        let mut run = Run::start(&world, &mut judge, marks, round == 0);
+        run.take_random_steps();
+        if let Some(&ending) = endings.next() {
+            run.end(ending);
+            continue;
+        }
+        if !plan.reads_backlogs {
+            run.step(Step::Drain);
+        }
+        if !run.is_killed && (!run.is_broken() || plan.reads_backlogs) {
+            return run.probe(Moment::Finished);
+        }
+        run.end(Ending::PowerCut);
+    }
+}

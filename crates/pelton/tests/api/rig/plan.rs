@@ -1,0 +1,340 @@
+//! What a preset draws for a seed: the engine, its topics and subscriptions, and the steps.
+
+use std::time::Duration;
+
+use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
+use pelton::{BacklogPolicy, DeadLetter, Durability, Policy};
+
+use super::dice::ms;
+use super::step::{Ending, Fate, Form, Settle, Step};
+
+/// The most messages in a batch.
+pub(super) const BATCH_MAX: u32 = 3;
+const AMPLE_BYTES: usize = 128 << 20;
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) shards: usize,
+    /// The memory of each shard for backlogs, and within that for unacked entries and ids.
+    pub(super) memory_bytes: usize,
+    pub(super) tracking_bytes: usize,
+    pub(super) is_prepared: bool,
+    pub(super) is_mapped: bool,
+    /// The engine's limit in messages per second, or 0.
+    pub(super) engine_rate: i64,
+    pub(super) topics: Vec<TopicPlan>,
+    pub(super) subs: Vec<SubPlan>,
+    /// The steps of a round: `first_steps`, a random number of `steps` by weight, and `last_steps`.
+    pub(super) first_steps: Vec<Step>,
+    pub(super) steps: Vec<(usize, Step)>,
+    pub(super) steps_max: usize,
+    pub(super) last_steps: Vec<Step>,
+    /// How each round but the last ends.
+    pub(super) endings: Vec<Ending>,
+    /// The messages that are sent before the first round.
+    pub(super) backlog: usize,
+    /// The one among them that kills the process.
+    pub(super) killer: Option<usize>,
+    pub(super) forms: &'static [(usize, Form)],
+    pub(super) fates: &'static [(usize, Fate)],
+    pub(super) sizes: Vec<usize>,
+    pub(super) keys: usize,
+    /// The unit of delays and extensions. They last for half of one, or one or two more.
+    pub(super) tick: Duration,
+    /// A time in which the engine does everything that needs no timer.
+    pub(super) slack: Duration,
+    /// Whether nothing can hold the engine up for longer than `slack`, and sends and writes are
+    /// awaited. The history then knows the state of almost every job.
+    pub(super) is_exact: bool,
+    /// Whether each restart reads the backlogs of all subscriptions.
+    pub(super) reads_backlogs: bool,
+}
+
+impl Default for Plan {
+    fn default() -> Plan {
+        Plan {
+            shards: 2,
+            memory_bytes: AMPLE_BYTES,
+            tracking_bytes: AMPLE_BYTES / 2,
+            is_prepared: false,
+            is_mapped: false,
+            engine_rate: 0,
+            topics: Vec::new(),
+            subs: Vec::new(),
+            first_steps: Vec::new(),
+            steps: Vec::new(),
+            steps_max: 300,
+            last_steps: Vec::new(),
+            endings: Vec::new(),
+            backlog: 0,
+            killer: None,
+            forms: &[(1, Form::Plain)],
+            fates: &[(1, Fate::Sound)],
+            sizes: vec![8],
+            keys: 8,
+            tick: ms(800),
+            slack: ms(300),
+            is_exact: false,
+            reads_backlogs: false,
+        }
+    }
+}
+
+impl Plan {
+    pub(super) fn has(&self, step: Step) -> bool {
+        let fixed = self.first_steps.contains(&step) || self.last_steps.contains(&step);
+        fixed || self.steps.iter().any(|it| it.0 > 0 && it.1 == step)
+    }
+
+    pub(super) fn subs_of(&self, topic: usize) -> impl Iterator<Item = (usize, &SubPlan)> {
+        (self.subs.iter().enumerate()).filter(move |it| it.1.topic == topic)
+    }
+
+    pub(super) fn topic_of(&self, sub: usize) -> &TopicPlan {
+        &self.topics[self.subs[sub].topic]
+    }
+
+    pub(super) fn has_lossless(&self, topic: usize) -> bool {
+        self.subs_of(topic).any(|it| it.1.keep_newest.is_none())
+    }
+
+    /// Returns whether memory and quotas can hold up anything.
+    pub(super) fn is_tight(&self) -> bool {
+        self.memory_bytes < AMPLE_BYTES
+    }
+
+    pub(super) fn may_expire(&self) -> bool {
+        self.forms.iter().any(|it| it.1 == Form::Deadline)
+    }
+
+    pub(super) fn is_destination(&self, topic: usize) -> bool {
+        self.subs.iter().any(|it| it.destinations.contains(&topic))
+    }
+}
+
+/// The name of a topic.
+pub(super) fn topic_name(topic: usize) -> String {
+    format!("t{topic}")
+}
+
+/// The name of a subscription. They are numbered across all topics.
+pub(super) fn sub_name(sub: usize) -> String {
+    format!("s{sub}")
+}
+
+/// What a topic does about a growing backlog. Quotas are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Limit {
+    None,
+    Hold(i64),
+    Refuse(i64),
+    Evict(i64),
+    Ttl { seconds: u64 },
+}
+
+#[derive(Debug)]
+pub(super) struct TopicPlan {
+    pub(super) durability: Durability,
+    /// 0 for a topic without partitions.
+    pub(super) partitions: usize,
+    /// Up to two for each partition: a `Producer`, and then a `Sender`.
+    pub(super) producers: usize,
+    /// The first is the usual one, and [`Step::Limit`] picks any.
+    pub(super) limits: Vec<Limit>,
+    /// `max_deliveries` and `max_redeliver_count`, if it has a dead-letter policy.
+    pub(super) attempts: Option<(u32, u32)>,
+    pub(super) id_window: (Duration, u32),
+    pub(super) delay_max_ms: u64,
+    pub(super) is_compacted: bool,
+    /// Whether it keeps acked entries, so that a seek finds all.
+    pub(super) is_retained: bool,
+    /// Whether it deduplicates, and its `Producer` has a name and numbers its messages.
+    pub(super) is_numbered: bool,
+    pub(super) reports_redeliveries: bool,
+}
+
+impl TopicPlan {
+    pub(super) fn new(durability: Durability) -> TopicPlan {
+        TopicPlan {
+            durability,
+            partitions: 0,
+            producers: 1,
+            limits: vec![Limit::None],
+            attempts: None,
+            id_window: (Duration::from_secs(600), 10_000),
+            delay_max_ms: 0,
+            is_compacted: false,
+            is_retained: false,
+            is_numbered: false,
+            reports_redeliveries: true,
+        }
+    }
+
+    pub(super) fn policy(&self, limit: Limit) -> Policy {
+        let mut policy = Policy {
+            deduplication_enabled: self.is_numbered,
+            subscription_redelivery_tracker_enabled: self.reports_redeliveries,
+            delayed_delivery_max_delay_in_millis: self.delay_max_ms,
+            dead_letter: self.attempts.map(|it| DeadLetter {
+                max_deliveries: it.0,
+                max_redeliver_count: it.1,
+                ..DeadLetter::default()
+            }),
+            ..Policy::default()
+        };
+        if self.is_retained {
+            policy.retention.retention_time_in_minutes = -1;
+            policy.retention.retention_size_in_mb = -1;
+        }
+        let quota = &mut policy.backlog_quota;
+        match limit {
+            Limit::None => {}
+            Limit::Hold(bytes) => quota.limit_size = bytes,
+            Limit::Refuse(bytes) => {
+                (quota.limit_size, quota.policy) = (bytes, BacklogPolicy::ProducerException)
+            }
+            Limit::Evict(bytes) => {
+                (quota.limit_size, quota.policy) = (bytes, BacklogPolicy::ConsumerBacklogEviction)
+            }
+            Limit::Ttl { seconds } => policy.message_ttl_seconds = seconds,
+        }
+        policy
+    }
+
+    pub(super) fn may_refuse(&self) -> bool {
+        self.limits.iter().any(|it| matches!(it, Limit::Refuse(_)))
+    }
+
+    /// Returns whether a job with these failed deliveries and nacks becomes a dead letter.
+    pub(super) fn is_used_up(&self, deliveries: u32, nacks: u32) -> bool {
+        let is_over =
+            |it: (u32, u32)| (1..=deliveries).contains(&it.0) || (1..nacks).contains(&it.1);
+        self.attempts.is_some_and(is_over)
+    }
+}
+
+/// How the program receives from a subscription.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Style {
+    /// `members` consumers on each partition.
+    Consumers,
+    /// `members` clones of one pool.
+    Pool,
+    /// `Workers` with a concurrency of `members`.
+    Workers,
+    /// A handler on each partition.
+    Handler,
+    /// A handler with `exactly_once`.
+    ExactHandler,
+    Stage,
+}
+
+/// A dispatch rate of each partition, in messages.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Rate {
+    pub(super) per_second: u32,
+    pub(super) burst: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct SubPlan {
+    pub(super) topic: usize,
+    pub(super) style: Style,
+    pub(super) kind: SubscriptionKind,
+    /// With none, the subscription only keeps its backlog.
+    pub(super) members: usize,
+    /// Each consumer or pool picks one of each.
+    pub(super) windows: Vec<u32>,
+    pub(super) timeouts: Vec<Option<Duration>>,
+    /// The first and the longest delay.
+    pub(super) backoff: Option<(Duration, Duration)>,
+    /// The first is the one at each start, and [`Step::SetRate`] picks any.
+    pub(super) rates: Vec<Option<Rate>>,
+    pub(super) keep_newest: Option<u64>,
+    pub(super) has_manual_permits: bool,
+    /// Whether it receives with `recv_message`.
+    pub(super) by_message: bool,
+    pub(super) settles: &'static [(usize, Settle)],
+    /// How a drain settles its jobs.
+    pub(super) finish: Settle,
+    /// The most deliveries that a member holds. With 0, it settles each at once.
+    pub(super) held_max: usize,
+    /// The topics to which it forwards, or sends in atomic writes. A handler with two copies to the
+    /// second, and splits each message into parts for the first.
+    pub(super) destinations: Vec<usize>,
+    /// A pool without members, from which some members of this one take jobs if they have no other.
+    pub(super) fallback: Option<usize>,
+}
+
+impl SubPlan {
+    pub(super) fn new(
+        topic: usize,
+        style: Style,
+        kind: SubscriptionKind,
+        members: usize,
+    ) -> SubPlan {
+        SubPlan {
+            topic,
+            style,
+            kind,
+            members,
+            windows: vec![1, 4, 100],
+            timeouts: vec![None],
+            backoff: None,
+            rates: vec![None],
+            keep_newest: None,
+            has_manual_permits: false,
+            by_message: false,
+            settles: &[(1, Settle::Ack)],
+            finish: Settle::Ack,
+            held_max: usize::MAX,
+            destinations: Vec::new(),
+            fallback: None,
+        }
+    }
+
+    /// One consumer on each partition, which acks each entry at once.
+    pub(super) fn reader(topic: usize) -> SubPlan {
+        SubPlan {
+            held_max: 0,
+            ..SubPlan::new(topic, Style::Consumers, Exclusive, 1)
+        }
+    }
+
+    pub(super) fn is_pool(&self) -> bool {
+        matches!(self.style, Style::Pool | Style::Workers)
+    }
+
+    /// Returns whether the program settles its deliveries in steps of their own.
+    pub(super) fn is_manual(&self) -> bool {
+        matches!(self.style, Style::Consumers | Style::Pool)
+    }
+
+    pub(super) fn forwards(&self) -> bool {
+        matches!(
+            self.style,
+            Style::Handler | Style::ExactHandler | Style::Stage
+        )
+    }
+
+    pub(super) fn writes(&self) -> bool {
+        self.settles.iter().any(|it| it.1 == Settle::Write) || self.finish == Settle::Write
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        matches!(self.kind, Shared | KeyShared)
+    }
+
+    /// Returns whether a failure takes back only its own job. Otherwise a rewind or a failover can
+    /// take back any.
+    pub(super) fn is_individual(&self) -> bool {
+        let has_option = self.backoff.is_some() || !self.timeouts.contains(&None);
+        self.is_shared() || (self.kind == Exclusive && has_option)
+    }
+
+    /// Returns the delay after a nack that follows so many others.
+    pub(super) fn backoff_after(&self, nacks: u32) -> Duration {
+        let (first, longest) = self.backoff.unwrap_or_default();
+        first.saturating_mul(1 << nacks.min(20)).min(longest)
+    }
+}

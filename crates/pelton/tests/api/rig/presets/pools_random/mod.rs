@@ -1,0 +1,161 @@
+//! Pools, with a history that is exact at each receive. The workers are tasks, which are polled
+//! only when they are woken. So a lost wake-up shows as a worker that sleeps beside a job.
+
+mod kills;
+
+use std::time::Duration;
+
+use pelton::Durability::{self, Memory, Synced, Written};
+use pelton::Simulation;
+use pelton::SubscriptionKind::{KeyShared, Shared};
+
+use crate::common::check_seeds;
+use crate::rig::campaign;
+use crate::rig::check::{Backlog, Checker, Precedence, Timers};
+use crate::rig::dice::{Dice, ms};
+use crate::rig::plan::{Plan, Rate, Style, SubPlan, TopicPlan};
+use crate::rig::step::{Ending, Form, Settle, Step};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// With `has_leases`, the run keeps returning to a state in which the pool has a read lease.
+fn draw(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>, has_leases: bool) -> Plan {
+    let durability: Durability = if has_leases {
+        Memory
+    } else {
+        world.pick(&[Memory, Written, Synced, Synced])
+    };
+    let has_crashes = durability != Memory && world.one_in(2);
+    let (has_moves, has_neighbour) = (world.one_in(2), world.one_in(3));
+    let jobs = TopicPlan {
+        partitions: 1 + world.index(3),
+        attempts: world
+            .pick(&[None, Some((3, 0))])
+            .or(has_crashes.then_some((1_000, 0))),
+        is_retained: true,
+        ..TopicPlan::new(durability)
+    };
+    let kind = if has_leases {
+        Shared
+    } else {
+        world.pick(&[Shared, KeyShared])
+    };
+    let pool = SubPlan {
+        windows: vec![world.pick(&[1, 3, 20, 1_000])],
+        timeouts: vec![world.pick(&[None, Some(TIMEOUT), Some(TIMEOUT)])],
+        backoff: world.pick(&[None, Some((ms(200), ms(200)))]),
+        rates: vec![
+            None,
+            Some(Rate {
+                per_second: 200,
+                burst: 4,
+            }),
+        ],
+        settles: &[
+            (3, Settle::Nack),
+            (1, Settle::NackLater),
+            (1, Settle::Release),
+            (1, Settle::Postpone),
+            (1, Settle::Extend),
+            (1, Settle::Reject),
+            (2, Settle::Write),
+            (7, Settle::Ack),
+        ],
+        fallback: Some(1),
+        ..SubPlan::new(0, Style::Pool, kind, 4)
+    };
+    // Some workers take chores if there is no job.
+    let chores = SubPlan {
+        held_max: 0,
+        windows: vec![1_000],
+        ..SubPlan::new(1, Style::Pool, Shared, 0)
+    };
+    checkers.extend([Box::new(Backlog) as Box<dyn Checker>, Box::new(Timers)]);
+    if !has_neighbour && !has_crashes {
+        checkers.push(Box::new(Precedence::default()));
+    }
+    let crash = if durability == Synced && world.one_in(2) {
+        Ending::PowerCut
+    } else {
+        Ending::Kill
+    };
+    Plan {
+        topics: vec![jobs, TopicPlan::new(Memory)],
+        subs: vec![pool, chores],
+        steps: vec![
+            (22, Step::Send(1)),
+            (1, Step::Send(15)),
+            (39, Step::Wait),
+            (8, Step::Poll),
+            (14, Step::GiveUp),
+            (4, Step::Leave),
+            (2, Step::Replace),
+            (4, Step::Receive),
+            (2, Step::ReceiveAll),
+            (46, Step::Settle),
+            (4, Step::Cancel),
+            (4, Step::SetPaused),
+            (2, Step::SetRate),
+            (1, Step::Seek),
+            (1, Step::Reopen),
+            (3 * usize::from(has_neighbour), Step::ToggleNeighbour),
+            (6 * usize::from(has_moves), Step::Move),
+            (2, Step::Flush),
+            (11, Step::Rest),
+            (3, Step::Run(TIMEOUT)),
+            (14, Step::Turn),
+            (6 * usize::from(has_leases), Step::ReachLease),
+            (12, Step::Run(ms(4))),
+        ],
+        steps_max: if has_crashes { 250 } else { 1_200 },
+        endings: vec![crash; if has_crashes { 4 } else { 0 }],
+        // A topic with deadlines gives a pool no lease.
+        forms: match has_leases {
+            true => &[(6, Form::Plain), (1, Form::Keyless), (1, Form::Batch)],
+            false => &[
+                (5, Form::Plain),
+                (1, Form::Keyless),
+                (1, Form::Batch),
+                (1, Form::Deadline),
+            ],
+        },
+        // The larger ones fill blocks.
+        sizes: vec![8, 8, 3_000],
+        keys: 6,
+        tick: ms(400),
+        slack: ms(if has_moves { 300 } else { 60 }),
+        is_exact: true,
+        ..Plan::default()
+    }
+}
+
+#[test]
+fn every_receive_follows_the_model_and_no_worker_sleeps_beside_a_job() {
+    let required = [
+        "keyed pool",
+        "ack timeout",
+        "rate limit",
+        "deadline",
+        "conflict",
+        "move",
+    ];
+    campaign(|world, checkers| draw(world, checkers, false), 3, &required);
+}
+
+#[test]
+fn every_receive_follows_the_model_while_leases_come_and_go() {
+    campaign(
+        |world, checkers| draw(world, checkers, true),
+        1,
+        &["out: pool's lease"],
+    );
+}
+
+/// There are 50 jobs for each kill, and `PELTON_POOL_KILLS` sets the kills of a seed.
+#[test]
+fn keyed_jobs_keep_their_order_through_failures_timeouts_and_kills() {
+    check_seeds(|seed| {
+        let kills = std::env::var("PELTON_POOL_KILLS").map_or(4, |it| it.parse().unwrap());
+        kills::run(seed, kills);
+    });
+}

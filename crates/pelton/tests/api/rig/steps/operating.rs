@@ -1,0 +1,371 @@
+//! Requests that change subscriptions and topics.
+
+use std::fmt::Debug;
+
+use pelton::{DispatchRate, InitialPosition, Letters, MoveError, Pending};
+
+use crate::rig::dice::{Dice, ms};
+use crate::rig::event::{Event, Outcome};
+use crate::rig::plan::{Limit, Rate, Style, SubPlan, sub_name, topic_name};
+use crate::rig::run::Run;
+use crate::rig::step::{Form, Step};
+
+impl Run<'_, '_> {
+    /// Lets a request that has just begun race with a move or a write.
+    pub(super) fn overlap(&mut self) {
+        let step = self.world.pick(&[Step::Move, Step::Write]);
+        if self.plan.has(step) && !self.plan.is_exact && self.world.one_in(2) {
+            self.process.run_for(self.world.up_to(ms(1)));
+            match step {
+                Step::Move => self.move_any(self.world.index(self.plan.shards)),
+                _ => _ = self.write_anything(),
+            }
+        }
+    }
+
+    /// Lets a request overlap with the next steps. It must end, and `is_expected` must accept its
+    /// error.
+    fn leave<T: 'static, E: Debug + 'static>(
+        &mut self,
+        mut request: Pending<Result<T, E>>,
+        is_expected: fn(&Result<T, E>) -> bool,
+    ) {
+        self.requests.push(Box::new(move |may_fail| {
+            let result = request.try_take();
+            result
+                .inspect(|it| assert!(may_fail || is_expected(it), "{:?}", it.as_ref().err()))
+                .is_some()
+        }));
+    }
+
+    pub(super) fn cancel_some(&mut self) -> Option<()> {
+        let sub = self.pick_sub(|it| !(self.plan.is_exact && it.keep_newest.is_some()))?;
+        let history = &self.judge.history;
+        let jobs = history.subs[sub].jobs.iter();
+        let known = jobs.filter(|it| {
+            history.entries[*it.0].position.is_some() && history.is_at_its_position(*it.0)
+        });
+        let chosen = match self.world.index(4) {
+            0 => Vec::from_iter(
+                known
+                    .rev()
+                    .find(|it| it.1.starts > 0 && !it.1.is_finished()),
+            ),
+            1 => Vec::from_iter(
+                known
+                    .filter(|it| !it.1.is_finished())
+                    .take(1 + self.world.index(8)),
+            ),
+            _ => Vec::from_iter(known.rev().nth(self.world.index(10))),
+        };
+        let chosen = Vec::from_iter(chosen.into_iter().map(|it| *it.0));
+        for &entry in &chosen {
+            let sent = &self.judge.history.entries[entry];
+            let part = &self.process.topics[sent.topic].parts[sent.partition];
+            match self.ask(part.begin_cancel(&sub_name(sub), sent.position.unwrap())) {
+                Some(result) => self.record(Event::Cancelled { sub, entry, result }),
+                None => self.record(Event::Doubted { sub }),
+            }
+        }
+        chosen.first().map(drop)
+    }
+
+    /// Picks the start of a topic, or a recent position if it has no partitions.
+    fn pick_start(&self, sub: usize) -> InitialPosition {
+        let history = &self.judge.history;
+        let entries = history.subs[sub]
+            .jobs
+            .keys()
+            .filter(|&&it| history.is_at_its_position(it));
+        let mut stored = entries.filter_map(|&it| match history.entries[it].outcome {
+            Outcome::Stored(_) => history.entries[it].position,
+            _ => None,
+        });
+        match stored.nth_back(self.world.index(12)) {
+            Some(at) if self.plan.topic_of(sub).partitions == 0 && !self.world.one_in(4) => {
+                InitialPosition::At(at)
+            }
+            _ => InitialPosition::Earliest,
+        }
+    }
+
+    pub(super) fn seek(&mut self) -> Option<()> {
+        // A handler would receive before the program learns that the seek has happened.
+        let sub = self
+            .pick_sub(|it| !it.forwards() && !(self.plan.is_exact && it.keep_newest.is_some()))?;
+        let (to, group) = (self.pick_start(sub), &mut self.groups[sub]);
+        let seeks = match (&group.pool, &mut group.members[..]) {
+            (Some((_, pool)), _) => vec![pool.begin_seek(to)],
+            (_, [only]) => vec![only.consumer()?.begin_seek(to)],
+            _ => (self.process.parts_of(sub).iter())
+                .map(|it| it.begin_seek(&sub_name(sub), to))
+                .collect(),
+        };
+        self.record(Event::SeekBegun { sub });
+        self.overlap();
+        // A seek waits until it is stored, which a full disk without a segment prevents.
+        let was_exhausted = std::mem::replace(&mut self.process.is_exhausted, true);
+        seeks.into_iter().for_each(|it| _ = self.ask(it));
+        self.process.is_exhausted &= was_exhausted;
+        self.record(if self.is_broken() {
+            Event::Doubted { sub }
+        } else {
+            Event::Sought {
+                sub,
+                to,
+                is_new: false,
+            }
+        });
+        Some(())
+    }
+
+    pub(super) fn resubscribe(&mut self) -> Option<()> {
+        let sub = self.pick_sub(SubPlan::is_manual)?;
+        let to = if self.world.one_in(2) {
+            InitialPosition::Latest
+        } else {
+            self.pick_start(sub)
+        };
+        self.close_group(sub);
+        self.record(Event::SeekBegun { sub });
+        for part in self.process.parts_of(sub) {
+            self.ask(part.begin_unsubscribe(&sub_name(sub)));
+            self.ask(part.begin_create_subscription(&sub_name(sub), to));
+        }
+        // What is still on its way may come before or after the new subscription.
+        self.record(if self.is_broken() {
+            Event::Doubted { sub }
+        } else {
+            Event::Sought {
+                sub,
+                to,
+                is_new: true,
+            }
+        });
+        self.record(Event::Paused {
+            sub,
+            is_paused: false,
+        });
+        self.set_rate(sub, self.plan.subs[sub].rates[0], true);
+        self.open_group(sub, true)
+    }
+
+    pub(in crate::rig) fn set_paused(&mut self, sub: usize, is_paused: bool) -> Option<()> {
+        if self.judge.history.subs[sub].is_paused != is_paused {
+            for part in self.process.parts_of(sub) {
+                self.ask(part.begin_set_paused(&sub_name(sub), is_paused))?;
+            }
+            self.record(Event::Paused { sub, is_paused });
+        }
+        Some(())
+    }
+
+    pub(in crate::rig) fn set_rate(
+        &mut self,
+        sub: usize,
+        rate: Option<Rate>,
+        is_new: bool,
+    ) -> Option<()> {
+        (self.plan.subs[sub].rates != [None]).then_some(())?;
+        let limit = rate.map(|it| DispatchRate {
+            burst_messages: Some(it.burst.into()),
+            ..DispatchRate::messages_per_second(it.per_second.into())
+        });
+        // A handler runs during the request, under either limit.
+        self.record(Event::RateSet {
+            sub,
+            rate: None,
+            is_new,
+        });
+        for part in self.process.parts_of(sub) {
+            self.ask(part.begin_set_subscription_dispatch_rate(&sub_name(sub), limit))?;
+        }
+        self.record(Event::RateSet { sub, rate, is_new });
+        Some(())
+    }
+
+    pub(super) fn limit(&mut self, topic: usize, limit: Limit) -> Option<()> {
+        let set = self.process.topics[topic].parts[0]
+            .begin_set_policy(&self.plan.topics[topic].policy(limit));
+        // A limit counts from the start of the request, and its removal from the end.
+        match (self.judge.history.topics[topic].limit, limit) {
+            (Limit::Evict(_) | Limit::Ttl { .. }, _) | (_, Limit::None) => {
+                self.record(Event::Limited {
+                    topic,
+                    limit: self.judge.history.topics[topic].limit,
+                });
+                self.ask(set)?
+            }
+            _ => self.leave(set, Result::is_ok),
+        }
+        self.record(Event::Limited { topic, limit });
+        if let Limit::Ttl { seconds } = limit {
+            self.run_for(ms(1_000 * seconds));
+        }
+        Some(())
+    }
+
+    pub(super) fn make_room(&mut self) {
+        self.process.make_room();
+        for (topic, plan) in self.plan.topics.iter().enumerate() {
+            if self.judge.history.topics[topic].limit != plan.limits[0] {
+                self.limit(topic, plan.limits[0]);
+            }
+        }
+    }
+
+    pub(super) fn wind_down(&mut self) -> Option<()> {
+        let sub =
+            self.pick_sub(|it| it.style == Style::Workers && !self.plan.is_destination(it.topic))?;
+        let topic = self.plan.subs[sub].topic;
+        (0..10).for_each(|_| _ = self.send(topic, Form::Plain, false));
+        self.terminate(topic)?;
+        self.drain()?;
+        self.recreate_topic()
+    }
+
+    pub(super) fn terminate(&mut self, topic: usize) -> Option<()> {
+        self.process.make_room();
+        self.record(Event::Terminated { topic });
+        for part in self.process.topics[topic].parts.clone() {
+            self.ask(part.begin_terminate())?;
+        }
+        Some(())
+    }
+
+    /// Prefers a terminated topic, which takes no more sends otherwise.
+    pub(super) fn recreate_topic(&mut self) -> Option<()> {
+        // A deletion waits for the sends, and is refused while a writer or a forwarder has the
+        // topic.
+        let is_free = |it| !self.has_waiting(it) && !self.plan.is_destination(it);
+        let ended =
+            self.pick_topic(|it, _| is_free(it) && self.judge.history.topics[it].is_terminated);
+        let topic =
+            ended.or_else(|| self.pick_topic(|it, _| is_free(it) && self.world.one_in(3)))?;
+        let subs = Vec::from_iter(self.plan.subs_of(topic).map(|it| it.0));
+        let is_writing = |it: &usize| self.plan.subs[*it].is_manual() && !self.writes.is_empty();
+        (!subs.iter().any(is_writing)).then_some(())?;
+        subs.iter().for_each(|&it| self.close_group(it));
+        self.writers.retain(|it| !subs.contains(&it.sub));
+        self.outlets.retain(|it| it.topic != topic);
+        self.ask(self.process.engine.begin_delete_topic(&topic_name(topic)))?;
+        self.record(Event::Deleted { topic });
+        self.process.topics[topic] = self.process.open_topic(topic);
+        self.open_producers(topic);
+        for sub in subs {
+            self.set_rate(sub, self.plan.subs[sub].rates[0], true);
+            self.open_group(sub, true);
+        }
+        Some(())
+    }
+
+    /// The return overlaps with the next steps, and may be refused.
+    pub(super) fn return_letters(&mut self) -> Option<()> {
+        let sub = self.world.choose(self.process.subs_with_letters())?;
+        let letters = self.ask(
+            self.process
+                .engine
+                .topic(self.process.letter_topic_name(sub))
+                .begin(),
+        )?;
+        self.record(Event::ReturnBegun { sub });
+        self.leave(
+            letters.begin_return_dead_letters("dlq", Letters::All),
+            |_| true,
+        );
+        Some(())
+    }
+
+    pub(super) fn move_any(&mut self, to: usize) {
+        match self.pick_sub(|it| self.plan.topics[it.topic].attempts.is_some()) {
+            Some(sub) if self.world.one_in(6) => {
+                let moved = (self.process.engine).begin_move_topic(
+                    &self.process.letter_topic_name(sub),
+                    to as u32,
+                    "test",
+                );
+                self.leave(moved, |_| true);
+            }
+            _ => self.move_topic(self.pick_topic(|_, _| true).unwrap(), to),
+        }
+    }
+
+    pub(super) fn move_topic(&mut self, topic: usize, to: usize) {
+        let part = self
+            .world
+            .choose(&self.process.topics[topic].parts)
+            .unwrap();
+        let moved = self
+            .process
+            .engine
+            .begin_move_topic(part.name(), to as u32, "test");
+        let has = |it: &SubPlan| it.topic == topic || it.destinations.contains(&topic);
+        if self.writers.iter().any(|it| has(&self.plan.subs[it.sub])) {
+            let is_there = part.shard() == to;
+            let is_refusal = |it: &MoveError| {
+                is_there
+                    || matches!(
+                        it,
+                        MoveError::HandlesStay { .. } | MoveError::OwnerChanging { .. }
+                    )
+            };
+            assert!(
+                self.ask_unless(moved, is_refusal).is_none(),
+                "a topic moves away from its writer"
+            );
+        } else if self.plan.is_tight() || self.plan.subs.iter().any(SubPlan::writes) {
+            // A full disk, a lack of memory, a reserve or a new writer can refuse it.
+            self.leave(moved, |it| {
+                it.as_ref().map_or(true, |it| it.redelivered_messages == 0)
+            });
+        } else {
+            self.leave(moved, |it| match it {
+                Ok(record) => record.redelivered_messages == 0,
+                Err(error) => matches!(
+                    error,
+                    MoveError::AlreadyThere { .. } | MoveError::OwnerChanging { .. }
+                ),
+            });
+        }
+    }
+
+    pub(super) fn gather(&mut self, topics: impl IntoIterator<Item = usize>, shard: usize) {
+        for part in Vec::from_iter(
+            topics
+                .into_iter()
+                .flat_map(|it| self.process.topics[it].parts.clone()),
+        ) {
+            self.ask_unless(
+                self.process
+                    .engine
+                    .begin_move_topic(part.name(), shard as u32, "test"),
+                |_| true,
+            );
+        }
+    }
+
+    pub(super) fn request(&mut self, shard: usize) {
+        let (engine, topic) = (&self.process.engine, self.pick_topic(|_, _| true).unwrap());
+        let (part, durability) = (
+            &self.process.topics[topic].parts[0],
+            self.plan.topics[topic].durability,
+        );
+        match self.world.index(4) {
+            0 => {
+                let opened = engine.topic(part.name()).durability(durability).begin();
+                self.overlap();
+                if let Some(again) = self.ask(opened) {
+                    self.process.topics[topic].parts[0] = again;
+                }
+            }
+            1 => self.leave(engine.topic("brief").durability(durability).begin(), |_| {
+                true
+            }),
+            2 => self.leave(engine.begin_delete_topic("brief"), |_| true),
+            _ => self.leave(
+                engine.begin_move_topic("brief", shard as u32, "test"),
+                |_| true,
+            ),
+        }
+    }
+}

@@ -7,8 +7,8 @@ use crate::{expect_none, sources};
 /// A crate, one of its types, and the most methods that it may have. Lower a limit when the count
 /// falls, and never raise it.
 const LIMITS: [(&str, &str, usize); 5] = [
-    ("broker", "Subscription", 364),
-    ("broker", "Topic", 232),
+    ("broker", "Subscription", 350),
+    ("broker", "Topic", 231),
     ("broker", "Broker", 194),
     ("storage", "Log", 200),
     ("shard", "Shard", 97),

@@ -1,7 +1,8 @@
 //! Typed indices, and a map for indices that are assigned elsewhere.
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
-use std::ops::{Index, IndexMut};
+use std::ops::{Index, IndexMut, Range};
 
 use pelton_storage::TopicSlot;
 
@@ -140,4 +141,12 @@ impl<K: DenseId, V> IndexMut<K> for IdMap<K, V> {
     fn index_mut(&mut self, id: K) -> &mut V {
         self.get_mut(id).expect("stale id")
     }
+}
+
+/// Returns whether a map has any of these ordinals. Unlike `BTreeMap::range`, it accepts a range that ends
+/// before its start.
+#[inline(never)]
+pub(crate) fn has_key_in<T>(map: &BTreeMap<u64, T>, ordinals: &Range<u64>) -> bool {
+    let next = map.range(ordinals.start..).next();
+    next.is_some_and(|(&key, _)| key < ordinals.end)
 }

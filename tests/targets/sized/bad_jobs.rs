@@ -15,6 +15,9 @@ use crate::bound::Bound::{Resource, Timing};
 
 /// The default memory limit of a shard.
 const LIMIT_MIB: f64 = 400.0;
+/// The sender is faster than the workers. Without a quota it would keep the memory full, and follow-ups
+/// would wait for that.
+const QUOTA_BYTES: i64 = 32 << 20;
 const ROUNDS: usize = 3;
 const RESTARTS: u64 = 10;
 const JOB_TIME: Duration = Duration::from_micros(5);
@@ -129,6 +132,7 @@ impl Round {
     fn run(self: Arc<Round>, engine: &Engine, durability: Durability) -> f64 {
         let jobs = engine.topic("jobs").durability(durability).open().unwrap();
         (jobs.create_subscription("workers", InitialPosition::Earliest)).unwrap();
+        (jobs.update_policy(|it| it.backlog_quota.limit_size = QUOTA_BYTES)).unwrap();
         let (sender, sound) = (jobs.sender().open().unwrap(), self.left.load(Relaxed));
         let start = Instant::now();
         let restarts = thread::scope(|scope| {

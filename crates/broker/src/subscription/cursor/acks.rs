@@ -75,7 +75,7 @@ impl Subscription {
         mut ordinals: Range<u64>,
         cx: &mut Ctx,
     ) {
-        if !self.tracks_entries()
+        if !self.tracks_entries(&ordinals)
             && ordinals.start == self.floor()
             && let most @ 1.. = ordinals.end.saturating_sub(ordinals.start)
             && let Some((port, entries, messages)) = self.cursor.ack_held(most)
@@ -90,12 +90,13 @@ impl Subscription {
         self.after_acks(cx);
     }
 
-    /// Returns whether a part keeps state for single entries, so that a run cannot be acked at once.
+    /// Returns whether a part may keep state for single entries of a run, which then cannot be acked at
+    /// once. A job that has failed or runs for long slows down only the run that it is in.
     #[inline(always)]
-    fn tracks_entries(&self) -> bool {
+    fn tracks_entries(&self, ordinals: &Range<u64>) -> bool {
         self.cursor.has_partial()
-            || !self.redeliveries.is_empty()
-            || self.deliveries.has_numbers()
+            || self.redeliveries.has_any_in(ordinals)
+            || self.deliveries.has_numbers_in(ordinals)
             || !self.chunks.is_empty()
             || matches!(self.selector, Selector::KeyShared(_))
     }
@@ -115,7 +116,7 @@ impl Subscription {
         }
         // Competing consumers ack runs, but not in the order of the topic.
         if ordinals.end - ordinals.start > 1
-            && !self.tracks_entries()
+            && !self.tracks_entries(&ordinals)
             && let Some((port, entries, messages)) = self.cursor.ack_held_ahead(ordinals.clone())
         {
             self.release_messages(&mut cx.consumers[port], messages);

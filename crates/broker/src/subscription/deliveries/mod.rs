@@ -124,13 +124,13 @@ impl Deliveries {
     /// Forgets the delivery of an entry that is no longer held. Returns whether it had a number.
     #[inline(always)]
     pub(super) fn end(&mut self, ordinal: u64) -> bool {
-        self.has_numbers() && self.numbers.remove(ordinal)
+        self.numbered() > 0 && self.numbers.remove(ordinal)
     }
 
-    /// Returns whether any delivery has to be [ended](Deliveries::end) on its own.
+    /// Returns whether the delivery of any of these entries has to be [ended](Deliveries::end) on its own.
     #[inline(always)]
-    pub(super) fn has_numbers(&self) -> bool {
-        self.numbered() > 0
+    pub(super) fn has_numbers_in(&self, ordinals: &Range<u64>) -> bool {
+        self.numbers.has_any_in(ordinals)
     }
 
     /// Returns how many held entries have a number.

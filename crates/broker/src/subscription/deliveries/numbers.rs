@@ -5,7 +5,9 @@
 //! delivered before or whose timeout runs, and only while it is held.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
+use crate::ids::has_key_in;
 use crate::scheduler::DueQueue;
 
 #[derive(Debug, Default)]
@@ -25,6 +27,11 @@ impl Numbers {
     #[inline(always)]
     pub(super) fn len(&self) -> u64 {
         self.by_ordinal.len() as u64
+    }
+
+    #[inline(always)]
+    pub(super) fn has_any_in(&self, ordinals: &Range<u64>) -> bool {
+        !self.by_ordinal.is_empty() && has_key_in(&self.by_ordinal, ordinals)
     }
 
     pub(super) fn get(&self, ordinal: u64) -> Option<u64> {

@@ -565,7 +565,8 @@ impl Subscription {
             ..Taken::default()
         };
         let mut same = self.cursor.window().run_of(ordinal, state, found);
-        if self.cursor.has_partial() || !self.redeliveries.is_empty() {
+        let run = ordinal..ordinal.wrapping_add(same.into());
+        if self.cursor.has_partial() || self.redeliveries.has_any_in(&run) {
             let alike =
                 |at: &u32| *at == 0 || self.can_extend_run(ordinal + u64::from(*at), &taken);
             same = (0..same).take_while(alike).count() as u32;

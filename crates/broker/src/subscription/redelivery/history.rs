@@ -8,6 +8,7 @@ use pelton_storage::{Attempts, Running};
 use super::errors::LastErrors;
 use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
+use crate::ids::has_key_in;
 use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
 
 /// A smaller difference between the clocks is not taken for a step.
@@ -66,6 +67,12 @@ impl Redeliveries {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns whether any of these entries has a history.
+    #[inline(always)]
+    pub(crate) fn has_any_in(&self, ordinals: &Range<u64>) -> bool {
+        !self.is_empty() && has_key_in(&self.entries, ordinals)
     }
 
     /// Returns the number of entries that have a history.

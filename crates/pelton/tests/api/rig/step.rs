@@ -13,6 +13,8 @@ pub(super) enum Step {
     Flood,
     /// Lets both producers of a topic send without a pause to slow consumers.
     Compete,
+    /// Lets a running job of `Workers` send a follow-up to its own topic.
+    FollowUp,
     ReopenProducers,
 
     /// Receives without waiting, or lets a stage or `Workers` run.

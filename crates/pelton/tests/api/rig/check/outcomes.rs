@@ -37,7 +37,7 @@ impl Checker for Outcomes {
                     Outcome::Refused(Refusal::MemoryFull) => {
                         plan.is_tight() && (entry.id.is_some() || topic.is_compacted)
                     }
-                    Outcome::Refused(Refusal::Quota) => topic.may_refuse(),
+                    Outcome::Refused(Refusal::Quota) => topic.may_refuse() && !entry.is_follow_up,
                     Outcome::Refused(Refusal::Terminated) => {
                         history.topics[entry.topic].is_terminated
                     }

@@ -38,6 +38,8 @@ pub(super) struct Entry {
     pub(super) sequence: Option<u64>,
     /// Whether it repeats a sequence number that has been stored.
     pub(super) is_resent: bool,
+    /// Whether a job has sent it, so that no backlog quota applies to it.
+    pub(super) is_follow_up: bool,
     /// How often atomic writes have passed the job on.
     pub(super) hops: u8,
     pub(super) sent: Duration,
@@ -68,6 +70,7 @@ impl Entry {
             id: None,
             sequence: None,
             is_resent: false,
+            is_follow_up: false,
             hops: 0,
             sent: Duration::ZERO,
             run: 0,

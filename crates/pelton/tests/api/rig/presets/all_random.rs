@@ -16,6 +16,7 @@ const STEPS: &[(usize, Step)] = &[
     (8, Step::Send(10)),
     (4, Step::Flood),
     (1, Step::Compete),
+    (12, Step::FollowUp),
     (4, Step::ReopenProducers),
     (60, Step::Receive),
     (6, Step::ReceiveAll),

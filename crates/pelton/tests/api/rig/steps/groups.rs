@@ -4,12 +4,13 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::KeyShared;
 use pelton::error::WorkersError;
-use pelton::workers::Report;
+use pelton::workers::{Job, Report};
 use pelton::{Forwarder, HandlerGuard, SharedConsumer, Stage, SubscribeBuilder, Topic};
 
 use crate::rig::callback::{self, Reporter};
@@ -40,6 +41,8 @@ pub(super) struct Crew {
     pub(super) task: Task<Result<Report, WorkersError>>,
     /// Each running job has a clone.
     jobs: Rc<()>,
+    /// The job that has started last.
+    latest: Rc<Cell<Weak<Job>>>,
     /// Whether the stop is given, and whom that wakes.
     stop: Rc<(Cell<bool>, Cell<Option<Waker>>)>,
 }
@@ -47,6 +50,11 @@ pub(super) struct Crew {
 impl Crew {
     pub(super) fn running(&self) -> usize {
         Rc::strong_count(&self.jobs) - 1
+    }
+
+    /// Returns the job that has started last, if it is still running.
+    pub(super) fn take_latest(&self) -> Option<Arc<Job>> {
+        self.latest.take().upgrade()
     }
 }
 
@@ -214,12 +222,20 @@ impl Run<'_, '_> {
             }
         });
         let (reporter, count) = (self.reporter(by), Rc::new(Cell::new(0)));
+        let latest = Rc::<Cell<Weak<Job>>>::default();
+        let started = Rc::clone(&latest);
         let task = Task::new(workers.run_async(stopped, move |job| {
+            started.set(Arc::downgrade(&job));
             let job = callback::job(reporter.clone(), count.replace(count.get() + 1), job);
             let running = running.upgrade();
             async move { (job.await, running).0 }
         }));
-        self.groups[sub].crew = Some(Crew { task, jobs, stop });
+        self.groups[sub].crew = Some(Crew {
+            task,
+            jobs,
+            latest,
+            stop,
+        });
         Some(())
     }
 

@@ -37,6 +37,7 @@ impl Run<'_, '_> {
             }
             Step::Flood => self.flood()?,
             Step::Compete => self.compete()?,
+            Step::FollowUp => self.follow_up()?,
             Step::ReopenProducers => self.reopen_producers()?,
 
             Step::Receive => self.receive(self.pick_sub(|it| it.style != Style::Handler)?, 1)?,

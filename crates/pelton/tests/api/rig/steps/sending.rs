@@ -12,7 +12,7 @@ use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Moment, Outcome, Refusal};
 use crate::rig::history::Entry;
 use crate::rig::label::Label;
-use crate::rig::plan::{BATCH_MAX, Limit};
+use crate::rig::plan::{BATCH_MAX, Limit, Style};
 use crate::rig::run::Run;
 use crate::rig::step::{Fate, Form, Step};
 
@@ -199,6 +199,47 @@ impl Run<'_, '_> {
             self.await_outcome(serial);
         }
         Some(is_at_once)
+    }
+
+    pub(super) fn follow_up(&mut self) -> Option<()> {
+        let sub = self.pick_sub(|it| it.style == Style::Workers)?;
+        let (topic, plan) = (self.plan.subs[sub].topic, self.plan.topic_of(sub));
+        (plan.producers > 0 && !plan.is_numbered).then_some(())?;
+        let opening = self.process.topics[topic].parts.first()?.sender().begin();
+        let sender =
+            self.ask_unless(opening, |it| matches!(it, ProducerError::Terminated { .. }))?;
+        self.poll_crew(sub, 1);
+        let job = self.groups[sub].crew.as_ref()?.take_latest()?;
+
+        let number = self.new_handle();
+        let serial = self.judge.history.add(Entry {
+            bytes: 100,
+            is_follow_up: true,
+            ..Entry::new(topic, 0, Some(number))
+        });
+        let entry = &self.judge.history.entries[serial];
+        let sent = entry.with_messages(serial, None, self.judge.now(), |messages| {
+            self.process
+                .try_wait(job.send_follow_up_async(&sender, messages[0]))
+        });
+        drop(job);
+        match sent {
+            Some(Ok(receipt)) => self.outlets.push(Outlet {
+                number,
+                topic,
+                partition: 0,
+                handle: Handle::Closed,
+                waiting: VecDeque::from([(serial, receipt)]),
+                stored: 0,
+                sequences: None,
+            }),
+            unsent => self.record(Event::Outcome {
+                entry: serial,
+                outcome: outcome_of_send(unsent.and_then(Result::err)),
+            }),
+        }
+        self.collect();
+        Some(())
     }
 
     fn await_outcome(&mut self, serial: usize) {

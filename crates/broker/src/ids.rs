@@ -147,6 +147,9 @@ impl<K: DenseId, V> IndexMut<K> for IdMap<K, V> {
 /// before its start.
 #[inline(never)]
 pub(crate) fn has_key_in<T>(map: &BTreeMap<u64, T>, ordinals: &Range<u64>) -> bool {
-    let next = map.range(ordinals.start..).next();
-    next.is_some_and(|(&key, _)| key < ordinals.end)
+    // Most runs are newer than every key, which is much cheaper to see than a search.
+    let reaches = map
+        .last_key_value()
+        .is_some_and(|it| *it.0 >= ordinals.start);
+    reaches && (map.range(ordinals.start..).next()).is_some_and(|it| *it.0 < ordinals.end)
 }

@@ -176,7 +176,10 @@ impl EntryBuf {
     }
 
     pub(crate) fn link(&self, next: Option<&Arc<EntryBuf>>) {
-        self.next.store(next.cloned());
+        // A store visits a record of every thread that has ever read such a link.
+        if next.is_some() || self.next.load().is_some() {
+            self.next.store(next.cloned());
+        }
     }
 
     /// Returns the bytes that a delivery of any of its entries keeps in memory.

@@ -129,6 +129,17 @@ impl Log {
         self.size(slot, ordinal).map(|(_, bytes)| bytes)
     }
 
+    /// Returns the sum of [`Log::bytes`] over a run of live entries, if all their sizes are in memory.
+    #[must_use]
+    pub fn run_bytes(&self, slot: TopicSlot, run: Range<u64>) -> Option<u64> {
+        // A memory topic has no index, so each lookup would search its buffers.
+        if run.end - run.start > 4 && !self.topics.durability(slot).is_stored() {
+            self.bytes(slot, run.start)?;
+            return Some(self.bytes_from(slot, run.start) - self.bytes_from(slot, run.end));
+        }
+        run.map(|it| self.bytes(slot, it).map(u64::from)).sum()
+    }
+
     /// Returns the hints of a live entry, in logarithmic time.
     #[must_use]
     pub fn hints(&self, slot: TopicSlot, ordinal: u64) -> Option<Hints> {
@@ -184,12 +195,6 @@ impl Log {
     #[must_use]
     pub fn meta(&self, slot: TopicSlot, ordinal: u64) -> Option<EntryMeta> {
         self.topics.get(slot)?.meta(ordinal)
-    }
-
-    /// Returns when an entry was appended, in monotonic nanoseconds, if it has stayed in memory.
-    #[must_use]
-    pub fn appended_ns(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
-        Some(self.meta(slot, ordinal)?.appended_ns).filter(|&ns| ns > 0)
     }
 
     /// Returns the entries from [`Log::unpacked_start`] on that have a delivery time or deadline, for

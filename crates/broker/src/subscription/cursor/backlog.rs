@@ -34,9 +34,9 @@ impl Backlog {
     }
 
     #[inline(always)]
-    pub(crate) fn on_acked(&mut self, ordinal: u64) {
+    pub(crate) fn on_acked(&mut self, first: u64, entries: u64) {
         if let Some(size) = self.size.get_mut() {
-            size.push_acked(ordinal);
+            size.push_acked(first..first + entries);
         }
     }
 
@@ -95,7 +95,7 @@ struct Size {
     /// The bytes appended to the log minus the size. It wraps, as recovered entries were not appended.
     finished: u64,
     /// Entries acked in this turn that are not in `finished` yet.
-    acked: Vec<u64>,
+    acked: Vec<Range<u64>>,
     /// Partly acked pages that are not loaded: the start of each and the estimate of its unacked
     /// bytes, by its end. Acks leave an estimate as it is.
     estimates: BTreeMap<u64, (u64, u64)>,
@@ -145,18 +145,27 @@ impl Size {
     }
 
     #[cold]
-    fn push_acked(&mut self, ordinal: u64) {
-        self.acked.push(ordinal);
+    fn push_acked(&mut self, run: Range<u64>) {
+        match self.acked.last_mut() {
+            Some(last) if last.end == run.start => last.end = run.end,
+            _ => self.acked.push(run),
+        }
     }
 
     /// Fails if the size of an entry is not in memory.
     fn subtract_acked(&mut self, window: &Window, slot: TopicSlot, log: &Log) -> Option<()> {
         let mut estimated = Vec::new();
-        for ordinal in self.acked.drain(..) {
-            let bytes = log.bytes(slot, ordinal)?;
-            match self.estimates.range(ordinal + 1..).next() {
-                Some((&end, &(start, _))) if start <= ordinal => estimated.push(start..end),
-                _ => self.finished = self.finished.wrapping_add(bytes.into()),
+        for run in self.acked.drain(..) {
+            if self.estimates.is_empty() {
+                self.finished = self.finished.wrapping_add(log.run_bytes(slot, run)?);
+                continue;
+            }
+            for ordinal in run {
+                let bytes = log.bytes(slot, ordinal)?;
+                match self.estimates.range(ordinal + 1..).next() {
+                    Some((&end, &(start, _))) if start <= ordinal => estimated.push(start..end),
+                    _ => self.finished = self.finished.wrapping_add(bytes.into()),
+                }
             }
         }
         estimated.dedup();

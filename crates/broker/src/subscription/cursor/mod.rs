@@ -243,7 +243,7 @@ impl Cursor {
         if !self.partial.is_empty() {
             self.partial.remove(&ordinal);
         }
-        self.backlog.on_acked(ordinal);
+        self.backlog.on_acked(ordinal, 1);
         self.journal_acks(ordinal, 1);
     }
 
@@ -285,12 +285,12 @@ impl Cursor {
 
     /// See [`Window::ack_held_ahead`]. There must be no partial acks.
     pub(crate) fn ack_held_ahead(&mut self, ordinals: Range<u64>) -> Option<(Port, u64, u64)> {
-        if self.backlog.tracks_acks() {
-            return None;
-        }
         let first = ordinals.start;
         let acked = self.window.ack_held_ahead(ordinals);
-        acked.inspect(|&(_, entries, _)| self.journal_acks(first, entries))
+        acked.inspect(|&(_, entries, _)| {
+            self.backlog.on_acked(first, entries);
+            self.journal_acks(first, entries);
+        })
     }
 
     /// Records that only the messages in `unacked` remain of a batch.

@@ -116,6 +116,7 @@ impl Deliveries {
             self.numbers.set(ordinal, number);
         };
         match history {
+            Some(history) if !history.has_any_in(&run) => {}
             Some(history) => history.ordinals_in(run).for_each(record),
             None => run.for_each(record),
         }

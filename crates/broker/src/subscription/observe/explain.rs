@@ -164,7 +164,9 @@ impl Subscription {
         if next < end {
             let appended_ns = cx
                 .log
-                .appended_ns(self.slot(), next)
+                .meta(self.slot(), next)
+                .map(|it| it.appended_ns)
+                .filter(|&ns| ns > 0)
                 .unwrap_or(self.stats.sent_ns());
             let (position, age_us) = (position(next), cx.now.us_since(appended_ns));
             let why = Why::AwaitDurable { position, age_us };

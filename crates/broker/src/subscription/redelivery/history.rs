@@ -243,9 +243,11 @@ impl Redeliveries {
     }
 
     pub(crate) fn has_retry_in(&self, ordinals: Range<u64>) -> bool {
-        self.entries
-            .range(ordinals)
-            .any(|(_, it)| it.attempts.nacks > 0)
+        self.has_any_in(&ordinals)
+            && self
+                .entries
+                .range(ordinals)
+                .any(|it| it.1.attempts.nacks > 0)
     }
 
     /// Ends the attempt at an entry that its consumer no longer holds.

@@ -32,6 +32,9 @@ const GAIN_DIVISOR: u64 = 4;
 /// that work takes, so sweeps get only a small part of the shard's time however many entries wait.
 const PAUSE_NS_MIN: u64 = 1_000_000;
 const PAUSE_NS_PER_WORK: u64 = 50;
+/// A sweep that no send waits for begins this much later. Each sweep copies the newest entries that stay
+/// once more, so fewer and larger ones cost less.
+const UNHURRIED_NS: u64 = 4_000_000;
 
 /// Each sweep that frees nothing doubles the pause. After this many in a row, only a shortage starts another.
 const IDLE_SWEEPS_MAX: u32 = 6;
@@ -81,7 +84,7 @@ impl Schedule {
             + (PAUSE_NS_MIN << self.idle_sweeps)
             + (work_ns << self.idle_sweeps.min(WORK_DOUBLINGS_MAX));
         match self.idle_sweeps < IDLE_SWEEPS_MAX {
-            true => self.not_before_ns,
+            true => self.not_before_ns + UNHURRIED_NS,
             false => u64::MAX,
         }
     }
@@ -132,8 +135,8 @@ impl Sweeper {
         }
         let schedule = self.schedules.entry(topic.info.id).or_default();
         schedule.progress.is_for_shortage = true;
-        if schedule.timer.at() == u64::MAX {
-            let at_ns = schedule.not_before_ns.max(cx.now.mono_ns);
+        let at_ns = schedule.not_before_ns.max(cx.now.mono_ns);
+        if schedule.timer.at() > at_ns + 1 {
             (cx.scheduler.timers).set(Timer::Sweep(topic.info.id), &mut schedule.timer, at_ns);
         }
     }
@@ -265,9 +268,10 @@ mod tests {
     fn sweeps_that_free_nothing_become_rarer_and_then_stop() {
         let mut schedule = Schedule::default();
         let due_ms = [(); 7].map(|()| schedule.finish(0).checked_add(1).map(|it| it / 1_000_000));
-        assert_eq!(due_ms[..5], [2, 4, 8, 16, 32].map(Some));
+        assert_eq!(due_ms[..5], [6, 8, 12, 20, 36].map(Some));
         assert_eq!(due_ms[5..], [None, None]);
         (schedule.progress.has_freed, schedule.progress.lasting_work) = (true, 20_000);
-        assert_eq!(schedule.finish(0), 2_000_000);
+        assert_eq!(schedule.finish(0), 6_000_000);
+        assert_eq!(schedule.not_before_ns, 2_000_000);
     }
 }

@@ -427,7 +427,9 @@ pelton_status pelton_nack_after(pelton_message *message,
                                 pelton_error **error);
 
 // Like `pelton_nack_after`, but uses no attempt, so the message cannot become a dead letter by this.
-pelton_status pelton_postpone(pelton_message *message, uint64_t delay_ns, pelton_error **error);
+pelton_status pelton_postpone(pelton_message *message,
+                              uint64_t delay_ns,
+                              pelton_error **error);
 
 // Acknowledges `count` messages, or none if one of them is empty.
 //

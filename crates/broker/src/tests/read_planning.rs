@@ -110,8 +110,7 @@ fn dead_letters_from_a_backlog_on_disk_are_read_in_ranges() {
     world.attach(0);
     let (letters, reads, entries) = dead_letter_late_entries(world);
     assert_eq!((letters, entries), (20_000, 20_000));
-    println!("{reads} reads");
-    assert!(reads <= 200, "{reads} reads");
+    assert!(reads <= 40, "{reads} reads");
 }
 
 #[test]

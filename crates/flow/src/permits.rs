@@ -36,6 +36,8 @@ pub struct Permits {
     asked: Asked,
     offered: Offered,
     timings: Timings,
+    /// Whether a worker of a pool is in [`AckSender::start_timing`].
+    is_timing: AtomicBool,
 }
 
 /// One more than the messages received when the consumer last found no message. It has its own
@@ -51,8 +53,6 @@ struct Offered {
     messages: AtomicU64,
     /// One more than the highest argument of [`AckSender::is_new_question`].
     questioned: AtomicU64,
-    /// Whether a worker is in [`AckSender::start_timing`].
-    is_timing: AtomicBool,
 }
 
 /// The outcome of a grant.
@@ -100,9 +100,9 @@ impl Granter {
             offered: Offered {
                 messages: AtomicU64::new(0),
                 questioned: AtomicU64::new(0),
-                is_timing: AtomicBool::new(false),
             },
             timings: Timings::new(),
+            is_timing: AtomicBool::new(false),
         });
         let account = Account {
             permits: Arc::clone(&permits),
@@ -268,11 +268,11 @@ impl AckSender {
     /// Like [`Granter::start_timing`], for the workers of a pool. The queue has one writer, so the sample is
     /// skipped while another worker adds one.
     pub fn start_timing(&self, timing: impl FnOnce() -> Timing) {
-        if !self.0.offered.is_timing.swap(true, Ordering::Acquire) {
+        if !self.0.is_timing.swap(true, Ordering::Acquire) {
             if self.0.timings.has_room() {
                 self.0.timings.push(timing());
             }
-            self.0.offered.is_timing.store(false, Ordering::Release);
+            self.0.is_timing.store(false, Ordering::Release);
         }
     }
 

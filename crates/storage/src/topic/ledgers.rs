@@ -65,6 +65,9 @@ impl LedgerList {
                 "the previous span is empty"
             );
             debug_assert!((last.ledger, last.first_entry) < (span.ledger, span.first_entry));
+        } else {
+            // Most topics have one span, and a push would make room for four.
+            self.spans.reserve_exact(1);
         }
         self.spans.push_back(span);
     }

@@ -325,6 +325,33 @@ fn the_backlog_fills_only_once() {
     assert_eq!(queue.fallbacks(SendFallback::Memory), before);
 }
 
+/// Workers whose jobs wait to send follow-ups ack no further job until those sends have room.
+#[test]
+fn acked_jobs_are_freed_however_long_the_unread_backlog_is() {
+    let mut queue = Queue::with_backoffs();
+    let held = loop {
+        let receipts = (0..50).map(|_| queue.producer.try_send([0; 80]).unwrap());
+        let last = Vec::from_iter(receipts).pop().unwrap();
+        queue.driver.run_for(10 * STEP);
+        if last.try_get().is_none() {
+            break last;
+        }
+    };
+    for number in 0..1_300 {
+        let job = (0..100).find_map(|_| {
+            let job = queue.sources[0].try_recv();
+            queue.driver.run_for(STEP * u32::from(job.is_none()));
+            job
+        });
+        match number {
+            0 => job.unwrap().nack_after(HOUR),
+            _ => job.unwrap().ack(),
+        }
+    }
+    queue.driver.run_for(400 * STEP);
+    assert!(held.try_get().is_some_and(|it| it.is_ok()));
+}
+
 #[test]
 fn acked_entries_stay_until_memory_is_short() {
     let mut queue = Queue::with_backoffs();

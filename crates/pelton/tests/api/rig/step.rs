@@ -74,7 +74,7 @@ pub(super) enum Step {
     /// Starts to open a topic again, or to create, move or delete one that is otherwise unused.
     Request,
 
-    StepClock,
+    ShiftClock,
     Stall,
     /// Lets a disk refuse new files, or gives it room again.
     FillDisk,

@@ -43,7 +43,7 @@ const STEPS: &[(usize, Step)] = &[
     (3, Step::Reserve),
     (12, Step::Move),
     (1, Step::Request),
-    (1, Step::StepClock),
+    (1, Step::ShiftClock),
     (2, Step::Stall),
     (2, Step::FillDisk),
     (10, Step::Turn),

@@ -104,7 +104,7 @@ impl Run<'_, '_> {
             Step::Gather => self.gather(0..plan.topics.len(), 0),
             Step::Request => self.request(shard),
 
-            Step::StepClock => {
+            Step::ShiftClock => {
                 let ms = world.pick(&[-3_000, 3_000, 60_000]);
                 self.record(Event::ClockStepped { ms });
                 world.step_wall_clock(ms);

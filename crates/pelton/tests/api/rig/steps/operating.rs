@@ -92,7 +92,7 @@ impl Run<'_, '_> {
     pub(super) fn seek(&mut self) -> Option<()> {
         // A handler would receive before the program learns that the seek has happened.
         let sub = self
-            .pick_sub(|it| !it.forwards() && !(self.plan.is_exact && it.keep_newest.is_some()))?;
+            .pick_sub(|it| !(it.forwards() || (self.plan.is_exact && it.keep_newest.is_some())))?;
         let (to, group) = (self.pick_start(sub), &mut self.groups[sub]);
         let seeks = match (&group.pool, &mut group.members[..]) {
             (Some((_, pool)), _) => vec![pool.begin_seek(to)],

@@ -113,7 +113,8 @@ impl Run<'_, '_> {
     }
 
     fn work_everywhere(&mut self, most: usize) -> bool {
-        (0..self.groups.len()).fold(false, |any, it| self.work(it, most) || any)
+        let busy = (0..self.groups.len()).filter(|&it| self.work(it, most));
+        busy.count() > 0
     }
 
     /// Checks that consumers which keep receiving get everything that is due.

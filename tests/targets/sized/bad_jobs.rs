@@ -15,9 +15,10 @@ use crate::bound::Bound::{Resource, Timing};
 
 /// The default memory limit of a shard.
 const LIMIT_MIB: f64 = 400.0;
-/// The sender is faster than the workers. Without a quota it would keep the memory full, and follow-ups
-/// would wait for that.
-const QUOTA_BYTES: i64 = 32 << 20;
+/// The recipe has no quota, so the sender fills the memory, or the tail cache of a synced topic.
+pub(super) const NO_QUOTA: i64 = -1;
+/// Keeps the backlog within both.
+pub(super) const QUOTA_BYTES: i64 = 16 << 20;
 const ROUNDS: usize = 3;
 const RESTARTS: u64 = 10;
 const JOB_TIME: Duration = Duration::from_micros(5);
@@ -129,10 +130,10 @@ impl Round {
     }
 
     /// Returns the rate of the sound jobs.
-    fn run(self: Arc<Round>, engine: &Engine, durability: Durability) -> f64 {
+    fn run(self: Arc<Round>, engine: &Engine, durability: Durability, quota_bytes: i64) -> f64 {
         let jobs = engine.topic("jobs").durability(durability).open().unwrap();
         (jobs.create_subscription("workers", InitialPosition::Earliest)).unwrap();
-        (jobs.update_policy(|it| it.backlog_quota.limit_size = QUOTA_BYTES)).unwrap();
+        (jobs.update_policy(|it| it.backlog_quota.limit_size = quota_bytes)).unwrap();
         let (sender, sound) = (jobs.sender().open().unwrap(), self.left.load(Relaxed));
         let start = Instant::now();
         let restarts = thread::scope(|scope| {
@@ -189,10 +190,10 @@ fn backlog(jobs: &Topic) -> u64 {
 }
 
 /// Alternates rounds without and with bad jobs, and reports the median of their ratios.
-pub(super) fn compare(run: &Run, durability: Durability) {
+pub(super) fn compare(run: &Run, durability: Durability, quota_bytes: i64) {
     let rate = |has_bad_jobs| {
         let engine = run.open(1);
-        let rate = Round::new(run.size, has_bad_jobs).run(&engine, durability);
+        let rate = Round::new(run.size, has_bad_jobs).run(&engine, durability, quota_bytes);
         assert!(engine.shutdown(LONG).clean);
         std::fs::remove_dir_all(run.dir.join("data")).unwrap();
         rate

@@ -8,7 +8,7 @@ use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Outcome};
 use crate::rig::plan::{Limit, Rate, Style, SubPlan, sub_name, topic_name};
 use crate::rig::run::Run;
-use crate::rig::step::{Form, Step};
+use crate::rig::step::{Form, Settle, Step};
 
 impl Run<'_, '_> {
     /// Lets a request that has just begun race with a move or a write.
@@ -250,6 +250,11 @@ impl Run<'_, '_> {
         self.outlets.retain(|it| it.topic != topic);
         self.ask(self.process.engine.begin_delete_topic(&topic_name(topic)))?;
         self.record(Event::Deleted { topic });
+        // A writer of the new topic refuses the deliveries of the old one.
+        self.held.retain(|it| {
+            let sub = self.judge.history.attempts[it.attempt].by.sub;
+            !subs.contains(&sub) || self.plan.subs[sub].finish != Settle::Write
+        });
         self.process.topics[topic] = self.process.open_topic(topic);
         self.open_producers(topic);
         for sub in subs {

@@ -251,5 +251,5 @@ fn draw(world: &Simulation) -> Plan {
 
 #[test]
 fn every_promise_holds_with_all_features() {
-    campaign(|world, _| draw(world), 4, &Marks::all());
+    campaign(|world, _| draw(world), 5, &Marks::all());
 }

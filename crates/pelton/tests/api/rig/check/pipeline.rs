@@ -75,6 +75,10 @@ impl Checker for Pipeline {
                         positions.len() <= if is_exact { acks.min(1) } else { acks },
                         "t{to} has {label:?} at {positions:?}"
                     );
+                    // A delayed entry joins the order when it is due.
+                    if original.due.is_some() && plan.subs[sub].is_shared() {
+                        continue;
+                    }
                     if is_exact || (original.run == history.restarts && !plan.has(Step::Reopen)) {
                         let before = self
                             .outputs

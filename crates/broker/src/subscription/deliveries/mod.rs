@@ -1,4 +1,4 @@
-//! What has become of the entries that consumers hold.
+//! The delivery state of the entries that consumers hold.
 //!
 //! The cursor says only who holds an entry. [`Deliveries`] answers the two questions that decide
 //! how it can be taken back, for every kind of consumer:

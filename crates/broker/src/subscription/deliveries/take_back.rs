@@ -14,7 +14,7 @@ use crate::subscription::{Return, Subscription};
 /// Every ordinal.
 pub(in crate::subscription) const ALL: Range<u64> = 0..u64::MAX;
 
-/// What happens to the entries that are still held once the offers have been recalled.
+/// The next state of the entries that are still held once the offers have been recalled.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::subscription) enum Exit {
     /// They stay with their consumers, so only the offers are taken back.

@@ -43,7 +43,7 @@ pub(crate) struct Pools {
     all: Vec<Pool>,
     /// The limit on the unclaimed offers of each pool, derived from the rate limits.
     by_rate: Amount,
-    /// What the rate limits have yet to take back.
+    /// Refunds of tokens that the rate limits have not applied yet.
     refunds: Vec<Refund>,
 }
 

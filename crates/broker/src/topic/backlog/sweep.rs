@@ -20,7 +20,7 @@ const LOOKUP_WORK: u64 = 16;
 /// With less room than this in the backlog, retention gives way to new entries.
 pub(super) const ROOM_BYTES_MIN: u64 = 128 << 10;
 
-/// What a sweep may free.
+/// The parameters of a sweep, which select the entries that it may free.
 pub(super) struct Sweep<'a> {
     /// An entry stays if any of these subscriptions has not acked it.
     pub(super) keepers: &'a [SubId],

@@ -1,4 +1,4 @@
-//! What a refused `Job::commit` costs the job, its writer and the other jobs.
+//! The effects of a refused `Job::commit` on the job, its writer and the other jobs.
 
 use std::cell::RefCell;
 use std::time::Duration;

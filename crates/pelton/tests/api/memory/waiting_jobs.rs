@@ -23,7 +23,7 @@ const JOBS: u64 = 10_000;
 const HOUR: Duration = Duration::from_secs(3_600);
 const STEP: Duration = Duration::from_micros(500);
 
-/// What becomes of a job that waits.
+/// The reason why a job waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     Backoff,

@@ -1,6 +1,7 @@
 """Chooses the steps for the arguments of .ci/run, runs them, and prints a table of the results."""
 
 import os
+import re
 import signal
 import sys
 import time
@@ -13,6 +14,10 @@ from records import Records
 from schedule import Outcome, Queue
 
 FAILURE_LINES = 30
+# The lines by which Rust's test harness and `timeout` report a failure, and a panic with the first line of its message.
+FAILURE = re.compile(r"^(?:test .* FAILED|timeout: .*|thread .* panicked at .*\n.*)$", re.MULTILINE)
+FAILURES_MAX = 12
+FAILURE_CHARACTERS_MAX = 400
 
 
 class UsageError(Exception):
@@ -54,11 +59,16 @@ def print_table(outcomes: dict[str, Outcome], wall_s: float) -> None:
 
 
 def print_ends_of_failures(outcomes: dict[str, Outcome], logs: Path) -> None:
-    """Hosted CI shows only the end of a long log, and a failed step may have finished long before that."""
+    """Hosted CI shows only the end of a long log, and a failed step may have finished long before that.
+
+    A step goes on after a test has failed, so the lines that name the test are repeated as well.
+    """
     for name, outcome in outcomes.items():
         if outcome.exit and not outcome.has_passed:
-            lines = (logs / f"{name}.log").read_text(errors="replace").splitlines()
-            print(f"\n=== the end of {name}", *lines[-FAILURE_LINES:], sep="\n")
+            output = (logs / f"{name}.log").read_text(errors="replace")
+            print(f"\n=== the end of {name}", *output.splitlines()[-FAILURE_LINES:], sep="\n")
+            if failures := [text[:FAILURE_CHARACTERS_MAX] for text in FAILURE.findall(output)]:
+                print(f"\n=== the first failures of {name}", *failures[:FAILURES_MAX], sep="\n")
 
 
 def main(cache: Path, words: Sequence[str]) -> int:

@@ -148,6 +148,12 @@ class QueueTest(Sandbox):
         self.assertIn("=== build\nthe cause", self.output)
         self.assertIn("=== the end of build\nthe cause", self.output)
 
+    def test_a_failed_test_is_named_although_many_lines_follow_it(self):
+        failure = "test rates::exact ... FAILED\nthread 'rates::exact' (7) panicked at rates.rs:9:5:\n19 of 20"
+        self.write("../do/tests", f'echo "{failure}"; seq 100; exit 101')
+        self.ci("tests", status=1)
+        self.assertIn(f"=== the first failures of tests\n{failure}\n\n", self.output)
+
     def test_steps_run_at_the_same_time(self):
         fifo = self.work / "fifo"
         os.mkfifo(fifo)

@@ -77,8 +77,30 @@ struct Progress {
     durably_acked: AtomicU64,
 }
 
+/// The steps that a thread of the load may still take.
+///
+/// A backup copies at a low priority, and no segment is removed meanwhile. On a busy host, a load without
+/// a limit would thus make each backup larger and slower than the last.
+#[derive(Default)]
+struct Steps(AtomicU64);
+
+impl Steps {
+    fn refill(&self) {
+        self.0.store(40, SeqCst);
+    }
+
+    /// Waits for a step, or returns `false` after the stop.
+    fn take(&self, stop: &AtomicBool) -> bool {
+        let take = || self.0.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1));
+        while !stop.load(SeqCst) && take().is_err() {
+            std::thread::park_timeout(std::time::Duration::from_millis(1));
+        }
+        !stop.load(SeqCst)
+    }
+}
+
 /// Keeps 100 messages of backlog while it sends, acks and rejects.
-fn run_clients(topic: &Topic, progress: &Progress, stop: &AtomicBool) {
+fn run_clients(topic: &Topic, progress: &Progress, goes_on: impl Fn() -> bool) {
     let policy = Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
@@ -88,7 +110,7 @@ fn run_clients(topic: &Topic, progress: &Progress, stop: &AtomicBool) {
     let mut consumer = subscribe.open().unwrap();
     let mut producer = topic.producer().open().unwrap();
     send(&mut producer, 0..100);
-    for first in (0..).step_by(20).take_while(|_| !stop.load(SeqCst)) {
+    for first in (0..).step_by(20).take_while(|_| goes_on()) {
         send(&mut producer, first + 100..first + 120);
         progress.receipted.store(first + 120, SeqCst);
         progress.received.store(first + 20, SeqCst);
@@ -136,14 +158,14 @@ fn backups_under_load(durability: Durability, is_mapped: bool, dir: tempfile::Te
     let mut kept = kept.producer().open().unwrap();
     let (stop, moves) = (AtomicBool::new(false), AtomicU64::new(0));
     let read = |get: fn(&Progress) -> &AtomicU64| busy.each_ref().map(|it| get(&it.1).load(SeqCst));
-    let mut backups = Vec::new();
+    let (mut backups, steps) = (Vec::new(), <[Steps; 3]>::default());
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
-        for (topic, progress) in &busy {
-            scope.spawn(|| run_clients(topic, progress, &stop));
+        for ((topic, progress), steps) in busy.iter().zip(&steps) {
+            scope.spawn(|| run_clients(topic, progress, || steps.take(&stop)));
         }
         scope.spawn(|| {
-            for step in (0..).take_while(|_| !stop.load(SeqCst)) {
+            for step in (0..).take_while(|_| steps[2].take(&stop)) {
                 let name = ["a", "b", "kept"][step as usize % 3];
                 let moved = engine.move_topic(name, step % 2, "test");
                 moves.fetch_add(moved.is_ok().into(), SeqCst);
@@ -152,10 +174,12 @@ fn backups_under_load(durability: Durability, is_mapped: bool, dir: tempfile::Te
         for round in 0..ROUNDS {
             let (from, moved) = (read(|it| &it.durably_acked), moves.load(SeqCst));
             wait_until(|| {
+                steps.iter().for_each(Steps::refill);
                 let now = read(|it| &it.durably_acked);
                 moves.load(SeqCst) > moved && (0..2).all(|it| now[it] >= from[it] + 100)
             });
             send(&mut kept, round * 5..round * 5 + 5);
+            steps.iter().for_each(Steps::refill);
             let (receipted, acked) = (read(|it| &it.receipted), read(|it| &it.durably_acked));
             let path = engine
                 .backup(dir.path().join(round.to_string()))

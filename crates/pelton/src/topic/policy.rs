@@ -93,6 +93,11 @@ impl Topic {
         loop {
             let mut updated = expected.clone();
             update(&mut updated);
+            // Workers that restart find their limit in place. Storing it again would cost a sync and a
+            // scan of the backlog, during which no job runs.
+            if author == Author::Workers && updated == expected {
+                return Ok(updated);
+            }
             let call = ShardCall::replace_policy(topic, expected, updated.clone(), author);
             match self.inner.request(call, identity).await.map_err(to_error)? {
                 Some(current) => expected = current,

@@ -54,3 +54,13 @@ fn a_later_change_of_the_limits_applies_to_all_workers() {
     f.limit_attempts(4, 0);
     assert_eq!(count_attempts(&mut f, all), [4, 4]);
 }
+
+#[test]
+fn workers_store_their_limit_only_if_it_has_changed() {
+    let mut f = Fixture::new(Synced);
+    drop(open(&mut f, "a", Some(6)));
+    f.world.metadata_fault_of(0);
+    drop(open(&mut f, "a", Some(6)));
+    let changed = f.topic.workers("a").attempts(7).begin();
+    f.driver.run_until(changed).unwrap_err();
+}

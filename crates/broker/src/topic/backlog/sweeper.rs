@@ -35,9 +35,10 @@ const GAIN_DIVISOR: u64 = 4;
 /// that work takes, so sweeps get only a small part of the shard's time however many entries wait.
 const PAUSE_NS_MIN: u64 = 1_000_000;
 const PAUSE_NS_PER_WORK: u64 = 50;
-/// A sweep that no send waits for begins this much later. Each sweep copies the newest entries that stay
-/// once more, so fewer and larger ones cost less.
+/// A sweep that no send waits for begins later, by this much and by this multiple of the pause for its work.
+/// Each sweep visits all entries that stay and copies the newest once more, so fewer and larger ones cost less.
 const UNHURRIED_NS: u64 = 4_000_000;
+const UNHURRIED_WORK_FACTOR: u64 = 32;
 
 /// Each sweep that frees nothing doubles the pause. After this many in a row, only a shortage starts another.
 const IDLE_SWEEPS_MAX: u32 = 6;
@@ -87,7 +88,7 @@ impl Schedule {
             + (PAUSE_NS_MIN << self.idle_sweeps)
             + (work_ns << self.idle_sweeps.min(WORK_DOUBLINGS_MAX));
         match self.idle_sweeps < IDLE_SWEEPS_MAX {
-            true => self.not_before_ns + UNHURRIED_NS,
+            true => self.not_before_ns + UNHURRIED_NS + UNHURRIED_WORK_FACTOR * work_ns,
             false => u64::MAX,
         }
     }
@@ -276,7 +277,7 @@ mod tests {
         assert_eq!(due_ms[..5], [6, 8, 12, 20, 36].map(Some));
         assert_eq!(due_ms[5..], [None, None]);
         (schedule.progress.has_freed, schedule.progress.lasting_work) = (true, 20_000);
-        assert_eq!(schedule.finish(0), 6_000_000);
+        assert_eq!(schedule.finish(0), 38_000_000);
         assert_eq!(schedule.not_before_ns, 2_000_000);
     }
 }

@@ -5,9 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::{AckSender, DispatchRate, Granter};
-use pelton_storage::{PoolLease, Position};
+use pelton_storage::{Durability, PoolLease, Position};
 use proptest::prelude::*;
 
+use super::explain::{kinds, run_until_durable};
 use super::world::{DeadLetterMode, World};
 use crate::SubscriptionKind::{self, KeyShared, Shared};
 use crate::{
@@ -70,7 +71,11 @@ struct Pool {
 
 impl Pool {
     fn open(kind: SubscriptionKind, window: u32) -> Pool {
-        let (mut world, (granter, account)) = (World::new(), Granter::pair());
+        Pool::within(World::new(), kind, window)
+    }
+
+    fn within(mut world: World, kind: SubscriptionKind, window: u32) -> Pool {
+        let (granter, account) = Granter::pair();
         world.config.capped = true;
         let (pool, workers) = NewPool::new(window, granter, None, Workers);
         let id = world.subscribe("s", 0, |it| {
@@ -352,4 +357,40 @@ proptest! {
         prop_assert!(open.is_empty(), "{open:?} never ran");
         prop_assert_eq!(pool.world.stats().backlog_messages, unfinished.concat().len() as u64);
     }
+}
+
+#[test]
+fn new_jobs_run_while_a_retry_is_read_from_disk() {
+    static LARGE: [u8; 100_000] = [7; _];
+    let mut world = World::with(Durability::Synced);
+    world.attach(0);
+    for _ in 0..3 {
+        world.publish_with(|it| it.body = &LARGE);
+        run_until_durable(&mut world);
+    }
+    // With one buffer, the reads of the later jobs evict the first.
+    world.disk.read_buffers = Some(1);
+    let mut pool = Pool::within(World::reopen(world.disk, Durability::Synced), Shared, 1);
+    for entry in 0..3 {
+        run_until_durable(&mut pool.world);
+        let job = pool.expect(&[entry], 0);
+        match entry {
+            0 => pool.apply(&job, DeliveryOp::NackLater(100)),
+            _ => pool.ack(&job),
+        }
+    }
+    pool.world.disk.holds_reads = true;
+    pool.world.pass_ns(200_000_000);
+    pool.world.publish(1, 1);
+    run_until_durable(&mut pool.world);
+    let job = pool.claim().expect("the new job");
+    assert_eq!(job.offer.redeliveries, 0);
+    pool.ack(&job);
+    assert!(pool.claim().is_none());
+    assert_eq!(kinds(&mut pool.world), ["await_disk"]);
+
+    pool.world.disk.let_go(true);
+    let job = pool.expect(&[0], 1);
+    pool.ack(&job);
+    pool.expect_end();
 }

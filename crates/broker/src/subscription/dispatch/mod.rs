@@ -2,7 +2,8 @@
 //!
 //! Replay entries go first, oldest first, then unread ones. Entries in memory are delivered as runs
 //! of consecutive slots of one block. Others are fetched, and the completed read schedules another
-//! pass. Permits are debited on delivery, by the exact message count of each entry.
+//! pass. Unread entries overtake the replay set only while the retry of a pool's job is being read.
+//! Permits are debited on delivery, by the exact message count of each entry.
 
 pub(super) mod backpressure;
 pub(super) mod chunks;
@@ -55,6 +56,8 @@ pub(crate) struct Pass {
     pub(crate) allowance: Option<Allowance>,
     /// The amount that the pass withheld because it ran out of tokens.
     pub(crate) refused: Option<Withheld>,
+    /// Whether the pass has left the replay set, because its first entry is being read.
+    is_overtaking: bool,
 }
 
 /// The result of offering a candidate to a consumer.
@@ -93,6 +96,7 @@ impl Pass {
             examined_left: EXAMINED_MAX,
             allowance: None,
             refused: None,
+            is_overtaking: false,
         }
     }
 
@@ -237,7 +241,7 @@ impl Subscription {
         let mut chunk_owner = None;
         let ready_end = self.gaps.limit(cx.log.ready_end(self.slot()));
         let unpacked_start = cx.log.unpacked_start(self.slot());
-        while let Some(mut candidate) = self.next_candidate(ready_end) {
+        while let Some(mut candidate) = self.next_candidate(ready_end, pass) {
             // The index of an entry in a pack may have to be loaded first, which schedules a pass.
             if candidate.ordinal < unpacked_start {
                 let Some(paged) = self.with_page(candidate, cx) else {
@@ -281,10 +285,14 @@ impl Subscription {
                     pass.examine();
                 }
                 OfferOutcome::Parked => {}
-                OfferOutcome::Pending => break,
-                OfferOutcome::OnDisk => {
-                    self.fetch(candidate, port, pass.allowance.as_ref(), cx);
-                    break;
+                outcome @ (OfferOutcome::Pending | OfferOutcome::OnDisk) => {
+                    if outcome == OfferOutcome::OnDisk {
+                        self.fetch(candidate, port, pass.allowance.as_ref(), cx);
+                    }
+                    if !reads::is_retry_being_read(self, candidate, port, pass, cx) {
+                        break;
+                    }
+                    pass.is_overtaking = true;
                 }
                 OfferOutcome::Throttled => {
                     pass.refused = Some(self.withheld(pass, cx));
@@ -293,6 +301,10 @@ impl Subscription {
             }
         }
         self.selector.end_of_pass();
+        if pass.is_overtaking {
+            // The deliveries have ended the wait, but the retry is still being read.
+            self.reads.begin_wait(cx.now.mono_ns);
+        }
         if self.gaps.has_missing() {
             self.stop_if_at_gap(cx);
         }
@@ -303,11 +315,13 @@ impl Subscription {
     /// A blocked subscription still redelivers, as long as its cap has room. Those entries may be
     /// the very ones whose acks would unblock it.
     #[inline(always)]
-    fn next_candidate(&mut self, ready_end: u64) -> Option<Candidate> {
+    fn next_candidate(&mut self, ready_end: u64, pass: &Pass) -> Option<Candidate> {
         if self.backpressure.is_full() {
             return None;
         }
-        if let Some((ordinal, end)) = self.replay.first() {
+        if let Some((ordinal, end)) = self.replay.first()
+            && !pass.is_overtaking
+        {
             return Some(Candidate {
                 ordinal,
                 end,
@@ -407,6 +421,10 @@ impl Subscription {
         let mut chunk = None;
         if !block.properties(first_slot).is_empty() {
             chunk = Chunk::at(&block, first_slot);
+            // An earlier chunk of its message may be in the replay set.
+            if chunk.is_some() && pass.is_overtaking {
+                return OfferOutcome::Pending;
+            }
             if let Some(outcome) = chunk.and_then(|it| self.check_chunk(it, ordinal, port, cx)) {
                 return outcome;
             }

@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use pelton_storage::{Log, Place, Position, TopicSlot};
 
-use super::{Candidate, OfferOutcome};
+use super::{Candidate, OfferOutcome, Pass};
 use crate::api::{Reason, Why};
 use crate::context::Ctx;
-use crate::ids::SubId;
+use crate::ids::{Port, SubId};
 use crate::keys::KeyOrder;
 use crate::scheduler::Scheduler;
 use crate::subscription::Subscription;
@@ -201,6 +201,28 @@ pub(crate) fn read_failed(ordinal: u64, slot: TopicSlot, cx: &Ctx) -> Option<Rea
         retry_in_ms: cx.now.ms_until(failure.retry_ns),
     };
     Some(cx.now.reason(failure.since_ns, why))
+}
+
+/// Returns whether a candidate that could not be delivered is the retry of a pool's job, and waits for a read.
+///
+/// A job that has waited for its backoff has usually left the cache, and on a busy disk its read takes as long
+/// as thousands of other jobs. So unread entries go first meanwhile. Under a rate limit they do not, because
+/// the tokens keep, and are then spent on the entry that was read for them.
+#[cold]
+#[inline(never)]
+pub(super) fn is_retry_being_read(
+    sub: &Subscription,
+    Candidate { ordinal, state, .. }: Candidate,
+    port: Port,
+    pass: &Pass,
+    cx: &mut Ctx,
+) -> bool {
+    state == State::Replay
+        && pass.allowance.is_none()
+        && cx.consumers[port].is_pool()
+        && !sub.members.kind().is_single()
+        && sub.redeliveries.has_any_in(&(ordinal..ordinal + 1))
+        && matches!(cx.log.locate(sub.slot(), ordinal), Place::Reading)
 }
 
 impl Subscription {

@@ -75,7 +75,8 @@ docs() {
 # The tests, the binary and the examples. Other steps use this build, and compile little or nothing.
 build() { with_saved_dependencies "$target/debug" cargo test --workspace --locked --no-run; }
 
-tests() { workspace_test --no-fail-fast; }
+# Two other steps share the CPUs, so a test binary can take three times as long as it does alone.
+tests() { PELTON_TEST_LIMIT=${PELTON_TEST_LIMIT:-30m} workspace_test --no-fail-fast; }
 
 # Builds the workspace and its tests with the `rust-version` of Cargo.toml. If that is the default compiler,
 # `build` has done that already. Otherwise the step installs that version and builds in another directory.

@@ -95,7 +95,7 @@ impl Round {
             Kind::SendsFollowUp => {
                 let payload = payload_of(self.count + number);
                 let follow_up = Message::new(&payload).id(&payload[..8]);
-                job.send_follow_up(sender, follow_up)?.wait()?;
+                job.ack_after(job.send_follow_up(sender, follow_up)?);
             }
             Kind::Sound if earlier == 0 && number < self.count => {
                 let (left, part) = (

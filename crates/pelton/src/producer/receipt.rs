@@ -142,6 +142,16 @@ impl Receipt {
             .transpose()
     }
 
+    /// Like [`Receipt::poll_result`], for a `waker` that does not belong to the job on this thread.
+    pub(crate) fn poll_detached(&self, waker: &Waker) -> Option<Result<Position, ReceiptError>> {
+        if let Outcome::Paged { page, index, .. } = &self.0
+            && page.poll(*index, waker) == ReceiptState::Pending
+        {
+            return None;
+        }
+        self.try_get()
+    }
+
     pub(crate) fn poll_result(
         &self,
         waker: Option<&Waker>,

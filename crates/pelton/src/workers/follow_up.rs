@@ -14,8 +14,8 @@ impl Job {
     /// for room that only the end of this job can make. Keep plain sends for other topics, so that
     /// their quotas slow the workers down.
     ///
-    /// The follow-up is stored once its receipt has succeeded, so wait for that before the job
-    /// returns. Give it an [id](Message::id), or a job that runs again sends it again. A thread's
+    /// Pass the receipt to [`Job::ack_after`], or the job can be acked and its follow-up lost. Give
+    /// the message an [id](Message::id), or a job that runs again sends it again. A thread's
     /// follow-ups keep their [order](Sender#order), but not with its plain sends. [`Sender::flush`]
     /// waits for both.
     ///
@@ -35,7 +35,7 @@ impl Job {
     /// let sender = pages.sender().open()?;
     /// workers.run(stop, move |job| {
     ///     for link in links(job.payload()) {
-    ///         job.send_follow_up(&sender, Message::new(&link).id(&link))?.wait()?;
+    ///         job.ack_after(job.send_follow_up(&sender, Message::new(&link).id(&link))?);
     ///     }
     ///     Ok::<(), JobError>(())
     /// })?;

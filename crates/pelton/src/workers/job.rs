@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::late_ack::Outstanding;
 use crate::error::WriteError;
 use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
-use crate::{ReceivedMessage, Write, WriteReceipt};
+use crate::{Receipt, ReceivedMessage, Write, WriteReceipt};
 
 /// One attempt at a job. It dereferences to the message, which the worker settles afterwards.
 pub struct Job {
@@ -21,6 +22,8 @@ pub struct Job {
     is_taken: AtomicBool,
     /// Set if the application keeps the job after its attempt, when `watch` follows another one.
     ended_with: OnceLock<Option<Interruption>>,
+    /// The receipts for which its ack waits.
+    receipts: Outstanding<Receipt>,
 }
 
 impl Job {
@@ -31,6 +34,7 @@ impl Job {
             watch,
             is_taken: AtomicBool::new(false),
             ended_with: OnceLock::new(),
+            receipts: Outstanding::default(),
         }
     }
 
@@ -137,6 +141,11 @@ impl Job {
 
     pub(super) fn watch(&self) -> &JobWatch {
         &self.watch
+    }
+
+    #[inline]
+    pub(super) fn receipts(&self) -> &Outstanding<Receipt> {
+        &self.receipts
     }
 
     #[inline]

@@ -26,6 +26,7 @@
 //! | returns [`JobError::retry_after`] | likewise, but after the delay that it names |
 //! | returns [`JobError::postpone`] | runs again after that delay, and has used no attempt |
 //! | returns [`JobError::permanent`] | becomes a dead letter at once |
+//! | has called [`Job::ack_after`] and returns `Ok` | is acknowledged once those messages are stored |
 //! | has called [`Job::commit`] | is acknowledged by that atomic write |
 //!
 //! A dead letter has the last error in its property [`ERROR_PROPERTY`]. Each message of a batch is a
@@ -37,6 +38,7 @@ mod builder;
 mod follow_up;
 mod group;
 mod job;
+mod late_ack;
 mod options;
 mod progress;
 mod run;

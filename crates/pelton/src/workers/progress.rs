@@ -1,9 +1,11 @@
 //! What each worker has done, and the report that sums it up.
 
+use std::sync::Weak;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Waker;
 
+use super::late_ack::{LateAck, Outstanding};
 use crate::Position;
 use crate::port::UserWaker;
 
@@ -67,6 +69,8 @@ pub(super) struct Progress {
     ledger: AtomicU64,
     entry: AtomicU64,
     waker: UserWaker,
+    /// Its earlier jobs whose acks may still wait for receipts.
+    late_acks: Outstanding<Weak<LateAck>>,
 }
 
 impl Progress {
@@ -86,6 +90,10 @@ impl Progress {
         let count = &self.counts[outcome as usize];
         count.store(count.load(Relaxed) + 1, Relaxed);
         self.state.fetch_add(1, AcqRel) & REPLACED == 0
+    }
+
+    pub(super) fn late_acks(&self) -> &Outstanding<Weak<LateAck>> {
+        &self.late_acks
     }
 
     /// Returns the job that is running, if there is one.
@@ -128,15 +136,19 @@ impl Progress {
     /// Gives up waiting for the worker, and adds its work to `report`.
     pub(super) fn abandon(&self, report: &mut Report) {
         let state = self.state.fetch_or(ABANDONED, AcqRel);
+        let mut running = None;
         if state & (RUNNING | REPLACED) == RUNNING | REPLACED {
             report.failed += 1;
         } else if state & RUNNING != 0 {
             let (ledger, entry) = (self.ledger.load(Relaxed), self.entry.load(Relaxed));
-            report.unfinished.push(Unfinished {
+            running = Some(Unfinished {
                 partition: self.partition.load(Relaxed),
                 position: Position { ledger, entry },
             });
         }
+        // A job that is just ending is both running and among the late acks.
+        let late = LateAck::unfinished(&self.late_acks).filter(|&it| Some(it) != running);
+        report.unfinished.extend(late.chain(running));
         let count = |outcome: Outcome| self.counts[outcome as usize].load(Relaxed);
         report.succeeded += count(Outcome::Succeeded);
         report.failed += count(Outcome::Failed);

@@ -19,7 +19,7 @@ pub(super) struct Run {
     pub(super) progress: Box<[CachePadded<Progress>]>,
     /// The first cause to stop.
     outcome: OnceLock<Result<(), WorkersError>>,
-    /// The number of workers that have neither ended nor been replaced.
+    /// The number of workers that have neither ended nor been replaced, and of late acks.
     alive: AtomicUsize,
     /// The call that waits for the stop, and then for the last worker.
     caller: UserWaker,

@@ -142,11 +142,20 @@ where
                 Arc::get_mut(&mut job)
                     .expect("a job that is kept is replaced")
                     .begin(message, worker.pool.last_attempt());
-                let future = async { work(Arc::clone(&job)).await.map_err(Into::into) };
+                let future = async {
+                    work(Arc::clone(&job)).await.map_err(Into::into)?;
+                    match worker.must_await_receipts(&job) {
+                        true => job.await_receipts().await,
+                        false => Ok(()),
+                    }
+                };
                 let Some(result) = attempt(&worker, &job, future).await else {
                     return;
                 };
-                worker.finish(Job::end_shared(&mut job), result);
+                match job.receipts().has_any().then(|| job.receipts().take()) {
+                    None => worker.finish(Job::end_shared(&mut job), result),
+                    Some(all) => worker.finish_after(all, Job::end_shared(&mut job), result),
+                };
             }
             Ok(message) => message.give_back(),
             Err(error) => {

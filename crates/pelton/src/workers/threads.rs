@@ -12,10 +12,10 @@ use super::run::{Run, RunGuard};
 use super::spares::Spares;
 use super::stop::Stop;
 use super::worker::Worker;
-use crate::Clock;
 use crate::error::WorkersError;
 use crate::port::{block_on, nanos};
 use crate::wait::{WaitPolicy, Waiter};
+use crate::{Clock, job_sends};
 
 impl Workers {
     /// Starts a thread for each worker, and blocks until they have [stopped](Workers#stopping).
@@ -133,8 +133,12 @@ fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -
         match worker.pool.recv_message() {
             Ok(message) if worker.start(&message) => {
                 job.begin(message, worker.pool.last_attempt());
-                let result = catch_panic(|| work(&job).map_err(Into::into));
-                if !worker.finish(job.end(), result.flatten()) {
+                let result = catch_panic(|| work(&job).map_err(Into::into)).flatten();
+                let goes_on = match job.receipts().has_any() {
+                    false => worker.finish(job.end(), result),
+                    true => finish_with_receipts(worker, &mut job, result),
+                };
+                if !goes_on {
                     return;
                 }
             }
@@ -146,4 +150,17 @@ fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -
             }
         }
     }
+}
+
+#[cold]
+fn finish_with_receipts(
+    worker: &mut Worker,
+    job: &mut Job,
+    mut result: Result<(), JobError>,
+) -> bool {
+    if worker.must_await_receipts(job) {
+        result = result.and_then(|()| block_on(job.await_receipts()));
+        job_sends::end_wait();
+    }
+    worker.finish_after(job.receipts().take(), job.end(), result)
 }

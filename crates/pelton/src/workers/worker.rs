@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use pelton_shard::log;
 
-use super::job::{JobError, Retry};
+use super::job::{Job, JobError, Retry};
+use super::late_ack::LateAck;
 use super::progress::{Outcome, Progress};
 use super::run::Run;
 use crate::error::RecvError;
 use crate::port::murmur3_32;
-use crate::{Position, ReceivedMessage, SharedConsumer};
+use crate::{Position, Receipt, ReceivedMessage, SharedConsumer};
 
 pub(super) struct Worker {
     /// It comes first so that it is dropped first. That settles an unfinished batch, which has to
@@ -66,6 +67,13 @@ impl Worker {
         self.progress().start(partition, message.position())
     }
 
+    /// Returns whether the worker itself has to wait for the [receipts](Job::ack_after) of its job. The next
+    /// job of a batch would start without an ack, and in a keyed pool it must not overtake a retry.
+    #[inline]
+    pub(super) fn must_await_receipts(&self, job: &Job) -> bool {
+        job.receipts().has_any() && self.run().workers.options.is_keyed && job.is_in_batch()
+    }
+
     /// Settles a job. `message` is `None` if an atomic write does that. Returns `false` if the worker has
     /// been replaced meanwhile, and so has to end.
     #[inline]
@@ -77,7 +85,7 @@ impl Worker {
         let outcome = match (message, &result) {
             (Some(message), Err(error)) => self.fail(message, error),
             (None, Err(error)) => {
-                self.log_failure("a committed job", error.text());
+                self.run().log_failure("a committed job", error.text());
                 Outcome::Failed
             }
             (Some(message), Ok(())) => {
@@ -89,9 +97,55 @@ impl Worker {
         self.progress().finish(outcome)
     }
 
+    /// Like [`Worker::finish`], for a job that has called [`Job::ack_after`].
+    #[cold]
+    pub(super) fn finish_after(
+        &mut self,
+        receipts: Vec<Receipt>,
+        mut message: Option<ReceivedMessage>,
+        result: Result<(), JobError>,
+    ) -> bool {
+        if let Some(message) = message.take_if(|_| result.is_ok()) {
+            let (run, pool) = (&self.member.run, &self.pool);
+            let claim = (pool.last_partition(), pool.last_attempt());
+            LateAck::begin(run, self.progress().late_acks(), message, claim, receipts);
+        }
+        self.finish(message, result)
+    }
+
     #[cold]
     fn fail(&mut self, message: ReceivedMessage, error: &JobError) -> Outcome {
-        let (attempt, position) = (self.pool.last_attempt(), message.position());
+        // A batch has one dead letter. If a later job of it were retried, this one would return with
+        // that, out of order.
+        if error.is_permanent() && self.run().workers.options.is_keyed {
+            self.pool.reject_rest_of_batch();
+        }
+        self.run().fail(message, self.pool.last_attempt(), error)
+    }
+
+    /// Handles a failed receive, and returns whether the worker ends.
+    #[cold]
+    pub(super) fn on_error(&self, error: RecvError) -> ControlFlow<()> {
+        match error {
+            // The pool has made a dead letter of the entry.
+            RecvError::Undecodable {
+                position, cause, ..
+            } => {
+                self.run()
+                    .log_failure(format_args!("job {position}"), &cause.to_string());
+                return ControlFlow::Continue(());
+            }
+            RecvError::EndOfTopic { .. } => self.run().stop(Ok(())),
+            error => self.run().stop(Err(error.into())),
+        }
+        ControlFlow::Break(())
+    }
+}
+
+/// Failed attempts, which a [`LateAck`] also reports.
+impl Run {
+    pub(super) fn fail(&self, message: ReceivedMessage, attempt: u32, error: &JobError) -> Outcome {
+        let position = message.position();
         let delay = match error.retry() {
             Retry::Postponed(delay) => {
                 message.postpone(delay);
@@ -108,50 +162,25 @@ impl Worker {
         message.note_error(error.text());
         match delay {
             Some(delay) => message.nack_after(delay),
-            None => {
-                // A batch has one dead letter. If a later job of it were retried, this one would return
-                // with that, out of order.
-                if self.run().workers.options.is_keyed {
-                    self.pool.reject_rest_of_batch();
-                }
-                message.reject();
-            }
+            None => message.reject(),
         }
         Outcome::Failed
     }
 
     fn backoff(&self, attempt: u32, position: Position) -> Duration {
         // A hash stands in for a random number, so that a simulated run can be repeated.
-        let workers = &self.run().workers;
-        let seed = [position.entry, workers.topic.engine.clock.now_ns()];
+        let seed = [position.entry, self.workers.topic.engine.clock.now_ns()];
         let random = murmur3_32(seed.map(u64::to_le_bytes).as_flattened());
-        workers.options.retry_delay(attempt - 1, random)
+        self.workers.options.retry_delay(attempt - 1, random)
     }
 
     #[cold]
     fn log_failure(&self, job: impl Display, error: &str) {
-        let (name, topic) = (self.pool.subscription(), self.pool.topic());
+        let (name, topic) = (self.workers.pool.subscription(), self.workers.pool.topic());
         log!(
             WARN,
             "job_failed",
             "{job} of the workers {name:?} of {topic:?} failed: {error}"
         );
-    }
-
-    /// Handles a failed receive, and returns whether the worker ends.
-    #[cold]
-    pub(super) fn on_error(&self, error: RecvError) -> ControlFlow<()> {
-        match error {
-            // The pool has made a dead letter of the entry.
-            RecvError::Undecodable {
-                position, cause, ..
-            } => {
-                self.log_failure(format_args!("job {position}"), &cause.to_string());
-                return ControlFlow::Continue(());
-            }
-            RecvError::EndOfTopic { .. } => self.run().stop(Ok(())),
-            error => self.run().stop(Err(error.into())),
-        }
-        ControlFlow::Break(())
     }
 }

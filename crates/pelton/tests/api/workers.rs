@@ -2,6 +2,7 @@
 
 mod delays;
 mod hangs;
+mod late_acks;
 mod limits;
 mod stops;
 

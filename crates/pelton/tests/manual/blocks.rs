@@ -361,7 +361,7 @@ workers.run(stop, move |job| match post(job.payload()) {
 let workers = jobs.workers("workers").concurrency(4).open()?;
 workers.run(stop, move |job| {
     if let Some(rest) = job.payload().strip_prefix(b"again ") {
-        job.send_follow_up(&sender, rest)?.wait()?;
+        job.ack_after(job.send_follow_up(&sender, rest)?);
     }
     run(job.payload())
 })?;

@@ -355,6 +355,10 @@ impl ReceivedMessage {
         ReceivedMessage(self.0.clone())
     }
 
+    pub(crate) fn is_in_batch(&self) -> bool {
+        self.unsettled().tally.is_some()
+    }
+
     /// Like [`ReceivedMessage::duplicate`], or `None` if the entry has other messages.
     pub(crate) fn duplicate_as_delivery(&self) -> Option<Delivery> {
         let Unsettled { held, tally, .. } = self.unsettled();

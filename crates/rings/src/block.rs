@@ -19,7 +19,7 @@ use crate::sync::{CACHE_LINE_BYTES, CachePadded, prefetch_for_read, prefetch_for
 /// The size of the largest block. A cell has 16 bits for an offset.
 pub const BLOCK_BYTES_MAX: usize = 1 << 16;
 
-/// A writer reserves this fraction of a block at a time.
+/// A writer reserves at most this fraction of a block at a time, unless one record needs more.
 const RESERVATIONS: usize = 16;
 
 /// A writer zeroes this much at a time. For more than 2 KiB, glibc uses `rep stosb`, which callgrind
@@ -322,6 +322,8 @@ pub struct BlockWriter<H> {
     /// All cells before this one are records. In a writer that stamps, it is the last cell instead,
     /// which takes no record. Its appends thus take the slow path, at no cost to other writers.
     index: u32,
+    /// The bytes that it has reserved in this block so far.
+    reserved: u32,
     /// The stamper of such a writer, and the index that it would have had.
     stamping: Option<(Stamper, u32)>,
     /// The reserved bytes that are left. Both are multiples of 8, and within the block.
@@ -344,6 +346,7 @@ impl<H> BlockWriter<H> {
         BlockWriter {
             block,
             index: 0,
+            reserved: 0,
             stamping: None,
             offset: 0,
             end: 0,
@@ -490,12 +493,15 @@ impl<H> BlockWriter<H> {
 
     /// Reserves more bytes for this writer. Returns `false` if the block has no room for `bytes`.
     ///
-    /// It takes a sixteenth of the block or more, so that writers seldom touch the shared counter.
+    /// Large reservations spare a busy writer the shared counter. But what writers have left when one of
+    /// them finds no room is lost, and hundreds of threads may each append only a few records to a block.
+    /// So a writer takes half as much as it has taken before, and wastes at most a third of its bytes.
     #[inline(never)]
     fn reserve(&mut self, bytes: usize) -> bool {
         let capacity = self.block.capacity();
         let gap = self.stamping.map_or(0, |_| STAMP_BYTES);
-        let wanted = (gap + bytes).max(capacity / RESERVATIONS);
+        let share = (self.reserved as usize / 2) & !7;
+        let wanted = (gap + bytes).max(share.min(capacity / RESERVATIONS));
         // Relaxed is enough: the counter only divides the bytes, and a cell publishes them.
         let start = self.block.reserved.fetch_add(wanted, Ordering::Relaxed);
         if start >= capacity {
@@ -507,6 +513,7 @@ impl<H> BlockWriter<H> {
             self.offset = start + gap;
         }
         self.end = capacity.min(start + wanted);
+        self.reserved += (self.end - start) as u32;
         // `append` hands the bytes out as a slice, so they must be initialised.
         let mut fresh = start.max(self.block.initialised);
         while fresh < self.end {

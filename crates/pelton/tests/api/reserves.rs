@@ -129,6 +129,19 @@ fn a_reserve_of_16_mib_passes_50_000_messages_whatever_came_before() {
 }
 
 #[test]
+fn a_reserve_of_16_mib_passes_50_000_messages_from_many_producers() {
+    for count in [24, 64, 256] {
+        let (mut fixture, mut consumer) = quiet_topic(16 * MIB);
+        let mut producers = Vec::from_iter((0..count).map(|_| open_producer(&mut fixture)));
+        fixture.run_briefly();
+        let mut random = crate::common::Random(1);
+        let turns =
+            (0..50_000).map(|_| runway(&mut producers[random.below(count)], &mut consumer, 1));
+        assert_eq!(turns.take_while(|&it| it == 1).count(), 50_000, "{count}");
+    }
+}
+
+#[test]
 fn without_a_reserve_no_fewer_messages_pass_than_on_a_quiet_topic() {
     let quiet = runway_after(0, |_, _| {});
     assert!(quiet >= 40, "{quiet}");

@@ -35,6 +35,25 @@ fn filled(index: u32, sleepers: u64) -> Filled {
 }
 
 #[test]
+fn any_number_of_writers_fill_most_of_a_block() {
+    fn records<const N: usize>() -> usize {
+        let (_, mut writers) = writers::<N>(BLOCK_BYTES_MAX);
+        let appends = (0..).map(|turn| append(&mut writers[turn % N], 157, 0));
+        appends.take_while(Result::is_ok).count()
+    }
+    let most = BLOCK_BYTES_MAX / 160;
+    assert_eq!(records::<1>(), most);
+    for count in [
+        records::<16>(),
+        records::<17>(),
+        records::<64>(),
+        records::<256>(),
+    ] {
+        assert!(count > most * 2 / 3, "{count} of {most}");
+    }
+}
+
+#[test]
 fn writers_see_no_bytes_of_an_earlier_allocation() {
     // The allocator is likely to return this memory again.
     drop(std::hint::black_box(vec![u64::MAX; 1 << 10]));

@@ -1,11 +1,13 @@
 //! A oneshot channel that supports both blocking and polling.
 
+use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError};
+use crossbeam_utils::atomic::AtomicCell;
 use pelton_sys::Flag;
 use pelton_sys::fork::Process;
 
@@ -15,27 +17,47 @@ use super::user_code::UserWaker;
 /// Creates a reply channel.
 #[must_use]
 pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
-    let (sender, receiver) = crossbeam_channel::bounded(1);
-    let waker = Arc::new(UserWaker::default());
+    let slot = Arc::new(Slot {
+        value: AtomicCell::new(None),
+        is_over: AtomicBool::new(false),
+        waker: UserWaker::default(),
+    });
     let to = ReplyTo {
-        sender: Some(sender),
+        slot: Arc::clone(&slot),
         precedence: Precedence::default(),
-        waker: Arc::clone(&waker),
     };
     let from = ReplyFrom {
-        receiver,
-        waker,
+        slot,
         process: Process::default(),
     };
     (to, from)
 }
 
+/// What the two ends share.
+///
+/// The value is boxed, so that one exchange of a pointer publishes it. A channel first claims a place and then
+/// fills it, and its receiver spins in between. With a real-time priority, that receiver would never let a
+/// preempted sender finish.
+struct Slot<T> {
+    value: AtomicCell<Option<Box<T>>>,
+    /// Set when the sender is dropped, and so after any value.
+    is_over: AtomicBool,
+    waker: UserWaker,
+}
+
+const _: () = assert!(AtomicCell::<Option<Box<u8>>>::is_lock_free());
+
+impl<T> fmt::Debug for Slot<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (f.debug_struct("Slot").field("is_over", &self.is_over)).finish_non_exhaustive()
+    }
+}
+
 /// The sender of a reply. Dropping it makes the receiver return [`NoReply`].
 #[derive(Debug)]
 pub struct ReplyTo<T> {
-    sender: Option<Sender<T>>,
+    slot: Arc<Slot<T>>,
     precedence: Precedence,
-    waker: Arc<UserWaker>,
 }
 
 impl<T> ReplyTo<T> {
@@ -47,34 +69,29 @@ impl<T> ReplyTo<T> {
     pub fn send(mut self, value: T) {
         // First, so that a send that follows the reply has nothing to wait for.
         self.precedence = Precedence::default();
-        if let Some(sender) = self.sender.take() {
-            // The channel has room for this one value.
-            let _ = sender.try_send(value);
-        }
+        self.slot.value.store(Some(Box::new(value)));
     }
 }
 
 impl<T> Drop for ReplyTo<T> {
     fn drop(&mut self) {
-        // Disconnect first, so that the woken receiver sees it.
-        self.sender = None;
-        self.waker.wake();
+        self.slot.is_over.store(true, Ordering::Release);
+        self.slot.waker.wake();
     }
 }
 
 /// The receiver of a reply, and a future of it. In a forked child it returns [`NoReply`].
 #[derive(Debug)]
 pub struct ReplyFrom<T> {
-    receiver: Receiver<T>,
-    waker: Arc<UserWaker>,
+    slot: Arc<Slot<T>>,
     process: Process,
 }
 
 impl<T> Drop for ReplyFrom<T> {
     fn drop(&mut self) {
         if !self.process.is_current() {
-            // Disconnecting takes a lock, which the sender may have held during the fork.
-            std::mem::forget(self.receiver.clone());
+            // The value belongs to the parent, and its destructor may need threads that only that has.
+            std::mem::forget(Arc::clone(&self.slot));
         }
     }
 }
@@ -112,25 +129,24 @@ impl<T> ReplyFrom<T> {
     /// # Errors
     /// Fails if the sender was dropped.
     pub fn try_take(&self) -> Result<Option<T>, NoReply> {
-        match self.receiver()?.try_recv() {
-            Ok(value) => Ok(Some(value)),
-            Err(TryRecvError::Empty) => Ok(None),
-            Err(TryRecvError::Disconnected) => Err(NoReply),
+        if !self.process.is_current() {
+            return Err(NoReply);
         }
+        // A receiver that polls only reads until the sender is done, and so leaves it the cache line.
+        if !self.slot.is_over.load(Ordering::Acquire) {
+            return Ok(None);
+        }
+        Ok(Some(*self.slot.value.take().ok_or(NoReply)?))
     }
 
     /// Takes the reply, or registers `waker`.
     pub fn poll(&self, waker: &Waker) -> Poll<Result<T, NoReply>> {
-        self.waker.register(waker);
+        self.slot.waker.register(waker);
         match self.try_take() {
             Ok(None) => Poll::Pending,
             Ok(Some(value)) => Poll::Ready(Ok(value)),
             Err(none) => Poll::Ready(Err(none)),
         }
-    }
-
-    fn receiver(&self) -> Result<&Receiver<T>, NoReply> {
-        (self.process.is_current().then_some(&self.receiver)).ok_or(NoReply)
     }
 }
 

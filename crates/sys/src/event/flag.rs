@@ -35,12 +35,18 @@ impl Flag {
         self.0.swap(CLEAR, AcqRel);
     }
 
+    /// Returns whether the flag is set.
+    #[inline]
+    pub fn is_set(&self) -> bool {
+        self.0.load(Acquire) == SET
+    }
+
     /// Blocks until the flag is set or `timeout` has passed. Returns whether it is set.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
         // A thread that has spun until its deadline gets here with no time left. It does not sleep, so the
         // next `set` must not pay for a wake-up.
         if timeout == Some(Duration::ZERO) {
-            return self.0.load(Acquire) == SET;
+            return self.is_set();
         }
         let deadline = timeout.and_then(|it| Instant::now().checked_add(it));
         while self.0.compare_exchange(CLEAR, AWAITED, Acquire, Acquire) != Err(SET) {

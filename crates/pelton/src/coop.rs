@@ -16,7 +16,7 @@ const SLICE_OPERATIONS: u32 = 128;
 
 /// The time after which a slice is spent. It is short because an executor may poll a task that
 /// wakes itself many times before it looks at its timers: tokio does so 61 times.
-const SLICE_NS: u64 = 50_000;
+pub(crate) const SLICE_NS: u64 = 50_000;
 
 const OPERATIONS_PER_CLOCK_READ: u32 = 4;
 
@@ -49,6 +49,19 @@ thread_local! {
 /// Forgets this thread's earlier operations, so that they do not change a simulated run.
 pub(crate) fn reset() {
     SLICE.set(Slice::new(0));
+}
+
+/// Returns whether the thread's slice is spent.
+pub(crate) fn is_spent() -> bool {
+    SLICE.get().is_spent
+}
+
+/// Replaces a spent slice, for a caller that has been back to its executor since.
+pub(crate) fn renew() {
+    let slice = SLICE.get();
+    if slice.is_spent {
+        SLICE.set(Slice::new(slice.id + 1));
+    }
 }
 
 /// Makes the operations of one handle yield. Enclose each poll in [`Coop::poll_proceed`] and

@@ -62,7 +62,8 @@ impl Workers {
     {
         let guard = RunGuard::new(self);
         let workers = Worker::all(&guard.run).map(move |it| run_worker(it, work.clone()));
-        let mut group = Group::new(workers.collect());
+        let clock = guard.run.workers.topic.engine.clock.clone();
+        let mut group = Group::new(workers.collect(), clock);
         supervise(&guard.run, stop, move |waker| group.poll(waker)).await;
         guard.finish().await
     }

@@ -102,6 +102,30 @@ fn slow_work_yields_sooner() {
 }
 
 #[test]
+fn async_workers_share_one_slice_however_many_they_are() {
+    for (workers, job_ns, most) in [(1, 0, SLICE), (256, 0, SLICE), (256, 20_000, 4)] {
+        let mut driven = Driven::new();
+        let workers = driven.topic.workers("s").concurrency(workers).begin();
+        let workers = driven.driver.run_until(workers).unwrap();
+        driven.fill();
+        let (done, clock) = (AtomicUsize::new(0), &driven.clock);
+        let mut running = pin!(workers.run_async(std::future::pending::<()>(), async |_| {
+            clock.set_ns(job_ns * (done.fetch_add(1, SeqCst) as u64 + 1));
+            Ok::<(), String>(())
+        }));
+        let (mut context, mut longest) = (Context::from_waker(Waker::noop()), 0);
+        for _ in 0..2 * BACKLOG {
+            let before = done.load(SeqCst);
+            assert!(running.as_mut().poll(&mut context).is_pending());
+            longest = longest.max(done.load(SeqCst) - before);
+            driven.driver.run_once();
+        }
+        assert_eq!(done.load(SeqCst), BACKLOG);
+        assert!(longest <= most, "{longest}");
+    }
+}
+
+#[test]
 fn a_reader_yields() {
     let mut driven = Driven::new();
     let reader = driven.topic.reader(InitialPosition::Latest).begin();

@@ -73,6 +73,10 @@ pub(crate) struct Coop {
     pending_in: Option<u64>,
 }
 
+/// The slice in which a future has yielded, if it has.
+#[derive(Debug, Default)]
+pub(crate) struct Yielded(Option<u64>);
+
 impl Coop {
     pub(crate) fn new(clock: &Clock) -> Coop {
         Coop {
@@ -96,6 +100,22 @@ impl Coop {
         self.pending_in = Some(slice.id);
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Like [`Coop::poll_proceed`], for a handle that tasks share. Another task's operation erases the handle's
+    /// record of a yield, so each future keeps its own in `yielded`.
+    #[inline]
+    pub(crate) fn poll_proceed_as(
+        &mut self,
+        yielded: &mut Yielded,
+        context: &Context<'_>,
+    ) -> Poll<()> {
+        self.pending_in = yielded.0.or(self.pending_in);
+        let polled = self.poll_proceed(context);
+        if polled.is_pending() {
+            yielded.0 = self.pending_in;
+        }
+        polled
     }
 
     /// Counts `polled` if it is ready, and returns it.

@@ -179,6 +179,28 @@ fn send_loops_yield() {
 }
 
 #[test]
+fn a_send_yields_only_once_although_another_task_uses_its_sender() {
+    let mut driven = Driven::new();
+    let sender = driven.topic.sender().begin();
+    let sender = driven.driver.run_until(sender).unwrap();
+    drop(driven.driver.run_until(sender.send_async("x")).unwrap());
+    let [busy, other] = [(); 2].map(|()| Waker::from(Arc::new(Wakes::default())));
+    let [mut busy, mut other] = [&busy, &other].map(Context::from_waker);
+    let mut spend_slice = |context: &mut Context<'_>| {
+        // The first call may be the one after a yield.
+        let _ = pin!(driven.producer.ready()).poll(context);
+        while pin!(driven.producer.ready()).poll(context).is_ready() {}
+    };
+
+    spend_slice(&mut busy);
+    let mut send = pin!(sender.send_async("x"));
+    assert!(send.as_mut().poll(&mut other).is_pending());
+    assert!(pin!(sender.send_async("x")).poll(&mut busy).is_ready());
+    spend_slice(&mut busy);
+    assert!(send.poll(&mut other).is_ready());
+}
+
+#[test]
 fn a_task_that_selects_over_several_consumers_yields_and_keeps_their_priority() {
     let mut driven = Driven::new();
     let idle = driven.topic.subscribe("idle").manual_permits().begin();

@@ -20,7 +20,7 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 
 use self::queue::{Partition, Queue};
-use self::wait_list::{Ticket, WaitList};
+use self::wait_list::WaitList;
 use super::Receipt;
 use crate::Position;
 use crate::error::{SendError, StoreError, TrySendError};
@@ -245,14 +245,14 @@ impl Sender {
         &self,
         message: impl Into<Message<'m>>,
     ) -> Result<Receipt, SendError> {
-        let (message, mut partition, mut ticket) = (message.into(), None, Ticket::default());
+        let (message, mut partition, mut wait) = (message.into(), None, Default::default());
         poll_fn(|context| -> Poll<Result<Receipt, SendError>> {
             self.with_local(|local| {
                 let index = *partition.get_or_insert_with(|| local.route(&message));
                 Ok(local.queues[index].poll_send(
                     &self.0.partitions[index],
                     &message,
-                    &mut ticket,
+                    &mut wait,
                     context,
                 ))
             })?

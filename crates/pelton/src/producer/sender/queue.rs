@@ -10,6 +10,7 @@ use crossbeam_utils::atomic::AtomicCell;
 use super::outcomes::{Outcomes, Recorder};
 use super::wait_list::{Ticket, WaitList};
 use crate::Clock;
+use crate::coop::Yielded;
 use crate::error::{ProducerError, SendError, TrySendError};
 use crate::message::Message;
 use crate::pending::Pending;
@@ -202,11 +203,11 @@ impl Queue {
         &mut self,
         to: &Partition,
         message: &Message<'_>,
-        ticket: &mut Ticket,
+        (ticket, yielded): &mut (Ticket, Yielded),
         context: &Context<'_>,
     ) -> Poll<Result<Receipt, SendError>> {
         if let Some(open) = &mut self.open {
-            ready!(open.producer.coop.poll_proceed(context));
+            ready!(open.producer.coop.poll_proceed_as(yielded, context));
         }
         let polled = match self.append(message) {
             Some(receipt) => Poll::Ready(Ok(receipt)),

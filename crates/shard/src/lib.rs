@@ -99,7 +99,7 @@ pub use pelton_sys::{
     HostReport, Kv, KvWrite, ManualClock, MappedWords, PerThread, Verdict as FactVerdict,
     create_private_dir, disable_huge_pages, fork, format_cpu_list, has_lost_reader, host_report,
     log, logging, make_absolute, nanos, parallelism, parse_cpu_list, raise_open_files, spawn_named,
-    start_threads, text,
+    start_threads, text, unpin,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

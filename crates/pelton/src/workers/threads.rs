@@ -5,6 +5,8 @@ use std::task::Waker;
 use std::thread;
 use std::time::Duration;
 
+use pelton_shard::unpin;
+
 use super::Workers;
 use super::job::{Job, JobError, catch_panic};
 use super::progress::Report;
@@ -24,6 +26,8 @@ impl Workers {
     /// [`Sender`](crate::Sender) or a buffer. It cannot borrow, because a thread
     /// that hangs is left behind after the grace period. To go on beside such threads, set
     /// [`spare_threads`](super::WorkersBuilder::spare_threads).
+    ///
+    /// The threads run on the CPUs of the process, even if the calling thread is pinned.
     ///
     /// # Errors
     /// Fails if the engine shuts down or the topic is deleted, if the acks cannot be stored, or if a
@@ -74,7 +78,10 @@ where
         // system's error. So the worker is sent to the thread afterwards.
         let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
         let serve = move |mut it: Worker| it.sends().watch(|| run_jobs(&mut it, work));
-        let body = move || sent.recv().map(serve);
+        let body = move || {
+            unpin();
+            sent.recv().map(serve)
+        };
         // These threads run the application's code. So unlike the engine's, they keep the caller's signal
         // mask, which the processes that a job starts inherit.
         if let Err(error) = thread::Builder::new()

@@ -75,3 +75,27 @@ fn a_bad_list_is_refused_before_the_directory_is_created() {
         assert!(!dir.exists());
     }
 }
+
+#[test]
+fn workers_do_not_inherit_the_pinning_of_their_caller() {
+    let engine = crate::common::memory();
+    let topic = engine.topic("t").open().unwrap();
+    let workers = topic.workers("s").open().unwrap();
+    topic
+        .producer()
+        .open()
+        .unwrap()
+        .send("x")
+        .unwrap()
+        .wait()
+        .unwrap();
+    topic.terminate().unwrap();
+    let (found, masks) = std::sync::mpsc::channel();
+    let run = || {
+        pelton_sys::pin(cpus_allowed().iter().next().unwrap()).unwrap();
+        let stop = pelton::workers::Stop::new();
+        workers.run(stop, move |_| found.send(CpuSet::of_this_thread().unwrap()))
+    };
+    std::thread::scope(|scope| scope.spawn(run).join().unwrap().unwrap());
+    assert_eq!(masks.recv().unwrap(), cpus_allowed());
+}

@@ -96,7 +96,7 @@ pub(crate) fn confine(cpus: &CpuSet) {
 }
 
 /// Lets the calling thread, which is new, run on the CPUs of the process.
-pub(super) fn unpin() {
+pub fn unpin() {
     if cpus_allowed().apply_if_different().is_ok() {
         UNPINNED_THREADS.fetch_add(1, SeqCst);
         UNPINNED.set(Some(Unpinned));

@@ -7,7 +7,7 @@
 //! would always find one that is ready.
 
 use std::cell::Cell;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use crate::Clock;
 
@@ -56,12 +56,20 @@ pub(crate) fn is_spent() -> bool {
     SLICE.get().is_spent
 }
 
-/// Replaces a spent slice, for a caller that has been back to its executor since.
-pub(crate) fn renew() {
+/// Replaces a spent slice, for a `task` that is about to poll futures with wakers of their own.
+///
+/// Returns `false` if the task has to yield first. It has then spent the slice itself, as in another branch of a
+/// `select!`, and has not been back to its executor since.
+pub(crate) fn renew(task: &Waker, yielded: &mut Yielded) -> bool {
     let slice = SLICE.get();
     if slice.is_spent {
+        let is_own = slice.task == task_of(&Context::from_waker(task));
+        if is_own && yielded.0.replace(slice.id) != Some(slice.id) {
+            return false;
+        }
         SLICE.set(Slice::new(slice.id + 1));
     }
+    true
 }
 
 /// Makes the operations of one handle yield. Enclose each poll in [`Coop::poll_proceed`] and

@@ -18,6 +18,7 @@ pub(super) struct Group<F> {
     woken: Arc<Woken>,
     /// The member at which the next call continues, so that all get their turn.
     next: usize,
+    yielded: coop::Yielded,
     clock: Clock,
 }
 
@@ -83,6 +84,7 @@ impl<F: Future<Output = ()>> Group<F> {
             members: members.collect(),
             woken,
             next: 0,
+            yielded: coop::Yielded::default(),
             clock,
         }
     }
@@ -91,13 +93,16 @@ impl<F: Future<Output = ()>> Group<F> {
     /// operations, after which the task is woken for the rest.
     pub(super) fn poll(&mut self, task: &Waker) {
         self.woken.task.register(task);
-        coop::renew();
         let (first, count) = (std::mem::take(&mut self.next), self.members.len());
         let (end_ns, mut polls) = (self.clock.now_ns() + coop::SLICE_NS, 0);
         for (mut from, end) in [(first, count), (0, first)] {
             while let Some(index) = self.woken.first_from(from).filter(|&it| it < end) {
-                let is_over = || coop::is_spent() || self.clock.now_ns() >= end_ns;
-                if polls == POLLS_MAX || (polls > 0 && is_over()) {
+                let is_over = match polls {
+                    0 => !coop::renew(task, &mut self.yielded),
+                    POLLS_MAX => true,
+                    _ => coop::is_spent() || self.clock.now_ns() >= end_ns,
+                };
+                if is_over {
                     self.next = index;
                     return task.wake_by_ref();
                 }

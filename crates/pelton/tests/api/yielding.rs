@@ -19,7 +19,7 @@ struct Driven {
     producer: Producer,
     driver: Driver,
     clock: ManualClock,
-    _engine: Engine,
+    engine: Engine,
 }
 
 impl Driven {
@@ -33,7 +33,7 @@ impl Driven {
             topic,
             driver,
             clock,
-            _engine: engine,
+            engine,
         }
     }
 
@@ -123,6 +123,25 @@ fn async_workers_share_one_slice_however_many_they_are() {
         assert_eq!(done.load(SeqCst), BACKLOG);
         assert!(longest <= most, "{longest}");
     }
+}
+
+#[test]
+fn a_task_that_selects_over_async_workers_and_a_consumer_yields() {
+    let mut driven = Driven::new();
+    let idle = driven.driver.run_until(driven.engine.topic("idle").begin());
+    let workers = idle.unwrap().workers("s").begin();
+    let workers = driven.driver.run_until(workers).unwrap();
+    let [mut consumer] = driven.backlogged();
+    let work = async |_| Ok::<(), String>(());
+    let mut running = pin!(workers.run_async(std::future::pending::<()>(), work));
+    let longest = longest_poll(async || {
+        let select = poll_fn(|context| {
+            assert!(running.as_mut().poll(context).is_pending());
+            consumer.poll_recv(context)
+        });
+        select.await.unwrap().ack();
+    });
+    assert_eq!(longest, SLICE);
 }
 
 #[test]

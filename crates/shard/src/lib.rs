@@ -95,11 +95,11 @@ pub use pelton_broker as broker;
 pub use pelton_broker::fake::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
-    AnchoredPath, Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, Flag, HeldDescriptors,
-    HostReport, Kv, KvWrite, ManualClock, MappedWords, PerThread, Verdict as FactVerdict,
-    create_private_dir, disable_huge_pages, fork, format_cpu_list, has_lost_reader, host_report,
-    log, logging, make_absolute, nanos, parallelism, parse_cpu_list, raise_open_files, spawn_named,
-    start_threads, text, unpin,
+    AnchoredPath, Clock, CpuSet, DescriptorBudget, DiskChoice, DiskReport, Fact, Flag,
+    HeldDescriptors, HostReport, Kv, KvWrite, ManualClock, MappedWords, PerThread,
+    Verdict as FactVerdict, confine, cpus_allowed, create_private_dir, disable_huge_pages, fork,
+    format_cpu_list, has_lost_reader, host_report, log, logging, make_absolute, nanos, parallelism,
+    parse_cpu_list, raise_open_files, spawn_named, start_threads, text,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.

@@ -41,7 +41,7 @@ pub use cpu::cgroup::{Quota, memory_limit, quota};
 pub use cpu::claim::{CpuClaim, cpus_free, usable_cpus};
 pub use cpu::list::{format_cpu_list, parse_cpu_list};
 pub use cpu::priority::Priority;
-pub use cpu::process::{cpus_allowed, parallelism, pin, unpin};
+pub use cpu::process::{confine, cpus_allowed, parallelism, pin};
 pub use cpu::spawn::{ThreadPolicy, set_priority, spawn_named, start_threads};
 pub use cpu::spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};
 pub use cpu::times::{ThreadTimer, ThreadTimes, thread_runnable_ns};

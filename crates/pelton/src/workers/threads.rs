@@ -5,7 +5,7 @@ use std::task::Waker;
 use std::thread;
 use std::time::Duration;
 
-use pelton_shard::unpin;
+use pelton_shard::{CpuSet, confine, cpus_allowed};
 
 use super::Workers;
 use super::job::{Job, JobError, catch_panic};
@@ -49,6 +49,7 @@ impl Workers {
         let mut threads = Threads {
             spares: Spares::new(run),
             clock: Clock::new(),
+            cpus: cpus_allowed(),
             run,
             work,
         };
@@ -65,6 +66,8 @@ struct Threads<'a, F> {
     work: F,
     spares: Option<Spares>,
     clock: Clock,
+    /// Those of the process. Finding them can take a look at every thread, so it is done only once.
+    cpus: CpuSet,
 }
 
 impl<F, E> Threads<'_, F>
@@ -78,8 +81,9 @@ where
         // system's error. So the worker is sent to the thread afterwards.
         let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
         let serve = move |mut it: Worker| it.sends().watch(|| run_jobs(&mut it, work));
+        let cpus = self.cpus;
         let body = move || {
-            unpin();
+            confine(&cpus);
             sent.recv().map(serve)
         };
         // These threads run the application's code. So unlike the engine's, they keep the caller's signal

@@ -87,7 +87,7 @@ pub fn pin(cpu: usize) -> io::Result<()> {
 }
 
 /// Moves the calling thread, which Pelton has started, to `cpus` if it can.
-pub(crate) fn confine(cpus: &CpuSet) {
+pub fn confine(cpus: &CpuSet) {
     UNPINNED.set(None);
     // The cpuset may have lost the CPUs since they were checked.
     if cpus.apply_if_different().is_err() {
@@ -96,7 +96,7 @@ pub(crate) fn confine(cpus: &CpuSet) {
 }
 
 /// Lets the calling thread, which is new, run on the CPUs of the process.
-pub fn unpin() {
+pub(super) fn unpin() {
     if cpus_allowed().apply_if_different().is_ok() {
         UNPINNED_THREADS.fetch_add(1, SeqCst);
         UNPINNED.set(Some(Unpinned));

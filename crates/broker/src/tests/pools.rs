@@ -8,13 +8,13 @@ use pelton_flow::{AckSender, DispatchRate, Granter};
 use pelton_storage::{Durability, PoolLease, Position};
 use proptest::prelude::*;
 
-use super::explain::{kinds, run_until_durable};
+use super::explain::{run_until_durable, whys};
 use super::world::{DeadLetterMode, World};
 use crate::SubscriptionKind::{self, KeyShared, Shared};
 use crate::{
     Cancellation, Chunk, Claim, ConsumerId, DeliveryId, DeliveryOp, Event, Interruption, NewPool,
     Offer, OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SkipTo,
-    SubscriptionOp,
+    SubscriptionOp, Why,
 };
 
 const TIMEOUT_NS: u64 = 1_000_000_000;
@@ -381,13 +381,22 @@ fn new_jobs_run_while_a_retry_is_read_from_disk() {
     }
     pool.world.disk.holds_reads = true;
     pool.world.pass_ns(200_000_000);
+    pool.world.pass_ns(5_000_000);
     pool.world.publish(1, 1);
     run_until_durable(&mut pool.world);
     let job = pool.claim().expect("the new job");
     assert_eq!(job.offer.redeliveries, 0);
     pool.ack(&job);
     assert!(pool.claim().is_none());
-    assert_eq!(kinds(&mut pool.world), ["await_disk"]);
+    let whys = whys(&mut pool.world);
+    let is_awaited = matches!(
+        whys[..],
+        [Why::AwaitDisk {
+            age_us: 5_000..,
+            ..
+        }]
+    );
+    assert!(is_awaited, "{whys:?}");
 
     pool.world.disk.let_go(true);
     let job = pool.expect(&[0], 1);

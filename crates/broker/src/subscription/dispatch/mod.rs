@@ -56,8 +56,9 @@ pub(crate) struct Pass {
     pub(crate) allowance: Option<Allowance>,
     /// The amount that the pass withheld because it ran out of tokens.
     pub(crate) refused: Option<Withheld>,
-    /// Whether the pass has left the replay set, because its first entry is being read.
-    is_overtaking: bool,
+    /// Set once the pass has left the replay set because its first entry is being read, to the time
+    /// since when that waits.
+    overtaken_ns: Option<u64>,
 }
 
 /// The result of offering a candidate to a consumer.
@@ -96,7 +97,7 @@ impl Pass {
             examined_left: EXAMINED_MAX,
             allowance: None,
             refused: None,
-            is_overtaking: false,
+            overtaken_ns: None,
         }
     }
 
@@ -292,7 +293,7 @@ impl Subscription {
                     if !reads::is_retry_being_read(self, candidate, port, pass, cx) {
                         break;
                     }
-                    pass.is_overtaking = true;
+                    pass.overtaken_ns = Some(self.reads.begin_wait(cx.now.mono_ns));
                 }
                 OfferOutcome::Throttled => {
                     pass.refused = Some(self.withheld(pass, cx));
@@ -301,9 +302,10 @@ impl Subscription {
             }
         }
         self.selector.end_of_pass();
-        if pass.is_overtaking {
+        if let Some(since_ns) = pass.overtaken_ns {
             // The deliveries have ended the wait, but the retry is still being read.
-            self.reads.begin_wait(cx.now.mono_ns);
+            self.reads.end_wait();
+            self.reads.begin_wait(since_ns);
         }
         if self.gaps.has_missing() {
             self.stop_if_at_gap(cx);
@@ -320,7 +322,7 @@ impl Subscription {
             return None;
         }
         if let Some((ordinal, end)) = self.replay.first()
-            && !pass.is_overtaking
+            && pass.overtaken_ns.is_none()
         {
             return Some(Candidate {
                 ordinal,
@@ -422,7 +424,7 @@ impl Subscription {
         if !block.properties(first_slot).is_empty() {
             chunk = Chunk::at(&block, first_slot);
             // An earlier chunk of its message may be in the replay set.
-            if chunk.is_some() && pass.is_overtaking {
+            if chunk.is_some() && pass.overtaken_ns.is_some() {
                 return OfferOutcome::Pending;
             }
             if let Some(outcome) = chunk.and_then(|it| self.check_chunk(it, ordinal, port, cx)) {

@@ -64,8 +64,9 @@ impl Reads {
         self.waiting_ns.is_some()
     }
 
-    pub(crate) fn begin_wait(&mut self, now_ns: u64) {
-        self.waiting_ns.get_or_insert(now_ns);
+    /// Returns since when dispatch has waited, which may be earlier.
+    pub(crate) fn begin_wait(&mut self, now_ns: u64) -> u64 {
+        *self.waiting_ns.get_or_insert(now_ns)
     }
 
     #[inline]

@@ -1,5 +1,6 @@
 //! A retry of a plain pool waits behind at most one window, and a biased select serves a later pool
-//! only if the earlier one has no job. This needs an exact plan without crashes or a neighbour.
+//! only if the earlier one has no job. This needs an exact plan without crashes or a neighbour, in which
+//! the read of a retry takes less than the slack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

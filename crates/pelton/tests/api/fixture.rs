@@ -25,7 +25,7 @@ impl Fixture {
         Fixture::open(Engine::simulated(1), durability)
     }
 
-    fn open(world: Simulation, durability: Durability) -> Fixture {
+    pub(crate) fn open(world: Simulation, durability: Durability) -> Fixture {
         let (engine, mut driver) = world.open().unwrap();
         let topic = engine.topic("t").durability(durability).begin();
         let topic = driver.run_until(topic).unwrap();

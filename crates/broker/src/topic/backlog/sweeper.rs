@@ -24,9 +24,10 @@ const SEARCH_INTERVAL_NS: u64 = 1_000_000;
 /// A topic is swept only if acks have passed over this part of its bytes. Workers ack a little out of order
 /// all the time, and trimming frees those entries soon without a copy.
 const PASSED_DIVISOR: u64 = 8;
-/// So many acked entries are enough however long the unread backlog is. Workers whose jobs wait to send
-/// follow-ups ack nothing more, so they might never reach a part of that backlog.
+/// So many acked entries, or bytes of them, are enough however long the unread backlog is. Workers whose jobs
+/// wait to send follow-ups ack nothing more, so they might never reach a part of that backlog.
 const PASSED_ENTRIES_ENOUGH: u64 = 1_024;
+const PASSED_BYTES_ENOUGH: u64 = 1 << 20;
 
 /// A buffer is copied if that frees this part of its memory.
 const GAIN_DIVISOR: u64 = 4;
@@ -237,8 +238,14 @@ impl Passed {
         let oldest = oldest.filter(|it| it.cursor().window().acked_entries() > 0)?;
         let bytes_from = |ordinal| log.bytes_from(oldest.info().topic.slot, ordinal);
         let all = bytes_from(oldest.floor());
-        let is_worth_it = all - bytes_from(end) >= all / PASSED_DIVISOR
-            || oldest.cursor().window().acked_entries() >= PASSED_ENTRIES_ENOUGH;
+        let (passed, acked) = (
+            all - bytes_from(end),
+            oldest.cursor().window().acked_entries(),
+        );
+        let entry_bytes = passed / end.saturating_sub(oldest.floor()).max(1);
+        let is_worth_it = passed >= all / PASSED_DIVISOR
+            || acked >= PASSED_ENTRIES_ENOUGH
+            || acked * entry_bytes >= PASSED_BYTES_ENOUGH;
         is_worth_it.then_some(Passed { end, waiting })
     }
 

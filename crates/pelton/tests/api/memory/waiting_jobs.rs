@@ -15,6 +15,7 @@ use pelton::{
 };
 
 use crate::common::{Random, Source, check_seeds};
+use crate::fixture::Fixture;
 
 const LIMIT: u64 = 2 << 20;
 const JOB_BYTES: usize = 1_000;
@@ -349,6 +350,23 @@ fn acked_jobs_are_freed_however_long_the_unread_backlog_is() {
         }
     }
     queue.driver.run_for(400 * STEP);
+    assert!(held.try_get().is_some_and(|it| it.is_ok()));
+}
+
+#[test]
+fn a_few_large_jobs_that_are_acked_are_freed_too() {
+    let mut it = Fixture::open(Engine::simulated(1).memory_backlog_bytes(32 << 20), Memory);
+    let mut consumer = it.join(Shared, |it| it.window(1));
+    let held = loop {
+        let receipt = it.producer.try_send(vec![0; 100_000]).unwrap();
+        it.run_briefly();
+        if receipt.try_get().is_none() {
+            break receipt;
+        }
+    };
+    it.next(&mut consumer).unwrap().nack_after(HOUR);
+    (0..15).for_each(|_| it.next(&mut consumer).unwrap().ack());
+    it.run_briefly();
     assert!(held.try_get().is_some_and(|it| it.is_ok()));
 }
 

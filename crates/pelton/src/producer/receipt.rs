@@ -142,6 +142,11 @@ impl Receipt {
             .transpose()
     }
 
+    /// Returns whether a backlog quota can make this receipt wait.
+    pub(crate) fn is_subject_to_quota(&self) -> bool {
+        matches!(&self.0, Outcome::Paged { page, .. } if !page.producer.passes_quota())
+    }
+
     /// Like [`Receipt::poll_result`], for a `waker` that does not belong to the job on this thread.
     pub(crate) fn poll_detached(&self, waker: &Waker) -> Option<Result<Position, ReceiptError>> {
         if let Outcome::Paged { page, index, .. } = &self.0

@@ -164,17 +164,17 @@ impl Job {
         Some(message)
     }
 
-    /// Like [`Job::end`]. If the application still refers to the job, as from a task that it has spawned,
-    /// `this` is replaced. So it is the only reference afterwards.
-    pub(super) fn end_shared(this: &mut Arc<Job>) -> Option<ReceivedMessage> {
+    /// Like [`Job::end`], and also returns the job's receipts. If the application still refers to the job, as
+    /// from a task that it has spawned, `this` is replaced. So it is the only reference afterwards.
+    pub(super) fn end_shared(this: &mut Arc<Job>) -> (Option<ReceivedMessage>, Vec<Receipt>) {
         if let Some(job) = Arc::get_mut(this) {
-            return job.end();
+            return (job.end(), job.receipts.take());
         }
         let kept = std::mem::replace(this, Arc::new(Job::new(this.watch.clone())));
         kept.ended_with.get_or_init(|| kept.watch.interruption());
         // Whoever sees the watch after the next receive must see that too.
         fence(Ordering::Release);
-        kept.take().then(|| kept.duplicate())
+        (kept.take().then(|| kept.duplicate()), kept.receipts.take())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Jobs whose ack waits for receipts, while their worker goes on.
 //!
-//! The shard wakes a receipt's waker when it knows the outcome. A [`LateAck`] is that waker, so the job is
-//! settled on the shard's thread, and does not depend on what its worker runs by then.
+//! A [`LateAck`] registers a waker with its receipts, and the thread that calls that waker settles the job.
+//! That is usually the shard's, so the ack does not depend on what the worker runs by then.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
@@ -10,7 +10,7 @@ use std::task::{Wake, Waker};
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::job::{Job, JobError};
-use super::progress::Unfinished;
+use super::progress::{Outcome, Unfinished};
 use super::run::Run;
 use crate::{Receipt, ReceivedMessage};
 
@@ -18,14 +18,34 @@ impl Job {
     /// Makes the job's ack wait for `receipt`, such as that of a [follow-up](Job::send_follow_up).
     ///
     /// If the function returns `Ok`, the job is acked once all such messages are stored, and the
-    /// attempt fails if one is not. So a crash cannot lose them. Unlike with [`Receipt::wait`], the
-    /// worker runs other jobs meanwhile, which matters on a busy disk. The job's
+    /// attempt fails if one is not. So a crash cannot lose them. The job's
     /// [timeout](super::WorkersBuilder::timeout), a stop and the later jobs of its key all treat it
     /// as running until then.
     ///
-    /// A job that calls [`Job::commit`] is settled by that write alone, so add its messages there.
+    /// While follow-ups are stored, the worker runs other jobs, which matters on a busy disk. It
+    /// waits for the receipts of plain sends, so that a full topic slows it down, and within a batch
+    /// of a keyed pool, so that the key keeps its order.
+    ///
+    /// A job that calls [`Job::commit`] is settled by that write alone, so add its messages there. A
+    /// call after the attempt has ended does nothing.
     pub fn ack_after(&self, receipt: Receipt) {
         self.receipts().push(receipt, is_outstanding);
+    }
+
+    /// Returns whether the worker itself has to wait for the receipts of [`Job::ack_after`].
+    ///
+    /// A quota can hold a plain send until this very job is acked. The shard reports such a cycle only
+    /// if it finds the workers waiting. And the next job of a batch would start without an ack, so in a
+    /// keyed pool it could overtake a retry.
+    #[inline]
+    pub(super) fn must_await_receipts(&self, is_keyed: bool) -> bool {
+        let is_plain = || {
+            self.receipts()
+                .lock()
+                .iter()
+                .any(Receipt::is_subject_to_quota)
+        };
+        self.receipts().has_any() && ((is_keyed && self.is_in_batch()) || is_plain())
     }
 
     /// Waits for the receipts of [`Job::ack_after`], so that the ack no longer has to.
@@ -86,7 +106,11 @@ impl<T> Outstanding<T> {
         self.has_any.load(Ordering::Relaxed)
     }
 
+    #[inline]
     pub(super) fn take(&self) -> Vec<T> {
+        if !self.has_any() {
+            return Vec::new();
+        }
         let mut items = self.lock();
         self.has_any.store(false, Ordering::Relaxed);
         std::mem::take(&mut *items)
@@ -95,8 +119,8 @@ impl<T> Outstanding<T> {
 
 /// A job whose function has returned `Ok`.
 pub(super) struct LateAck {
-    /// Taken by the first thread that finds the outcome.
-    message: AtomicCell<Option<Box<ReceivedMessage>>>,
+    /// Taken by the first thread that finds the outcome, or that gives up waiting for it.
+    unsettled: AtomicCell<Option<Box<Unsettled>>>,
     is_settled: AtomicBool,
     receipts: Vec<Receipt>,
     /// The receipts before this one have succeeded.
@@ -104,6 +128,24 @@ pub(super) struct LateAck {
     job: Unfinished,
     attempt: u32,
     run: Arc<Run>,
+}
+
+struct Unsettled {
+    message: ReceivedMessage,
+    /// The only lasting reference. A page of receipts can keep a waker that it never calls, and the
+    /// late ack keeps that page, so a waker that owned the late ack would leak both.
+    _this: Arc<LateAck>,
+}
+
+/// The waker of a late ack.
+struct OnOutcome(Weak<LateAck>);
+
+impl Wake for OnOutcome {
+    fn wake(self: Arc<Self>) {
+        if let Some(late) = self.0.upgrade() {
+            late.poll(&Waker::from(self));
+        }
+    }
 }
 
 impl LateAck {
@@ -119,7 +161,7 @@ impl LateAck {
         run.add_worker();
         let position = message.position();
         let late = Arc::new(LateAck {
-            message: AtomicCell::new(Some(Box::new(message))),
+            unsettled: AtomicCell::new(None),
             is_settled: AtomicBool::new(false),
             receipts,
             stored: AtomicCell::new(0),
@@ -130,18 +172,26 @@ impl LateAck {
             attempt,
             run: Arc::clone(run),
         });
+        let _this = Arc::clone(&late);
+        (late.unsettled).store(Some(Box::new(Unsettled { message, _this })));
         all.push(Arc::downgrade(&late), |it| it.strong_count() > 0);
-        late.wake();
+        Arc::new(OnOutcome(Arc::downgrade(&late))).wake();
     }
 
-    /// Returns the jobs of `all` that are not settled yet.
-    pub(super) fn unfinished(all: &Outstanding<Weak<LateAck>>) -> impl Iterator<Item = Unfinished> {
-        let late = all.take().into_iter().filter_map(|it| it.upgrade());
-        late.filter_map(|it| (!it.is_settled.load(Ordering::Acquire)).then_some(it.job))
+    /// Gives up the jobs of `all` that are not settled yet, and returns them. They go back to the
+    /// subscription when the pool closes.
+    pub(super) fn abandon(all: &Outstanding<Weak<LateAck>>) -> impl Iterator<Item = Unfinished> {
+        all.take().into_iter().filter_map(|late| {
+            let late = late.upgrade()?;
+            if let Some(unsettled) = late.unsettled.take() {
+                unsettled.message.forget();
+            }
+            (!late.is_settled.load(Ordering::Acquire)).then_some(late.job)
+        })
     }
 
     /// Returns `None` if a receipt is pending, which then has `waker`.
-    fn poll(&self, waker: &Waker) -> Option<Result<(), JobError>> {
+    fn outcome(&self, waker: &Waker) -> Option<Result<(), JobError>> {
         for (index, receipt) in self.receipts.iter().enumerate().skip(self.stored.load()) {
             if let Err(error) = receipt.poll_detached(waker)? {
                 return Some(Err(error.into()));
@@ -150,17 +200,19 @@ impl LateAck {
         }
         Some(Ok(()))
     }
-}
 
-impl Wake for LateAck {
-    fn wake(self: Arc<Self>) {
-        if let Some(result) = self.poll(&Waker::from(Arc::clone(&self)))
-            && let Some(message) = self.message.take()
+    fn poll(&self, waker: &Waker) {
+        if let Some(result) = self.outcome(waker)
+            && let Some(unsettled) = self.unsettled.take()
         {
-            match result {
-                Ok(()) => message.ack(),
-                Err(error) => _ = self.run.fail(*message, self.attempt, &error),
-            }
+            let outcome = match result {
+                Ok(()) => {
+                    unsettled.message.ack();
+                    Outcome::Succeeded
+                }
+                Err(error) => self.run.fail(unsettled.message, self.attempt, &error),
+            };
+            self.run.late_counts.add_shared(outcome);
             // This follows the ack, so that the last flush covers every job that is not unfinished.
             self.is_settled.store(true, Ordering::Release);
             self.run.stop_waiting_for_worker();

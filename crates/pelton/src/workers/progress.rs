@@ -1,7 +1,7 @@
 //! What each worker has done, and the report that sums it up.
 
 use std::sync::Weak;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Waker;
 
@@ -13,7 +13,7 @@ use crate::port::UserWaker;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The attempts that returned `Ok`.
+    /// The attempts that returned `Ok`, and whose [messages](super::Job::ack_after) were stored.
     pub succeeded: u64,
     /// The attempts that returned an error or panicked, were dropped at their timeout, or still hang on a
     /// thread that has been [replaced](super::WorkersBuilder::spare_threads).
@@ -41,6 +41,34 @@ pub(super) enum Outcome {
     Succeeded,
     Failed,
     Postponed,
+    /// Its ack waits for receipts, and it is counted again when they are known.
+    Late,
+}
+
+/// The number of jobs with each [`Outcome`].
+#[derive(Debug, Default)]
+pub(super) struct Counts([AtomicU64; 4]);
+
+impl Counts {
+    /// Only one thread may call this.
+    #[inline]
+    fn add(&self, outcome: Outcome) {
+        let count = &self.0[outcome as usize];
+        count.store(count.load(Relaxed) + 1, Release);
+    }
+
+    pub(super) fn add_shared(&self, outcome: Outcome) {
+        self.0[outcome as usize].fetch_add(1, Release);
+    }
+
+    /// Adds the counts to `report`, and returns their sum.
+    pub(super) fn report(&self, report: &mut Report) -> u64 {
+        let counts = self.0.each_ref().map(|it| it.load(Acquire));
+        report.succeeded += counts[Outcome::Succeeded as usize];
+        report.failed += counts[Outcome::Failed as usize];
+        report.postponed += counts[Outcome::Postponed as usize];
+        counts.iter().sum()
+    }
 }
 
 /// A worker's state counts the starts and the ends of its jobs, below these flags. So it is odd while a job
@@ -61,8 +89,7 @@ pub(super) struct JobNumber(u64);
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     state: AtomicU64,
-    /// By [`Outcome`].
-    counts: [AtomicU64; 3],
+    counts: Counts,
     /// These three identify the running job. The report reads them after the pool has stopped, so no
     /// later job overwrites them meanwhile.
     partition: AtomicUsize,
@@ -87,8 +114,7 @@ impl Progress {
     /// `false` if the worker has been replaced.
     #[inline]
     pub(super) fn finish(&self, outcome: Outcome) -> bool {
-        let count = &self.counts[outcome as usize];
-        count.store(count.load(Relaxed) + 1, Relaxed);
+        self.counts.add(outcome);
         self.state.fetch_add(1, AcqRel) & REPLACED == 0
     }
 
@@ -136,10 +162,13 @@ impl Progress {
     /// Gives up waiting for the worker, and adds its work to `report`.
     pub(super) fn abandon(&self, report: &mut Report) {
         let state = self.state.fetch_or(ABANDONED, AcqRel);
-        let mut running = None;
-        if state & (RUNNING | REPLACED) == RUNNING | REPLACED {
+        // A job is counted just before the state shows its end, and must not be reported as running too.
+        let ended = (state & !(ABANDONED | REPLACED | ENDED)) / 2;
+        let (counted, mut running) = (self.counts.report(report), None);
+        let is_running = state & RUNNING != 0 && counted <= ended;
+        if is_running && state & REPLACED != 0 {
             report.failed += 1;
-        } else if state & RUNNING != 0 {
+        } else if is_running {
             let (ledger, entry) = (self.ledger.load(Relaxed), self.entry.load(Relaxed));
             running = Some(Unfinished {
                 partition: self.partition.load(Relaxed),
@@ -147,12 +176,26 @@ impl Progress {
             });
         }
         // A job that is just ending is both running and among the late acks.
-        let late = LateAck::unfinished(&self.late_acks).filter(|&it| Some(it) != running);
+        let late = LateAck::abandon(&self.late_acks).filter(|&it| Some(it) != running);
         report.unfinished.extend(late.chain(running));
-        let count = |outcome: Outcome| self.counts[outcome as usize].load(Relaxed);
-        report.succeeded += count(Outcome::Succeeded);
-        report.failed += count(Outcome::Failed);
-        report.postponed += count(Outcome::Postponed);
         self.waker.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_that_ends_during_the_report_counts_once() {
+        for is_replaced in [false, true] {
+            let (progress, mut report) = (Progress::default(), Report::default());
+            assert!(progress.start(0, Position::NOWHERE));
+            assert!(!is_replaced || progress.replace(progress.running().unwrap()));
+            // The first half of `finish`.
+            progress.counts.add(Outcome::Failed);
+            progress.abandon(&mut report);
+            assert_eq!((report.failed, report.unfinished.len()), (1, 0));
+        }
     }
 }

@@ -8,7 +8,7 @@ use crossbeam_utils::CachePadded;
 use pelton_shard::log;
 
 use super::Workers;
-use super::progress::{Progress, Report};
+use super::progress::{Counts, Progress, Report};
 use crate::SharedConsumer;
 use crate::error::WorkersError;
 use crate::port::UserWaker;
@@ -17,6 +17,8 @@ use crate::port::UserWaker;
 pub(super) struct Run {
     pub(super) workers: Workers,
     pub(super) progress: Box<[CachePadded<Progress>]>,
+    /// The jobs that were settled after their worker had gone on.
+    pub(super) late_counts: Counts,
     /// The first cause to stop.
     outcome: OnceLock<Result<(), WorkersError>>,
     /// The number of workers that have neither ended nor been replaced, and of late acks.
@@ -81,6 +83,7 @@ impl Run {
         self.stop(Ok(()));
         let mut report = Report::default();
         self.progress.iter().for_each(|it| it.abandon(&mut report));
+        self.late_counts.report(&mut report);
         report
     }
 }
@@ -101,6 +104,7 @@ impl RunGuard {
         let progress = (0..most).map(|_| CachePadded::default());
         let run = Arc::new(Run {
             progress: progress.collect(),
+            late_counts: Counts::default(),
             workers,
             outcome: OnceLock::new(),
             alive: AtomicUsize::new(0),

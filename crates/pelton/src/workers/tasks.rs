@@ -145,7 +145,7 @@ where
                     .begin(message, worker.pool.last_attempt());
                 let future = async {
                     work(Arc::clone(&job)).await.map_err(Into::into)?;
-                    match worker.must_await_receipts(&job) {
+                    match job.must_await_receipts(worker.is_keyed()) {
                         true => job.await_receipts().await,
                         false => Ok(()),
                     }
@@ -153,9 +153,9 @@ where
                 let Some(result) = attempt(&worker, &job, future).await else {
                     return;
                 };
-                match job.receipts().has_any().then(|| job.receipts().take()) {
-                    None => worker.finish(Job::end_shared(&mut job), result),
-                    Some(all) => worker.finish_after(all, Job::end_shared(&mut job), result),
+                match Job::end_shared(&mut job) {
+                    (message, receipts) if receipts.is_empty() => worker.finish(message, result),
+                    (message, receipts) => worker.finish_after(receipts, message, result),
                 };
             }
             Ok(message) => message.give_back(),

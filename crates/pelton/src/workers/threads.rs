@@ -169,7 +169,7 @@ fn finish_with_receipts(
     job: &mut Job,
     mut result: Result<(), JobError>,
 ) -> bool {
-    if worker.must_await_receipts(job) {
+    if job.must_await_receipts(worker.is_keyed()) {
         result = result.and_then(|()| block_on(job.await_receipts()));
         job_sends::end_wait();
     }

@@ -67,11 +67,9 @@ impl Worker {
         self.progress().start(partition, message.position())
     }
 
-    /// Returns whether the worker itself has to wait for the [receipts](Job::ack_after) of its job. The next
-    /// job of a batch would start without an ack, and in a keyed pool it must not overtake a retry.
     #[inline]
-    pub(super) fn must_await_receipts(&self, job: &Job) -> bool {
-        job.receipts().has_any() && self.run().workers.options.is_keyed && job.is_in_batch()
+    pub(super) fn is_keyed(&self) -> bool {
+        self.run().workers.options.is_keyed
     }
 
     /// Settles a job. `message` is `None` if an atomic write does that. Returns `false` if the worker has
@@ -105,10 +103,11 @@ impl Worker {
         mut message: Option<ReceivedMessage>,
         result: Result<(), JobError>,
     ) -> bool {
-        if let Some(message) = message.take_if(|_| result.is_ok()) {
+        if let Some(message) = message.take_if(|_| result.is_ok() && !receipts.is_empty()) {
             let (run, pool) = (&self.member.run, &self.pool);
             let claim = (pool.last_partition(), pool.last_attempt());
             LateAck::begin(run, self.progress().late_acks(), message, claim, receipts);
+            return self.progress().finish(Outcome::Late);
         }
         self.finish(message, result)
     }
@@ -117,7 +116,7 @@ impl Worker {
     fn fail(&mut self, message: ReceivedMessage, error: &JobError) -> Outcome {
         // A batch has one dead letter. If a later job of it were retried, this one would return with
         // that, out of order.
-        if error.is_permanent() && self.run().workers.options.is_keyed {
+        if error.is_permanent() && self.is_keyed() {
             self.pool.reject_rest_of_batch();
         }
         self.run().fail(message, self.pool.last_attempt(), error)

@@ -66,6 +66,8 @@ impl Home {
 pub struct ProducerSignal {
     state: AtomicU8,
     pub(crate) home: Home,
+    /// Set before the producer is attached.
+    pub(crate) passes_quota: AtomicBool,
     /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
     /// The shared tail of a memory topic, set before the producer is attached.
@@ -89,6 +91,12 @@ impl ProducerSignal {
     #[must_use]
     pub fn new() -> ProducerSignal {
         ProducerSignal::default()
+    }
+
+    /// Returns whether the producer is for follow-ups, which no backlog quota holds.
+    #[must_use]
+    pub fn passes_quota(&self) -> bool {
+        self.passes_quota.load(Ordering::Relaxed)
     }
 
     /// Returns the index of the shard that owns the topic.

@@ -1,5 +1,7 @@
 //! Handles control requests and completes them with the broker's replies.
 
+use std::sync::atomic::Ordering;
+
 use pelton_broker::storage::Encoding;
 use pelton_broker::{
     Broker, BrokerStats, ConsumerOp, DetachedTopic, Explanation, Now, Paged, Reason, Reply,
@@ -177,6 +179,7 @@ impl Shard {
                         signal
                             .wait_queue
                             .get_or_init(|| self.reservations.queue(topic, args.passes_quota));
+                        (signal.passes_quota).store(args.passes_quota, Ordering::Relaxed);
                         if args.encoding == Encoding::Native
                             && let Some(tail) = self.broker.share_tail(args.topic)
                         {

@@ -327,33 +327,32 @@ fn threads_that_wait_in_plain_sends_are_a_cycle() {
         let sender = topic.sender().open().unwrap();
         sender.store("x").unwrap();
         topic.set_policy(&tiny_quota()).unwrap();
-        thread::scope(|scope| {
-            let work = move |job: &Job| match job.payload() {
-                b"x" => sender.store("y").map(drop),
-                _ => Ok(()),
-            };
-            let running = scope.spawn(|| workers.run(stop.clone(), work));
-            until("the cycle is reported", || {
-                thread::sleep(SECOND / 10);
-                let mut reasons = engine
-                    .explain()
-                    .unwrap()
-                    .into_iter()
-                    .flat_map(|it| it.reasons);
-                reasons.any(|it| {
-                    matches!(
-                        it.why,
-                        Why::WaitCycle {
-                            needs_follow_ups: true,
-                            ..
-                        }
-                    )
-                })
-            });
-            topic.set_policy(&Policy::default()).unwrap();
-            stop.stop();
-            running.join().unwrap().unwrap();
+        let work = move |job: &Job| match job.payload() {
+            b"x" => sender.store("y").map(drop),
+            _ => Ok(()),
+        };
+        let signal = stop.clone();
+        let running = thread::spawn(|| workers.run(signal, work));
+        until("the cycle is reported", || {
+            thread::sleep(SECOND / 10);
+            let mut reasons = engine
+                .explain()
+                .unwrap()
+                .into_iter()
+                .flat_map(|it| it.reasons);
+            reasons.any(|it| {
+                matches!(
+                    it.why,
+                    Why::WaitCycle {
+                        needs_follow_ups: true,
+                        ..
+                    }
+                )
+            })
         });
+        topic.set_policy(&Policy::default()).unwrap();
+        stop.stop();
+        running.join().unwrap().unwrap();
     };
     run(Idle::Park);
     run(Idle::Busy);

@@ -123,8 +123,9 @@ fn no_more_threads_start_than_there_are_spares_and_those_that_return_are_reused(
         send(&running.topic, "hhhhhhh");
         running.wait_for_hanging(5);
         until("it warns", || running.warnings() > warnings);
+        // If a spare is slow to start, the warning comes before its job has timed out.
+        until("all five hang", || running.hung_workers() == Some(5));
         assert_eq!(running.counts.hanging.load(SeqCst), 5);
-        assert_eq!(running.hung_workers(), Some(5));
         drop(closed);
         until("all jobs have ended", || {
             stats_of(&running.engine, "t", "s").backlog_messages == 0
@@ -149,7 +150,8 @@ fn the_thread_of_a_cancelled_job_is_replaced_or_reported() {
             0 => until("it warns", || running.warnings() > 0),
             _ => running.run_a_sound_job(),
         }
-        assert_eq!(running.hung_workers(), Some(1));
+        // On a busy host, the spare's sound job can time out too.
+        until("one hangs", || running.hung_workers() == Some(1));
         until("the shard is healthy", || {
             running
                 .engine

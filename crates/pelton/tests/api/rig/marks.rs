@@ -164,6 +164,11 @@ impl Marks {
     pub(super) fn on_plan(&mut self, plan: &Plan) {
         for &(_, step) in plan.steps.iter().filter(|it| it.0 > 0) {
             self.steps.entry(step).or_default();
+            if let Step::DuringWrite(inner) = step {
+                inner
+                    .iter()
+                    .for_each(|&it| _ = self.steps.entry(it).or_default());
+            }
         }
     }
 

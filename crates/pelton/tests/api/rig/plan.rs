@@ -39,7 +39,7 @@ pub(super) struct Plan {
     pub(super) fates: &'static [(usize, Fate)],
     pub(super) sizes: Vec<usize>,
     pub(super) keys: usize,
-    /// The unit of delays and extensions. They last for half of one, or one or two more.
+    /// The unit of delays and extensions. They last for 0.5, 1.5 or 2.5 ticks.
     pub(super) tick: Duration,
     /// A time in which the engine does everything that needs no timer.
     pub(super) slack: Duration,

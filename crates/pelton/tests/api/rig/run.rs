@@ -44,7 +44,7 @@ pub(super) struct Run<'r, 'w> {
     pub(super) cycles: BTreeSet<usize>,
     /// The consumers of the dead-letter topics, by their subscriptions.
     pub(super) letter_readers: BTreeMap<usize, Consumer>,
-    /// They get whether they may fail.
+    /// The unfinished requests. Each is polled with whether it may fail.
     pub(super) requests: Vec<Request>,
     pub(super) reports: (mpsc::Sender<Report>, mpsc::Receiver<Report>),
     /// The attempts of callbacks, by their members and numbers.

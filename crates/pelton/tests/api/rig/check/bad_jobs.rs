@@ -38,7 +38,7 @@ impl Checker for BadJobs {
                     .unlucky
                     .range((sub, serial, 0)..(sub, serial + 1, 0))
                     .count() as u32
-                    + history.crashes;
+                    + history.counted_crashes();
                 let is_sound = history.entries[serial].fate.is_sound();
                 assert!(
                     !is_sound || topic.is_used_up(lost, lost),

@@ -87,9 +87,9 @@ impl Entry {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) writer: usize,
-    /// Attempts.
+    /// Indices into [`History::attempts`].
     pub(super) inputs: Vec<usize>,
-    /// Entries.
+    /// Indices into [`History::entries`].
     pub(super) outputs: Vec<usize>,
     pub(super) result: Option<Result<StoredWrite, WriteError>>,
 }

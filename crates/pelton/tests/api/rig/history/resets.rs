@@ -14,9 +14,14 @@ use crate::rig::step::{Ending, Step};
 const FREE_CRASHES: u32 = 2;
 
 impl History<'_> {
+    /// Returns the crashes that may have cost any job an attempt.
+    pub(in crate::rig) fn counted_crashes(&self) -> u32 {
+        self.crashes.saturating_sub(FREE_CRASHES)
+    }
+
     pub(super) fn seek(&mut self, sub: usize, to: InitialPosition, is_new: bool) {
         let is_retained = self.plan.topic_of(sub).is_retained;
-        let unknown = self.unknown_job();
+        let (unknown, crashes) = (self.unknown_job(), self.counted_crashes());
         self.subs[sub].has_sought = true;
         self.begin_epoch(sub);
         for (&serial, job) in &mut self.subs[sub].jobs {
@@ -45,9 +50,7 @@ impl History<'_> {
                 messages: Some(entry.messages).filter(|_| is_kept),
                 is_optional: is_ahead != Some(true) || !is_kept,
                 is_loose: false,
-                deaths: job.deaths
-                    + self.crashes.saturating_sub(FREE_CRASHES)
-                    + u32::from(job.is_unfinished() && job.starts > 0),
+                deaths: job.deaths + crashes + u32::from(job.is_unfinished() && job.starts > 0),
                 letters: job.letters,
                 ..unknown.clone()
             };

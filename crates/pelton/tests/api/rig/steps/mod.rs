@@ -93,7 +93,7 @@ impl Run<'_, '_> {
             Step::RecreateTopic => self.recreate_topic()?,
             Step::ReturnLetters => self.return_letters()?,
             Step::Reserve => {
-                // It fits only the largest memory limit.
+                // This reserve fits only the largest memory limit, so it may be refused.
                 let topic = self.pick_topic(|_, it| it.durability != Durability::Synced)?;
                 self.ask_unless(
                     self.process.topics[topic].parts[0].begin_reserve(512 << 10),

@@ -360,7 +360,8 @@ impl Run<'_, '_> {
             .retain(|it| it.is_waiting() || it.is_open_on(it.topic));
     }
 
-    /// The last values of the keys take a quarter of the memory.
+    /// Sends a burst of messages to one topic. It has so many keys that their last values take a quarter
+    /// of the memory.
     pub(super) fn flood(&mut self) -> Option<()> {
         let (world, keys) = (self.world, self.plan.memory_bytes / 400);
         let topic = self.pick_topic(|_, it| it.producers > 0)?;

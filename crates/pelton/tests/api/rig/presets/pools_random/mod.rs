@@ -102,6 +102,7 @@ fn draw(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>, has_leases: bo
             (6 * usize::from(has_moves), Step::Move),
             (2, Step::Flush),
             (11, Step::Rest),
+            (1, Step::Quiet),
             (3, Step::Run(TIMEOUT)),
             (14, Step::Turn),
             (6 * usize::from(has_leases), Step::ReachLease),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pelton_shard::log;
 
-use super::job::{Job, JobError, Retry};
+use super::job::{JobError, Retry};
 use super::late_ack::LateAck;
 use super::progress::{Outcome, Progress};
 use super::run::Run;
@@ -95,7 +95,7 @@ impl Worker {
         self.progress().finish(outcome)
     }
 
-    /// Like [`Worker::finish`], for a job that has called [`Job::ack_after`].
+    /// Like [`Worker::finish`], for a job that has called `ack_after`.
     #[cold]
     pub(super) fn finish_after(
         &mut self,

@@ -81,6 +81,8 @@ pub(crate) struct FlightRecorder {
     in_flight: VecDeque<Operation>,
     /// When the thread was last known to be running.
     seen_ns: u64,
+    /// Whether the thread does nothing else. That of a driven shard runs the application between turns.
+    owns_thread: bool,
     /// The short turns since the end of the thread's last span.
     short_turns: u64,
     recorded_ns: u64,
@@ -102,6 +104,7 @@ impl FlightRecorder {
             slow_disk: Ring::new(),
             in_flight: VecDeque::new(),
             seen_ns: now_ns,
+            owns_thread: false,
             short_turns: 0,
             recorded_ns: now_ns,
             last_park: Span::EMPTY,
@@ -112,24 +115,35 @@ impl FlightRecorder {
         }
     }
 
-    /// Leaves out the wait for the other shards to recover, which would otherwise look like a stall.
+    /// Begins the run of a shard that has its own thread. It leaves out the wait for the other shards to
+    /// recover, which would otherwise look like a stall.
     pub(crate) fn record_start(&mut self, now_ns: u64) {
+        self.owns_thread = true;
         (self.seen_ns, self.recorded_ns) = (now_ns, now_ns);
         self.window = Window::new(now_ns, self.timer.read());
     }
 
     #[inline(always)]
     pub(super) fn record_turn(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
-        self.seen_ns = now_ns;
         if now_ns.wrapping_sub(started_ns) < SHORT_NS && now_ns < self.window_ends_ns {
             self.short_turns = self.short_turns.wrapping_add(1);
         } else {
             self.record_turn_out_of_line(started_ns, now_ns, work);
         }
+        self.seen_ns = now_ns;
+    }
+
+    /// Records a preemption just before a turn or a park. The window would otherwise charge it to the next
+    /// slow turn, whose own work would then look like lost time.
+    fn record_gap_until(&mut self, ns: u64) {
+        if self.owns_thread {
+            self.record_spin(ns);
+        }
     }
 
     #[cold]
     fn record_turn_out_of_line(&mut self, started_ns: u64, now_ns: u64, work: &TurnWork) {
+        self.record_gap_until(started_ns.max(self.seen_ns));
         let turn = Span::new(
             started_ns,
             now_ns.saturating_sub(started_ns),
@@ -197,6 +211,7 @@ impl FlightRecorder {
     }
 
     pub(super) fn record_park(&mut self, started_ns: u64, now_ns: u64) {
+        self.record_gap_until(started_ns.max(self.seen_ns));
         let activity = match self.in_flight.iter().any(|it| it.kind.delays_messages()) {
             true => Activity::AwaitingDisk,
             false => Activity::Parked,
@@ -356,6 +371,22 @@ mod tests {
             Span::new(40_000, 20_000, Activity::ShortTurns(1)),
         ];
         assert_eq!(recorder.copy_into(Vec::new(), 60_000), expected);
+    }
+
+    #[test]
+    fn a_gap_before_a_turn_or_a_park_is_lost_cpu_on_a_shards_own_thread() {
+        let (mut recorder, work) = (FlightRecorder::new(0, None), TurnWork::default());
+        recorder.record_start(0);
+        recorder.record_turn(200_000, 250_000, &work);
+        recorder.begin_idle(250_000);
+        recorder.record_park(600_000, 900_000);
+        let expected = [
+            Span::new(0, 200_000, Activity::LostCpu),
+            Span::new(200_000, 50_000, Activity::Turn(work)),
+            Span::new(250_000, 350_000, Activity::LostCpu),
+            Span::new(600_000, 300_000, Activity::Parked),
+        ];
+        assert_eq!(recorder.copy_into(Vec::new(), SLOW_NS), expected);
     }
 
     #[test]

@@ -149,6 +149,8 @@ fn a_topic_is_moving_until_its_new_owner_has_it() {
     moved.wait_timeout(LONG).unwrap().unwrap();
     some_turns(&engine);
     assert!(!format!("{:?}", engine.explain()).contains("Moving"));
+    // A shutdown of several shards waits for a timer, which this clock would never reach.
+    engine.abort();
 }
 
 #[test]

@@ -291,6 +291,8 @@ fn a_migration_to_a_stalled_shard_times_out() {
         drop(go);
         let moved = moved.wait_timeout(LONG).unwrap();
         assert_eq!(moved.is_ok(), moves, "{moved:?}");
+        // A shutdown of several shards waits for a timer, which this clock would never reach.
+        engine.abort();
     }
 }
 

@@ -192,7 +192,7 @@ fn backlog(jobs: &Topic) -> u64 {
 /// Alternates rounds without and with bad jobs, and reports the median of their ratios.
 pub(super) fn compare(run: &Run, durability: Durability, quota_bytes: i64) {
     let rate = |has_bad_jobs| {
-        let engine = run.open(1);
+        let engine = run.builder().shards(1).open().unwrap();
         let rate = Round::new(run.size, has_bad_jobs).run(&engine, durability, quota_bytes);
         assert!(engine.shutdown(LONG).clean);
         std::fs::remove_dir_all(run.dir.join("data")).unwrap();

@@ -101,7 +101,7 @@ impl Run {
     }
 
     /// At full scale, these are the default options.
-    fn builder(&self) -> Builder {
+    pub(super) fn builder(&self) -> Builder {
         let builder = Engine::builder(self.dir.join("data"));
         if option("scale", 1.0) >= 1.0 {
             return builder;

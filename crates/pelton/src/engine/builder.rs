@@ -202,7 +202,8 @@ impl Builder {
     }
 
     /// Sets the size of each shard's cache of recent entries, which are dispatched without a disk
-    /// read. The default is 32 MiB, and scales with [`Builder::memory_limit`].
+    /// read. The default is 32 MiB, and scales with [`Builder::memory_limit`]. Unless this is set, the
+    /// cache also borrows unused memory for entries that a consumer is about to read.
     pub fn tail_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.tail_bytes = bytes;
         self.options.memory.keeps_tail_bytes = true;

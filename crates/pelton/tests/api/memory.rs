@@ -358,3 +358,47 @@ fn a_shard_that_its_topic_has_left_reports_no_dropped_deliveries() {
     consumer.close().unwrap();
     assert_eq!(deliveries(), 0);
 }
+
+#[test]
+fn the_tail_cache_borrows_unused_memory_for_a_consumer_that_pauses() {
+    const OWN: u64 = LIMIT * 32 / 400;
+    for is_set in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let builder = Engine::builder(dir.path());
+        let engine = limited(if is_set {
+            builder.tail_bytes(OWN)
+        } else {
+            builder
+        });
+        let topic = engine.topic("t").open().unwrap();
+        let mut consumer = topic.subscribe("s").window(1).open().unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        let mut send = |messages: usize| {
+            (0..messages).for_each(|_| drop(producer.send([0; 4_000]).unwrap()));
+            producer.flush().unwrap();
+            // The cache is within a buffer of its limit.
+            memory(&engine).tail > OWN + OWN / 10
+        };
+        let entries_read = || {
+            let metrics = engine.metrics().unwrap();
+            (metrics.merged().counters).get(pelton::metrics::Counter::EntriesRead)
+        };
+
+        assert_eq!(send(2_500), !is_set);
+        receive(&mut consumer, 2_500);
+        assert_eq!(entries_read() > 0, is_set);
+
+        // A memory topic takes the memory back.
+        assert_eq!(send(2_500), !is_set);
+        let other = engine.topic("other").durability(Durability::Memory);
+        let other = other.open().unwrap();
+        let mut other_consumer = other.subscribe("s").window(1).open().unwrap();
+        let mut other_producer = other.producer().open().unwrap();
+        (0..100).for_each(|_| drop(other_producer.send(vec![0; 120_000]).unwrap()));
+        crate::common::until("the loan is returned", || !send(0));
+        receive(&mut other_consumer, 100);
+
+        // The consumer has fallen out of the cache, so a larger one would no longer help.
+        assert!(!send(2_500));
+    }
+}

@@ -176,6 +176,13 @@ impl Sizing<'_> {
             true => stored(READS),
             false => log.reads_in_flight_bytes.clamp(stored(READS), SHARE_MAX),
         };
+        // A size that is set is a limit. The last quarter is for what others take within one turn.
+        let is_tail_set = memory.keeps_tail_bytes || given.tail_bytes != default.tail_bytes;
+        let tail_loan_bytes = if is_durable && !is_tail_set {
+            rest / 4 * 3
+        } else {
+            0
+        };
         let budget = Budget {
             limit: common + fixed + log.tail_bytes.min(SHARE_MAX) + large_read_bytes + held_bytes,
             queue_bytes: part(QUEUES),
@@ -185,6 +192,7 @@ impl Sizing<'_> {
             entry_bytes: log.entry_bytes_max,
             log: MemoryLimits {
                 held_bytes,
+                tail_loan_bytes,
                 large_read_bytes,
                 free_bytes: part(FREE),
             },

@@ -112,6 +112,13 @@ impl EntryBuf {
         }
     }
 
+    /// Frees most of the room for metadata that its entries have not needed. Returns the bytes that stay.
+    pub(super) fn shrink_metas(&mut self) -> usize {
+        // A power of two, so that a later use of the buffer cannot grow it beyond `SLOTS_MAX`.
+        self.metas.shrink_to(self.metas.len().next_power_of_two());
+        self.metas.capacity() * size_of::<EntryMeta>()
+    }
+
     /// Returns a buffer with just enough room for entries whose payloads add up to `bytes`.
     pub(crate) fn with_room(entries: usize, bytes: usize) -> EntryBuf {
         let mut buffer = EntryBuf::default();

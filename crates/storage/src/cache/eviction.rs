@@ -21,6 +21,13 @@ pub(super) struct EvictionList {
     copies: Ends,
     tail_bytes: u64,
     copy_bytes: u64,
+    /// A bit for each topic that has had a hit in the tail cache since it last lost an entry there unread.
+    /// Topics whose slots are 64 apart share a bit, which at worst keeps buffers longer than is useful.
+    followed: u64,
+}
+
+fn bit_of(slot: TopicSlot) -> u64 {
+    1 << (slot.0 % 64)
 }
 
 #[derive(Debug, Default)]
@@ -79,7 +86,11 @@ impl EvictionList {
 
     #[inline]
     pub(super) fn touch(&mut self, id: NodeId) {
-        self.node(id).accessed = true;
+        let node = &mut self.nodes[id.0 as usize];
+        node.accessed = true;
+        if let Origin::TailCache { .. } = node.origin {
+            self.followed |= bit_of(node.key.slot);
+        }
     }
 
     pub(super) fn remove(&mut self, id: NodeId) {
@@ -93,7 +104,12 @@ impl EvictionList {
             None => self.ends(node.origin).last = node.prev,
         }
         match node.origin {
-            Origin::TailCache { charge } => self.tail_bytes -= charge,
+            Origin::TailCache { charge } => {
+                self.tail_bytes -= charge;
+                if !node.accessed {
+                    self.followed &= !bit_of(node.key.slot);
+                }
+            }
             Origin::Copy { charge, .. } => self.copy_bytes -= u64::from(charge),
             Origin::Read { .. } => {}
         }
@@ -109,6 +125,13 @@ impl EvictionList {
 
     pub(super) fn oldest_tail(&self) -> Option<BufKey> {
         Some(self.nodes[self.tail_cache.head?.0 as usize].key)
+    }
+
+    /// Returns whether the oldest appended buffer is unread, although a consumer has so far found its topic's
+    /// entries in the cache.
+    pub(super) fn is_oldest_tail_awaited(&self) -> bool {
+        let oldest = self.iter(&self.tail_cache).next();
+        oldest.is_some_and(|it| !it.accessed && self.followed & bit_of(it.key.slot) != 0)
     }
 
     /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.

@@ -10,6 +10,9 @@ pub struct MemoryLimits {
     /// The backlog of memory topics, plus the entries of durable topics that have left the cache
     /// and are still held by deliveries.
     pub held_bytes: u64,
+    /// What the tail cache may borrow from `held_bytes`, less all that is in use there. It keeps entries that
+    /// a consumer is about to read.
+    pub tail_loan_bytes: u64,
     /// Buffers of reads above [`crate::Options::read_buffer_bytes`], in flight or cached. One such
     /// read may exceed it.
     pub large_read_bytes: u64,

@@ -18,7 +18,8 @@ use crate::cache::limits::{
 };
 use crate::cache::mapped::MappedBlocks;
 use crate::cache::pool::{
-    BufKind, BufPool, Fit, Overhead, class_charge, class_for, condensed_charge, shared_charge,
+    BufKind, BufPool, Fit, Overhead, class_bytes, class_charge, class_for, condensed_charge,
+    shared_charge,
 };
 use crate::cache::record::Origin;
 use crate::cache::reserve::Reserves;
@@ -154,6 +155,8 @@ pub(crate) struct Cache {
     pool: BufPool,
     eviction: EvictionList,
     tail_bytes_max: u64,
+    /// See [`MemoryLimits::tail_loan_bytes`].
+    tail_loan_bytes: u64,
     backlog_bytes: u64,
     backlog_max: BacklogLimit,
     /// Below this, no topic has to wait.
@@ -189,6 +192,7 @@ impl Cache {
             pool,
             eviction: EvictionList::default(),
             tail_bytes_max,
+            tail_loan_bytes: 0,
             backlog_bytes: 0,
             backlog_max,
             backlog_bytes_open: backlog_max.open(),
@@ -207,6 +211,7 @@ impl Cache {
 
     pub(crate) fn set_limits(&mut self, limits: &MemoryLimits) {
         self.pool.set_limits(limits);
+        self.tail_loan_bytes = limits.tail_loan_bytes;
         self.set_held_max(HeldLimit(limits.held_bytes));
     }
 
@@ -237,12 +242,16 @@ impl Cache {
     pub(crate) fn freeze(
         &mut self,
         key: BufKey,
-        entries: Arc<EntryBuf>,
+        mut entries: Arc<EntryBuf>,
         kind: BufKind,
     ) -> FrozenBuf {
         let node = match kind {
             BufKind::TailCache(class) => {
-                Some(self.eviction.push(key.slot, key.first, class_charge(class)))
+                let charge = match self.has_tail_loan() {
+                    false => class_charge(class),
+                    true => shrink_for_loan(unshared(&mut entries), class),
+                };
+                Some(self.eviction.push(key.slot, key.first, charge))
             }
             _ => None,
         };
@@ -419,7 +428,17 @@ impl Cache {
         }
     }
 
+    /// Returns whether the tail cache has borrowed memory, which it must return as soon as others use theirs.
+    #[inline(always)]
+    pub(crate) fn has_tail_loan(&self) -> bool {
+        self.eviction.tail_bytes() > self.tail_bytes_max && self.tail_loan_bytes > 0
+    }
+
     /// Returns the oldest appended buffer if the tail cache exceeds its limit.
+    ///
+    /// A consumer that pauses for a moment beside a fast producer would fall out of the cache, and its reads
+    /// would then keep it from catching up. So the limit is higher for the entries that it has yet to read,
+    /// until it has fallen behind that too.
     pub(crate) fn tail_victim(&self) -> Option<BufKey> {
         let mut max = self.tail_bytes_max;
         if self.may_be_short_for_deliveries() {
@@ -430,7 +449,11 @@ impl Cache {
         if self.eviction.tail_bytes() <= max {
             return None;
         }
-        self.eviction.oldest_tail()
+        if self.eviction.is_oldest_tail_awaited() {
+            let held = self.backlog_with(self.tracking_bytes + self.reserves.memory_bytes());
+            max += self.tail_loan_bytes.saturating_sub(held);
+        }
+        (self.eviction.oldest_tail()).filter(|_| self.eviction.tail_bytes() > max)
     }
 
     /// Returns the buffer to evict when a read needs one.
@@ -626,6 +649,13 @@ impl Cache {
         stats.memory_bytes = self.backlog_bytes;
         stats.read_buffers_out = u64::from(self.pool.read_out());
     }
+}
+
+/// Prepares a buffer of the tail cache that goes into borrowed memory, and returns its charge. With entries of a
+/// kilobyte, the unused room for metadata would take almost half of the loan.
+#[cold]
+fn shrink_for_loan(entries: &mut EntryBuf, class: u8) -> u64 {
+    class_charge(class).min((class_bytes(class) + entries.shrink_metas()) as u64)
 }
 
 /// Returns mutable access to a buffer that has not been frozen since it left the pool.

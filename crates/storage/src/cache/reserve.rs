@@ -79,6 +79,11 @@ pub(crate) struct Reserves {
 }
 
 impl Reserves {
+    /// Returns the size of all reserves of memory topics.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.total_bytes[Home::Memory as usize]
+    }
+
     /// Returns the size of a topic's reserve, or 0.
     pub(crate) fn bytes_of(&self, slot: TopicSlot) -> u64 {
         self.by_slot.get(&slot.0).map_or(0, |it| it.bytes)

@@ -326,6 +326,9 @@ impl Log {
         cache.pool_mut().poll_lent();
         if let Some(store) = &mut self.store {
             store.flush(now_ns, &mut self.topics, &mut self.events);
+            if self.topics.cache().has_tail_loan() {
+                self.topics.evict_tail_cache();
+            }
         }
     }
 

@@ -447,13 +447,19 @@ impl Topics {
         cache.charge_backlog(class_charge(class));
     }
 
+    /// Evicts the tail cache down to its limit.
+    #[inline]
+    pub(crate) fn evict_tail_cache(&mut self) {
+        while self.cache.tail_victim().is_some_and(|key| self.evict(key)) {}
+    }
+
     /// Opens a buffer with room for `bytes`, after evicting the tail cache down to its limit.
     #[inline(never)]
     fn grow_tail(&mut self, slot: TopicSlot, bytes: usize) {
         let buffers = &mut self.rows[slot.0 as usize].state_or_default().buffers;
         let class = buffers.next_class(bytes);
         buffers.freeze(slot, true, true, &mut self.cache);
-        while self.cache.tail_victim().is_some_and(|key| self.evict(key)) {}
+        self.evict_tail_cache();
         let state = self.rows[slot.0 as usize].state_or_default();
         let (size, pool) = ((class, Fit::Loose), self.cache.pool_mut());
         (state.buffers).open(size, state.end, state.totals, true, pool);

@@ -127,11 +127,17 @@ impl EvictionList {
         Some(self.nodes[self.tail_cache.head?.0 as usize].key)
     }
 
-    /// Returns whether the oldest appended buffer is unread, although a consumer has so far found its topic's
-    /// entries in the cache.
-    pub(super) fn is_oldest_tail_awaited(&self) -> bool {
-        let oldest = self.iter(&self.tail_cache).next();
-        oldest.is_some_and(|it| !it.accessed && self.followed & bit_of(it.key.slot) != 0)
+    /// Returns whether a consumer that has so far found its topic's entries in the cache has yet to read the
+    /// oldest appended buffer. It may be in the middle of that until it has accessed the topic's `next`.
+    pub(super) fn is_oldest_tail_awaited(
+        &self,
+        next: impl FnOnce(BufKey) -> Option<NodeId>,
+    ) -> bool {
+        let is_unread = |id: NodeId| !self.nodes[id.0 as usize].accessed;
+        self.iter(&self.tail_cache).next().is_some_and(|oldest| {
+            self.followed & bit_of(oldest.key.slot) != 0
+                && (!oldest.accessed || next(oldest.key).is_some_and(is_unread))
+        })
     }
 
     /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.

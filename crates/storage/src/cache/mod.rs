@@ -438,8 +438,11 @@ impl Cache {
     ///
     /// A consumer that pauses for a moment beside a fast producer would fall out of the cache, and its reads
     /// would then keep it from catching up. So the limit is higher for the entries that it has yet to read,
-    /// until it has fallen behind that too.
-    pub(crate) fn tail_victim(&self) -> Option<BufKey> {
+    /// until it has fallen behind that too. `next` returns the buffer that follows another in its topic.
+    pub(crate) fn tail_victim<'a>(
+        &self,
+        next: impl FnOnce(BufKey) -> Option<&'a FrozenBuf>,
+    ) -> Option<BufKey> {
         let mut max = self.tail_bytes_max;
         if self.may_be_short_for_deliveries() {
             // Buffers that were delivered while cached count as lent only after their eviction.
@@ -449,7 +452,7 @@ impl Cache {
         if self.eviction.tail_bytes() <= max {
             return None;
         }
-        if self.eviction.is_oldest_tail_awaited() {
+        if self.eviction.is_oldest_tail_awaited(|key| next(key)?.node) {
             let held = self.backlog_with(self.tracking_bytes + self.reserves.memory_bytes());
             max += self.tail_loan_bytes.saturating_sub(held);
         }

@@ -214,6 +214,11 @@ impl Buffers {
         (ordinal < buf.end()).then_some((index, buf))
     }
 
+    /// Returns the first frozen buffer that starts after `ordinal`.
+    pub(super) fn after(&self, ordinal: u64) -> Option<&FrozenBuf> {
+        Some(&self.frozen.get(self.index_after(ordinal))?.buf)
+    }
+
     fn index_after(&self, ordinal: u64) -> usize {
         self.frozen.partition_point(|it| it.buf.first() <= ordinal)
     }

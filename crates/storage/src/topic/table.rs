@@ -450,7 +450,10 @@ impl Topics {
     /// Evicts the tail cache down to its limit.
     #[inline]
     pub(crate) fn evict_tail_cache(&mut self) {
-        while self.cache.tail_victim().is_some_and(|key| self.evict(key)) {}
+        while let Some(key) =
+            (self.cache).tail_victim(|it| self.get(it.slot)?.buffers.after(it.first))
+            && self.evict(key)
+        {}
     }
 
     /// Opens a buffer with room for `bytes`, after evicting the tail cache down to its limit.

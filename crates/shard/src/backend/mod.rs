@@ -127,8 +127,15 @@ impl Backend {
     }
 
     /// Collects finished operations for [`Backend::next_completion`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reap(&mut self, now_ns: u64, metrics: &mut ShardMetrics) {
+        if !matches!(self.device, Device::Memory) {
+            self.reap_device(now_ns, metrics);
+        }
+    }
+
+    #[inline(never)]
+    fn reap_device(&mut self, now_ns: u64, metrics: &mut ShardMetrics) {
         match &mut self.device {
             Device::Local(disk) => disk.reap(now_ns, metrics, &mut self.completions),
             Device::Replicated(disk) => disk.reap(now_ns, metrics, &mut self.completions),

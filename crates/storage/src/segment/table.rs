@@ -97,6 +97,8 @@ pub(crate) struct ExtentMemory {
 /// synced, and no entry, read or checkpoint needs it.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
+    /// The number of segments in [`SegmentState::Freed`], which spares most commits a search for them.
+    freed: usize,
     slab: Slab<Segment>,
     active: Option<SegmentSlot>,
     last_id: u64,
@@ -111,6 +113,7 @@ pub(crate) struct Segments {
 impl Segments {
     pub(crate) fn insert(&mut self, id: SegmentId, bytes: u64, state: SegmentState) -> SegmentSlot {
         self.reserve_id(id);
+        self.freed += usize::from(matches!(state, SegmentState::Freed(_)));
         if state == SegmentState::Sealed {
             self.sealed_bytes += bytes;
         }
@@ -444,14 +447,21 @@ impl Segments {
     pub(crate) fn on_freed(&mut self, slot: SegmentSlot, seq: u64) {
         match slot.is_pack() {
             true => self.packs.on_freed(slot, seq),
-            false => self.get_mut(slot).state = SegmentState::Freed(seq),
+            false => {
+                self.get_mut(slot).state = SegmentState::Freed(seq);
+                self.freed += 1;
+            }
         }
     }
 
     /// Starts removing a segment whose `freed` record is synced.
     pub(super) fn reclaim_next(&mut self, synced_seq: u64) -> Option<SegmentSlot> {
+        if self.freed == 0 {
+            return None;
+        }
         let slot =
             self.find(|it| matches!(it.state, SegmentState::Freed(seq) if seq <= synced_seq))?;
+        self.freed -= 1;
         self.get_mut(slot).state = SegmentState::Removing;
         Some(slot)
     }

@@ -114,8 +114,13 @@ impl Topic {
 
     fn charge_ids(&mut self, count: u64, expires_ms: u64, cx: &mut Ctx) {
         let old = std::mem::replace(&mut self.ids.charged, count);
-        cx.replace_charge(Charge::of_ids(old), Charge::of_ids(count));
-        let timer = WallTimer::Ids(self.info.id);
-        (cx.scheduler.wall_timers).set(timer, &mut self.ids.deadline, expires_ms);
+        // With a full window, most sends change neither.
+        if old != count {
+            cx.replace_charge(Charge::of_ids(old), Charge::of_ids(count));
+        }
+        if self.ids.deadline.at() != expires_ms {
+            let timer = WallTimer::Ids(self.info.id);
+            (cx.scheduler.wall_timers).set(timer, &mut self.ids.deadline, expires_ms);
+        }
     }
 }

@@ -82,6 +82,9 @@ impl SharedConsumer {
     pub(in crate::consumer) fn take_message(
         &mut self,
     ) -> Option<Result<ReceivedMessage, RecvError>> {
+        if let Some(held) = self.take_plain() {
+            return Some(Ok(ReceivedMessage::single(held)));
+        }
         loop {
             if let Some(batch) = &mut self.batch {
                 // In a keyed pool, the rest of the batch must not overtake a message that will be retried.

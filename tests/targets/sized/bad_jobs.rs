@@ -194,7 +194,8 @@ pub(super) fn compare(run: &Run, durability: Durability, quota_bytes: i64) {
     let rate = |has_bad_jobs| {
         let engine = run.builder().shards(1).open().unwrap();
         let rate = Round::new(run.size, has_bad_jobs).run(&engine, durability, quota_bytes);
-        assert!(engine.shutdown(LONG).clean);
+        let report = engine.shutdown(LONG);
+        assert!(report.clean, "{report:?}");
         std::fs::remove_dir_all(run.dir.join("data")).unwrap();
         rate
     };

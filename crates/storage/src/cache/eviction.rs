@@ -20,9 +20,11 @@ pub(super) struct EvictionList {
     read: Ends,
     copies: Ends,
     tail_bytes: u64,
+    /// The part of `tail_bytes` that has been accessed, and that deliveries may thus hold.
+    accessed_tail_bytes: u64,
     copy_bytes: u64,
     /// A bit for each topic that has had a hit in the tail cache since it last lost an entry there unread.
-    /// Topics whose slots are 64 apart share a bit, which at worst keeps buffers longer than is useful.
+    /// Topics whose slots are 64 apart share a bit, so one can get a loan that it does not need, or lose one.
     followed: u64,
 }
 
@@ -87,8 +89,10 @@ impl EvictionList {
     #[inline]
     pub(super) fn touch(&mut self, id: NodeId) {
         let node = &mut self.nodes[id.0 as usize];
-        node.accessed = true;
-        if let Origin::TailCache { .. } = node.origin {
+        if !std::mem::replace(&mut node.accessed, true)
+            && let Origin::TailCache { charge } = node.origin
+        {
+            self.accessed_tail_bytes += charge;
             self.followed |= bit_of(node.key.slot);
         }
     }
@@ -106,8 +110,9 @@ impl EvictionList {
         match node.origin {
             Origin::TailCache { charge } => {
                 self.tail_bytes -= charge;
-                if !node.accessed {
-                    self.followed &= !bit_of(node.key.slot);
+                match node.accessed {
+                    true => self.accessed_tail_bytes -= charge,
+                    false => self.followed &= !bit_of(node.key.slot),
                 }
             }
             Origin::Copy { charge, .. } => self.copy_bytes -= u64::from(charge),
@@ -117,6 +122,10 @@ impl EvictionList {
 
     pub(super) fn tail_bytes(&self) -> u64 {
         self.tail_bytes
+    }
+
+    pub(super) fn accessed_tail_bytes(&self) -> u64 {
+        self.accessed_tail_bytes
     }
 
     pub(super) fn copy_bytes(&self) -> u64 {
@@ -223,6 +232,24 @@ mod tests {
         list.remove(again);
         assert!(list.oldest_tail().is_none());
         assert_eq!(list.tail_bytes(), 0);
+    }
+
+    #[test]
+    fn a_buffer_is_awaited_from_a_hit_until_its_topic_loses_an_unread_one() {
+        let mut list = EvictionList::default();
+        let nodes = [0, 1, 2, 3].map(|first| list.push(TopicSlot(0), first, 10));
+        let is_awaited = |list: &EvictionList| {
+            list.is_oldest_tail_awaited(|key| nodes.get(key.first as usize + 1).copied())
+        };
+        assert!(!is_awaited(&list));
+        (0..2).for_each(|_| list.touch(nodes[0]));
+        assert!(is_awaited(&list), "the consumer may be in the middle of it");
+        list.touch(nodes[1]);
+        assert_eq!((is_awaited(&list), list.accessed_tail_bytes()), (false, 20));
+        nodes[..2].iter().for_each(|&it| list.remove(it));
+        assert_eq!((is_awaited(&list), list.accessed_tail_bytes()), (true, 0));
+        list.remove(nodes[2]);
+        assert!(!is_awaited(&list));
     }
 
     fn key(first: u64) -> BufKey {

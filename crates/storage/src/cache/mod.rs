@@ -35,6 +35,9 @@ const UNUSED_READ_NS: u64 = 1_000_000_000;
 /// [Copies](Cache::copy_read) may always take this much, however few read buffers there are.
 const COPY_BYTES_MIN: u64 = 1 << 20;
 
+/// The smallest buffer that is [shrunk](Cache::shrink_for_loan).
+const SHRUNK_BYTES_MIN: usize = 16 << 10;
+
 /// Where a topic's entries are stored, which decides the limit that applies to deliveries of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Home {
@@ -249,13 +252,26 @@ impl Cache {
             BufKind::TailCache(class) => {
                 let charge = match self.has_tail_loan() {
                     false => class_charge(class),
-                    true => shrink_for_loan(unshared(&mut entries), class),
+                    true => self.shrink_for_loan(unshared(&mut entries), class),
                 };
                 Some(self.eviction.push(key.slot, key.first, charge))
             }
             _ => None,
         };
         FrozenBuf::new(key.first, entries, kind, node)
+    }
+
+    /// Prepares a buffer of the tail cache that goes into borrowed memory, and returns its charge. With entries
+    /// of a kilobyte, the unused room for metadata would take almost half of the loan.
+    #[cold]
+    fn shrink_for_loan(&self, entries: &mut EntryBuf, class: u8) -> u64 {
+        // A full cache exceeds its size a little between two evictions. And the charge of a small buffer also
+        // has to cover its bookkeeping.
+        let is_loan = self.eviction.tail_bytes() > self.tail_bytes_max + self.tail_bytes_max / 8;
+        match is_loan && class_bytes(class) >= SHRUNK_BYTES_MIN {
+            true => class_charge(class).min((class_bytes(class) + entries.shrink_metas()) as u64),
+            false => class_charge(class),
+        }
     }
 
     /// Registers a condensed buffer whose entries have the ordinals in `runs`, and charges it to the backlog.
@@ -438,7 +454,7 @@ impl Cache {
     ///
     /// A consumer that pauses for a moment beside a fast producer would fall out of the cache, and its reads
     /// would then keep it from catching up. So the limit is higher for the entries that it has yet to read,
-    /// until it has fallen behind that too. `next` returns the buffer that follows another in its topic.
+    /// until even that limit makes it lose one. `next` returns the buffer that follows another in its topic.
     pub(crate) fn tail_victim<'a>(
         &self,
         next: impl FnOnce(BufKey) -> Option<&'a FrozenBuf>,
@@ -452,7 +468,10 @@ impl Cache {
         if self.eviction.tail_bytes() <= max {
             return None;
         }
-        if self.eviction.is_oldest_tail_awaited(|key| next(key)?.node) {
+        // Only unread entries get a loan. Stalled consumers could otherwise keep all of it after its end.
+        if self.eviction.accessed_tail_bytes() <= max
+            && self.eviction.is_oldest_tail_awaited(|key| next(key)?.node)
+        {
             let held = self.backlog_with(self.tracking_bytes + self.reserves.memory_bytes());
             max += self.tail_loan_bytes.saturating_sub(held);
         }
@@ -652,13 +671,6 @@ impl Cache {
         stats.memory_bytes = self.backlog_bytes;
         stats.read_buffers_out = u64::from(self.pool.read_out());
     }
-}
-
-/// Prepares a buffer of the tail cache that goes into borrowed memory, and returns its charge. With entries of a
-/// kilobyte, the unused room for metadata would take almost half of the loan.
-#[cold]
-fn shrink_for_loan(entries: &mut EntryBuf, class: u8) -> u64 {
-    class_charge(class).min((class_bytes(class) + entries.shrink_metas()) as u64)
 }
 
 /// Returns mutable access to a buffer that has not been frozen since it left the pool.

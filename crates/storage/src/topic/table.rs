@@ -447,13 +447,19 @@ impl Topics {
         cache.charge_backlog(class_charge(class));
     }
 
-    /// Evicts the tail cache down to its limit.
+    /// Evicts the tail cache down to its limit. A loan can have a hundred thousand buffers, so it is returned
+    /// over several turns.
     #[inline]
     pub(crate) fn evict_tail_cache(&mut self) {
+        const RETURNED_MAX: u32 = 256;
+        let mut evicted = 0;
         while let Some(key) =
             (self.cache).tail_victim(|it| self.get(it.slot)?.buffers.after(it.first))
+            && (evicted < RETURNED_MAX || !self.cache.has_tail_loan())
             && self.evict(key)
-        {}
+        {
+            evicted += 1;
+        }
     }
 
     /// Opens a buffer with room for `bytes`, after evicting the tail cache down to its limit.

@@ -124,10 +124,6 @@ impl History<'_> {
                 entry.is_synced |= is_clean;
                 entry.may_be_lost |= loses_cache && !entry.is_synced;
             }
-            if loses_cache {
-                // Lost positions can be used again.
-                self.copies.retain(|it, _| it.0 != topic);
-            }
             for (sub, _) in self.plan.subs_of(topic) {
                 self.stop_sub(sub, is_clean, loses_cache, is_crash_counted);
             }

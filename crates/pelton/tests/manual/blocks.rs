@@ -358,12 +358,14 @@ workers.run(stop, move |job| match post(job.payload()) {
 }
 
 ("docs/WORKERS.md", 3) => {
+use pelton::workers::JobError;
+
 let workers = jobs.workers("workers").concurrency(4).open()?;
 workers.run(stop, move |job| {
     if let Some(rest) = job.payload().strip_prefix(b"again ") {
-        job.ack_after(job.send_follow_up(&sender, rest)?);
+        job.ack_after(job.send_follow_up(&sender, Message::new(rest).id(rest))?);
     }
-    run(job.payload())
+    run(job.payload()).map_err(JobError::from)
 })?;
 }
 

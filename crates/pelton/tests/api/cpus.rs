@@ -94,8 +94,10 @@ fn workers_do_not_inherit_the_pinning_of_their_caller() {
     let run = || {
         pelton_sys::pin(cpus_allowed().iter().next().unwrap()).unwrap();
         let stop = pelton::workers::Stop::new();
-        workers.run(stop, move |_| found.send(CpuSet::of_this_thread().unwrap()))
+        workers.run(stop, move |_| {
+            found.send(Box::new(CpuSet::of_this_thread().unwrap()))
+        })
     };
     std::thread::scope(|scope| scope.spawn(run).join().unwrap().unwrap());
-    assert_eq!(masks.recv().unwrap(), cpus_allowed());
+    assert_eq!(*masks.recv().unwrap(), cpus_allowed());
 }

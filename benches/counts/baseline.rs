@@ -26,7 +26,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("lone_message_without_idle_turns_x1024", 572_963),
     ("stream_x10000", 3_540_787),
     ("stream_with_ids_x10000", 25_582_049),
-    ("pool_stream_x10000", 7_404_741),
+    ("pool_stream_x10000", 5_530_764),
     ("key_shared_backlog_x10000", 24_906_722),
     ("empty_turn_x1000", 607_405),
     ("limits_off_1_x100", 54_931),

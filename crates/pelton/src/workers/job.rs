@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::late_ack::Outstanding;
+use super::outstanding::Outstanding;
 use crate::error::WriteError;
 use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
 use crate::{Receipt, ReceivedMessage, Write, WriteReceipt};

@@ -4,13 +4,14 @@
 //! That is usually the shard's, so the ack does not depend on what the worker runs by then.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::job::{Job, JobError};
-use super::progress::{Outcome, Unfinished};
+use super::outstanding::Outstanding;
+use super::progress::{Abandon, Outcome, Unfinished};
 use super::run::Run;
 use crate::{Receipt, ReceivedMessage};
 
@@ -61,62 +62,6 @@ fn is_outstanding(receipt: &Receipt) -> bool {
     !matches!(receipt.try_get(), Some(Ok(_)))
 }
 
-/// A list that belongs to one job or one worker, and sheds the items that no longer matter.
-#[derive(Debug)]
-pub(super) struct Outstanding<T> {
-    #[expect(
-        clippy::disallowed_types,
-        reason = "neither a shard nor another worker locks it"
-    )]
-    items: std::sync::Mutex<Vec<T>>,
-    /// Spares the jobs that use no list from locking it.
-    has_any: AtomicBool,
-}
-
-impl<T> Default for Outstanding<T> {
-    fn default() -> Self {
-        Outstanding {
-            items: Vec::new().into(),
-            has_any: AtomicBool::new(false),
-        }
-    }
-}
-
-impl<T> Outstanding<T> {
-    fn lock(&self) -> MutexGuard<'_, Vec<T>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn push(&self, item: T, matters: fn(&T) -> bool) {
-        if !matters(&item) {
-            return;
-        }
-        let mut items = self.lock();
-        if items.len() == items.capacity() {
-            items.retain(matters);
-            let len = items.len();
-            items.reserve(len);
-        }
-        items.push(item);
-        self.has_any.store(true, Ordering::Relaxed);
-    }
-
-    #[inline]
-    pub(super) fn has_any(&self) -> bool {
-        self.has_any.load(Ordering::Relaxed)
-    }
-
-    #[inline]
-    pub(super) fn take(&self) -> Vec<T> {
-        if !self.has_any() {
-            return Vec::new();
-        }
-        let mut items = self.lock();
-        self.has_any.store(false, Ordering::Relaxed);
-        std::mem::take(&mut *items)
-    }
-}
-
 /// A job whose function has returned `Ok`.
 pub(super) struct LateAck {
     /// Taken by the first thread that finds the outcome, or that gives up waiting for it.
@@ -152,7 +97,7 @@ impl LateAck {
     /// Settles `message` once the outcome of its receipts is known, and lists it in `all` until then.
     pub(super) fn begin(
         run: &Arc<Run>,
-        all: &Outstanding<Weak<LateAck>>,
+        all: &Outstanding<Weak<dyn Abandon>>,
         message: ReceivedMessage,
         (partition, attempt): (usize, u32),
         receipts: Vec<Receipt>,
@@ -174,20 +119,9 @@ impl LateAck {
         });
         let _this = Arc::clone(&late);
         (late.unsettled).store(Some(Box::new(Unsettled { message, _this })));
-        all.push(Arc::downgrade(&late), |it| it.strong_count() > 0);
+        let listed: Weak<LateAck> = Arc::downgrade(&late);
+        all.push(listed, |it| it.strong_count() > 0);
         Arc::new(OnOutcome(Arc::downgrade(&late))).wake();
-    }
-
-    /// Gives up the jobs of `all` that are not settled yet, and returns them. They go back to the
-    /// subscription when the pool closes.
-    pub(super) fn abandon(all: &Outstanding<Weak<LateAck>>) -> impl Iterator<Item = Unfinished> {
-        all.take().into_iter().filter_map(|late| {
-            let late = late.upgrade()?;
-            if let Some(unsettled) = late.unsettled.take() {
-                unsettled.message.forget();
-            }
-            (!late.is_settled.load(Ordering::Acquire)).then_some(late.job)
-        })
     }
 
     /// Returns `None` if a receipt is pending, which then has `waker`.
@@ -220,21 +154,12 @@ impl LateAck {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_keeps_only_what_matters() {
-        let (list, kept) = (Outstanding::default(), Arc::new(()));
-        let is_alive = |it: &Weak<()>| it.strong_count() > 0;
-        list.push(Weak::new(), is_alive);
-        assert!(!list.has_any());
-        list.push(Arc::downgrade(&kept), is_alive);
-        for _ in 0..10_000 {
-            list.push(Arc::downgrade(&Arc::new(())), is_alive);
+impl Abandon for LateAck {
+    fn abandon(&self) -> Option<Unfinished> {
+        // The job goes back to the subscription when the pool closes.
+        if let Some(unsettled) = self.unsettled.take() {
+            unsettled.message.forget();
         }
-        let items = list.take();
-        assert!(items.len() < 16 && is_alive(&items[0]) && !list.has_any());
+        (!self.is_settled.load(Ordering::Acquire)).then_some(self.job)
     }
 }

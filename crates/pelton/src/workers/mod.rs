@@ -40,6 +40,7 @@ mod group;
 mod job;
 mod late_ack;
 mod options;
+mod outstanding;
 mod progress;
 mod run;
 mod spares;

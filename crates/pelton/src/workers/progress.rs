@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Waker;
 
-use super::late_ack::{LateAck, Outstanding};
+use super::outstanding::Outstanding;
 use crate::Position;
 use crate::port::UserWaker;
 
@@ -33,6 +33,12 @@ pub struct Unfinished {
     pub partition: usize,
     /// The job's entry.
     pub position: Position,
+}
+
+/// A job that its worker has left, and whose ack may still wait for receipts.
+pub(super) trait Abandon: Send + Sync {
+    /// Gives up the wait. Returns the job, unless it has been settled.
+    fn abandon(&self) -> Option<Unfinished>;
 }
 
 /// How the run of a job has ended.
@@ -97,7 +103,7 @@ pub(super) struct Progress {
     entry: AtomicU64,
     waker: UserWaker,
     /// Its earlier jobs whose acks may still wait for receipts.
-    late_acks: Outstanding<Weak<LateAck>>,
+    late_acks: Outstanding<Weak<dyn Abandon>>,
 }
 
 impl Progress {
@@ -118,7 +124,7 @@ impl Progress {
         self.state.fetch_add(1, AcqRel) & REPLACED == 0
     }
 
-    pub(super) fn late_acks(&self) -> &Outstanding<Weak<LateAck>> {
+    pub(super) fn late_acks(&self) -> &Outstanding<Weak<dyn Abandon>> {
         &self.late_acks
     }
 
@@ -176,7 +182,9 @@ impl Progress {
             });
         }
         // A job that is just ending is both running and among the late acks.
-        let late = LateAck::abandon(&self.late_acks).filter(|&it| Some(it) != running);
+        let late = self.late_acks.take().into_iter();
+        let late = late.filter_map(|it| it.upgrade()?.abandon());
+        let late = late.filter(|&it| Some(it) != running);
         report.unfinished.extend(late.chain(running));
         self.waker.wake();
     }

@@ -33,7 +33,7 @@ pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
     (to, from)
 }
 
-/// What the two ends share.
+/// The state that the sender and the receiver share.
 ///
 /// The value is boxed, so that one exchange of a pointer publishes it. A channel first claims a place and then
 /// fills it, and its receiver spins in between. With a real-time priority, that receiver would never let a

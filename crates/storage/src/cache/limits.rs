@@ -10,8 +10,8 @@ pub struct MemoryLimits {
     /// The backlog of memory topics, plus the entries of durable topics that have left the cache
     /// and are still held by deliveries.
     pub held_bytes: u64,
-    /// What the tail cache may borrow from `held_bytes`, less all that is in use there. It keeps entries that
-    /// a consumer is about to read.
+    /// The limit on the loan that the tail cache takes from `held_bytes`, less the bytes in use
+    /// there. The loan keeps entries that a consumer is about to read.
     pub tail_loan_bytes: u64,
     /// Buffers of reads above [`crate::Options::read_buffer_bytes`], in flight or cached. One such
     /// read may exceed it.

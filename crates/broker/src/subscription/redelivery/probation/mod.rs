@@ -75,7 +75,13 @@ impl Probation {
 
     /// Forgets the ticket of another shard's log. The move has stored everything.
     pub(crate) fn on_moved(&mut self) {
+        self.on_stored();
+    }
+
+    /// A trial that has ended keeps all other subscriptions waiting until its last record is stored.
+    fn on_stored(&mut self) {
         self.written = Written::Stored;
+        self.search.on_stored();
     }
 
     pub(crate) fn on_seek(&mut self) {
@@ -192,8 +198,7 @@ impl Subscription {
             cx.scheduler.awaiting_commit.insert(self.info.id);
             return false;
         }
-        probation.written = Written::Stored;
-        probation.search.on_stored();
+        probation.on_stored();
         true
     }
 
@@ -289,5 +294,34 @@ impl Subscription {
             cx.now
                 .reason(probation.since_ns, Why::CrashRecovery { suspect })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pelton_storage::Attempts;
+
+    use super::*;
+    use crate::isolation::Isolation;
+
+    #[test]
+    fn a_move_releases_the_other_subscriptions_from_a_trial_that_has_ended() {
+        let (mut search, isolation) = (Search::after_crash(9, 4), Isolation::default());
+        let suspect = Attempts {
+            crashes: 1,
+            ..Attempts::default()
+        };
+        for _ in 0..2 {
+            search.step((3, suspect), None, &isolation, 0);
+        }
+        assert!(search.update(Suspect::Gone, 1).is_some() && isolation.is_taken());
+        let mut probation = Probation {
+            search,
+            since_ns: 0,
+            written: Written::Pending(Ticket::default()),
+            is_suspended: false,
+        };
+        probation.on_moved();
+        assert!(!isolation.is_taken() && !probation.has_trial());
     }
 }

@@ -140,7 +140,7 @@ impl History<'_> {
             job.nacks = [seen.redeliveries; 2];
         }
         job.state = State::Running { attempt };
-        job.messages = Some(seen.messages.len() as u32);
+        job.messages = Some(seen.messages.len() as u32).filter(|_| !job.has_late_part);
         self.timeouts
             .insert((self.attempts[attempt].until, attempt));
     }
@@ -199,6 +199,7 @@ impl History<'_> {
             How::AckPart => {
                 job.messages = job.messages.filter(|_| is_current).map(|it| it - 1);
                 job.is_optional |= !is_current;
+                job.has_late_part |= !is_current;
                 return;
             }
             How::Ack => {

@@ -51,6 +51,9 @@ pub(in crate::rig) struct Job {
     pub(in crate::rig) is_loose: bool,
     /// Whether a stale delivery has acked it, which can come before its dead letter.
     pub(in crate::rig) has_late_ack: bool,
+    /// Whether a stale delivery has acked one of its messages. That can take effect after the next
+    /// delivery was dispatched, which then does not show it.
+    pub(in crate::rig) has_late_part: bool,
     /// How often it may have become a dead letter, and how many letters have been read.
     pub(in crate::rig) deaths: u32,
     pub(in crate::rig) letters: u32,
@@ -69,6 +72,7 @@ impl Job {
             is_optional: false,
             is_loose: false,
             has_late_ack: false,
+            has_late_part: false,
             deaths: 0,
             letters: 0,
             changed: 0,

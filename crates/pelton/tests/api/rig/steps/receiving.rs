@@ -362,7 +362,8 @@ impl Run<'_, '_> {
             self.toggle_neighbour(sub);
         }
         let kept = self.held.len();
-        for _ in 0..2_000 {
+        // A seek can have brought back every entry, and a window of one passes one in each round.
+        for _ in 0..2_000 + self.judge.history.entries.len() {
             self.run_for(ms(5));
             self.groups[sub].members.iter_mut().for_each(|it| it.wait());
             (0..self.groups[sub].members.len()).for_each(|it| _ = self.poll(sub, it));

@@ -53,7 +53,7 @@ use crate::event_loop::idle::Parker;
 use crate::event_loop::inbox::Inbox;
 use crate::event_loop::requests::Requests;
 use crate::event_loop::sharing::Sharing;
-use crate::event_loop::shutdown::{ShardReport, Shutdown};
+use crate::event_loop::shutdown::{ShardReport, Shutdown, disk_grace};
 use crate::mesh::{Outbox, PeerReceiver};
 use crate::migration::Migrations;
 use crate::migration::transfer::MoveCtx;
@@ -63,9 +63,6 @@ use crate::placement::routes::Routes;
 use crate::port::{Lanes, ReplyTo, Shared, Stamped, StopRequest};
 use crate::stats::TurnWork;
 use crate::wall_clock::WallClock;
-
-/// How long a shutdown waits for disk operations in flight, regardless of its deadline.
-const DISK_GRACE: Duration = Duration::from_secs(1);
 
 /// A broker and the parts that connect it to handles, other shards and the disk.
 pub(crate) struct Shard {
@@ -478,9 +475,8 @@ impl Shard {
         let (returned_control, returned_data) = self.inbox.close();
         let refused_entries = self.inbox.producers_mut().refuse_remaining();
         self.outbox.flush(self.observer.counters());
-        let leaked_operations =
-            self.backend
-                .shutdown(DISK_GRACE, now.mono_ns, self.observer.metrics());
+        let grace = disk_grace(self.shutdown.as_ref(), now.mono_ns);
+        let leaked_operations = (self.backend).shutdown(grace, now.mono_ns, self.observer.metrics());
         // A sync that has just completed still produces receipts. Other effects are dropped.
         while let Some(completion) = self.backend.next_completion() {
             self.on_completion(completion, now);

@@ -13,6 +13,8 @@
 //! waits for the disk to make room for them, but not for consumers. An abort or an expired deadline
 //! skips to the last phase.
 
+use std::time::Duration;
+
 use pelton_broker::Broker;
 
 use crate::mesh::Outbox;
@@ -24,6 +26,9 @@ const PEERS_RETRY_NS: u64 = 100_000;
 /// The longest that the drain waits for dead letters. Their topics may be on a shard that is stuck, which
 /// must not keep this one from closing its log. A letter that is not stored stays in its source.
 const LETTERS_WAIT_NS: u64 = 10_000_000_000;
+
+/// How long a shard that stops waits for its disk operations in flight, even after its deadline.
+const DISK_GRACE: Duration = Duration::from_secs(1);
 
 /// The result of shutting down one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -173,5 +178,34 @@ impl Shutdown {
 
     pub(crate) fn drained_entries(&self, entries_total: u64) -> u64 {
         entries_total - self.entries_at_start
+    }
+}
+
+/// Returns how long a shard that has stopped waits for the disk operations that are still in flight.
+///
+/// Background work, such as the deletion of a segment, can take seconds on a busy disk. Giving up on it
+/// makes the shutdown unclean, so one that is clean so far uses the time that it has left.
+pub(crate) fn disk_grace(shutdown: Option<&Shutdown>, now_ns: u64) -> Duration {
+    let clean = shutdown.filter(|it| it.clean);
+    let left_ns = clean.map_or(0, |it| it.request.deadline_ns.saturating_sub(now_ns));
+    DISK_GRACE.max(Duration::from_nanos(left_ns))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clean_shutdown_waits_for_the_disk_until_its_deadline() {
+        const SECOND: u64 = 1_000_000_000;
+        let request = StopRequest {
+            deadline_ns: 120 * SECOND,
+            abort: false,
+        };
+        let mut shutdown = Shutdown::new(request, 0, 0);
+        assert_eq!(disk_grace(Some(&shutdown), SECOND), DISK_GRACE);
+        shutdown.clean = true;
+        let graces = [20, 120].map(|now| disk_grace(Some(&shutdown), now * SECOND).as_secs());
+        assert_eq!(graces, [100, 1]);
     }
 }

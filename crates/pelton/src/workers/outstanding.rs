@@ -34,12 +34,7 @@ impl<T> Outstanding<T> {
             return;
         }
         let mut items = self.lock();
-        if items.len() == items.capacity() {
-            items.retain(matters);
-            let len = items.len();
-            items.reserve(len);
-        }
-        items.push(item);
+        push_shedding(&mut items, item, matters);
         self.has_any.store(true, Ordering::Relaxed);
     }
 
@@ -57,6 +52,15 @@ impl<T> Outstanding<T> {
         self.has_any.store(false, Ordering::Relaxed);
         std::mem::take(&mut *items)
     }
+}
+
+/// Adds an item. A list that is full first sheds those that no longer matter, so it grows only with the others.
+pub(super) fn push_shedding<T>(items: &mut Vec<T>, item: T, matters: fn(&T) -> bool) {
+    if items.len() == items.capacity() {
+        items.retain(matters);
+        items.reserve(items.len());
+    }
+    items.push(item);
 }
 
 #[cfg(test)]

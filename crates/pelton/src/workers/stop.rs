@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 
+use super::outstanding::push_shedding;
 use super::run::Run;
 use crate::port::UserWaker;
 
@@ -97,14 +98,9 @@ impl Stop {
     }
 }
 
-/// Adds a listener. Every job may await a clone of its own, so the listeners that are gone are removed
-/// whenever the list is full.
+/// Adds a listener. Every job may await a clone of its own, so those that are gone must not pile up.
 fn add<T>(listeners: &mut Vec<Weak<T>>, new: &Arc<T>) {
-    if listeners.len() == listeners.capacity() {
-        listeners.retain(|it| it.strong_count() > 0);
-        listeners.reserve(listeners.len());
-    }
-    listeners.push(Arc::downgrade(new));
+    push_shedding(listeners, Arc::downgrade(new), |it| it.strong_count() > 0);
 }
 
 impl Future for Stop {

@@ -7,6 +7,7 @@ pub(crate) mod mapped;
 pub(crate) mod pool;
 pub(crate) mod record;
 pub(crate) mod reserve;
+mod tail_limit;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::cache::pool::{
 };
 use crate::cache::record::Origin;
 use crate::cache::reserve::Reserves;
+use crate::cache::tail_limit::TailLimit;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
 use crate::format::tail::Owner;
@@ -157,9 +159,7 @@ impl FrozenBuf {
 pub(crate) struct Cache {
     pool: BufPool,
     eviction: EvictionList,
-    tail_bytes_max: u64,
-    /// See [`MemoryLimits::tail_loan_bytes`].
-    tail_loan_bytes: u64,
+    tail_limit: TailLimit,
     backlog_bytes: u64,
     backlog_max: BacklogLimit,
     /// Below this, no topic has to wait.
@@ -194,8 +194,10 @@ impl Cache {
         Cache {
             pool,
             eviction: EvictionList::default(),
-            tail_bytes_max,
-            tail_loan_bytes: 0,
+            tail_limit: TailLimit {
+                own_bytes: tail_bytes_max,
+                loan_bytes: 0,
+            },
             backlog_bytes: 0,
             backlog_max,
             backlog_bytes_open: backlog_max.open(),
@@ -214,7 +216,7 @@ impl Cache {
 
     pub(crate) fn set_limits(&mut self, limits: &MemoryLimits) {
         self.pool.set_limits(limits);
-        self.tail_loan_bytes = limits.tail_loan_bytes;
+        self.tail_limit.loan_bytes = limits.tail_loan_bytes;
         self.set_held_max(HeldLimit(limits.held_bytes));
     }
 
@@ -265,9 +267,8 @@ impl Cache {
     /// of a kilobyte, the unused room for metadata would take almost half of the loan.
     #[cold]
     fn shrink_for_loan(&self, entries: &mut EntryBuf, class: u8) -> u64 {
-        // A full cache exceeds its size a little between two evictions. And the charge of a small buffer also
-        // has to cover its bookkeeping.
-        let is_loan = self.eviction.tail_bytes() > self.tail_bytes_max + self.tail_bytes_max / 8;
+        let is_loan = self.tail_limit.has_lasting_loan(self.eviction.tail_bytes());
+        // The charge of a small buffer also has to cover its bookkeeping.
         match is_loan && class_bytes(class) >= SHRUNK_BYTES_MIN {
             true => class_charge(class).min((class_bytes(class) + entries.shrink_metas()) as u64),
             false => class_charge(class),
@@ -444,10 +445,10 @@ impl Cache {
         }
     }
 
-    /// Returns whether the tail cache has borrowed memory, which it must return as soon as others use theirs.
+    /// See [`TailLimit::has_loan`].
     #[inline(always)]
     pub(crate) fn has_tail_loan(&self) -> bool {
-        self.eviction.tail_bytes() > self.tail_bytes_max && self.tail_loan_bytes > 0
+        self.tail_limit.has_loan(self.eviction.tail_bytes())
     }
 
     /// Returns the oldest appended buffer if the tail cache exceeds its limit.
@@ -459,7 +460,7 @@ impl Cache {
         &self,
         next: impl FnOnce(BufKey) -> Option<&'a FrozenBuf>,
     ) -> Option<BufKey> {
-        let mut max = self.tail_bytes_max;
+        let mut max = self.tail_limit.own_bytes;
         if self.may_be_short_for_deliveries() {
             // Buffers that were delivered while cached count as lent only after their eviction.
             let (used, limit) = self.delivery_memory(Home::Disk);
@@ -473,7 +474,7 @@ impl Cache {
             && self.eviction.is_oldest_tail_awaited(|key| next(key)?.node)
         {
             let held = self.backlog_with(self.tracking_bytes + self.reserves.memory_bytes());
-            max += self.tail_loan_bytes.saturating_sub(held);
+            max += self.tail_limit.loan_beside(held);
         }
         (self.eviction.oldest_tail()).filter(|_| self.eviction.tail_bytes() > max)
     }
@@ -599,7 +600,7 @@ impl Cache {
         // Buffers that were delivered in time can become lent after the limit is reached, so the
         // reserve starts above them: the tail cache and the large reads, or the rest of the backlog.
         let reserve = match home {
-            Home::Disk => (self.tail_bytes_max)
+            Home::Disk => (self.tail_limit.own_bytes)
                 .saturating_add(self.pool.large_read_bytes_max())
                 .saturating_add(self.held_max.deliveries_min()),
             Home::Memory => self.backlog_limit().deliveries_reserve(),

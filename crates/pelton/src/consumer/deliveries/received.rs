@@ -361,8 +361,7 @@ impl ReceivedMessage {
 
     /// Like [`ReceivedMessage::duplicate`], or `None` if the entry has other messages.
     pub(crate) fn duplicate_as_delivery(&self) -> Option<Delivery> {
-        let Unsettled { held, tally, .. } = self.unsettled();
-        tally.is_none().then(|| Delivery::new(held.clone(), None))
+        (!self.is_in_batch()).then(|| Delivery::new(self.unsettled().held.clone(), None))
     }
 
     /// Drops the handle without settling the message.

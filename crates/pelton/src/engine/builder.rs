@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pelton_shard::broker::EntryFormat;
-use pelton_shard::{EngineOptions, StallTraces, World, auto_shards, default_shards};
+use pelton_shard::{EngineOptions, StallTraces, World, default_shards};
 
 use super::control::{ControlSocket, Reserved};
 use super::{Driver, Engine};
@@ -419,10 +419,9 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(mut self) -> Result<Engine, OpenError> {
-        let EngineOptions { cpus, dir, .. } = &self.options;
         self.options.shards = match self.shards {
-            ShardCount::Default => default_shards(dir.as_deref()),
-            ShardCount::Auto => auto_shards(cpus.as_deref(), dir.as_deref()),
+            ShardCount::Default => default_shards(self.options.dir.as_deref()),
+            ShardCount::Auto => self.options.auto_shards(),
             ShardCount::Given => self.options.shards,
         };
         let control = self.reserve_control()?;

@@ -88,10 +88,7 @@ pub(super) struct Sizing<'a> {
 impl Sizing<'_> {
     /// Returns a shard's budget and the options of its log, or why the limit is too small.
     pub(super) fn resolve(&self) -> Result<(Budget, LogOptions), String> {
-        // Each part lets one entry through whatever its size, so the smallest share has room for
-        // one in each.
-        let entry_bytes = u64::from(self.log.entry_bytes_max);
-        let least = (16 * MIB + 9 * entry_bytes).next_multiple_of(MIB);
+        let (entry_bytes, least) = (self.log.entry_bytes_max, self.least_share());
         let Some(limit) = self.memory.limit else {
             let allowed = self.cgroup_limit.map_or(u64::MAX, part_of_cgroup);
             let most = DEFAULT_MIB * MIB;
@@ -106,6 +103,17 @@ impl Sizing<'_> {
             ));
         }
         Ok(self.largest_within(limit, least, SHARE_MAX))
+    }
+
+    /// Each part lets one entry through whatever its size, so the smallest share has room for one in each.
+    fn least_share(&self) -> u64 {
+        (16 * MIB + 9 * u64::from(self.log.entry_bytes_max)).next_multiple_of(MIB)
+    }
+
+    /// Returns how many shards the limit, or else that of the cgroup, has room for.
+    pub(super) fn shards_max(&self) -> u64 {
+        let limit = self.memory.limit.or(self.cgroup_limit.map(part_of_cgroup));
+        limit.map_or(u64::MAX, |it| it / self.divide(self.least_share()).0.limit)
     }
 
     /// Divides the largest share from `low` to `high` that stays within `limit` together with the
@@ -216,6 +224,22 @@ mod tests {
             has_disk: true,
             cgroup_limit: None,
         }
+    }
+
+    #[test]
+    fn a_limit_or_a_cgroup_bounds_the_number_of_shards() {
+        let log = LogOptions::default();
+        let mut limited = sizing(&log, Some(1_024));
+        let most = limited.shards_max();
+        let fits = [most, most + 1].map(|shards| {
+            limited.shards = shards;
+            limited.resolve().is_ok()
+        });
+        assert_eq!((most, fits), (16, [true, false]));
+        let mut unlimited = sizing(&log, None);
+        assert_eq!(unlimited.shards_max(), u64::MAX);
+        unlimited.cgroup_limit = Some(1_024 * MIB);
+        assert_eq!(unlimited.shards_max(), 12);
     }
 
     #[test]

@@ -114,6 +114,15 @@ pub fn default_shards(dir: Option<&Path>) -> usize {
 }
 
 impl EngineOptions {
+    /// Like [`auto_shards`], but returns no more shards than the memory has room for, unless the directory
+    /// has them already.
+    #[must_use]
+    pub fn auto_shards(&self) -> usize {
+        let (cpus, dir) = (self.cpus.as_deref(), self.dir.as_deref());
+        let most = self.sizing(self.is_durable(), memory_limit()).shards_max();
+        (auto_shards(cpus, dir).min(most.try_into().unwrap_or(usize::MAX))).max(default_shards(dir))
+    }
+
     /// Keeps what only a server would: acked entries, and those of topics without a subscription. This is
     /// for a tool that opens a directory briefly, and leaves that decision to the next engine.
     pub fn keep_server_data(&mut self) {
@@ -158,14 +167,17 @@ impl EngineOptions {
         has_disk: bool,
         cgroup_limit: Option<u64>,
     ) -> Result<(Budget, LogOptions), OpenError> {
-        let sizing = Sizing {
+        (self.sizing(has_disk, cgroup_limit).resolve()).map_err(OpenError::Options)
+    }
+
+    fn sizing(&self, has_disk: bool, cgroup_limit: Option<u64>) -> Sizing<'_> {
+        Sizing {
             memory: self.memory,
             log: &self.log,
             shards: self.shards as u64 * (1 + u64::from(self.memory.peers)),
             has_disk,
             cgroup_limit,
-        };
-        sizing.resolve().map_err(OpenError::Options)
+        }
     }
 
     pub(super) fn usable_helper_cpus(&self) -> Result<Option<CpuSet>, OpenError> {

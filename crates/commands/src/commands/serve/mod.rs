@@ -53,7 +53,10 @@ fn serve_until_signal(serve: &Serve, signals: Signals) -> Result<(), CliError> {
         let text = "--one-port, --advertised-admin and --max-owned-shards need --cluster";
         return Err(CliError::Usage(text.to_owned()));
     }
-    let shards = serve.shards.count(serve.cpus.as_ref(), Some(&serve.data));
+    let shards = match serve.shards {
+        Shards::Exactly(shards) => shards,
+        Shards::Auto => engine_of(serve, 1, &server_options(serve, 1).limits)?.auto_shards(),
+    };
     let (bound, admin, limits) = bind(serve, shards)?;
     let runtime = open_engine(serve, shards, &limits)?;
     let server = bound.start(&runtime)?;

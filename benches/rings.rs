@@ -86,20 +86,6 @@ fn one_thread_by_16(criterion: &mut Criterion) {
             receiver.pop_chunk(BATCH, |value| sum = sum.wrapping_add(value))
         });
     });
-
-    let (ring, mut receiver) = priority_ring::<u64, u64>(256, CAPACITY);
-    let mut batch = [5_u64; BATCH].into_iter();
-    assert_eq!(ring.push_data_batch(&mut batch).0, BATCH);
-    assert!((0..BATCH).all(|_| receiver.pop_data() == Some(5)) && receiver.pop().is_none());
-    group.bench_function("priority_push_pop_8b", |bencher| {
-        bencher.iter(|| {
-            let mut batch = black_box([5_u64; BATCH]).into_iter();
-            assert_eq!(ring.push_data_batch(&mut batch).0, BATCH);
-            for _ in 0..BATCH {
-                black_box(receiver.pop());
-            }
-        });
-    });
 }
 
 fn two_threads(criterion: &mut Criterion) {

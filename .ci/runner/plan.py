@@ -94,6 +94,7 @@ CAMPAIGNS = tuple(
         Step("counts", programs=("valgrind",)),
         Step("pread", BUILD),
         Step("api_seeds", BUILD),
+        Step("pauses"),
         Step("packaging", reads=(*PACKAGING, "README.md"), programs=("systemd-analyze",), limit_s=2 * HOUR_S),
         Step("c_release", reads=(*C_TESTS, *MANUAL), programs=C_TOOLS),
         Step("aarch64", reads=(*C_TESTS, "docs/C.md"), programs=("cmake", "aarch64-linux-gnu-gcc", "qemu-aarch64")),

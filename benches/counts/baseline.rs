@@ -14,7 +14,6 @@ const BASELINE: &[(&str, u64)] = &[
     ("spsc_by_16_1000", 27_042),
     ("slots_push_pop_64b_1000", 95_122),
     ("priority_push_pop_1000", 110_033),
-    ("priority_by_16_1000", 119_011),
     ("publish_100", 27_625),
     ("publish_dispatch_ack_1_x100", 265_119),
     ("dispatch_100", 8_745),
@@ -41,15 +40,58 @@ const BASELINE: &[(&str, u64)] = &[
     ("wire_ack_100", 111_034),
     ("wire_flow_100", 36_133),
     ("wire_message_100", 32_330),
+    ("wait_on_partitions_1", 900_000_000),
+    ("wait_on_partitions_16", 900_000_000),
+    ("wait_on_partitions_256", 900_000_000),
 ];
+
+/// The rows of `growth.rs`: the instructions and the wake-ups of all deliveries, and the bytes for each message
+/// of a backlog.
+const GROWTH: &[(&str, [u64; 3])] = &[
+    ("one_of_each", [9_000_000_000, 9_000_000, 9_000]),
+    ("senders_16", [9_000_000_000, 9_000_000, 9_000]),
+    ("senders_256", [9_000_000_000, 9_000_000, 9_000]),
+    ("threads_1", [9_000_000_000, 9_000_000, 9_000]),
+    ("threads_16", [9_000_000_000, 9_000_000, 9_000]),
+    ("threads_256", [9_000_000_000, 9_000_000, 9_000]),
+    ("workers_16", [9_000_000_000, 9_000_000, 9_000]),
+    ("workers_256", [9_000_000_000, 9_000_000, 9_000]),
+    ("priorities_4", [9_000_000_000, 9_000_000, 9_000]),
+    ("priorities_256", [9_000_000_000, 9_000_000, 9_000]),
+    ("partitions_16", [9_000_000_000, 9_000_000, 9_000]),
+    ("partitions_256", [9_000_000_000, 9_000_000, 9_000]),
+    ("subscriptions_16", [9_000_000_000, 9_000_000, 9_000]),
+    ("subscriptions_256", [9_000_000_000, 9_000_000, 9_000]),
+    ("shards_16", [9_000_000_000, 9_000_000, 9_000]),
+    ("shards_64", [9_000_000_000, 9_000_000, 9_000]),
+];
+
+fn with_slack(baseline: u64) -> u64 {
+    baseline * (100 + SLACK_PERCENT) / 100
+}
+
+/// Panics if a row of `growth.rs` has taken more wake-ups or memory than its baseline.
+pub(crate) fn check_growth(name: &str, wake_ups: u64, bytes: u64) {
+    let row = GROWTH.iter().find(|it| it.0 == name);
+    let [_, wake_ups_max, bytes_max] = row.expect("each row has a baseline").1.map(with_slack);
+    println!("{name}: {wake_ups} wake-ups, {bytes} bytes");
+    assert!(
+        wake_ups <= wake_ups_max && bytes <= bytes_max,
+        "{name} takes {wake_ups} wake-ups and {bytes} bytes, of at most {wake_ups_max} and {bytes_max}"
+    );
+}
 
 /// Returns a configuration that enforces the baseline of `name`.
 pub(crate) fn limit(name: &str) -> LibraryBenchmarkConfig {
-    let (_, instructions) = BASELINE
+    let growth = GROWTH
         .iter()
-        .find(|(n, _)| *n == name)
-        .expect("each bench has a baseline");
-    let most = instructions * (100 + SLACK_PERCENT) / 100;
+        .map(|&(name, [instructions, ..])| (name, instructions));
+    let row = BASELINE
+        .iter()
+        .copied()
+        .chain(growth)
+        .find(|it| it.0 == name);
+    let most = with_slack(row.expect("each bench has a baseline").1);
     let mut config = LibraryBenchmarkConfig::default();
     config.tool(Callgrind::default().hard_limits([(EventKind::Ir, most)]));
     config

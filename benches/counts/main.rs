@@ -13,6 +13,7 @@ mod baseline;
 mod disk;
 mod dispatch;
 mod engine;
+mod growth;
 mod histogram;
 #[path = "../latencies.rs"]
 mod latencies;
@@ -26,8 +27,9 @@ mod world;
 use gungraun::prelude::*;
 
 use crate::{
-    dispatch::dispatch_group, engine::engine_group, histogram::histogram_group,
-    limits::limit_group, rings::ring_group, storage::storage_group, wire::wire_group,
+    dispatch::dispatch_group, engine::engine_group, growth::growth_group,
+    histogram::histogram_group, limits::limit_group, rings::ring_group, storage::storage_group,
+    wire::wire_group,
 };
 
 main!(
@@ -35,6 +37,7 @@ main!(
         ring_group,
         dispatch_group,
         engine_group,
+        growth_group,
         histogram_group,
         limit_group,
         storage_group,

@@ -70,26 +70,12 @@ fn priority_push_pop_1000((ring, mut receiver): Priority) -> Priority {
     (ring, receiver)
 }
 
-#[library_benchmark(config = limit("priority_by_16_1000"))]
-#[bench::run(priority_ring(256, 1_024))]
-fn priority_by_16_1000((ring, mut receiver): Priority) -> Priority {
-    for _ in 0..1_000 / 16 {
-        let mut batch = black_box([1_u64; 16]).into_iter();
-        let _ = ring.push_data_batch(&mut batch);
-        while let Some(item) = receiver.pop() {
-            black_box(item);
-        }
-    }
-    (ring, receiver)
-}
-
 library_benchmark_group!(
     name = ring_group,
     benchmarks = [
         spsc_push_pop_1000,
         spsc_by_16_1000,
         slots_push_pop_64b_1000,
-        priority_push_pop_1000,
-        priority_by_16_1000
+        priority_push_pop_1000
     ]
 );

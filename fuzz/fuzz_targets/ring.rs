@@ -345,7 +345,7 @@ impl Priority {
             match op {
                 Op::Push => self.push_control(),
                 Op::PushOther => self.push_data(),
-                Op::PushMany(n) => self.push_data_batch(u64::from(n)),
+                Op::PushMany(n) => (0..n).for_each(|_| self.push_data()),
                 Op::Pop => self.pop(),
                 Op::PopMany(n) => (0..n).for_each(|_| self.pop()),
                 Op::Look | Op::CloseReceiver => self.look(),
@@ -381,20 +381,10 @@ impl Priority {
         }
     }
 
-    fn push_data_batch(&mut self, n: u64) {
-        let first = self.data.next + 1;
-        let mut batch = Vec::from_iter((first..first + n).map(Box::new)).into_iter();
-        let (pushed, wake) = self.ring.push_data_batch(&mut batch);
-        assert_eq!(pushed + batch.len(), usize::try_from(n).expect("a byte"));
-        self.data.pushed_many(n, pushed);
-        if pushed > 0 {
-            self.check_wake(wake);
-        }
-    }
-
     /// Checks that only the first publish after an announced sleep requests a wake-up.
     fn check_wake(&mut self, wake: Wake) {
         assert_eq!(wake == Wake::Needed, self.asleep);
+        self.ring.doorbell().woken();
         self.asleep = false;
     }
 

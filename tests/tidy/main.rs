@@ -3,6 +3,7 @@
 
 mod arrows;
 mod cases;
+mod channels;
 mod cycles;
 mod lex;
 mod manual;

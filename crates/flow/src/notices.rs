@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-use crossbeam_queue::SegQueue;
+use pelton_rings::{OnceBox, Queue};
 
 use crate::sync::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -28,7 +28,7 @@ pub struct Notices {
     refuses_acks: AtomicBool,
     /// One more than the argument of the last [`Notices::confirm_drained`], or 0.
     drained: AtomicU64,
-    removed: OnceLock<Box<SegQueue<Removed>>>,
+    removed: OnceBox<Queue<Removed>>,
     final_counts: OnceLock<FinalCounts>,
 }
 
@@ -199,7 +199,7 @@ impl Notices {
     ///
     /// Trimming overtakes the window of a reader all the time, so most notices do not set the attention flag.
     pub(crate) fn push_removed(&self, removed: Removed) {
-        let unread = self.removed.get_or_init(Box::default);
+        let unread = self.removed.get_or_init(Queue::default);
         unread.push(removed);
         if removed.is_cancelled || unread.len() >= UNREAD_MAX {
             self.raise_attention();

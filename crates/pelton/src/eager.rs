@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::task::{Context, Poll, Wake, Waker};
 
+use crossbeam_utils::atomic::AtomicCell;
+
 use crate::pending::Pending;
 use crate::port::UserWaker;
 use crate::wait::WaitPolicy;
@@ -20,7 +22,7 @@ use crate::wait::WaitPolicy;
 struct Task<T> {
     /// `None` once it is complete or cancelled.
     future: Mutex<Option<Pin<Box<dyn Future<Output = T> + Send>>>>,
-    result: Mutex<Option<T>>,
+    result: AtomicCell<Option<Box<T>>>,
     /// Makes the thread that is polling the future poll it again.
     woken: AtomicBool,
     owner: UserWaker,
@@ -38,7 +40,7 @@ impl<T: Send + 'static> Pending<T> {
     ) -> Pending<T> {
         let task = Task {
             future: Mutex::new(Some(Box::pin(future))),
-            result: Mutex::new(None),
+            result: AtomicCell::new(None),
             woken: AtomicBool::new(false),
             owner: UserWaker::default(),
         };
@@ -56,16 +58,16 @@ impl<T: Send + 'static> Owner<T> {
         // the first request, and a forked child, where a poll finds the engine closed but nothing
         // wakes the task.
         self.0.run();
-        lock(&self.0.result).take()
+        self.0.result.take().map(|it| *it)
     }
 }
 
 impl<T> Drop for Owner<T> {
     fn drop(&mut self) {
-        // In a forked child, a thread that no longer exists may hold the locks.
+        // In a forked child, a thread that no longer exists may hold the lock.
         if !self.1.is_forked() {
             let future = lock(&self.0.future).take();
-            let result = lock(&self.0.result).take();
+            let result = self.0.result.take();
             drop((future, result));
         }
     }
@@ -97,7 +99,7 @@ impl<T: Send + 'static> Task<T> {
             };
             if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 *slot = None;
-                *lock(&self.result) = Some(value);
+                self.result.store(Some(Box::new(value)));
                 return true;
             }
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_utils::atomic::AtomicCell;
 use pelton_shard::log;
 
 use crate::port::{NoReply, ReplyFrom};
@@ -297,48 +297,37 @@ impl<T> fmt::Debug for Pending<T> {
 /// The attempt of a dropped [`Pending`]. It acts as its own waker: the reply completes it on the
 /// shard's thread, where dropping the result detaches the handle.
 struct Orphan {
-    /// A one-slot channel that holds the attempt except while it runs.
-    put: Sender<Attempt<()>>,
-    take: Receiver<Attempt<()>>,
+    /// Empty while a thread runs the attempt, and once that is complete.
+    attempt: AtomicCell<Option<Box<Attempt<()>>>>,
     woken: AtomicBool,
 }
 
 impl Orphan {
     fn adopt(attempt: Attempt<()>) {
-        let (put, take) = bounded(1);
-        let _ = put.try_send(attempt);
-        Arc::new(Orphan {
-            put,
-            take,
+        let orphan = Orphan {
+            attempt: AtomicCell::new(Some(Box::new(attempt))),
             woken: AtomicBool::new(false),
-        })
-        .run();
-    }
-
-    fn run(self: Arc<Self>) {
-        let waker = Waker::from(Arc::clone(&self));
-        loop {
-            let Ok(mut attempt) = self.take.try_recv() else {
-                return;
-            };
-            self.woken.store(false, Ordering::Release);
-            if attempt(Some(&waker)).is_some() {
-                return;
-            }
-            let _ = self.put.try_send(attempt);
-            // If the reply arrived while this thread had the attempt, its wake-up found the channel
-            // empty and only set `woken`. Run the attempt again on its behalf.
-            if !self.woken.load(Ordering::Acquire) {
-                return;
-            }
-        }
+        };
+        Arc::new(orphan).wake();
     }
 }
 
 impl Wake for Orphan {
     fn wake(self: Arc<Self>) {
+        let waker = Waker::from(Arc::clone(&self));
         self.woken.store(true, Ordering::Release);
-        self.run();
+        while let Some(mut attempt) = self.attempt.take() {
+            self.woken.swap(false, Ordering::AcqRel);
+            if attempt(Some(&waker)).is_some() {
+                return;
+            }
+            // If the reply arrived while this thread had the attempt, its wake-up found the cell empty and
+            // only set `woken`. Both threads exchange the cell, so this one then sees that.
+            self.attempt.swap(Some(attempt));
+            if !self.woken.load(Ordering::Acquire) {
+                return;
+            }
+        }
     }
 }
 

@@ -24,8 +24,11 @@ pub(crate) use pelton_shard::port::{
     Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState,
     PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
     ReplyFrom, RequestOrder, Route, Settlement, ShardCall, ShardHandle, ShardStats,
-    UnattachedConsumer, UnattachedProducer, UserWaker, WorkerSeat, WorkerSet, block_on,
+    UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat, WorkerSeat, WorkerSet, block_on,
     on_shard_thread, reply,
 };
-pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
+pub(crate) use pelton_shard::rings::{
+    Announced, AtomicArc, Lender, Loan, OnceBox, Queue, Replied, ReplyState, WaitEntry, WaitHost,
+    WaitList,
+};
 pub(crate) use pelton_shard::{Flag, Owners, PerThread, delete_topics, nanos, partition};

@@ -47,13 +47,6 @@ const LONG_SPIN_FACTOR: u64 = 5;
 /// pool of its wait only then.
 const BUSY_WAKER_NS: u64 = 10_000_000;
 
-/// A wait that is woken this many times in a row before it could sleep then sleeps for [`NAP`] regardless.
-///
-/// A waker that is registered while another thread is taking the previous one is woken at once. If that thread
-/// is preempted meanwhile, this repeats until it runs again, which a real-time waiter on its CPU would prevent.
-const ROUNDS_AWAKE_MAX: u32 = 16;
-const NAP: Duration = Duration::from_micros(100);
-
 /// Determines whether and how a thread waits for one engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitPolicy {
@@ -201,7 +194,7 @@ impl Waiter {
         deadline_ns: Option<u64>,
         attempt: &mut impl FnMut(Option<&Waker>) -> Option<T>,
     ) -> Option<T> {
-        let (waker, mut rounds_awake) = (this_thread(), 0);
+        let waker = this_thread();
         loop {
             // Clear the flag before the attempt registers the waker and checks its condition. A
             // wake-up after that check then leaves the flag set, and is not lost.
@@ -214,14 +207,8 @@ impl Waiter {
                 if left_ns() == Some(0) {
                     return attempt(None);
                 }
-                rounds_awake += 1;
-                if rounds_awake == ROUNDS_AWAKE_MAX {
-                    rounds_awake = 0;
-                    Flag::default().wait(Some(NAP));
-                }
                 continue;
             }
-            rounds_awake = 0;
             // The flag measures time with another clock, which may be slightly faster.
             while !waker.woken.wait(left_ns().map(Duration::from_nanos)) {
                 if left_ns() == Some(0) {
@@ -359,12 +346,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_that_is_always_woken_sleeps_and_ends_at_its_timeout() {
-        const NAPS: u32 = 50;
-        let mut attempts = 0;
-        let found = Waiter::new(WaitPolicy::DETACHED).wait(Some(NAPS * NAP), |waker| {
-            attempts += 1;
-            assert!(attempts <= 2 * NAPS * ROUNDS_AWAKE_MAX, "it spins");
+    fn a_wait_that_is_always_woken_ends_at_its_timeout() {
+        let timeout = Some(Duration::from_millis(5));
+        let found = Waiter::new(WaitPolicy::DETACHED).wait(timeout, |waker| {
             waker.inspect(|it| it.wake_by_ref());
             None::<()>
         });

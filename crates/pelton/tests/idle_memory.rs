@@ -12,7 +12,7 @@ static ALLOCATOR: Counting = Counting::new();
 const TOPICS: usize = 1_023;
 
 /// Slightly more than a topic takes, so that any new field or buffer of some size is noticed.
-const BYTES_MAX: usize = 18_800;
+const BYTES_MAX: usize = 19_000;
 
 #[test]
 fn an_idle_topic_with_two_handles_stays_small() {

@@ -1,7 +1,11 @@
 //! An append-only block of records, which any number of threads write and read in place.
 //!
 //! A writer fills bytes that it has reserved, and then takes the first empty cell. The record is
-//! complete before it has a place, so a preempted writer leaves no hole and holds up nobody.
+//! complete before it has a place, so a preempted writer leaves no hole.
+//!
+//! Filling a cell also takes the bits of the readers that sleep on it. A writer that is preempted before it
+//! has woken them would leave them asleep beside the records of other writers. So a reader also *marks* the
+//! block, and a writer that follows another one wakes the marked readers that it has not found in its cell.
 
 use std::cell::UnsafeCell;
 use std::fmt;
@@ -14,10 +18,13 @@ use crate::block_memory::{
     BYTES_PER_CELL, BlockMemory, LABEL_WORDS, LentMemory, STAMP_BYTES, Stamper,
 };
 use crate::cell::{Cell, RECORD, SEAL, Shape, offset_of};
-use crate::sync::{CACHE_LINE_BYTES, CachePadded, prefetch_for_read, prefetch_for_write};
+use crate::sync::{self, CACHE_LINE_BYTES, CachePadded, prefetch_for_read, prefetch_for_write};
 
 /// The size of the largest block. A cell has 16 bits for an offset.
 pub const BLOCK_BYTES_MAX: usize = 1 << 16;
+
+/// The bit of [`Filled::sleepers`] that asks the writer to call [`Block::take_overdue`].
+pub const OVERDUE: u64 = SEAL;
 
 /// A writer reserves at most this fraction of a block at a time, unless one record needs more.
 const RESERVATIONS: usize = 16;
@@ -45,8 +52,16 @@ pub struct Block<H> {
     /// each megabyte. The writers that cause the backlog should wait for those, and not the thread that
     /// creates blocks, which also has to deliver it.
     initialised: usize,
+    shared: CachePadded<Shared>,
+}
+
+/// The words besides the cells that change while a block is shared.
+#[derive(Default)]
+struct Shared {
     /// The bytes that writers have reserved. It may exceed their number.
-    reserved: CachePadded<AtomicUsize>,
+    reserved: AtomicUsize,
+    /// The bits of the readers that have slept on a cell, and may still do so.
+    marks: sync::AtomicU64,
 }
 
 // SAFETY: bytes belong to the writer that has reserved them until a cell publishes them, and never
@@ -73,7 +88,7 @@ pub enum Found {
 pub struct Filled {
     /// The number of records before it.
     pub index: u32,
-    /// The bits of the readers that [slept](Block::sleep) on it.
+    /// The bits of the readers that [slept](Block::sleep) on it, and perhaps [`OVERDUE`].
     pub sleepers: u64,
 }
 
@@ -119,7 +134,7 @@ impl<H> Block<H> {
             initialised: memory.label().map_or(0, |_| bytes),
             memory,
             header,
-            reserved: CachePadded::default(),
+            shared: CachePadded::default(),
         }
     }
 
@@ -143,7 +158,9 @@ impl<H> Block<H> {
     /// Returns the bytes that no writer has reserved since the block was allocated. Their pages are
     /// not resident, unless the allocator has used them before.
     pub fn untouched_bytes(&self) -> usize {
-        let touched = self.initialised.max(self.reserved.load(Ordering::Relaxed));
+        let touched = self
+            .initialised
+            .max(self.shared.reserved.load(Ordering::Relaxed));
         self.capacity().saturating_sub(touched)
     }
 
@@ -152,7 +169,7 @@ impl<H> Block<H> {
         // Only the cell after the records can hold the seal or sleepers.
         let records = self.count_records(0) as usize;
         self.memory.cells_mut()[..=records].fill_with(Cell::default);
-        let reserved = std::mem::take(self.reserved.get_mut());
+        let reserved = std::mem::take(&mut *self.shared).reserved.into_inner();
         (self.header, self.initialised) = (header, self.initialised.max(reserved));
     }
 
@@ -264,7 +281,24 @@ impl<H> Block<H> {
         // Those bits would turn the cell into the seal, or into a record that nobody has written.
         assert!(sleepers < SEAL);
         debug_assert!(index == 0 || self.cells()[index as usize - 1].load() >= RECORD);
+        // Relaxed is enough, because the cell publishes the mark. Usually that is still there.
+        if self.shared.marks.load(Ordering::Relaxed) & sleepers != sleepers {
+            self.shared.marks.fetch_or(sleepers, Ordering::Relaxed);
+        }
         self.cells()[index as usize].sleep(sleepers)
+    }
+
+    /// Returns the readers that may sleep on an earlier cell than the one with these `sleepers`. The caller
+    /// must wake them, whatever record they wait for. Most have been woken already.
+    pub fn take_overdue(&self, sleepers: u64) -> u64 {
+        self.shared.marks.fetch_and(sleepers, Ordering::Relaxed) & !sleepers
+    }
+
+    /// Returns the result of a writer that has followed another.
+    fn after_other_writer(&self, index: u32, sleepers: u64) -> Filled {
+        let has_overdue = self.shared.marks.load(Ordering::Relaxed) & !sleepers != 0;
+        let sleepers = sleepers | if has_overdue { OVERDUE } else { 0 };
+        Filled { index, sleepers }
     }
 
     /// Moves the bits of readers that have no interest in the record at `index` to the next cell, so
@@ -461,10 +495,10 @@ impl<H> BlockWriter<H> {
                 std::slice::from_raw_parts(start, shape.len())
             })
         });
+        let expected = *self.index_mut();
+        let mut index = expected;
         loop {
-            let from = *self.index_mut();
-            let index = self.block.skip_records(from);
-            *self.index_mut() = index;
+            index = self.block.skip_records(index);
             // Many small records can use up the cells before the bytes.
             let [cell, _, ..] = &self.block.cells()[index as usize..] else {
                 return Err(self.seal());
@@ -480,11 +514,14 @@ impl<H> BlockWriter<H> {
             }
             match cell.fill(word) {
                 Ok(sleepers) => {
-                    *self.index_mut() += 1;
-                    return Ok(Filled { index, sleepers });
+                    *self.index_mut() = index + 1;
+                    return Ok(match index == expected {
+                        true => Filled { index, sleepers },
+                        false => self.block.after_other_writer(index, sleepers),
+                    });
                 }
                 // Whoever stored the seal has got its sleepers.
-                Err(SEAL) => return Err(Filled { index, sleepers: 0 }),
+                Err(SEAL) => return Err(self.block.after_other_writer(index, 0)),
                 // Another writer has taken the cell since `skip_records` saw it empty.
                 Err(_) => {}
             }
@@ -503,7 +540,11 @@ impl<H> BlockWriter<H> {
         let share = (self.reserved as usize / 2) & !7;
         let wanted = (gap + bytes).max(share.min(capacity / RESERVATIONS));
         // Relaxed is enough: the counter only divides the bytes, and a cell publishes them.
-        let start = self.block.reserved.fetch_add(wanted, Ordering::Relaxed);
+        let start = self
+            .block
+            .shared
+            .reserved
+            .fetch_add(wanted, Ordering::Relaxed);
         if start >= capacity {
             return false;
         }
@@ -528,8 +569,12 @@ impl<H> BlockWriter<H> {
     #[cold]
     fn seal(&mut self) -> Filled {
         let from = *self.index_mut();
-        let seal = self.block.seal(from);
-        *self.index_mut() = seal.index;
-        seal
+        let is_first = self.block.find(from) == Found::Empty;
+        let Filled { index, sleepers } = self.block.seal(from);
+        *self.index_mut() = index;
+        match is_first && index == from {
+            true => Filled { index, sleepers },
+            false => self.block.after_other_writer(index, sleepers),
+        }
     }
 }

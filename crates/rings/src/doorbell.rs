@@ -4,28 +4,34 @@
 //! **fences**, then rechecks every source of work. At least one side sees the other's write: either
 //! the waker sees the sleep or the sleeper sees the item. Both fences are required, as the loom
 //! mutants in `tests/mutants.rs` show.
+//!
+//! A waker can be preempted between its ring and its system call. So every thread that rings has to wake
+//! the sleeper, until one of them reports that it [has done so](Doorbell::woken).
 
 use crate::sync::{AtomicU32, CachePadded, Ordering, fence};
 
 /// The state of an owner that is awake. That of a sleeping one is the least [`Urgency`] that wakes it.
 const AWAKE: u32 = u32::MAX;
 
+/// The bit of each [`Urgency`] that a ring clears in the state. Further rings then still find a sleeper.
+const NOT_RUNG: u32 = 1;
+
 /// How soon the owner of a doorbell has to see some work, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// The owner may choose to sleep through it; see [`Doorbell::announce_for`].
-    Deferrable,
+    Deferrable = 1,
     /// It ends every sleep.
-    Immediate,
+    Immediate = 3,
 }
 
 /// Whether a producer must wake the shard.
 #[must_use = "the shard must be woken on `Wake::Needed`"]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
-    /// The shard is asleep, and the caller must write its eventfd.
+    /// The shard is asleep, and the caller must write its eventfd and then call [`Doorbell::woken`].
     Needed,
-    /// The shard is awake, or another thread is waking it.
+    /// The shard is awake, or another thread has woken it.
     NotNeeded,
 }
 
@@ -60,12 +66,28 @@ impl Doorbell {
     /// Like `ring`, for a caller that has already fenced after publishing.
     #[inline(always)]
     pub(crate) fn ring_fenced(&self, urgency: Urgency) -> Wake {
-        if self.0.load(Ordering::Relaxed) <= urgency as u32
-            && self.0.swap(AWAKE, Ordering::AcqRel) != AWAKE
-        {
-            return Wake::Needed;
+        match self.0.load(Ordering::Relaxed) <= urgency as u32 {
+            true => self.ring_sleeper(),
+            false => Wake::NotNeeded,
         }
-        Wake::NotNeeded
+    }
+
+    #[inline(never)]
+    fn ring_sleeper(&self) -> Wake {
+        let ring = |state| (state != AWAKE).then_some(state & !NOT_RUNG);
+        match (self.0).fetch_update(Ordering::AcqRel, Ordering::Relaxed, ring) {
+            Ok(_) => Wake::Needed,
+            Err(_) => Wake::NotNeeded,
+        }
+    }
+
+    /// Reports that the caller has acted on [`Wake::Needed`], so that later rings need not.
+    ///
+    /// The owner may have gone to sleep again meanwhile. That sleep stays announced unless it was rung too,
+    /// and then another thread is waking the owner.
+    pub fn woken(&self) {
+        let end = |state| (state & NOT_RUNG == 0).then_some(AWAKE);
+        let _ = (self.0).fetch_update(Ordering::AcqRel, Ordering::Relaxed, end);
     }
 
     /// Announces that the owner is about to sleep. The owner must then **recheck** every source of
@@ -93,9 +115,10 @@ impl Doorbell {
         self.0.swap(AWAKE, Ordering::AcqRel);
     }
 
-    /// Returns whether the owner is asleep or about to sleep. For diagnostics only.
+    /// Returns whether the owner is asleep or about to sleep, and nobody has rung. For diagnostics only.
     pub fn is_announced(&self) -> bool {
-        self.0.load(Ordering::Relaxed) != AWAKE
+        let state = self.0.load(Ordering::Relaxed);
+        state != AWAKE && state & NOT_RUNG != 0
     }
 }
 
@@ -110,13 +133,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_ring_wakes_a_sleeper() {
+    fn every_ring_wakes_a_sleeper_until_one_has_succeeded() {
         let bell = Doorbell::default();
         assert_eq!(bell.ring(), Wake::NotNeeded);
         bell.announce();
         assert!(bell.is_announced());
-        assert_eq!((bell.ring(), bell.ring()), (Wake::Needed, Wake::NotNeeded));
+        assert_eq!((bell.ring(), bell.ring()), (Wake::Needed, Wake::Needed));
+        bell.woken();
+        assert_eq!(bell.ring(), Wake::NotNeeded);
         bell.announce();
+        // The second of the two threads reports late.
+        bell.woken();
+        assert!(bell.is_announced());
         bell.disarm();
         assert!(!bell.is_announced());
         assert_eq!(bell.ring(), Wake::NotNeeded);

@@ -11,9 +11,10 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use crate::sync::{AtomicU64, CachePadded, Ordering, fence};
+use crate::once_box::OnceBox;
+use crate::sync::{AtomicU64, Ordering, fence};
 
 const GROUP_SEATS: u32 = if cfg!(loom) { 3 } else { 32 };
 
@@ -22,8 +23,8 @@ struct Group<T> {
     taken: AtomicU64,
     /// A bit for each worker that waits and has not been woken.
     waiting: AtomicU64,
-    next: OnceLock<Arc<Group<T>>>,
-    values: [CachePadded<T>; GROUP_SEATS as usize],
+    next: OnceBox<Arc<Group<T>>>,
+    values: [T; GROUP_SEATS as usize],
 }
 
 impl<T: Default> Default for Group<T> {
@@ -31,8 +32,8 @@ impl<T: Default> Default for Group<T> {
         Group {
             taken: AtomicU64::new(0),
             waiting: AtomicU64::new(0),
-            next: OnceLock::new(),
-            values: std::array::from_fn(|_| CachePadded::default()),
+            next: OnceBox::default(),
+            values: std::array::from_fn(|_| T::default()),
         }
     }
 }
@@ -48,7 +49,7 @@ impl<T> Drop for Group<T> {
 }
 
 /// The seats of any number of workers. The lowest seat is woken first, so that a light load stays on a few
-/// threads with warm caches.
+/// threads with warm caches. The values lie side by side, so one that is written often should be padded.
 #[derive(Default)]
 pub struct IdleSet<T>(Arc<Group<T>>);
 
@@ -111,7 +112,7 @@ impl<T> IdleSet<T> {
         self.groups().flat_map(|group| {
             let taken = group.taken.load(Ordering::Acquire);
             let seats = group.values.iter().enumerate();
-            seats.filter_map(move |(index, it)| (taken >> index & 1 == 1).then_some(&**it))
+            seats.filter_map(move |(index, it)| (taken >> index & 1 == 1).then_some(it))
         })
     }
 }
@@ -134,6 +135,12 @@ impl<T> Seat<T> {
         fence(Ordering::SeqCst);
     }
 
+    /// Ends a wait without waking another worker. That suits a set in which every event wakes all.
+    pub fn cancel_wait(&self) {
+        // Acquire: if this worker was woken, it sees the item for which that was done.
+        self.group.waiting.fetch_and(!self.bit(), Ordering::AcqRel);
+    }
+
     /// Ends a wait, for whatever reason. If the queue then `has_items`, wakes another worker of `set`.
     pub fn end_wait(
         &self,
@@ -141,8 +148,7 @@ impl<T> Seat<T> {
         has_items: impl FnOnce() -> bool,
         wake: impl FnMut(&T),
     ) {
-        // Acquire: if this worker was woken, `has_items` sees the item for which that was done.
-        self.group.waiting.fetch_and(!self.bit(), Ordering::AcqRel);
+        self.cancel_wait();
         if has_items() {
             set.wake(1, wake);
         }

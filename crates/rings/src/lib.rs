@@ -9,6 +9,9 @@
 //! | [`offers()`] | one thread, which can take items back; any number of readers | the entries of a pool, whose workers wait in an [`IdleSet`] |
 //! | [`ReplyState`] | the first responder, in place | the reply to a request |
 //! | [`ReadyWords`] | any thread, one bit a source | "this source has published something" |
+//! | [`WorkBits`] | any thread, one bit a source; any number of readers | the partitions of a pool that have work |
+//! | [`Queue`] | any thread, without a bound; any number of readers | overflows, notices and the tasks of a [`WaitList`] |
+//! | [`Stack`] | any thread; any number of readers | free buffers, and the results of I/O threads |
 //!
 //! # Publishing and waking
 //!
@@ -21,6 +24,7 @@
 //! sender.push_with(|body| { body.clear(); body.extend_from_slice(b"hello") }).unwrap();
 //! if ready.set_and_ring(3, &doorbell) == Wake::Needed {
 //!     wake_the_poller(); // writes the shard's eventfd
+//!     doorbell.woken();
 //! }
 //! // The shard, once per turn:
 //! for word in 0..ready.words() {
@@ -37,13 +41,14 @@
 //!
 //! # Invariants
 //!
-//! - Nothing blocks, spins, makes a system call, or allocates after construction, except that
-//!   [`growing_spsc`], [`slots()`] and [`IdleSet`] allocate until they are large enough. A full ring gives
-//!   the value back ([`Full`]).
+//! - Nothing blocks, spins or makes a system call, and no call waits for another thread to finish its own.
+//!   A full ring gives the value back ([`Full`]).
+//! - Nothing allocates after construction, except that [`growing_spsc`], [`slots()`] and [`IdleSet`] allocate
+//!   until they are large enough, and a [`Queue`] for each value.
 //! - FIFO per source and lane. A ring of N takes exactly N.
 //! - Positions are `usize`, run freely and wrap.
 //! - The only sequentially consistent operations are fences: one in [`Doorbell::ring`], one in
-//!   [`Doorbell::announce`], and the pairs of [`ReadyWords`] and [`IdleSet`].
+//!   [`Doorbell::announce`], and the pairs of the types that wake or close.
 //! - A value left in a ring is dropped exactly once, with the last of its ends.
 #![expect(
     unsafe_code,
@@ -52,14 +57,20 @@
 
 mod sync;
 
+mod atomic_arc;
 mod block;
 mod block_memory;
 mod cell;
 mod loan;
+mod once_box;
 mod positions;
+mod queue;
 mod reply;
+mod shelf;
 mod slots;
 mod spsc;
+mod stack;
+mod waker_slot;
 
 mod credit;
 mod doorbell;
@@ -68,11 +79,15 @@ mod mpsc;
 mod offers;
 mod priority;
 mod ready;
+mod shared_cursor;
+mod wait_list;
+mod work_bits;
 
 #[cfg(test)]
 mod tests;
 
-pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found};
+pub use atomic_arc::AtomicArc;
+pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, OVERDUE};
 pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredRecord, lent_words};
 pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};
@@ -80,11 +95,20 @@ pub use doorbell::{Doorbell, Urgency, Wake};
 pub use idle::{IdleSet, Seat};
 pub use loan::{Lender, Loan};
 pub use offers::{Claim, OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, offers};
+pub use once_box::OnceBox;
+pub use positions::Growth;
 pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };
+pub use queue::{Queue, QueueReceiver, QueueSender, unbounded};
 pub use ready::ReadyWords;
 pub use reply::{Replied, ReplyState};
+pub use shared_cursor::{Linked, SharedCursor};
+pub use shelf::Shelf;
 pub use slots::{INITIAL_SLOTS, SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
+pub use stack::Stack;
 pub use sync::{CachePadded, Full, prefetch_for_write};
+pub use wait_list::{WaitEntry, WaitHost, WaitList};
+pub use waker_slot::WakerSlot;
+pub use work_bits::{Announced, WorkBits};

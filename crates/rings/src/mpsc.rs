@@ -1,23 +1,29 @@
 //! A bounded multi-producer, single-consumer ring with a sequence number per slot.
 //!
-//! Positions advance in steps of two. A slot at position `p` is free while its sequence is `p`,
-//! published at `p + 1`, and free for the next lap at `p + 2 * capacity`. The odd number keeps
-//! "published" apart from "free" even in a ring of one, and leaves the lowest bit of the tail to
-//! mark the lane as closed: a claim is a compare-exchange on the tail, so after `close` none can
-//! succeed.
+//! Positions advance in steps of four, and the two lowest bits of a sequence number are the slot's state. A
+//! slot at position `p` is free while its sequence is `p`, published at `p + 1`, and free for the next lap at
+//! `p + 4 * capacity`. The lowest bit of the tail marks the lane as closed: a claim is a compare-exchange on
+//! the tail, so after `close` none can succeed.
+//!
+//! A producer that is preempted between its claim and its publish hides all later slots. So the consumer can
+//! [pass over](Mpsc::pass_stalled) its slot. The producer learns that when it tries to publish, and pushes
+//! its value again. Until then it may still write to the slot, so every lap skips that.
 
 use crate::sync::{AtomicUsize, CachePadded, Ordering, UnsafeCell, check_capacity};
 
-const STEP: usize = 2;
+const STEP: usize = 4;
 const CLOSED: usize = 1;
 
-/// Maximum slots per claim. A producer preempted between claim and publish blocks all later slots.
-const CLAIM_MAX: usize = 16;
+const FREE: usize = 0;
+const PUBLISHED: usize = 1;
+/// This lap skips the slot, which a producer of an earlier lap still has.
+const HELD: usize = 2;
+/// This lap skips the slot, and the next can use it again.
+const RETURNED: usize = 3;
 
 struct Slot<T> {
     sequence: AtomicUsize,
-    /// `None` while the slot is free. A published `None` is a slot whose producer gave no value
-    /// (its iterator ended early or panicked); the consumer skips it.
+    /// `None` while the slot is free.
     value: UnsafeCell<Option<T>>,
 }
 
@@ -67,84 +73,101 @@ impl<T> Mpsc<T> {
         (lane, Head { next: start })
     }
 
-    /// Pushes a value, or returns it if the lane is full or closed.
-    #[inline]
-    pub(crate) fn push(&self, value: T) -> Result<(), T> {
-        match self.claim(1) {
-            Some(mut claim) => {
-                claim.publish(Some(value));
-                Ok(())
-            }
-            None => Err(value),
-        }
-    }
-
-    /// Pushes from `values` until it ends or the lane is full or closed; returns the number pushed.
-    pub(crate) fn push_batch(&self, values: &mut impl ExactSizeIterator<Item = T>) -> usize {
-        let mut count = 0;
-        while let Some(mut claim) = self.claim(values.len()) {
-            while claim.next != claim.end {
-                // Dropping the claim publishes the remaining slots as empty.
-                let Some(value) = values.next() else {
-                    return count;
-                };
-                claim.publish(Some(value));
-                count += 1;
-            }
-        }
-        count
-    }
-
-    /// Claims up to `wanted` slots, at most `CLAIM_MAX`. Returns `None` if `wanted` is 0 or the
-    /// lane is full or closed.
+    /// Pushes a value, or returns it if the lane is full or closed. Calls `after_claim` where a preemption
+    /// would hide later values.
     #[inline(always)]
-    pub(crate) fn claim(&self, wanted: usize) -> Option<Claim<'_, T>> {
-        let mut count = wanted.min(CLAIM_MAX).min(self.slots.len());
-        let mut tail = self.tail.load(Ordering::Relaxed);
-        while count > 0 && tail & CLOSED == 0 {
-            // Slots are freed in order, so checking the last one is enough. Acquire: the consumer
-            // is done with it and all earlier ones.
-            let last = tail.wrapping_add(STEP * (count - 1));
-            let sequence = self.slot(last).sequence.load(Ordering::Acquire);
-            match sequence.wrapping_sub(last).cast_signed() {
-                0 => {
-                    let end = tail.wrapping_add(STEP * count);
-                    // Relaxed: the slots' sequence numbers synchronise the values.
-                    match self.tail.compare_exchange_weak(
-                        tail,
-                        end,
-                        Ordering::Relaxed,
-                        Ordering::Relaxed,
-                    ) {
-                        Ok(_) => {
-                            return Some(Claim {
-                                lane: self,
-                                next: tail,
-                                end,
-                            });
-                        }
-                        Err(now) => tail = now,
-                    }
-                }
-                // The slot is still in use from the previous lap: try a smaller claim.
-                ..0 => count /= 2,
-                // Another producer claimed the slot: `tail` is stale.
-                1.. => tail = self.tail.load(Ordering::Relaxed),
+    pub(crate) fn push(&self, mut value: T, mut after_claim: impl FnMut()) -> Result<(), T> {
+        while let Some(position) = self.claim() {
+            after_claim();
+            match self.publish(position, value) {
+                None => return Ok(()),
+                Some(returned) => value = returned,
             }
+        }
+        Err(value)
+    }
+
+    /// Returns the position of a slot for the caller, or `None` if the lane is full or closed.
+    #[inline(always)]
+    fn claim(&self) -> Option<usize> {
+        let mut tail = self.tail.load(Ordering::Relaxed);
+        while tail & CLOSED == 0 {
+            // Acquire: the consumer is done with the slot.
+            let state = (self.slot(tail).sequence.load(Ordering::Acquire)).wrapping_sub(tail);
+            tail = match state {
+                FREE => match self.advance(tail) {
+                    Ok(_) => return Some(tail),
+                    Err(now) => now,
+                },
+                HELD | RETURNED => self.advance(tail).unwrap_or_else(|now| now),
+                // The slot is still in use from the previous lap.
+                _ if state.cast_signed() < 0 => break,
+                // Another producer has claimed the slot, so `tail` is stale.
+                _ => self.tail.load(Ordering::Relaxed),
+            };
         }
         None
+    }
+
+    /// Moves the tail on from `tail`. Returns the present tail either way.
+    #[inline(always)]
+    fn advance(&self, tail: usize) -> Result<usize, usize> {
+        let next = tail.wrapping_add(STEP);
+        // Relaxed: the slots' sequence numbers synchronise the values.
+        let moved = (self.tail).compare_exchange(tail, next, Ordering::Relaxed, Ordering::Relaxed);
+        moved.map(|_| next)
+    }
+
+    /// Fills a claimed slot. Returns the value if the consumer has passed over the slot.
+    #[inline(always)]
+    fn publish(&self, position: usize, value: T) -> Option<T> {
+        let Slot {
+            sequence,
+            value: place,
+        } = self.slot(position);
+        // SAFETY: the claim owns the slot until it publishes or returns it. The old value is `None` and
+        // needs no drop.
+        place.with_mut(|place| unsafe { place.write(Some(value)) });
+        // Release: the value is written before the sequence number publishes it.
+        let published = position | PUBLISHED;
+        sequence
+            .compare_exchange(position, published, Ordering::Release, Ordering::Relaxed)
+            .err()?;
+        // SAFETY: the slot is `HELD`, so nobody else accesses it before the next line.
+        let value = place.with_mut(|place| unsafe { &mut *place }.take());
+        sequence.fetch_or(RETURNED, Ordering::Release);
+        value
+    }
+
+    /// Passes over the slots at the head that are claimed but not published. Returns their number.
+    #[inline]
+    pub(crate) fn pass_stalled(&self, head: &mut Head) -> usize {
+        let mut passed = 0;
+        while self.stalled(head).is_some() {
+            let next_lap = head.next.wrapping_add(STEP * self.slots.len());
+            let pass = |sequence: usize| match sequence % STEP {
+                PUBLISHED => None,
+                RETURNED => Some(next_lap),
+                _ => Some(next_lap | HELD),
+            };
+            let sequence = &self.slot(head.next).sequence;
+            if (sequence.fetch_update(Ordering::AcqRel, Ordering::Relaxed, pass)).is_err() {
+                break;
+            }
+            head.next = head.next.wrapping_add(STEP);
+            self.head.store(head.next, Ordering::Release);
+            passed += 1;
+        }
+        passed
     }
 
     /// Pops the oldest value, or returns `None` if the head slot is not published.
     #[inline]
     pub(crate) fn pop(&self, head: &mut Head) -> Option<T> {
-        while self.waits(head) {
-            let value = self.take(head);
-            if value.is_some() {
-                return value;
-            }
+        match self.waits(head) {
+            true => self.take(head),
+            false => None,
         }
-        None
     }
 
     /// Takes the value of the head slot, which must be published.
@@ -169,7 +192,7 @@ impl<T> Mpsc<T> {
     #[inline(always)]
     pub(crate) fn waits(&self, head: &Head) -> bool {
         let sequence = self.slot(head.next).sequence.load(Ordering::Acquire);
-        sequence == head.next.wrapping_add(1)
+        sequence == head.next | PUBLISHED
     }
 
     /// Returns the head position if an interrupted producer has claimed but not published it.
@@ -208,40 +231,5 @@ impl<T> Mpsc<T> {
         let index = (position / STEP) & self.slots.len().wrapping_sub(1);
         // SAFETY: the length is a power of two, so the mask keeps the index below it.
         unsafe { self.slots.get_unchecked(index) }
-    }
-}
-
-/// Slots that are claimed but not yet published. Dropping the claim publishes them as empty, so a
-/// panicking producer cannot block the lane.
-pub(crate) struct Claim<'a, T> {
-    lane: &'a Mpsc<T>,
-    next: usize,
-    end: usize,
-}
-
-impl<T> Claim<'_, T> {
-    /// Fills and publishes the next claimed slot.
-    #[inline(always)]
-    pub(crate) fn publish(&mut self, value: Option<T>) {
-        debug_assert_ne!(self.next, self.end, "publishes no more than was claimed");
-        let slot = self.lane.slot(self.next);
-        slot.value.with_mut(|place| {
-            // SAFETY: this claim owns the slot until it is published. The old value is `None` and
-            // needs no drop.
-            unsafe { place.write(value) };
-        });
-        // Release: the value is written before the sequence number publishes it.
-        slot.sequence
-            .store(self.next.wrapping_add(1), Ordering::Release);
-        self.next = self.next.wrapping_add(STEP);
-    }
-}
-
-impl<T> Drop for Claim<'_, T> {
-    #[inline(always)]
-    fn drop(&mut self) {
-        while self.next != self.end {
-            self.publish(None);
-        }
     }
 }

@@ -22,6 +22,24 @@ pub(crate) trait Slots {
     fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Self;
 }
 
+/// The permission for a ring to leave a full buffer behind, and to continue in a new one.
+#[expect(missing_debug_implementations, reason = "the charge is opaque")]
+pub struct Growth {
+    /// Whether the new buffer may be larger than the old one.
+    pub may_be_larger: bool,
+    /// Dropped with the old buffer, once the consumer has emptied that.
+    pub charge: Option<Box<dyn Send + Sync>>,
+}
+
+impl Growth {
+    pub(crate) fn unlimited(_old_slots: usize, _new_slots: usize) -> Option<Growth> {
+        Some(Growth {
+            may_be_larger: true,
+            charge: None,
+        })
+    }
+}
+
 /// The shared part. Each field is written by one side (`closed` by either, once).
 pub(crate) struct Positions {
     /// Next position to pop. Written by the consumer; Release pairs with `Writer::refresh`.
@@ -55,6 +73,8 @@ struct Buffer<S> {
     /// The producer writes `next` once, and then sets this.
     has_next: AtomicBool,
     next: UnsafeCell<Option<Arc<Buffer<S>>>>,
+    /// See [`Growth::charge`]. It is written with `next`, and never read.
+    charge: UnsafeCell<Option<Box<dyn Send + Sync>>>,
 }
 
 // SAFETY: `next` is written before `has_next` is set and only read afterwards. Either thread may
@@ -72,6 +92,7 @@ impl<S: Slots> Buffer<S> {
             start,
             has_next: AtomicBool::new(false),
             next: UnsafeCell::new(None),
+            charge: UnsafeCell::new(None),
         })
     }
 }
@@ -135,33 +156,55 @@ impl<S: Slots> Writer<S> {
     /// such a move, `publish` must publish the given slots up to the given position.
     #[inline(always)]
     pub(crate) fn make_room(&mut self, publish: impl FnOnce(&S, usize)) -> bool {
-        self.next != self.limit || self.find_room(publish)
+        self.make_room_if(publish, Growth::unlimited)
+    }
+
+    /// Like [`Writer::make_room`], but a move needs the permission of `admit`. That gets the slots of the
+    /// full buffer, and those that the new one should have.
+    #[inline(always)]
+    pub(crate) fn make_room_if(
+        &mut self,
+        publish: impl FnOnce(&S, usize),
+        admit: impl FnOnce(usize, usize) -> Option<Growth>,
+    ) -> bool {
+        self.next != self.limit || self.find_room(publish, admit)
     }
 
     #[inline(never)]
-    fn find_room(&mut self, publish: impl FnOnce(&S, usize)) -> bool {
-        let free = self.refresh();
-        if free > 0 && self.next == self.limit {
+    fn find_room(
+        &mut self,
+        publish: impl FnOnce(&S, usize),
+        admit: impl FnOnce(usize, usize) -> Option<Growth>,
+    ) -> bool {
+        if self.refresh() > 0 && self.next == self.limit {
             // The ring is below its capacity, but this buffer is full. The consumer takes the link
             // to mean that the buffer is complete, so a batch that is still unpublished goes first.
             publish(&self.buffer.slots, self.next);
-            self.grow();
+            self.grow(admit);
         }
-        free > 0
+        self.next != self.limit
     }
 
     #[cold]
-    fn grow(&mut self) {
-        self.outgrown += self.buffer.len;
-        let len = (self.outgrown / GROWTH_DIVISOR).next_power_of_two();
-        let new = Buffer::new(
-            len.clamp(self.buffer.len, self.capacity),
-            self.next,
-            &self.positions,
-        );
+    fn grow(&mut self, admit: impl FnOnce(usize, usize) -> Option<Growth>) {
+        let (old_len, outgrown) = (self.buffer.len, self.outgrown + self.buffer.len);
+        let wanted = (outgrown / GROWTH_DIVISOR).next_power_of_two();
+        let wanted = wanted.clamp(old_len, self.capacity);
+        let Some(growth) = admit(old_len, wanted) else {
+            return;
+        };
+        self.outgrown = outgrown;
+        let len = if growth.may_be_larger {
+            wanted
+        } else {
+            old_len
+        };
+        let new = Buffer::new(len, self.next, &self.positions);
         let old = std::mem::replace(&mut self.buffer, Arc::clone(&new));
         // SAFETY: nobody reads it before `has_next` is set, and the only writer leaves a buffer once.
         old.next.with_mut(|next| unsafe { *next = Some(new) });
+        // SAFETY: only the writer accesses it, until the buffer is dropped.
+        (old.charge).with_mut(|charge| unsafe { *charge = growth.charge });
         old.has_next.store(true, Ordering::Release);
         self.refresh();
     }

@@ -75,7 +75,7 @@ impl<C, D> PriorityRing<C, D> {
     /// [`Full`] with the item if the lane is full, or [closed](PriorityRing::is_closed).
     #[inline]
     pub fn push_control(&self, item: C) -> Result<Wake, Full<C>> {
-        self.inbox.control.push(item).map_err(Full)?;
+        self.inbox.control.push(item, || ()).map_err(Full)?;
         Ok(self.inbox.doorbell.ring())
     }
 
@@ -86,26 +86,16 @@ impl<C, D> PriorityRing<C, D> {
     /// [`Full`] with the item if the lane is full, or [closed](PriorityRing::is_closed).
     #[inline]
     pub fn push_data(&self, item: D) -> Result<Wake, Full<D>> {
-        self.inbox.data.push(item).map_err(Full)?;
-        Ok(self.inbox.doorbell.ring())
+        self.push_data_pausing(item, || ())
     }
 
-    /// Pushes from `items` until it ends or the lane is full or closed, claiming up to 16 slots at
-    /// a time and ringing once. Returns the number pushed; the rest stay in the iterator.
-    ///
-    /// `items` runs between claim and publish, where a delay blocks all later items, so it should
-    /// be cheap. If it ends before its `len()` or panics, the unused slots are skipped. After a
-    /// panic the doorbell is not rung.
-    pub fn push_data_batch(&self, items: &mut impl ExactSizeIterator<Item = D>) -> (usize, Wake) {
-        let count = self.inbox.data.push_batch(items);
-        (
-            count,
-            if count == 0 {
-                Wake::NotNeeded
-            } else {
-                self.inbox.doorbell.ring()
-            },
-        )
+    /// Like [`PriorityRing::push_data`], for tests. Calls `pause` after each claim of a slot, where a
+    /// preemption hides later items.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn push_data_pausing(&self, item: D, pause: impl FnMut()) -> Result<Wake, Full<D>> {
+        self.inbox.data.push(item, pause).map_err(Full)?;
+        Ok(self.inbox.doorbell.ring())
     }
 
     /// Returns the doorbell of the shard that pops from here; other sources of work ring it too.
@@ -148,14 +138,6 @@ impl<C, D> PriorityRing<C, D> {
     /// Returns whether the inbox was closed or its receiver dropped.
     pub fn is_closed(&self) -> bool {
         self.inbox.is_closed()
-    }
-}
-
-#[cfg(all(test, not(loom)))]
-impl<C, D> PriorityRing<C, D> {
-    /// Claims data slots without publishing them, to simulate a stalled producer.
-    pub(crate) fn claim_data(&self, wanted: usize) -> Option<crate::mpsc::Claim<'_, D>> {
-        self.inbox.data.claim(wanted)
     }
 }
 
@@ -282,6 +264,15 @@ impl<C, D> PriorityReceiver<C, D> {
         let data = || self.inbox.data.stalled(&self.data_head);
         let control = control.map(|place| (Lane::Control, place));
         control.or_else(|| data().map(|place| (Lane::Data, place)))
+    }
+
+    /// Passes over the pushes that [block a lane](PriorityReceiver::stalled), which then start again. Returns
+    /// the number of slots that the data lane has skipped.
+    ///
+    /// It reads cache lines that every push writes, so call it only before a sleep and now and then.
+    pub fn pass_stalled(&mut self) -> usize {
+        self.inbox.control.pass_stalled(&mut self.control_head);
+        self.inbox.data.pass_stalled(&mut self.data_head)
     }
 
     /// Refuses every later push, like [`PriorityRing::close`].

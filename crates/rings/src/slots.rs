@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use crate::positions::{Positions, Reader, Slots, Writer, sides};
+use crate::positions::{Growth, Positions, Reader, Slots, Writer, sides};
 use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell};
 use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
@@ -223,6 +223,14 @@ impl<T: Default> SlotSender<T> {
     pub fn has_room(&mut self) -> bool {
         self.writer
             .make_room(|ring, tail| ring.publish(&mut self.published, tail))
+    }
+
+    /// Like [`SlotSender::has_room`], but the ring allocates a buffer only if `admit` allows that. It gets the
+    /// slots of the buffer that is full, and those that the new one should have. After a refusal, there is room
+    /// again once the receiver has popped from the full buffer.
+    #[inline(always)]
+    pub fn has_room_if(&mut self, admit: impl FnOnce(usize, usize) -> Option<Growth>) -> bool {
+        (self.writer).make_room_if(|ring, tail| ring.publish(&mut self.published, tail), admit)
     }
 
     /// Returns the number of free slots. Reads the receiver's cache line, so call it once per

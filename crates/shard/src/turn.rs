@@ -437,6 +437,7 @@ impl Shard {
         if self.observer.is_sample_due(now.mono_ns) {
             self.observer
                 .sample_stall(now.mono_ns, self.inbox.stalled());
+            self.inbox.pass_stalled();
             self.observer
                 .sample_load(now.mono_ns, self.inbox.data_depth());
         }
@@ -476,7 +477,8 @@ impl Shard {
         let refused_entries = self.inbox.producers_mut().refuse_remaining();
         self.outbox.flush(self.observer.counters());
         let grace = disk_grace(self.shutdown.as_ref(), now.mono_ns);
-        let leaked_operations = (self.backend).shutdown(grace, now.mono_ns, self.observer.metrics());
+        let leaked_operations =
+            (self.backend).shutdown(grace, now.mono_ns, self.observer.metrics());
         // A sync that has just completed still produces receipts. Other effects are dropped.
         while let Some(completion) = self.backend.next_completion() {
             self.on_completion(completion, now);

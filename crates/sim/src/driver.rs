@@ -286,7 +286,9 @@ impl Driver {
             match effect {
                 Effect::Lease { consumer, reader } => out.push(Output::Lease(consumer, *reader)),
                 Effect::Credit { producer, opening } => out.push(Output::Credit(producer, opening)),
-                Effect::Wake { consumer } => out.push(Output::Wake(consumer)),
+                Effect::Wake { consumer } | Effect::Answered { consumer } => {
+                    out.push(Output::Wake(consumer))
+                }
                 Effect::HandOver { consumer, run } => {
                     let slots = run.first_slot..run.first_slot + run.count;
                     let entry = |slot| DeliveredEntry::at(&run.block, slot);

@@ -17,6 +17,8 @@
 pub mod alloc;
 pub mod fork;
 pub mod logging;
+#[cfg(all(feature = "test-pause", target_arch = "x86_64"))]
+pub mod pause;
 pub mod text;
 pub mod unix;
 

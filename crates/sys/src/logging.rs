@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
 pub use tracing::Level;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
@@ -103,7 +102,7 @@ struct Record {
 struct Queue {
     process: Process,
     /// `None` if the thread could not be started.
-    commands: Option<Sender<Command>>,
+    commands: Option<Arc<Commands>>,
     /// The queue of a forked child, which lacks this one's thread.
     next: OnceLock<Box<Queue>>,
 }
@@ -140,7 +139,7 @@ impl Site {
         match &own_queue().get_or_init(start).commands {
             Some(queue) if self.attempts.fetch_add(1, Ordering::Relaxed) < BURST => {
                 let message = escape(&message.to_string());
-                let _ = queue.send(Command::Log(Record {
+                queue.send(Command::Log(Record {
                     site: self,
                     dispatch,
                     shard,
@@ -164,7 +163,7 @@ pub fn suppressed() -> u64 {
 pub fn flush(timeout: Duration) {
     if let Some(queue) = own_queue().get().and_then(|it| it.commands.as_ref()) {
         let done = Arc::new(Flag::default());
-        let _ = queue.send(Command::Flush(SetOnDrop(Arc::clone(&done))));
+        queue.send(Command::Flush(SetOnDrop(Arc::clone(&done))));
         done.wait(Some(timeout));
     }
 }
@@ -174,8 +173,34 @@ pub fn flush(timeout: Duration) {
 pub fn move_thread(cpus: CpuSet) {
     if let Some(queue) = &own_queue().get_or_init(start).commands {
         let done = Arc::new(Flag::default());
-        let _ = queue.send(Command::Move(Box::new(cpus), SetOnDrop(Arc::clone(&done))));
+        queue.send(Command::Move(Box::new(cpus), SetOnDrop(Arc::clone(&done))));
         done.wait(Some(WINDOW));
+    }
+}
+
+/// The input of the log thread. Shards and workers log, so a send never waits, unlike that of a channel.
+#[derive(Default)]
+struct Commands {
+    queue: pelton_rings::Queue<Command>,
+    was_sent: Flag,
+}
+
+impl Commands {
+    fn send(&self, command: Command) {
+        self.queue.push(command);
+        self.was_sent.set();
+    }
+
+    /// Returns `None` if the queue is empty and `deadline` has passed.
+    fn recv_until(&self, deadline: Option<Instant>) -> Option<Command> {
+        loop {
+            self.was_sent.clear();
+            let command = self.queue.pop();
+            let left = deadline.map(|it| it.saturating_duration_since(Instant::now()));
+            if command.is_some() || !self.was_sent.wait(left) {
+                return command;
+            }
+        }
     }
 }
 
@@ -188,9 +213,10 @@ fn own_queue() -> &'static OnceLock<Box<Queue>> {
 }
 
 fn start() -> Box<Queue> {
-    let (queue, commands) = unbounded();
+    let queue = Arc::new(Commands::default());
+    let commands = Arc::clone(&queue);
     let thread = spawn_named("pelton-log", move || {
-        for first in &commands {
+        while let Some(first) = commands.recv_until(None) {
             run_window(first, &commands);
         }
     });
@@ -202,7 +228,7 @@ fn start() -> Box<Queue> {
 }
 
 /// Emits records until the window is over and the queue is empty, then renews the budgets.
-fn run_window(first: Command, commands: &Receiver<Command>) {
+fn run_window(first: Command, commands: &Commands) {
     let mut end = Instant::now() + WINDOW;
     let mut first_per_site: Vec<Record> = Vec::new();
     let mut flushes = Vec::new();
@@ -224,7 +250,7 @@ fn run_window(first: Command, commands: &Receiver<Command>) {
                 end = Instant::now();
             }
         }
-        next = commands.recv_deadline(end).ok();
+        next = commands.recv_until(Some(end));
     }
     for record in first_per_site {
         let attempts = record.site.attempts.swap(0, Ordering::Relaxed);
@@ -287,7 +313,7 @@ mod tests {
     use super::*;
 
     /// Blocks in every event until the test receives its message.
-    struct Blocking(Sender<String>);
+    struct Blocking(crossbeam_channel::Sender<String>);
 
     impl Subscriber for Blocking {
         fn event(&self, event: &Event<'_>) {

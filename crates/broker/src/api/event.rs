@@ -317,6 +317,12 @@ pub enum Effect {
         /// The recipient.
         consumer: ConsumerId,
     },
+    /// The consumer's [question](Settlement::AskIfDrained) has an answer, or has to be asked again. Of the
+    /// workers of a pool, this concerns only those that wait for one.
+    Answered {
+        /// The recipient.
+        consumer: ConsumerId,
+    },
     /// The topic is terminated and the subscription has no backlog. Sent once per attachment.
     EndOfTopic {
         /// The recipient.

@@ -137,6 +137,7 @@ fn is_for_ports(effect: &Effect, ports: &TopicResources) -> bool {
         | Effect::Lease { consumer, .. }
         | Effect::Reset { consumer, .. }
         | Effect::Wake { consumer }
+        | Effect::Answered { consumer }
         | Effect::EndOfTopic { consumer }
         | Effect::Gap { consumer }
         | Effect::Active { consumer, .. } => ports.consumers.contains(&consumer.slot),

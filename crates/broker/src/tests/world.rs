@@ -306,7 +306,10 @@ impl World {
             Effect::Limit { to, message } => self.limit_messages.push((to, message)),
             Effect::Warning(_) => {}
             // The tests of pools look at the offers themselves.
-            Effect::Dispatched { .. } | Effect::Offered { .. } | Effect::Wake { .. } => {}
+            Effect::Dispatched { .. }
+            | Effect::Offered { .. }
+            | Effect::Wake { .. }
+            | Effect::Answered { .. } => {}
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
             Effect::Terminated { .. } | Effect::Credit { .. } | Effect::LogState(_) => {}

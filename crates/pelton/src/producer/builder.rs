@@ -185,6 +185,9 @@ impl ProducerBuilder {
                     handle.follow_requests(all.order_of(topic.id));
                 }
                 handle.use_tail(&name, &topic.engine.clock);
+                if is_shared {
+                    handle.count_ring_memory();
+                }
                 if topic.shards().ownership().is_standby() {
                     handle.signal().close();
                 }

@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-
 use super::timeout::flush_within;
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::Clock;
 use crate::error::{ProducerError, ReceiptError, ReplyError, SendError, TrySendError};
 use crate::message::Message;
 use crate::pending::Pending;
+use crate::port::Queue;
 use crate::reply::Reply;
 use crate::wait::Waiter;
 
@@ -65,19 +64,17 @@ type Spare = Pending<Result<Producer, ProducerError>>;
 
 struct Pool {
     options: ProducerBuilder,
-    returns: Sender<Spare>,
-    spares: Receiver<Spare>,
+    spares: Queue<Spare>,
 }
 
 impl Pool {
     fn take(&self) -> Spare {
-        let open = |_| self.options.clone().begin();
-        self.spares.try_recv().unwrap_or_else(open)
+        let open = || self.options.clone().begin();
+        self.spares.pop().unwrap_or_else(open)
     }
 
     fn put(&self, spare: Spare) {
-        // This cannot fail: the channel is unbounded, and the pool itself keeps the receiver alive.
-        let _ = self.returns.send(spare);
+        self.spares.push(spare);
     }
 }
 
@@ -96,11 +93,9 @@ impl ProducerBuilder {
         Pending::of_future(self.topic().wait_policy(), async {
             let options = self.for_clones()?;
             let own = Some(Box::new(options.clone().begin().await?));
-            let (returns, spares) = unbounded();
             let pool = Arc::new(Pool {
                 options: options.over_quota(),
-                returns,
-                spares,
+                spares: Queue::default(),
             });
             let failure = None;
             Ok(SharedProducer { pool, own, failure })
@@ -297,7 +292,7 @@ impl SharedProducer {
             flush(own);
         }
         if let Some(pool) = Arc::get_mut(&mut self.pool) {
-            for mut spare in pool.spares.try_iter().take(pool.spares.len()) {
+            for mut spare in std::iter::from_fn(|| pool.spares.pop()).take(pool.spares.len()) {
                 if let Some(mut opened) = spare.try_take() {
                     opened.iter_mut().for_each(&mut flush);
                     spare = Pending::ready(opened);

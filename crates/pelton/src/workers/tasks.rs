@@ -61,7 +61,7 @@ impl Workers {
         E: Into<JobError>,
     {
         let guard = RunGuard::new(self);
-        let workers = Worker::all(&guard.run).map(move |it| run_worker(it, work.clone()));
+        let workers = Worker::all(&guard.run).map(move |it| run_worker(it, false, work.clone()));
         let clock = guard.run.workers.topic.engine.clock.clone();
         let mut group = Group::new(workers.collect(), clock);
         supervise(&guard.run, stop, move |waker| group.poll(waker)).await;
@@ -92,7 +92,7 @@ impl Workers {
         let spawn_once = move |_: &Waker| {
             if handles.is_empty() {
                 handles.extend(
-                    Worker::all(run).map(|it| spawn(Box::pin(run_worker(it, work.clone())))),
+                    Worker::all(run).map(|it| spawn(Box::pin(run_worker(it, true, work.clone())))),
                 );
             }
         };
@@ -121,17 +121,17 @@ async fn supervise(run: &Run, stop: impl Future, mut drive: impl FnMut(&Waker)) 
     .await;
 }
 
-async fn run_worker<A, E>(worker: Worker, work: impl FnMut(Arc<Job>) -> A)
+async fn run_worker<A, E>(worker: Worker, is_spawned: bool, work: impl FnMut(Arc<Job>) -> A)
 where
     A: Future<Output = Result<(), E>>,
     E: Into<JobError>,
 {
     let mut sends = worker.sends();
-    let mut jobs = pin!(run_jobs(worker, work));
+    let mut jobs = pin!(run_jobs(worker, is_spawned, work));
     poll_fn(|context| sends.watch(|| jobs.as_mut().poll(context))).await;
 }
 
-async fn run_jobs<A, E>(mut worker: Worker, mut work: impl FnMut(Arc<Job>) -> A)
+async fn run_jobs<A, E>(mut worker: Worker, is_spawned: bool, mut work: impl FnMut(Arc<Job>) -> A)
 where
     A: Future<Output = Result<(), E>>,
     E: Into<JobError>,
@@ -143,7 +143,13 @@ where
                 Arc::get_mut(&mut job)
                     .expect("a job that is kept is replaced")
                     .begin(message, worker.pool.last_attempt());
+                let has_woken_others = is_spawned && worker.pool.take_has_woken_others();
                 let future = async {
+                    // A task that another one wakes may have to wait for the thread of that one, as in tokio's
+                    // LIFO slot. This job could keep the thread for long, so let the other worker start first.
+                    if has_woken_others {
+                        yield_now().await;
+                    }
                     work(Arc::clone(&job)).await.map_err(Into::into)?;
                     match job.must_await_receipts(worker.is_keyed()) {
                         true => job.await_receipts().await,
@@ -200,6 +206,18 @@ async fn attempt(
     // The destructors of an unfinished job can panic too. It has failed already.
     let _ = catch_panic(|| future.set(None));
     result
+}
+
+async fn yield_now() {
+    let mut has_yielded = false;
+    poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
+        true => Poll::Ready(()),
+        false => {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }
+    })
+    .await;
 }
 
 /// Sleeps on the engine's clock from the first poll, or until the engine has shut down.

@@ -48,6 +48,7 @@ mod handlers;
 mod held_syncs;
 mod lease_terms;
 mod lone_messages;
+mod many_threads;
 mod many_topics;
 mod mapped_tail;
 mod memory;

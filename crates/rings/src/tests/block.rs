@@ -3,7 +3,7 @@
 use std::sync::{Arc, Barrier};
 use std::thread;
 
-use crate::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, RevocableCursor, Shape};
+use crate::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, OVERDUE, RevocableCursor, Shape};
 
 fn writers<const N: usize>(bytes: usize) -> (Arc<Block<u8>>, [BlockWriter<u8>; N]) {
     let block = Arc::new(Block::new(bytes, 0));
@@ -236,5 +236,32 @@ fn records_are_counted_and_summed_across_cache_lines_and_after_a_reset() {
         assert!(block.sleep(records, 1));
         drop(writer);
         Arc::get_mut(&mut block).unwrap().reset(());
+    }
+}
+
+#[test]
+fn the_next_writer_gets_the_sleepers_that_a_preempted_one_has_taken() {
+    const SLEEPER: u64 = 4;
+    for first_body in [8, 2_000] {
+        let (block, [mut preempted, mut next]) = writers(1_024);
+        assert!(block.sleep(0, SLEEPER));
+        let (Ok(filled) | Err(filled)) = append(&mut preempted, first_body, 1);
+        assert_eq!(filled.sleepers, SLEEPER);
+        let (Ok(filled) | Err(filled)) = append(&mut next, 8, 2);
+        assert_eq!(
+            (filled.sleepers, block.take_overdue(OVERDUE)),
+            (OVERDUE, SLEEPER)
+        );
+        assert_eq!(block.take_overdue(0), 0);
+    }
+}
+
+#[test]
+fn a_reader_that_sleeps_on_the_next_cell_is_not_overdue() {
+    let (block, mut writers) = writers::<2>(1_024);
+    for index in 0..4 {
+        assert!(block.sleep(index, 4));
+        let filled = append(&mut writers[index as usize % 2], 8, 1);
+        assert_eq!(filled, Ok(Filled { index, sleepers: 4 }));
     }
 }

@@ -73,7 +73,7 @@ fn queue_wrap_nonpow2() {
         assert_eq!(lane.capacity(), capacity);
         wrap_around(
             capacity,
-            |v| lane.push(v).is_ok(),
+            |v| lane.push(v, || ()).is_ok(),
             || lane.pop(&mut head),
             || lane.len(),
         );
@@ -93,17 +93,16 @@ fn queue_wrap_nonpow2() {
 }
 
 #[test]
-fn queue_wrap_nonpow2_a_batch_claim_crosses_the_end() {
+fn queue_wrap_nonpow2_a_full_lane_crosses_the_end() {
     for start in STARTS {
         for before in 0..8 {
             let (lane, mut head) = Mpsc::new(8, start);
             for value in 0..before {
-                lane.push(value).unwrap();
+                lane.push(value, || ()).unwrap();
                 assert_eq!(lane.pop(&mut head), Some(value));
             }
-            let mut batch = 0..20;
-            assert_eq!(lane.push_batch(&mut batch), 8);
-            assert_eq!((batch, lane.len()), (8..20, 8));
+            let refused = (0..20).find_map(|value| lane.push(value, || ()).err());
+            assert_eq!((refused, lane.len()), (Some(8), 8));
             let popped: Vec<i32> = std::iter::from_fn(|| lane.pop(&mut head)).collect();
             assert_eq!(popped, [0, 1, 2, 3, 4, 5, 6, 7]);
         }
@@ -137,9 +136,7 @@ fn queue_capacity_off_by_one() {
         let (ring, _receiver) = crate::priority_ring(capacity, capacity);
         assert!((0..capacity).all(|value| ring.push_control(value).is_ok()));
         assert_eq!(ring.push_control(capacity), Err(Full(capacity)));
-        let mut data = 0..capacity + 1;
-        assert_eq!(ring.push_data_batch(&mut data), (capacity, Wake::NotNeeded));
-        assert_eq!(data, capacity..capacity + 1);
+        assert!((0..capacity).all(|value| ring.push_data(value).is_ok()));
         assert_eq!(ring.push_data(capacity), Err(Full(capacity)));
         assert_eq!(
             (ring.capacity(), ring.len()),
@@ -151,25 +148,54 @@ fn queue_capacity_off_by_one() {
 #[test]
 fn queue_stalled_producer() {
     let (ring, mut receiver) = crate::priority_ring::<u32, u32>(4, 4);
-    let claim = ring.claim_data(1);
-    assert_eq!(ring.push_data(1), Ok(Wake::NotNeeded));
-    // The lane reports empty instead of waiting for the stalled producer.
-    assert_eq!((receiver.pop_data(), receiver.pop()), (None, None));
-    assert!(matches!(receiver.stalled(), Some((Lane::Data, _))));
-    assert!(!receiver.has_published());
-    assert_eq!((receiver.data_len(), receiver.is_drained()), (2, false));
-    // The other lane is served meanwhile.
-    for value in 0..100 {
-        assert_eq!(ring.push_control(value), Ok(Wake::NotNeeded));
-        assert_eq!(receiver.pop(), Some(Item::Control(value)));
-    }
-    claim.unwrap().publish(Some(0));
+    let pushed = ring.push_data_pausing(0, || {
+        assert_eq!(ring.push_data(1), Ok(Wake::NotNeeded));
+        // The lane reports empty instead of waiting for the stalled producer.
+        assert_eq!((receiver.pop_data(), receiver.pop()), (None, None));
+        assert!(matches!(receiver.stalled(), Some((Lane::Data, _))));
+        assert!(!receiver.has_published());
+        assert_eq!((receiver.data_len(), receiver.is_drained()), (2, false));
+        // The other lane is served meanwhile.
+        for value in 0..100 {
+            assert_eq!(ring.push_control(value), Ok(Wake::NotNeeded));
+            assert_eq!(receiver.pop(), Some(Item::Control(value)));
+        }
+    });
+    assert_eq!(pushed, Ok(Wake::NotNeeded));
     assert_eq!(receiver.stalled(), None);
     assert_eq!(
         (receiver.pop_data(), receiver.pop_data()),
         (Some(0), Some(1))
     );
     assert!(receiver.is_drained());
+}
+
+#[test]
+fn queue_stalled_producer_is_passed_over_in_every_lap_and_pushes_again() {
+    for start in STARTS {
+        let (ring, mut receiver) = priority::starting_at::<u32, u32>(1, 4, start);
+        let pass_values = |receiver: &mut crate::PriorityReceiver<u32, u32>| {
+            for value in 1..20 {
+                assert!(ring.push_data(value).is_ok());
+                receiver.pass_stalled();
+                assert_eq!(receiver.pop_data(), Some(value));
+            }
+        };
+        let mut claims = 0..;
+        let pushed = ring.push_data_pausing(0, || {
+            if claims.next() == Some(0) {
+                pass_values(&mut receiver);
+            }
+        });
+        receiver.pass_stalled();
+        assert_eq!(
+            (pushed.is_ok(), claims.start, receiver.pop_data()),
+            (true, 2, Some(0))
+        );
+        // The slot is in use again after a lap.
+        pass_values(&mut receiver);
+        assert!((0..4).all(|value| ring.push_data(value).is_ok()) && receiver.pass_stalled() == 0);
+    }
 }
 
 #[test]
@@ -181,15 +207,20 @@ fn queue_stalled_producer_yielding_between_claim_and_publish() {
             let ring = ring.clone();
             scope.spawn(move || {
                 for number in 0..EACH {
-                    let mut claim = wait_for(|| ring.claim_data(1));
-                    std::thread::yield_now();
-                    claim.publish(Some((source, number)));
+                    let push = || ring.push_data_pausing((source, number), std::thread::yield_now);
+                    let _ = wait_for(|| push().ok());
                 }
             });
         }
-        let mut next = [0; 4];
+        let (mut next, mut looks) = ([0; 4], 0u64..);
         while next != [EACH; 4] {
-            let (source, number) = wait_for(|| receiver.pop_data());
+            let (source, number) = wait_for(|| {
+                // Passing over at every look would keep a producer that always yields from ever publishing.
+                if looks.next().is_some_and(|it| it % 16 == 0) {
+                    receiver.pass_stalled();
+                }
+                receiver.pop_data()
+            });
             assert_eq!(number, next[source as usize], "source {source}");
             next[source as usize] += 1;
         }
@@ -312,7 +343,10 @@ fn wake_stolen() {
                             0 => ring.push_control(1).ok(),
                             _ => ring.push_data(1).ok(),
                         };
-                        written += write_eventfd(&eventfd, wait_for(push));
+                        if write_eventfd(&eventfd, wait_for(push)) > 0 {
+                            ring.doorbell().woken();
+                            written += 1;
+                        }
                     }
                     written
                 })
@@ -338,8 +372,9 @@ fn wake_stolen() {
             .map(|producer| producer.join().unwrap())
             .sum::<u64>();
     });
+    // Each producer may ring before the first of them has written the eventfd.
     assert!(
-        wakes <= announced,
+        wakes <= 3 * announced,
         "{wakes} wakes for {announced} announcements"
     );
 }
@@ -381,9 +416,7 @@ fn nothing_is_allocated_after_construction() {
         receiver.pop_chunk(40, |_| ());
         slot_sender.push_with(|slot| *slot = i).unwrap();
         slot_receiver.pop_with(|slot| *slot).unwrap();
-        assert!(
-            ring.push_control(i).is_ok() && ring.push_data_batch(&mut [i; 40].into_iter()).0 == 40
-        );
+        assert!(ring.push_control(i).is_ok() && (0..40).all(|_| ring.push_data(i).is_ok()));
         while inbox.pop().is_some() {}
         assert_eq!(ready.set_and_ring(999, ring.doorbell()), Wake::NotNeeded);
         assert_ne!(ready.take(15), 0);

@@ -1,7 +1,6 @@
 //! Tests of the two-lane inbox, including a comparison with a pair of deques.
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use proptest::prelude::*;
@@ -178,7 +177,9 @@ fn only_a_sleeping_shard_is_woken() {
     }
     receiver.doorbell().announce();
     assert!(!receiver.has_published());
-    let wakes = [ring.push_data(1), ring.push_control(1), ring.push_data(2)];
+    let first = ring.push_data(1);
+    ring.doorbell().woken();
+    let wakes = [first, ring.push_control(1), ring.push_data(2)];
     assert_eq!(
         wakes,
         [Ok(Wake::Needed), Ok(Wake::NotNeeded), Ok(Wake::NotNeeded)]
@@ -222,58 +223,12 @@ fn full_lane_does_not_block_the_other() {
 fn control_overtakes_the_rest_of_a_batch() {
     let (ring, mut receiver) = priority_ring(4, 64);
     receiver.doorbell().announce();
-    assert_eq!(ring.push_data_batch(&mut (0..16)), (16, Wake::Needed));
+    assert_eq!(ring.push_data(0), Ok(Wake::Needed));
     receiver.doorbell().disarm();
+    push_all(&ring, [], 1..16);
     assert_eq!(lanes(&mut receiver, 3), "DDD");
     push_all(&ring, [0], []);
     assert_eq!(lanes(&mut receiver, 100), "C".to_string() + &"D".repeat(13));
-}
-
-#[test]
-fn push_data_batch_keeps_rejected_items_in_order() {
-    let (ring, mut receiver) = priority_ring::<u32, u32>(1, 32);
-    let mut list = 0..50;
-    assert_eq!(ring.push_data_batch(&mut list), (32, Wake::NotNeeded));
-    assert_eq!(list, 32..50);
-    assert!((0..5).all(|i| receiver.pop_data() == Some(i)));
-    assert_eq!(ring.push_data_batch(&mut list), (5, Wake::NotNeeded));
-    assert!((5..37).all(|i| receiver.pop_data() == Some(i)));
-    ring.close();
-    assert_eq!(ring.push_data_batch(&mut list), (0, Wake::NotNeeded));
-    assert_eq!(list, 37..50);
-}
-
-/// An iterator that reports a length of 5 but ends or panics after 2 items.
-struct ShortIter(u32, bool);
-
-impl Iterator for ShortIter {
-    type Item = u32;
-
-    fn next(&mut self) -> Option<u32> {
-        self.0 += 1;
-        assert!(self.0 < 3 || !self.1, "injected panic");
-        (self.0 < 3).then_some(self.0)
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (5, Some(5))
-    }
-}
-
-impl ExactSizeIterator for ShortIter {}
-
-#[test]
-fn a_batch_that_ends_early_or_panics_does_not_stop_the_lane() {
-    for panics in [false, true] {
-        let (ring, mut receiver) = priority_ring::<u32, u32>(1, 8);
-        let push = AssertUnwindSafe(|| ring.push_data_batch(&mut ShortIter(0, panics)).0);
-        assert_eq!(catch_unwind(push).ok(), (!panics).then_some(2));
-        push_all(&ring, [], [7]);
-        let popped: Vec<u32> = std::iter::from_fn(|| receiver.pop_data()).collect();
-        assert_eq!(popped, [1, 2, 7]);
-        assert!(receiver.is_drained());
-        push_all(&ring, [], 0..8);
-    }
 }
 
 #[test]
@@ -342,10 +297,9 @@ proptest! {
                 }
                 Op::Batch(count) => {
                     let pushed = (count as usize).min(capacities.1 - data.len());
-                    let mut batch = serial..serial + count;
-                    prop_assert_eq!(ring.push_data_batch(&mut batch), (pushed, Wake::NotNeeded));
-                    prop_assert_eq!(batch.start, serial + pushed as u32);
-                    data.extend(serial..batch.start);
+                    let batch = (serial..serial + count).take_while(|&it| ring.push_data(it).is_ok());
+                    prop_assert_eq!(batch.count(), pushed);
+                    data.extend(serial..serial + pushed as u32);
                 }
                 Op::Pop => {
                     let expected = match credit.choose(!control.is_empty(), !data.is_empty()) {

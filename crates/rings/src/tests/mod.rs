@@ -7,6 +7,8 @@ mod known_failures;
 #[cfg(not(loom))]
 mod lanes;
 #[cfg(not(loom))]
+mod shared;
+#[cfg(not(loom))]
 mod slots;
 #[cfg(not(loom))]
 mod spsc;
@@ -30,5 +32,7 @@ mod offer_models;
 mod pool_lease_models;
 #[cfg(loom)]
 mod reply_models;
+#[cfg(loom)]
+mod shared_models;
 #[cfg(loom)]
 mod wake_models;

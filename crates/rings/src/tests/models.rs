@@ -266,17 +266,25 @@ fn mpsc_of_one_passes_values_of_two_pushers() {
 }
 
 #[test]
-fn a_batch_and_a_single_push_share_a_lane() {
+fn a_push_that_is_passed_over_arrives_once_and_in_order() {
     check(3, || {
         let (ring, mut receiver) = priority::starting_at(1, 2, START);
-        let [first, second]: [Ring; 2] = [ring.clone(), ring];
-        let batch = thread::spawn(move || first.push_data_batch(&mut [0, 1, 2].into_iter()).0);
-        let single = thread::spawn(move || usize::from(second.push_data(10).is_ok()));
-        let mut popped = Popped::default();
-        popped.drain(&mut receiver);
-        let pushed = batch.join().unwrap() + single.join().unwrap();
-        assert!(pushed >= 2);
-        popped.drain(&mut receiver);
+        let other: Ring = ring.clone();
+        let push = |ring: &Ring, values: std::ops::Range<u32>| {
+            values.take_while(|&it| ring.push_data(it).is_ok()).count()
+        };
+        let producer = thread::spawn(move || push(&other, 0..2));
+        let (mut popped, mut pushed) = (Popped::default(), 0);
+        for _ in 0..3 {
+            pushed += push(&ring, 10 + pushed as u32..11 + pushed as u32);
+            receiver.pass_stalled();
+            popped.drain(&mut receiver);
+        }
+        pushed += producer.join().unwrap();
+        for _ in 0..2 {
+            receiver.pass_stalled();
+            popped.drain(&mut receiver);
+        }
         assert_eq!(
             (popped.count as usize, receiver.is_drained()),
             (pushed, true)

@@ -1,7 +1,7 @@
 //! Loom models of a pool's read lease, with two workers and a thread that is the producer and then the shard.
 //!
-//! The cells, the cursor, the offers and the idle set are the real types. The steps that combine them are
-//! those of `PoolLease` in `pelton-storage` and of `OnAppend` in `pelton-shard`, within one block.
+//! They run the [`SharedCursor`] of the engine on real blocks. Only the order in which a worker, a producer
+//! and the shard call it is written here, and each fault is a change of that order.
 
 use std::sync::Arc as StdArc;
 
@@ -11,9 +11,11 @@ use super::idle_models::wake;
 use super::loom_mutants::check_each;
 use super::models::check;
 use super::offer_models::{First, publish, take};
-use crate::cell::{Cell, RECORD};
-use crate::sync::{AtomicBool, AtomicU64, Ordering};
-use crate::{IdleSet, OfferReader, RevocableCursor, Seat, offers};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
+use crate::{
+    AtomicArc, Block, BlockWriter, Found, IdleSet, Linked, OfferReader, RevocableCursor, Seat,
+    Shape, SharedCursor, offers,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -31,6 +33,8 @@ enum Fault {
 enum Scenario {
     /// Both entries are appended under the lease.
     Leased,
+    /// The second entry is in another block, and the shard cuts the link once the cursor has left the first.
+    NextBlock,
     /// The lease is revoked after the first entry, and a pass offers the untaken ones.
     Revoked,
 }
@@ -42,8 +46,9 @@ const LEASE_BIT: u64 = 2;
 const SLEEPS: &str = "a worker sleeps beside an entry";
 const NOT_ONCE: &str = "an entry is lost or claimed twice";
 
-const CASES: [(Scenario, Option<(Fault, &str)>); 6] = [
+const CASES: [(Scenario, Option<(Fault, &str)>); 7] = [
     (Scenario::Leased, None),
+    (Scenario::NextBlock, None),
     (Scenario::Revoked, None),
     (Scenario::Leased, Some((Fault::WakerDoesNotArm, SLEEPS))),
     (Scenario::Leased, Some((Fault::ArmedBeforeWait, SLEEPS))),
@@ -54,10 +59,43 @@ const CASES: [(Scenario, Option<(Fault, &str)>); 6] = [
     ),
 ];
 
+struct Link {
+    block: StdArc<Block<()>>,
+    first: AtomicU64,
+    next: AtomicArc<Link>,
+}
+
+impl Link {
+    fn new(next: Option<Arc<Link>>) -> Arc<Link> {
+        Arc::new(Link {
+            block: StdArc::new(Block::new(256, ())),
+            first: AtomicU64::new(0),
+            next: AtomicArc::new(next),
+        })
+    }
+}
+
+impl Linked for Link {
+    fn block(&self) -> &Block<impl Sized> {
+        &*self.block
+    }
+
+    fn first(&self) -> u64 {
+        self.first.load(Ordering::Relaxed)
+    }
+
+    fn set_first(&self, ordinal: u64) {
+        self.first.store(ordinal, Ordering::Relaxed);
+    }
+
+    fn successor(&self) -> Option<Arc<Link>> {
+        self.next.load()
+    }
+}
+
 struct Pool {
-    cells: [Cell; ENTRIES as usize + 1],
-    cursor: RevocableCursor,
-    counted: AtomicU64,
+    taken: RevocableCursor,
+    cursor: SharedCursor<Link>,
     offers: OfferReader<First>,
     /// Whether each worker has been woken.
     idle: IdleSet<AtomicBool>,
@@ -65,107 +103,99 @@ struct Pool {
 }
 
 impl Pool {
-    fn has_record(&self, ordinal: u64) -> bool {
-        self.cells[ordinal as usize].load() == RECORD
-    }
-
-    /// `PoolLease::arm`, and the wake-ups that it asks for.
-    fn arm(&self) {
-        let mut end = self.cursor.position();
-        let from = end.max(self.counted.load(Ordering::Acquire));
-        while !self.cursor.is_revoked() && !self.cells[end as usize].sleep(LEASE_BIT) {
-            end += 1;
-        }
-        let counted = from.max(self.counted.fetch_max(end, Ordering::AcqRel));
-        if end > counted {
-            self.idle.wake((end - counted) as u32, wake);
+    /// Appends an entry. `sleepers` are those of the seal before it.
+    fn append(&self, writer: &mut BlockWriter<()>, sleepers: u64) {
+        let (head, body, tag) = (0, 8, 1);
+        let filled = writer.append(Shape { head, body, tag }, |_, _| {}).unwrap();
+        match self.fault {
+            _ if (sleepers | filled.sleepers) & LEASE_BIT == 0 => {}
+            Some(Fault::WakerDoesNotArm) => self.idle.wake(1, wake),
+            _ => _ = self.cursor.on_append(&self.taken, &self.idle, wake),
         }
     }
 
-    /// An append, and `OnAppend`.
-    fn append(&self, ordinal: usize) {
-        if self.cells[ordinal].fill(RECORD) == Ok(LEASE_BIT) && self.idle.waiting() > 0 {
-            match self.fault {
-                Some(Fault::WakerDoesNotArm) => self.idle.wake(1, wake),
-                _ => self.arm(),
-            }
-        }
-    }
-
-    /// `PoolReader::look` and `PoolLease::claim`, or else an offer.
-    fn claim(&self) -> Option<u32> {
+    /// Claims an entry under the lease, or else an offer.
+    fn claim(&self, block: &mut Arc<Link>) -> Option<u32> {
         loop {
-            let ordinal = self.cursor.position();
-            let has_record = self.has_record(ordinal);
-            if self.cursor.is_revoked() {
+            let Some((ordinal, _, found)) = self.cursor.look(&self.taken, block) else {
+                continue;
+            };
+            if self.taken.is_revoked() {
                 return take(&self.offers).map(|(entry, _)| entry);
             }
-            if !has_record {
-                return None;
-            }
-            if self.cursor.advance(ordinal, ordinal + 1) || self.fault == Some(Fault::LostClaimKept)
+            let Found::Record(_) = found else { return None };
+            if self.taken.advance(ordinal, ordinal + 1) || self.fault == Some(Fault::LostClaimKept)
             {
                 return Some(ordinal as u32);
             }
         }
     }
 
-    fn has_entry(&self) -> bool {
-        !self.offers.is_empty() || {
-            let ordinal = self.cursor.position();
-            !self.cursor.is_revoked() && self.has_record(ordinal)
-        }
-    }
-
     /// One poll of a worker, which is left waiting if it finds no entry.
-    fn poll(&self, seat: &Seat<AtomicBool>) -> Option<u32> {
+    fn poll(&self, seat: &Seat<AtomicBool>, block: &mut Arc<Link>) -> Option<u32> {
+        let arm = || self.cursor.arm(&self.taken, &self.idle, wake);
         if self.fault == Some(Fault::ArmedBeforeWait) {
-            self.arm();
+            arm();
             seat.begin_wait();
         } else {
             seat.begin_wait();
-            self.arm();
+            arm();
         }
-        self.claim()
-            .inspect(|_| seat.end_wait(&self.idle, || self.has_entry(), wake))
+        let has_entry = || !self.offers.is_empty() || self.cursor.has_record(&self.taken);
+        (self.claim(block)).inspect(|_| seat.end_wait(&self.idle, has_entry, wake))
     }
 }
 
 fn run(scenario: Scenario, fault: Option<Fault>) {
-    let (mut writer, offers) = offers(2);
+    let (mut offer_writer, offers) = offers(2);
+    let second = Link::new(None);
+    let first = Link::new(Some(Arc::clone(&second)));
     let pool = StdArc::new(Pool {
-        cells: Default::default(),
-        cursor: RevocableCursor::new(0),
-        counted: AtomicU64::new(0),
+        taken: RevocableCursor::new(0),
+        cursor: SharedCursor::new(Arc::clone(&first), LEASE_BIT),
         offers,
         idle: IdleSet::default(),
         fault,
     });
-    let workers = [pool.idle.join(), pool.idle.join()].map(|seat| {
+    let workers = [(); 2].map(|()| (pool.idle.join(), Arc::clone(&first)));
+    let workers = workers.map(|(seat, mut block)| {
         let pool = pool.clone();
-        thread::spawn(move || (pool.poll(&seat), seat))
+        thread::spawn(move || (pool.poll(&seat, &mut block), seat, block))
     });
 
-    pool.append(0);
-    if scenario == Scenario::Leased {
-        pool.append(1);
-    } else {
-        let early = (fault == Some(Fault::ReadBeforeRevocation)).then(|| pool.cursor.position());
-        pool.cursor.revoke();
-        let taken = early.unwrap_or_else(|| pool.cursor.position()) as u32;
-        publish(&mut writer, taken..ENTRIES).unwrap();
-        pool.idle.wake(ENTRIES - taken, wake);
+    let mut writer = BlockWriter::new(StdArc::clone(&first.block));
+    pool.append(&mut writer, 0);
+    match scenario {
+        Scenario::Leased => pool.append(&mut writer, 0),
+        Scenario::NextBlock => {
+            let seal = first.block.seal(1);
+            second.set_first(1);
+            pool.append(
+                &mut BlockWriter::new(StdArc::clone(&second.block)),
+                seal.sleepers,
+            );
+            if pool.taken.position() > 1 {
+                first.next.store(None);
+            }
+        }
+        Scenario::Revoked => {
+            let early = (fault == Some(Fault::ReadBeforeRevocation)).then(|| pool.taken.position());
+            pool.taken.revoke();
+            let taken = early.unwrap_or_else(|| pool.taken.position()) as u32;
+            publish(&mut offer_writer, taken..ENTRIES).unwrap();
+            pool.idle.wake(ENTRIES - taken, wake);
+        }
     }
 
-    let mut claimed = Vec::new();
-    for (entry, is_woken) in workers.map(|it| it.join().unwrap()) {
+    let (mut claimed, mut block) = (Vec::new(), first);
+    for (entry, is_woken, _) in workers.map(|it| it.join().unwrap()) {
         assert!(
             entry.is_some() || is_woken.load(Ordering::Relaxed),
             "{SLEEPS}"
         );
         claimed.extend(entry);
     }
-    claimed.extend(std::iter::from_fn(|| pool.claim()));
+    claimed.extend(std::iter::from_fn(|| pool.claim(&mut block)));
     claimed.sort_unstable();
     assert_eq!(claimed, [0, 1], "{NOT_ONCE}");
 }

@@ -12,6 +12,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use pelton_shard::rings::{self, QueueReceiver, QueueSender};
 use pelton_shard::{Clock, Retry, block_on, spawn_named};
 use pelton_wire::{Namespace, TopicName};
 use regex_lite::{Regex, RegexBuilder};
@@ -94,7 +95,7 @@ pub(crate) struct Scanner(Sender<Request>);
 
 /// The changes of the persistent topics that match a pattern. Dropping it ends the watch.
 pub(super) struct Watch {
-    changes: Receiver<Result<Change, Refusal>>,
+    changes: QueueReceiver<Result<Change, Refusal>>,
     _alive: Arc<()>,
 }
 
@@ -107,7 +108,7 @@ pub(super) struct Change {
 struct Request {
     namespace: String,
     pattern: String,
-    changes: Sender<Result<Change, Refusal>>,
+    changes: QueueSender<Result<Change, Refusal>>,
     waker: Waker,
     alive: Weak<()>,
 }
@@ -132,7 +133,7 @@ impl Scanner {
             let text = format!("a pattern of over {PATTERN_BYTES_MAX} bytes cannot be watched");
             return Err(Refusal::not_allowed(text));
         }
-        let ((sender, changes), alive) = (unbounded(), Arc::new(()));
+        let ((sender, changes), alive) = (rings::unbounded(), Arc::new(()));
         let request = Request {
             namespace: namespace.to_owned(),
             pattern: pattern.to_owned(),
@@ -151,7 +152,7 @@ impl Scanner {
 impl Watch {
     /// Only the first item can be an error.
     pub(super) fn next(&self) -> Option<Result<Change, Refusal>> {
-        self.changes.try_recv().ok()
+        self.changes.pop()
     }
 }
 

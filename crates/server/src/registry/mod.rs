@@ -9,7 +9,7 @@ mod ids;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton_shard::rings::{QueueReceiver, QueueSender, unbounded};
 use pelton_shard::{ReplyFrom, ReplyTo, reply};
 
 use crate::error::Refusal;
@@ -30,7 +30,7 @@ pub(crate) struct Registry {
     consumers: Claims,
     fences: Claims,
     /// One per shard, set when the shard starts to listen.
-    inboxes: Vec<OnceLock<(Sender<OwnerCall>, Waker)>>,
+    inboxes: Vec<OnceLock<(QueueSender<OwnerCall>, Waker)>>,
 }
 
 /// A request to the connection that owns a producer name or subscription.
@@ -116,7 +116,7 @@ impl Registry {
     }
 
     /// Returns the channel on which a shard receives calls. Each call wakes `waker`.
-    pub(crate) fn open_inbox(&self, shard: u32, waker: Waker) -> Receiver<OwnerCall> {
+    pub(crate) fn open_inbox(&self, shard: u32, waker: Waker) -> QueueReceiver<OwnerCall> {
         let (sender, receiver) = unbounded();
         self.inboxes[shard as usize].get_or_init(|| (sender, waker));
         receiver

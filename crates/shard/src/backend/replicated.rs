@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton_broker::storage::{DiskOp, DiskOpKind, Log, Options as LogOptions, Recovered};
 use pelton_broker::{Letter, MetaDone, MetaOp};
 use pelton_metrics::{Counter, ShardMetrics};
+use pelton_rings::{QueueReceiver, QueueSender, unbounded};
 use pelton_sys::{KvWrite, Notifier};
 
 use crate::backend::BackendDone;
@@ -38,8 +38,8 @@ pub(crate) struct ReplicatedDisk {
     replica: Replica,
     monitor: Arc<Monitor>,
     notifier: Notifier,
-    sender: Sender<Completion>,
-    completions: Receiver<Completion>,
+    sender: QueueSender<Completion>,
+    completions: QueueReceiver<Completion>,
     in_flight: usize,
 }
 
@@ -133,7 +133,7 @@ impl ReplicatedDisk {
         done: &mut VecDeque<BackendDone>,
     ) {
         self.replica.volume.wait_for_ownership_lease();
-        while let Ok(completion) = self.completions.try_recv() {
+        while let Some(completion) = self.completions.pop() {
             done.push_back(self.complete(completion, now_ns, metrics));
         }
     }
@@ -147,11 +147,22 @@ impl ReplicatedDisk {
         done: &mut VecDeque<BackendDone>,
     ) -> usize {
         while self.in_flight > 0
-            && let Ok(completion) = self.completions.recv_timeout(grace)
+            && let Some(completion) = self.poll_for(grace)
         {
             done.push_back(self.complete(completion, now_ns, metrics));
         }
         self.in_flight
+    }
+
+    /// Returns the next completion that comes within `time`. A completion wakes only the shard's poller.
+    fn poll_for(&self, time: Duration) -> Option<Completion> {
+        (0..=time.as_millis()).find_map(|_| {
+            let completion = self.completions.pop();
+            if completion.is_none() {
+                pelton_sys::Flag::default().wait(Some(Duration::from_millis(1)));
+            }
+            completion
+        })
     }
 
     /// Returns the callback of a new operation.

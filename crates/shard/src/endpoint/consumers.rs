@@ -11,7 +11,9 @@ use pelton_rings::{Full, Sender};
 
 use crate::endpoint::handler::HandlerPort;
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
-use crate::port::{Arrival, CloseReason, ConsumerSignal, Ports, RUNS_WAITING_FEW, WorkerSet};
+use crate::port::{
+    Arrival, CloseReason, ConsumerSignal, PoolPort, Ports, RUNS_WAITING_FEW, WorkerSet,
+};
 
 /// While memory is short, a consumer with more queued runs than this is paused, because each run
 /// pins a block. One dispatch pass may exceed it.
@@ -81,7 +83,7 @@ enum Sink {
     Handler(Box<HandlerPort>),
     /// A pool, with the number of workers to wake at the end of this turn.
     Pool {
-        workers: Arc<WorkerSet>,
+        port: Arc<PoolPort>,
         wakes: u32,
     },
 }
@@ -128,7 +130,7 @@ impl Consumers {
                 let port = HandlerPort::new(handler, granter, rewinds);
                 (Sink::Handler(Box::new(port)), signal)
             }
-            Ports::Pool { workers, signal } => (Sink::Pool { workers, wakes: 0 }, signal),
+            Ports::Pool { port, signal } => (Sink::Pool { port, wakes: 0 }, signal),
             _ => return None,
         };
         let slot = self.ports.allocate()?;
@@ -262,6 +264,16 @@ impl Consumers {
         }
     }
 
+    /// Wakes a consumer, or the workers of a pool that wait to hear whether it is drained.
+    pub(crate) fn wake_askers(&mut self, id: ConsumerId) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.signal.notify();
+            if let Sink::Pool { port, .. } = &port.sink {
+                port.workers().wake_askers();
+            }
+        }
+    }
+
     pub(crate) fn set_end_of_topic(&mut self, id: ConsumerId) {
         if let Some(port) = find(&mut self.ports, id) {
             port.ending.at_end = true;
@@ -337,7 +349,7 @@ impl Consumers {
     /// Returns the workers of a pool.
     pub(crate) fn workers(&self, slot: u32) -> Option<&WorkerSet> {
         match &self.ports.get(slot)?.sink {
-            Sink::Pool { workers, .. } => Some(workers),
+            Sink::Pool { port, .. } => Some(port.workers()),
             Sink::Ring { .. } | Sink::Handler(_) => None,
         }
     }
@@ -347,7 +359,7 @@ impl Consumers {
         let port = self.ports.get(slot)?;
         let postponed = match &port.sink {
             Sink::Handler(handler) => handler.postponed_until_ns(),
-            Sink::Pool { workers, .. } => return workers.stall(),
+            Sink::Pool { port, .. } => return port.workers().stall(),
             Sink::Ring { .. } => None,
         };
         let postponed = postponed.map(|until_ns| Stall::Postponed { until_ns });
@@ -445,7 +457,7 @@ impl Consumers {
             if let Some(port) = self.ports.get_mut(slot) {
                 port.notify_scheduled = false;
                 match &mut port.sink {
-                    Sink::Pool { workers, wakes } => workers.wake(mem::take(wakes)),
+                    Sink::Pool { port, wakes } => port.wake(mem::take(wakes)),
                     _ => port.signal.delivered(),
                 }
             }
@@ -484,8 +496,8 @@ impl ConsumerPort {
 
     /// Has all waiting workers look at the signal again, if this is a pool.
     fn wake_pool(&self) {
-        if let Sink::Pool { workers, .. } = &self.sink {
-            workers.wake(u32::MAX);
+        if let Sink::Pool { port, .. } = &self.sink {
+            port.wake(u32::MAX);
         }
     }
 
@@ -548,8 +560,8 @@ impl Drop for ConsumerPort {
     fn drop(&mut self) {
         self.signal.close(CloseReason::EngineStopped);
         // If the pool was never attached, whoever has asked for that stops it, with the cause.
-        if let (Sink::Pool { workers, .. }, Some(_)) = (&self.sink, self.id) {
-            workers.stop();
+        if let (Sink::Pool { port, .. }, Some(_)) = (&self.sink, self.id) {
+            port.workers().stop();
         }
     }
 }

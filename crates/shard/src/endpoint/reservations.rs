@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
-use crossbeam_channel::Receiver;
 use pelton_broker::{Broker, Explanation, QueueWait};
+use pelton_rings::QueueReceiver;
 
 use crate::port::Shared;
 use crate::port::memory::{ClientMemory, Lender, WaitQueue, Waiter};
@@ -21,7 +21,7 @@ pub(crate) struct Reservations {
     queues: BTreeMap<(Box<str>, bool), Weak<WaitQueue>>,
     /// The size of `queues` at which those without producers are removed.
     sweep_at: usize,
-    arrivals: Receiver<Arc<Waiter>>,
+    arrivals: QueueReceiver<Arc<Waiter>>,
     /// Oldest first, with the time of their arrival.
     waiters: VecDeque<(Arc<Waiter>, u64)>,
     /// Scratch space for the addresses of the queues whose first waiter has no room.
@@ -83,7 +83,7 @@ impl Reservations {
     /// entries cannot starve a large one.
     #[cold]
     pub(crate) fn call_waiters(&mut self, now_ns: u64, is_feed: impl Fn(&str) -> bool) {
-        let arrivals = self.arrivals.try_iter();
+        let arrivals = std::iter::from_fn(|| self.arrivals.pop());
         self.waiters.extend(arrivals.map(|it| (it, now_ns)));
         let mut promised = 0;
         self.blocked.clear();

@@ -372,6 +372,11 @@ impl Inbox {
         self.lanes.stalled()
     }
 
+    /// Lets the items behind such slots go ahead. The senders of those slots push again when they run.
+    pub(crate) fn pass_stalled(&mut self) {
+        self.lanes.pass_stalled();
+    }
+
     /// Sets how many grant and ack bits are scanned.
     pub(crate) fn set_consumer_slots(&mut self, used: usize) {
         self.consumer_words = ReadyBits::words_of(used);

@@ -15,7 +15,7 @@ use crate::port::{Data, Lanes, OverflowReceiver, Stamped};
 pub(super) struct FencedLanes {
     ring: PriorityReceiver<Stamped, Data>,
     overflow: OverflowReceiver,
-    /// Data items ever popped from `ring`.
+    /// The slots of the data ring that were popped or passed over.
     data_popped: u64,
     /// Control items waiting for earlier data, oldest first.
     fenced: VecDeque<(Fence, Stamped)>,
@@ -84,6 +84,14 @@ impl FencedLanes {
         self.ring.stalled()
     }
 
+    /// See [`PriorityReceiver::pass_stalled`].
+    pub(super) fn pass_stalled(&mut self) {
+        if let passed @ 1.. = self.ring.pass_stalled() {
+            self.data_popped += passed as u64;
+            self.open_fences();
+        }
+    }
+
     #[inline]
     pub(super) fn pop_data(&mut self) -> Option<Data> {
         if let Some(data) = self.ring.pop_data() {
@@ -143,12 +151,12 @@ impl FencedLanes {
     }
 
     pub(super) fn open_fences(&mut self) {
-        // An empty ring opens every fence: an abandoned push leaves a slot that is never popped.
-        let empty = self.ring.data_len() == 0;
         let (popped, _) = self.overflow.data_count();
-        while self.fenced.front().is_some_and(|(fence, _)| {
-            (empty || fence.lane <= self.data_popped) && fence.overflow <= popped
-        }) {
+        while self
+            .fenced
+            .front()
+            .is_some_and(|(fence, _)| fence.lane <= self.data_popped && fence.overflow <= popped)
+        {
             self.unfenced
                 .extend(self.fenced.pop_front().map(|(_, item)| item));
         }
@@ -158,18 +166,14 @@ impl FencedLanes {
     pub(super) fn close(&mut self) -> (u64, u64) {
         self.ring.close();
         let (mut control, mut data) = (0, 0);
-        // A sender may have claimed a slot without publishing it yet; it needs no help to finish.
-        loop {
+        while !self.ring.is_drained() {
+            self.pass_stalled();
             while self.ring.pop_control().is_some() {
                 control += 1;
             }
             while self.ring.pop_data().is_some() {
                 data += 1;
             }
-            if self.ring.is_drained() {
-                break;
-            }
-            std::thread::yield_now();
         }
         while self.overflow.pop_control().is_some() {
             control += 1;

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_utils::atomic::AtomicCell;
 use pelton_sys::fork::Process;
 use pelton_sys::{AnchoredPath, Clock, DiskReport, Flag, Kv, SetOnDrop, ThreadPolicy, nanos};
 
@@ -442,18 +442,21 @@ impl Drop for Runtime {
 }
 
 /// A value that any thread can take, once.
-#[derive(Debug)]
-struct TakeOnce<T>(Receiver<T>);
+struct TakeOnce<T>(AtomicCell<Option<Box<T>>>);
 
 impl<T> TakeOnce<T> {
     fn new(value: T) -> TakeOnce<T> {
-        let (sender, receiver): (Sender<T>, Receiver<T>) = bounded(1);
-        let _ = sender.try_send(value);
-        TakeOnce(receiver)
+        TakeOnce(AtomicCell::new(Some(Box::new(value))))
     }
 
     fn take(&self) -> Option<T> {
-        self.0.try_recv().ok()
+        self.0.take().map(|it| *it)
+    }
+}
+
+impl<T> std::fmt::Debug for TakeOnce<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TakeOnce")
     }
 }
 

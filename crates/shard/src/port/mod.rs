@@ -38,6 +38,7 @@ mod route;
 mod signal;
 mod sleepers;
 mod user_code;
+mod waker_set;
 
 use crate::health::{Monitor, ShardHealth};
 use crate::stats::{LaneLevels, LongTurn, ShardLoad, Span};
@@ -71,6 +72,7 @@ pub use signal::{Awaited, CloseReason, ConsumerSignal, ProducerSignal, ProducerS
 pub use sleepers::Sleepers;
 pub use user_code::UserWaker;
 pub(crate) use user_code::catch_panic;
+pub use waker_set::WakerSeat;
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 64 KiB per
 /// shard.
@@ -208,8 +210,8 @@ pub enum Ports {
     },
     /// For `Subscribe`: a pool, whose offers are part of the request.
     Pool {
-        /// The workers to wake.
-        workers: Arc<WorkerSet>,
+        /// Its partition, and the workers to wake.
+        port: Arc<PoolPort>,
         /// Its close reason.
         signal: Arc<ConsumerSignal>,
     },
@@ -567,6 +569,8 @@ impl ShardHandle {
             Err(Full(item)) if self.is_closed() => Err(PushError::Closed(item)),
             Err(Full(item)) => {
                 full.fetch_add(1, Ordering::Relaxed);
+                // The push may have skipped slots, which the shard has to pass before there is room again.
+                self.shared.ring();
                 Err(PushError::Full(item))
             }
         }
@@ -754,10 +758,16 @@ impl Shared {
     /// Returns `true` if the shard was parked.
     pub(crate) fn wake(&self, wake: Wake) -> bool {
         let needed = matches!(wake, Wake::Needed);
-        if needed && let Some(notifier) = self.notifier.get() {
-            notifier.wake();
+        if needed {
+            self.notify();
         }
         needed
+    }
+
+    #[inline(never)]
+    fn notify(&self) {
+        self.notifier.get().inspect(|it| it.wake());
+        self.doorbell().woken();
     }
 }
 

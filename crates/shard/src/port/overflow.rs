@@ -8,8 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use pelton_rings::PriorityReceiver;
+use pelton_rings::{PriorityReceiver, QueueReceiver, QueueSender, unbounded};
 
 use super::{Data, Stamped};
 
@@ -23,12 +22,12 @@ pub(crate) struct Overflow {
 /// The sending end of one queue.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
-    sender: Sender<T>,
+    sender: QueueSender<T>,
     queued: Queued,
 }
 
 /// An upper bound on the items in both queues. It is nearly always 0, and reading it is much cheaper
-/// than asking the channels.
+/// than asking the queues.
 #[derive(Clone, Debug, Default)]
 struct Queued(Arc<AtomicUsize>);
 
@@ -38,8 +37,8 @@ impl Queued {
         self.0.load(Ordering::SeqCst) == 0
     }
 
-    fn pop<T>(&self, receiver: &Receiver<T>) -> Option<T> {
-        let item = receiver.try_recv().ok()?;
+    fn pop<T>(&self, receiver: &QueueReceiver<T>) -> Option<T> {
+        let item = receiver.pop()?;
         self.0.fetch_sub(1, Ordering::SeqCst);
         Some(item)
     }
@@ -54,7 +53,7 @@ impl<T> Queue<T> {
     /// Returns the item if the shard has stopped.
     pub(super) fn send(&self, item: T) -> Result<(), T> {
         self.queued.0.fetch_add(1, Ordering::SeqCst);
-        self.sender.send(item).map_err(|back| back.0)
+        self.sender.send(item)
     }
 }
 
@@ -69,10 +68,10 @@ pub(crate) struct Lanes {
 /// The receiving ends.
 #[derive(Debug)]
 pub(crate) struct OverflowReceiver {
-    control: Receiver<Stamped>,
-    data: Receiver<Data>,
+    control: QueueReceiver<Stamped>,
+    data: QueueReceiver<Data>,
     queued: Queued,
-    /// Cached, so that the channels are not checked for every item.
+    /// Cached, so that the queues are not checked for every item.
     pub(crate) has_control: bool,
     pub(crate) has_data: bool,
     data_popped: u64,
@@ -111,7 +110,7 @@ impl OverflowReceiver {
         self.has_data = any && !self.data.is_empty();
     }
 
-    /// Checks the channels themselves, ignoring the cached flags.
+    /// Checks the queues themselves, ignoring the cached flags.
     #[inline(always)]
     pub(crate) fn is_empty(&self) -> bool {
         self.queued.is_zero() || (self.control.is_empty() && self.data.is_empty())
@@ -132,11 +131,14 @@ impl OverflowReceiver {
 
     /// Returns the lengths of the control and data queues.
     pub(crate) fn lens(&self) -> (usize, usize) {
-        (self.control.len(), self.data.len())
+        match self.queued.is_zero() {
+            true => (0, 0),
+            false => (self.control.len(), self.data.len()),
+        }
     }
 
     /// Returns the total numbers of data items popped and pushed.
     pub(crate) fn data_count(&self) -> (u64, u64) {
-        (self.data_popped, self.data_popped + self.data.len() as u64)
+        (self.data_popped, self.data_popped + self.lens().1 as u64)
     }
 }

@@ -4,14 +4,15 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize,
 use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 
-use arc_swap::ArcSwapOption;
 use pelton_broker::flow::WakeRequest;
 use pelton_broker::storage::SharedTail;
 use pelton_broker::{Handled, Obstacle, Stall};
+use pelton_rings::AtomicArc;
 use pelton_sys::fork::CloseOnFork;
 
 use super::memory::WaitQueue;
 use super::user_code::UserWaker;
+use super::waker_set::{WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +84,8 @@ pub struct ProducerSignal {
     reason: OnceLock<String>,
     space: Bell,
     progress: Bell,
+    /// The flushes of other handles that wait for its receipts.
+    flushes: WakerSet,
     failures_seen: AtomicU64,
 }
 
@@ -168,6 +171,13 @@ impl ProducerSignal {
         self.progress.register(waker);
     }
 
+    /// Begins a wait for completed receipts or a state change. Unlike with
+    /// [`ProducerSignal::wait_for_progress`], any number of threads may wait.
+    #[must_use]
+    pub fn join_flushes(&self) -> WakerSeat {
+        self.flushes.join()
+    }
+
     /// Must follow the pops and a `fence(SeqCst)`.
     pub(crate) fn space_freed(&self) {
         self.space.ring();
@@ -176,6 +186,7 @@ impl ProducerSignal {
     /// Must follow the completed receipts and a `fence(SeqCst)`.
     pub(crate) fn progressed(&self) {
         self.progress.ring();
+        self.flushes.wake_all();
     }
 
     /// Makes every send fail from now on.
@@ -195,8 +206,8 @@ impl ProducerSignal {
             self.state.store(state as u8, Ordering::Release);
         }
         fence(Ordering::SeqCst);
-        self.space.ring();
-        self.progress.ring();
+        self.space_freed();
+        self.progressed();
     }
 }
 
@@ -259,7 +270,7 @@ pub struct ConsumerSignal {
     are_acks_held: AtomicBool,
     pub(crate) home: Home,
     delivered: Bell,
-    awaited: ArcSwapOption<Awaited>,
+    awaited: AtomicArc<Awaited>,
 }
 
 impl ConsumerSignal {

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 
-use atomic_waker::AtomicWaker;
+use pelton_rings::WakerSlot;
 
 /// Calls `run`, and returns `None` if it panics. Its state may then be inconsistent.
 pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Option<T> {
@@ -18,28 +18,24 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Option<T> {
     None
 }
 
-/// An [`AtomicWaker`] that catches panics when woken or dropped.
+/// A [`WakerSlot`] that catches panics when woken or dropped.
 #[derive(Debug, Default)]
-pub struct UserWaker(AtomicWaker);
+pub struct UserWaker(WakerSlot);
 
 impl UserWaker {
-    /// See [`AtomicWaker::register`].
+    /// See [`WakerSlot::register`].
     pub fn register(&self, waker: &Waker) {
         self.0.register(waker);
     }
 
-    /// See [`AtomicWaker::wake`].
+    /// See [`WakerSlot::wake`].
     pub fn wake(&self) {
-        if let Some(waker) = self.0.take() {
-            catch_panic(|| waker.wake());
-        }
+        self.0.take_each(|waker| _ = catch_panic(|| waker.wake()));
     }
 
     /// Drops the registered waker.
     pub fn clear(&self) {
-        if let Some(waker) = self.0.take() {
-            catch_panic(|| drop(waker));
-        }
+        self.0.take_each(|waker| _ = catch_panic(|| drop(waker)));
     }
 }
 

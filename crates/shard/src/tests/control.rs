@@ -2,21 +2,18 @@
 
 use std::sync::Arc;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
 use pelton_broker::ConsumerId;
 use pelton_broker::storage::Position;
 use pelton_metrics::{Counter, Counters};
 
-use super::harness::{
-    TIMEOUT, TestProducer, memory_topic, open_stalled_handler, options, spawn, stats,
-};
+use super::harness::{TIMEOUT, TestProducer, memory_topic, open_stalled_handler, options, stats};
 use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::inbox::{Inbox, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
 use crate::port::memory::Budget;
 use crate::port::{Control, Data, Settlement, Shared, Stamped, reply};
-use crate::{LONG_TURN_NS, open};
+use crate::{EngineOptions, Idle, LONG_TURN_NS, open};
 
 fn ack(entry: u64) -> Data {
     Data::new(
@@ -31,64 +28,36 @@ fn control() -> Stamped {
     Stamped::new(Control::Stats { spare, reply }, 0)
 }
 
-/// Yields one item, blocking the sender between claiming and publishing its slot.
-struct Interrupted {
-    left: usize,
-    entered: Sender<()>,
-    go_on: Receiver<()>,
-}
-
-impl Iterator for Interrupted {
-    type Item = Data;
-
-    fn next(&mut self) -> Option<Data> {
-        self.left = self.left.checked_sub(1)?;
-        self.entered.send(()).unwrap();
-        let _ = self.go_on.recv_timeout(TIMEOUT);
-        Some(ack(0))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
-    }
-}
-
-impl ExactSizeIterator for Interrupted {}
-
 #[test]
-fn unfinished_push_is_reported_and_does_not_block_control() {
-    let runtime = open(options()).unwrap();
-    let handle = runtime.handle(0);
-    let (entered, is_in) = bounded(1);
-    let (go, go_on) = bounded::<()>(0);
-    let pusher = handle.clone();
-    let pusher = spawn(move || {
-        let (left, entered) = (1, entered);
-        let mut items = Interrupted {
-            left,
-            entered,
-            go_on,
-        };
-        let (pushed, wake) = pusher.shared.inbox.push_data_batch(&mut items);
-        pusher.shared.wake(wake);
-        pushed
-    });
-    is_in.recv_timeout(TIMEOUT).unwrap();
-    for entry in 1..100 {
-        handle.data(ack(entry)).unwrap();
+fn an_unfinished_push_holds_up_neither_lane() {
+    for idle in [Idle::Park, Idle::Busy] {
+        let runtime = open(EngineOptions { idle, ..options() }).unwrap();
+        let (handle, mut claims) = (runtime.handle(0), 0);
+        let pushed = handle.shared.inbox.push_data_pausing(ack(0), || {
+            claims += 1;
+            if claims > 1 {
+                return;
+            }
+            // These go round the lane several times. Nothing but their own pushes wakes the shard.
+            for entry in 1..3 * handle.shared.inbox.capacity().1 as u64 {
+                wait_until(|| handle.data(ack(entry)).is_ok());
+            }
+            wait_until(|| handle.shared.inbox.data_len() == 0);
+            assert_eq!(stats(handle).lanes.data, 0);
+        });
+        handle.shared.wake(pushed.unwrap());
+        assert!(claims > 1, "the sender pushes again");
+        wait_until(|| stats(handle).lanes.data == 0);
     }
-    // Each of these requests gets a reply.
-    let answers: Vec<_> = (0..100).map(|_| stats(handle)).collect();
-    let last = answers.last().unwrap();
-    assert_eq!(last.lanes.data, 100, "nothing overtakes in its lane");
-    assert!(last.lanes.stalled_ns > 0);
-    let counted = answers.iter().map(|response| &response.metrics.counters);
-    let counted_ns = counted.map(|counters| counters.get(Counter::ClaimedUnpublishedNs));
-    assert!(counted_ns.sum::<u64>() >= last.lanes.stalled_ns);
-    drop(go);
-    assert_eq!(pusher.join().unwrap(), 1);
-    while stats(handle).lanes.data > 0 {}
-    assert_eq!(stats(handle).lanes.stalled_ns, 0);
+}
+
+fn wait_until(mut is_done: impl FnMut() -> bool) {
+    let clock = pelton_sys::Clock::new();
+    let end_ns = clock.now_ns() + pelton_sys::nanos(TIMEOUT);
+    while !is_done() {
+        assert!(clock.now_ns() < end_ns, "the lane is blocked");
+        std::thread::yield_now();
+    }
 }
 
 #[test]

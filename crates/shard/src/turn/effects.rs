@@ -147,6 +147,7 @@ impl Shard {
             Effect::Offered { consumer, entries } => self.consumers.on_offered(consumer, entries),
             Effect::PoolReset { consumer, becomes } => self.consumers.reset_pool(consumer, becomes),
             Effect::Wake { consumer } => self.consumers.wake(consumer),
+            Effect::Answered { consumer } => self.consumers.wake_askers(consumer),
             Effect::Gap { consumer } => self.consumers.set_gap(consumer),
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),
             Effect::Credit { producer, opening } => {

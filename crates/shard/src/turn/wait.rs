@@ -180,7 +180,11 @@ impl Shard {
             }
             // Nothing signals that memory has become free, so turns retry the handles that wait for
             // it. A parked shard has a timeout for that. One that spins without end needs this.
-            if self.reservations.has_waiters() && now_ns >= start_ns + RETRY_NS {
+            // The same holds for a lane that a preempted sender blocks.
+            if now_ns >= start_ns + RETRY_NS
+                && (self.reservations.has_waiters() || self.inbox.stalled().is_some())
+            {
+                self.inbox.pass_stalled();
                 return true;
             }
             if now_ns >= until_ns {
@@ -240,6 +244,8 @@ impl Shard {
     ) -> Option<u64> {
         self.shared.doorbell().announce_for(least);
         self.backend.arm_sleep();
+        // The senders of the items behind an unfinished push have rung already.
+        self.inbox.pass_stalled();
         match self.timeout_ns(deadline_ns, max_ns) {
             timeout_ns if timeout_ns != Some(0) && !self.has_work() => timeout_ns,
             _ => Some(0),

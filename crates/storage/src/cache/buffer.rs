@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
 use pelton_flow::Judged;
+use pelton_rings::AtomicArc;
 
 use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
@@ -33,7 +33,7 @@ pub struct EntryBuf {
     /// The entries of a block of a shared tail, which has neither `data` nor `metas`.
     shared: Option<Arc<SharedBlock>>,
     /// The block that follows it in the shared tail.
-    next: ArcSwapOption<EntryBuf>,
+    next: AtomicArc<EntryBuf>,
 }
 
 /// The sizes of an entry that dispatch needs.
@@ -108,7 +108,7 @@ impl EntryBuf {
             metas: Vec::with_capacity((bytes / 64).clamp(4, SLOTS_MAX)),
             pages: None,
             shared: None,
-            next: ArcSwapOption::empty(),
+            next: AtomicArc::default(),
         }
     }
 
@@ -179,14 +179,11 @@ impl EntryBuf {
 
     /// Returns the block that follows this one in a shared tail.
     pub(crate) fn next(&self) -> Option<Arc<EntryBuf>> {
-        self.next.load_full()
+        self.next.load()
     }
 
     pub(crate) fn link(&self, next: Option<&Arc<EntryBuf>>) {
-        // A store visits a record of every thread that has ever read such a link.
-        if next.is_some() || self.next.load().is_some() {
-            self.next.store(next.cloned());
-        }
+        self.next.store(next.cloned());
     }
 
     /// Returns the bytes that a delivery of any of its entries keeps in memory.

@@ -3,12 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use pelton_rings::{BlockWriter, Filled};
+use pelton_rings::{BlockWriter, Filled, OVERDUE};
 
+use super::guests::{Place, Role};
 use super::{SHARD, SHARED_BODY_BYTES_MAX, SharedTail};
-use crate::cache::buffer::EntryBuf;
-use crate::cache::record::{Credit, Origin, PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
+use crate::cache::record::{PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
 use crate::position::Position;
+
+/// The bit of [`Appender::sleepers`] that makes a [guest](super::guests) shelve its place after an append. An
+/// append checks those bits anyway, so other appenders pay nothing for this.
+const SHELVE: u64 = SHARD << 1;
 
 /// Appends to a [`SharedTail`] from one thread. No call blocks.
 #[derive(Debug)]
@@ -19,35 +23,7 @@ pub struct Appender {
     /// which became a seal is woken only after the entry is in the next block, so that it finds
     /// something to take.
     sleepers: u64,
-}
-
-#[derive(Debug)]
-struct Place {
-    // Dropped first, so that a buffer without other holders has no writer either.
-    writer: BlockWriter<Origin>,
-    buffer: Arc<EntryBuf>,
-    // Copies of what each append checks.
-    body_bytes_max: usize,
-    credit: Credit,
-    opening: u64,
-    /// The earliest deadline and the last producer with sequence ids that it has added to the block's
-    /// summary.
-    deadline_ms: u64,
-    numbering: Option<u64>,
-}
-
-impl Place {
-    #[inline(always)]
-    fn summarize(&mut self, entry: &PlainEntry) {
-        let summary = &self.writer.block().header().summary;
-        if entry.deadline_ms != 0 && entry.deadline_ms < self.deadline_ms {
-            self.deadline_ms = entry.deadline_ms;
-            summary.add_deadline(entry.deadline_ms);
-        }
-        if entry.ids.is_some() && self.numbering.replace(entry.producer) != Some(entry.producer) {
-            summary.add_numbering();
-        }
-    }
+    role: Role,
 }
 
 /// Returns the largest body that a block of `capacity` takes.
@@ -63,6 +39,7 @@ impl Appender {
             tail,
             place: None,
             sleepers: 0,
+            role: Role::default(),
         }
     }
 
@@ -127,13 +104,21 @@ impl Appender {
     #[inline(never)]
     fn wake_sleepers(&mut self) -> bool {
         let sleepers = std::mem::take(&mut self.sleepers);
-        self.tail.wake(sleepers);
+        self.tail.wake(sleepers & !SHELVE);
+        if let Some(place) = self.place.take_if(|_| sleepers & SHELVE != 0) {
+            self.role.shelve(place, &self.tail.guests);
+            // The log may have looked at the shelves for the last time during the append.
+            if !self.tail.is_open() {
+                self.leave();
+            }
+        }
         sleepers & SHARD != 0
     }
 
     /// Lets go of the block, so that the log can reuse it.
     pub fn leave(&mut self) {
         self.place = None;
+        self.role.leave(&self.tail.guests);
     }
 
     /// Enters a later block, after an append has failed. `seal` is the end of the present block, if
@@ -147,7 +132,19 @@ impl Appender {
     #[cold]
     #[inline(never)]
     fn advance(&mut self, seal: Option<Filled>) -> bool {
-        self.sleepers |= seal.map_or(0, |seal| seal.sleepers);
+        match (&self.place, seal) {
+            (Some(place), Some(Filled { sleepers, .. })) if sleepers & OVERDUE != 0 => {
+                self.sleepers |= sleepers & !OVERDUE | place.writer.block().take_overdue(sleepers);
+            }
+            (Some(_), _) => self.sleepers |= seal.map_or(0, |seal| seal.sleepers),
+            (None, _) => {
+                self.place = self.role.unshelve();
+                if self.place.is_some() {
+                    self.sleepers |= SHELVE;
+                    return true;
+                }
+            }
+        }
         let left = self.place.as_ref().map(|it| it.writer.block().header());
         // Read the link before `current`. The log cuts a link only after it has moved `current` on,
         // so if the link is gone, the load below sees that. In the other order we could see the old
@@ -155,7 +152,7 @@ impl Appender {
         let linked = seal
             .and(self.place.as_ref())
             .and_then(|it| it.buffer.next());
-        let Some(current) = self.tail.current.load_full() else {
+        let Some(current) = self.tail.current.load() else {
             // The tail is closed. Holding on to the block would keep it from being reused.
             self.leave();
             return false;
@@ -163,7 +160,12 @@ impl Appender {
         let number = current.shared_block().header().number;
         let next = match (left, seal.zip(linked)) {
             // The first append, or the first since the appender has let go of its block.
-            (None, _) => current,
+            (None, _) => {
+                // A producer may be preempted with the sleepers of an earlier block, whose marks this
+                // one does not see. The entry has to wake such a reader in any case.
+                self.sleepers |= self.tail.unfiltered();
+                current
+            }
             // The shard is ahead. All blocks before `current` are sealed, so they can be skipped.
             (Some(left), _) if left.number < number => current,
             // The shard has not seen the seal yet, so the spare does not know its first ordinal,
@@ -197,6 +199,16 @@ impl Appender {
             body_bytes_max: body_bytes_max(next.capacity()),
             buffer: next,
         });
+        self.sleepers = match self.role.try_keep(&self.tail.guests) {
+            true => self.sleepers & !SHELVE,
+            false => self.sleepers | SHELVE,
+        };
         true
+    }
+}
+
+impl Drop for Appender {
+    fn drop(&mut self) {
+        self.leave();
     }
 }

@@ -60,6 +60,11 @@ impl ReadLease {
         self.progress.taken_ns.store(now_ns, Ordering::Relaxed);
     }
 
+    #[inline(always)]
+    pub(super) fn cursor(&self) -> &RevocableCursor {
+        &self.progress.cursor
+    }
+
     /// Moves the cursor. Returns `false` if the lease is revoked.
     #[inline(always)]
     pub(super) fn advance(&self, from: u64, to: u64) -> bool {

@@ -2,9 +2,10 @@
 //! without the shard.
 //!
 //! The log links spare blocks after the current one, and counts the entries afterwards. It ends a
-//! link when it releases the block, so an idle handle keeps only one block alive.
+//! link when it releases the block, so an idle handle keeps at most one block alive.
 
 mod appender;
+mod guests;
 mod lease;
 mod pooled;
 mod reader;
@@ -12,9 +13,10 @@ mod reader;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use arc_swap::ArcSwapOption;
 use pelton_flow::{Filter, LeaseRules};
+use pelton_rings::{AtomicArc, OVERDUE};
 
+use self::guests::Guests;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::record::Credit;
 
@@ -37,17 +39,18 @@ pub(crate) const SHARD: u64 = 1 << LEASES_MAX;
 #[derive(Debug, Default)]
 pub struct SharedTail {
     /// The last block that the log has entered, while the tail is open.
-    current: ArcSwapOption<EntryBuf>,
+    current: AtomicArc<EntryBuf>,
     is_open: AtomicBool,
     /// The present opening if the topic deduplicates, or else 0.
     checks_ids: AtomicU64,
     /// The lease that owns each bit of a cell. A grant replaces the whole table, so that a producer
     /// loads it once however many consumers it wakes.
-    leases: ArcSwapOption<Vec<Arc<ReadLease>>>,
+    leases: AtomicArc<Vec<Arc<ReadLease>>>,
     /// The bits of the leases that skip some entries.
     filtered: AtomicU64,
     /// The number of blocks so far. Only the log uses it.
     blocks: AtomicU64,
+    guests: Guests,
 }
 
 impl SharedTail {
@@ -75,6 +78,8 @@ impl SharedTail {
         if self.is_open() != block.is_some() {
             self.is_open.store(block.is_some(), Ordering::Relaxed);
         }
+        let number = block.map(|it| it.shared_block().header().number);
+        self.guests.take_back(number.unwrap_or(u64::MAX));
     }
 
     pub(crate) fn next_number(&self) -> u64 {
@@ -123,6 +128,10 @@ impl SharedTail {
     /// others would skip that entry, and now sleep on the next cell.
     #[inline(never)]
     fn to_wake(&self, buffer: &EntryBuf, slot: u32, sleepers: u64) -> u64 {
+        if sleepers & OVERDUE != 0 {
+            let overdue = buffer.shared_block().take_overdue(sleepers);
+            return overdue | self.to_wake(buffer, slot, sleepers & !OVERDUE);
+        }
         let filtered = sleepers & self.filtered.load(Ordering::Relaxed);
         if filtered == 0 {
             return sleepers;
@@ -140,6 +149,11 @@ impl SharedTail {
         }
     }
 
+    /// Returns the bits of all leases that take every entry, whether or not they exist.
+    fn unfiltered(&self) -> u64 {
+        (SHARD - 1) & !self.filtered.load(Ordering::Relaxed)
+    }
+
     /// Wakes the holders of the leases whose bits are set.
     pub(crate) fn wake(&self, sleepers: u64) {
         self.for_each_lease(sleepers, |lease, _| lease.wake());
@@ -150,7 +164,7 @@ impl SharedTail {
         if bits & !SHARD == 0 {
             return;
         }
-        let Some(leases) = &*self.leases.load() else {
+        let Some(leases) = self.leases.load() else {
             return;
         };
         while let Some(lease) = leases.get(bits.trailing_zeros() as usize) {

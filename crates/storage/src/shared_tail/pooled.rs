@@ -1,16 +1,13 @@
 //! A read lease from which any number of workers take one entry at a time.
 //!
-//! The holder of an ordinary lease knows where it is. A worker may have been away for any time, so it derives
-//! its place from two shared values: the lease's cursor, and the block that the cursor is in.
-//!
-//! `pool_lease_models.rs` in `pelton-rings` repeats these steps for loom, and has to change with them.
+//! The steps that the workers, the producers and the shard race on are those of [`SharedCursor`], which loom
+//! checks. This adds the terms of the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::{ArcSwap, Cache};
 use pelton_flow::Need;
-use pelton_rings::{CachePadded, Claim, Found};
+use pelton_rings::{Block, Claim, Found, IdleSet, Linked, SharedCursor};
 
 use super::ReadLease;
 use super::reader::{LeaseReader, RECONCILE_BITS, block_after};
@@ -22,16 +19,11 @@ use crate::cache::buffer::EntryBuf;
 #[derive(Debug)]
 pub struct PoolLease {
     lease: Arc<ReadLease>,
-    /// The block of the cursor. It moves on before the first entry of the next block is taken.
-    block: Arc<ArcSwap<EntryBuf>>,
-    /// This lease's bit among the sleepers of a cell.
-    bit: u64,
+    cursor: SharedCursor<EntryBuf>,
     /// A delivery's number minus its ordinal, wrapping.
     number_offset: u64,
     /// The ordinal whose take notifies the shard.
     watched: AtomicU64,
-    /// The end of the entries that [`PoolLease::arm`] has counted.
-    counted: CachePadded<AtomicU64>,
 }
 
 /// What a worker finds at the cursor.
@@ -58,11 +50,9 @@ impl PoolLease {
     pub fn new(reader: LeaseReader, delivered: u64) -> PoolLease {
         let (lease, block, bit) = reader.into_parts();
         PoolLease {
-            block: Arc::new(ArcSwap::new(block)),
-            bit,
+            cursor: SharedCursor::new(block, bit),
             number_offset: (delivered + 1).wrapping_sub(lease.taken()),
             watched: AtomicU64::new(u64::MAX),
-            counted: CachePadded::default(),
             lease,
         }
     }
@@ -105,104 +95,65 @@ impl PoolLease {
         self.lease.advance(ordinal, ordinal)
     }
 
-    /// Makes the next append call the lease's waker. Returns the number of untaken entries that no earlier
-    /// call has counted, for each of which the caller must wake a worker.
-    ///
-    /// The waker calls this too. If that were left to the worker that it wakes, one that is slow to run would
-    /// keep the others asleep beside later entries.
-    pub fn arm(&self) -> u64 {
-        let (ordinal, mut block) = self.place();
-        let from = ordinal.max(self.counted.load(Ordering::Acquire));
-        let mut end = ordinal;
-        let mut slot = (ordinal - first_of(&block)) as u32;
-        while !self.lease.is_revoked() {
-            let records = block.shared_block().count_records(slot);
-            (slot, end) = (slot + records, end + u64::from(records));
-            match block.shared_block().find(slot) {
-                Found::Empty if block.shared_block().sleep(slot, self.bit) => break,
-                Found::Empty | Found::Record(_) => {}
-                Found::Seal => match block_after(&block) {
-                    Some(next) => (block, slot) = (next, 0),
-                    // Workers have overtaken us, and the log may have cut the link.
-                    None if self.lease.taken() > end => {
-                        (end, block) = self.place();
-                        slot = (end - first_of(&block)) as u32;
-                    }
-                    // The log calls the waker when it links a block.
-                    None => break,
-                },
-            }
-        }
-        end.saturating_sub(from.max(self.counted.fetch_max(end, Ordering::AcqRel)))
+    /// See [`SharedCursor::arm`].
+    pub fn arm<T>(&self, idle: &IdleSet<T>, wake: impl FnMut(&T)) {
+        self.cursor.arm(self.lease.cursor(), idle, wake);
     }
 
-    /// Returns how many of the entries that [`PoolLease::arm`] has counted are still untaken.
+    /// See [`SharedCursor::on_append`]. The lease's waker must call this.
+    pub fn on_append<T>(&self, idle: &IdleSet<T>, wake: impl FnMut(&T)) -> u32 {
+        self.cursor.on_append(self.lease.cursor(), idle, wake)
+    }
+
+    /// See [`SharedCursor::awaiting_workers`].
     pub fn awaiting_workers(&self) -> u64 {
-        self.counted
-            .load(Ordering::Relaxed)
-            .saturating_sub(self.lease.taken())
+        self.cursor.awaiting_workers(self.lease.cursor())
     }
 
     /// Returns whether there may be an entry to take.
     pub fn has_entry(&self) -> bool {
-        let (ordinal, block) = self.place();
-        !self.lease.is_revoked()
-            && block
-                .shared_block()
-                .find((ordinal - first_of(&block)) as u32)
-                != Found::Empty
-    }
-
-    /// Returns the cursor and its block.
-    fn place(&self) -> (u64, Arc<EntryBuf>) {
-        loop {
-            let (ordinal, block) = (self.lease.taken(), self.block.load_full());
-            if first_of(&block) <= ordinal {
-                return (ordinal, block);
-            }
-        }
-    }
-
-    /// Moves on from a block whose entries end before `ordinal`. Returns `false` if it has no successor yet.
-    #[inline(never)]
-    fn leave_block(&self, block: &Arc<EntryBuf>, ordinal: u64) -> bool {
-        let Some(next) = block_after(block) else {
-            return !Arc::ptr_eq(&self.block.load(), block);
-        };
-        // Producers and the shard store the same value, but may not have got that far.
-        next.shared_block()
-            .header()
-            .first
-            .store(ordinal, Ordering::Relaxed);
-        self.block.compare_and_swap(block, next);
-        true
+        self.cursor.has_record(self.lease.cursor())
     }
 }
 
-#[inline(always)]
-fn first_of(block: &EntryBuf) -> u64 {
-    block.shared_block().header().first.load(Ordering::Relaxed)
+impl Linked for EntryBuf {
+    #[inline(always)]
+    fn block(&self) -> &Block<impl Sized> {
+        &**self.shared_block()
+    }
+
+    #[inline(always)]
+    fn first(&self) -> u64 {
+        self.shared_block().header().first.load(Ordering::Relaxed)
+    }
+
+    fn set_first(&self, ordinal: u64) {
+        (self.shared_block().header().first).store(ordinal, Ordering::Relaxed);
+    }
+
+    fn successor(&self) -> Option<Arc<EntryBuf>> {
+        block_after(self)
+    }
 }
 
 /// One worker's access to a [`PoolLease`]. It keeps one block in memory.
 #[derive(Debug)]
-pub struct PoolReader(Cache<Arc<ArcSwap<EntryBuf>>, Arc<EntryBuf>>);
+pub struct PoolReader(Arc<EntryBuf>);
 
 impl PoolReader {
     /// Creates a reader of `lease`.
     #[must_use]
     pub fn new(lease: &PoolLease) -> PoolReader {
-        PoolReader(Cache::new(Arc::clone(&lease.block)))
+        PoolReader(lease.cursor.block())
     }
 
     /// Looks at the cursor. Returns `None` if it has just moved to another block, and the caller must look
     /// again.
     #[inline(always)]
     pub fn look(&mut self, of: &PoolLease) -> Option<(AtCursor, &Arc<EntryBuf>)> {
-        // The block is read second, so it is not older than the cursor.
-        let (ordinal, block) = (of.lease.taken(), self.0.load());
-        let slot = ordinal.checked_sub(first_of(block))? as u32;
-        let found = match block.shared_block().find(slot) {
+        let (ordinal, slot, found) = of.cursor.look(of.lease.cursor(), &mut self.0)?;
+        let block = &self.0;
+        let found = match found {
             _ if of.lease.is_revoked() => AtCursor::Revoked,
             Found::Record(_)
                 if block.messages(slot) == 1
@@ -214,7 +165,6 @@ impl PoolReader {
                 of.lease.terms().report(Need::Pass);
                 AtCursor::NeedsPass
             }
-            Found::Seal if of.leave_block(block, ordinal) => return None,
             Found::Seal | Found::Empty => AtCursor::Nothing,
         };
         Some((found, block))

@@ -57,8 +57,11 @@ impl Disk {
 
     pub(super) fn reap_pool(&mut self, max: usize, done: &mut impl FnMut(Completion)) -> usize {
         let mut count = 0;
+        if !self.port.results.is_empty() {
+            self.port.results.drain_into(&mut self.results);
+        }
         while count < max {
-            let Ok(raw) = self.results.try_recv() else {
+            let Some(raw) = self.results.pop_front() else {
                 break;
             };
             count += self.on_result(raw, done);

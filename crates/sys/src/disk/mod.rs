@@ -21,8 +21,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-use crossbeam_channel::Receiver;
-
 pub use shutdown::Shutdown;
 
 use crate::disk::committer::Committer;
@@ -56,7 +54,8 @@ pub struct Disk {
     reserves: Option<Arc<Reserves>>,
     pool: IoPool,
     port: Arc<Port>,
-    results: Receiver<RawCompletion>,
+    /// The results that were taken from the port and not reaped yet, oldest first.
+    results: VecDeque<RawCompletion>,
     /// Completions of operations on files that were not open.
     rejected: VecDeque<Completion>,
     /// Slots waiting for space in the driver's queue, oldest first.
@@ -119,7 +118,7 @@ impl Disk {
                 Driver::Uring(Box::new(uring))
             }
         };
-        let (port, results) = Port::new(IN_FLIGHT_MAX, notifier.clone());
+        let port = Port::new(IN_FLIGHT_MAX, notifier.clone());
         Ok(Self {
             driver,
             committer: helpers.scope(Committer::start)?,
@@ -128,7 +127,7 @@ impl Disk {
             reserves: None,
             pool: pool.clone(),
             port,
-            results,
+            results: VecDeque::with_capacity(IN_FLIGHT_MAX),
             rejected: VecDeque::new(),
             waiting: VecDeque::with_capacity(IN_FLIGHT_MAX),
             report,
@@ -358,7 +357,11 @@ impl Disk {
 
     /// Returns whether there is anything to submit or reap.
     pub fn work_pending(&mut self) -> bool {
-        if !self.results.is_empty() || !self.rejected.is_empty() || !self.waiting.is_empty() {
+        if !self.port.results.is_empty()
+            || !self.results.is_empty()
+            || !self.rejected.is_empty()
+            || !self.waiting.is_empty()
+        {
             return true;
         }
         match &mut self.driver {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, never, select};
+use pelton_rings::Stack;
 
 use crate::cpu::priority::Priority;
 use crate::cpu::spawn::{ThreadPolicy, spawn_named};
@@ -96,10 +97,11 @@ pub(crate) enum Work {
     Close(Arc<SegmentFile>),
 }
 
-/// The channel that returns results to one disk.
+/// Returns results to one disk.
 pub(crate) struct Port {
-    /// Sized for all operations in flight, so it is never full.
-    results: Sender<RawCompletion>,
+    /// Sized for all operations in flight, so it is never full. With a channel, the shard would have to wait
+    /// for a thread that is preempted while it sends, as one with a low priority often is.
+    pub(crate) results: Stack<RawCompletion>,
     /// Set while the shard is sleeping or about to sleep; results then signal the eventfd.
     pub(crate) armed: AtomicBool,
     /// Set on shutdown to cancel tasks that write much.
@@ -215,23 +217,18 @@ impl IoPool {
 }
 
 impl Port {
-    pub(crate) fn new(capacity: usize, notifier: Notifier) -> (Arc<Self>, Receiver<RawCompletion>) {
-        let (results, receiver) = bounded(capacity);
-        let (armed, closing) = (AtomicBool::new(false), AtomicBool::new(false));
-        (
-            Arc::new(Self {
-                results,
-                armed,
-                closing,
-                notifier,
-            }),
-            receiver,
-        )
+    pub(crate) fn new(capacity: usize, notifier: Notifier) -> Arc<Self> {
+        Arc::new(Self {
+            results: Stack::new(capacity),
+            armed: AtomicBool::new(false),
+            closing: AtomicBool::new(false),
+            notifier,
+        })
     }
 
     fn complete(&self, done: RawCompletion) {
-        // Fails only if the disk was dropped. The result owns its buffer, so it is safe to free.
-        let _ = self.results.try_send(done);
+        let is_pushed = self.results.push(done).is_ok();
+        debug_assert!(is_pushed, "there is a slot for each operation");
         // Pairs with the fence in `Disk::arm_sleep`: either the shard sees the result or this
         // thread sees the flag.
         fence(Ordering::SeqCst);
@@ -361,16 +358,17 @@ mod tests {
             file: None,
             reserves: None,
         }));
-        let (port, results) = Port::new(1, Notifier::new().unwrap());
-        assert!(
-            pool.try_send(Job {
-                user_data: 0,
-                work,
-                port
-            })
-            .is_ok()
-        );
-        let done = results.recv_timeout(std::time::Duration::from_secs(60));
+        let port = Port::new(1, Notifier::new().unwrap());
+        let job = Job {
+            user_data: 0,
+            work,
+            port: Arc::clone(&port),
+        };
+        assert!(pool.try_send(job).is_ok());
+        let done = (0..60_000).find_map(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+            port.results.pop()
+        });
         assert!(done.unwrap().result.is_ok());
     }
 

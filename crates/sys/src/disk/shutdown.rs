@@ -43,11 +43,7 @@ impl Disk {
             if self.in_flight() == 0 || left.is_zero() {
                 break;
             }
-            self.wait(
-                left.min(Duration::from_millis(10)),
-                &mut done,
-                &mut completed,
-            );
+            self.wait(left);
         }
         let leaked = self.in_flight();
         if leaked > 0 {
@@ -89,17 +85,14 @@ impl Disk {
         }
     }
 
-    /// Waits up to `time` for a completion from the ring or another thread.
-    fn wait(&mut self, time: Duration, done: &mut impl FnMut(Completion), completed: &mut usize) {
+    /// Waits a moment, and at most `limit`, for operations to complete. Other threads wake only the poller,
+    /// so their results are polled.
+    fn wait(&mut self, limit: Duration) {
         match &mut self.driver {
             Driver::Uring(uring) if self.table.ring_operations() > 0 => {
-                uring.wait_ns(nanos(time));
+                uring.wait_ns(nanos(limit.min(Duration::from_millis(10))));
             }
-            _ => {
-                if let Ok(raw) = self.results.recv_timeout(time) {
-                    *completed += self.on_result(raw, done);
-                }
-            }
+            _ => std::thread::sleep(limit.min(Duration::from_micros(200))),
         }
     }
 }

@@ -47,9 +47,12 @@ impl Subscription {
                 return false;
             };
             if consumer.account().delivered() != received {
-                // An offer wakes only one worker of a pool, but all of them may wait for the answer.
-                cx.effects
-                    .extend(consumer.is_pool().then_some(Effect::Wake { consumer: id }));
+                // An offer wakes only one worker of a pool, but others may wait for the answer.
+                cx.effects.extend(
+                    consumer
+                        .is_pool()
+                        .then_some(Effect::Answered { consumer: id }),
+                );
                 return false;
             }
             let may_get_more = has_next_pass
@@ -57,7 +60,7 @@ impl Subscription {
                 && self.selector.active().is_none_or(|it| it.0 == id.slot);
             if !may_get_more {
                 consumer.account().notices().confirm_drained(received);
-                cx.effects.push_back(Effect::Wake { consumer: id });
+                cx.effects.push_back(Effect::Answered { consumer: id });
             }
             may_get_more
         });

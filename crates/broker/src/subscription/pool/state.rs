@@ -235,7 +235,7 @@ impl Pool {
         consumer.account().set_offered();
         if consumer.account().has_had_question() {
             // Workers may wait to hear whether the pool is drained, and have to ask with the new count.
-            cx.effects.push_back(Effect::Wake {
+            cx.effects.push_back(Effect::Answered {
                 consumer: consumer.id(),
             });
         }

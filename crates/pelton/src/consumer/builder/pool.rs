@@ -77,7 +77,7 @@ impl SubscribeBuilder {
         });
         parts.push(Arc::clone(&part));
         let ports = Ports::Pool {
-            workers: Arc::clone(&parts.workers),
+            port: Arc::clone(&part.port),
             signal: Arc::clone(&part.signal),
         };
         self.subscribe(account, ports, pool, |_, id| convert(Attached(part, id)))

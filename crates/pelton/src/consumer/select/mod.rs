@@ -201,6 +201,10 @@ impl Select {
         let (first, count) = (self.next % consumers.len(), consumers.len());
         for index in (first..count).chain(0..first) {
             let consumer = &mut consumers[index];
+            let must_be_drained = self.is_biased && can_wait && index + 1 < count;
+            if must_be_drained {
+                consumer.select_source().expect_questions();
+            }
             if let Some(taken) = take(consumer.select_source(), waker) {
                 self.next = if self.is_biased { 0 } else { index + 1 };
                 return Some(match taken {
@@ -208,11 +212,7 @@ impl Select {
                     Err(error) => Err(SelectError::Recv { index, error }),
                 });
             }
-            if self.is_biased
-                && can_wait
-                && index + 1 < count
-                && !consumer.select_source().is_drained()
-            {
+            if must_be_drained && !consumer.select_source().is_drained(waker) {
                 break;
             }
         }

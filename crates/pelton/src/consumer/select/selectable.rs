@@ -107,10 +107,17 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub(in crate::consumer) fn is_drained(&mut self) -> bool {
+    pub(in crate::consumer) fn is_drained(self, waker: Option<&Waker>) -> bool {
         match self {
             Source::Consumer(it) => it.is_drained(),
-            Source::Pool(it) => it.is_drained(),
+            Source::Pool(it) => it.is_drained(waker),
+        }
+    }
+
+    /// Must precede the take after which [`Source::is_drained`] is called.
+    pub(in crate::consumer) fn expect_questions(self) {
+        if let Source::Pool(it) = self {
+            it.expect_questions();
         }
     }
 

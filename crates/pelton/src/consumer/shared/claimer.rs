@@ -257,13 +257,19 @@ impl Claimer {
         self.acker.iter_mut().for_each(Lender::release_item);
     }
 
-    /// Returns whether the partition has nothing ready, after a claim has found no offer. If that is not
-    /// known, asks the shard, whose answer wakes the workers.
+    /// Returns whether the partition is known to have nothing ready, after a claim has found no offer.
+    pub(super) fn is_known_drained(&self) -> bool {
+        let is_confirmed =
+            |acker: &Lender<Acker, _>| acker.counter().notices().is_drained(self.received);
+        self.is_caught_up || self.acker.as_ref().is_none_or(is_confirmed)
+    }
+
+    /// Like [`Claimer::is_known_drained`]. If it is not known, asks the shard, whose answer wakes the askers.
     pub(super) fn is_drained(&self) -> bool {
         let Some(acker) = &self.acker else {
             return true;
         };
-        let is_drained = self.is_caught_up || acker.counter().notices().is_drained(self.received);
+        let is_drained = self.is_known_drained();
         if !is_drained && acker.counter().is_new_question(self.received) {
             acker.push(Data::new(
                 acker.id(),

@@ -20,7 +20,7 @@ use crate::SeekTo;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{ConsumerOp, JobWatch, Request, WorkerSeat};
+use crate::port::{ConsumerOp, JobWatch, Request, WakerSeat, WorkerSeat};
 use crate::wait::{WaitPolicy, Waiter};
 
 /// A pool: one consumer from which any number of threads or tasks receive. Opened with
@@ -84,6 +84,12 @@ pub struct SharedConsumer {
     claimers: Vec<Claimer>,
     /// The partition of the last entry.
     last: usize,
+    /// The other partitions that the last look has found empty, and not retired.
+    empty: Vec<usize>,
+    /// Present while it waits to hear whether the pool is drained.
+    asker: Option<WakerSeat>,
+    /// See [`SharedConsumer::take_has_woken_others`].
+    has_woken_others: bool,
     seat: WorkerSeat,
     is_waiting: bool,
     /// Whether that wait has a waker. A clone that sleeps keeps no block in memory.
@@ -103,6 +109,9 @@ impl SharedConsumer {
             tally: None,
             claimers: Vec::new(),
             last: 0,
+            empty: Vec::new(),
+            asker: None,
+            has_woken_others: false,
             seat: parts.workers.join(),
             is_waiting: false,
             will_sleep: false,
@@ -329,6 +338,11 @@ impl SharedConsumer {
     #[inline]
     pub(crate) fn last_attempt(&self) -> u32 {
         self.claimers[self.last].used_attempts().saturating_add(1)
+    }
+
+    /// Returns whether a receive has woken another worker since the last call.
+    pub(crate) fn take_has_woken_others(&mut self) -> bool {
+        std::mem::take(&mut self.has_woken_others)
     }
 
     /// Returns the partition of that entry.

@@ -12,6 +12,7 @@ use crate::consumer::deliveries::held::Held;
 use crate::consumer::deliveries::messages::{Received, Sealed, to_item};
 use crate::consumer::{Delivery, IntoMessages, ReceivedMessage};
 use crate::error::RecvError;
+use crate::port::Announced;
 use crate::wait::Waiter;
 
 /// Returns a clone's next item, or the reason why there will be none.
@@ -33,7 +34,7 @@ impl SharedConsumer {
         }
     }
 
-    /// Tries each partition once, starting after the one that delivered last.
+    /// Tries each partition that may have an entry once, starting after the one that delivered last.
     pub(in crate::consumer) fn take(&mut self) -> Option<Result<Delivery, RecvError>> {
         if self.claimers.len() < self.parts.count() {
             self.seat.set_receiving();
@@ -42,34 +43,24 @@ impl SharedConsumer {
                 .extend(added.map(|it| Claimer::new(Arc::clone(it))));
         }
         self.seat.clear_job();
-        let (count, mut is_at_end) = (self.claimers.len(), true);
-        for index in (self.last + 1..count).chain(0..=self.last) {
-            let claimer = &mut self.claimers[index];
-            // A new partition that has refused the pool is closed before the cause is known.
-            let is_closed =
-                claimer.part.signal.closed().is_some() && claimer.part.port.attachment().is_some();
-            if self.parts.workers.is_stopped() || is_closed {
-                return Some(Err(self.parts.closed()));
+        let (last, mut ended, mut announced) = (self.last, 0, None);
+        if self.claimers.len() > 1 {
+            if let found @ Some(_) = self.take_from_others(&mut ended) {
+                return found;
             }
-            is_at_end &= claimer.part.signal.at_end();
-            if let Some(claimed) = claimer.claim(&self.seat, &mut self.key_check) {
-                if index != self.last {
-                    // A clone that stalls then keeps only one block in memory.
-                    self.claimers[std::mem::replace(&mut self.last, index)].leave();
-                }
-                let names = (
-                    &self.claimers[index].part.topic.name,
-                    &self.parts.subscription,
-                );
-                return Some(
-                    claimed
-                        .map_err(|(at, cause)| RecvError::undecodable(names.0, names.1, at, cause)),
-                );
-            }
-            if self.will_sleep || index != self.last {
-                claimer.leave();
+            announced = self.parts.workers.partitions().first_in(last..last + 1);
+        }
+        // This partition is tried even if it is retired, because nothing announces a stop or a fork.
+        if let found @ Some(_) = self.take_from(last, &mut ended) {
+            return found;
+        }
+        if self.will_sleep {
+            self.claimers[last].leave();
+            if let Some(announced) = announced {
+                self.retire(announced);
             }
         }
+        let is_at_end = ended == self.claimers.len();
         // A claim that was lost to another worker has left its entry there.
         self.seat.clear_job();
         let (topic, subscription) = is_at_end.then(|| self.parts.names())?;
@@ -77,6 +68,67 @@ impl SharedConsumer {
             topic,
             subscription,
         }))
+    }
+
+    /// Tries the partitions besides the last one that have announced work.
+    fn take_from_others(&mut self, ended: &mut usize) -> Option<Result<Delivery, RecvError>> {
+        self.empty.clear();
+        for mut rest in [self.last + 1..self.claimers.len(), 0..self.last] {
+            while let Some(announced) = self.parts.workers.partitions().first_in(rest.clone()) {
+                let index = announced.source;
+                if let found @ Some(_) = self.take_from(index, ended) {
+                    return found;
+                }
+                // A clone that stalls then keeps only one block in memory.
+                self.claimers[index].leave();
+                if !self.retire(announced) {
+                    self.empty.push(index);
+                }
+                rest.start = index + 1;
+            }
+        }
+        None
+    }
+
+    /// Tries one partition, and counts it in `ended` if it is at its end.
+    #[inline(always)]
+    fn take_from(
+        &mut self,
+        index: usize,
+        ended: &mut usize,
+    ) -> Option<Result<Delivery, RecvError>> {
+        let claimer = &mut self.claimers[index];
+        // A new partition that has refused the pool is closed before the cause is known.
+        let is_closed =
+            claimer.part.signal.closed().is_some() && claimer.part.port.attachment().is_some();
+        if self.parts.workers.is_stopped() || is_closed {
+            return Some(Err(self.parts.closed()));
+        }
+        *ended += usize::from(claimer.part.signal.at_end());
+        let claimed = claimer.claim(&self.seat, &mut self.key_check)?;
+        if index != self.last {
+            self.claimers[std::mem::replace(&mut self.last, index)].leave();
+        }
+        let (topic, name) = (
+            &self.claimers[index].part.topic.name,
+            &self.parts.subscription,
+        );
+        Some(claimed.map_err(|(at, cause)| RecvError::undecodable(topic, name, at, cause)))
+    }
+
+    /// Arms a partition that was found empty, and lets all workers skip it until it announces work. Returns
+    /// `false` if they have to keep looking at it.
+    fn retire(&mut self, announced: Announced) -> bool {
+        let (claimer, workers) = (&self.claimers[announced.source], &self.parts.workers);
+        self.has_woken_others |= claimer.part.port.arm();
+        // The end of the topic is reported only by a look that finds every partition there.
+        let is_idle = !claimer.part.port.has_entry()
+            && !claimer.part.signal.at_end()
+            && (!workers.has_questions() || claimer.is_known_drained());
+        if is_idle {
+            workers.partitions().retire(announced);
+        }
+        is_idle
     }
 
     pub(in crate::consumer) fn take_message(
@@ -115,8 +167,12 @@ impl SharedConsumer {
         self.is_waiting = true;
         self.seat.begin_wait(waker);
         self.will_sleep = waker.is_some();
-        if self.will_sleep {
-            self.parts.iter().for_each(|it| it.port.arm());
+        if let Some(waker) = waker {
+            self.asker.as_ref().inspect(|it| it.register(waker));
+            // Of several partitions, the next look arms those that are not retired.
+            if self.claimers.len() <= 1 {
+                self.has_woken_others |= self.parts.first().port.arm();
+            }
         }
     }
 
@@ -129,17 +185,48 @@ impl SharedConsumer {
     }
 
     pub(in crate::consumer) fn end_wait(&mut self) {
-        self.will_sleep = false;
+        (self.will_sleep, self.asker) = (false, None);
         // A forked child has no other worker to wake.
         if std::mem::take(&mut self.is_waiting) && !self.wait_policy().is_forked() {
-            let has_offers = || self.parts.iter().any(|it| it.port.has_entry());
-            self.parts.workers.end_wait(&self.seat, has_offers);
+            let has_woken = (self.parts.workers).end_wait(&self.seat, || self.has_entry());
+            self.has_woken_others |= has_woken;
         }
     }
 
-    /// See [`Claimer::is_drained`]. All partitions are asked at once.
-    pub(in crate::consumer) fn is_drained(&self) -> bool {
-        self.claimers.iter().filter(|it| !it.is_drained()).count() == 0
+    /// Returns whether any partition may have an entry.
+    fn has_entry(&self) -> bool {
+        let mut rest = 0..self.parts.count();
+        while let Some(Announced { source, .. }) =
+            self.parts.workers.partitions().first_in(rest.clone())
+        {
+            if (self.claimers.get(source)).is_none_or(|it| it.part.port.has_entry()) {
+                return true;
+            }
+            rest.start = source + 1;
+        }
+        false
+    }
+
+    /// See [`WorkerSet::expect_questions`](crate::port::WorkerSet::expect_questions).
+    pub(in crate::consumer) fn expect_questions(&self) {
+        self.parts.workers.expect_questions();
+    }
+
+    /// See [`Claimer::is_drained`]. All partitions are asked at once. `waker` is that of the last look.
+    pub(in crate::consumer) fn is_drained(&mut self, waker: Option<&Waker>) -> bool {
+        let looked_at = self.empty.iter().chain([&self.last]);
+        let is_drained = looked_at
+            .filter(|&&it| !self.claimers[it].is_drained())
+            .count()
+            == 0;
+        if is_drained {
+            self.asker = None;
+        } else if self.asker.is_none() {
+            // An answer wakes only the askers that were registered before their look, so look again.
+            self.asker = Some(self.parts.workers.join_askers());
+            waker.inspect(|it| it.wake_by_ref());
+        }
+        is_drained
     }
 
     pub(in crate::consumer) fn would_block(&self) -> RecvError {

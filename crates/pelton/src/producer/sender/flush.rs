@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::Sender;
 use super::outcomes::Unflushed;
-use super::wait_list::Ticket;
 use crate::error::ReceiptError;
 use crate::producer::receipt::blame_fork;
 use crate::producer::timeout::flush_within;
@@ -58,7 +57,7 @@ impl Sender {
 
     /// Notes what has been sent, and returns a function that polls for its outcome.
     fn begin_flush(&self) -> impl FnMut(Option<&Waker>) -> Option<Result<(), ReceiptError>> {
-        let (mut queues, mut complete, mut ticket) = (Vec::new(), 0, Ticket::default());
+        let (mut queues, mut complete) = (Vec::new(), 0);
         for sender in [self].into_iter().chain(self.0.follow_ups.get()) {
             for (index, partition) in sender.0.partitions.iter().enumerate() {
                 let own = sender.with_local(|it| Ok(it.queues[index].outcomes().map(Arc::as_ptr)));
@@ -69,12 +68,10 @@ impl Sender {
             }
         }
         move |waker| {
-            let waker = waker.map(|it| {
-                ticket.join(&self.0.flushes, it);
-                Waker::from(Arc::clone(&self.0.flushes))
-            });
-            while let Some(queue) = queues.get(complete) {
-                if !queue.is_complete(waker.as_ref()) {
+            // It waits for one queue at a time. Most of the others are complete when that is, because a
+            // commit covers all of them.
+            while let Some(queue) = queues.get_mut(complete) {
+                if !queue.is_complete(waker) {
                     waker.inspect(|_| self.wait_policy().note_send_wait(queue.signal()));
                     return None;
                 }

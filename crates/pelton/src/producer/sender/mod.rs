@@ -13,19 +13,18 @@ mod wait_list;
 use std::cell::RefCell;
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
 use self::queue::{Partition, Queue};
-use self::wait_list::WaitList;
 use super::Receipt;
 use crate::Position;
 use crate::error::{SendError, StoreError, TrySendError};
 use crate::message::{Message, partition_of};
-use crate::port::PerThread;
+use crate::port::{OnceBox, PerThread};
 use crate::wait::WaitPolicy;
 
 pub use builder::SenderBuilder;
@@ -48,7 +47,8 @@ pub use builder::SenderBuilder;
 /// # Queues
 /// Each thread that sends has its own queue to each partition, so one that is preempted holds up no other.
 /// Tasks and clones add none, and a new thread takes over the queues of one that has exited. A thread's first
-/// send may wait for the shard to open its queue. Statistics count each queue as a producer.
+/// send may wait for the shard to open its queue. Statistics count each queue as a producer. The queues count
+/// against the [memory limit](crate::Builder::memory_limit), so they take fewer messages while that is reached.
 ///
 /// Dropping the last clone closes all queues, and their messages are still published.
 ///
@@ -77,10 +77,9 @@ struct Shared {
     topic: String,
     partitions: Vec<Partition>,
     threads: PerThread<CachePadded<RefCell<Local>>>,
-    flushes: Arc<WaitList>,
     /// The queues for the follow-ups of jobs. In the others, they would wait behind the sends that
     /// a quota holds.
-    follow_ups: OnceLock<Sender>,
+    follow_ups: OnceBox<Sender>,
 }
 
 /// The state of one thread.
@@ -116,11 +115,10 @@ impl Local {
 impl Sender {
     fn new(topic: String, partitions: Vec<Partition>) -> Sender {
         Sender(Arc::new(Shared {
-            flushes: WaitList::new(usize::MAX, partitions[0].options.topic().shard()),
             topic,
             partitions,
             threads: PerThread::default(),
-            follow_ups: OnceLock::new(),
+            follow_ups: OnceBox::default(),
         }))
     }
 

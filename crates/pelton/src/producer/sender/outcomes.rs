@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 
-use arc_swap::ArcSwap;
-
 use crate::error::ReceiptError;
-use crate::port::{ProducerSignal, ProducerState, ReceiptPage};
+use crate::port::{AtomicArc, ProducerSignal, ProducerState, ReceiptPage, WakerSeat};
 use crate::producer::receipt::{first_failure, is_complete};
 
 /// Only entries that were queued count here. One that is appended to a shared tail is stored at once.
@@ -19,10 +17,14 @@ pub(super) struct Outcomes {
     /// The same, for flushes on the queue's own thread. That thread must learn of a failure even if another
     /// has, or it would take its messages for stored.
     flushed_by_owner: AtomicU64,
-    pages: ArcSwap<Pages>,
+    pages: AtomicArc<Pages>,
 }
 
 impl Outcomes {
+    fn pages(&self) -> Arc<Pages> {
+        self.pages.load().expect("they are only ever replaced")
+    }
+
     pub(super) fn is_fenced(&self) -> bool {
         self.signal.state() == ProducerState::Fenced
     }
@@ -50,7 +52,7 @@ impl Recorder {
             queued: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
             flushed_by_owner: AtomicU64::new(0),
-            pages: ArcSwap::default(),
+            pages: AtomicArc::new(Some(Arc::default())),
         });
         Recorder {
             outcomes,
@@ -69,10 +71,7 @@ impl Recorder {
 
     #[cold]
     fn add_page(&mut self, page: &Arc<ReceiptPage>) {
-        let (mut next, current) = (
-            self.spare.take().unwrap_or_default(),
-            self.outcomes.pages.load(),
-        );
+        let (mut next, current) = (self.spare.take().unwrap_or_default(), self.outcomes.pages());
         let Pages { open, failed } = Arc::make_mut(&mut next);
         failed.clone_from(&current.failed);
         for full in &current.open {
@@ -88,7 +87,7 @@ impl Recorder {
         }
         open.push(Arc::clone(page));
         drop(current);
-        let mut old = self.outcomes.pages.swap(next);
+        let mut old = self.outcomes.pages.swap(Some(next)).unwrap_or_default();
         // The producer can reuse a page only if nothing refers to it.
         Arc::make_mut(&mut old).open.clear();
         self.spare = Some(old);
@@ -101,6 +100,8 @@ pub(super) struct Unflushed {
     start: u64,
     end: u64,
     is_own: bool,
+    /// Present while the flush waits for this queue.
+    seat: Option<WakerSeat>,
 }
 
 impl Unflushed {
@@ -115,6 +116,7 @@ impl Unflushed {
             start,
             end,
             is_own,
+            seat: None,
         })
     }
 
@@ -122,11 +124,18 @@ impl Unflushed {
         &self.outcomes.signal
     }
 
-    /// Returns whether all have an outcome, after registering `waker`.
-    pub(super) fn is_complete(&self, waker: Option<&Waker>) -> bool {
-        waker.inspect(|it| self.outcomes.signal.wait_for_progress(it));
-        let pages = self.outcomes.pages.load();
-        pages.open.iter().all(|it| is_complete(it, self.end))
+    /// Returns whether all have an outcome. If not, the next progress of this queue wakes `waker`.
+    pub(super) fn is_complete(&mut self, waker: Option<&Waker>) -> bool {
+        let (outcomes, end) = (&self.outcomes, self.end);
+        let check = || outcomes.pages().open.iter().all(|it| is_complete(it, end));
+        let is_complete = check()
+            || waker.is_some_and(|waker| {
+                let join = || outcomes.signal.join_flushes();
+                self.seat.get_or_insert_with(join).register(waker);
+                check()
+            });
+        self.seat.take_if(|_| is_complete);
+        is_complete
     }
 
     /// Marks the entries as flushed, and returns one of their failures.
@@ -135,7 +144,7 @@ impl Unflushed {
         if self.is_own {
             (self.outcomes.flushed_by_owner).fetch_max(self.end, Ordering::AcqRel);
         }
-        let pages = self.outcomes.pages.load();
+        let pages = self.outcomes.pages();
         // A failure beyond the end counts too on this page, because it may have replaced one of ours.
         let earlier = pages.failed.iter().map(|it| (it, u64::MAX));
         let mut all = earlier.chain(pages.open.iter().map(|it| (it, self.end)));

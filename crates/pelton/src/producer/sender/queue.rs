@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::outcomes::{Outcomes, Recorder};
-use super::wait_list::{Ticket, WaitList};
+use super::wait_list::{Ticket, Waiters};
 use crate::Clock;
 use crate::coop::Yielded;
 use crate::error::{ProducerError, SendError, TrySendError};
@@ -16,10 +16,6 @@ use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{ProducerSignal, ProducerState};
 use crate::producer::{Producer, ProducerBuilder, Receipt};
-
-/// Room in a queue wakes this many of its tasks, and each that sends wakes another. Waking all would poll
-/// thousands of tasks for one slot. Waking one would leave the rest waiting if that is slow to run.
-const TASKS_WOKEN: usize = 8;
 
 /// What the queues of all threads to one partition share. A plain topic counts as one partition.
 pub(super) struct Partition {
@@ -90,7 +86,7 @@ impl Open {
 
 /// The tasks that wait for a queue to open or to have room. The producer knows only `waker`.
 struct Tasks {
-    list: Arc<WaitList>,
+    list: Arc<Waiters>,
     waker: Waker,
 }
 
@@ -228,7 +224,7 @@ impl Queue {
         task: &Waker,
     ) -> Poll<Result<Receipt, SendError>> {
         let tasks = self.tasks.take().unwrap_or_else(|| {
-            let list = WaitList::new(TASKS_WOKEN, to.options.topic().shard());
+            let list = Waiters::new(to.options.topic().shard());
             Tasks {
                 waker: Arc::clone(&list).into(),
                 list,

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crossbeam_channel::Receiver;
+use pelton_shard::rings::QueueReceiver;
 
 use super::table::ConnectionTable;
 use crate::registry::{ConnectionKey, Endpoint, OwnerCall, OwnerRequest};
 
 /// Unanswered calls. At most one of them pings any given consumer; later ones fail immediately.
 pub(super) struct OwnerCalls {
-    inbox: Receiver<OwnerCall>,
+    inbox: QueueReceiver<OwnerCall>,
     pending: Vec<Pending>,
     timeout_ns: u64,
 }
@@ -21,7 +21,7 @@ struct Pending {
 }
 
 impl OwnerCalls {
-    pub(super) fn new(inbox: Receiver<OwnerCall>, timeout_ns: u64) -> OwnerCalls {
+    pub(super) fn new(inbox: QueueReceiver<OwnerCall>, timeout_ns: u64) -> OwnerCalls {
         OwnerCalls {
             inbox,
             pending: Vec::new(),
@@ -41,7 +41,7 @@ impl OwnerCalls {
     }
 
     pub(super) fn receive(&mut self, now_ns: u64) {
-        for call in self.inbox.try_iter() {
+        while let Some(call) = self.inbox.pop() {
             if self.pending.iter().any(|it| is_same_probe(&it.call, &call)) {
                 call.reply.send(false);
             } else {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton_shard::rings::{QueueReceiver, QueueSender, unbounded};
 
 use crate::pulsar::transport::Socket;
 use crate::state::{Counters, Shared, count};
@@ -40,14 +40,14 @@ impl Drop for InTransit {
 
 /// One shard's ends of the queues.
 pub(super) struct Transfers {
-    inbox: Receiver<(Arrival, InTransit)>,
+    inbox: QueueReceiver<(Arrival, InTransit)>,
     shards: Arc<[Outlet]>,
 }
 
 /// The way to one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Outlet {
-    sender: Sender<(Arrival, InTransit)>,
+    sender: QueueSender<(Arrival, InTransit)>,
     waker: Waker,
 }
 
@@ -80,6 +80,6 @@ impl Transfers {
     }
 
     pub(super) fn receive(&self) -> Option<Arrival> {
-        self.inbox.try_recv().ok().map(|(arrival, _)| arrival)
+        self.inbox.pop().map(|(arrival, _)| arrival)
     }
 }

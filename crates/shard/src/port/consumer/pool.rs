@@ -7,14 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
-use arc_swap::ArcSwapOption;
 use pelton_broker::flow::{AckSender, Need};
 use pelton_broker::storage::PoolLease;
 use pelton_broker::{ConsumerId, Interrupted, Interruption, Offers, PoolWorkers};
-use pelton_rings::{IdleSet, Seat};
+use pelton_rings::{AtomicArc, IdleSet, Seat, WorkBits};
 
 use super::pool_lease::LeasedPool;
-use crate::port::{ProducerSignal, UserWaker};
+use crate::partition::PARTITIONS_MAX;
+use crate::port::waker_set::WakerSet;
+use crate::port::{ProducerSignal, UserWaker, WakerSeat};
 
 /// A job word has the partition in its highest bits, then the low bits of the ordinal, and then the state.
 const PARTITION_SHIFT: u32 = 54;
@@ -26,9 +27,11 @@ const RUNNING: u64 = 1;
 const TIMED_OUT: u64 = 2;
 const CANCELLED: u64 = 3;
 
-const _: () = assert!(crate::partition::PARTITIONS_MAX <= 1 << (64 - PARTITION_SHIFT));
+const _: () = assert!(PARTITIONS_MAX <= 1 << (64 - PARTITION_SHIFT));
 
+/// Aligned, because each worker writes its own with every claim.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 struct Worker {
     /// The entry that the worker has claimed last, or is about to claim.
     job: AtomicU64,
@@ -37,7 +40,7 @@ struct Worker {
     on_offer: UserWaker,
     on_interruption: UserWaker,
     /// The producer for whose room or receipt a job waits, and the word of that job.
-    awaited: ArcSwapOption<ProducerSignal>,
+    awaited: AtomicArc<ProducerSignal>,
     awaited_by: AtomicU64,
 }
 
@@ -45,18 +48,46 @@ impl Worker {
     fn wake(&self) {
         self.on_offer.wake();
     }
+
+    fn wake_and_set(has_woken: &mut bool) -> impl FnMut(&Worker) {
+        |worker| {
+            worker.wake();
+            *has_woken = true;
+        }
+    }
 }
 
 /// The workers of a pool, over all of its partitions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct WorkerSet {
     idle: IdleSet<Worker>,
+    /// See [`WorkerSet::partitions`].
+    partitions: WorkBits,
+    /// The workers that wait to hear whether the pool is drained.
+    askers: WakerSet,
+    /// See [`WorkerSet::expect_questions`].
+    has_questions: AtomicBool,
     /// See [`WorkerSet::expect_unpolled`].
     may_be_unpolled: AtomicBool,
     is_stopped: AtomicBool,
     on_stop: UserWaker,
     /// The last producer that was holding up a job when that timed out.
-    timed_out_in: ArcSwapOption<ProducerSignal>,
+    timed_out_in: AtomicArc<ProducerSignal>,
+}
+
+impl Default for WorkerSet {
+    fn default() -> WorkerSet {
+        WorkerSet {
+            idle: IdleSet::default(),
+            partitions: WorkBits::new(PARTITIONS_MAX as usize),
+            askers: WakerSet::default(),
+            has_questions: AtomicBool::new(false),
+            may_be_unpolled: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
+            on_stop: UserWaker::default(),
+            timed_out_in: AtomicArc::default(),
+        }
+    }
 }
 
 impl WorkerSet {
@@ -66,9 +97,40 @@ impl WorkerSet {
         WorkerSeat(Arc::new(self.idle.join()))
     }
 
-    /// Wakes up to `count` waiting workers.
-    pub fn wake(&self, count: u32) {
-        self.idle.wake(count, Worker::wake);
+    /// Returns the partitions that a worker has to look at. Whatever would wake a worker for a partition
+    /// announces that here, so a worker may retire one wherever it could go to sleep on it.
+    #[inline]
+    #[must_use]
+    pub fn partitions(&self) -> &WorkBits {
+        &self.partitions
+    }
+
+    /// Must precede each look after which a worker asks whether the pool is drained. From then on, only
+    /// partitions that are known to be drained may be retired.
+    #[inline]
+    pub fn expect_questions(&self) {
+        if !self.has_questions() {
+            self.has_questions.store(true, Ordering::Release);
+            self.partitions.announce_all();
+        }
+    }
+
+    /// Returns whether [`WorkerSet::expect_questions`] was called.
+    #[inline]
+    #[must_use]
+    pub fn has_questions(&self) -> bool {
+        self.has_questions.load(Ordering::Acquire)
+    }
+
+    /// Begins a wait for the answer to such a question.
+    #[must_use]
+    pub fn join_askers(&self) -> WakerSeat {
+        self.askers.join()
+    }
+
+    /// Must follow an answer and a `fence(SeqCst)`.
+    pub(crate) fn wake_askers(&self) {
+        self.askers.wake_all();
     }
 
     /// Announces that workers wait through futures that the application may keep without polling them.
@@ -87,16 +149,10 @@ impl WorkerSet {
         self.may_be_unpolled.load(Ordering::Relaxed) && self.idle.waiting() > 1
     }
 
-    fn arm(&self, lease: &PoolLease) {
-        if let entries @ 1.. = lease.arm() {
-            self.wake(entries.try_into().unwrap_or(u32::MAX));
-        }
-    }
-
     /// Makes all receives fail from now on.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
-        self.wake(u32::MAX);
+        self.idle.wake(u32::MAX, Worker::wake);
         self.on_stop.wake();
     }
 
@@ -112,9 +168,11 @@ impl WorkerSet {
         self.is_stopped.load(Ordering::Acquire)
     }
 
-    /// See [`Seat::end_wait`].
-    pub fn end_wait(&self, seat: &WorkerSeat, has_offers: impl FnOnce() -> bool) {
-        seat.0.end_wait(&self.idle, has_offers, Worker::wake);
+    /// See [`Seat::end_wait`]. Returns whether it has woken a worker.
+    pub fn end_wait(&self, seat: &WorkerSeat, has_offers: impl FnOnce() -> bool) -> bool {
+        let mut has_woken = false;
+        (seat.0).end_wait(&self.idle, has_offers, Worker::wake_and_set(&mut has_woken));
+        has_woken
     }
 }
 
@@ -217,10 +275,10 @@ pub struct PoolPort {
     pub offers: Offers,
     partition: u64,
     workers: Arc<WorkerSet>,
-    attachment: ArcSwapOption<Attachment>,
+    attachment: AtomicArc<Attachment>,
     /// The serial of that attachment's id, which is cheaper to read.
     serial: AtomicU32,
-    lease: ArcSwapOption<LeasedPool>,
+    lease: AtomicArc<LeasedPool>,
     shard: Arc<ShardNotifier>,
 }
 
@@ -251,9 +309,9 @@ impl PoolPort {
             offers,
             partition: partition.into(),
             workers,
-            attachment: ArcSwapOption::empty(),
+            attachment: AtomicArc::default(),
             serial: AtomicU32::new(0),
-            lease: ArcSwapOption::empty(),
+            lease: AtomicArc::default(),
             shard: Arc::new(ShardNotifier {
                 waker: shard,
                 is_asked: AtomicBool::new(false),
@@ -264,7 +322,7 @@ impl PoolPort {
     /// Returns the current attachment, or `None` until the shard has attached the pool.
     #[must_use]
     pub fn attachment(&self) -> Option<Arc<Attachment>> {
-        self.attachment.load_full()
+        self.attachment.load()
     }
 
     /// Returns the serial of the current attachment's id.
@@ -277,7 +335,7 @@ impl PoolPort {
     /// Returns the read lease, if the pool has one.
     #[must_use]
     pub fn lease(&self) -> Option<Arc<LeasedPool>> {
-        self.lease.load_full()
+        self.lease.load()
     }
 
     /// Returns whether there may be an entry to claim.
@@ -292,11 +350,24 @@ impl PoolPort {
     }
 
     /// Makes appends to the shared tail wake workers. A worker calls this between the beginning of its wait and
-    /// its last look for an entry.
-    pub fn arm(&self) {
-        if let Some(lease) = &*self.lease.load() {
-            self.workers.arm(&lease.entries);
+    /// its last look for an entry. Returns whether it has woken one for an entry that is there already.
+    pub fn arm(&self) -> bool {
+        let mut has_woken = false;
+        if let Some(lease) = self.lease.load() {
+            (lease.entries).arm(&self.workers.idle, Worker::wake_and_set(&mut has_woken));
         }
+        has_woken
+    }
+
+    /// Returns the workers of the whole pool.
+    pub(crate) fn workers(&self) -> &WorkerSet {
+        &self.workers
+    }
+
+    /// Has workers look at this partition, and wakes up to `count` of them for that.
+    pub(crate) fn wake(&self, count: u32) {
+        self.workers.partitions.announce(self.partition as usize);
+        self.workers.idle.wake(count, Worker::wake);
     }
 
     /// Returns the workers whose entry is of this partition and in `state`, each with its job word.
@@ -320,6 +391,7 @@ const BURST_WORKERS: u32 = 6;
 /// The waker of a pool's lease, which producers call. The lease owns it.
 struct OnAppend {
     lease: Weak<PoolLease>,
+    partition: usize,
     workers: Arc<WorkerSet>,
     shard: Arc<ShardNotifier>,
 }
@@ -330,11 +402,9 @@ impl Wake for OnAppend {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // A worker that begins to wait later arms the lease itself.
-        if let waiting @ 1.. = self.workers.idle.waiting()
-            && let Some(lease) = self.lease.upgrade()
-        {
-            self.workers.arm(&lease);
+        self.workers.partitions.announce(self.partition);
+        if let Some(lease) = self.lease.upgrade() {
+            let waiting = lease.on_append(&self.workers.idle, Worker::wake);
             if waiting > 1 {
                 self.shard.request_check(&self.workers);
             }
@@ -351,22 +421,25 @@ impl PoolWorkers for PoolPort {
         self.attachment
             .store(Some(Arc::new(Attachment { id, resets, acks })));
         self.serial.store(id.serial, Ordering::Release);
+        self.wake(0);
     }
 
     fn set_lease(&self, lease: Option<Arc<PoolLease>>) {
         let Some(lease) = lease else {
             self.lease.store(None);
             // The shard has forgotten that workers are waiting, and one of them has to ask again.
-            return self.workers.wake(1);
+            return self.wake(1);
         };
         let on_append = OnAppend {
             lease: Arc::downgrade(&lease),
+            partition: self.partition as usize,
             workers: Arc::clone(&self.workers),
             shard: Arc::clone(&self.shard),
         };
         lease.lease().set_waker(Arc::new(on_append).into());
         self.lease
             .store(Some(Arc::new(LeasedPool::new(lease, self.serial()))));
+        self.wake(0);
         // A request for an earlier lease may have been lost in a move.
         self.begin_check();
         self.arm();
@@ -429,7 +502,7 @@ impl PoolWorkers for PoolPort {
     }
 
     fn wake_all(&self) {
-        self.workers.wake(u32::MAX);
+        self.wake(u32::MAX);
     }
 
     fn interrupted(&self) -> Interrupted {

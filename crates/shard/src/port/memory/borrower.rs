@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::task::Waker;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton_rings::{QueueReceiver, QueueSender, unbounded};
 
 use super::account::{Account, Purpose, Reservation};
 use super::client::ClientMemory;
@@ -24,7 +24,7 @@ const GONE: u8 = 3;
 #[derive(Clone, Debug)]
 pub(crate) struct Lender {
     memory: Arc<ClientMemory>,
-    waiters: Sender<Arc<Waiter>>,
+    waiters: QueueSender<Arc<Waiter>>,
     shard: Waker,
 }
 
@@ -33,6 +33,9 @@ pub(crate) struct Lender {
 pub struct WaitQueue {
     topic: Box<str>,
     account: Arc<Account>,
+    /// The buffers that producers' rings have outgrown. They have an account of their own, because an entry
+    /// may wait until `account` holds nothing, and such a buffer can stay until the next entry comes.
+    rings: Arc<Account>,
     waiting: AtomicUsize,
     lender: Lender,
 }
@@ -52,7 +55,10 @@ pub struct Borrower(Arc<Waiter>);
 
 impl Lender {
     /// Also returns the receiver of new waiters, each of which wakes `shard`.
-    pub(crate) fn new(memory: Arc<ClientMemory>, shard: Waker) -> (Lender, Receiver<Arc<Waiter>>) {
+    pub(crate) fn new(
+        memory: Arc<ClientMemory>,
+        shard: Waker,
+    ) -> (Lender, QueueReceiver<Arc<Waiter>>) {
         let (waiters, receiver) = unbounded();
         let lender = Lender {
             memory,
@@ -66,6 +72,7 @@ impl Lender {
         Arc::new(WaitQueue {
             topic: topic.into(),
             account: Account::new(Arc::clone(&self.memory)),
+            rings: Account::new(Arc::clone(&self.memory)),
             waiting: AtomicUsize::new(0),
             lender: self.clone(),
         })
@@ -87,7 +94,7 @@ impl WaitQueue {
 
     /// Returns the bytes of its reservations.
     pub(crate) fn held(&self) -> u64 {
-        self.account.held()
+        self.account.held() + self.rings.held()
     }
 }
 
@@ -144,6 +151,12 @@ impl Borrower {
         let reservation = self.poll(bytes, waker, |account| account.try_reserve(bytes, purpose))?;
         self.0.state.store(IDLE, SeqCst);
         Some(reservation)
+    }
+
+    /// Returns a reservation for a buffer that a ring outgrows, unless memory is short or others wait for it.
+    pub(crate) fn try_reserve_ring(&self, bytes: u64) -> Option<Reservation> {
+        let queue = &self.0.queue;
+        (!queue.has_waiters()).then(|| queue.rings.try_reserve(bytes, Purpose::Queue))?
     }
 
     /// Returns a reservation regardless of the limit, for bytes that were admitted under another one.

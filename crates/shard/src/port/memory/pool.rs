@@ -3,11 +3,10 @@
 //! They are filled on one thread and emptied on another. Freeing them instead would cost an
 //! allocation per message, and leave the memory in the allocator's arena of each producer's thread.
 
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use pelton_rings::{OnceBox, Stack};
 
 /// The smallest class is 2^9 bytes.
 const BITS_MIN: u32 = 9;
@@ -17,11 +16,9 @@ const STEPS: usize = 4;
 const CLASSES: usize = 19 * STEPS;
 const BUFFERS_PER_CLASS_MAX: u64 = 4_096;
 
-type Class = (Sender<Vec<u8>>, Receiver<Vec<u8>>);
-
 #[derive(Debug)]
 pub(super) struct BufferPool {
-    classes: [OnceLock<Box<Class>>; CLASSES],
+    classes: [OnceBox<Stack<Vec<u8>>>; CLASSES],
     bytes: AtomicU64,
     bytes_max: u64,
 }
@@ -42,7 +39,7 @@ pub(super) fn capacity_for(bytes: usize) -> u64 {
 impl BufferPool {
     pub(super) fn new(bytes_max: u64) -> BufferPool {
         BufferPool {
-            classes: [const { OnceLock::new() }; CLASSES],
+            classes: std::array::from_fn(|_| OnceBox::default()),
             bytes: AtomicU64::new(0),
             bytes_max,
         }
@@ -73,11 +70,11 @@ impl BufferPool {
         };
         let size = size as u64;
         let buffers = (self.bytes_max / size).clamp(1, BUFFERS_PER_CLASS_MAX);
-        let (sender, _) = &**class.get_or_init(|| Box::new(bounded(buffers as usize)));
+        let free = class.get_or_init(|| Stack::new(buffers as usize));
         // The next producer must not see this one's bytes.
         buffer.clear();
         let before = self.bytes.fetch_add(size, Relaxed);
-        if before + size > self.bytes_max || sender.try_send(buffer).is_err() {
+        if before + size > self.bytes_max || free.push(buffer).is_err() {
             self.bytes.fetch_sub(size, Relaxed);
         }
     }
@@ -95,7 +92,7 @@ impl BufferPool {
     }
 
     fn pop(&self, class: usize) -> Option<Vec<u8>> {
-        let buffer = self.classes.get(class)?.get()?.1.try_recv().ok()?;
+        let buffer = self.classes.get(class)?.get()?.pop()?;
         self.bytes.fetch_sub(buffer.capacity() as u64, Relaxed);
         Some(buffer)
     }

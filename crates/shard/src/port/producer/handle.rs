@@ -277,10 +277,16 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.ring.is_closed()
     }
 
+    /// Makes the ring's growth count against the memory budget, for a handle of which there can be one for
+    /// each thread. The ring is then also full while the budget is.
+    pub fn count_ring_memory(&mut self) {
+        self.memory.count_ring();
+    }
+
     /// Returns `true` if the next push will succeed.
     #[inline]
     pub fn has_room(&mut self) -> bool {
-        self.ring.has_room()
+        (self.ring).has_room_if(|old, new| self.memory.admit_growth(old, new))
     }
 
     /// Returns the number of entries that the ring holds when it is full.

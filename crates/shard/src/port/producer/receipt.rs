@@ -7,6 +7,7 @@ use std::task::Waker;
 
 use pelton_broker::storage::Position;
 use pelton_broker::{Outcome, Refusal};
+use pelton_rings::OnceBox;
 
 use crate::port::user_code::UserWaker;
 use crate::port::{ProducerSignal, ProducerState};
@@ -54,7 +55,8 @@ pub struct ReceiptPage {
     lone_waker: UserWaker,
     /// The index of that receipt, [`VACANT`] or [`CHANGING`].
     lone_index: AtomicUsize,
-    wakers: OnceLock<Box<Wakers>>,
+    /// A [`OnceBox`], because the threads that wait for receipts of one page must not wait for each other.
+    wakers: OnceBox<Wakers>,
     /// The producer that owns this page.
     pub producer: Arc<ProducerSignal>,
 }
@@ -64,9 +66,26 @@ struct Wakers {
     slots: [UserWaker; RECEIPTS_PER_PAGE],
     /// The slots that were registered. Looking into one costs two atomic operations.
     used: [AtomicBool; RECEIPTS_PER_PAGE],
+    /// Counts their memory.
+    producer: Arc<ProducerSignal>,
+}
+
+impl Drop for Wakers {
+    fn drop(&mut self) {
+        (self.producer.receipt_bytes).fetch_sub(size_of::<Wakers>(), Ordering::Relaxed);
+    }
 }
 
 impl Wakers {
+    fn new(producer: &Arc<ProducerSignal>) -> Wakers {
+        (producer.receipt_bytes).fetch_add(size_of::<Wakers>(), Ordering::Relaxed);
+        Wakers {
+            slots: std::array::from_fn(|_| UserWaker::default()),
+            used: std::array::from_fn(|_| AtomicBool::new(false)),
+            producer: Arc::clone(producer),
+        }
+    }
+
     fn used(&self, indices: Range<usize>) -> impl Iterator<Item = &UserWaker> {
         let used = indices.filter(|&index| self.used[index].load(Ordering::Relaxed));
         used.map(|index| &self.slots[index])
@@ -128,7 +147,7 @@ impl ReceiptPage {
             waiting: AtomicBool::new(false),
             lone_waker: UserWaker::default(),
             lone_index: AtomicUsize::new(VACANT),
-            wakers: OnceLock::new(),
+            wakers: OnceBox::default(),
             producer,
         }
     }
@@ -189,15 +208,7 @@ impl ReceiptPage {
             state => return state,
         }
         if !self.register_lone(index, waker) {
-            let wakers = self.wakers.get_or_init(|| {
-                self.producer
-                    .receipt_bytes
-                    .fetch_add(size_of::<Wakers>(), Ordering::Relaxed);
-                Box::new(Wakers {
-                    slots: std::array::from_fn(|_| UserWaker::default()),
-                    used: std::array::from_fn(|_| AtomicBool::new(false)),
-                })
-            });
+            let wakers = self.wakers.get_or_init(|| Wakers::new(&self.producer));
             wakers.slots[usize::from(index)].register(waker);
             wakers.used[usize::from(index)].store(true, Ordering::Relaxed);
         }
@@ -248,10 +259,10 @@ impl ReceiptPage {
         }
         *self.failed.get_mut() = false;
         if std::mem::take(self.waiting.get_mut())
-            && let Some(wakers) = self.wakers.get_mut()
+            && let Some(wakers) = self.wakers.get()
         {
             wakers.used(0..RECEIPTS_PER_PAGE).for_each(UserWaker::clear);
-            wakers.used.fill_with(AtomicBool::default);
+            (wakers.used.iter()).for_each(|it| it.store(false, Ordering::Relaxed));
         }
     }
 
@@ -364,10 +375,7 @@ impl ReceiptPage {
 
 impl Drop for ReceiptPage {
     fn drop(&mut self) {
-        let bytes = size_of::<ReceiptPage>() + self.wakers.get().map_or(0, |_| size_of::<Wakers>());
-        self.producer
-            .receipt_bytes
-            .fetch_sub(bytes, Ordering::Relaxed);
+        (self.producer.receipt_bytes).fetch_sub(size_of::<ReceiptPage>(), Ordering::Relaxed);
     }
 }
 

@@ -3,8 +3,17 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use pelton_rings::Growth;
+
 use super::publish::{BODY_KEPT_MAX, Body};
-use crate::port::memory::{Borrower, Purpose, SlotAccount};
+use crate::port::memory::{Borrower, Purpose, SlotAccount, SlotCharge};
+
+/// What a slot of a ring can take without a charge of its own: itself, a small body, the attributes of its
+/// entry, and the allocator's headers.
+const SLOT_BYTES: u64 = 512;
+
+/// A ring whose newest buffer has at most this many slots counts as part of its producer.
+const UNCOUNTED_SLOTS_MAX: usize = 16;
 
 /// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
 /// Otherwise the entry reserves one, and the shard returns it.
@@ -16,6 +25,9 @@ pub(super) struct SlotMemory {
     reserved_bytes: usize,
     /// The next reservation is granted regardless of the limit.
     is_promised: bool,
+    /// Whether the buffers of the ring itself count against the budget, and the charge for the newest.
+    counts_ring: bool,
+    ring_charge: Option<SlotCharge>,
 }
 
 impl SlotMemory {
@@ -25,7 +37,35 @@ impl SlotMemory {
             borrower,
             reserved_bytes: 0,
             is_promised: false,
+            counts_ring: false,
+            ring_charge: None,
         }
+    }
+
+    pub(super) fn count_ring(&mut self) {
+        self.counts_ring = true;
+    }
+
+    /// Decides whether the ring may leave a full buffer of `old_slots` behind for one of `new_slots`.
+    ///
+    /// The full buffer is freed once the shard has taken its entries, so it counts as messages on their way.
+    /// The new one stays, as the buffers in slots do. A refusal needs no wake-up of its own, because the
+    /// producer goes on when the shard frees a slot of the buffer that it has.
+    pub(super) fn admit_growth(&mut self, old_slots: usize, new_slots: usize) -> Option<Growth> {
+        let mut growth = Growth {
+            may_be_larger: true,
+            charge: None,
+        };
+        if self.counts_ring {
+            let outgrown = (self.borrower).try_reserve_ring(old_slots as u64 * SLOT_BYTES)?;
+            growth.charge = Some(Box::new(outgrown));
+            if new_slots > UNCOUNTED_SLOTS_MAX {
+                let raised =
+                    (self.kept).raise(&mut self.ring_charge, new_slots as u64 * SLOT_BYTES);
+                growth.may_be_larger = raised.map(|it| self.ring_charge = Some(it)).is_some();
+            }
+        }
+        Some(growth)
     }
 
     pub(super) fn borrower(&mut self) -> &mut Borrower {

@@ -29,7 +29,7 @@ impl Worker {
     /// Returns the producer that its job waits for, if the topic of that takes no entries. A wait
     /// for a sync does not count.
     fn held_by(&self) -> Option<Arc<ProducerSignal>> {
-        let producer = self.awaited.load_full()?;
+        let producer = self.awaited.load()?;
         let (job, awaited_by) = (self.job.load(Relaxed), self.awaited_by.load(Relaxed));
         let is_same_job = job != NO_JOB && job | STATE_MASK == awaited_by | STATE_MASK;
         (is_same_job && held_at(&producer).is_some()).then_some(producer)

@@ -1,0 +1,156 @@
+//! A place in a chain of [`Block`]s, from which any number of workers take one record at a time.
+//!
+//! A single reader knows where it is. A worker may have been away for any time, so it derives its place from
+//! two shared values: a [`RevocableCursor`] with the ordinal of the next record, and the block that this is in.
+
+use crate::atomic_arc::AtomicArc;
+use crate::block::{Block, Found};
+use crate::cell::RevocableCursor;
+use crate::idle::IdleSet;
+use crate::sync::{Arc, AtomicU64, CachePadded, Ordering};
+
+/// A block of a chain, whose records have consecutive ordinals.
+pub trait Linked: Sized {
+    /// Returns the block.
+    fn block(&self) -> &Block<impl Sized>;
+
+    /// Returns the ordinal of its first record. That is known once someone has entered it.
+    fn first(&self) -> u64;
+
+    /// Sets that ordinal. All threads that do so store the same value.
+    fn set_first(&self, ordinal: u64);
+
+    /// Returns the successor of a sealed block. If there is none yet, whoever links one must call
+    /// [`SharedCursor::on_append`]. The link may be cut once the cursor has left the block.
+    fn successor(&self) -> Option<Arc<Self>>;
+}
+
+/// The state that the workers share besides the [`RevocableCursor`], which each call takes as `taken`.
+#[derive(Debug)]
+pub struct SharedCursor<B> {
+    /// The block of the cursor. It moves on before the first record of the next block is taken.
+    block: AtomicArc<B>,
+    /// The workers' bit among the sleepers of a cell.
+    bit: u64,
+    /// The end of the records for which workers have been woken.
+    counted: CachePadded<AtomicU64>,
+}
+
+impl<B: Linked> SharedCursor<B> {
+    /// Creates the state for a cursor that is in `block`.
+    pub fn new(block: Arc<B>, bit: u64) -> SharedCursor<B> {
+        SharedCursor {
+            block: AtomicArc::new(Some(block)),
+            bit,
+            counted: CachePadded::default(),
+        }
+    }
+
+    /// Returns the block of the cursor.
+    pub fn block(&self) -> Arc<B> {
+        self.block.load().expect("it is only ever replaced")
+    }
+
+    /// Returns the ordinal at the cursor, its index in `block`, and what is there. `block` is the worker's
+    /// copy of [`SharedCursor::block`], which this updates. Returns `None` if the cursor has just moved to
+    /// another block, and the caller must look again.
+    #[inline(always)]
+    pub fn look(&self, taken: &RevocableCursor, block: &mut Arc<B>) -> Option<(u64, u32, Found)> {
+        // The block is read second, so it is not older than the cursor.
+        let ordinal = taken.position();
+        if !self.block.holds(block) {
+            self.update(block);
+        }
+        let index = ordinal.checked_sub(block.first())? as u32;
+        match block.block().find(index) {
+            Found::Seal if !taken.is_revoked() && self.leave(block, ordinal) => None,
+            found => Some((ordinal, index, found)),
+        }
+    }
+
+    #[cold]
+    fn update(&self, block: &mut Arc<B>) {
+        *block = self.block();
+    }
+
+    /// Moves on from a block whose records end before `ordinal`. Returns `false` if it has no successor yet.
+    #[inline(never)]
+    fn leave(&self, block: &Arc<B>, ordinal: u64) -> bool {
+        let Some(next) = block.successor() else {
+            return !self.block.holds(block);
+        };
+        // Writers store the same value, but may not have got that far.
+        next.set_first(ordinal);
+        self.block.compare_and_store(Some(block), Some(next));
+        true
+    }
+
+    /// Makes the next append find the workers' bit, and wakes one of `idle` for each untaken record that
+    /// none has been woken for. A worker calls this between the beginning of its wait and its last look.
+    pub fn arm<T>(&self, taken: &RevocableCursor, idle: &IdleSet<T>, wake: impl FnMut(&T)) {
+        let (ordinal, mut block) = self.place(taken);
+        let from = ordinal.max(self.counted.load(Ordering::Acquire));
+        let mut end = ordinal;
+        let mut index = (ordinal - block.first()) as u32;
+        while !taken.is_revoked() {
+            let records = block.block().count_records(index);
+            (index, end) = (index + records, end + u64::from(records));
+            match block.block().find(index) {
+                Found::Empty if block.block().sleep(index, self.bit) => break,
+                Found::Empty | Found::Record(_) => {}
+                Found::Seal => match block.successor() {
+                    Some(next) => (block, index) = (next, 0),
+                    // Workers have overtaken us, and the link may have been cut.
+                    None if taken.position() > end => {
+                        (end, block) = self.place(taken);
+                        index = (end - block.first()) as u32;
+                    }
+                    None => break,
+                },
+            }
+        }
+        let counted = from.max(self.counted.fetch_max(end, Ordering::AcqRel));
+        if let new @ 1.. = end.saturating_sub(counted) {
+            idle.wake(new.try_into().unwrap_or(u32::MAX), wake);
+        }
+    }
+
+    /// Must be called by a writer that has found the workers' bit. Returns how many of them were waiting.
+    ///
+    /// The writer sets the bit in the next cell itself. If that were left to the worker that it wakes, one
+    /// that is slow to run would keep the others asleep beside later records.
+    pub fn on_append<T>(
+        &self,
+        taken: &RevocableCursor,
+        idle: &IdleSet<T>,
+        wake: impl FnMut(&T),
+    ) -> u32 {
+        // A worker that begins to wait later sets the bit itself.
+        let waiting = idle.waiting();
+        if waiting > 0 {
+            self.arm(taken, idle, wake);
+        }
+        waiting
+    }
+
+    /// Returns how many of the records for which workers have been woken are still untaken.
+    pub fn awaiting_workers(&self, taken: &RevocableCursor) -> u64 {
+        (self.counted.load(Ordering::Relaxed)).saturating_sub(taken.position())
+    }
+
+    /// Returns whether there may be a record to take.
+    pub fn has_record(&self, taken: &RevocableCursor) -> bool {
+        let (ordinal, block) = self.place(taken);
+        !taken.is_revoked() && block.block().find((ordinal - block.first()) as u32) != Found::Empty
+    }
+
+    /// Returns the ordinal at the cursor, and its block.
+    fn place(&self, taken: &RevocableCursor) -> (u64, Arc<B>) {
+        loop {
+            let (ordinal, block) = (taken.position(), self.block());
+            if block.first() <= ordinal {
+                return (ordinal, block);
+            }
+        }
+    }
+}

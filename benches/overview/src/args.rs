@@ -10,7 +10,7 @@ Compares Pelton's topics with crossbeam channels.
 Usage: pelton-overview [SCENE... [OPTIONS]]
 
 Without arguments, it prints an overview after 20 s. A SCENE is a name such as
-plain or plain.wake, the beginning of a name, or all.
+parked or plain.wake, the beginning of a name, or all.
 
   --list         Lists the scenes
   --rounds N     Paired rounds of each scene (default: 5)

@@ -1,4 +1,4 @@
-//! Measures the rows of the README's table that need only Rust, or runs named scenes.
+//! Measures the scenes of the README's table, or runs named scenes.
 //!
 //! It needs little besides the library, so it builds much sooner than the `pelton` binary. Like most
 //! programs, it uses the system's allocator, where the binary has mimalloc.
@@ -46,16 +46,16 @@ fn run(command: Command) -> Result<(), Box<dyn Error>> {
     }
     let mut out = anstream::stdout();
     match command {
-        Command::Overview => write!(out, "{}", channel::tail::summary(&watch)?)?,
+        Command::Overview => write!(out, "{}", channel::summary(&watch)?)?,
         Command::Help => writeln!(out, "{USAGE}")?,
         Command::List => {
-            for row in channel::rows() {
-                writeln!(out, "{}", row.name())?;
+            for scene in channel::scenes() {
+                writeln!(out, "{}", scene.name())?;
             }
         }
         Command::Scenes(names, plan) => {
-            let rows = channel::select(channel::rows(), &names)?;
-            channel::run(&rows, &plan, &watch, &mut out)?;
+            let scenes = channel::select(channel::scenes(), &names)?;
+            channel::run(&scenes, &plan, &watch, &mut out)?;
         }
     }
     if watch.stop.load(Ordering::Relaxed) {

@@ -31,23 +31,30 @@ fn run_in(dir: &Path, args: &str) -> (Option<i32>, String) {
 fn it_prints_one_screen_and_leaves_no_files() {
     let (code, text) = run("");
     assert_eq!(code, Some(0), "{text}");
-    for durability in ["memory", "written", "synced"] {
-        assert!(
-            text.contains(&format!("Pelton, {durability} topic")),
-            "{text}"
-        );
+    for topic in ["memory", "written", "synced", "pool", "recipe", "mapped"] {
+        assert!(text.contains(&format!("\nPelton, {topic}")), "{text}");
     }
-    assert!(text.contains("Pelton, job recipe"), "{text}");
-    let measured = text.matches(" msg/s\n").count();
-    let unmapped = text.matches("mapped tail: not available").count();
-    assert_eq!(measured + unmapped, 11, "{text}");
+    let rows = text
+        .lines()
+        .filter(|it| it.starts_with("Pelton, ") || it.starts_with("  "));
+    let has_times = |line: &&str| {
+        [" ns", " us", " ms", " s"]
+            .map(|it| line.matches(it).count())
+            .iter()
+            .sum::<usize>()
+            >= 3
+    };
+    let measured = rows.skip(1).filter(has_times).count();
+    let unmapped = text.matches("mapped: not available").count();
+    assert_eq!(measured + 2 * unmapped, 14, "{text}");
+    assert!(text.contains("\nHost: "), "{text}");
     assert!(text.lines().all(|it| it.len() <= 80), "{text}");
     assert!(text.lines().count() <= 24, "{text}");
     assert!(text.contains("verdict: nothing lost"), "{text}");
 }
 
 #[test]
-fn every_scene_passes_its_checks_and_has_both_figures_and_their_ratio() {
+fn every_scene_passes_its_checks_and_has_ratios_ranges_and_cpu_time() {
     let Some(dir) = mappable::mappable_dir() else {
         return;
     };
@@ -56,11 +63,25 @@ fn every_scene_passes_its_checks_and_has_both_figures_and_their_ratio() {
     let (_, names) = run("--list");
     assert!(names.contains("plain.stream"), "{names}");
     for name in names.lines() {
-        let line = table
-            .lines()
-            .rfind(|it| it.starts_with(&format!("| {name} ")));
-        let cells = Vec::from_iter(line.expect(name).split('|').map(str::trim));
-        assert!(!cells[3..6].contains(&""), "{cells:?}");
+        let start = format!("| {name} ");
+        let lines = table.lines().filter(|it| it.starts_with(&start));
+        let lines = Vec::from_iter(lines.map(|it| Vec::from_iter(it.split('|').map(str::trim))));
+        assert!(
+            lines.iter().any(|it| it[2] == "CPU each"),
+            "{name}\n{table}"
+        );
+        assert!(lines.len() >= 2, "{name}\n{table}");
+        // The feed's backlog can be 0 bytes, which gives no ratio.
+        for cells in lines
+            .iter()
+            .filter(|it| !["halfway", "at end"].contains(&it[2]))
+        {
+            assert!(
+                !cells[3..6].contains(&"") && !cells[10..12].contains(&""),
+                "{cells:?}"
+            );
+            assert_eq!(cells[12], "", "one round shows no lead");
+        }
     }
 }
 

@@ -10,8 +10,9 @@ import org.agrona.IoUtil;
  * Runs one round of one peer for src/jvm.rs, with its files in the current directory.
  *
  * <p>The arguments are PEER SHARED_MEMORY_DIR WARM_UP_NS PACED_NS STREAM_NS. The output is one line: p50, p99, p99.9,
- * p99.99 and the maximum in nanoseconds, the stream's messages per second, and the garbage collections and the
- * milliseconds of compiling during the paced messages.
+ * p99.99 and the maximum in nanoseconds, the stream's messages per second, the garbage collections and the
+ * milliseconds of compiling during the paced messages, and the nanoseconds of the process's CPU time for a paced
+ * message and for one of the stream.
  */
 final class Main {
     static final long INTERVAL_NS = 10_000;
@@ -84,6 +85,10 @@ final class Main {
         return ManagementFactory.getCompilationMXBean().getTotalCompilationTime();
     }
 
+    static long cpuNs() {
+        return ProcessHandle.current().info().totalCpuDuration().orElseThrow().toNanos();
+    }
+
     public static void main(String[] args) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> Peer.fail(error));
         File shm = new File(args[1]), firstFiles = new File("first");
@@ -106,21 +111,25 @@ final class Main {
         Peer peer = open(args[0], new File("second"), shm, 1_000_000);
         // The first call loads classes, which must not happen just before the timed round.
         collections();
+        cpuNs();
         System.gc();
         warmUp(peer, burst / 5, true);
-        long collections = collections(), compileMs = compileMs();
+        long collections = collections(), compileMs = compileMs(), cpuNs = cpuNs();
         round(peer, untimed + timed, true);
+        cpuNs = (cpuNs() - cpuNs) / (untimed + timed);
         collections = collections() - collections;
         compileMs = compileMs() - compileMs;
 
         SINK.latencies = null;
-        double perSecond = round(peer, (long) (warmUp(peer, 2 * burst, false) * streamNs / 1e9), false);
+        long streamed = (long) (warmUp(peer, 2 * burst, false) * streamNs / 1e9), streamCpuNs = cpuNs();
+        double perSecond = round(peer, streamed, false);
+        streamCpuNs = (cpuNs() - streamCpuNs) / streamed;
         peer.close();
 
         Arrays.sort(latencies, untimed, untimed + timed);
         for (double quantile : new double[] {0.5, 0.99, 0.999, 0.9999, 1}) {
             System.out.print(latencies[untimed + (int) Math.ceil(quantile * timed) - 1] + " ");
         }
-        System.out.println(Math.round(perSecond) + " " + collections + " " + compileMs);
+        System.out.println(Math.round(perSecond) + " " + collections + " " + compileMs + " " + cpuNs + " " + streamCpuNs);
     }
 }

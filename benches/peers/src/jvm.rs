@@ -5,10 +5,11 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use pelton_load::channel::tail::{Figures, Plan};
+use pelton_load::channel::tail::Load;
+use pelton_load::channel::{CPU, Reading, Round};
 
 /// `build` is the output of `jvm/build.sh`. The peer's files go to `dir`, and Aeron's buffers to `shm`.
-pub fn round(build: &Path, shm: &Path, peer: &str, dir: &Path, plan: &Plan) -> Result<Figures> {
+pub fn round(build: &Path, shm: &Path, peer: &str, dir: &Path, load: &Load) -> Result<Round> {
     let host = fs::read_to_string("/proc/sys/kernel/hostname")?;
     fs::write(dir.join("hosts"), format!("127.0.0.1 localhost {host}"))?;
     let output = Command::new("setpriv")
@@ -20,7 +21,7 @@ pub fn round(build: &Path, shm: &Path, peer: &str, dir: &Path, plan: &Plan) -> R
         )?)
         .args(["Main", peer])
         .arg(shm)
-        .args([plan.warm_up(), plan.paced, plan.stream].map(|it| it.as_nanos().to_string()))
+        .args([load.warm_up(), load.paced, load.stream].map(|it| it.as_nanos().to_string()))
         .current_dir(dir)
         .stderr(Stdio::inherit())
         .output()
@@ -33,13 +34,29 @@ pub fn round(build: &Path, shm: &Path, peer: &str, dir: &Path, plan: &Plan) -> R
     );
     let words = text.lines().last().unwrap_or_default().split(' ');
     let numbers: Result<Vec<u64>, _> = words.map(str::parse).collect();
-    let Ok(&[p50, p99, p999, p9999, max, per_s, collections, compile_ms]) = numbers.as_deref()
+    let Ok(
+        &[
+            p50,
+            p99,
+            p999,
+            p9999,
+            max,
+            per_s,
+            collections,
+            compile_ms,
+            cpu_ns,
+            stream_cpu_ns,
+        ],
+    ) = numbers.as_deref()
     else {
-        bail!("expected eight numbers from java, but got {text:?}");
+        bail!("expected ten numbers from java, but got {text:?}");
     };
-    Ok(Figures {
-        latency_ns: [p50, p99, p999, p9999, max],
-        per_s: Some(per_s as f64),
-        note: format!("{collections} GC, {compile_ms} ms of JIT"),
-    })
+    let cpu = |ns| Reading::time(CPU, ns as f64);
+    Ok(Round::new([cpu(cpu_ns)])
+        .with_percentiles([p50, p99, p999, p9999, max])
+        .with_stream(Round::new([
+            Reading::rate(per_s as f64),
+            cpu(stream_cpu_ns),
+        ]))
+        .with_note(format!("{collections} GC, {compile_ms} ms of JIT")))
 }

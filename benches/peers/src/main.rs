@@ -1,7 +1,6 @@
 //! Runs the same workloads against Pelton and its peers. See the README for the method.
 #![forbid(unsafe_code)]
 
-mod busy;
 mod durable;
 mod in_process;
 mod jvm;
@@ -10,19 +9,20 @@ mod report;
 mod tasks;
 mod workload;
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io, process, thread};
 
 use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 use nix::sys::signal::{SigSet, Signal};
-use pelton_load::channel::tail;
+use pelton_load::channel::{BusyThreads, Length, Measure, Reading, Round, Setup, tail};
 use pelton_load::{Watch, channel};
 use tempfile::TempDir;
 
-use crate::busy::BusyThreads;
 use crate::options::{Name, Options};
-use crate::report::Row;
+use crate::report::{Results, Row};
 use crate::workload::Peer;
 
 /// The peers take turns, so that a change in the host's speed affects all of them.
@@ -65,9 +65,9 @@ fn main() -> Result<()> {
 
 /// Runs scenes of the load generator, which this workspace builds with Cargo's default profile.
 fn run_scenes(names: &[String], options: &Options) -> Result<()> {
-    let mut rows = channel::rows();
-    rows.extend(tasks::rows());
-    let rows = channel::select(rows, names)?;
+    let mut scenes = channel::scenes();
+    scenes.extend(tasks::scenes());
+    let scenes = channel::select(scenes, names)?;
     let data = data_directory(options, None)?;
     let plan = channel::Plan {
         rounds: options.rounds.unwrap_or(ROUNDS).into(),
@@ -76,15 +76,15 @@ fn run_scenes(names: &[String], options: &Options) -> Result<()> {
         ..channel::Plan::default()
     };
     Ok(channel::run(
-        &rows,
+        &scenes,
         &plan,
         &Watch::new(&|_| ()),
         &mut io::stdout(),
     )?)
 }
 
-fn run_tail(rows: &[tail::Row], options: &Options) -> Result<()> {
-    let needs_java = rows.iter().any(tail::Row::needs_java);
+fn run_tail(rows: &[tail::Name], options: &Options) -> Result<()> {
+    let needs_java = rows.iter().any(tail::Name::needs_java);
     if options.list && needs_java {
         println!("jvm");
     }
@@ -98,21 +98,25 @@ fn run_tail(rows: &[tail::Row], options: &Options) -> Result<()> {
     let shm = shm.as_ref().map(TempDir::path);
     let data = data_directory(options, shm)?;
     let build = options.home.join("jvm");
-    let plan = tail::Plan {
+    let plan = channel::Plan {
         rounds: options.rounds.unwrap_or(TAIL_ROUNDS).into(),
+        dir: Some(data.path().to_owned()),
+        ..channel::Plan::default()
+    };
+    let load = tail::Load {
         paced: options.seconds,
         stream: options.stream_seconds,
         traces: options.trace,
-        dir: data.path(),
-        jvm: &|peer, dir, plan| {
+        jvm: &|peer, dir, load| {
             let shm = shm.expect("a row needs Java");
-            Ok(jvm::round(&build, shm, peer, dir, plan)?)
+            Ok(jvm::round(&build, shm, peer, dir, load)?)
         },
     };
     Ok(tail::run(
         rows,
+        &load,
         &plan,
-        &|line| eprintln!("{line}"),
+        &Watch::new(&|line| eprintln!("{line}")),
         &mut io::stdout(),
     )?)
 }
@@ -148,48 +152,112 @@ fn remove_on_signal(dirs: Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-fn measure(names: &[Name], options: &Options, data: &Path) -> Result<Vec<Row>> {
-    let (mut peers, mut rows) = (Vec::new(), Vec::new());
-    for &name in names {
-        eprintln!("starting {name:?}");
-        let peer = open(name, options, data).with_context(|| format!("starting {name:?}"))?;
-        rows.push(Row::new(name, peer.label()));
-        peers.push(peer);
+/// A queue in this process, which is opened for each round, or a server, which keeps running.
+enum System {
+    Queue(&'static str, in_process::Queue),
+    Server(RefCell<Box<dyn Peer>>),
+}
+
+impl System {
+    fn label(&self) -> String {
+        match self {
+            System::Queue(label, _) => (*label).to_owned(),
+            System::Server(peer) => peer.borrow().label(),
+        }
     }
-    let third = options.duration / ROUNDS / 3;
-    // Latency comes first, because servers are still cleaning up after a throughput round.
-    for timed in [true, false] {
-        for round in 1..=ROUNDS {
-            let what = if timed { "latency" } else { "throughput" };
-            eprintln!("{what}: round {round} of {ROUNDS}");
-            for busy in [false, true] {
-                let _threads = busy.then(BusyThreads::start).transpose()?;
-                for (peer, row) in peers.iter_mut().zip(&mut rows) {
-                    let context = format!("measuring the {what} of {}", row.label);
-                    let results = if busy { &mut row.busy } else { &mut row.idle };
-                    if timed {
-                        results.latency += peer.latency(third * 2).context(context)?;
-                    } else {
-                        results.rates.push(peer.throughput(third).context(context)?);
-                    }
-                }
+
+    fn latency(&self, setup: &Setup, duration: Duration) -> channel::Result<Round> {
+        match self {
+            System::Queue(_, run) => run(Measure::paced(1_000, duration.as_millis() as u64), setup),
+            System::Server(peer) => {
+                let waits = peer.borrow_mut().latency(duration).map_err(with_causes)?;
+                let samples = waits.iter_recorded();
+                Ok(Round::of_samples(
+                    samples.map(|it| (it.value_iterated_to(), it.count_at_value())),
+                ))
             }
         }
     }
-    Ok(rows)
+
+    fn stream(&self, setup: &Setup, duration: Duration) -> channel::Result<Round> {
+        match self {
+            System::Queue(_, run) => run(
+                Measure::Stream(Length::Ns(duration.as_nanos() as u64)),
+                setup,
+            ),
+            System::Server(peer) => {
+                let per_s = peer
+                    .borrow_mut()
+                    .throughput(duration)
+                    .map_err(with_causes)?;
+                Ok(Round::new([Reading::rate(per_s)]))
+            }
+        }
+    }
 }
 
-fn open(name: Name, options: &Options, data: &Path) -> Result<Box<dyn Peer>> {
+fn with_causes(error: anyhow::Error) -> String {
+    format!("{error:#}")
+}
+
+fn measure(names: &[Name], options: &Options, data: &Path) -> Result<Vec<Row>> {
+    let mut systems = Vec::new();
+    for &name in names {
+        eprintln!("starting {name:?}");
+        systems.push(open(name, options, data).with_context(|| format!("starting {name:?}"))?);
+    }
+    // Returns the rounds of each system, on an idle host and then on a busy one.
+    let run = |what, round: &dyn Fn(&System, &Setup) -> channel::Result<Round>| {
+        let mut rows = Vec::new();
+        for system in &systems {
+            for (host, is_busy) in [("an idle", false), ("a busy", true)] {
+                let name = format!("the {what} of {} on {host} host", system.label());
+                rows.push(channel::Row::new(name, move |setup| {
+                    let _threads = is_busy.then(BusyThreads::start).transpose()?;
+                    round(system, setup)
+                }));
+            }
+        }
+        let plan = channel::Plan {
+            rounds: ROUNDS.into(),
+            ..channel::Plan::default()
+        };
+        let measured = channel::measure(&rows, &plan, &Watch::new(&|line| eprintln!("{line}")));
+        channel::verdict(&measured).map(|()| measured)
+    };
+    let third = options.duration / ROUNDS / 3;
+    // Latency comes first, because servers are still cleaning up after a throughput round.
+    let latencies = run("latency", &|it, setup| it.latency(setup, third * 2))?;
+    let streams = run("throughput", &|it, setup| it.stream(setup, third))?;
+    let mut results = latencies
+        .into_iter()
+        .zip(streams)
+        .map(|(latency, stream)| Results { latency, stream });
+    let rows = names.iter().zip(&systems).map_while(|(&name, system)| {
+        Some(Row {
+            name,
+            label: system.label(),
+            idle: results.next()?,
+            busy: results.next()?,
+        })
+    });
+    Ok(rows.collect())
+}
+
+fn open(name: Name, options: &Options, data: &Path) -> Result<System> {
+    let server = |peer: Box<dyn Peer>| System::Server(RefCell::new(peer));
     Ok(match name {
-        Name::Crossbeam => Box::new(in_process::CROSSBEAM),
-        Name::Tokio => Box::new(in_process::TOKIO),
-        Name::Disruptor => Box::new(in_process::DISRUPTOR),
-        Name::PeltonHandler => Box::new(in_process::PELTON_HANDLER),
-        Name::PeltonConsumer => Box::new(in_process::PELTON_CONSUMER),
-        Name::Raw => Box::new(durable::Raw::create(data)?),
-        Name::Redis => Box::new(durable::redis(options, data)?),
-        Name::Nats => Box::new(durable::nats(options, data)?),
-        Name::Pulsar => Box::new(durable::pulsar(options, data)?),
-        Name::Pelton => Box::new(durable::pelton(options, data)?),
+        Name::Crossbeam => System::Queue("crossbeam-channel", in_process::CROSSBEAM),
+        Name::Tokio => System::Queue("tokio mpsc", in_process::tokio),
+        Name::Disruptor => System::Queue("disruptor, spinning", in_process::disruptor),
+        Name::PeltonHandler => {
+            System::Queue("Pelton handler, spinning", in_process::pelton_handler)
+        }
+        Name::PeltonConsumer => System::Queue("Pelton consumer", in_process::PELTON_CONSUMER),
+        Name::Raw => server(Box::new(durable::Raw::create(data)?)),
+        Name::Redis => server(Box::new(durable::redis(options, data)?)),
+        Name::Nats => server(Box::new(durable::nats(options, data)?)),
+        Name::Pulsar => server(Box::new(durable::pulsar(options, data)?)),
+        Name::Pelton => server(Box::new(durable::pelton(options, data)?)),
     })
 }

@@ -4,19 +4,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use pelton::{Consumer, Engine, Producer};
-use pelton_load::channel::{Reading, Row, Setup};
+use pelton_load::channel::{CpuMeter, Reading, Round, Scene, Setup};
 
-use crate::workload::{CAPACITY, Checker, message};
+use crate::workload::{Checker, message};
 
 const ROUND_TRIPS: u64 = 10_000;
+/// The slots of a channel. Only one message is on its way at a time.
+const CAPACITY: usize = 1_024;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn rows() -> [Row; 2] {
+pub fn scenes() -> [Scene; 2] {
     let topics = |setup: &Setup| setup.in_memory(&|engine| Ok(pelton_tasks(engine)?));
     let requests = |setup: &Setup| setup.in_memory(&|engine| Ok(request_tasks(engine)?));
     [
-        Row::new("ping_pong_tasks", topics, |_| Ok(tokio_tasks()?)),
-        Row::new("request_tasks", requests, topics),
+        Scene::new("ping_pong_tasks", topics, |_| Ok(tokio_tasks()?)),
+        Scene::new("request_tasks", requests, topics),
     ]
 }
 
@@ -29,18 +31,19 @@ fn open(engine: &Engine, name: &str) -> Result<(Producer, Consumer)> {
 fn time_tasks(
     echo: impl Future<Output = Result<()>> + Send + 'static,
     client: impl Future<Output = Result<Checker<256>>> + Send + 'static,
-) -> Result<Vec<Reading>> {
+) -> Result<Round> {
     let (runtime, start) = (tokio::runtime::Runtime::new()?, Instant::now());
+    let cpu = CpuMeter::start();
     let (echo, client) = (runtime.spawn(echo), runtime.spawn(client));
     let checker = runtime.block_on(client)??;
-    let took = start.elapsed();
+    let (took, cpu) = (start.elapsed(), cpu.each(ROUND_TRIPS));
     runtime.block_on(echo)??;
     checker.verdict(ROUND_TRIPS)?;
     let mean_ns = took.as_nanos() as f64 / ROUND_TRIPS as f64;
-    Ok(vec![Reading::time("mean", mean_ns)])
+    Ok(Round::new([Reading::time("mean", mean_ns), cpu]))
 }
 
-fn pelton_tasks(engine: &Engine) -> Result<Vec<Reading>> {
+fn pelton_tasks(engine: &Engine) -> Result<Round> {
     let (mut request, mut requests) = open(engine, "requests")?;
     let (mut reply, mut replies) = open(engine, "replies")?;
     let echo = async move {
@@ -63,7 +66,7 @@ fn pelton_tasks(engine: &Engine) -> Result<Vec<Reading>> {
     })
 }
 
-fn request_tasks(engine: &Engine) -> Result<Vec<Reading>> {
+fn request_tasks(engine: &Engine) -> Result<Round> {
     let (mut requester, mut requests) = open(engine, "requests")?;
     let echo = async move {
         for _ in 0..ROUND_TRIPS {
@@ -84,7 +87,7 @@ fn request_tasks(engine: &Engine) -> Result<Vec<Reading>> {
     })
 }
 
-fn tokio_tasks() -> Result<Vec<Reading>> {
+fn tokio_tasks() -> Result<Round> {
     let open = || tokio::sync::mpsc::channel::<[u8; 256]>(CAPACITY);
     let ((request, mut requests), (reply, mut replies)) = (open(), open());
     let echo = async move {

@@ -1,4 +1,4 @@
-//! The schedule, messages and verification that all peers share.
+//! The schedule, messages and verification that the servers share.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,16 +8,13 @@ use anyhow::{Result, bail, ensure};
 /// Latencies in nanoseconds.
 pub type Histogram = hdrhistogram::Histogram<u64>;
 
-/// Slots in each in-process queue, the default of Pelton's producer.
-pub const CAPACITY: usize = 1_024;
-
 /// The start of each latency round is not timed, while caches fill again.
 const UNTIMED: Duration = Duration::from_millis(50);
 
 /// A peer that is silent for this long has lost a message.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A system under test. Both measurements fail unless every message arrives once and in order.
+/// A server, or the disk. Both measurements fail unless every message arrives once and in order.
 pub trait Peer {
     /// The name in the table.
     fn label(&self) -> String;

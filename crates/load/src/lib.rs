@@ -9,7 +9,7 @@
 //! - Every message, including warm-up, is checked for loss, duplication, reordering and permit
 //!   overruns.
 //! - Results are compared with host baselines measured in alternating rounds. Ratios are medians
-//!   over rounds, and noisy measurements are flagged.
+//!   over all rounds, and noisy measurements are flagged.
 //!
 //! Without the default feature `scenarios`, the crate can only run the scenes
 //! of [`channel`]. That leaves out most of its code, the Pulsar client and TLS, so that a first look

@@ -6,8 +6,9 @@ mod table;
 pub use plot::plot;
 pub use table::table;
 
+use pelton_load::channel::Measured;
+
 use crate::options::Name;
-use crate::workload::{Histogram, histogram};
 
 /// The results of one peer.
 pub struct Row {
@@ -18,25 +19,8 @@ pub struct Row {
 }
 
 pub struct Results {
-    /// The samples of all rounds.
-    pub latency: Histogram,
-    /// Messages per second in each round.
-    pub rates: Vec<f64>,
-}
-
-impl Row {
-    pub fn new(name: Name, label: String) -> Row {
-        let empty = || Results {
-            latency: histogram(),
-            rates: Vec::new(),
-        };
-        Row {
-            name,
-            label,
-            idle: empty(),
-            busy: empty(),
-        }
-    }
+    pub latency: Measured,
+    pub stream: Measured,
 }
 
 /// Returns the title and rows of each group that has any.

@@ -30,11 +30,11 @@ pub fn plot(rows: &[Row], path: &Path) -> Result<()> {
         let (left, right) = panels.split_horizontally(PANEL.0);
         let idle: Vec<_> = rows
             .iter()
-            .map(|row| (row.name, curve(&row.idle.latency)))
+            .map(|row| (row.name, curve(row.idle.latency.waits().as_hdr())))
             .collect();
         let busy: Vec<_> = rows
             .iter()
-            .map(|row| (row.name, curve(&row.busy.latency)))
+            .map(|row| (row.name, curve(row.busy.latency.waits().as_hdr())))
             .collect();
         // Both panels have the same scale.
         let values = || {

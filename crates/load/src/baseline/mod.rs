@@ -2,8 +2,6 @@
 
 pub(crate) mod commit;
 #[cfg(feature = "scenarios")]
-pub(crate) mod crossbeam;
-#[cfg(feature = "scenarios")]
 pub(crate) mod echo;
 pub(crate) mod limits;
 pub(crate) mod neighbours;

@@ -5,7 +5,6 @@
 use pelton::Durability;
 
 use super::{Bench, SYNCS_MIN};
-use crate::baseline::crossbeam::pipeline_per_s;
 use crate::baseline::{let_shards_park, limits};
 use crate::error::LoadError;
 
@@ -19,15 +18,19 @@ const SYNCS_MAX: usize = 300;
 const SYNC_EACH_BYTES: u64 = 4 << 20;
 
 impl Bench<'_> {
-    /// Measures and records the crossbeam baseline, in messages per second.
-    pub(crate) fn crossbeam(&mut self, message_bytes: usize, for_ns: u64) -> f64 {
+    /// Records the crossbeam baseline, in messages per second. `measure` gets its duration.
+    pub(crate) fn crossbeam(
+        &mut self,
+        for_ns: u64,
+        measure: impl FnOnce(u64) -> Result<f64, LoadError>,
+    ) -> Result<f64, LoadError> {
         if !self.options.baselines {
-            return 0.0;
+            return Ok(0.0);
         }
         let_shards_park();
-        let per_s = pipeline_per_s(&self.clock, message_bytes, for_ns.min(BASELINE_NS_MAX));
+        let per_s = measure(for_ns.min(BASELINE_NS_MAX))?;
         keep_highest(&mut self.limits.crossbeam_pipeline_per_s, per_s);
-        per_s
+        Ok(per_s)
     }
 
     /// Measures and records the median round trip over two rings.

@@ -182,6 +182,10 @@ impl<'a> Bench<'a> {
         (self.watch.progress)(what);
     }
 
+    pub(crate) fn watch(&self) -> &'a Watch<'a> {
+        self.watch
+    }
+
     pub(crate) fn announce(&self, part: &str) {
         (self.watch.announce)(part);
     }
@@ -323,12 +327,7 @@ fn shard_switches() -> u64 {
 /// Returns the CPU time of all shard threads, or 0 if unavailable. Other processes affect it only
 /// through cache pressure.
 pub(crate) fn shard_cpu_ns() -> u64 {
-    threads_cpu_ns(SHARD_THREAD)
-}
-
-/// Returns the CPU time of the living threads whose names start with `prefix`, or 0 if unavailable.
-pub(crate) fn threads_cpu_ns(prefix: &str) -> u64 {
-    sum_of_threads(prefix, "schedstat", |times| {
+    sum_of_threads(SHARD_THREAD, "schedstat", |times| {
         times.split_whitespace().next()?.parse().ok()
     })
 }

@@ -65,28 +65,9 @@ impl Rounds {
     pub(crate) fn run<'a, const N: usize>(
         self,
         bench: &mut Bench<'a>,
-        round: impl FnMut(&mut Bench<'a>, u64) -> Result<[Option<Sample>; N], LoadError>,
+        mut round: impl FnMut(&mut Bench<'a>, u64) -> Result<[Option<Sample>; N], LoadError>,
     ) -> Result<[Vec<Round>; N], LoadError> {
         let mut results = [const { Vec::new() }; N];
-        for (samples, others) in self.collect(bench, round)? {
-            for (rounds, sample) in results.iter_mut().zip(samples) {
-                rounds.extend(sample.map(|Sample { measured, baseline }| Round {
-                    measured,
-                    baseline,
-                    others,
-                }));
-            }
-        }
-        Ok(results)
-    }
-
-    /// Like [`Rounds::run`], for rounds with any result. Returns each with that CPU share.
-    pub(crate) fn collect<'a, T>(
-        self,
-        bench: &mut Bench<'a>,
-        mut round: impl FnMut(&mut Bench<'a>, u64) -> Result<T, LoadError>,
-    ) -> Result<Vec<(T, f64)>, LoadError> {
-        let mut results = Vec::new();
         for number in 1..=self.count {
             let start_ns = bench.clock.now_ns();
             if bench.stopped() || (number > 1 && start_ns > self.end_ns) {
@@ -98,7 +79,13 @@ impl Rounds {
             let samples = round(bench, number)?;
             let server_share = self.server_share(server_ns, bench.clock.now_ns() - start_ns);
             let others = (neighbours.share() - server_share.unwrap_or(0.0)).max(0.0);
-            results.push((samples, others));
+            for (rounds, sample) in results.iter_mut().zip(samples) {
+                rounds.extend(sample.map(|Sample { measured, baseline }| Round {
+                    measured,
+                    baseline,
+                    others,
+                }));
+            }
         }
         Ok(results)
     }

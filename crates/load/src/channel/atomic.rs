@@ -8,29 +8,30 @@ use pelton_metrics::Histogram;
 
 use super::Result;
 use super::queue::{Task, beside};
-use super::row::{Reading, Row};
+use super::row::{CpuMeter, Reading, Round};
+use super::scene::Scene;
 use super::setup::Setup;
 use crate::DIGITS;
 
 const PAYLOAD: [u8; 256] = [7; 256];
 
-pub(super) fn rows() -> [Row; 2] {
+pub(super) fn scenes() -> [Scene; 2] {
     [
-        row("atomic.single", 2_000, one_at_a_time),
-        row("atomic.workers", 100_000, four_workers),
+        scene("atomic.single", 2_000, one_at_a_time),
+        scene("atomic.workers", 100_000, four_workers),
     ]
 }
 
-fn row(name: &str, inputs: u64, measure: fn(&Stage<'_>, bool) -> Result<Reading>) -> Row {
+fn scene(name: &str, inputs: u64, measure: fn(&Stage<'_>, bool) -> Result<Round>) -> Scene {
     let side = |is_atomic| {
         move |setup: &Setup| {
-            setup.with(setup.builder(Durability::Synced), &|engine| {
+            setup.with(setup.builder(Durability::Synced)?, &|engine| {
                 let stage = Stage::new(engine, setup.scaled(inputs))?;
-                Ok(vec![measure(&stage, is_atomic)?])
+                measure(&stage, is_atomic)
             })
         }
     };
-    Row::new(name, side(true), side(false))
+    Scene::new(name, side(true), side(false))
 }
 
 /// A terminated source with a backlog, and two destinations.
@@ -113,10 +114,10 @@ impl Stage<'_> {
 }
 
 /// Times a write of two sends and an ack, or else the receipt of one send.
-fn one_at_a_time(stage: &Stage<'_>, is_atomic: bool) -> Result<Reading> {
+fn one_at_a_time(stage: &Stage<'_>, is_atomic: bool) -> Result<Round> {
     let (mut consumer, mut writer) = stage.open_worker()?;
     let mut producer = stage.topics[1].producer().open()?;
-    let clock = Clock::new();
+    let (clock, cpu) = (Clock::new(), CpuMeter::start());
     let mut times = Histogram::new(DIGITS);
     for _ in 0..stage.inputs {
         let input = is_atomic.then(|| consumer.recv()).transpose()?;
@@ -127,19 +128,20 @@ fn one_at_a_time(stage: &Stage<'_>, is_atomic: bool) -> Result<Reading> {
         }
         times.record(clock.now_ns() - start_ns);
     }
-    Ok(Reading::latency(&times))
+    Ok(Round::latency(times, [cpu.each(stage.inputs)]))
 }
 
-fn four_workers(stage: &Stage<'_>, is_atomic: bool) -> Result<Reading> {
-    let clock = Clock::new();
+fn four_workers(stage: &Stage<'_>, is_atomic: bool) -> Result<Round> {
+    let (clock, cpu) = (Clock::new(), CpuMeter::start());
     let start_ns = clock.now_ns();
     let workers = (0..4).map(|_| Box::new(|| stage.work(is_atomic)) as Task<'_>);
     beside(workers.collect(), &mut || Ok(()))?;
     let per_s = stage.inputs as f64 * 1e9 / (clock.now_ns() - start_ns) as f64;
+    let round = Round::new([Reading::rate(per_s), cpu.each(stage.inputs)]);
     for topic in &stage.topics[1..] {
         if topic.subscriptions()?[0].backlog_messages != stage.inputs {
             return Err("outputs are lost or repeated".into());
         }
     }
-    Ok(Reading::rate(per_s))
+    Ok(round)
 }

@@ -8,9 +8,11 @@ use pelton_metrics::Histogram;
 use super::Result;
 use super::checks::{message, sequence};
 use super::queue::beside;
-use super::row::{Reading, Row};
+use super::row::{CpuMeter, Reading, Round};
+use super::scene::Scene;
 use super::setup::Setup;
 use crate::DIGITS;
+use crate::report::compare::Figure;
 
 const KEYS: u64 = 200;
 const MESSAGES: u64 = 300_000;
@@ -20,14 +22,14 @@ const INTERVAL_NS: u64 = 10_000;
 /// live messages.
 const LIVE: u64 = 1_000;
 
-pub(super) fn row() -> Row {
+pub(super) fn scene() -> Scene {
     let side = |has_stalled| {
         move |setup: &Setup| {
             let messages = setup.scaled(MESSAGES).max(3 * LIVE);
             setup.in_memory(&|engine| measure(engine, messages, has_stalled))
         }
     };
-    Row::new("stalled_feed", side(true), side(false))
+    Scene::new("stalled_feed", side(true), side(false))
 }
 
 /// Receives `count` messages, counting the missed ones. They must be numbered without another gap.
@@ -55,7 +57,7 @@ fn follow(mut consumer: Consumer, count: u64, start_ns: u64) -> Result<Histogram
     Ok(waits)
 }
 
-fn measure(engine: &Engine, messages: u64, has_stalled: bool) -> Result<Vec<Reading>> {
+fn measure(engine: &Engine, messages: u64, has_stalled: bool) -> Result<Round> {
     let topic = engine.topic("feed").open()?;
     topic.set_compaction(true)?;
     let subscribe = |name| topic.subscribe(name).keep_newest(10_000);
@@ -64,16 +66,23 @@ fn measure(engine: &Engine, messages: u64, has_stalled: bool) -> Result<Vec<Read
         .transpose()?;
     let healthy = subscribe("healthy").open()?;
     let mut producer = topic.producer().open()?;
-    let backlog =
-        |what| -> Result<_> { Ok(Reading::bytes(what, engine.memory()?[0].backlog as f64)) };
+    let backlog = |what| -> Result<_> {
+        Ok(Reading::new(
+            what,
+            Figure::Bytes,
+            engine.memory()?[0].backlog as f64,
+        ))
+    };
 
     let [(reach_half, half), (join, joined)] = [(); 2].map(|()| bounded::<()>(0));
     let mut reach_half = Some(reach_half);
-    let [mut rate, mut waits, mut halfway] = [None; 3];
+    let [mut rate, mut halfway] = [None; 2];
+    let mut waits = Histogram::new(DIGITS);
+    let cpu = CpuMeter::start();
     let clock = Clock::new();
     let start_ns = clock.now_ns();
     let healthy = Box::new(|| {
-        waits = Some(Reading::latency(&follow(healthy, messages, start_ns)?));
+        waits = follow(healthy, messages, start_ns)?;
         Ok(())
     });
     let late = Box::new(|| {
@@ -101,9 +110,10 @@ fn measure(engine: &Engine, messages: u64, has_stalled: bool) -> Result<Vec<Read
         ));
         Ok(())
     })?;
-    let readings = [halfway, Some(backlog("at end")?), rate, waits];
+    let cpu = Some(cpu.each(messages));
+    let readings = [halfway, Some(backlog("at end")?), rate, cpu];
     stalled
         .map(|it| follow(it, messages, start_ns))
         .transpose()?;
-    Ok(readings.into_iter().flatten().collect())
+    Ok(Round::latency(waits, readings.into_iter().flatten()))
 }

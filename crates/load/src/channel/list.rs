@@ -1,35 +1,40 @@
-//! The scenes and their names. `docs/LOAD.md` describes each.
+//! The scenes and their names. `docs/LOAD.md` and `docs/internals/SPEED.md` describe them.
 
 use pelton::Engine;
 
 use super::checks::{Check, InOrder, OnceEach, PerKey, Sum};
 use super::measures::{Length, Measure, requests, round_trips};
-use super::peers::{Peer, Route};
-use super::queue::{PerThread, Queue, Receiver, Receivers, Sender, in_turn};
-use super::row::{Reading, Row};
+use super::peers::{Like, Peer, Route};
+use super::queue::{CAPACITY, PerThread, Queue, Receiver, Receivers, Sender, in_turn};
+use super::row::Round;
+use super::scene::Scene;
 use super::setup::Setup;
-use super::topics::Feature;
-use super::{Result, atomic, feed, peers, pools, senders, topics};
+use super::topics::{Feature, QUOTA_BYTES};
+use super::{Result, atomic, features, feed, headline, peers, pools, senders, topics};
 
 /// The message size in the scenes of features.
 const BYTES: usize = 128;
 
-const STREAM: Measure = Measure::Stream(1_000_000);
+const STREAM: Measure = Measure::stream(1_000_000);
 const WAKE: Measure = Measure::paced(1_000, 400);
 const ROUND_TRIPS: u64 = 10_000;
 
-/// Returns the rows of all scenes, in the order of the table.
+/// Returns all scenes, in the order of the table.
 #[must_use]
-pub fn rows() -> Vec<Row> {
-    let mut rows = features();
-    rows.extend([
+pub fn scenes() -> Vec<Scene> {
+    let mut scenes = Vec::from(headline::scenes());
+    scenes.extend(with_features());
+    scenes.extend([
         many_topics(),
         plain::<64, InOrder<64>>("wake_64", WAKE, 1, 1),
         plain::<1_024, InOrder<1_024>>("wake_1024", WAKE, 1, 1),
-        Row::new("ping_pong", ping_pong_on_topics, |setup| {
-            ping_pong(setup, [(); 2].map(|()| peers::channel(1, 1)))
+        Scene::new("ping_pong", ping_pong_on_topics, |setup| {
+            ping_pong(
+                setup,
+                [(); 2].map(|()| peers::channel(Like::ROUND_TRIPS.with_slots(CAPACITY), 1, 1)),
+            )
         }),
-        Row::new("request", request, ping_pong_on_topics),
+        Scene::new("request", request, ping_pong_on_topics),
         plain::<64, Sum>("stream_64", STREAM, 1, 1),
         plain::<256, Sum>("stream_256", STREAM, 1, 1),
         for_each::<64>("for_each_64"),
@@ -42,20 +47,20 @@ pub fn rows() -> Vec<Row> {
         pipeline::<InOrder<64>>("exactly_once.wake", WAKE, 3, true),
         pipeline::<Sum>("four_stages.stream", STREAM, 4, false),
     ]);
-    rows.extend(senders::rows());
-    rows.extend(pools::rows());
-    rows.push(feed::row());
-    rows.extend(atomic::rows());
-    rows
+    scenes.extend(senders::scenes());
+    scenes.extend(pools::scenes());
+    scenes.push(feed::scene());
+    scenes.extend(atomic::scenes());
+    scenes
 }
 
-fn features() -> Vec<Row> {
+fn with_features() -> Vec<Scene> {
     type Ordered = InOrder<BYTES>;
-    let channel = |_: &Setup, receivers| Ok(peers::channel(1, receivers));
-    let by_key = |_: &Setup, receivers| Ok(peers::routed(Route::KeyOwner, receivers));
-    let to_all = |_: &Setup, receivers| Ok(peers::routed(Route::All, receivers));
-    let written = |setup: &Setup, _| peers::written(setup.dir());
-    let synced = |setup: &Setup, receivers| peers::synced(setup.dir(), receivers);
+    let channel = |_: &Setup, like, receivers| Ok(peers::channel(like, 1, receivers));
+    let by_key = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::KeyOwner, receivers));
+    let to_all = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::All, receivers));
+    let written = |setup: &Setup, like, _| peers::written(like, setup.dir()?);
+    let synced = |setup: &Setup, like, receivers| peers::synced(like, setup.dir()?, receivers);
     let scenes = [
         feature::<Ordered, _>("plain", Feature::Plain, 1, channel),
         feature::<Ordered, _>("rate_limit", Feature::RateLimit, 1, channel),
@@ -72,13 +77,13 @@ fn features() -> Vec<Row> {
     scenes.into_iter().flatten().collect()
 }
 
-/// Returns the three rows of a feature.
+/// Returns the three scenes of a feature.
 fn feature<K: Check, S: Sender<BYTES> + 'static>(
-    scene: &str,
+    group: &str,
     feature: Feature,
     receivers: usize,
-    peer: fn(&Setup, usize) -> Result<Peer<S, BYTES>>,
-) -> [Row; 3] {
+    peer: fn(&Setup, Like, usize) -> Result<Peer<S, BYTES>>,
+) -> [Scene; 3] {
     let measures = [
         ("stream", STREAM),
         ("wake", Measure::paced(1_000, 200)),
@@ -86,16 +91,17 @@ fn feature<K: Check, S: Sender<BYTES> + 'static>(
     ];
     measures.map(|(name, measure)| {
         let pelton = move |setup: &Setup| {
-            let builder = match feature {
-                Feature::Mapped => setup.builder(feature.durability()).mapped_tail(true),
-                _ => setup.builder(feature.durability()),
-            };
-            setup.with(builder, &|engine| {
+            setup.with(feature.builder(setup)?, &|engine| {
                 measure.run::<BYTES, K>(setup, feature.open(engine, receivers)?)
             })
         };
-        Row::new(&format!("{scene}.{name}"), pelton, move |setup| {
-            measure.run::<BYTES, K>(setup, peer(setup, receivers)?)
+        Scene::new(&format!("{group}.{name}"), pelton, move |setup| {
+            let mut like = measure.like(setup);
+            if feature == Feature::Quota {
+                like.bytes = QUOTA_BYTES;
+            }
+            let peer = features::add(feature.extra(), peer(setup, like, receivers)?);
+            measure.run::<BYTES, K>(setup, peer)
         })
     })
 }
@@ -106,11 +112,16 @@ fn against_channel<const SIZE: usize, K: Check, S: Sender<SIZE>, R: Receivers>(
     measure: Measure,
     (senders, receivers): (usize, usize),
     open: impl Fn(&Engine) -> Result<Queue<S, R>> + 'static,
-) -> Row {
-    Row::new(
+) -> Scene {
+    Scene::new(
         name,
         move |setup| setup.in_memory(&|engine| measure.run::<SIZE, K>(setup, open(engine)?)),
-        move |setup| measure.run::<SIZE, K>(setup, peers::channel::<SIZE>(senders, receivers)),
+        move |setup| {
+            measure.run::<SIZE, K>(
+                setup,
+                peers::channel::<SIZE>(measure.like(setup), senders, receivers),
+            )
+        },
     )
 }
 
@@ -119,16 +130,16 @@ fn plain<const SIZE: usize, K: Check>(
     measure: Measure,
     senders: usize,
     receivers: usize,
-) -> Row {
+) -> Scene {
     let open = move |engine: &Engine| topics::plain(engine, "topic", senders, receivers);
     against_channel::<SIZE, K, _, _>(name, measure, (senders, receivers), open)
 }
 
-fn for_each<const SIZE: usize>(name: &str) -> Row {
+fn for_each<const SIZE: usize>(name: &str) -> Scene {
     against_channel::<SIZE, Sum, _, _>(name, STREAM, (1, 1), topics::for_each)
 }
 
-fn many_topics() -> Row {
+fn many_topics() -> Scene {
     const TOPICS: usize = 500;
     let pelton = |setup: &Setup| {
         setup.in_memory(&|engine| {
@@ -136,42 +147,39 @@ fn many_topics() -> Row {
             STREAM.run::<64, InOrder<64>>(setup, in_turn(topics.collect::<Result<_>>()?))
         })
     };
-    Row::new("topics_500.stream", pelton, |setup| {
-        let channels = (0..TOPICS).map(|_| peers::channel::<64>(1, 1));
+    Scene::new("topics_500.stream", pelton, |setup| {
+        let channels =
+            (0..TOPICS).map(|_| peers::channel::<64>(STREAM.like(setup).one_of(TOPICS), 1, 1));
         STREAM.run::<64, InOrder<64>>(setup, in_turn(channels.collect()))
     })
 }
 
-fn pipeline<K: Check>(name: &str, measure: Measure, stages: usize, is_exactly_once: bool) -> Row {
+fn pipeline<K: Check>(name: &str, measure: Measure, stages: usize, is_exactly_once: bool) -> Scene {
     let pelton = move |setup: &Setup| {
         setup.in_memory(&|engine| {
             let (handles, _guards) = topics::pipeline(engine, stages, is_exactly_once)?;
             measure.run::<64, K>(setup, handles)
         })
     };
-    Row::new(name, pelton, move |setup| {
-        measure.run::<64, K>(setup, peers::pipeline::<64>(stages)?)
+    Scene::new(name, pelton, move |setup| {
+        measure.run::<64, K>(setup, peers::pipeline::<64>(measure.like(setup), stages)?)
     })
 }
 
 fn ping_pong(
     setup: &Setup,
     mut queues: [Queue<impl Sender<256>, PerThread<impl Receiver>>; 2],
-) -> Result<Vec<Reading>> {
-    let times = round_trips(&mut queues, Length::Messages(setup.scaled(ROUND_TRIPS)))?;
-    Ok(vec![Reading::latency(&times.verified()?)])
+) -> Result<Round> {
+    round_trips(&mut queues, Length::Messages(setup.scaled(ROUND_TRIPS)))?.verified()
 }
 
-fn ping_pong_on_topics(setup: &Setup) -> Result<Vec<Reading>> {
+fn ping_pong_on_topics(setup: &Setup) -> Result<Round> {
     setup.in_memory(&|engine| {
         let [out, back] = ["out", "back"].map(|name| topics::plain(engine, name, 1, 1));
         ping_pong(setup, [out?, back?])
     })
 }
 
-fn request(setup: &Setup) -> Result<Vec<Reading>> {
-    setup.in_memory(&|engine| {
-        let times = requests::<256>(engine, setup.scaled(ROUND_TRIPS))?;
-        Ok(vec![Reading::latency(&times)])
-    })
+fn request(setup: &Setup) -> Result<Round> {
+    setup.in_memory(&|engine| requests::<256>(engine, setup.scaled(ROUND_TRIPS)))
 }

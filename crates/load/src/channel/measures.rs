@@ -1,27 +1,32 @@
 //! One round of each kind of measurement. A topic and its peer run the same loops.
 
+use std::hint;
 use std::time::Duration;
-use std::{hint, thread};
 
 use pelton::{Clock, Engine};
 use pelton_metrics::Histogram;
 
+use super::blame::Blame;
+use super::callback::Called;
 use super::checks::{Check, END, InOrder, Record, due_ns, message, sequence, timed_message};
-use super::pace::Pace;
-use super::probe::{History, Probe, Step};
+use super::pace::{Arrivals, Pace};
+use super::peers::{self, Like, Wait};
+use super::probe::{Probe, Step};
 use super::queue::{
     CAPACITY, Padded, PerThread, Queue, Receiver, Receivers, Sender, Task, beside, per_thread,
 };
-use super::row::Reading;
+use super::row::{CpuMeter, Reading, Round};
 use super::setup::Setup;
+use super::work::{NO_WORK, Work, sleep};
 use super::{Result, topics};
 use crate::DIGITS;
-use crate::bench::threads_cpu_ns;
 
 /// When a sender that does not follow a schedule stops.
-#[derive(Clone, Copy)]
-pub(super) enum Length {
+#[derive(Clone, Copy, Debug)]
+pub enum Length {
+    /// After this many messages.
     Messages(u64),
+    /// After this many nanoseconds.
     Ns(u64),
 }
 
@@ -38,17 +43,17 @@ impl Length {
 }
 
 /// What a round has measured, with what its receivers have recorded.
-pub(super) struct Outcome<T, K> {
-    pub(super) value: T,
+pub(super) struct Outcome<K> {
+    pub(super) round: Round,
     /// The number of messages of each sender.
     pub(super) sent: Vec<u64>,
     pub(super) checks: Vec<K>,
 }
 
-impl<T, K: Check> Outcome<T, K> {
-    /// Returns the value, unless a message was lost, repeated or out of order.
-    pub(super) fn verified(self) -> Result<T> {
-        K::verify(&self.checks, &self.sent).map(|()| self.value)
+impl<K: Check> Outcome<K> {
+    /// Returns the round, unless a message was lost, repeated or out of order.
+    pub(super) fn verified(self) -> Result<Round> {
+        K::verify(&self.checks, &self.sent).map(|()| self.round)
     }
 }
 
@@ -93,36 +98,34 @@ fn send_streams<const BYTES: usize>(
     Ok(sent)
 }
 
-/// Returns the messages per second, until the last is received. One that several receivers get
+/// Measures the messages per second, until the last is received. One that several receivers get
 /// counts once. `length` is that of each sender.
 pub(super) fn stream<const BYTES: usize, K: Check>(
     Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
     length: Length,
-) -> Result<Outcome<f64, K>> {
+) -> Result<Outcome<K>> {
     let clock = Clock::new();
     let markers = K::end_markers(receivers.count());
     let mut checks = per_thread((0..receivers.count()).map(|_| K::default()));
     let mut start_ns = 0;
     let mut sent = Vec::new();
+    let cpu = CpuMeter::start();
     beside(receivers.tasks(&mut checks), &mut || {
         start_ns = clock.now_ns();
         let result = send_streams(senders, length).map(|it| sent = it);
         result.and(send_end_markers(&mut senders[0].0, markers))
     })?;
-    let value = sent.iter().sum::<u64>() as f64 * 1e9 / (clock.now_ns() - start_ns) as f64;
+    let messages = sent.iter().sum::<u64>();
+    let rate = Reading::rate(messages as f64 * 1e9 / (clock.now_ns() - start_ns) as f64);
+    let round = Round::new([rate, cpu.each(messages)]);
     senders[0].0.check_stored()?;
     let checks = checks.into_iter().map(|it| it.0).collect();
     Ok(Outcome {
-        value,
+        round,
         sent,
         checks,
     })
 }
-
-/// Returns how long a receiver sleeps for the message with a sequence number.
-pub(super) type Work = fn(u64) -> Duration;
-
-pub(super) const NO_WORK: Work = |_| Duration::ZERO;
 
 /// A receiver that records how long each message has waited, and then does its work.
 struct Timer<K> {
@@ -174,7 +177,7 @@ impl<K: Check> Record for Timer<K> {
             if let Some(probe) = &mut self.probe {
                 probe.message(sequence, due_ns.unwrap_or(now_ns)..now_ns);
             }
-            sleep((self.work)(sequence));
+            (self.work)(sequence);
         }
         self.check.record(message)
     }
@@ -186,44 +189,36 @@ impl<K: Check> Record for Timer<K> {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the scenes model programs that sleep"
-)]
-fn sleep(duration: Duration) {
-    if !duration.is_zero() {
-        thread::sleep(duration);
-    }
-}
-
 /// The start of a paced round is not timed, while caches fill.
 const WARM_UP_NS: u64 = 50_000_000;
 
-/// A sender spins if its interval is shorter than this, because a sleep would take longer.
-const SHORTEST_SLEEP_NS: u64 = 100_000;
-
-/// Sends each message when it is due, or as soon after as it can.
+/// Sends each message when it is due, or as soon after as it can. Returns a meter that has run
+/// since the end of the warm-up.
 fn send_paced<const BYTES: usize>(
     sender: &mut impl Sender<BYTES>,
     pace: Pace,
     probe: &mut Option<Probe>,
-) -> Result<()> {
+) -> Result<CpuMeter> {
+    let mut cpu = CpuMeter::start();
     let clock = Clock::new();
     let start_ns = clock.now_ns();
     // Oversleeping is the sender's delay, so no message is timed from before it woke.
     let mut woke_ns = start_ns;
-    for sequence in 0..pace.messages() {
-        let due_ns = start_ns + pace.offset_ns(sequence);
+    for (sequence, offset_ns) in (0..).zip(pace.offsets_ns()) {
+        if sequence == pace.untimed {
+            cpu = CpuMeter::start();
+        }
+        let due_ns = start_ns + offset_ns;
         let mut now_ns = clock.now_ns();
         while now_ns < due_ns {
             if let Some(probe) = probe {
                 probe.idle(now_ns, Step::Own);
             }
-            if pace.interval_ns < SHORTEST_SLEEP_NS {
-                hint::spin_loop();
-            } else {
+            if pace.sleeps() {
                 sleep(Duration::from_nanos(due_ns - now_ns));
                 woke_ns = clock.now_ns();
+            } else {
+                hint::spin_loop();
             }
             now_ns = clock.now_ns();
         }
@@ -236,34 +231,75 @@ fn send_paced<const BYTES: usize>(
             probe.message(sequence, now_ns..clock.now_ns());
         }
     }
-    Ok(())
+    Ok(cpu)
 }
 
-/// A measure of messages that go one way. The numbers of messages are before scaling.
-#[derive(Clone, Copy)]
-pub(super) enum Measure {
-    /// The rate of this many messages at full speed.
-    Stream(u64),
-    /// The time from when a message is due until it is received, and the CPU time if `shows_cpu`.
+/// A measure of messages that go one way. Lengths and numbers of messages are before scaling.
+#[derive(Clone, Copy, Debug)]
+pub enum Measure {
+    /// The rate at full speed.
+    Stream(Length),
+    /// The time from when a message is due until it is received.
     Paced {
+        /// How the messages are spaced.
+        arrivals: Arrivals,
+        /// Their mean rate.
         per_s: u64,
+        /// The number of timed messages.
         messages: u64,
+        /// What a receiver does with each.
         work: Work,
-        shows_cpu: bool,
     },
-    /// The time to work off the messages that were sent before the receivers started. They must
-    /// fit into a channel.
-    Backlog { messages: u64, work: Work },
+    /// The time to work off the messages that were sent before the receivers started.
+    Backlog {
+        /// Their number.
+        messages: u64,
+        /// What a receiver does with each.
+        work: Work,
+    },
 }
 
 impl Measure {
-    /// Returns the measure of `ms` milliseconds of messages that need no work.
-    pub(super) const fn paced(per_s: u64, ms: u64) -> Measure {
+    pub(super) const fn stream(messages: u64) -> Measure {
+        Measure::Stream(Length::Messages(messages))
+    }
+
+    /// Returns the measure of `ms` milliseconds of steady messages that need no work.
+    #[must_use]
+    pub const fn paced(per_s: u64, ms: u64) -> Measure {
         Measure::Paced {
+            arrivals: Arrivals::Steady,
             per_s,
             messages: per_s * ms / 1_000,
             work: NO_WORK,
-            shows_cpu: false,
+        }
+    }
+
+    /// Returns the peer that matches a topic with default options under this measure.
+    ///
+    /// The topic's receiver spins briefly before it parks. That catches the messages of a sender
+    /// that does not sleep, so the peer must then spin too. Otherwise both receivers are parked.
+    pub(super) fn like(self, setup: &Setup) -> Like {
+        // The end markers need room too.
+        let room = |wait, messages| Like::topic(wait).with_slots(messages as usize + CAPACITY);
+        match self {
+            Measure::Stream(Length::Ns(_)) => Like::topic(Wait::Briefly),
+            Measure::Stream(Length::Messages(all)) => room(Wait::Briefly, setup.scaled(all)),
+            Measure::Paced {
+                arrivals,
+                per_s,
+                messages,
+                ..
+            } => {
+                let pace = Pace::new(arrivals, per_s, WARM_UP_NS, setup.scaled(messages));
+                let wait = if pace.sleeps() {
+                    Wait::Park
+                } else {
+                    Wait::Briefly
+                };
+                room(wait, pace.messages())
+            }
+            Measure::Backlog { messages, .. } => room(Wait::Briefly, setup.scaled(messages)),
         }
     }
 
@@ -272,40 +308,55 @@ impl Measure {
         self,
         setup: &Setup,
         mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
-    ) -> Result<Vec<Reading>> {
+    ) -> Result<Round> {
         match self {
-            Measure::Stream(messages) => {
-                let each = Length::Messages(setup.scaled(messages) / queue.senders.len() as u64);
-                let per_s = stream::<BYTES, K>(&mut queue, each)?.verified()?;
-                Ok(vec![Reading::rate(per_s)])
+            Measure::Stream(length) => {
+                let each = match length {
+                    Length::Messages(all) => {
+                        Length::Messages(setup.scaled(all) / queue.senders.len() as u64)
+                    }
+                    Length::Ns(ns) => Length::Ns(setup.scaled(ns)),
+                };
+                stream::<BYTES, K>(&mut queue, each)?.verified()
             }
             Measure::Paced {
+                arrivals,
                 per_s,
                 messages,
                 work,
-                shows_cpu,
             } => {
-                let pace = Pace::steady(per_s, WARM_UP_NS, setup.scaled(messages));
-                let Paced { waits, cpu_ns, .. } = paced::<BYTES, K>(&mut queue, pace, work, false)?;
-                let cpu = shows_cpu.then(|| Reading::time("CPU each", cpu_ns));
-                Ok(cpu.into_iter().chain([Reading::latency(&waits)]).collect())
+                let pace = Pace::new(arrivals, per_s, WARM_UP_NS, setup.scaled(messages));
+                paced::<BYTES, K>(&mut queue, pace, work, false)
             }
             Measure::Backlog { messages, work } => {
                 let messages = setup.scaled(messages).min(CAPACITY as u64);
-                let ns = backlog::<BYTES, K>(&mut queue, messages, work)?;
-                Ok(vec![Reading::time("time", ns as f64)])
+                backlog::<BYTES, K>(&mut queue, messages, work)
             }
         }
     }
-}
 
-/// The results of a paced round.
-pub(super) struct Paced {
-    pub(super) waits: Histogram,
-    /// The CPU time of the whole process for each message.
-    cpu_ns: f64,
-    /// Of the sender and of the receiver, if the round was traced.
-    pub(super) histories: Option<(History, History)>,
+    /// Runs a round on a crossbeam channel.
+    ///
+    /// # Errors
+    /// If a message is lost, repeated or out of order, as for the next two.
+    pub fn on_channel<const BYTES: usize>(self, setup: &Setup) -> Result<Round> {
+        self.run::<BYTES, InOrder<BYTES>>(setup, peers::channel::<BYTES>(self.like(setup), 1, 1))
+    }
+
+    /// Runs a round on a memory topic whose consumer calls `for_each`.
+    pub fn on_consumer<const BYTES: usize>(self, setup: &Setup) -> Result<Round> {
+        setup.in_memory(&|it| self.run::<BYTES, InOrder<BYTES>>(setup, topics::for_each(it)?))
+    }
+
+    /// Runs a round on any queue that passes its messages to a [`Callback`](super::Callback).
+    pub fn on_callback<const BYTES: usize>(
+        self,
+        setup: &Setup,
+        sender: impl Sender<BYTES>,
+        called: Called,
+    ) -> Result<Round> {
+        self.run::<BYTES, InOrder<BYTES>>(setup, Queue::from_sender(sender, called))
+    }
 }
 
 /// Runs and verifies a paced round. Only one with a sole receiver can be traced.
@@ -314,37 +365,35 @@ pub(super) fn paced<const BYTES: usize, K: Check>(
     pace: Pace,
     work: Work,
     is_traced: bool,
-) -> Result<Paced> {
+) -> Result<Round> {
     let sender = &mut senders[0].0;
     let markers = K::end_markers(receivers.count());
     let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
     let new_probe = || is_traced.then(|| Probe::new(pace));
     let mut probe = new_probe();
     timers[0].0.probe = new_probe();
-    let mut cpu_ns = 0;
+    let mut cpu = CpuMeter::start();
     beside(receivers.tasks(&mut timers), &mut || {
-        let before_ns = threads_cpu_ns("");
-        let result = send_paced(sender, pace, &mut probe);
-        // Reading the times keeps a CPU busy, which would delay the last messages.
-        sleep(Duration::from_millis(1));
-        cpu_ns = threads_cpu_ns("").saturating_sub(before_ns);
+        let result = send_paced(sender, pace, &mut probe).map(|it| cpu = it);
         result.and(send_end_markers(sender, markers))
     })?;
+    let cpu = cpu.each(pace.timed);
     sender.check_stored()?;
     let probes = probe.zip(timers[0].0.probe.take());
-    Ok(Paced {
-        waits: Timer::finish(timers, pace.messages())?,
-        cpu_ns: cpu_ns as f64 / pace.messages() as f64,
-        histories: probes.map(|(sender, receiver)| (sender.finish(), receiver.finish())),
+    let waits = Timer::finish(timers, pace.messages())?;
+    Ok(Round {
+        blame: probes.map(|(sender, receiver)| Blame::new(&sender.finish(), &receiver.finish())),
+        ..Round::latency(waits, [cpu])
     })
 }
 
-/// Returns the time from the start of the receivers until they have all finished.
+/// Measures the time from the start of the receivers until they have all finished.
 fn backlog<const BYTES: usize, K: Check>(
     Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
     messages: u64,
     work: Work,
-) -> Result<u64> {
+) -> Result<Round> {
+    let cpu = CpuMeter::start();
     let sender = &mut senders[0].0;
     send_stream(sender, Length::Messages(messages))?;
     sender.flush()?;
@@ -355,9 +404,10 @@ fn backlog<const BYTES: usize, K: Check>(
     beside(receivers.tasks(&mut timers), &mut || {
         send_end_markers(sender, markers)
     })?;
-    let ns = clock.now_ns() - start_ns;
+    let time = Reading::time("time", (clock.now_ns() - start_ns) as f64);
+    let round = Round::new([time, cpu.each(messages)]);
     sender.check_stored()?;
-    Timer::finish(timers, messages).map(|_| ns)
+    Timer::finish(timers, messages).map(|_| round)
 }
 
 /// Calls `trip` with consecutive numbers, and records how long each call takes.
@@ -380,11 +430,11 @@ fn time_each(
     Ok(())
 }
 
-/// Returns the times of messages that go `out` to another thread and come `back`, one at a time.
+/// Times messages that go `out` to another thread and come `back`, one at a time.
 pub(super) fn round_trips<const BYTES: usize>(
     [out, back]: &mut [Queue<impl Sender<BYTES>, PerThread<impl Receiver>>; 2],
     length: Length,
-) -> Result<Outcome<Histogram, InOrder<BYTES>>> {
+) -> Result<Outcome<InOrder<BYTES>>> {
     let (sender, requests) = out.ends();
     let (replier, replies) = back.ends();
     let [mut served, mut answered] = [(); 2].map(|()| Padded(InOrder::default()));
@@ -395,6 +445,7 @@ pub(super) fn round_trips<const BYTES: usize>(
         }
         Ok(())
     });
+    let cpu = CpuMeter::start();
     beside(vec![echo], &mut || {
         let result = time_each(&mut times, length, |number| {
             sender.send(message(number))?;
@@ -402,16 +453,17 @@ pub(super) fn round_trips<const BYTES: usize>(
         });
         result.and(send_end_markers(sender, 1))
     })?;
+    let cpu = cpu.each(times.count());
     sender.check_stored().and(replier.check_stored())?;
     Ok(Outcome {
         sent: vec![times.count()],
-        value: times,
+        round: Round::latency(times, [cpu]),
         checks: vec![served.0, answered.0],
     })
 }
 
 /// Does the work of [`round_trips`] with one topic, `request` and `reply`.
-pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Result<Histogram> {
+pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Result<Round> {
     const TIMEOUT: Duration = Duration::from_secs(10);
     let mut handles = topics::plain(engine, "requests", 1, 1)?;
     let (requester, requests) = handles.ends();
@@ -427,6 +479,7 @@ pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Resul
         }
         Ok(())
     });
+    let cpu = CpuMeter::start();
     beside(vec![echo], &mut || {
         time_each(&mut times, Length::Messages(count), |number| {
             let reply = requester.request(&message::<BYTES>(number), TIMEOUT)?;
@@ -434,7 +487,8 @@ pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Resul
             Ok(())
         })
     })?;
-    InOrder::verify(&[answered], &[count]).map(|()| times)
+    let round = Round::latency(times, [cpu.each(count)]);
+    InOrder::verify(&[answered], &[count]).map(|()| round)
 }
 
 #[cfg(test)]
@@ -456,6 +510,15 @@ mod tests {
         let mut queue = Queue::new([topic.producer().open().unwrap()], consumers);
         let round = || stream::<64, OnceEach>(&mut queue, Length::Messages(100));
         let outcome = watched(&engine, 0.0, round).unwrap().unwrap();
-        assert!(outcome.verified().unwrap() > 0.0);
+        assert!(outcome.verified().unwrap().value("rate") > Some(0.0));
+    }
+
+    #[test]
+    fn a_peer_has_room_for_the_round_and_parks_only_if_the_sender_sleeps() {
+        let like = |measure: Measure| measure.like(&Setup::new(None, 2.0));
+        assert_eq!(like(Measure::paced(100_000, 1)).wait, Wait::Briefly);
+        assert_eq!(like(Measure::paced(1_000, 1)).wait, Wait::Park);
+        let stream = like(Measure::stream(50_000));
+        assert!(stream.wait == Wait::Briefly && stream.slots > 100_000);
     }
 }

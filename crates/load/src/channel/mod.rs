@@ -1,13 +1,23 @@
-//! The harness that compares a topic with a *peer*: the simplest code that does the same job with
-//! bounded crossbeam channels.
+//! The harness of all comparisons in one process.
 //!
-//! `topics` and `peers` open queues, and `measures` runs the same loops on either. `list` pairs them
-//! into named scenes, which `table` runs. `scenario` and `overview` report a stream and round trips
-//! as parts of `pelton bench`. [`tail`] runs the same loops for longer, to compare high percentiles.
+//! A [`Row`] is one queue under one load, and [`measure`] runs rows in rounds. A [`Scene`] pairs a
+//! row of Pelton with that of its *peer*: the simplest code that does the same job with crossbeam
+//! channels. A peer has the same capacity and features as the topic, and waits in the same way.
+//!
+//! `topics` and `peers` open queues, and `measures` runs the same loops on either. To add a scene,
+//! pair two queues under a [`Measure`] and add it to `list`.
+//!
+//! The other modules present rows. `table` prints scenes, `summary` fits the README's on one
+//! screen, `scenario` and `overview` are parts of `pelton bench`, and [`tail`] has the high
+//! percentiles of long rounds.
 
 mod atomic;
+mod blame;
+mod callback;
 mod checks;
+mod features;
 mod feed;
+mod headline;
 mod list;
 mod measures;
 #[cfg(feature = "scenarios")]
@@ -18,19 +28,38 @@ mod pools;
 mod probe;
 mod queue;
 mod recipe;
+#[cfg(feature = "scenarios")]
+pub(crate) mod relay;
 mod row;
+mod runner;
 #[cfg(feature = "scenarios")]
 pub(crate) mod scenario;
+mod scene;
 mod senders;
 mod setup;
+mod summary;
 mod table;
 pub mod tail;
 mod topics;
+mod work;
 
-pub use list::rows;
-pub use row::{Reading, Row, select};
+pub use callback::{Callback, Called, callback};
+pub use list::scenes;
+pub use measures::{Length, Measure};
+pub use pace::Arrivals;
+pub use peers::BACKLOG_BYTES;
+pub use pelton_metrics::Histogram;
+pub use queue::Sender;
+pub use row::{CPU, CpuMeter, RATE, Reading, Round, Row};
+pub use runner::{Measured, Plan, measure, verdict};
+pub use scene::{Scene, select};
 pub use setup::Setup;
-pub use table::{Plan, run};
+pub use summary::summary;
+pub use table::run;
+
+pub use crate::report::screen::host;
+pub use crate::report::spread::Spread;
+pub use crate::workload::busy::BusyThreads;
 
 /// The result of a step of a scene, which calls both the engine and channels.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

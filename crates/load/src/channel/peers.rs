@@ -1,22 +1,101 @@
 //! The peers: keyed order, fan-out, stages and durability, built from channels as a program would.
 
+use std::hint::spin_loop;
 use std::iter::repeat_n;
 use std::path::Path;
+use std::thread;
 
-use crossbeam_channel::bounded;
+use crossbeam_channel::{TryRecvError, bounded};
+use pelton::Clock;
 use pelton_sys::{AnchoredPath, MappedWords, spawn_named};
 
 use super::Result;
 use super::checks::key;
-use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
+use super::queue::{PerThread, Queue, Receiver, Sender};
 use crate::baseline::commit::RawLog;
 use crate::baseline::limits::baseline_error;
 use crate::error::LoadError;
 
-type Input<const BYTES: usize> = crossbeam_channel::Sender<[u8; BYTES]>;
-type Output<const BYTES: usize> = crossbeam_channel::Receiver<[u8; BYTES]>;
+/// The capacity of a peer. It is the backlog that an engine in memory holds by default.
+pub const BACKLOG_BYTES: usize = 256 << 20;
 
-pub(super) type Peer<S, const BYTES: usize> = Queue<S, PerThread<Output<BYTES>>>;
+/// The most that a shard writes in one commit by default.
+const COMMIT_BYTES: usize = 2 << 20;
+
+/// How long a blocking call of the library spins by default.
+const SPIN_NS: u64 = 20_000;
+
+/// For how much of that it keeps its CPU if as many threads wait as there are CPUs.
+const CROWDED_SPIN_NS: u64 = 2_000;
+
+/// How a receiver waits for a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// It calls `recv`, which parks after a few polls.
+    Park,
+    /// It polls for as long as a topic's receiver does by default, and then parks.
+    Briefly,
+    /// It never parks.
+    Spin,
+}
+
+/// What a peer has in common with the topic that it is compared with.
+#[derive(Clone, Copy)]
+pub(super) struct Like {
+    pub(super) wait: Wait,
+    /// The bytes that the peer's channels hold together.
+    pub(super) bytes: usize,
+    /// A limit on the slots of each channel. A channel touches all its slots when it is opened, so
+    /// a short round leaves out those that it cannot fill.
+    pub(super) slots: usize,
+    /// The threads that wait on other peers at the same time.
+    pub(super) other_receivers: usize,
+}
+
+impl Like {
+    /// For one direction of round trips, in which both threads wait.
+    pub(super) const ROUND_TRIPS: Like = Like {
+        other_receivers: 1,
+        ..Like::topic(Wait::Briefly)
+    };
+
+    pub(super) const fn topic(wait: Wait) -> Like {
+        Like {
+            wait,
+            bytes: BACKLOG_BYTES,
+            slots: usize::MAX,
+            other_receivers: 0,
+        }
+    }
+
+    pub(super) const fn with_slots(self, slots: usize) -> Like {
+        Like { slots, ..self }
+    }
+
+    /// Returns the share of one of so many channels.
+    pub(super) fn one_of(self, channels: usize) -> Like {
+        let bytes = self.bytes / channels;
+        Like { bytes, ..self }
+    }
+
+    fn slots<const BYTES: usize>(self) -> usize {
+        self.slots.min(self.bytes / BYTES)
+    }
+
+    /// Opens a channel, in a peer with this many threads that receive.
+    fn open<const BYTES: usize>(self, receivers: usize) -> (Input<BYTES>, Output<BYTES>) {
+        let (input, from) = bounded(self.slots::<BYTES>());
+        let output = Output {
+            from,
+            wait: self.wait,
+            is_crowded: receivers + self.other_receivers >= pelton_sys::parallelism(),
+            clock: Clock::new(),
+        };
+        (input, output)
+    }
+}
+
+type Input<const BYTES: usize> = crossbeam_channel::Sender<[u8; BYTES]>;
 
 impl<const BYTES: usize> Sender<BYTES> for Input<BYTES> {
     #[inline(always)]
@@ -25,29 +104,69 @@ impl<const BYTES: usize> Sender<BYTES> for Input<BYTES> {
     }
 }
 
-impl<const BYTES: usize> Receiver for Output<BYTES> {
+#[derive(Clone)]
+pub(super) struct Output<const BYTES: usize> {
+    from: crossbeam_channel::Receiver<[u8; BYTES]>,
+    wait: Wait,
+    /// Whether the receivers can occupy all CPUs. They then yield between polls, as a topic's do.
+    is_crowded: bool,
+    clock: Clock,
+}
+
+impl<const BYTES: usize> Output<BYTES> {
     #[inline(always)]
-    fn receive<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T> {
-        Ok(read(&self.recv()?))
+    pub(super) fn take(&self) -> Result<[u8; BYTES]> {
+        if self.wait == Wait::Park {
+            return Ok(self.from.recv()?);
+        }
+        let mut start_ns = None;
+        loop {
+            match self.from.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                received => return Ok(received?),
+            }
+            let now_ns = self.clock.now_ns();
+            match now_ns.saturating_sub(*start_ns.get_or_insert(now_ns)) {
+                SPIN_NS.. if self.wait == Wait::Briefly => return Ok(self.from.recv()?),
+                CROWDED_SPIN_NS.. if self.is_crowded => thread::yield_now(),
+                _ => spin_loop(),
+            }
+        }
     }
 }
 
+impl<const BYTES: usize> Receiver for Output<BYTES> {
+    #[inline(always)]
+    fn receive<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T> {
+        Ok(read(&self.take()?))
+    }
+}
+
+pub(super) type Peer<S, const BYTES: usize> = Queue<S, PerThread<Output<BYTES>>>;
+
 /// Opens one channel, whose receivers compete for the messages.
 pub(super) fn channel<const BYTES: usize>(
+    like: Like,
     senders: usize,
     receivers: usize,
 ) -> Peer<Input<BYTES>, BYTES> {
-    let (input, output) = bounded(CAPACITY);
+    let (input, output) = like.open(receivers);
     Queue::new(repeat_n(input, senders), repeat_n(output, receivers))
 }
 
 /// Opens `stages` channels with a thread between each two. The last stage is the receiver.
-pub(super) fn pipeline<const BYTES: usize>(stages: usize) -> Result<Peer<Input<BYTES>, BYTES>> {
-    let (input, mut last) = bounded(CAPACITY);
+pub(super) fn pipeline<const BYTES: usize>(
+    like: Like,
+    stages: usize,
+) -> Result<Peer<Input<BYTES>, BYTES>> {
+    let like = like.one_of(stages);
+    let (input, mut last) = like.open(stages);
     for _ in 1..stages {
-        let (to, next) = bounded(CAPACITY);
+        let (to, next) = like.open(stages);
         let from = std::mem::replace(&mut last, next);
-        spawn_named("stage", move || from.iter().try_for_each(|it| to.send(it)))?;
+        spawn_named("stage", move || {
+            while from.take().is_ok_and(|it| to.send(it).is_ok()) {}
+        })?;
     }
     Ok(Queue::new([input], [last]))
 }
@@ -66,10 +185,13 @@ pub(super) struct Router<const BYTES: usize> {
 
 /// Opens a channel for each receiver.
 pub(super) fn routed<const BYTES: usize>(
+    like: Like,
     route: Route,
     receivers: usize,
 ) -> Peer<Router<BYTES>, BYTES> {
-    let (channels, outputs): (_, Vec<_>) = (0..receivers).map(|_| bounded(CAPACITY)).unzip();
+    let (channels, outputs): (_, Vec<_>) = (0..receivers)
+        .map(|_| like.one_of(receivers).open(receivers))
+        .unzip();
     Queue::new([Router { route, channels }], outputs)
 }
 
@@ -96,7 +218,10 @@ pub(super) struct MappedFile<const BYTES: usize> {
 
 /// Opens the peer of a `Written` topic: a channel whose sender first copies each message into a
 /// mapped file in `dir`, without a sync.
-pub(super) fn written<const BYTES: usize>(dir: &Path) -> Result<Peer<MappedFile<BYTES>, BYTES>> {
+pub(super) fn written<const BYTES: usize>(
+    like: Like,
+    dir: &Path,
+) -> Result<Peer<MappedFile<BYTES>, BYTES>> {
     let create =
         |dir: AnchoredPath| MappedWords::create(&dir.join("mapped"), &vec![0; MAPPED_WORDS * 8]);
     let words = AnchoredPath::open(dir).and_then(create);
@@ -107,7 +232,7 @@ pub(super) fn written<const BYTES: usize>(dir: &Path) -> Result<Peer<MappedFile<
         .iter_mut()
         .step_by(4_096 / 8)
         .for_each(|word| *word = 1);
-    let (channel, output) = bounded(CAPACITY);
+    let (channel, output) = like.open(1);
     Ok(Queue::new(
         [MappedFile {
             words,
@@ -138,24 +263,28 @@ pub(super) struct GroupCommit<const BYTES: usize> {
 /// Opens the peer of a `Synced` topic: two channels with a thread between them. It writes all
 /// waiting messages to a file in `dir`, syncs that and passes them on.
 pub(super) fn synced<const BYTES: usize>(
+    like: Like,
     dir: &Path,
     receivers: usize,
 ) -> Result<Peer<GroupCommit<BYTES>, BYTES>> {
     let mut log = RawLog::create(dir)?;
-    let (channel, waiting) = bounded(CAPACITY);
-    let (synced, output) = bounded(CAPACITY);
+    let like = like.one_of(2);
+    let (channel, waiting) = like.open(receivers + 1);
+    let (synced, output) = like.open(receivers + 1);
     let (report, first_error) = bounded(1);
-    spawn_named("group-commit", move || {
-        let mut group = Vec::<[u8; BYTES]>::with_capacity(CAPACITY);
-        waiting.iter().try_for_each(|first| {
-            group.push(first);
-            group.extend(waiting.try_iter().take(CAPACITY - 1));
+    let most = like.slots::<BYTES>().min(COMMIT_BYTES / BYTES);
+    spawn_named("group-commit", move || -> Result<()> {
+        let mut group = Vec::<[u8; BYTES]>::with_capacity(most);
+        // It ends with an error when the sender is dropped.
+        loop {
+            group.push(waiting.take()?);
+            group.extend(waiting.from.try_iter().take(most - 1));
             // A group that fails is still passed on, because its receiver would wait forever.
             if let Err(error) = log.write(group.as_flattened()).and_then(|()| log.sync()) {
                 let _ = report.try_send(error);
             }
-            group.drain(..).try_for_each(|it| synced.send(it))
-        })
+            group.drain(..).try_for_each(|it| synced.send(it))?;
+        }
     })?;
     let sender = GroupCommit {
         channel,
@@ -186,13 +315,34 @@ mod tests {
         fn check(mut peer: Peer<impl Sender<64>, 64>, file: &Path) {
             let (sender, receiver) = peer.ends();
             sender.send([7; 64]).unwrap();
-            assert_eq!(receiver.recv(), Ok([7; 64]));
+            assert_eq!(receiver.take().unwrap(), [7; 64]);
             let file = std::fs::read(file).unwrap();
             assert!(file.chunks(64).any(|it| it == [7; 64]));
             sender.check_stored().unwrap();
         }
+        let like = Like::topic(Wait::Briefly).with_slots(8);
         let dir = tempfile::tempdir().unwrap();
-        check(written(dir.path()).unwrap(), &dir.path().join("mapped"));
-        check(synced(dir.path(), 1).unwrap(), &dir.path().join("raw-log"));
+        check(
+            written(like, dir.path()).unwrap(),
+            &dir.path().join("mapped"),
+        );
+        check(
+            synced(like, dir.path(), 1).unwrap(),
+            &dir.path().join("raw-log"),
+        );
+    }
+
+    #[test]
+    fn the_channels_of_a_peer_hold_the_backlog_together() {
+        let like = Like {
+            bytes: 6_000 * 64,
+            ..Like::topic(Wait::Spin)
+        };
+        let slots = |peer: Peer<_, 64>| {
+            Vec::from_iter(peer.receivers.iter().map(|it| it.0.from.capacity()))
+        };
+        assert_eq!(slots(routed(like, Route::All, 1)), [Some(6_000)]);
+        assert_eq!(slots(routed(like, Route::All, 2)), [Some(3_000); 2]);
+        assert_eq!(slots(routed(like.with_slots(9), Route::All, 1)), [Some(9)]);
     }
 }

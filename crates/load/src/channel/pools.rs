@@ -7,38 +7,42 @@ use pelton::policy::DeadLetter;
 use pelton::{Durability, Engine, Producer, SharedConsumer, SubscribeBuilder, Topic};
 
 use super::checks::OnceEach;
-use super::measures::{Measure, NO_WORK};
+use super::features::{self, Extra};
+use super::measures::Measure;
+use super::pace::Arrivals;
 use super::queue::{Queue, Receiver};
-use super::row::Row;
+use super::scene::Scene;
 use super::setup::Setup;
 use super::topics::{Handles, SUBSCRIPTION};
+use super::work::sleep;
 use super::{Result, peers, recipe};
 
 const BYTES: usize = 128;
 
-const STREAM: Measure = Measure::Stream(200_000);
+const STREAM: Measure = Measure::stream(200_000);
 
 const BACKLOG: Measure = Measure::Backlog {
     messages: 400,
-    work: |_| Duration::from_millis(5),
+    work: |_| sleep(Duration::from_millis(5)),
 };
 
 /// The period of the slow jobs is a prime, so that a round robin would give them to every worker.
 const UNEVEN: Measure = Measure::Paced {
+    arrivals: Arrivals::Steady,
     per_s: 1_000,
     messages: 3_000,
-    work: |job| Duration::from_micros(if job % 101 == 100 { 50_000 } else { 200 }),
-    shows_cpu: false,
+    work: |job| {
+        sleep(Duration::from_micros(if job % 101 == 100 {
+            50_000
+        } else {
+            200
+        }))
+    },
 };
 
-const LIGHT_LOAD: Measure = Measure::Paced {
-    per_s: 5_000,
-    messages: 10_000,
-    work: NO_WORK,
-    shows_cpu: true,
-};
+const LIGHT_LOAD: Measure = Measure::paced(5_000, 2_000);
 
-pub(super) fn rows() -> [Row; 10] {
+pub(super) fn scenes() -> [Scene; 10] {
     [
         pool("pool.stream_4", STREAM, 4, defaults),
         pool("pool.stream_32", STREAM, 32, defaults),
@@ -64,9 +68,9 @@ impl Receiver for SharedConsumer {
 }
 
 /// Sets the options of a pool and of its topic.
-type Subscribe = fn(&Topic) -> Result<SubscribeBuilder>;
+pub(super) type Subscribe = fn(&Topic) -> Result<SubscribeBuilder>;
 
-fn defaults(topic: &Topic) -> Result<SubscribeBuilder> {
+pub(super) fn defaults(topic: &Topic) -> Result<SubscribeBuilder> {
     Ok(topic.subscribe(SUBSCRIPTION))
 }
 
@@ -82,7 +86,7 @@ fn retries(topic: &Topic) -> Result<SubscribeBuilder> {
     Ok(subscribe.redelivery_backoff(Duration::from_secs(1), Duration::from_secs(600)))
 }
 
-fn open(
+pub(super) fn open(
     engine: &Engine,
     workers: usize,
     subscribe: Subscribe,
@@ -95,29 +99,34 @@ fn open(
     ))
 }
 
-fn pool(name: &str, measure: Measure, workers: usize, subscribe: Subscribe) -> Row {
+fn pool(name: &str, measure: Measure, workers: usize, subscribe: Subscribe) -> Scene {
     let pelton = move |setup: &Setup| {
         setup.in_memory(&|engine| {
             measure.run::<BYTES, OnceEach>(setup, open(engine, workers, subscribe)?)
         })
     };
-    Row::new(name, pelton, move |setup| {
-        measure.run::<BYTES, OnceEach>(setup, peers::channel::<BYTES>(1, workers))
+    Scene::new(name, pelton, move |setup| {
+        measure.run::<BYTES, OnceEach>(
+            setup,
+            peers::channel::<BYTES>(measure.like(setup), 1, workers),
+        )
     })
 }
 
 /// The recipe's topic has its engine's default durability: memory, or synced if it has a directory.
-fn job_recipe(name: &str, measure: Measure, durability: Durability) -> Row {
+fn job_recipe(name: &str, measure: Measure, durability: Durability) -> Scene {
     let pelton = move |setup: &Setup| {
-        setup.with(setup.builder(durability), &|engine| {
+        setup.with(setup.builder(durability)?, &|engine| {
             measure.run::<BYTES, OnceEach>(setup, recipe::open(engine)?)
         })
     };
-    Row::new(name, pelton, move |setup| {
+    Scene::new(name, pelton, move |setup| {
+        let like = measure.like(setup);
         if durability.is_stored() {
-            let peer = peers::synced::<BYTES>(setup.dir(), recipe::WORKERS)?;
-            return measure.run::<BYTES, OnceEach>(setup, peer);
+            let peer = peers::synced::<BYTES>(like, setup.dir()?, recipe::WORKERS)?;
+            return measure.run::<BYTES, OnceEach>(setup, features::add(Extra::Ids, peer));
         }
-        measure.run::<BYTES, OnceEach>(setup, peers::channel::<BYTES>(1, recipe::WORKERS))
+        let peer = peers::channel::<BYTES>(like, 1, recipe::WORKERS);
+        measure.run::<BYTES, OnceEach>(setup, features::add(Extra::Ids, peer))
     })
 }

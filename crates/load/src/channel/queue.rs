@@ -5,10 +5,12 @@ use std::thread;
 use super::Result;
 use super::checks::Record;
 
-/// The slots of a channel: as many as a producer's queue has by default.
+/// As many messages as a producer's queue holds by default.
 pub(super) const CAPACITY: usize = 1_024;
 
-pub(super) trait Sender<const BYTES: usize>: Send {
+/// The sending end of a queue.
+pub trait Sender<const BYTES: usize>: Send {
+    /// Sends a message, and waits if the queue is full.
     fn send(&mut self, message: [u8; BYTES]) -> Result<()>;
 
     /// Waits until the messages sent so far precede those that any other sender sends next.
@@ -76,6 +78,13 @@ impl<R: Receiver> Receivers for PerThread<R> {
 pub(super) struct Queue<S, R> {
     pub(super) senders: PerThread<S>,
     pub(super) receivers: R,
+}
+
+impl<S, R> Queue<S, R> {
+    pub(super) fn from_sender(sender: S, receivers: R) -> Self {
+        let senders = per_thread([sender]);
+        Queue { senders, receivers }
+    }
 }
 
 impl<S, R> Queue<S, PerThread<R>> {

@@ -10,7 +10,7 @@ use pelton::{Engine, InitialPosition, Message, Receipt, Topic};
 
 use super::Result;
 use super::checks::Record;
-use super::queue::{Padded, Queue, Receivers, Sender, Task, per_thread};
+use super::queue::{Padded, Queue, Receivers, Sender, Task};
 
 /// The recipe's concurrency, which its peer gets too.
 pub(super) const WORKERS: usize = 4;
@@ -45,10 +45,10 @@ fn work(
 
 pub(super) fn open(engine: &Engine) -> Result<Queue<JobSender, JobWorkers>> {
     let (jobs, sender) = open_topic(engine)?;
-    Ok(Queue {
-        senders: per_thread([JobSender(sender)]),
-        receivers: JobWorkers(Some(open_workers(&jobs)?)),
-    })
+    Ok(Queue::from_sender(
+        JobSender(sender),
+        JobWorkers(Some(open_workers(&jobs)?)),
+    ))
 }
 
 /// Gives each job its sequence number as its id.

@@ -1,162 +1,206 @@
-//! A scene's two sides, what they measure, and how a name selects them.
+//! A row, which is one queue under one load, and what its rounds measure.
 
 use std::fmt;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
 use pelton_metrics::Histogram;
 
+use super::Result;
+use super::blame::Blame;
 use super::setup::Setup;
-use crate::error::LoadError;
+use crate::DIGITS;
 use crate::report::compare::Figure;
 
-/// One figure of one side in one round.
-#[derive(Clone, Copy, Debug)]
-pub struct Reading {
-    pub(super) what: &'static str,
-    /// Formats a value with its unit.
-    pub(super) show: fn(f64) -> String,
-    pub(super) value: f64,
-    /// Present if `value` is a median of enough samples to also give their 99th percentile.
-    pub(super) p99: Option<f64>,
-}
+/// The names of the readings that tables look up.
+pub const RATE: &str = "rate";
+/// The CPU time of the whole process for a message.
+pub const CPU: &str = "CPU each";
+/// The same for a stream that follows paced messages.
+pub(super) const STREAM_CPU: &str = "stream CPU";
+pub(super) const PERCENTILES: [&str; 5] = ["p50", "p99", "p99.9", "p99.99", "max"];
 
-impl Reading {
-    /// Returns a time in nanoseconds. `what` is a word or two for the table.
-    #[must_use]
-    pub fn time(what: &'static str, ns: f64) -> Reading {
-        Reading {
-            what,
-            show: |it| Figure::LatencyNs.show(it),
-            value: ns,
-            p99: None,
-        }
-    }
+type RunRound<'a> = dyn Fn(&Setup) -> Result<Round> + 'a;
 
-    pub(super) fn rate(per_s: f64) -> Reading {
-        Reading {
-            what: "rate",
-            show: |it| Figure::MessagesPerSecond.show(it),
-            value: per_s,
-            p99: None,
-        }
-    }
-
-    pub(super) fn bytes(what: &'static str, bytes: f64) -> Reading {
-        Reading {
-            what,
-            show: crate::units::bytes,
-            value: bytes,
-            p99: None,
-        }
-    }
-
-    pub(super) fn latency(times: &Histogram) -> Reading {
-        let [p50, p99] = [5_000, 9_900].map(|it| times.quantile(it).map(|ns| ns as f64));
-        Reading {
-            p99,
-            ..Reading::time("p50", p50.expect("a round has at least 100 messages"))
-        }
-    }
-}
-
-/// Runs one round of one side.
-pub(super) type Side = Box<dyn Fn(&Setup) -> super::Result<Vec<Reading>>>;
-
-/// A scene, or one of its measures.
-pub struct Row {
-    /// `SCENE`, or `SCENE.MEASURE`.
+/// One queue under one load.
+pub struct Row<'a> {
     pub(super) name: String,
-    pub(super) pelton: Side,
-    pub(super) peer: Side,
+    /// Whether it takes part in the first round only.
+    pub(super) runs_once: bool,
+    pub(super) round: Box<RunRound<'a>>,
 }
 
-impl fmt::Debug for Row {
+impl<'a> Row<'a> {
+    /// Creates a row from a function that runs and verifies one round.
+    pub fn new(name: impl Into<String>, round: impl Fn(&Setup) -> Result<Round> + 'a) -> Row<'a> {
+        Row {
+            name: name.into(),
+            runs_once: false,
+            round: Box::new(round),
+        }
+    }
+}
+
+impl fmt::Debug for Row<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
     }
 }
 
-impl Row {
-    /// Pairs two functions that each run a round, and return the same kinds of readings.
-    pub fn new(
-        name: &str,
-        pelton: impl Fn(&Setup) -> super::Result<Vec<Reading>> + 'static,
-        peer: impl Fn(&Setup) -> super::Result<Vec<Reading>> + 'static,
-    ) -> Row {
-        Row {
-            name: name.to_owned(),
-            pelton: Box::new(pelton),
-            peer: Box::new(peer),
+/// One figure of one round.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    /// A word or two for the table.
+    pub(super) what: &'static str,
+    pub(super) figure: Figure,
+    pub(super) value: f64,
+}
+
+impl Reading {
+    pub(super) fn new(what: &'static str, figure: Figure, value: f64) -> Reading {
+        Reading {
+            what,
+            figure,
+            value,
         }
     }
 
-    /// Returns the name that selects this row alone.
+    /// Returns a time in nanoseconds.
     #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
+    pub fn time(what: &'static str, ns: f64) -> Reading {
+        Reading::new(what, Figure::LatencyNs, ns)
     }
 
-    fn scene(&self) -> &str {
-        self.name.split_once('.').map_or(&self.name, |it| it.0)
+    /// Returns the reading [`RATE`].
+    #[must_use]
+    pub fn rate(per_s: f64) -> Reading {
+        Reading::new(RATE, Figure::MessagesPerSecond, per_s)
     }
 }
 
-/// Keeps the rows that `names` select. No names, or `all`, select every row.
-///
-/// A name selects the row or the scene that has it. If there is none, it is a prefix.
-///
-/// # Errors
-/// If a name selects nothing. The error lists the known names.
-pub fn select(mut rows: Vec<Row>, names: &[String]) -> Result<Vec<Row>, LoadError> {
-    let mut selected = Vec::new();
-    for name in names {
-        let has_name = |row: &&Row| ["all", &row.name, row.scene()].contains(&name.as_str());
-        let mut found = Vec::from_iter(rows.iter().filter(has_name));
-        if found.is_empty() && !name.is_empty() {
-            found.extend(rows.iter().filter(|row| row.name.starts_with(name)));
-        }
-        if found.is_empty() {
-            let known = Vec::from_iter(rows.iter().map(|row| row.name.as_str()));
-            return Err(LoadError::Options {
-                why: format!("no scene is named {name:?}; there are {}", known.join(", ")),
-                remedy: "give one of these, its beginning, or all",
-            });
-        }
-        selected.extend(found.into_iter().map(|row| row.name.clone()));
+/// Counts the CPU time of the whole process, including threads that end meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuMeter {
+    start_ns: i64,
+}
+
+impl CpuMeter {
+    /// Starts counting.
+    #[must_use]
+    pub fn start() -> CpuMeter {
+        let usage = getrusage(UsageWho::RUSAGE_SELF).expect("the arguments are valid");
+        let start_ns = (usage.user_time() + usage.system_time()).num_nanoseconds();
+        CpuMeter { start_ns }
     }
-    rows.retain(|row| names.is_empty() || selected.contains(&row.name));
-    Ok(rows)
+
+    /// Returns the reading [`CPU`] for `messages` since the start.
+    #[must_use]
+    pub fn each(self, messages: u64) -> Reading {
+        let used_ns = CpuMeter::start().start_ns - self.start_ns;
+        Reading::time(CPU, used_ns as f64 / messages as f64)
+    }
+}
+
+/// What one round of a row has measured.
+#[derive(Default)]
+pub struct Round {
+    pub(super) readings: Vec<Reading>,
+    /// The latency of each timed message.
+    pub(super) waits: Option<Histogram>,
+    /// What else happened during the round.
+    pub(super) note: String,
+    /// What held the slowest messages, if the round was traced.
+    pub(super) blame: Option<Blame>,
+    /// The share of all CPUs that went to other processes or was stolen. The runner sets it.
+    pub(super) others: f64,
+}
+
+impl fmt::Debug for Round {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.readings.fmt(f)
+    }
+}
+
+impl Round {
+    /// Creates a round with these readings.
+    pub fn new(readings: impl IntoIterator<Item = Reading>) -> Round {
+        Round {
+            readings: Vec::from_iter(readings),
+            ..Round::default()
+        }
+    }
+
+    /// Creates a round from latencies that were timed elsewhere, each with its count.
+    pub fn of_samples(samples: impl Iterator<Item = (u64, u64)>) -> Round {
+        let mut waits = Histogram::new(DIGITS);
+        samples.for_each(|(ns, count)| waits.record_n(ns, count));
+        Round::latency(waits, [])
+    }
+
+    /// Puts the p50 and the p99 of `waits` after `first`, each if there are enough samples for it.
+    pub(super) fn latency(waits: Histogram, first: impl IntoIterator<Item = Reading>) -> Round {
+        let percentiles = PERCENTILES.into_iter().zip([5_000, 9_900]);
+        let percentiles = percentiles
+            .filter_map(|(what, at)| Some(Reading::time(what, waits.quantile(at)? as f64)));
+        let round = Round::new(first.into_iter().chain(percentiles));
+        Round {
+            waits: Some(waits),
+            ..round
+        }
+    }
+
+    /// Sets the p50, p99, p99.9, p99.99 and maximum of the latency.
+    #[must_use]
+    pub fn with_percentiles(mut self, ns: [u64; 5]) -> Round {
+        self.readings.retain(|it| !PERCENTILES.contains(&it.what));
+        let readings = PERCENTILES.into_iter().zip(ns);
+        self.readings
+            .extend(readings.map(|(what, ns)| Reading::time(what, ns as f64)));
+        self
+    }
+
+    /// Adds the readings of a stream that followed.
+    #[must_use]
+    pub fn with_stream(mut self, stream: Round) -> Round {
+        let rename = |it: Reading| match it.what {
+            CPU => Reading::time(STREAM_CPU, it.value),
+            _ => it,
+        };
+        self.readings
+            .extend(stream.readings.into_iter().map(rename));
+        self
+    }
+
+    /// Sets what else happened during the round.
+    #[must_use]
+    pub fn with_note(self, note: String) -> Round {
+        Round { note, ..self }
+    }
+
+    /// Returns the value of the reading with this name.
+    #[must_use]
+    pub fn value(&self, what: &str) -> Option<f64> {
+        Some(self.readings.iter().find(|it| it.what == what)?.value)
+    }
+
+    /// Returns the latency of each timed message, if the round had any.
+    #[must_use]
+    pub fn waits(&self) -> Option<&Histogram> {
+        self.waits.as_ref()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use pelton_sys::thread_cpu_ns;
+
     use super::*;
 
-    fn selected(names: &[&str]) -> Result<String, LoadError> {
-        let rows = ["a.x", "a.xy", "a.z", "ab.x", "cd", "ce"];
-        let rows = rows.map(|name| Row::new(name, |_| Ok(vec![]), |_| Ok(vec![])));
-        let names = Vec::from_iter(names.iter().map(|&it| it.to_owned()));
-        Ok(format!("{:?}", select(rows.into(), &names)?))
-    }
-
     #[test]
-    fn a_name_selects_a_row_or_a_scene_and_is_otherwise_a_prefix() {
-        assert_eq!(selected(&["a.x"]).unwrap(), "[a.x]");
-        assert_eq!(
-            selected(&["ce", "a", "a.z"]).unwrap(),
-            "[a.x, a.xy, a.z, ce]"
-        );
-        assert_eq!(selected(&["c"]).unwrap(), "[cd, ce]");
-        for all in [&["all"][..], &[]] {
-            assert_eq!(selected(all).unwrap(), "[a.x, a.xy, a.z, ab.x, cd, ce]");
-        }
-    }
-
-    #[test]
-    fn an_unknown_name_is_refused_with_the_known_ones() {
-        for unknown in ["x", "ab.z", ""] {
-            let error = selected(&["a", unknown]).unwrap_err().to_string();
-            assert!(error.contains(&format!("{unknown:?}")), "{error}");
-            assert!(error.contains("ab.x, cd"), "{error}");
-        }
+    fn the_cpu_time_includes_a_thread_that_has_ended() {
+        let meter = CpuMeter::start();
+        std::thread::scope(|scope| _ = scope.spawn(|| while thread_cpu_ns() < 40_000_000 {}));
+        // The kernel may not have added the thread's last tick yet.
+        assert!(meter.each(10).value >= 3_000_000.0);
     }
 }

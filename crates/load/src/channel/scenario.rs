@@ -1,21 +1,24 @@
 //! The `channel` scenario of `pelton bench`: a stream and round trips, for a given time.
 
+use std::cell::RefCell;
+
 use pelton::{Durability, Engine};
-use pelton_metrics::Histogram;
 
 use super::checks::InOrder;
 use super::measures::{Length, Outcome, round_trips, stream};
-use super::queue::{PerThread, Queue, Receiver, Sender};
+use super::peers::{Like, Wait};
+use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
+use super::row::{RATE, Round, Row, STREAM_CPU};
+use super::runner::{self, Plan};
 use super::setup::watched;
 use super::topics::SUBSCRIPTION;
 use super::{peers, topics};
-use crate::DIGITS;
 use crate::baseline::let_shards_park;
-use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::rounds::ROUNDS;
 use crate::bench::{Bench, Meter};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure};
+use crate::report::compare::Comparison;
 use crate::scenario::durability_name;
 use crate::verify::Verdict;
 
@@ -25,25 +28,19 @@ const TOPICS: [&str; 2] = ["channel-out", "channel-back"];
 
 /// A queue in each direction between two threads.
 trait Link {
-    /// Returns the rate of a stream and the times of round trips, and counts their messages.
-    fn round(&mut self, each: Length, verdict: &mut Verdict)
-    -> Result<(f64, Histogram), LoadError>;
+    /// Measures a stream and round trips, and counts their messages.
+    fn round(&mut self, each: Length, verdict: &mut Verdict) -> super::Result<Round>;
 }
 
 impl<S: Sender<MESSAGE_BYTES>, R: Receiver> Link for [Queue<S, PerThread<R>>; 2] {
-    fn round(
-        &mut self,
-        each: Length,
-        verdict: &mut Verdict,
-    ) -> Result<(f64, Histogram), LoadError> {
-        let rate = stream(&mut self[0], each).map_err(LoadError::engine)?;
-        let times = round_trips(self, each).map_err(LoadError::engine)?;
-        Ok((count(rate, verdict), count(times, verdict)))
+    fn round(&mut self, each: Length, verdict: &mut Verdict) -> super::Result<Round> {
+        let stream = count(stream(&mut self[0], each)?, verdict);
+        Ok(count(round_trips(self, each)?, verdict).with_stream(stream))
     }
 }
 
-/// Adds the messages of `outcome` to `verdict`, and returns its value.
-fn count<T>(outcome: Outcome<T, InOrder<MESSAGE_BYTES>>, verdict: &mut Verdict) -> T {
+/// Adds the messages of `outcome` to `verdict`, and returns its round.
+fn count(outcome: Outcome<InOrder<MESSAGE_BYTES>>, verdict: &mut Verdict) -> Round {
     let sent = outcome.sent[0];
     // The end marker counts, because it is acked.
     verdict.published += 1;
@@ -56,61 +53,100 @@ fn count<T>(outcome: Outcome<T, InOrder<MESSAGE_BYTES>>, verdict: &mut Verdict) 
         verdict.duplicated += received.saturating_sub(sent);
     }
     verdict.expected = verdict.published;
-    outcome.value
+    outcome.round
 }
+
+/// The peers. The first is the baseline of the keys that reports have had since 0.5.0. The second
+/// has the topic's capacity and spins as long, so only it can show a lead.
+const PEERS: [Like; 2] = [
+    Like::topic(Wait::Park).with_slots(CAPACITY),
+    Like::ROUND_TRIPS,
+];
+
+/// For each ratio, the index of its peer, its reading, and what a report calls that.
+const RATIOS: [(usize, &str, &str); 6] = [
+    (0, RATE, "rate"),
+    (0, "p50", "request and reply p50"),
+    (1, RATE, "rate"),
+    (1, STREAM_CPU, "CPU time for a message"),
+    (1, "p50", "request and reply p50"),
+    (1, "p99", "request and reply p99"),
+];
 
 /// The names in a report, which differ by durability because `mix` has all three parts.
 struct Labels {
     part: &'static str,
-    peer: &'static str,
-    rate_ratio: &'static str,
-    reply_ratio: &'static str,
+    peers: [&'static str; PEERS.len()],
+    keys: [&'static str; RATIOS.len()],
+}
+
+macro_rules! labels {
+    ($part:literal, $peer:literal, $small:literal, $equal:literal) => {
+        Labels {
+            part: $part,
+            peers: [
+                concat!($peer, " of 1,024 messages"),
+                concat!($peer, " with equal room and spinning"),
+            ],
+            keys: [
+                concat!("rate_vs_", $small),
+                concat!("reply_p50_vs_", $small),
+                concat!("rate_vs_equal_", $equal),
+                concat!("cpu_vs_equal_", $equal),
+                concat!("reply_p50_vs_equal_", $equal),
+                concat!("reply_p99_vs_equal_", $equal),
+            ],
+        }
+    };
 }
 
 impl Labels {
     fn of(durability: Durability) -> Labels {
         match durability {
-            Durability::Memory | Durability::NonPersistent => Labels {
-                part: "channel",
-                peer: "a bounded crossbeam channel",
-                rate_ratio: "rate_vs_channel",
-                reply_ratio: "reply_p50_vs_channel",
-            },
-            Durability::Written => Labels {
-                part: "channel, written",
-                peer: "a mapped file, then a channel",
-                rate_ratio: "rate_vs_written_channel",
-                reply_ratio: "reply_p50_vs_written_channel",
-            },
-            Durability::Synced => Labels {
-                part: "channel, synced",
-                peer: "a group-commit thread between channels",
-                rate_ratio: "rate_vs_group_commit",
-                reply_ratio: "reply_p50_vs_group_commit",
-            },
+            Durability::Memory | Durability::NonPersistent => {
+                labels!("channel", "a crossbeam channel", "channel", "channel")
+            }
+            Durability::Written => labels!(
+                "channel, written",
+                "a mapped file, then a channel",
+                "written_channel",
+                "mapped_file"
+            ),
+            Durability::Synced => labels!(
+                "channel, synced",
+                "a group-commit thread between channels",
+                "group_commit",
+                "group_commit"
+            ),
         }
     }
 }
 
 /// Opens a peer for each direction.
-fn open_peers(bench: &mut Bench<'_>, durability: Durability) -> super::Result<Box<dyn Link>> {
-    let mut dir = |name| bench.work()?.sub(name);
+fn open_peer(
+    bench: &mut Bench<'_>,
+    durability: Durability,
+    index: usize,
+) -> super::Result<Box<dyn Link>> {
+    // Only one reply is on its way at a time.
+    let [out, back] = [PEERS[index], PEERS[index].with_slots(CAPACITY)];
+    let mut dir = |name| bench.work()?.sub(&format!("peer-{index}-{name}"));
     Ok(match durability {
         Durability::Memory | Durability::NonPersistent => {
-            Box::new([(); 2].map(|()| peers::channel(1, 1)))
+            Box::new([out, back].map(|like| peers::channel(like, 1, 1)))
         }
         Durability::Written => Box::new([
-            peers::written(&dir("peer-out")?)?,
-            peers::written(&dir("peer-back")?)?,
+            peers::written(out, &dir("out")?)?,
+            peers::written(back, &dir("back")?)?,
         ]),
         Durability::Synced => Box::new([
-            peers::synced(&dir("peer-out")?, 1)?,
-            peers::synced(&dir("peer-back")?, 1)?,
+            peers::synced(out, &dir("out")?, 1)?,
+            peers::synced(back, &dir("back")?, 1)?,
         ]),
     })
 }
 
-/// Measures a topic and its peer, for `seconds` in all.
+/// Measures a topic and its peers, for `seconds` in all.
 pub(crate) fn run(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -130,34 +166,29 @@ fn measure(
     let labels = Labels::of(durability);
     let open = |name| topics::attach(&engine.topic(name).durability(durability).open()?, 1, 1);
     let [out, back] = TOPICS.map(|name| open(name).map_err(LoadError::engine));
-    let mut topics = [out?, back?];
+    let ours = RefCell::new(([out?, back?], Verdict::default()));
+    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 6;
+    let slice = Length::Ns(slice_ns);
+    let mut rows = vec![Row::new(labels.part, |_| {
+        let (topics, verdict) = &mut *ours.borrow_mut();
+        topics.round(slice, verdict)
+    })];
     let has_peers = bench.options.baselines;
-    let peers = has_peers.then(|| open_peers(bench, durability));
-    let mut peers = peers.transpose().map_err(LoadError::engine)?;
-    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 4;
-    let mut part = Part::new(labels.part, durability_name(durability));
-    let meter = Meter::start(engine)?;
-    let mut times = Histogram::new(DIGITS);
-    let mut peer_times = Histogram::new(DIGITS);
-    let [rates, trips] = Rounds::new(format!("{}:", labels.part)).run(bench, |_, _| {
-        let slice = Length::Ns(slice_ns);
-        let (measured, trip_times) = topics.round(slice, &mut part.verdict)?;
-        let mut rate = Sample {
-            measured,
-            baseline: 0.0,
-        };
-        let mut peer_p50 = None;
-        if let Some(peers) = &mut peers {
+    for (index, name) in labels.peers.into_iter().enumerate().filter(|_| has_peers) {
+        let peer = RefCell::new(open_peer(bench, durability, index).map_err(LoadError::engine)?);
+        rows.push(Row::new(name, move |_| {
             let_shards_park();
-            let (per_s, trip_times) = peers.round(slice, &mut Verdict::default())?;
-            rate.baseline = per_s;
-            peer_p50 = trip_times.quantile(5_000);
-            peer_times.merge(&trip_times);
-        }
-        times.merge(&trip_times);
-        let trip = peer_p50.and_then(|ns| Sample::of_median(&trip_times, ns as f64));
-        Ok([Some(rate), trip])
-    })?;
+            peer.borrow_mut().round(slice, &mut Verdict::default())
+        }));
+    }
+    let meter = Meter::start(engine)?;
+    let mut measured = runner::measure(&rows, &Plan::default(), bench.watch());
+    runner::verdict(&measured)?;
+    measured.resize_with(1 + PEERS.len(), Default::default);
+    drop(rows);
+    let mut part = Part::new(labels.part, durability_name(durability));
+    let mut topics;
+    (topics, part.verdict) = ours.into_inner();
     for (_, consumer) in topics.iter_mut().map(Queue::ends) {
         consumer.flush_acks().map_err(LoadError::engine)?;
     }
@@ -166,27 +197,30 @@ fn measure(
         .iter()
         .filter_map(|it| stats.subscription(it, SUBSCRIPTION));
     part.verdict.acked = subscriptions.map(|it| it.acked_messages).sum();
-    part.rate_samples = rates.iter().map(|it| it.measured).collect();
-    let seconds = rates.len() as f64 * slice_ns as f64 / 1e9;
+    let rounds = measured[0].rounds();
+    part.rate_samples = rounds.iter().filter_map(|it| it.value(RATE)).collect();
+    let seconds = rounds.len() as f64 * slice_ns as f64 / 1e9;
     let messages = (part.rate_samples.iter().sum::<f64>() * slice_ns as f64 / 1e9) as u64;
     part.set_rates(messages, messages * MESSAGE_BYTES as u64, seconds);
-    part.others.push(("request and reply", times));
-    part.others.push(("the same, peer", peer_times));
-    let rate = Comparison::from_rounds(
-        labels.rate_ratio,
-        "rate",
-        labels.peer,
-        Figure::MessagesPerSecond,
-        &rates,
-    );
-    let trip = Comparison::from_rounds(
-        labels.reply_ratio,
-        "request and reply p50",
-        labels.peer,
-        Figure::LatencyNs,
-        &trips,
-    );
-    part.comparisons.extend(rate.into_iter().chain(trip));
+    let names = [
+        "request and reply",
+        "the same, peer",
+        "the same, equal peer",
+    ];
+    part.others = Vec::from_iter(names.into_iter().zip(measured.iter().map(|it| it.waits())));
+    for ((peer, reading, what), name) in RATIOS.into_iter().zip(labels.keys) {
+        // The busy threads are in this process, and their time would hide that of the queue.
+        if reading == STREAM_CPU && bench.options.busy {
+            continue;
+        }
+        let comparison = measured[0].against(&measured[1 + peer], reading);
+        part.comparisons.extend(comparison.map(|it| Comparison {
+            name,
+            what,
+            against: labels.peers[peer],
+            ..it
+        }));
+    }
     part.title = format!(
         "messages of {MESSAGE_BYTES} B, {}; one thread sends, and another receives and acks",
         part.durability

@@ -6,11 +6,11 @@ use super::Result;
 use super::checks::Sum;
 use super::measures::Measure;
 use super::queue::{Queue, Sender};
-use super::row::Row;
+use super::scene::Scene;
 use super::setup::Setup;
 use super::topics::{SUBSCRIPTION, attach};
 
-const STREAM: Measure = Measure::Stream(1_000_000);
+const STREAM: Measure = Measure::stream(1_000_000);
 
 impl<const BYTES: usize> Sender<BYTES> for pelton::Sender {
     #[inline(always)]
@@ -23,18 +23,18 @@ impl<const BYTES: usize> Sender<BYTES> for pelton::Sender {
     }
 }
 
-pub(super) fn rows() -> [Row; 3] {
+pub(super) fn scenes() -> [Scene; 3] {
     [
-        row("sender.stream", Durability::Memory, 1),
-        row("sender.written", Durability::Written, 1),
-        row("sender.four_threads", Durability::Memory, 4),
+        scene("sender.stream", Durability::Memory, 1),
+        scene("sender.written", Durability::Written, 1),
+        scene("sender.four_threads", Durability::Memory, 4),
     ]
 }
 
-fn row(name: &str, durability: Durability, threads: usize) -> Row {
+fn scene(name: &str, durability: Durability, threads: usize) -> Scene {
     let side = |is_peer| {
         move |setup: &Setup| {
-            setup.with(setup.builder(durability), &|engine| {
+            setup.with(setup.builder(durability)?, &|engine| {
                 let topic = engine.topic("topic").durability(durability).open()?;
                 if is_peer {
                     return STREAM.run::<64, Sum>(setup, attach(&topic, threads, 1)?);
@@ -45,5 +45,5 @@ fn row(name: &str, durability: Durability, threads: usize) -> Row {
             })
         }
     };
-    Row::new(name, side(false), side(true))
+    Scene::new(name, side(false), side(true))
 }

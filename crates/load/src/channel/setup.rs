@@ -1,6 +1,7 @@
-//! What one side of a scene gets for a round: a directory, a size, and an engine that cannot hang.
+//! What a row gets for a round: a directory, a size, and an engine that cannot hang.
 
-use std::path::Path;
+use std::cell::OnceCell;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
@@ -13,24 +14,47 @@ use crate::workdir::WorkDir;
 /// A round that takes this much longer than planned is waiting for a message that will not come.
 const OVERTIME: Duration = Duration::from_secs(60);
 
-/// No side of a scene plans to take longer at its usual size.
+/// No row of a scene plans to take longer at its usual size.
 const LONGEST_ROUND_S: f64 = 30.0;
 
-/// The surroundings of one side of a scene, for one round.
+/// The surroundings of a row, for one round.
 #[derive(Debug)]
 pub struct Setup {
-    dir: WorkDir,
+    parent: Option<PathBuf>,
+    dir: OnceCell<WorkDir>,
     scale: f64,
 }
 
+impl Drop for Setup {
+    fn drop(&mut self) {
+        // Otherwise the file system would commit the removal of these files during the next round.
+        if self.dir.take().map(drop).is_some() {
+            let _ = pelton_sys::sync_dir(self.parent.as_deref().unwrap_or(Path::new(".")));
+        }
+    }
+}
+
 impl Setup {
-    pub(super) fn new(dir: WorkDir, scale: f64) -> Setup {
-        Setup { dir, scale }
+    pub(super) fn new(parent: Option<PathBuf>, scale: f64) -> Setup {
+        let dir = OnceCell::new();
+        Setup { parent, dir, scale }
     }
 
-    /// Returns an empty directory, which is removed after the round.
-    pub(super) fn dir(&self) -> &Path {
-        self.dir.path()
+    /// Returns a setup with a directory of its own, for a round that opens several queues.
+    pub(super) fn fresh(&self) -> Setup {
+        Setup::new(self.parent.clone(), self.scale)
+    }
+
+    /// Returns the round's directory, which starts empty and is removed afterwards.
+    pub(super) fn dir(&self) -> Result<&Path> {
+        let dir = match self.dir.get() {
+            Some(dir) => dir,
+            None => {
+                let new = WorkDir::new(self.parent.as_deref())?;
+                self.dir.get_or_init(|| new)
+            }
+        };
+        Ok(dir.path())
     }
 
     /// Returns the number of messages for a round that usually has `messages`.
@@ -39,19 +63,18 @@ impl Setup {
         ((messages as f64 * self.scale) as u64).max(100)
     }
 
-    pub(super) fn builder(&self, durability: Durability) -> Builder {
-        match durability.is_stored() {
-            true => Engine::builder(self.dir()),
+    pub(super) fn builder(&self, durability: Durability) -> Result<Builder> {
+        Ok(match durability.is_stored() {
+            true => Engine::builder(self.dir()?),
             false => Engine::in_memory(),
-        }
+        })
     }
 
     /// Opens an engine for `measure`.
-    pub(super) fn with<T>(
-        &self,
-        builder: Builder,
-        measure: &dyn Fn(&Engine) -> Result<T>,
-    ) -> Result<T> {
+    ///
+    /// # Errors
+    /// If that or `measure` fails, or if `measure` waits for a message that does not come.
+    pub fn with<T>(&self, builder: Builder, measure: &dyn Fn(&Engine) -> Result<T>) -> Result<T> {
         let engine = builder.open()?;
         watched(&engine, LONGEST_ROUND_S * self.scale, || measure(&engine))?
     }

@@ -1,46 +1,20 @@
-//! Runs scenes in paired rounds, and formats their medians as a Markdown table.
+//! Runs scenes, and formats their figures as a Markdown table.
 
 use std::io::Write;
-use std::path::PathBuf;
 
-use super::row::{Reading, Row, Side};
-use super::setup::Setup;
-use crate::bench::rounds::{ROUNDS, Rounds};
-use crate::bench::{Bench, Watch};
+use super::row::Reading;
+use super::runner::{Measured, Plan};
+use super::scene::Scene;
+use crate::bench::Watch;
 use crate::error::LoadError;
-use crate::report::compare::{Comparison, Figure, Round, median};
-use crate::scenario::{Options, Scenario};
+use crate::report::screen::host;
 use crate::units;
 use crate::workdir::WorkDir;
 
-/// How to [`run`] scenes.
-#[derive(Clone, Debug)]
-pub struct Plan {
-    /// The paired rounds of each row.
-    pub rounds: u64,
-    /// A factor for the number of messages in a round.
-    pub scale: f64,
-    /// Whether to leave out the peers, so that a profile shows only Pelton.
-    pub pelton_only: bool,
-    /// The existing parent of the working directory. Defaults to the current directory.
-    pub dir: Option<PathBuf>,
-}
-
-impl Default for Plan {
-    fn default() -> Plan {
-        Plan {
-            rounds: ROUNDS,
-            scale: 1.0,
-            pelton_only: false,
-            dir: None,
-        }
-    }
-}
-
-/// The names and widths. They are fixed, because each line is printed as soon as it is known.
-const COLUMNS: [(&str, usize); 9] = [
+/// The names and widths. They are fixed, because each scene is printed as soon as it is known.
+const COLUMNS: [(&str, usize); 12] = [
     ("Scene", 19),
-    ("Figure", 8),
+    ("Figure", 10),
     ("Pelton", 12),
     ("Peer", 12),
     ("Ratio", 6),
@@ -48,88 +22,80 @@ const COLUMNS: [(&str, usize); 9] = [
     ("Peer p99", 8),
     ("Ratio", 6),
     ("Noisy", 5),
+    ("Pelton range", 15),
+    ("Peer range", 15),
+    ("Lead", 6),
 ];
 
-/// The readings of Pelton and its peer in one round, with the CPU share of other processes.
-type Paired = ([Vec<Reading>; 2], f64);
-
-/// Measures `rows` until they are done or the run is stopped, and writes the table to `out`.
+/// Measures `scenes` until they are done or the run is stopped, and writes the table to `out`.
 ///
 /// # Errors
 /// If a scene cannot be run, or loses, repeats or reorders a message.
 pub fn run(
-    rows: &[Row],
+    scenes: &[Scene],
     plan: &Plan,
     watch: &Watch<'_>,
     out: &mut dyn Write,
 ) -> Result<(), LoadError> {
-    let options = Options {
-        dir: plan.dir.clone(),
-        ..Options::new(Scenario::Channel)
-    };
-    let mut bench = Bench::new(&options, watch);
-    let dir = bench.work()?.path().to_owned();
-    let mut print = |cells| {
-        let written = writeln!(out, "{}", line(cells));
+    // Only some scenes need a directory. A run that cannot have one fails before it has begun.
+    WorkDir::new(plan.dir.as_deref())?;
+    let mut print = |line: String| {
+        let written = writeln!(out, "{line}");
         written.map_err(|why| LoadError::Engine(format!("writing the table failed: {why}")))
     };
-    print(COLUMNS.map(|it| it.0.to_owned()))?;
-    print(COLUMNS.map(|it| "-".repeat(it.1)))?;
-    for Row { name, pelton, peer } in rows {
-        let measure = |side: &Side, who| {
-            let readings = side(&Setup::new(WorkDir::new(Some(&dir))?, plan.scale));
-            readings.map_err(|why| LoadError::Engine(format!("{name} failed for {who}: {why}")))
-        };
-        let rounds = Rounds::new(name).count(plan.rounds);
-        let rounds = rounds.collect(&mut bench, |_, _| {
-            let ours = measure(pelton, "Pelton")?;
-            let theirs = (!plan.pelton_only).then(|| measure(peer, "the peer"));
-            Ok([ours, theirs.transpose()?.unwrap_or_default()])
-        })?;
-        let figures = rounds.first().map_or(0, |([ours, _], _)| ours.len());
-        (0..figures).try_for_each(|index| print(cells(name, &rounds, index)))?;
-    }
-    Ok(())
-}
-
-/// Summarizes the reading at `index` of each round. What was not measured is blank.
-fn cells(name: &str, paired: &[Paired], index: usize) -> [String; 9] {
-    let Reading { what, show, .. } = paired[0].0[0][index];
-    let rounds = |value: fn(&Reading) -> Option<f64>| {
-        Vec::from_iter(paired.iter().filter_map(|([ours, theirs], others)| {
-            Some(Round {
-                measured: value(&ours[index])?,
-                baseline: theirs.get(index).and_then(value).unwrap_or(0.0),
-                others: *others,
-            })
-        }))
-    };
-    let three = |rounds: &[Round], comparison: Option<Comparison>| match comparison {
-        Some(it) => [
-            show(it.measured),
-            show(it.baseline),
-            units::factor(it.ratio),
-        ],
-        None => {
-            let ours = median(rounds.iter().map(|it| it.measured)).filter(|&it| it > 0.0);
-            [ours.map(show), None, None].map(Option::unwrap_or_default)
+    print(line(COLUMNS.map(|it| it.0.to_owned())))?;
+    print(line(COLUMNS.map(|it| "-".repeat(it.1))))?;
+    for scene in scenes {
+        let sides = scene.measure(plan, watch)?;
+        for reading in sides[0].rounds.iter().take(1).flat_map(|it| &it.readings) {
+            print(line(cells(scene.name(), &sides, reading)))?;
         }
-    };
-    let (values, tails) = (rounds(|it| Some(it.value)), rounds(|it| it.p99));
-    // Only the medians of a comparison are used, so its names and its unit do not matter.
-    let comparison = Comparison::from_rounds("", "", "", Figure::LatencyNs, &values);
-    let noisy = comparison
-        .as_ref()
-        .map_or_else(String::new, |it| format!("{}/{}", it.noisy, it.rounds));
-    let [ours, theirs, ratio] = three(&values, comparison);
-    let [our_p99, their_p99, p99_ratio] = three(&tails, Comparison::from_tails("", "", "", &tails));
-    let [name, what] = [name, what].map(str::to_owned);
-    [
-        name, what, ours, theirs, ratio, our_p99, their_p99, p99_ratio, noisy,
-    ]
+    }
+    print(format!("\n{}", host()))
 }
 
-fn line(cells: [String; 9]) -> String {
+/// Summarizes one reading of all rounds. What was not measured is blank.
+fn cells(name: &str, sides: &[Measured; 2], reading: &Reading) -> [String; 12] {
+    let &Reading { what, figure, .. } = reading;
+    let show = |value| figure.show(value);
+    let spreads = |what| sides.each_ref().map(|it| it.spread(what));
+    let medians = |what| {
+        let [ours, theirs] = spreads(what).map(|it| Some(show(it?.median)));
+        let ratio = sides[0].against(&sides[1], what);
+        [ours, theirs, ratio.map(|it| units::factor(it.ratio))]
+    };
+    let [ours, theirs, ratio] = medians(what);
+    let [our_p99, their_p99, p99_ratio] = match what {
+        "p50" => medians("p99"),
+        _ => Default::default(),
+    };
+    let noisy = sides[0].against(&sides[1], what);
+    let noisy = noisy.map(|it| format!("{}/{}", it.noisy, it.rounds));
+    let [our_range, their_range] = spreads(what).map(|it| Some(figure.range(it?)));
+    let lead = match spreads(what) {
+        [Some(ours), Some(theirs)] => figure.leader([ours, theirs]),
+        _ => None,
+    };
+    let lead = lead.map(|side| ["Pelton", "Peer"][side].to_owned());
+    let [name, what] = [name, what].map(|it| Some(it.to_owned()));
+    [
+        name,
+        what,
+        ours,
+        theirs,
+        ratio,
+        our_p99,
+        their_p99,
+        p99_ratio,
+        noisy,
+        our_range,
+        their_range,
+        lead,
+    ]
+    .map(Option::unwrap_or_default)
+}
+
+fn line(cells: [String; 12]) -> String {
     let pad = |(index, cell): (usize, &String)| match (index, COLUMNS[index]) {
         (0 | 1, (_, width)) => format!("{cell:width$}"),
         (_, (_, width)) => format!("{cell:>width$}"),
@@ -142,23 +108,35 @@ fn line(cells: [String; 9]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::row::Round;
     use super::*;
 
-    #[test]
-    fn a_line_has_the_medians_of_the_quiet_rounds() {
-        let side = |ns| {
-            vec![Reading {
-                p99: Some(ns + 100.0),
-                ..Reading::time("p50", ns)
-            }]
+    /// Returns the line of the p50. The second round of each side is noisy.
+    fn p50(sides: [&[f64]; 2]) -> String {
+        let round = |(number, &ns): (usize, &f64)| Round {
+            others: if number == 1 { 0.5 } else { 0.0 },
+            ..Round::new([Reading::time("p50", ns), Reading::time("p99", ns + 100.0)])
         };
-        let rounds = [(200.0, 0.0), (900.0, 0.5), (400.0, 0.0)];
-        let paired = rounds.map(|(ns, others)| ([side(ns), side(100.0)], others));
+        let sides = sides.map(|it| Measured {
+            rounds: it.iter().enumerate().map(round).collect(),
+            ..Measured::default()
+        });
+        cells("a", &sides, &Reading::time("p50", 0.0)).join(",")
+    }
+
+    #[test]
+    fn a_line_has_the_medians_and_ranges_of_all_rounds() {
+        let ours = &[200.0, 800.0, 400.0];
         assert_eq!(
-            cells("a", &paired, 0).join(","),
-            "a,p50,300 ns,100 ns,3.00,400 ns,200 ns,2.00,1/3"
+            p50([ours, &[100.0; 3]]),
+            "a,p50,400 ns,100 ns,4.00,500 ns,200 ns,2.50,1/3,200-800 ns,100 ns,Peer"
         );
-        let alone = rounds.map(|(ns, others)| ([side(ns), vec![]], others));
-        assert_eq!(cells("a", &alone, 0).join(","), "a,p50,400 ns,,,500 ns,,,");
+        assert_eq!(p50([ours, &[]]), "a,p50,400 ns,,,500 ns,,,,200-800 ns,,");
+    }
+
+    #[test]
+    fn one_noisy_round_that_overlaps_prevents_a_lead() {
+        assert!(p50([&[100.0; 3], &[500.0; 3]]).ends_with(",Pelton"));
+        assert!(p50([&[100.0, 600.0, 100.0], &[500.0; 3]]).ends_with(",500 ns,"));
     }
 }

@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use pelton::{
-    Consumer, DispatchRate, Durability, Engine, HandlerDelivery, HandlerGuard, Message, Producer,
-    SubscriptionKind, Topic, Verdict,
+    Builder, Consumer, DispatchRate, Durability, Engine, HandlerDelivery, HandlerGuard, Message,
+    Producer, SubscriptionKind, Topic, Verdict,
 };
 
 use super::Result;
 use super::checks::{Record, key, sequence};
+use super::features::{DEADLINE_NS, Extra, RATE_LIMIT_PER_S};
 use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
+use super::setup::Setup;
 
 pub(super) const SUBSCRIPTION: &str = "sub";
+
+pub(super) const QUOTA_BYTES: usize = 64 << 20;
 
 pub(super) type Handles<S = Producer, R = Consumer> = Queue<S, PerThread<R>>;
 
@@ -135,6 +139,24 @@ impl Feature {
         }
     }
 
+    /// Returns what a channel needs to have this feature too.
+    pub(super) fn extra(self) -> Extra {
+        match self {
+            Feature::RateLimit => Extra::RateLimit,
+            Feature::Deadline => Extra::Deadline,
+            Feature::Dedup => Extra::Dedup,
+            _ => Extra::None,
+        }
+    }
+
+    pub(super) fn builder(self, setup: &Setup) -> Result<Builder> {
+        let builder = setup.builder(self.durability())?;
+        Ok(match self {
+            Feature::Mapped => builder.mapped_tail(true),
+            _ => builder,
+        })
+    }
+
     pub(super) fn open(
         self,
         engine: &Engine,
@@ -143,10 +165,10 @@ impl Feature {
         let topic = engine.topic("topic").durability(self.durability()).open()?;
         topic.update_policy(move |policy| match self {
             Feature::RateLimit => {
-                policy.dispatch_rate = DispatchRate::messages_per_second(1_000_000_000)
+                policy.dispatch_rate = DispatchRate::messages_per_second(RATE_LIMIT_PER_S as i64)
             }
             Feature::Dedup => policy.deduplication_enabled = true,
-            Feature::Quota => policy.backlog_quota.limit_size = 64 << 20,
+            Feature::Quota => policy.backlog_quota.limit_size = QUOTA_BYTES as i64,
             _ => {}
         })?;
         let name = if self == Feature::Dedup { "p" } else { "" };
@@ -176,7 +198,9 @@ impl<const BYTES: usize> Sender<BYTES> for (Producer, Feature) {
         let (to, feature) = self;
         let message = || Message::new(&payload);
         let receipt = match feature {
-            Feature::Deadline => to.send_message(message().deadline_after(Duration::from_secs(60))),
+            Feature::Deadline => {
+                to.send_message(message().deadline_after(Duration::from_nanos(DEADLINE_NS)))
+            }
             Feature::Dedup => to.send_message(message().sequence(sequence(&payload))),
             Feature::KeyShared => to.send_message(message().key(&key(&payload).to_le_bytes())),
             _ => to.send(payload),

@@ -1,5 +1,6 @@
 //! Compares engine results with baselines measured in alternating rounds.
 
+use crate::report::spread::Spread;
 use crate::units;
 
 /// The unit of a comparison.
@@ -11,6 +12,8 @@ pub enum Figure {
     MessagesPerSecond,
     /// Payload bytes per second: a higher ratio is better.
     BytesPerSecond,
+    /// Bytes of memory: a lower ratio is better.
+    Bytes,
 }
 
 impl Figure {
@@ -21,14 +24,32 @@ impl Figure {
             Figure::LatencyNs => units::duration(value.max(0.0) as u64),
             Figure::MessagesPerSecond => units::rate(value, "msg"),
             Figure::BytesPerSecond => format!("{}/s", units::bytes(value)),
+            Figure::Bytes => units::bytes(value),
         }
     }
 
-    fn better(self) -> &'static str {
-        match self {
-            Figure::LatencyNs => "lower is better",
-            Figure::MessagesPerSecond | Figure::BytesPerSecond => "higher is better",
-        }
+    /// Formats the range of a table's cell. A rate has no unit, which the column must name.
+    pub(crate) fn range(self, spread: Spread) -> String {
+        spread.range(|it| {
+            self.show(it)
+                .trim_end_matches("msg/s")
+                .trim_end()
+                .to_owned()
+        })
+    }
+
+    fn is_lower_better(self) -> bool {
+        matches!(self, Figure::LatencyNs | Figure::Bytes)
+    }
+
+    /// Returns the index of the side that was better in all its rounds than the other was in any.
+    pub(crate) fn leader(self, sides: [Spread; 2]) -> Option<usize> {
+        let lower = (0..2).find(|&it| sides[it].is_below(sides[1 - it]))?;
+        Some(if self.is_lower_better() {
+            lower
+        } else {
+            1 - lower
+        })
     }
 }
 
@@ -49,7 +70,7 @@ const SPREAD_MAX: f64 = 0.25;
 /// A round is noisy if other processes used more than this share of the CPUs.
 const OTHERS_MAX: f64 = 0.10;
 
-/// An engine result relative to a baseline, as the median over rounds.
+/// An engine result relative to a baseline, as the median over all rounds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
     /// Key in the JSON object `ratio`.
@@ -60,20 +81,18 @@ pub struct Comparison {
     pub against: &'static str,
     /// The unit of both values.
     pub figure: Figure,
-    /// Median engine result of the accepted rounds.
-    pub measured: f64,
-    /// Median baseline of the accepted rounds.
-    pub baseline: f64,
-    /// Median ratio of the accepted rounds.
+    /// The engine's results and the baseline's.
+    pub spreads: [Spread; 2],
+    /// The median of each round's ratio.
     pub ratio: f64,
     /// Rounds measured.
     pub rounds: usize,
     /// Rounds whose baseline was over 25% off its median, or in which other processes used over 10%
-    /// of the CPUs. They are excluded unless all rounds are noisy.
+    /// of the CPUs. They count like the others.
     pub noisy: usize,
     /// Mean share of all CPUs that other processes used, 0 to 1.
     pub others: f64,
-    /// Range of the accepted ratios, relative to their median.
+    /// Range of the ratios, relative to their median.
     pub spread: f64,
     /// The relative variation of the ratio over all rounds, if there are enough of them.
     pub ratio_noise: Option<f64>,
@@ -103,7 +122,7 @@ impl Comparison {
     }
 
     /// Like [`Comparison::from_rounds`], for a high percentile of latency. Its baseline varies
-    /// between rounds even on a quiet host, so that does not exclude a round.
+    /// between rounds even on a quiet host, so that does not make a round noisy.
     pub(crate) fn from_tails(
         name: &'static str,
         what: &'static str,
@@ -133,29 +152,24 @@ impl Comparison {
             .copied()
             .filter(|round| round.measured > 0.0 && round.baseline > 0.0)
             .collect();
-        let baseline = median(usable.iter().map(|round| round.baseline))?;
-        let is_quiet = |round: &&Round| {
-            (round.baseline - baseline).abs() <= spread_max * baseline && round.others <= OTHERS_MAX
+        let spread = |value: fn(&Round) -> f64| Spread::of(usable.iter().map(value));
+        let baseline = spread(|it| it.baseline)?;
+        let ratios = spread(|it| it.measured / it.baseline)?;
+        let is_noisy = |round: &&Round| {
+            (round.baseline - baseline.median).abs() > spread_max * baseline.median
+                || round.others > OTHERS_MAX
         };
-        let quiet: Vec<Round> = usable.iter().filter(is_quiet).copied().collect();
-        // With an even count, even the two rounds next to the median can be outliers.
-        let counted = if quiet.is_empty() { &usable } else { &quiet };
-        let ratios = || counted.iter().map(|round| round.measured / round.baseline);
-        let ratio = median(ratios())?;
-        let high = ratios().fold(f64::MIN, f64::max);
-        let low = ratios().fold(f64::MAX, f64::min);
         Some(Comparison {
             name,
             what,
             against,
             figure,
-            measured: median(counted.iter().map(|round| round.measured))?,
-            baseline: median(counted.iter().map(|round| round.baseline))?,
-            ratio,
+            spreads: [spread(|it| it.measured)?, baseline],
+            ratio: ratios.median,
             rounds: usable.len(),
-            noisy: usable.len() - quiet.len(),
+            noisy: usable.iter().filter(is_noisy).count(),
             others: usable.iter().map(|round| round.others).sum::<f64>() / usable.len() as f64,
-            spread: (high - low) / ratio,
+            spread: (ratios.highest - ratios.lowest) / ratios.median,
             ratio_noise: noise_of(usable.iter().map(|round| round.measured / round.baseline)),
         })
     }
@@ -164,20 +178,26 @@ impl Comparison {
     #[must_use]
     pub fn summary(&self) -> String {
         // Name the method, because the ratio differs from the quotient of the printed medians.
-        let rounds = match self.rounds - self.noisy {
+        let rounds = match self.rounds {
             1 => "one round".to_owned(),
-            0 if self.rounds == 1 => "one noisy round".to_owned(),
-            0 => format!("median of the ratios of {} noisy rounds", self.rounds),
             n => format!("median of the ratios of {n} rounds"),
         };
+        let show = |value| self.figure.show(value);
+        let [measured, baseline] = self.spreads.map(|it| show(it.median));
+        let ranges = match self.spreads.map(|it| it.range(show)) {
+            [ours, theirs] if self.rounds > 1 => format!("; {ours} against {theirs}"),
+            _ => String::new(),
+        };
+        let better = if self.figure.is_lower_better() {
+            "lower"
+        } else {
+            "higher"
+        };
         format!(
-            "{} {} = {} {} ({}; {rounds}, {})",
+            "{} {measured} = {} {} ({baseline}; {rounds}, {better} is better{ranges})",
             self.what,
-            self.figure.show(self.measured),
             units::ratio(self.ratio),
             self.against,
-            self.figure.show(self.baseline),
-            self.figure.better(),
         )
     }
 
@@ -210,14 +230,7 @@ impl Comparison {
 
 /// Returns the median, averaging the two middle values of an even count.
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() {
-        0 => None,
-        n if n % 2 == 1 => Some(values[middle]),
-        _ => Some(f64::midpoint(values[middle - 1], values[middle])),
-    }
+    Spread::of(values).map(|it| it.median)
 }
 
 #[cfg(test)]
@@ -258,23 +271,28 @@ mod tests {
     }
 
     #[test]
-    fn baseline_outlier_is_excluded() {
-        let disturbed = compare(&[(10.0, 10.0), (10.0, 2.0), (10.0, 10.0), (10.0, 10.0)]);
+    fn a_round_with_an_outlying_baseline_is_counted_and_kept() {
+        let disturbed = compare(&[(10.0, 10.0), (10.0, 2.0), (20.0, 10.0), (10.0, 10.0)]);
         assert_eq!((disturbed.noisy, disturbed.rounds), (1, 4));
-        assert!((disturbed.ratio - 1.0).abs() < 1e-9);
-        assert_eq!(disturbed.noise(), None);
+        assert!((disturbed.ratio - 1.5).abs() < 1e-9);
+        assert!(disturbed.noise().unwrap().contains("the ratio varied"));
     }
 
     #[test]
-    fn printed_medians_use_only_accepted_rounds() {
-        let shown = compare(&[(50.0, 10.0), (50.0, 10.0), (9_000.0, 90.0)]);
-        assert_eq!((shown.noisy, shown.rounds), (1, 3));
-        let line = shown.summary();
-        assert!(line.starts_with("rate 50.0 msg/s = 5.00 x "), "{line}");
-        assert!(
-            line.contains("(10.0 msg/s; median of the ratios of 2 rounds"),
-            "{line}"
-        );
+    fn the_summary_has_the_medians_and_ranges_of_all_rounds() {
+        let line = compare(&[(50.0, 10.0), (60.0, 10.0), (900.0, 90.0)]).summary();
+        assert!(line.starts_with("rate 60.0 msg/s = 6.00 x "), "{line}");
+        let end = "(10.0 msg/s; median of the ratios of 3 rounds, higher is better; \
+                   50.0-900 msg/s against 10.0-90.0 msg/s)";
+        assert!(line.ends_with(end), "{line}");
+    }
+
+    #[test]
+    fn the_lower_latency_and_the_higher_rate_lead() {
+        let sides = compare(&[(1.0, 2.0); 3]).spreads;
+        assert_eq!(Figure::LatencyNs.leader(sides), Some(0));
+        assert_eq!(Figure::MessagesPerSecond.leader(sides), Some(1));
+        assert_eq!(Figure::LatencyNs.leader([sides[0]; 2]), None);
     }
 
     #[test]
@@ -287,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn round_with_background_load_is_excluded() {
+    fn a_round_with_background_load_is_counted_and_kept() {
         let rounds = [(10.0, 0.0), (10.0, 0.05), (5.0, 0.5)].map(|(measured, others)| Round {
             measured,
             baseline: 10.0,
@@ -295,7 +313,7 @@ mod tests {
         });
         let figure = Figure::MessagesPerSecond;
         let judged = Comparison::from_rounds("a", "rate", "b", figure, &rounds).unwrap();
-        assert_eq!((judged.noisy, judged.noise()), (1, None));
+        assert_eq!((judged.noisy, judged.spreads[0].lowest), (1, 5.0));
         assert!((judged.ratio - 1.0).abs() < 1e-9);
         let busy = rounds.map(|round| Round {
             others: 0.4,

@@ -10,6 +10,7 @@ use pelton_metrics::{Histogram, Summary};
 use serde::Serialize;
 
 use crate::report::compare::noise_of;
+use crate::report::spread::Spread;
 use crate::report::{Cpu, Limits, Moves, Part, Report};
 use crate::timeline::Point;
 use crate::verify::Verdict;
@@ -27,6 +28,7 @@ impl Report {
         object.messages = Messages::of(&verdict);
         object.seconds = self.parts.iter().map(|part| part.seconds).sum();
         object.ratio = self.parts.iter().flat_map(ratios).collect();
+        object.range = self.parts.iter().flat_map(ranges).collect();
         object.host = Some(&self.host);
         object.interrupted = self.interrupted;
         object.violations = self.violations();
@@ -83,6 +85,7 @@ impl Report {
             moves: part.moves,
             limits: self.limits,
             ratio: ratios(part).collect(),
+            range: ranges(part).collect(),
             figures: part
                 .numbers
                 .iter()
@@ -104,6 +107,13 @@ fn ratios(part: &Part) -> impl Iterator<Item = (&'static str, f64)> {
     part.comparisons
         .iter()
         .map(|comparison| (comparison.name, comparison.ratio))
+}
+
+fn ranges(part: &Part) -> impl Iterator<Item = (&'static str, Range)> {
+    part.comparisons.iter().map(|comparison| {
+        let [measured, baseline] = comparison.spreads;
+        (comparison.name, Range { measured, baseline })
+    })
 }
 
 fn noise(part: &Part) -> BTreeMap<String, f64> {
@@ -170,6 +180,7 @@ struct Object<'a> {
     moves: Option<Moves>,
     limits: Limits,
     ratio: BTreeMap<&'static str, f64>,
+    range: BTreeMap<&'static str, Range>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     figures: BTreeMap<&'a str, f64>,
     cpu: Cpu,
@@ -188,6 +199,13 @@ struct Object<'a> {
     host: Option<&'a BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     parts: Vec<Object<'a>>,
+}
+
+/// Both sides of a ratio, over all rounds.
+#[derive(Serialize)]
+struct Range {
+    measured: Spread,
+    baseline: Spread,
 }
 
 /// One interval of the timeline.
@@ -327,6 +345,7 @@ mod tests {
             "latency_ns",
             "limits",
             "ratio",
+            "range",
             "cpu",
             "workload",
             "host",
@@ -337,7 +356,7 @@ mod tests {
             assert!(found >= at, "{key} is out of place");
             at = found;
         }
-        assert_eq!(value.as_object().unwrap().len(), 15, "and no others");
+        assert_eq!(value.as_object().unwrap().len(), 16, "and no others");
         let keys = |v: &serde_json::Value| {
             v.as_object()
                 .unwrap()
@@ -372,6 +391,10 @@ mod tests {
             "server_ns_per_message shard_busy_ns_per_message voluntary_switches wakeups"
         );
         assert_eq!(value["ratio"]["first_vs_ring"], 2.0);
+        for side in ["measured", "baseline"] {
+            let range = &value["range"]["first_vs_ring"][side];
+            assert_eq!(keys(range), "highest lowest median rounds");
+        }
         assert_eq!(value["limits"]["read_bytes_per_s"], serde_json::Value::Null);
     }
 

@@ -10,6 +10,8 @@ pub(crate) mod html;
 #[cfg(feature = "scenarios")]
 pub(crate) mod json;
 mod overview;
+pub(crate) mod screen;
+pub(crate) mod spread;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;

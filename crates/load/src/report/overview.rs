@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::render::Table;
-use crate::render::style::{BOLD, DIM, PLAIN, YELLOW};
+use crate::render::style::{PLAIN, YELLOW};
+use crate::report::screen::{self, RANGES, host};
 use crate::report::table::verdict_lines;
 use crate::report::{Part, Report};
 use crate::units;
@@ -12,9 +12,11 @@ const TITLE: &str = "64 B messages from one thread to another, with send, recv_m
 
 const LEGEND: &str = "\
 Compare each topic with the peer below it, which does the same job by hand.
-Stream is the rate at full speed: higher is better. p50 and p99 are round trips
-of one message and its reply: lower is better, and - means too few samples.
-More: pelton bench --help";
+CPU is the whole process's time for a message of the stream. p50 and p99 are
+round trips of one message and its reply, and - means too few samples.";
+
+/// How the keys of the columns' comparisons begin. The peer's name follows.
+const COLUMNS: [&str; 4] = ["rate", "cpu", "reply_p50", "reply_p99"];
 
 impl Report {
     /// Renders each topic of the `channel` scenario above its peer, in 80 columns with ANSI colours.
@@ -26,19 +28,26 @@ impl Report {
         if parts.is_empty() {
             return self.table();
         }
-        let mut table = Table::new(["", ">stream", ">p50", ">p99"])
-            .min_widths([40, 12, 8, 8])
-            .header_style(DIM);
+        let mut table = screen::table([">stream, msg/s ", ">CPU ", ">p50 ", ">p99 "]);
         for part in &parts {
-            let topic = format!("Pelton, {} topic", part.durability);
-            let rate = part.comparisons.first();
-            let per_s = rate.map_or(part.achieved_per_s, |it| it.measured);
-            table.styled_row(BOLD, row(topic, per_s, part, 0));
-            if let Some(rate) = rate {
-                table.row(row(format!("  {}", rate.against), rate.baseline, part, 1));
+            let figures = COLUMNS.map(|column| {
+                let key = format!("{column}_vs_equal_");
+                part.comparisons.iter().find(|it| it.name.starts_with(&key))
+            });
+            match figures[0] {
+                Some(rate) => {
+                    let peer = rate.name["rate_vs_equal_".len()..].replace('_', " ");
+                    screen::add_pair(&mut table, [part.durability, &peer], figures);
+                }
+                None => {
+                    let rate = units::rate(part.achieved_per_s, "msg");
+                    table.note(format!("Pelton, {}: {rate}", part.durability));
+                }
             }
         }
-        let mut out = format!("\n{TITLE}\n\n{}\n{LEGEND}\n\n", table.text());
+        let (table, host) = (table.text(), host());
+        let mut out =
+            format!("\n{TITLE}\n{table}\n{LEGEND}\n{RANGES}\n{host}\nMore: pelton bench --help\n");
         let mut comparisons = parts.iter().flat_map(|part| &part.comparisons);
         let is_noisy = comparisons.any(|it| it.noise().is_some());
         let doubts = [
@@ -54,21 +63,8 @@ impl Report {
     }
 }
 
-/// Returns the cells of one side of a part: 0 is the topic, and 1 its peer.
-fn row(label: String, per_s: f64, part: &Part, side: usize) -> [String; 4] {
-    let latency = |per_10_000| {
-        let round_trips = part.others.get(side);
-        let ns = round_trips.and_then(|(_, it)| it.quantile(per_10_000));
-        ns.map_or_else(|| "-".to_owned(), units::duration)
-    };
-    let rate = units::rate(per_s, "msg");
-    [label, rate, latency(5_000), latency(9_900)]
-}
-
 #[cfg(test)]
 mod tests {
-    use pelton_metrics::Histogram;
-
     use crate::report::compare::{Comparison, Figure, Round};
     use crate::report::tests::{example, plain};
 
@@ -78,21 +74,27 @@ mod tests {
         report.parts[0].verdict.lost = 3;
         let part = &mut report.parts[1];
         part.name = "channel";
-        for (ns, samples) in [(700, 2_000), (900, 100)] {
-            let mut times = Histogram::new(crate::DIGITS);
-            (0..samples).for_each(|_| times.record(ns));
-            part.others.push(("", times));
-        }
-        let round = Round {
-            measured: 3e6,
-            baseline: 5e6,
-            others: 0.0,
+        let compare = |key, figure, measured, baseline| {
+            let rounds = [1.0, 1.1, 1.2].map(|factor| Round {
+                measured: measured * factor,
+                baseline,
+                others: 0.0,
+            });
+            Comparison::from_rounds(key, "", "", figure, &rounds).unwrap()
         };
-        let rate = Comparison::from_rounds("", "", "a peer", Figure::MessagesPerSecond, &[round]);
-        part.comparisons = Vec::from_iter(rate);
+        part.comparisons = vec![
+            compare("rate_vs_channel", Figure::MessagesPerSecond, 3e6, 1e6),
+            compare("rate_vs_equal_channel", Figure::MessagesPerSecond, 3e6, 5e6),
+            compare(
+                "reply_p50_vs_equal_channel",
+                Figure::LatencyNs,
+                500.0,
+                590.0,
+            ),
+        ];
         let text = plain(&report.overview());
         let words = Vec::from_iter(text.split_whitespace()).join(" ");
-        let rows = "Pelton, memory topic 3.00 M msg/s 700 ns 700 ns a peer 5.00 M msg/s 900 ns - ";
+        let rows = "Pelton, memory 3.00-3.60 M - 500-600 ns - channel 5.00 M* - 590 ns - ";
         assert!(words.contains(rows), "{text}");
         assert!(words.ends_with("BROKEN: 3 messages lost"), "{text}");
     }

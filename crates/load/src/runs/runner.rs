@@ -243,6 +243,16 @@ mod tests {
         for part in &report.parts {
             assert!(!part.comparisons.is_empty(), "{} has no ratio", part.name);
         }
+        let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
+        for peer in [
+            "channel",
+            "written_channel",
+            "group_commit",
+            "equal_channel",
+        ] {
+            assert!(json["ratio"][format!("rate_vs_{peer}")].is_f64(), "{peer}");
+        }
+        assert!(json["ratio"]["cpu_vs_equal_group_commit"].is_f64());
         std::fs::remove_dir_all(&parent).unwrap();
     }
 
@@ -257,7 +267,10 @@ mod tests {
         assert_eq!(durabilities, ["memory", "written", "synced"]);
         report.busy_threads = 128;
         let text = crate::report::tests::plain(&report.overview());
-        assert_eq!(text.matches("msg/s").count(), 6, "{text}");
+        assert_eq!(text.matches("\nPelton, ").count(), 3, "{text}");
+        for peer in ["channel", "mapped file", "group commit"] {
+            assert!(text.contains(&format!("\n  {peer} ")), "{text}");
+        }
         // Each part also prints a line of progress.
         assert!(text.lines().count() + report.parts.len() <= 24, "{text}");
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");

@@ -7,6 +7,7 @@ use crate::baseline::neighbours::Neighbours;
 use crate::baseline::{echo, let_shards_park};
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
 use crate::bench::{Bench, Shape, p50_over_limit, warm_up_ns};
+use crate::channel::relay;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure};
@@ -112,7 +113,9 @@ fn saturated(
     let mut seconds = 0.0;
     session.begin()?;
     let [rounds] = Rounds::new(format!("{}:", stream.name)).run(bench, |bench, _| {
-        let baseline = bench.crossbeam(stream.shape.message_bytes, round_ns / 4);
+        let baseline = bench.crossbeam(round_ns / 4, |ns| {
+            relay::per_s(stream.shape.message_bytes, ns).map_err(LoadError::engine)
+        })?;
         let delivered = session.saturate(round_ns)?;
         seconds += delivered.seconds;
         let measured = delivered.messages_per_s;

@@ -8,14 +8,17 @@ use crate::error::LoadError;
 
 /// One thread per allowed CPU, each pinned and running at normal priority until this is dropped.
 #[derive(Debug)]
-pub(crate) struct BusyThreads {
+pub struct BusyThreads {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl BusyThreads {
     /// Returns once every thread runs on its CPU.
-    pub(crate) fn start() -> Result<BusyThreads, LoadError> {
+    ///
+    /// # Errors
+    /// If a thread cannot be started or pinned.
+    pub fn start() -> Result<BusyThreads, LoadError> {
         let cpus = core_affinity::get_core_ids().unwrap_or_default();
         if cpus.is_empty() {
             return Err(LoadError::Busy("the allowed CPUs are unknown".into()));

@@ -1,19 +1,105 @@
 //! The tail of the latency in long rounds, beside the host's floor, Aeron and Chronicle Queue.
 //!
-//! `names` says which rows there are, `round` measures one, `rounds` shuffles them all, and `tables`
-//! formats the results. `summary` is a short run that fits on one screen.
+//! `names` says which rows there are, `round` measures one, and `tables` formats the results.
 //! `benches/peers/README.md` describes the method.
 
-mod blame;
 mod disturb;
 mod names;
 mod round;
-mod rounds;
 mod spinning;
-mod summary;
 mod tables;
 
-pub use names::{Row, select};
-pub use round::{Figures, Jvm, Plan};
-pub use rounds::run;
-pub use summary::summary;
+use std::io::Write;
+
+pub use names::{Name, select};
+pub use round::{Jvm, Load};
+
+use super::row::Row;
+use super::runner::{Plan, measure, verdict};
+use crate::bench::Watch;
+use crate::error::LoadError;
+
+/// Measures the rows with these names, and writes Markdown tables to `out`.
+///
+/// # Errors
+/// If a row cannot be run, or loses, repeats or reorders a message. A run is long, so the other
+/// rows are still measured and written.
+pub fn run(
+    names: &[Name],
+    load: &Load<'_>,
+    plan: &Plan,
+    watch: &Watch<'_>,
+    out: &mut dyn Write,
+) -> Result<(), LoadError> {
+    let rows = Vec::from_iter(names.iter().map(|name| Row {
+        runs_once: name.runs_once,
+        ..Row::new(&name.name, move |setup| {
+            round::measure(name, load, setup.dir()?)
+        })
+    }));
+    let measured = measure(&rows, plan, watch);
+    let verdict = verdict(&measured);
+    let mut rows = Vec::from_iter(names.iter().zip(measured));
+    rows.retain(|it| !it.1.rounds.is_empty());
+    let written = out.write_all(tables::all(&rows, load).as_bytes());
+    verdict
+        .and(written.map_err(|why| LoadError::Engine(format!("writing the tables failed: {why}"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn every_kind_of_row_is_measured_and_traced_although_one_fails() {
+        let names = [
+            "aeron",
+            "ring+bursts",
+            "memory+prepared",
+            "memory+for_each",
+            "mapped_file+parked",
+            "group_commit",
+            "synced",
+            "written+scrape+clients+replay+backup+top",
+        ];
+        let dir = tempfile::tempdir().unwrap();
+        let plan = Plan {
+            rounds: 1,
+            dir: Some(dir.path().into()),
+            ..Plan::default()
+        };
+        let load = Load {
+            paced: Duration::from_millis(10),
+            stream: Duration::from_millis(1),
+            traces: true,
+            jvm: &|_, _, _| Err("no Java".into()),
+        };
+        let mut out = Vec::new();
+        let result = run(
+            &select(&names.map(String::from)).unwrap(),
+            &load,
+            &plan,
+            &Watch::new(&|_| ()),
+            &mut out,
+        );
+        assert_eq!(result.unwrap_err().to_string(), "aeron failed: no Java");
+        let out = String::from_utf8(out).unwrap();
+        for name in &names[1..] {
+            let tables = out
+                .split("\n\n")
+                .filter(|it| it.contains(&format!("\n| `{name}`")));
+            assert_eq!(
+                tables.count(),
+                5 + usize::from(*name == "synced"),
+                "{name}\n{out}"
+            );
+        }
+        assert!(
+            out.contains("1 replay of") && out.contains("1 backup of"),
+            "{out}"
+        );
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+    }
+}

@@ -5,7 +5,7 @@ use crate::channel::topics::Feature;
 use crate::error::LoadError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scene {
+pub(super) enum Kind {
     Ring,
     Channel,
     MappedFile,
@@ -17,21 +17,21 @@ pub(super) enum Scene {
     Pelton(Feature),
 }
 
-const SCENES: &[(&str, Scene)] = &[
-    ("ring", Scene::Ring),
-    ("channel", Scene::Channel),
-    ("mapped_file", Scene::MappedFile),
-    ("group_commit", Scene::GroupCommit),
-    ("aeron", Scene::Jvm),
-    ("archive", Scene::Jvm),
-    ("chronicle", Scene::Jvm),
-    ("chronicle_pretouch", Scene::Jvm),
-    ("memory", Scene::Pelton(Feature::Plain)),
-    ("mapped", Scene::Pelton(Feature::Mapped)),
-    ("written", Scene::Pelton(Feature::Written)),
-    ("synced", Scene::Pelton(Feature::Synced)),
-    ("jobs", Scene::Jobs),
-    ("job_channel", Scene::JobChannel),
+const KINDS: &[(&str, Kind)] = &[
+    ("ring", Kind::Ring),
+    ("channel", Kind::Channel),
+    ("mapped_file", Kind::MappedFile),
+    ("group_commit", Kind::GroupCommit),
+    ("aeron", Kind::Jvm),
+    ("archive", Kind::Jvm),
+    ("chronicle", Kind::Jvm),
+    ("chronicle_pretouch", Kind::Jvm),
+    ("memory", Kind::Pelton(Feature::Plain)),
+    ("mapped", Kind::Pelton(Feature::Mapped)),
+    ("written", Kind::Pelton(Feature::Written)),
+    ("synced", Kind::Pelton(Feature::Synced)),
+    ("jobs", Kind::Jobs),
+    ("job_channel", Kind::JobChannel),
 ];
 
 /// The call with which a consumer receives.
@@ -88,11 +88,11 @@ const SETTINGS: &str = "ring memory memory+reserve memory+prepare memory+prepare
     mapped mapped+reserve mapped+prepare mapped+prepared mapped+prepared+lock_memory \
     mapped+prepared+helper_cpus written written+parked";
 
-/// A queue with its settings, and what disturbs it.
+/// The name of a row: a queue with its settings, and what disturbs it.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub struct Name {
     pub(super) name: String,
-    pub(super) scene: Scene,
+    pub(super) kind: Kind,
     pub(super) changes: Vec<Change>,
     /// Whether it takes part in the first round only.
     pub(super) runs_once: bool,
@@ -126,36 +126,37 @@ fn find<T: Copy>(what: &str, known: &[(&str, T)], name: &str) -> Result<T, LoadE
         })
 }
 
-impl Row {
-    pub(super) fn parse(name: &str, runs_once: bool) -> Result<Row, LoadError> {
+impl Name {
+    pub(super) fn parse(name: &str, runs_once: bool) -> Result<Name, LoadError> {
         let mut parts = name.split('+');
         let first = parts.next().unwrap_or_default();
-        let scene = find("scene", SCENES, first)?;
+        let kind = find("scene", KINDS, first)?;
         let changes = parts.map(|part| {
             let change = find("change", CHANGES, part)?;
-            let applies = match (scene, change) {
-                (Scene::Jvm, _) => false,
-                (Scene::Pelton(feature), Change::Reserve) => reserve_bytes(feature).is_some(),
-                (Scene::Pelton(Feature::Plain), Change::Disturb(it)) => !it.needs_history(),
-                (Scene::Pelton(_), _) | (_, Change::Bursts) => true,
-                _ => false,
+            let applies = match (kind, change) {
+                (Kind::Jvm, _) => false,
+                (Kind::Pelton(feature), Change::Reserve) => reserve_bytes(feature).is_some(),
+                (Kind::Pelton(Feature::Plain), Change::Disturb(it)) => !it.needs_history(),
+                (Kind::Pelton(_), _) | (_, Change::Bursts) => true,
+                (Kind::Ring | Kind::Jobs, _) => false,
+                (_, change) => change == Change::Parked,
             };
             applies
                 .then_some(change)
                 .ok_or_else(|| refuse(format!("{part} does not apply to {first}")))
         });
-        Ok(Row {
+        Ok(Name {
             name: name.to_owned(),
-            scene,
+            kind,
             changes: changes.collect::<Result<_, _>>()?,
             runs_once,
         })
     }
 
-    /// Returns whether this row is measured by [`Plan::jvm`](super::Plan::jvm).
+    /// Returns whether this row is measured by [`Load::jvm`](super::Load::jvm).
     #[must_use]
     pub fn needs_java(&self) -> bool {
-        self.scene == Scene::Jvm
+        self.kind == Kind::Jvm
     }
 
     pub(super) fn is_disturbed(&self) -> bool {
@@ -169,11 +170,11 @@ impl Row {
 ///
 /// # Errors
 /// If a name is unknown, or has a change that does not apply to its scene.
-pub fn select(names: &[String]) -> Result<Vec<Row>, LoadError> {
+pub fn select(names: &[String]) -> Result<Vec<Name>, LoadError> {
     if names.is_empty() {
         return select(&["targets", "disturbed"].map(String::from));
     }
-    let mut rows = Vec::<Row>::new();
+    let mut rows = Vec::<Name>::new();
     for name in names {
         let members = match name.as_str() {
             "targets" | "rust" => TARGETS,
@@ -183,7 +184,7 @@ pub fn select(names: &[String]) -> Result<Vec<Row>, LoadError> {
             row => row,
         };
         for member in members.split(' ') {
-            let row = Row::parse(member, name == "disturbed")?;
+            let row = Name::parse(member, name == "disturbed")?;
             match rows.iter_mut().find(|it| it.name == member) {
                 Some(known) => known.runs_once &= row.runs_once,
                 None if name == "rust" && row.needs_java() => {}
@@ -220,7 +221,7 @@ mod tests {
     fn groups_share_their_rows() {
         let names = ["rust", "settings", "disturbed", "mapped+backup"];
         let rows = select(&names.map(String::from)).unwrap();
-        assert!(!rows.iter().any(Row::needs_java));
+        assert!(!rows.iter().any(Name::needs_java));
         for (name, runs_once) in [
             ("ring", false),
             ("mapped+backup", false),

@@ -8,17 +8,19 @@ use pelton::{Builder, Engine, Idle};
 use pelton_control::Client;
 use pelton_sys::nanos;
 
-use super::blame::Blame;
 use super::disturb::{Disturbance, Disturber};
-use super::names::{Change, Receive, Row, Scene, reserve_bytes};
+use super::names::{Change, Kind, Name, Receive, reserve_bytes};
 use super::spinning::{BYTES, Batches, ring, spinning};
-use crate::baseline::neighbours::Neighbours;
 use crate::channel::checks::{Check, InOrder, OnceEach};
-use crate::channel::measures::{Length, NO_WORK, paced, stream};
-use crate::channel::pace::Pace;
+use crate::channel::features::{self, Extra};
+use crate::channel::measures::{Length, paced, stream};
+use crate::channel::pace::{Arrivals, Pace};
+use crate::channel::peers::{Like, Wait};
 use crate::channel::queue::{Queue, Receivers, Sender};
+use crate::channel::row::Round;
 use crate::channel::setup::watched;
 use crate::channel::topics::{Feature, SUBSCRIPTION};
+use crate::channel::work::NO_WORK;
 use crate::channel::{Result, peers, recipe};
 
 const SOCKET: &str = "control.sock";
@@ -29,33 +31,29 @@ const HISTORY_MESSAGES_MAX: u64 = 500_000;
 const BURST_PERIOD_NS: u64 = 2_000_000_000;
 
 /// Runs a round of the peer with this name, in an empty directory.
-pub type Jvm<'a> = &'a dyn Fn(&str, &Path, &Plan<'_>) -> Result<Figures>;
+pub type Jvm<'a> = &'a dyn Fn(&str, &Path, &Load<'_>) -> Result<Round>;
 
-/// How to [`run`](super::run) rows.
-pub struct Plan<'a> {
-    /// The rounds of each row.
-    pub rounds: u64,
+/// The load of each row.
+pub struct Load<'a> {
     /// For how long latency is timed; at least a millisecond.
     pub paced: Duration,
     /// The length of a stream.
     pub stream: Duration,
     /// Whether to find out what held the slowest messages.
     pub traces: bool,
-    /// The existing parent of the working directories.
-    pub dir: &'a Path,
-    /// Measures the rows that [need Java](Row::needs_java).
+    /// Measures the rows that [need Java](Name::needs_java).
     pub jvm: Jvm<'a>,
 }
 
-impl fmt::Debug for Plan<'_> {
+impl fmt::Debug for Load<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Plan")
-            .field("rounds", &self.rounds)
+        f.debug_struct("Load")
+            .field("paced", &self.paced)
             .finish_non_exhaustive()
     }
 }
 
-impl Plan<'_> {
+impl Load<'_> {
     /// Returns for how long paced messages precede the timed ones.
     ///
     /// A virtual machine can return free pages to its host about two seconds after they were freed, which
@@ -66,7 +64,8 @@ impl Plan<'_> {
     }
 
     fn pace(&self) -> Pace {
-        Pace::steady(
+        Pace::new(
+            Arrivals::Steady,
             PER_S,
             nanos(self.warm_up()),
             nanos(self.paced) / (1_000_000_000 / PER_S),
@@ -74,54 +73,37 @@ impl Plan<'_> {
     }
 }
 
-/// What a round has measured.
-#[derive(Clone, Debug, Default)]
-pub struct Figures {
-    /// The p50, p99, p99.9, p99.99 and maximum of the latency.
-    pub latency_ns: [u64; 5],
-    /// The rate of the stream, if there was one.
-    pub per_s: Option<f64>,
-    /// What else happened while latency was timed.
-    pub note: String,
-}
-
-#[derive(Default)]
-pub(super) struct Round {
-    pub(super) figures: Figures,
-    pub(super) blame: Option<Blame>,
-    /// The share of all CPUs that went to other processes or was stolen. A JVM would count as one.
-    pub(super) others: Option<f64>,
-}
-
-pub(super) fn measure(row: &Row, plan: &Plan<'_>, dir: &Path) -> Result<Round> {
-    match row.scene {
-        Scene::Ring => on_queue(row, plan, ring()),
-        Scene::Channel => on_queue(row, plan, peers::channel::<BYTES>(1, 1)),
-        Scene::MappedFile => on_queue(row, plan, peers::written::<BYTES>(dir)?),
-        Scene::GroupCommit => on_queue(row, plan, peers::synced::<BYTES>(dir, 1)?),
-        Scene::Jvm => Ok(Round {
-            figures: (plan.jvm)(&row.name, dir, plan)?,
-            ..Round::default()
+pub(super) fn measure(row: &Name, load: &Load<'_>, dir: &Path) -> Result<Round> {
+    // Messages come within the spin of a topic's blocking receiver, so its peer spins as long.
+    let like = Like::topic(match row.changes.contains(&Change::Parked) {
+        true => Wait::Park,
+        false => Wait::Briefly,
+    });
+    match row.kind {
+        Kind::Ring => on_queue(row, load, ring()),
+        Kind::Channel => on_queue(row, load, peers::channel::<BYTES>(like, 1, 1)),
+        Kind::MappedFile => on_queue(row, load, peers::written::<BYTES>(like, dir)?),
+        Kind::GroupCommit => on_queue(row, load, peers::synced::<BYTES>(like, dir, 1)?),
+        Kind::Jvm => (load.jvm)(&row.name, dir, load),
+        Kind::Pelton(feature) => with_engine(builder(row, feature, dir), load, |engine| {
+            on_engine(row, load, engine, feature, dir)
         }),
-        Scene::Pelton(feature) => with_engine(builder(row, feature, dir), plan, |engine| {
-            on_engine(row, plan, engine, feature, dir)
-        }),
-        Scene::Jobs => on_recipe(row, plan),
-        Scene::JobChannel => on_job_channel(row, plan),
+        Kind::Jobs => on_recipe(row, load),
+        Kind::JobChannel => on_job_channel(row, load, like),
     }
 }
 
 fn with_engine<T>(
     builder: Builder,
-    plan: &Plan<'_>,
+    load: &Load<'_>,
     measure: impl FnOnce(&Engine) -> Result<T>,
 ) -> Result<T> {
     let engine = builder.open()?;
-    let seconds = (plan.paced + plan.stream).as_secs_f64();
+    let seconds = (load.paced + load.stream).as_secs_f64();
     watched(&engine, seconds, || measure(&engine))?
 }
 
-fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
+fn builder(row: &Name, feature: Feature, dir: &Path) -> Builder {
     let builder = match feature {
         Feature::Plain => Engine::in_memory(),
         _ => Engine::builder(dir.join("data")).mapped_tail(feature == Feature::Mapped),
@@ -139,8 +121,8 @@ fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
 }
 
 fn on_engine(
-    row: &Row,
-    plan: &Plan<'_>,
+    row: &Name,
+    load: &Load<'_>,
     engine: &Engine,
     feature: Feature,
     dir: &Path,
@@ -170,94 +152,89 @@ fn on_engine(
     let disturber = Disturber {
         engine,
         topic: &topic,
-        delay: plan.warm_up() + plan.paced / 20,
-        history_messages: (plan.pace().timed / 2).min(HISTORY_MESSAGES_MAX),
+        delay: load.warm_up() + load.paced / 20,
+        history_messages: (load.pace().timed / 2).min(HISTORY_MESSAGES_MAX),
         backup_dir: dir.join("backup"),
         control: Client::new(dir.join(SOCKET)),
     };
     let mut round = Round::default();
-    round.figures.note = disturber.beside(&disturbances, &mut || {
+    let note = disturber.beside(&disturbances, &mut || {
         let consumer = topic.subscribe(SUBSCRIPTION).open()?;
         let producer = topic.producer().open()?;
         round = match receive {
-            Receive::Blocking => on_queue(row, plan, Queue::new([producer], [consumer])),
-            Receive::Spinning => on_queue(row, plan, spinning(producer, consumer)),
-            Receive::Batches => on_queue(row, plan, spinning(producer, Batches(consumer))),
+            Receive::Blocking => on_queue(row, load, Queue::new([producer], [consumer])),
+            Receive::Spinning => on_queue(row, load, spinning(producer, consumer)),
+            Receive::Batches => on_queue(row, load, spinning(producer, Batches(consumer))),
         }?;
         Ok(())
     })?;
-    Ok(round)
+    Ok(round.with_note(note))
 }
 
 fn on_queue(
-    row: &Row,
-    plan: &Plan<'_>,
+    row: &Name,
+    load: &Load<'_>,
     mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
 ) -> Result<Round> {
-    let round = latency::<InOrder<BYTES>>(row, plan, &mut queue)?;
-    with_stream(round, row, plan, |length| {
+    let round = latency::<InOrder<BYTES>>(row, load, &mut queue)?;
+    with_stream(round, row, load, |length| {
         stream::<BYTES, InOrder<BYTES>>(&mut queue, length)?.verified()
     })
 }
 
 /// The recipe's workers run only once, and its topic would drop the ids of an earlier measure as
 /// duplicates. So each measure opens a new engine.
-fn on_recipe(row: &Row, plan: &Plan<'_>) -> Result<Round> {
-    let round = with_engine(Engine::in_memory(), plan, |engine| {
-        latency::<OnceEach>(row, plan, &mut recipe::open(engine)?)
+fn on_recipe(row: &Name, load: &Load<'_>) -> Result<Round> {
+    let round = with_engine(Engine::in_memory(), load, |engine| {
+        latency::<OnceEach>(row, load, &mut recipe::open(engine)?)
     })?;
-    with_stream(round, row, plan, |length| {
-        with_engine(Engine::in_memory(), plan, |engine| {
+    with_stream(round, row, load, |length| {
+        with_engine(Engine::in_memory(), load, |engine| {
             stream::<BYTES, OnceEach>(&mut recipe::open(engine)?, length)?.verified()
         })
     })
 }
 
-fn on_job_channel(row: &Row, plan: &Plan<'_>) -> Result<Round> {
-    let open = || peers::channel::<BYTES>(1, recipe::WORKERS);
-    let round = latency::<OnceEach>(row, plan, &mut open())?;
-    with_stream(round, row, plan, |length| {
+fn on_job_channel(row: &Name, load: &Load<'_>, like: Like) -> Result<Round> {
+    let open = || {
+        features::add(
+            Extra::Ids,
+            peers::channel::<BYTES>(like, 1, recipe::WORKERS),
+        )
+    };
+    let round = latency::<OnceEach>(row, load, &mut open())?;
+    with_stream(round, row, load, |length| {
         stream::<BYTES, OnceEach>(&mut open(), length)?.verified()
     })
 }
 
 fn latency<K: Check>(
-    row: &Row,
-    plan: &Plan<'_>,
+    row: &Name,
+    load: &Load<'_>,
     queue: &mut Queue<impl Sender<BYTES>, impl Receivers>,
 ) -> Result<Round> {
     let pace = match row.changes.contains(&Change::Bursts) {
-        true => plan.pace().in_bursts(BURST_PERIOD_NS),
-        false => plan.pace(),
+        true => load.pace().in_bursts(BURST_PERIOD_NS),
+        false => load.pace(),
     };
     // A trace follows one receiver, which must get every message.
-    let traces = plan.traces && queue.receivers.count() == 1;
-    let neighbours = Neighbours::now();
-    let timed = paced::<BYTES, K>(queue, pace, NO_WORK, traces)?;
-    let others = Some(neighbours.share());
-    let quantile = |it| timed.waits.as_hdr().value_at_quantile(it);
-    Ok(Round {
-        figures: Figures {
-            latency_ns: [0.5, 0.99, 0.999, 0.9999, 1.0].map(quantile),
-            ..Figures::default()
-        },
-        blame: timed
-            .histories
-            .map(|(sender, receiver)| Blame::new(&sender, &receiver)),
-        others,
-    })
+    let traces = load.traces && queue.receivers.count() == 1;
+    let round = paced::<BYTES, K>(queue, pace, NO_WORK, traces)?;
+    let waits = round.waits().expect("it was paced").as_hdr();
+    let percentiles = [0.5, 0.99, 0.999, 0.9999, 1.0].map(|it| waits.value_at_quantile(it));
+    Ok(round.with_percentiles(percentiles))
 }
 
 /// Adds the rate of a stream to `round`, after a shorter one as a warm-up. A disturbed row has none.
 fn with_stream(
-    mut round: Round,
-    row: &Row,
-    plan: &Plan<'_>,
-    mut rate: impl FnMut(Length) -> Result<f64>,
+    round: Round,
+    row: &Name,
+    load: &Load<'_>,
+    mut rate: impl FnMut(Length) -> Result<Round>,
 ) -> Result<Round> {
-    if !row.is_disturbed() {
-        rate(Length::Ns(nanos(plan.stream / 10)))?;
-        round.figures.per_s = Some(rate(Length::Ns(nanos(plan.stream)))?);
+    if row.is_disturbed() {
+        return Ok(round);
     }
-    Ok(round)
+    rate(Length::Ns(nanos(load.stream / 10)))?;
+    Ok(round.with_stream(rate(Length::Ns(nanos(load.stream)))?))
 }

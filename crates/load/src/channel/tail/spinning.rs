@@ -8,7 +8,7 @@ use pelton::{Consumer, Verdict};
 
 use crate::channel::Result;
 use crate::channel::checks::Record;
-use crate::channel::queue::{Padded, Queue, Receivers, Sender, Task, per_thread};
+use crate::channel::queue::{Padded, Queue, Receivers, Sender, Task};
 
 pub(super) const BYTES: usize = 128;
 
@@ -24,10 +24,7 @@ pub(super) trait Poll: Send {
 pub(super) struct Spinning<P>(Padded<P>);
 
 pub(super) fn spinning<S, P>(sender: S, receiver: P) -> Queue<S, Spinning<P>> {
-    Queue {
-        senders: per_thread([sender]),
-        receivers: Spinning(Padded(receiver)),
-    }
+    Queue::from_sender(sender, Spinning(Padded(receiver)))
 }
 
 impl<P: Poll> Receivers for Spinning<P> {

@@ -1,48 +1,29 @@
 //! The results as Markdown.
 
-use super::blame::{Blame, CAUSES};
-use super::names::Row;
-use super::round::{Figures, Plan, Round};
+use super::names::Name;
+use super::round::Load;
+use crate::channel::blame::{Blame, CAUSES};
+use crate::channel::row::{CPU, PERCENTILES, RATE, Round, STREAM_CPU};
+use crate::channel::runner::Measured;
 use crate::render::Table;
-use crate::report::compare::median;
+use crate::report::compare::Figure;
+use crate::report::screen::host;
 use crate::units::{self, duration};
 
-/// A row and its rounds.
-pub(super) struct Measured<'a> {
-    pub(super) row: &'a Row,
-    pub(super) rounds: Vec<Round>,
-}
-
-#[derive(Clone, Copy)]
-enum Figure {
-    /// An index into [`Figures::latency_ns`].
-    Latency(usize),
-    Stream,
-}
-
-const P50: Figure = Figure::Latency(0);
-const P99: Figure = Figure::Latency(1);
-
-impl Figure {
-    fn of(self, figures: &Figures) -> Option<f64> {
-        match self {
-            Figure::Latency(index) => Some(figures.latency_ns[index] as f64),
-            Figure::Stream => figures.per_s,
-        }
-    }
-}
+const P50: &str = PERCENTILES[0];
+const P99: &str = PERCENTILES[1];
 
 /// A scene, its peer, and the bound on the ratio of a figure.
-const TARGETS: [(&str, &str, Figure, f64); 14] = [
+const TARGETS: [(&str, &str, &str, f64); 14] = [
     ("memory", "aeron", P50, 1.2),
     ("memory", "aeron", P99, 1.0),
-    ("memory", "aeron", Figure::Stream, 0.85),
+    ("memory", "aeron", RATE, 0.85),
     ("mapped", "chronicle", P99, 0.5),
-    ("mapped", "chronicle", Figure::Stream, 1.5),
+    ("mapped", "chronicle", RATE, 1.5),
     ("mapped", "chronicle_pretouch", P99, 0.5),
-    ("mapped", "chronicle_pretouch", Figure::Stream, 1.5),
+    ("mapped", "chronicle_pretouch", RATE, 1.5),
     ("mapped", "archive", P99, 3.0),
-    ("mapped", "archive", Figure::Stream, 0.8),
+    ("mapped", "archive", RATE, 0.8),
     ("written", "mapped_file", P50, 30.0),
     ("written", "mapped_file", P99, 8.0),
     ("synced", "group_commit", P50, 1.3),
@@ -50,34 +31,39 @@ const TARGETS: [(&str, &str, Figure, f64); 14] = [
     ("memory+top", "memory", P99, 1.1),
 ];
 
-impl Measured<'_> {
-    fn name(&self) -> String {
-        format!("`{}`", self.row.name)
-    }
+fn name(row: &Measured) -> String {
+    format!("`{}`", row.name)
+}
 
-    fn median(&self, figure: Figure) -> Option<f64> {
-        median(self.rounds.iter().filter_map(|it| figure.of(&it.figures)))
-    }
-
-    /// Returns the round with the median p99, or the worse of the two in the middle.
-    fn typical(&self) -> &Round {
-        let mut rounds = Vec::from_iter(&self.rounds);
-        rounds.sort_by_key(|it| it.figures.latency_ns[1]);
-        rounds[rounds.len() / 2]
+fn figure(what: &str) -> Figure {
+    match what {
+        RATE => Figure::MessagesPerSecond,
+        _ => Figure::LatencyNs,
     }
 }
 
-pub(super) fn all(rows: &[Measured<'_>], plan: &Plan<'_>) -> String {
-    let traces = Vec::from_iter(
-        rows.iter()
-            .filter_map(|it| Some((it.name(), it.typical().blame.as_ref()?))),
-    );
+/// Returns the round with the median p99, or the worse of the two in the middle.
+fn typical(row: &Measured) -> &Round {
+    let mut rounds = Vec::from_iter(&row.rounds);
+    rounds.sort_by_key(|it| it.value(P99).map(|ns| ns as u64));
+    rounds[rounds.len() / 2]
+}
+
+/// Formats `rows`, which have at least one round each.
+pub(super) fn all(rows: &[(&Name, Measured)], load: &Load<'_>) -> String {
+    let measured = Vec::from_iter(rows.iter().map(|it| &it.1));
+    let traces = measured
+        .iter()
+        .filter_map(|it| Some((name(it), typical(it).blame.as_ref()?)));
+    let traces = Vec::from_iter(traces);
     [
-        figures(rows, plan),
-        targets(rows),
+        figures(rows, load),
+        ranges(&measured),
+        targets(&measured),
         causes(&traces),
         slowest(&traces),
         threads(&traces),
+        host() + "\n",
     ]
     .concat()
 }
@@ -101,38 +87,37 @@ fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
-fn figures(rows: &[Measured<'_>], plan: &Plan<'_>) -> String {
-    let lines = rows.iter().map(|row| {
-        let latency = |it| {
-            row.median(Figure::Latency(it))
-                .map_or_else(String::new, |ns| duration(ns as u64))
+fn figures(rows: &[(&Name, Measured)], load: &Load<'_>) -> String {
+    let lines = rows.iter().map(|(parsed, row)| {
+        let median = |what| {
+            row.spread(what)
+                .map_or_else(String::new, |it| figure(what).show(it.median))
         };
-        let [p50, p99, p999, p9999, max] = std::array::from_fn(latency);
-        let stream = row
-            .median(Figure::Stream)
-            .map_or_else(String::new, |it| units::rate(it, "msg"));
-        let each = Vec::from_iter(
-            row.rounds
-                .iter()
-                .map(|it| duration(it.figures.latency_ns[1])),
-        )
-        .join(", ");
-        let others = row.typical().others.map_or_else(String::new, percent);
-        let note = row.typical().figures.note.clone();
+        let [p50, p99, p999, p9999, max] = PERCENTILES.map(median);
+        let each = row.rounds.iter().filter_map(|it| it.value(P99));
+        let each = Vec::from_iter(each.map(|ns| duration(ns as u64))).join(", ");
+        let Round { others, note, .. } = typical(row);
+        // A JVM is another process, so it would count as noise.
+        let others = if parsed.needs_java() {
+            String::new()
+        } else {
+            percent(*others)
+        };
         [
-            row.name(),
+            name(row),
             p50,
             p99,
             p999,
             p9999,
             max,
-            stream,
+            median(RATE),
             each,
             others,
-            note,
+            note.clone(),
+            median(CPU),
         ]
     });
-    let Plan { paced, stream, .. } = plan;
+    let Load { paced, stream, .. } = load;
     section(
         &format!(
             "Medians of the rounds, with 128 B at 100,000 msg/s for {paced:?}, and a stream of {stream:?}:"
@@ -148,45 +133,82 @@ fn figures(rows: &[Measured<'_>], plan: &Plan<'_>) -> String {
             "p99 by round",
             ">Noise",
             "Meanwhile",
+            ">CPU each",
         ],
         lines,
     )
 }
 
-fn targets(rows: &[Measured<'_>]) -> String {
+fn ranges(rows: &[&Measured]) -> String {
+    let lines = rows.iter().map(|row| {
+        let [p50, p99, cpu, rate, stream_cpu] = [P50, P99, CPU, RATE, STREAM_CPU].map(|what| {
+            let spread = row.spread(what);
+            spread.map_or_else(String::new, |it| figure(what).range(it))
+        });
+        [name(row), p50, p99, cpu, rate, stream_cpu]
+    });
+    let header = [
+        "Row",
+        ">p50",
+        ">p99",
+        ">CPU each",
+        ">Stream, msg/s",
+        ">Stream CPU",
+    ];
+    section("Ranges of all rounds:", header, lines)
+}
+
+fn targets(rows: &[&Measured]) -> String {
     let lines = TARGETS
         .into_iter()
-        .filter_map(|(scene, peer, figure, bound)| {
-            let (what, side, allowed) = match figure {
-                Figure::Latency(index) => (["p50", "p99"][index], "most", 0.0..=bound),
-                Figure::Stream => ("Stream", "least", bound..=f64::MAX),
+        .filter_map(|(scene, peer, what, bound)| {
+            let (label, side, allowed) = match what {
+                RATE => ("Stream", "least", bound..=f64::MAX),
+                _ => (what, "most", 0.0..=bound),
             };
-            let value = |name: &str| rows.iter().find(|it| it.row.name == name)?.median(figure);
+            let spread = |name: &str| rows.iter().find(|it| it.name == name)?.spread(what);
             let cells = ["", "+prepared"].map(|settings| {
                 // A disturbed scene is compared with itself, so both sides have the settings.
                 let own = if scene.contains('+') { settings } else { "" };
-                let ratio = value(&format!("{scene}{settings}"))? / value(&format!("{peer}{own}"))?;
+                let sides = [
+                    spread(&format!("{scene}{settings}"))?,
+                    spread(&format!("{peer}{own}"))?,
+                ];
+                let ratio = sides[0].median / sides[1].median;
                 let verdict = if allowed.contains(&ratio) {
                     ""
                 } else {
                     " (missed)"
                 };
-                Some(units::factor(ratio) + verdict)
+                let lead = figure(what)
+                    .leader(sides)
+                    .map_or("", |it| [scene, peer][it]);
+                Some((units::factor(ratio) + verdict, lead.to_owned()))
             });
             cells.iter().any(Option::is_some).then(|| {
                 let [default, prepared] = cells.map(Option::unwrap_or_default);
                 [
                     format!("`{scene}` over `{peer}`"),
-                    what.to_owned(),
-                    default,
-                    prepared,
+                    label.to_owned(),
+                    default.0,
+                    prepared.0,
                     format!("At {side} {bound}"),
+                    default.1,
+                    prepared.1,
                 ]
             })
         });
     section(
-        "Ratios of those medians:",
-        ["Rows", "Figure", "Default", "Prepared", "Target"],
+        "Ratios of the medians. A row has the lead only if the two ranges do not overlap:",
+        [
+            "Rows",
+            "Figure",
+            "Default",
+            "Prepared",
+            "Target",
+            "Lead",
+            "Lead, prepared",
+        ],
         lines,
     )
 }
@@ -266,33 +288,30 @@ fn threads(traces: &[(String, &Blame)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::names::select;
     use super::*;
+    use crate::channel::row::Reading;
 
     #[test]
     fn a_target_bounds_a_latency_from_above_and_a_rate_from_below() {
-        let rows = select(&["aeron", "memory", "memory+prepared"].map(String::from)).unwrap();
-        let round = |value: u64| Round {
-            figures: Figures {
-                latency_ns: [value; 5],
-                per_s: Some(value as f64),
-                note: String::new(),
-            },
-            ..Round::default()
-        };
-        let values = [[100, 900, 90], [200, 1, 300], [50, 50, 50]];
-        let all = rows.iter().zip(values).map(|(row, it)| Measured {
-            row,
-            rounds: it.map(round).into(),
+        let round = |it: u64| Round::new([Reading::rate(it as f64)]).with_percentiles([it; 5]);
+        let rows = [
+            ("aeron", [100, 900, 90]),
+            ("memory", [200, 1, 300]),
+            ("memory+prepared", [50, 50, 50]),
+        ];
+        let rows = rows.map(|(name, values)| Measured {
+            name: name.to_owned(),
+            rounds: values.map(round).into(),
+            failure: None,
         });
-        let table = targets(&Vec::from_iter(all)).replace(' ', "");
+        let table = targets(&rows.each_ref()).replace(' ', "");
         let half = units::factor(0.5);
         assert!(
-            table.contains(&format!("|p50|2.00(missed)|{half}|")),
+            table.contains(&format!("|p50|2.00(missed)|{half}|Atmost1.2||memory|")),
             "{table}"
         );
         assert!(
-            table.contains(&format!("|Stream|2.00|{half}(missed)|")),
+            table.contains(&format!("|Stream|2.00|{half}(missed)|Atleast0.85||aeron|")),
             "{table}"
         );
         assert!(!table.contains("mapped"), "{table}");

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use crate::channel::probe::{History, Step, Totals};
+use super::probe::{History, Step, Totals};
 
 #[derive(Clone, Copy)]
 enum Cause {

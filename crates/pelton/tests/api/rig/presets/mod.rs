@@ -5,6 +5,7 @@ mod all_random;
 mod atomic_random;
 mod attempts_random;
 mod jobs_random;
+mod late_acks_random;
 mod moves_random;
 mod pools_random;
 mod stages_random;

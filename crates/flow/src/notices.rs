@@ -14,11 +14,15 @@ use crate::sync::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 /// them only after a rewind or when it closes.
 pub(crate) const UNREAD_MAX: usize = 256;
 
+/// The value of `awaited` from a consumer's demand until the shard has heard of it.
+const DEMANDED: u64 = u64::MAX;
+
 /// The notices of one attachment. A seek replaces them.
 #[derive(Debug, Default)]
 pub struct Notices {
     attention: AtomicBool,
-    /// One more than the messages that the consumer must receive before it asks for more, or 0.
+    /// One more than the messages that the consumer must receive before it asks for more, or 0, or
+    /// [`DEMANDED`].
     awaited: AtomicU64,
     dropped_end: AtomicU64,
     /// See [`Notices::request_copies`].
@@ -121,17 +125,26 @@ impl Notices {
     /// Returns whether the request of [`Notices::await_demand`] is still open.
     #[must_use]
     pub fn awaits_demand(&self) -> bool {
-        self.awaited.load(Ordering::Acquire) != 0
+        ![0, DEMANDED].contains(&self.awaited.load(Ordering::Acquire))
+    }
+
+    /// Returns whether the consumer has answered that request, and ends it if so.
+    #[must_use]
+    pub fn take_demand(&self) -> bool {
+        let has_asked = !self.awaits_demand();
+        if has_asked {
+            self.awaited.store(0, Ordering::Relaxed);
+        }
+        has_asked
     }
 
     /// Reports that the consumer has found nothing after `received` messages. Returns whether it must
-    /// notify the shard.
+    /// notify the shard. Every worker of a pool must until the shard knows, since the first may be preempted.
     #[must_use]
     pub fn report_demand(&self, received: u64) -> bool {
-        let answer = |awaited| (1..=received + 1).contains(&awaited).then_some(0);
-        (self.awaited)
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, answer)
-            .is_ok()
+        let answer = |awaited| (1..=received + 1).contains(&awaited).then_some(DEMANDED);
+        let before = (self.awaited).fetch_update(Ordering::AcqRel, Ordering::Acquire, answer);
+        matches!(before, Ok(_) | Err(DEMANDED))
     }
 
     /// Records how long the application took from the first entry in its queue until it wanted another. It

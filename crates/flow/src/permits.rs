@@ -51,8 +51,9 @@ struct Asked(AtomicU64);
 struct Offered {
     /// See [`AckSender::offered`].
     messages: AtomicU64,
-    /// One more than the highest argument of [`AckSender::is_new_question`].
+    /// One more than the highest argument of [`AckSender::ask_once`] whose question has been sent.
     questioned: AtomicU64,
+    has_had_question: AtomicBool,
 }
 
 /// The outcome of a grant.
@@ -100,6 +101,7 @@ impl Granter {
             offered: Offered {
                 messages: AtomicU64::new(0),
                 questioned: AtomicU64::new(0),
+                has_had_question: AtomicBool::new(false),
             },
             timings: Timings::new(),
             is_timing: AtomicBool::new(false),
@@ -255,14 +257,15 @@ impl AckSender {
         }
     }
 
-    /// Returns `true` for the first worker of a pool that wants to know what follows `received` messages.
-    #[must_use]
-    pub fn is_new_question(&self, received: u64) -> bool {
-        self.0
-            .offered
-            .questioned
-            .fetch_max(received + 1, Ordering::Relaxed)
-            <= received
+    /// Calls `send`, unless a worker of the pool has asked what follows `received` messages. A question counts
+    /// only once it is sent, so a worker that is preempted before that holds up no other.
+    pub fn ask_once(&self, received: u64, send: impl FnOnce()) {
+        let offered = &self.0.offered;
+        if offered.questioned.load(Ordering::Acquire) <= received {
+            offered.has_had_question.swap(true, Ordering::AcqRel);
+            send();
+            offered.questioned.fetch_max(received + 1, Ordering::AcqRel);
+        }
     }
 
     /// Like [`Granter::start_timing`], for the workers of a pool. The queue has one writer, so the sample is
@@ -393,10 +396,13 @@ impl Account {
             .store(self.delivered, Ordering::Release);
     }
 
-    /// Returns whether a worker has ever called [`AckSender::is_new_question`].
+    /// Returns whether a worker has ever called [`AckSender::ask_once`].
     #[must_use]
     pub fn has_had_question(&self) -> bool {
-        self.permits.offered.questioned.load(Ordering::Relaxed) > 0
+        self.permits
+            .offered
+            .has_had_question
+            .load(Ordering::Acquire)
     }
 
     /// Debits the messages of one delivery.

@@ -28,7 +28,7 @@ pub(crate) use pelton_shard::port::{
     on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{
-    Announced, AtomicArc, Lender, Loan, OnceBox, Queue, Replied, ReplyState, WaitEntry, WaitHost,
-    WaitList,
+    Announced, AtomicArc, Lender, Loan, OnceBox, Place, Queue, Replied, ReplyState, WaitEntry,
+    WaitHost, WaitList,
 };
 pub(crate) use pelton_shard::{Flag, Owners, PerThread, delete_topics, nanos, partition};

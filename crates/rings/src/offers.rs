@@ -223,6 +223,11 @@ impl<T> OfferWriter<T> {
         self.shared.cursor.fetch_add(0, Ordering::AcqRel) <= place.0
     }
 
+    /// Ends the watch, once the writer knows of its claim.
+    pub fn unwatch(&mut self) {
+        self.shared.watched.store(u64::MAX, Ordering::Relaxed);
+    }
+
     fn retire_before(&mut self, end: u64) {
         while self.retired < end {
             let index = self.shared.index_of(self.retired);
@@ -296,6 +301,15 @@ impl<T: Clone> OfferReader<T> {
             true if self.0.watched.load(Ordering::Relaxed) == place.0 => Claim::Watched,
             true => Claim::Won,
         }
+    }
+
+    /// Returns the watched item if it is gone and the writer does not know yet. The reader that has claimed it
+    /// may be preempted, so one that finds no offer should notify the writer too.
+    #[must_use]
+    pub fn passed_watch(&self) -> Option<Place> {
+        let cursor = self.0.cursor.load(Ordering::Acquire);
+        let watched = self.0.watched.load(Ordering::Relaxed);
+        (watched < cursor).then_some(Place(watched))
     }
 
     #[inline(always)]

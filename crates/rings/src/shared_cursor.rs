@@ -89,7 +89,6 @@ impl<B: Linked> SharedCursor<B> {
     /// none has been woken for. A worker calls this between the beginning of its wait and its last look.
     pub fn arm<T>(&self, taken: &RevocableCursor, idle: &IdleSet<T>, wake: impl FnMut(&T)) {
         let (ordinal, mut block) = self.place(taken);
-        let from = ordinal.max(self.counted.load(Ordering::Acquire));
         let mut end = ordinal;
         let mut index = (ordinal - block.first()) as u32;
         while !taken.is_revoked() {
@@ -109,9 +108,12 @@ impl<B: Linked> SharedCursor<B> {
                 },
             }
         }
-        let counted = from.max(self.counted.fetch_max(end, Ordering::AcqRel));
+        // The records count only after their wake-ups. Otherwise a thread that is preempted in between would
+        // keep other writers from waking a worker for theirs. Two threads may now wake for the same record.
+        let counted = ordinal.max(self.counted.load(Ordering::Acquire));
         if let new @ 1.. = end.saturating_sub(counted) {
             idle.wake(new.try_into().unwrap_or(u32::MAX), wake);
+            self.counted.fetch_max(end, Ordering::AcqRel);
         }
     }
 

@@ -435,9 +435,9 @@ impl Shard {
     fn end_turn(&mut self, now: Now, credit: u32, work: TurnWork) -> Work {
         self.observer.record_turn(now.mono_ns, credit, work);
         if self.observer.is_sample_due(now.mono_ns) {
-            self.observer
-                .sample_stall(now.mono_ns, self.inbox.stalled());
-            self.inbox.pass_stalled();
+            if (self.observer).sample_stall(now.mono_ns, self.inbox.stalled()) {
+                self.inbox.pass_stalled();
+            }
             self.observer
                 .sample_load(now.mono_ns, self.inbox.data_depth());
         }

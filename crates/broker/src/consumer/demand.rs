@@ -60,7 +60,7 @@ impl Consumer {
     /// Ends [`Consumer::await_demand`] if the application has asked. Returns whether it did.
     #[inline(always)]
     pub(crate) fn take_demand(&mut self, is_paused: impl FnOnce() -> bool) -> bool {
-        let has_asked = self.awaits_demand && !self.account.notices().awaits_demand();
+        let has_asked = self.awaits_demand && self.account.notices().take_demand();
         if has_asked {
             (
                 self.awaits_demand,

@@ -3,7 +3,8 @@
 //! Each test repeats one call, and pauses it at a later place each time. Meanwhile [another thread](world)
 //! sends, flushes, receives, acks and nacks, on the same handles and topic and on another topic of the shard.
 //! By default the places are a sample of those after atomic operations and system calls. With
-//! `PELTON_PAUSES=all` they are all instructions, which needs `--release` to end in minutes.
+//! `PELTON_PAUSES=atomics` they are all of those, and with `PELTON_PAUSES=all` all instructions. Both are meant
+//! for `--release`.
 #![cfg(target_arch = "x86_64")]
 #![expect(
     clippy::disallowed_types,
@@ -19,7 +20,7 @@ use std::thread;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
-use pelton::{InitialPosition, Message, SubscriptionKind};
+use pelton::{InitialPosition, Message, Select, SubscriptionKind};
 use pelton_sys::pause::{Pause, Places, Unpaused};
 
 use self::world::World;
@@ -30,17 +31,25 @@ static ALLOCATOR: Unpaused = Unpaused;
 /// The other thread needs milliseconds, so this ends only a pause that holds it up.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// A timeout with which a receive prepares to sleep, and then gives up.
+const MOMENT: Duration = Duration::from_micros(1);
+
 /// Runs the part of a round that is paused.
 type Paused<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
 
 /// Repeats `round` on the handles that `open` returns, until its call has no further place to pause at.
 fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_>)) {
-    let is_full = std::env::var("PELTON_PAUSES").is_ok_and(|it| it == "all");
-    let places = if is_full {
-        Places::All
-    } else {
-        Places::Synchronizing
-    };
+    // Reaching a place takes a signal for each instruction before it, so a sample thins out towards the end. It
+    // also has a last place: an unoptimized push to a lane is so slow under the trace that a shard can pass over
+    // its slot every time.
+    let (places, misses_max, next): (_, _, fn(u64) -> Option<u64>) =
+        match std::env::var("PELTON_PAUSES").as_deref() {
+            Ok("all") => (Places::All, 3, |it| Some(it + 1)),
+            Ok("atomics") => (Places::Synchronizing, 3, |it| Some(it + 1)),
+            _ => (Places::Synchronizing, 1, |it| {
+                (it < 60).then_some(it + 1 + it / 2)
+            }),
+        };
     for durability in [Memory, Synced] {
         let world = World::open(durability);
         let mut handles = open(&world);
@@ -48,7 +57,7 @@ fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_
         round(&world, &mut handles, &mut |call| call());
         let (mut skipped, mut pauses, mut misses) = (0, 0, 0);
         // The length of a call varies, so one that ends early is not the last.
-        while misses < 3 {
+        while misses < misses_max {
             let pause = Pause::default();
             let was_paused = thread::scope(|scope| {
                 let other = scope.spawn(|| pause.during(|| world.work()));
@@ -63,17 +72,11 @@ fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_
                 });
                 other.join().unwrap().is_some()
             });
-            (pauses, misses) = if was_paused {
-                (pauses + 1, 0)
-            } else {
-                (pauses, misses + 1)
-            };
-            skipped += u64::from(was_paused)
-                * if is_full {
-                    1
-                } else {
-                    1 + skipped.saturating_sub(20) / 2
-                };
+            match (was_paused, next(skipped)) {
+                (true, Some(later)) => (skipped, pauses, misses) = (later, pauses + 1, 0),
+                (true, None) => (pauses, misses) = (pauses + 1, misses_max),
+                (false, _) => misses += 1,
+            }
         }
         println!("{durability:?}: {pauses} pauses, up to place {skipped}");
         world.close();
@@ -163,6 +166,17 @@ fn sender_flush() {
 }
 
 #[test]
+fn sender_async_flush() {
+    check_call(|world| {
+        world
+            .sender
+            .send(Message::from("job").id(&world.new_id()))
+            .unwrap();
+        poll_once(world.sender.flush_async());
+    });
+}
+
+#[test]
 fn sender_async_send_that_waits_for_room() {
     check(
         |world| {
@@ -222,7 +236,7 @@ fn pool_wait() {
             job.ack();
         }
         paused(&mut || {
-            let job = pool.recv_message_timeout(Duration::from_micros(1)).unwrap();
+            let job = pool.recv_message_timeout(MOMENT).unwrap();
             job.into_iter().for_each(|it| it.ack());
         });
     });
@@ -242,6 +256,102 @@ fn pool_nack() {
         let mut job = Some(pool.recv_message().unwrap());
         paused(&mut || job.take().unwrap().nack_after(Duration::ZERO));
     });
+}
+
+#[test]
+fn pool_receives_from_a_backlog_on_partitions() {
+    check(World::pools, |world, pools, paused| {
+        world.backlog.fill(18);
+        paused(&mut || (0..2).for_each(|_| world.backlog.run_one(&mut pools.backlog, MOMENT)));
+    });
+}
+
+#[test]
+fn pool_waits_on_partitions() {
+    check(World::pools, |world, pools, paused| {
+        world.backlog.fill(1);
+        world.backlog.run_one(&mut pools.backlog, Duration::MAX);
+        paused(&mut || world.backlog.run_one(&mut pools.backlog, MOMENT));
+    });
+}
+
+#[test]
+fn select_by_priority() {
+    check(World::pools, |world, pools, paused| {
+        world.urgent.store("job").unwrap();
+        pools.by_priority[0].recv_message().unwrap().ack();
+        paused(&mut || {
+            let job = Select::biased().recv_message_timeout(&mut pools.by_priority, MOMENT);
+            job.unwrap().into_iter().for_each(|it| it.1.ack());
+        });
+    });
+}
+
+#[test]
+fn workers_run_a_job_with_a_follow_up() {
+    let open = |world: &World| {
+        let topic = world.engine.topic("parents").open().unwrap();
+        let (workers, sender) = (topic.workers("s").open().unwrap(), world.sender.clone());
+        let running = workers.run_async(std::future::pending::<()>(), move |job| {
+            let sent = job.send_follow_up(&sender, "job");
+            std::future::ready(sent.map(|receipt| job.ack_after(receipt)))
+        });
+        (topic.sender().open().unwrap(), Box::pin(running))
+    };
+    check(open, |world, (sender, running), paused| {
+        sender.store("job").unwrap();
+        // The shard answers after it has offered the job.
+        world.engine.topics().unwrap();
+        paused(&mut || poll_once(running.as_mut()));
+    });
+}
+
+#[test]
+fn request_and_reply() {
+    let open = |world: &World| {
+        let topic = world.engine.topic("requests").open().unwrap();
+        (
+            topic.subscribe("s").open().unwrap(),
+            topic.producer().open().unwrap(),
+        )
+    };
+    check(open, |_, (consumer, producer), paused| {
+        paused(&mut || {
+            let mut reply = producer.send_request("job", PATIENCE * 2).unwrap();
+            let request = consumer.recv_message().unwrap();
+            assert!(request.reply("done"));
+            request.ack();
+            reply.wait().unwrap();
+        });
+    });
+}
+
+#[test]
+fn atomic_write() {
+    let open = |world: &World| {
+        let topic = world.engine.topic("output").open().unwrap();
+        let writer = world.engine.atomic_writer().destination(&topic);
+        (writer.open().unwrap(), topic)
+    };
+    check(open, |_, (writer, topic), paused| {
+        paused(&mut || {
+            let mut write = writer.write().unwrap();
+            write.send(&*topic, "job").unwrap();
+            write.commit().wait().unwrap();
+        });
+    });
+}
+
+#[test]
+fn consumer_cumulative_ack() {
+    check(
+        |world| world.topic.subscribe("own").open().unwrap(),
+        |world, consumer, paused| {
+            world.sender.store("job").unwrap();
+            let job = consumer.recv().unwrap();
+            paused(&mut || consumer.ack_cumulative(&job).unwrap());
+        },
+    );
 }
 
 #[test]

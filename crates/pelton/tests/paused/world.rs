@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pelton::workers::{JobError, Stop};
 use pelton::{
-    Consumer, Durability, Engine, Idle, InitialPosition, Message, ReceivedMessage, Sender,
+    Consumer, Durability, Engine, Idle, InitialPosition, Message, ReceivedMessage, Select, Sender,
     SharedConsumer, SharedProducer, SubscriptionKind, Topic,
 };
 
@@ -20,20 +20,56 @@ pub(super) struct World {
     pub(super) topic: Topic,
     pub(super) sender: Sender,
     pub(super) shared: SharedProducer,
-    pool: Mutex<SharedConsumer>,
+    /// A topic that only the paused thread sends to, whose pool goes before that of another.
+    pub(super) urgent: Sender,
+    pub(super) backlog: Backlog,
+    pools: Mutex<Pools>,
     others: Mutex<Others>,
     /// The workers of another pool, which sleep between its jobs.
     sleepers: (SharedConsumer, Vec<JoinHandle<()>>),
     ids: AtomicU64,
     step: Mutex<&'static str>,
     durability: Durability,
-    engine: Engine,
+    pub(super) engine: Engine,
     _dir: tempfile::TempDir,
+}
+
+/// The pools that the paused thread and the other one share.
+#[derive(Clone)]
+pub(super) struct Pools {
+    pub(super) jobs: SharedConsumer,
+    /// Those of the topics "urgent" and "bulk".
+    pub(super) by_priority: [SharedConsumer; 2],
+    pub(super) backlog: SharedConsumer,
+}
+
+/// A topic with partitions, whose pool has a window that is smaller than their backlogs.
+pub(super) struct Backlog {
+    sender: Sender,
+    /// The jobs that are stored and not acked.
+    left: AtomicU64,
+}
+
+impl Backlog {
+    /// Stores jobs. Their wake-ups and passes are then over, so only receives move them on.
+    pub(super) fn fill(&self, jobs: u64) {
+        (0..jobs).for_each(|_| _ = self.sender.send("job").unwrap());
+        self.sender.flush().unwrap();
+        self.left.fetch_add(jobs, Relaxed);
+    }
+
+    pub(super) fn run_one(&self, pool: &mut SharedConsumer, timeout: Duration) {
+        if let Some(job) = pool.recv_message_timeout(timeout).unwrap() {
+            self.left.fetch_sub(1, Relaxed);
+            job.ack();
+        }
+    }
 }
 
 /// The handles of the thread that works during a pause.
 struct Others {
-    pool: SharedConsumer,
+    pools: Pools,
+    bulk: Sender,
     /// Async workers, which that thread polls.
     tasks: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// The rounds of the jobs that the sleepers and the tasks have run.
@@ -67,8 +103,8 @@ impl World {
             .waiting(Idle::Park)
             .open()
             .unwrap();
-        let [topic, neighbour] =
-            ["jobs", "neighbour"].map(|it| engine.topic(it).durability(durability).open().unwrap());
+        let [topic, neighbour, urgent, bulk] = ["jobs", "neighbour", "urgent", "bulk"]
+            .map(|it| engine.topic(it).durability(durability).open().unwrap());
         let [(to_sleepers, by_sleepers), (to_tasks, by_tasks)] = [(); 2].map(|()| mpsc::channel());
         let sleepers = topic.subscribe("sleepers").open_shared().unwrap();
         let sleep = |mut pool: SharedConsumer| {
@@ -86,14 +122,25 @@ impl World {
             round_of(job.payload()).map(|round| to_tasks.send(round));
             async { Ok::<(), JobError>(()) }
         });
-        let pool = topic.subscribe("pool").open_shared().unwrap();
+        let backlog = engine
+            .topic("backlog")
+            .durability(durability)
+            .open_partitioned(3)
+            .unwrap();
+        let open_pool = |topic: &Topic| topic.subscribe("pool").open_shared().unwrap();
+        let pools = Pools {
+            jobs: open_pool(&topic),
+            by_priority: [&urgent, &bulk].map(open_pool),
+            backlog: backlog.subscribe_shared("pool", |it| it.window(2)).unwrap(),
+        };
         let consumer = neighbour
             .subscribe("one")
             .kind(SubscriptionKind::Shared)
             .open()
             .unwrap();
         let others = Others {
-            pool: pool.clone(),
+            pools: pools.clone(),
+            bulk: bulk.sender().open().unwrap(),
             tasks: Box::pin(async { drop(tasks.await) }),
             done: [by_sleepers, by_tasks],
             neighbour: (neighbour.sender().open().unwrap(), consumer),
@@ -101,7 +148,12 @@ impl World {
         let world = World {
             sender: topic.sender().open().unwrap(),
             shared: topic.producer().open_shared().unwrap(),
-            pool: Mutex::new(pool),
+            urgent: urgent.sender().open().unwrap(),
+            backlog: Backlog {
+                sender: backlog.sender().open().unwrap(),
+                left: AtomicU64::new(0),
+            },
+            pools: Mutex::new(pools),
             others: Mutex::new(others),
             sleepers: (sleepers, threads),
             ids: AtomicU64::new(0),
@@ -117,9 +169,12 @@ impl World {
         world
     }
 
-    /// Returns a worker of the pool from which [`World::work`] receives.
+    pub(super) fn pools(&self) -> Pools {
+        self.pools.lock().unwrap().clone()
+    }
+
     pub(super) fn pool(&self) -> SharedConsumer {
-        self.pool.lock().unwrap().clone()
+        self.pools().jobs
     }
 
     pub(super) fn new_id(&self) -> [u8; 8] {
@@ -210,17 +265,34 @@ impl World {
         // The paused thread may have claimed one of the jobs, or have been woken for it.
         self.begin("receives and nacks in the same pool");
         await_all(JOBS - 1, &mut || {
-            run_twice(others.pool.recv_message().unwrap())
+            run_twice(others.pools.jobs.recv_message().unwrap())
         });
         while let Some(job) = others
-            .pool
+            .pools
+            .jobs
             .recv_message_timeout(Duration::from_micros(1))
             .unwrap()
         {
             job.ack();
         }
         self.begin("a flush of acks");
-        others.pool.flush_acks().unwrap();
+        others.pools.jobs.flush_acks().unwrap();
+
+        self.begin("a backlog that is larger than its pool's window");
+        while self.backlog.left.load(Relaxed) > 1 {
+            (self.backlog).run_one(&mut others.pools.backlog, Duration::MAX);
+        }
+
+        self.begin("a job of lower priority");
+        (0..2).for_each(|_| _ = others.bulk.send(job).unwrap());
+        await_all(1, &mut || {
+            let (_, job) = Select::biased()
+                .recv_message(&mut others.pools.by_priority)
+                .unwrap();
+            let round = round_of(job.payload());
+            job.ack();
+            round
+        });
 
         self.begin("a store and a retry on another topic");
         others.neighbour.0.store(job).unwrap();

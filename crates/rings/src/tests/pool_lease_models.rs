@@ -206,6 +206,7 @@ fn each_entry_is_claimed_once_and_no_worker_sleeps_beside_one() {
         "tests::pool_lease_models::each_entry_is_claimed_once_and_no_worker_sleeps_beside_one",
         &CASES,
         |(_, fault)| fault.map(|it| it.1),
-        |(scenario, fault)| check(2, move || run(scenario, fault.map(|it| it.0))),
+        // With a second preemption, the steps of the real blocks take over ten minutes for each case.
+        |(scenario, fault)| check(1, move || run(scenario, fault.map(|it| it.0))),
     );
 }

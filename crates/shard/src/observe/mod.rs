@@ -135,7 +135,6 @@ impl Observer {
 
     #[inline]
     pub(crate) fn end_idle(&mut self, now_ns: u64) {
-        self.stalls.end_idle(now_ns, &mut self.metrics.counters);
         if let Some(recorder) = &mut self.recorder {
             recorder.record_spin(now_ns);
         }
@@ -147,9 +146,9 @@ impl Observer {
         self.stalls.is_due(now_ns)
     }
 
-    pub(crate) fn sample_stall(&mut self, now_ns: u64, stalled: Option<(Lane, usize)>) {
-        self.stalls
-            .sample(now_ns, stalled, &mut self.metrics.counters);
+    /// Returns `true` if the last sample has found the same slot.
+    pub(crate) fn sample_stall(&mut self, now_ns: u64, stalled: Option<(Lane, usize)>) -> bool {
+        (self.stalls).sample(now_ns, stalled, &mut self.metrics.counters)
     }
 
     pub(crate) fn sample_load(&mut self, now_ns: u64, data_depth: usize) {

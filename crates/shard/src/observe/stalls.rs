@@ -1,7 +1,8 @@
 //! Detects a lane that is blocked by an unfinished push.
 //!
 //! A sender preempted between claiming and publishing a slot blocks everything behind it. The other
-//! lane keeps running, so a busy shard would not notice without sampling.
+//! lane keeps running, so a busy shard would not notice without sampling. It passes over a slot that two
+//! samples have found, and over any before it sleeps.
 
 use pelton_metrics::{Counter, Counters};
 use pelton_rings::Lane;
@@ -28,42 +29,29 @@ impl StallDetector {
         now_ns - self.sampled_ns.min(now_ns) >= SAMPLE_INTERVAL_NS
     }
 
-    /// Records the slot that blocks a lane now. The time between two samples counts as stalled if
-    /// both saw the same slot.
+    /// Records the slot that blocks a lane now. If the last sample saw the same slot, the time since then counts
+    /// as stalled, and this returns `true`.
     pub(super) fn sample(
         &mut self,
         now_ns: u64,
         slot: Option<(Lane, usize)>,
         counters: &mut Counters,
-    ) {
+    ) -> bool {
         let same = self.stall.filter(|stall| Some(stall.slot) == slot);
         if same.is_some() {
-            self.count(now_ns, counters);
+            let since_ns = now_ns.saturating_sub(self.sampled_ns);
+            counters.add(Counter::ClaimedUnpublishedNs, since_ns);
         }
         let since_ns = same.map_or(now_ns, |stall| stall.since_ns);
         self.stall = slot.map(|slot| Stall { slot, since_ns });
         self.sampled_ns = now_ns;
-    }
-
-    /// Ends an idle period. A stall seen at its start lasted until now, because finishing the push
-    /// would have woken the shard.
-    #[inline]
-    pub(super) fn end_idle(&mut self, now_ns: u64, counters: &mut Counters) {
-        if self.stall.is_some() {
-            self.count(now_ns, counters);
-            self.sampled_ns = now_ns;
-        }
+        same.is_some()
     }
 
     /// Returns the age of the stall seen by the last sample, or 0.
     pub(super) fn stalled_ns(&self, now_ns: u64) -> u64 {
         let since_ns = self.stall.map_or(now_ns, |stall| stall.since_ns);
         now_ns.saturating_sub(since_ns)
-    }
-
-    fn count(&self, now_ns: u64, counters: &mut Counters) {
-        let since_ns = now_ns.saturating_sub(self.sampled_ns);
-        counters.add(Counter::ClaimedUnpublishedNs, since_ns);
     }
 }
 
@@ -89,11 +77,7 @@ mod tests {
         assert_eq!(detector.stalled_ns(6_000), 4_000);
         assert_eq!(sample(&mut detector, 9_000, None), 3_000);
         assert_eq!(detector.stalled_ns(9_000), 0);
-        detector.sample(10_000, first, &mut counters);
-        detector.end_idle(60_000, &mut counters);
-        assert_eq!(counters.get(Counter::ClaimedUnpublishedNs), 53_000);
-        detector.sample(60_500, None, &mut counters);
-        detector.end_idle(90_000, &mut counters);
-        assert_eq!(counters.get(Counter::ClaimedUnpublishedNs), 53_000);
+        let is_lasting = [10_000, 11_000].map(|at_ns| detector.sample(at_ns, first, &mut counters));
+        assert_eq!(is_lasting, [false, true]);
     }
 }

@@ -21,7 +21,7 @@ pub struct Appender {
     place: Option<Place>,
     /// The bits of the readers that [`Appender::wake`] has to wake. A reader that slept on the cell
     /// which became a seal is woken only after the entry is in the next block, so that it finds
-    /// something to take.
+    /// something to take. It can also have [`SHELVE`].
     sleepers: u64,
     role: Role,
 }
@@ -145,6 +145,7 @@ impl Appender {
                 }
             }
         }
+        self.role.has_streamed |= seal.is_some();
         let left = self.place.as_ref().map(|it| it.writer.block().header());
         // Read the link before `current`. The log cuts a link only after it has moved `current` on,
         // so if the link is gone, the load below sees that. In the other order we could see the old

@@ -6,7 +6,7 @@
 //! hold on to their places, and all others are *guests*, which leave theirs on a shelf.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering, fence};
 
 use pelton_rings::{BlockWriter, IdleSet, OnceBox, Seat, Shelf};
 
@@ -56,6 +56,8 @@ pub(super) struct Guests {
 impl Guests {
     /// Drops the guests' places in the blocks whose numbers are below `number`.
     pub(super) fn take_back(&self, number: u64) {
+        // Either this sees a place, or its guest sees that the tail has closed.
+        fence(Ordering::SeqCst);
         for shelf in self.shelves.get().into_iter().flat_map(IdleSet::values) {
             drop(shelf.take_older_than(number));
         }
@@ -66,14 +68,20 @@ impl Guests {
 #[derive(Debug, Default)]
 pub(super) struct Role {
     is_keeper: bool,
+    /// Whether it has ever appended across the end of a block.
+    pub(super) has_streamed: bool,
     /// Present from the first time that it is a guest.
     shelf: Option<Seat<Shelf<Place>>>,
 }
 
 impl Role {
     /// Makes the appender a keeper, if the tail has room for another. Returns whether it is one.
+    ///
+    /// A keeper may never append again. So only the first gets its role at once, and the others are left for
+    /// appenders that gain from them.
     pub(super) fn try_keep(&mut self, of: &Guests) -> bool {
-        let add = |keepers| (keepers < KEEPERS_MAX).then_some(keepers + 1);
+        let most = if self.has_streamed { KEEPERS_MAX } else { 1 };
+        let add = |keepers| (keepers < most).then_some(keepers + 1);
         self.is_keeper = self.is_keeper
             || (of
                 .keepers
@@ -87,6 +95,7 @@ impl Role {
         let join = || of.shelves.get_or_init(IdleSet::default).join();
         let number = place.writer.block().header().number;
         self.shelf.get_or_insert_with(join).put(number, place);
+        fence(Ordering::SeqCst);
     }
 
     /// Returns the place on the shelf, unless the log has taken it.

@@ -149,7 +149,9 @@ impl Queue {
     }
 
     fn remove_before(&mut self, cursor: Place, mut claimed: impl FnMut(Range<u64>, u64)) {
-        self.watched.take_if(|it| *it < cursor);
+        if self.watched.take_if(|it| *it < cursor).is_some() {
+            self.writer.unwatch();
+        }
         while self.published > 0
             && let count @ 1.. = self.open[0].entries_before(cursor)
         {

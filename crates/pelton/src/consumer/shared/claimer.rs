@@ -13,7 +13,7 @@ use crate::consumer::deliveries::held::Held;
 use crate::consumer::receive::key_check::KeyCheck;
 use crate::port::{
     AckSet, AtCursor, Data, DeliveryOp, EntryBuf, LeasedPool, Lender, Offer, OfferPart, Offered,
-    PoolReader, Settlement, WorkerSeat,
+    Place, PoolReader, Settlement, WorkerSeat,
 };
 
 /// How many entries ahead a claim starts loading, to hide the transfer from the producer's core.
@@ -39,6 +39,8 @@ pub(super) struct Claimer {
     received: u64,
     /// Missed messages that came with an entry that the application did not get.
     missed: u32,
+    /// The last watched entry whose claim by another worker it has reported to the shard.
+    reported: Option<Place>,
 }
 
 impl Claimer {
@@ -53,6 +55,7 @@ impl Claimer {
             is_caught_up: false,
             received: 0,
             missed: 0,
+            reported: None,
         }
     }
 
@@ -225,7 +228,9 @@ impl Claimer {
             let Some(offered) = part.port.offers.current() else {
                 acker.release_item();
                 acker.counter().ask(self.received);
-                if acker.counter().notices().report_demand(self.received) {
+                let watch = part.port.offers.passed_watch();
+                let is_unreported = watch.is_some_and(|it| self.reported.replace(it) != Some(it));
+                if acker.counter().notices().report_demand(self.received) || is_unreported {
                     part.shard().granted(acker.id().slot);
                 }
                 return None;
@@ -270,11 +275,9 @@ impl Claimer {
             return true;
         };
         let is_drained = self.is_known_drained();
-        if !is_drained && acker.counter().is_new_question(self.received) {
-            acker.push(Data::new(
-                acker.id(),
-                Settlement::AskIfDrained(self.received),
-            ));
+        if !is_drained {
+            let question = Data::new(acker.id(), Settlement::AskIfDrained(self.received));
+            (acker.counter()).ask_once(self.received, || acker.push(question));
         }
         is_drained
     }

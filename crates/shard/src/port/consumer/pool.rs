@@ -67,6 +67,8 @@ pub struct WorkerSet {
     askers: WakerSet,
     /// See [`WorkerSet::expect_questions`].
     has_questions: AtomicBool,
+    /// Set after that, once no partition is retired without being drained.
+    are_retired_drained: AtomicBool,
     /// See [`WorkerSet::expect_unpolled`].
     may_be_unpolled: AtomicBool,
     is_stopped: AtomicBool,
@@ -82,6 +84,7 @@ impl Default for WorkerSet {
             partitions: WorkBits::new(PARTITIONS_MAX as usize),
             askers: WakerSet::default(),
             has_questions: AtomicBool::new(false),
+            are_retired_drained: AtomicBool::new(false),
             may_be_unpolled: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             on_stop: UserWaker::default(),
@@ -109,9 +112,10 @@ impl WorkerSet {
     /// partitions that are known to be drained may be retired.
     #[inline]
     pub fn expect_questions(&self) {
-        if !self.has_questions() {
+        if !self.are_retired_drained.load(Ordering::Acquire) {
             self.has_questions.store(true, Ordering::Release);
             self.partitions.announce_all();
+            self.are_retired_drained.store(true, Ordering::Release);
         }
     }
 

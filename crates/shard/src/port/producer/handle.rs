@@ -278,7 +278,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     }
 
     /// Makes the ring's growth count against the memory budget, for a handle of which there can be one for
-    /// each thread. The ring is then also full while the budget is.
+    /// each thread. While the budget is used up, the ring then takes only what fits in the buffer that it has.
     pub fn count_ring_memory(&mut self) {
         self.memory.count_ring();
     }
@@ -294,7 +294,8 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.ring.capacity()
     }
 
-    /// Returns the number of pushes that will succeed.
+    /// Returns the number of pushes that will succeed. Unlike [`ProducerHandle::has_room`], they do not ask the
+    /// budget before the ring grows.
     pub fn free_slots(&mut self) -> usize {
         self.ring.free()
     }

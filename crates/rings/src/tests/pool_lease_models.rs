@@ -31,8 +31,10 @@ enum Fault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scenario {
-    /// Both entries are appended under the lease.
+    /// Both entries are appended under the lease, and one worker is asleep already.
     Leased,
+    /// The same, but that worker never waits, and makes one claim between the appends.
+    Busy,
     /// The second entry is in another block, and the shard cuts the link once the cursor has left the first.
     NextBlock,
     /// The lease is revoked after the first entry, and a pass offers the untaken ones.
@@ -46,13 +48,14 @@ const LEASE_BIT: u64 = 2;
 const SLEEPS: &str = "a worker sleeps beside an entry";
 const NOT_ONCE: &str = "an entry is lost or claimed twice";
 
-const CASES: [(Scenario, Option<(Fault, &str)>); 7] = [
+const CASES: [(Scenario, Option<(Fault, &str)>); 8] = [
     (Scenario::Leased, None),
+    (Scenario::Busy, None),
     (Scenario::NextBlock, None),
     (Scenario::Revoked, None),
     (Scenario::Leased, Some((Fault::WakerDoesNotArm, SLEEPS))),
-    (Scenario::Leased, Some((Fault::ArmedBeforeWait, SLEEPS))),
-    (Scenario::Leased, Some((Fault::LostClaimKept, NOT_ONCE))),
+    (Scenario::Busy, Some((Fault::ArmedBeforeWait, SLEEPS))),
+    (Scenario::Revoked, Some((Fault::LostClaimKept, NOT_ONCE))),
     (
         Scenario::Revoked,
         Some((Fault::ReadBeforeRevocation, NOT_ONCE)),
@@ -157,16 +160,28 @@ fn run(scenario: Scenario, fault: Option<Fault>) {
         idle: IdleSet::default(),
         fault,
     });
-    let workers = [(); 2].map(|()| (pool.idle.join(), Arc::clone(&first)));
-    let workers = workers.map(|(seat, mut block)| {
-        let pool = pool.clone();
-        thread::spawn(move || (pool.poll(&seat, &mut block), seat, block))
+    let [one, other] = [(); 2].map(|()| {
+        let (pool, seat, mut block) = (pool.clone(), pool.idle.join(), Arc::clone(&first));
+        move || (pool.poll(&seat, &mut block), seat, block)
     });
+    // With two appends, two racing workers have more interleavings than loom can try in the time of a test.
+    let (mut polled, mut racing) = (Vec::new(), Vec::new());
+    match scenario {
+        Scenario::Leased | Scenario::NextBlock => polled.push(other()),
+        Scenario::Busy => drop(other),
+        Scenario::Revoked => racing.push(thread::spawn(other)),
+    }
+    racing.push(thread::spawn(one));
 
+    let (mut claimed, mut block) = (Vec::new(), Arc::clone(&first));
     let mut writer = BlockWriter::new(StdArc::clone(&first.block));
     pool.append(&mut writer, 0);
     match scenario {
         Scenario::Leased => pool.append(&mut writer, 0),
+        Scenario::Busy => {
+            claimed.extend(pool.claim(&mut block));
+            pool.append(&mut writer, 0);
+        }
         Scenario::NextBlock => {
             let seal = first.block.seal(1);
             second.set_first(1);
@@ -187,8 +202,8 @@ fn run(scenario: Scenario, fault: Option<Fault>) {
         }
     }
 
-    let (mut claimed, mut block) = (Vec::new(), first);
-    for (entry, is_woken, _) in workers.map(|it| it.join().unwrap()) {
+    polled.extend(racing.into_iter().map(|it| it.join().unwrap()));
+    for (entry, is_woken, _) in polled {
         assert!(
             entry.is_some() || is_woken.load(Ordering::Relaxed),
             "{SLEEPS}"
@@ -206,7 +221,13 @@ fn each_entry_is_claimed_once_and_no_worker_sleeps_beside_one() {
         "tests::pool_lease_models::each_entry_is_claimed_once_and_no_worker_sleeps_beside_one",
         &CASES,
         |(_, fault)| fault.map(|it| it.1),
-        // With a second preemption, the steps of the real blocks take over ten minutes for each case.
-        |(scenario, fault)| check(1, move || run(scenario, fault.map(|it| it.0))),
+        |(scenario, fault)| {
+            let preemptions = match scenario {
+                Scenario::Leased | Scenario::Busy => 2,
+                // These have a second block or a third thread, so another preemption takes minutes.
+                Scenario::NextBlock | Scenario::Revoked => 1,
+            };
+            check(preemptions, move || run(scenario, fault.map(|it| it.0)));
+        },
     );
 }

@@ -150,13 +150,7 @@ impl Broker {
         let (slot, last) = (topic.info().slot, how.and_then(Settlement::last_acked));
         // Without a lease, the ack of an entry that the log knows depends on nothing unreconciled.
         let is_known = |at| cx.log.ordinal(slot, at).is_some();
-        // Its other events need only the appends. Reconciling also visits the leases of all other
-        // subscriptions, which is costly if a topic has more of them than can have a lease.
-        let is_up_to_date = || match how {
-            Some(_) => last.is_some_and(is_known),
-            None => !topic.has_unreconciled_appends(cx),
-        };
-        if !topic.has_open_tail() || (!subs[id].is_leased() && is_up_to_date()) {
+        if !topic.has_open_tail() || (!subs[id].is_leased() && last.is_some_and(is_known)) {
             return;
         }
         if revokes || (last.is_none() && how.is_some_and(|it| !it.is_timing())) {

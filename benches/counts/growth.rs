@@ -47,13 +47,15 @@ impl Wake for Task {
     }
 }
 
+type Worker = Pin<Box<dyn Future<Output = ()>>>;
+
 struct Scene {
     name: &'static str,
     scale: Scale,
     producers: Vec<Producer>,
     sender: Sender,
     sent: u64,
-    workers: Vec<(Pin<Box<dyn Future<Output = ()>>>, Waker)>,
+    workers: Vec<(Worker, Waker)>,
     woken: mpsc::Receiver<usize>,
     wake_ups: usize,
     acked: mpsc::Receiver<()>,
@@ -124,7 +126,7 @@ impl Scene {
         let workers = pools.into_iter().enumerate().map(|(index, pools)| {
             let waker = Waker::from(Arc::new(Task(index, to_poll.clone())));
             waker.wake_by_ref();
-            let future: Pin<Box<dyn Future<Output = ()>>> = Box::pin(work(pools, on_ack.clone()));
+            let future: Worker = Box::pin(work(pools, on_ack.clone()));
             (future, waker)
         });
         let (producers, threads) = match scale {

@@ -142,7 +142,9 @@ impl<T> Channel<T> {
     fn discard_if_closed(&self) {
         // Either a sender sees that the channel is closed, or the receiver sees its value.
         fence(Ordering::SeqCst);
-        while self.is_closed.load(Ordering::Relaxed) && self.queue.pop().is_some() {}
+        if self.is_closed.load(Ordering::Relaxed) {
+            while self.queue.pop().is_some() {}
+        }
     }
 }
 

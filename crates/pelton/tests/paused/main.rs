@@ -203,7 +203,7 @@ fn producer_batch_and_flush() {
         |_, producer, paused| {
             paused(&mut || {
                 producer
-                    .send_batch(&["job", "job"].map(Message::from))
+                    .send_batch(["job", "job"].map(Message::from))
                     .unwrap();
                 producer.flush().unwrap();
             });

@@ -212,7 +212,7 @@ impl Select {
                     Err(error) => Err(SelectError::Recv { index, error }),
                 });
             }
-            if must_be_drained && !consumer.select_source().is_drained(waker) {
+            if must_be_drained && !consumer.select_source().check_drained(waker) {
                 break;
             }
         }

@@ -107,14 +107,14 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub(in crate::consumer) fn is_drained(self, waker: Option<&Waker>) -> bool {
+    pub(in crate::consumer) fn check_drained(self, waker: Option<&Waker>) -> bool {
         match self {
             Source::Consumer(it) => it.is_drained(),
             Source::Pool(it) => it.is_drained(waker),
         }
     }
 
-    /// Must precede the take after which [`Source::is_drained`] is called.
+    /// Must precede the take after which [`Source::check_drained`] is called.
     pub(in crate::consumer) fn expect_questions(self) {
         if let Source::Pool(it) = self {
             it.expect_questions();

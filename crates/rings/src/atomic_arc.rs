@@ -15,7 +15,7 @@ use crate::sync::{Arc, AtomicUsize, Ordering};
 /// One pin. Linux gives a process only addresses below this, unless it asks for higher ones.
 const PIN: usize = 1 << 48;
 
-/// See the [module](self).
+/// An `Option<Arc<T>>` that threads load and replace without a lock.
 pub struct AtomicArc<T> {
     /// The pins, and the address of the value or 0. It owns one reference to that value.
     word: AtomicUsize,

@@ -45,7 +45,7 @@ impl<T> Drop for Node<T> {
     }
 }
 
-/// See the [module](self).
+/// An unbounded queue in which no thread waits for another.
 pub struct Queue<T> {
     /// The node before the oldest value.
     head: AtomicArc<Node<T>>,

@@ -31,7 +31,7 @@ impl List {
     }
 }
 
-/// See the [module](self).
+/// A bounded stack in which no thread waits for another.
 pub struct Stack<T> {
     slots: Box<[Slot<T>]>,
     free: List,

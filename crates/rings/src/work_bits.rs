@@ -12,7 +12,7 @@ use crate::sync::{AtomicU64, Ordering, fence};
 const WORD_BITS: usize = 32;
 const ANNOUNCEMENT: u64 = 1 << WORD_BITS;
 
-/// See the [module](self). All bits are set at first.
+/// A bit for each source that may have work. All bits are set at first.
 #[derive(Debug)]
 pub struct WorkBits(Box<[AtomicU64]>);
 

@@ -24,7 +24,7 @@ pub(super) const DEADLINE_NS: u64 = 60_000_000_000;
 /// A topic remembers this many ids by default.
 const IDS_MAX: usize = 10_000;
 
-/// What a peer does besides passing messages on.
+/// The feature that a peer implements on top of its channel, to match the topic.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extra {
     None,

@@ -247,14 +247,14 @@ pub enum Measure {
         per_s: u64,
         /// The number of timed messages.
         messages: u64,
-        /// What a receiver does with each.
+        /// The receiver's work for each message.
         work: Work,
     },
     /// The time to work off the messages that were sent before the receivers started.
     Backlog {
         /// Their number.
         messages: u64,
-        /// What a receiver does with each.
+        /// The receiver's work for each message.
         work: Work,
     },
 }

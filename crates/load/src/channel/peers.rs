@@ -39,7 +39,7 @@ pub(super) enum Wait {
     Spin,
 }
 
-/// What a peer has in common with the topic that it is compared with.
+/// The wait strategy and the capacity of a peer, which match those of its topic.
 #[derive(Clone, Copy)]
 pub(super) struct Like {
     pub(super) wait: Wait,

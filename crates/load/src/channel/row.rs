@@ -101,13 +101,13 @@ impl CpuMeter {
     }
 }
 
-/// What one round of a row has measured.
+/// The measurements of one round of a row.
 #[derive(Default)]
 pub struct Round {
     pub(super) readings: Vec<Reading>,
     /// The latency of each timed message.
     pub(super) waits: Option<Histogram>,
-    /// What else happened during the round.
+    /// A remark on other events during the round.
     pub(super) note: String,
     /// What held the slowest messages, if the round was traced.
     pub(super) blame: Option<Blame>,

@@ -71,6 +71,8 @@ pub enum Warning {
     /// Unread dead letters take more than a quarter of the backlog of a shard's memory topics.
     /// Counts how often this was found, not messages.
     DeadLettersUnread,
+    /// A job has run for longer than the `warn_after` of its workers. Counts attempts.
+    JobSlow,
 }
 
 impl Warning {
@@ -102,6 +104,7 @@ impl Warning {
         Warning::IdWindowsTooLarge,
         Warning::IdMemoryFull,
         Warning::DeadLettersUnread,
+        Warning::JobSlow,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -134,6 +137,7 @@ impl Warning {
             Warning::IdWindowsTooLarge => "id_windows_too_large",
             Warning::IdMemoryFull => "id_memory_full",
             Warning::DeadLettersUnread => "dead_letters_unread",
+            Warning::JobSlow => "job_slow",
         }
     }
 }

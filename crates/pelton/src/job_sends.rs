@@ -14,7 +14,8 @@ thread_local! {
 }
 
 struct Watched {
-    watch: JobWatch,
+    /// One for each pool of the worker.
+    watches: Box<[JobWatch]>,
     engine_id: u32,
     is_waiting: bool,
 }
@@ -22,7 +23,7 @@ struct Watched {
 impl Watched {
     fn end_wait(&mut self) {
         if std::mem::take(&mut self.is_waiting) {
-            self.watch.set_awaited(None);
+            self.watches.iter().for_each(|it| it.set_awaited(None));
         }
     }
 }
@@ -37,9 +38,9 @@ impl Drop for Watched {
 pub(crate) struct JobSends(Option<Watched>);
 
 impl JobSends {
-    pub(crate) fn new(watch: JobWatch, engine_id: u32) -> JobSends {
+    pub(crate) fn new(watches: Box<[JobWatch]>, engine_id: u32) -> JobSends {
         JobSends(Some(Watched {
-            watch,
+            watches,
             engine_id,
             is_waiting: false,
         }))
@@ -71,7 +72,7 @@ pub(crate) fn begin_wait(engine_id: u32, producer: &Arc<ProducerSignal>) {
         // The shard knows topics by their names, which another engine can have too.
         if let Some(worker) = current.as_mut().filter(|it| it.engine_id == engine_id) {
             worker.is_waiting = true;
-            worker.watch.set_awaited(Some(producer));
+            (worker.watches.iter()).for_each(|it| it.set_awaited(Some(producer)));
         }
     });
 }

@@ -1,8 +1,5 @@
 //! A durable job queue with two priorities. It can be killed at any time, and runs each job at least once.
 //!
-//! Its four workers have a loop of their own, because they choose between two topics. A queue without
-//! priorities needs only `Topic::workers`, as in `docs/RECIPES.md`.
-//!
 //! Usage: `job-queue [DIR]`. It reads commands from standard input, then runs until no job is left.
 //!
 //! | Command | Answer |
@@ -23,6 +20,7 @@ mod workers;
 
 use std::time::Duration;
 
+use pelton::workers::Stop;
 use pelton::{Engine, Position, Topic};
 
 use crate::queue::{DEAD_LETTERS, Queue, WORKERS};
@@ -50,7 +48,8 @@ fn run() -> Result {
         .iter()
         .map(|name| Queue::open(&engine, name))
         .collect::<Result<Vec<_>>>()?;
-    workers::start(queues.iter().map(Queue::subscribe).collect::<Result<_>>()?);
+    let stop = Stop::new();
+    let running = workers::start(queues[0].topic(), queues[1].topic(), stop.clone())?;
     workers::report_dead_letters(
         engine
             .topic(DEAD_LETTERS)
@@ -72,7 +71,8 @@ fn run() -> Result {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    // A worker may still hang, so none is joined.
+    stop.stop();
+    running.join().or(Err("the workers have panicked"))??;
     match engine.shutdown(Duration::from_secs(60)).clean {
         true => Ok(()),
         false => Err("the shutdown was not clean, so some jobs may run again".into()),

@@ -1,18 +1,15 @@
-//! The topic of one priority, with its rules for retries and resends.
+//! The topic of one priority, with its rules for dead letters and resends.
 
 use std::time::Duration;
 
-use pelton::{
-    Backoff, Cancellation, DeadLetter, Engine, Message, Position, Receipt, Sender, SharedConsumer,
-    Topic,
-};
+use pelton::{Cancellation, DeadLetter, Engine, Message, Position, Receipt, Sender, Topic};
 
 use crate::Result;
 
 /// The subscription of every topic.
 pub(crate) const WORKERS: &str = "workers";
 pub(crate) const DEAD_LETTERS: &str = "dead";
-pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const ATTEMPTS: u32 = 3;
 
 pub(crate) struct Queue {
     topic: Topic,
@@ -23,13 +20,8 @@ impl Queue {
     pub(crate) fn open(engine: &Engine, name: &str) -> Result<Queue> {
         let topic = engine.topic(name).open()?;
         topic.update_policy(|policy| {
-            policy.redelivery_backoff = Backoff {
-                initial_ms: 100,
-                multiplier: 2.0,
-                max_ms: 10_000,
-            };
             policy.dead_letter = Some(DeadLetter {
-                max_deliveries: 3,
+                max_deliveries: ATTEMPTS,
                 topic: Some(DEAD_LETTERS.into()),
                 initial_subscription: WORKERS.into(),
                 ..DeadLetter::default()
@@ -40,9 +32,8 @@ impl Queue {
         Ok(Queue { topic, sender })
     }
 
-    pub(crate) fn subscribe(&self) -> Result<SharedConsumer> {
-        let builder = self.topic.subscribe(WORKERS).ack_timeout(ACK_TIMEOUT);
-        Ok(builder.open_shared()?)
+    pub(crate) fn topic(&self) -> &Topic {
+        &self.topic
     }
 
     /// A client that got no answer can repeat this, because the id keeps the job from being stored twice.

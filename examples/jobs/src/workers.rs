@@ -1,60 +1,65 @@
-//! The threads that run jobs and report dead letters. They end when the engine does.
+//! The workers that run jobs, and the thread that reports dead letters.
 
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use pelton::{Consumer, ReceivedMessage, Select, SharedConsumer};
+use pelton::error::WorkersError;
+use pelton::workers::{Job, Report, Stop};
+use pelton::{Consumer, ReceivedMessage, Topic};
 
-use crate::queue::ACK_TIMEOUT;
+use crate::Result;
+use crate::queue::{ATTEMPTS, WORKERS};
 
-const THREADS: usize = 4;
+const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the workers, given one pool for each priority.
-pub(crate) fn start(pools: Vec<SharedConsumer>) {
-    for pools in std::iter::repeat_n(pools, THREADS) {
-        thread::spawn(move || {
-            for (_, job) in Select::biased().messages(pools).flatten() {
-                if perform(&job) {
-                    report("done", job);
-                } else {
-                    job.nack();
-                }
-            }
-        });
-    }
+/// Starts four workers, which take a normal job only if no urgent one is ready.
+pub(crate) fn start(
+    urgent: &Topic,
+    normal: &Topic,
+    stop: Stop,
+) -> Result<JoinHandle<Result<Report, WorkersError>>> {
+    let workers = urgent
+        .workers(WORKERS)
+        .then(normal)
+        .concurrency(4)
+        .backoff(Duration::from_millis(100), Duration::from_secs(10))
+        .timeout(TIMEOUT)
+        // Each attempt at a job that hangs costs a thread, so this allows for ten such jobs.
+        .spare_threads(10 * ATTEMPTS as usize)
+        .open()?;
+    Ok(thread::spawn(|| workers.run(stop, perform)))
 }
 
-/// Returns whether the job has succeeded.
-fn perform(job: &ReceivedMessage) -> bool {
+fn perform(job: &Job) -> Result<(), &'static str> {
     match &*String::from_utf8_lossy(job.payload()) {
         "abort" => std::process::abort(),
-        // Nothing can stop a thread, so each attempt costs a worker until the next restart.
         "hang" => loop {
             thread::park();
         },
         task if let Some(Ok(ms)) = task.strip_prefix("sleep ").map(str::parse) => {
             let time = Duration::from_millis(ms);
-            job.extend_ack_timeout(time + ACK_TIMEOUT);
+            job.extend_ack_timeout(time + TIMEOUT);
             thread::sleep(time);
-            true
+            report("done", job);
+            Ok(())
         }
-        _ => false,
+        _ => Err("the task is unknown"),
     }
 }
 
 pub(crate) fn report_dead_letters(mut consumer: Consumer) {
     thread::spawn(move || {
         for letter in consumer.messages().flatten() {
-            report("dead", letter);
+            report("dead", &letter);
+            letter.ack();
         }
     });
 }
 
-/// The ack comes last, so a crash can repeat the line but cannot lose it.
-fn report(outcome: &str, job: ReceivedMessage) {
+/// The ack follows this, so a crash can repeat the line but cannot lose it.
+fn report(outcome: &str, job: &ReceivedMessage) {
     println!(
         "{outcome} {}",
         String::from_utf8_lossy(job.key().unwrap_or_default())
     );
-    job.ack();
 }

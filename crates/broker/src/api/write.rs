@@ -61,6 +61,8 @@ pub struct WriteSend {
     pub deliver_at_ms: u64,
     /// See [`crate::Publish::deadline_ms`].
     pub deadline_ms: u64,
+    /// Whether a job sends it to a topic that its workers serve, so that no quota may hold it.
+    pub is_follow_up: bool,
     /// If the destination remembers this id, no send of the write is stored.
     pub id: Option<IdHash>,
     /// The shard sets it to the entry's position, or to that of the original of its id.

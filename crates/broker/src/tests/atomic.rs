@@ -60,6 +60,7 @@ fn write(
     let mut write = AtomicWrite::new(Waker::noop().clone());
     write.bodies.push(1);
     write.sends.push(WriteSend {
+        is_follow_up: false,
         producer,
         body: 0..1,
         key_hash: 0,

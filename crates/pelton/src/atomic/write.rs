@@ -109,6 +109,7 @@ impl Write<'_> {
             deliver_at_ms: message.deliver.unix_ms(clock),
             deadline_ms: message.deadline.unix_ms(clock),
             id: message.id_hash(),
+            is_follow_up: false,
             position: OnceLock::new(),
         });
         destination.sent += 1;
@@ -167,9 +168,15 @@ impl Write<'_> {
         receipt
     }
 
-    /// Like [`Write::commit`], for a write whose last input is a job.
-    pub(crate) fn commit_job(mut self) -> WriteReceipt {
-        self.slot.write_mut().job = Some(Arc::<Origin>::clone(&self.writer.origin));
+    /// Like [`Write::commit`], for a write whose last input is a job. `is_served` tells whether the
+    /// job's workers serve the topic of a name.
+    pub(crate) fn commit_job(mut self, is_served: impl Fn(&str) -> bool) -> WriteReceipt {
+        let (write, origin) = (self.slot.write_mut(), &self.writer.origin);
+        for send in &mut write.sends {
+            let mut names = origin.names.iter();
+            send.is_follow_up = names.any(|(id, topic)| *id == send.producer && is_served(topic));
+        }
+        write.job = Some(Arc::<Origin>::clone(origin));
         self.commit()
     }
 

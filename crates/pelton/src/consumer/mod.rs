@@ -43,6 +43,7 @@ pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 pub use select::Select;
 pub(crate) use select::Take;
+pub(crate) use select::ranked::RankedPools;
 pub use select::selectable::Selectable;
 pub use select::selected::SelectedMessages;
 pub use shared::SharedConsumer;

@@ -3,35 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_shard::log;
-
 use super::Workers;
+use super::job_topic::JobTopic;
 use super::options::Options;
 use crate::error::{Failure, SubscribeError, WorkersError};
 use crate::pending::Pending;
-use crate::port::{Author, COMPACTION_SUBSCRIPTION, JobRules};
-use crate::{PartitionedTopic, Policy, Topic};
+use crate::{PartitionedTopic, SharedConsumer, Topic};
 
 impl Topic {
     /// Returns a builder for [workers](crate::workers) that run the messages of `subscription` as jobs.
     /// A new subscription starts at the earliest message that the topic still has.
     pub fn workers(&self, subscription: impl Into<String>) -> WorkersBuilder {
-        WorkersBuilder {
-            topic: self.clone(),
-            partitioned: None,
-            subscription: subscription.into(),
-            options: Options::DEFAULT,
-        }
+        WorkersBuilder::new(self.into(), subscription.into())
     }
 }
 
 impl PartitionedTopic {
     /// Like [`Topic::workers`]. Every worker takes jobs from all partitions.
     pub fn workers(&self, subscription: impl Into<String>) -> WorkersBuilder {
-        WorkersBuilder {
-            partitioned: Some(self.clone()),
-            ..self.partitions()[0].workers(subscription)
-        }
+        WorkersBuilder::new(self.into(), subscription.into())
     }
 }
 
@@ -39,14 +29,42 @@ impl PartitionedTopic {
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct WorkersBuilder {
-    /// The topic, or its first partition.
-    topic: Topic,
-    partitioned: Option<PartitionedTopic>,
+    /// In order of precedence. Never empty.
+    topics: Vec<JobTopic>,
     subscription: String,
     options: Options,
 }
 
 impl WorkersBuilder {
+    fn new(topic: JobTopic, subscription: String) -> WorkersBuilder {
+        WorkersBuilder {
+            topics: vec![topic],
+            subscription,
+            options: Options::DEFAULT,
+        }
+    }
+
+    /// Adds a topic of lower priority. A free worker takes a job from it only if no earlier topic has
+    /// one ready, so it can starve. A job or a batch that has started is not interrupted.
+    ///
+    /// The topics share the [workers](WorkersBuilder::concurrency). Each gets a subscription of the same
+    /// name, and keeps its own keys, rate limit and dead letters. They must differ, and belong to one
+    /// engine. [`Job::topic`](super::Job::topic) tells their jobs apart.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// let urgent = engine.topic("urgent").open()?;
+    /// let bulk = engine.topic("bulk").open_partitioned(4)?;
+    /// let workers = urgent.workers("mail").then(&bulk).concurrency(8).open()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "priority")]
+    pub fn then(mut self, topic: impl Into<JobTopic>) -> WorkersBuilder {
+        self.topics.push(topic.into());
+        self
+    }
+
     /// Sets the number of workers, from 1 to 10,000. Each runs one job at a time. The default is 1.
     pub fn concurrency(mut self, workers: usize) -> WorkersBuilder {
         self.options.concurrency = workers;
@@ -99,6 +117,16 @@ impl WorkersBuilder {
         self
     }
 
+    /// Gives a [`JobSlow`](crate::Warning::JobSlow) warning for each attempt that runs longer than `time`,
+    /// which must not be zero. It names the job's topic, position and attempt. By default there is none.
+    ///
+    /// The job goes on. It is reported once: when it ends, or within about a second if it still runs.
+    /// This option costs each job two reads of the clock.
+    pub fn warn_after(mut self, time: Duration) -> WorkersBuilder {
+        self.options.warn_after = Some(time);
+        self
+    }
+
     /// Sets how long running jobs may take after [the stop](Workers#stopping). The default is 10 seconds.
     pub fn grace_period(mut self, time: Duration) -> WorkersBuilder {
         self.options.grace_period = time;
@@ -117,69 +145,75 @@ impl WorkersBuilder {
     /// Opens the workers. Blocks until the subscription and the limit of attempts are durable.
     ///
     /// # Errors
-    /// Fails if the options are invalid, or conflict with the subscription's other consumers. It also
-    /// fails if the limit cannot be stored, in which case a new subscription remains.
+    /// Fails if the options are invalid, or conflict with the other consumers of a subscription. No topic
+    /// is changed then. It also fails if the limit cannot be stored, in which case new subscriptions remain.
     pub fn open(self) -> Result<Workers, WorkersError> {
-        let (topic, name) = (self.topic.name().to_owned(), self.subscription.clone());
+        let (topic, name) = (self.first().name().to_owned(), self.subscription.clone());
         let would_block = SubscribeError::new(topic, name, Failure::WouldBlock);
-        let wait = self.topic.context().wait_policy();
+        let wait = self.first().context().wait_policy();
         wait.call(would_block.into(), || self.begin())
     }
 
     /// The non-blocking form of [`WorkersBuilder::open`].
     pub fn begin(self) -> Pending<Result<Workers, WorkersError>> {
-        Pending::of_future(self.topic.context().wait_policy(), self.open_async())
+        Pending::of_future(self.first().context().wait_policy(), self.open_async())
+    }
+
+    fn first(&self) -> &Topic {
+        self.topics[0].first()
     }
 
     async fn open_async(self) -> Result<Workers, WorkersError> {
-        let (options, name) = (self.options, &self.subscription);
-        options
-            .check()
-            .map_err(|why| SubscribeError::InvalidOption {
-                topic: self.topic.name().to_owned(),
-                subscription: name.clone(),
-                why,
-            })?;
-        // Subscribing comes first, so that workers that are refused leave the policy as it is.
-        let rules = Arc::new(JobRules::new(options.attempts));
-        let configure = |builder| options.configure(builder, &rules);
-        let opening = match &self.partitioned {
-            Some(all) => all.begin_subscribe_shared(name, configure),
-            None => configure(self.topic.subscribe(name)).begin_shared(),
-        };
-        let pool = opening.await?;
-
-        let mut limit = None;
-        let update = |policy: &mut Policy| limit = options.limit_attempts(policy);
-        match &self.partitioned {
-            Some(all) => all.update_policy_as(Author::Workers, update).await?,
-            None => drop(self.topic.update_policy_as(Author::Workers, update).await?),
+        self.check()?;
+        // Subscribing comes first, so that workers that are refused leave the policies as they are.
+        let pools = self.open_pools().await?;
+        for topic in &self.topics {
+            topic
+                .limit_attempts(&self.subscription, &self.options)
+                .await?;
         }
-        if let Some(attempts) = limit {
-            self.warn_if_shared(attempts).await;
-        }
+        SharedConsumer::link(&pools);
         Ok(Workers {
-            pool,
-            topic: Arc::clone(self.topic.context()),
-            options,
+            pools,
+            topic: Arc::clone(self.first().context()),
+            options: self.options,
         })
     }
 
-    async fn warn_if_shared(&self, attempts: u32) {
-        // This fails only if the topic or the engine is gone, which running the workers reports.
-        let all = self.topic.begin_subscriptions().await.unwrap_or_default();
-        let names = all.iter().filter(|it| it.durable).map(|it| &*it.name);
-        let is_other = |name: &&str| ![&*self.subscription, COMPACTION_SUBSCRIPTION].contains(name);
-        let others = Vec::from_iter(names.filter(is_other));
-        if !others.is_empty() {
-            log!(
-                WARN,
-                "attempts_shared",
-                "the workers {:?} have limited {:?} to {attempts} attempts, which also applies to its \
-                 subscriptions {others:?} unless their workers name a limit of their own",
-                self.subscription,
-                self.topic.name()
-            );
+    fn check(&self) -> Result<(), SubscribeError> {
+        let invalid = |topic: &JobTopic, why| SubscribeError::InvalidOption {
+            topic: topic.name().to_owned(),
+            subscription: self.subscription.clone(),
+            why,
+        };
+        for (rank, topic) in self.topics.iter().enumerate() {
+            let mut earlier = self.topics[..rank].iter();
+            if let Some(why) = earlier.find_map(|it| topic.conflict_with(it)) {
+                return Err(invalid(topic, why));
+            }
         }
+        (self.options.check()).map_err(|why| invalid(&self.topics[0], why))
+    }
+
+    /// Opens a pool on each topic. If one refuses, deletes the subscriptions that this has created,
+    /// because they would collect a backlog that nobody works off.
+    async fn open_pools(&self) -> Result<Vec<SharedConsumer>, SubscribeError> {
+        let (name, mut pools, mut created) = (&self.subscription, Vec::new(), Vec::new());
+        for topic in &self.topics {
+            if self.topics.len() > 1 && topic.lacks(name).await {
+                created.push(topic);
+            }
+            match topic.begin_pool(name, &self.options).await {
+                Ok(pool) => pools.push(pool),
+                Err(error) => {
+                    drop(pools);
+                    for topic in created {
+                        topic.discard(name).await;
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        Ok(pools)
     }
 }

@@ -10,9 +10,9 @@ impl Job {
     /// Like [`Sender::send`], but the topic's backlog quota neither holds nor refuses the message.
     /// The limits of memory and disk still apply.
     ///
-    /// Use it for the jobs that a job adds to its own topic. At the quota, a plain send would wait
-    /// for room that only the end of this job can make. Keep plain sends for other topics, so that
-    /// their quotas slow the workers down.
+    /// Use it for the jobs that a job adds to a topic that its workers serve. At the quota, a plain
+    /// send would wait for room that only the end of this job can make. Keep plain sends for other
+    /// topics, so that their quotas slow the workers down.
     ///
     /// Pass the receipt to [`Job::ack_after`], or the job can be acked and its follow-up lost. Give
     /// the message an [id](Message::id), or a job that runs again sends it again. A thread's
@@ -69,6 +69,6 @@ impl Worker {
     /// Returns the means by which the pool learns that this worker's job waits in a send.
     pub(super) fn sends(&self) -> JobSends {
         let engine = self.run().workers.topic.wait_policy();
-        JobSends::new(self.pool.watch(), engine.engine_id())
+        JobSends::new(self.pools.watches(), engine.engine_id())
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::job_topic::includes;
 use super::outstanding::Outstanding;
 use crate::error::WriteError;
 use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
@@ -17,25 +18,38 @@ pub struct Job {
     /// `None` between attempts. A worker reuses its `Job`, so that an async one needs no new `Arc`.
     message: Option<ReceivedMessage>,
     attempt: u32,
-    watch: JobWatch,
+    /// The topics of the workers, and this worker's watch on each.
+    topics: Arc<[String]>,
+    watches: Box<[JobWatch]>,
+    /// The index of the job's topic in those.
+    rank: usize,
     /// Whether a write or the worker has taken on settling the message.
     is_taken: AtomicBool,
-    /// Set if the application keeps the job after its attempt, when `watch` follows another one.
+    /// Set if the application keeps the job after its attempt, when its watch follows another one.
     ended_with: OnceLock<Option<Interruption>>,
     /// The receipts for which its ack waits.
     receipts: Outstanding<Receipt>,
 }
 
 impl Job {
-    pub(super) fn new(watch: JobWatch) -> Job {
+    pub(super) fn new(topics: Arc<[String]>, watches: Box<[JobWatch]>) -> Job {
         Job {
             message: None,
             attempt: 0,
-            watch,
+            topics,
+            watches,
+            rank: 0,
             is_taken: AtomicBool::new(false),
             ended_with: OnceLock::new(),
             receipts: Outstanding::default(),
         }
+    }
+
+    /// Returns the name of the job's topic, which helps if the workers serve
+    /// [several](super::WorkersBuilder::then). For a partitioned topic, it is the name of the whole.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.topics[self.rank]
     }
 
     /// Returns the number of this attempt, from 1. It counts as the [limit](super::WorkersBuilder::attempts)
@@ -49,7 +63,7 @@ impl Job {
     /// its progress and return [`JobError::postpone`], which uses no attempt.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.watch.is_stopped()
+        self.watch().is_stopped()
     }
 
     /// Returns whether the job has been [cancelled](crate::Topic::cancel), or was taken away by a seek,
@@ -78,8 +92,8 @@ impl Job {
     /// if the cause lies in the write's messages, such as a delay that is too long, and not if it
     /// lies in a destination or the engine.
     ///
-    /// The write's messages to the job's own topic are [follow-ups](Job::send_follow_up), so that
-    /// topic's backlog quota does not hold it.
+    /// The write's messages to the topics that these workers serve are
+    /// [follow-ups](Job::send_follow_up), so the backlog quotas of those do not hold it.
     ///
     /// # Errors
     /// Fails like [`Write::ack`], and if the job is part of a batch or is settled already. The write
@@ -125,7 +139,7 @@ impl Job {
             return Err(error);
         }
         write.ack(delivery)?;
-        Ok(write.commit_job())
+        Ok(write.commit_job(|to| self.topics.iter().any(|it| includes(it, to))))
     }
 
     /// Returns whether the caller is the one to settle the message.
@@ -135,12 +149,12 @@ impl Job {
 
     fn interruption(&self) -> Option<Interruption> {
         // The watch is read first. If it has moved on to another job, `ended_with` is set by then.
-        let current = self.watch.interruption();
+        let current = self.watch().interruption();
         self.ended_with.get().copied().unwrap_or(current)
     }
 
     pub(super) fn watch(&self) -> &JobWatch {
-        &self.watch
+        &self.watches[self.rank]
     }
 
     #[inline]
@@ -149,8 +163,8 @@ impl Job {
     }
 
     #[inline]
-    pub(super) fn begin(&mut self, message: ReceivedMessage, attempt: u32) {
-        (self.message, self.attempt) = (Some(message), attempt);
+    pub(super) fn begin(&mut self, message: ReceivedMessage, (rank, attempt): (usize, u32)) {
+        (self.message, self.rank, self.attempt) = (Some(message), rank, attempt);
     }
 
     /// Ends the attempt. Returns the message to settle, unless a write does that.
@@ -170,8 +184,9 @@ impl Job {
         if let Some(job) = Arc::get_mut(this) {
             return (job.end(), job.receipts.take());
         }
-        let kept = std::mem::replace(this, Arc::new(Job::new(this.watch.clone())));
-        kept.ended_with.get_or_init(|| kept.watch.interruption());
+        let next = Job::new(Arc::clone(&this.topics), this.watches.clone());
+        let kept = std::mem::replace(this, Arc::new(next));
+        kept.ended_with.get_or_init(|| kept.watch().interruption());
         // Whoever sees the watch after the next receive must see that too.
         fence(Ordering::Release);
         (kept.take().then(|| kept.duplicate()), kept.receipts.take())

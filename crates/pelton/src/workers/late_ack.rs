@@ -99,21 +99,17 @@ impl LateAck {
         run: &Arc<Run>,
         all: &Outstanding<Weak<dyn Abandon>>,
         message: ReceivedMessage,
-        (partition, attempt): (usize, u32),
+        (job, attempt): (Unfinished, u32),
         receipts: Vec<Receipt>,
     ) {
         // A stop waits for it as for a worker.
         run.add_worker();
-        let position = message.position();
         let late = Arc::new(LateAck {
             unsettled: AtomicCell::new(None),
             is_settled: AtomicBool::new(false),
             receipts,
             stored: AtomicCell::new(0),
-            job: Unfinished {
-                partition,
-                position,
-            },
+            job,
             attempt,
             run: Arc::clone(run),
         });
@@ -144,7 +140,9 @@ impl LateAck {
                     unsettled.message.ack();
                     Outcome::Succeeded
                 }
-                Err(error) => self.run.fail(unsettled.message, self.attempt, &error),
+                Err(error) => self
+                    .run
+                    .fail(unsettled.message, (self.job, self.attempt), &error),
             };
             self.run.late_counts.add_shared(outcome);
             // This follows the ack, so that the last flush covers every job that is not unfinished.

@@ -32,17 +32,20 @@
 //! A dead letter has the last error in its property [`ERROR_PROPERTY`]. Each message of a batch is a
 //! job, but one worker runs them all, and they [share their attempts](crate::ReceivedMessage#batches).
 //!
-//! To write the loop yourself, use a [`SharedConsumer`].
+//! For priorities, see [`WorkersBuilder::then`]. To write the loop yourself, use a
+//! [`SharedConsumer`].
 
 mod builder;
 mod follow_up;
 mod group;
 mod job;
+mod job_topic;
 mod late_ack;
 mod options;
 mod outstanding;
 mod progress;
 mod run;
+mod slow_jobs;
 mod spares;
 mod stop;
 mod tasks;
@@ -57,6 +60,7 @@ use crate::context::TopicContext;
 
 pub use builder::WorkersBuilder;
 pub use job::{Job, JobError};
+pub use job_topic::JobTopic;
 #[doc(inline)]
 pub use pelton_shard::broker::ERROR_PROPERTY;
 pub use progress::{Report, Unfinished};
@@ -74,12 +78,14 @@ pub use tasks::Task;
 /// A stop costs a job no attempt. A long job can ask [`Job::is_stopping`], and end early with
 /// [`JobError::postpone`].
 ///
-/// The workers also stop when the topic is [terminated](crate::Topic::terminate) and no job is left.
+/// The workers also stop when all their topics are [terminated](crate::Topic::terminate) and no job
+/// is left.
 #[derive(Debug)]
 #[must_use = "no job starts until the workers are run"]
 pub struct Workers {
-    pool: SharedConsumer,
-    /// The topic, or its first partition.
+    /// One for each topic, in order of precedence. Never empty.
+    pools: Vec<SharedConsumer>,
+    /// The first topic, or its first partition.
     topic: Arc<TopicContext>,
     options: Options,
 }

@@ -17,6 +17,7 @@ pub(super) struct Options {
     pub(super) first_delay: Duration,
     pub(super) max_delay: Duration,
     pub(super) timeout: Option<Duration>,
+    pub(super) warn_after: Option<Duration>,
     pub(super) grace_period: Duration,
     pub(super) is_keyed: bool,
 }
@@ -29,6 +30,7 @@ impl Options {
         first_delay: Duration::from_secs(1),
         max_delay: Duration::from_secs(600),
         timeout: None,
+        warn_after: None,
         grace_period: Duration::from_secs(10),
         is_keyed: false,
     };
@@ -42,6 +44,8 @@ impl Options {
             Err("attempts is zero, so no job would run; use 1 for no retries")
         } else if self.timeout == Some(Duration::ZERO) {
             Err("timeout is zero; leave it out for no timeout")
+        } else if self.warn_after == Some(Duration::ZERO) {
+            Err("warn_after is zero, so every job would be slow; leave it out for no warnings")
         } else if self.spare_threads > 10_000 {
             Err("spare_threads is too high; use at most 10,000")
         } else if self.spare_threads > 0 && self.timeout.is_none() {
@@ -51,6 +55,7 @@ impl Options {
         }
     }
 
+    /// Applies the options to the pool of one topic or partition.
     pub(super) fn configure(
         &self,
         builder: SubscribeBuilder,

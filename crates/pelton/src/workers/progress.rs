@@ -29,6 +29,8 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unfinished {
+    /// The index of its topic in the [order of precedence](super::WorkersBuilder::then), from 0.
+    pub topic: usize,
     /// The partition, or 0 if the topic has none.
     pub partition: usize,
     /// The job's entry.
@@ -96,8 +98,9 @@ pub(super) struct JobNumber(u64);
 pub(super) struct Progress {
     state: AtomicU64,
     counts: Counts,
-    /// These three identify the running job. The report reads them after the pool has stopped, so no
+    /// These four identify the running job. The report reads them after the pool has stopped, so no
     /// later job overwrites them meanwhile.
+    topic: AtomicUsize,
     partition: AtomicUsize,
     ledger: AtomicU64,
     entry: AtomicU64,
@@ -109,10 +112,11 @@ pub(super) struct Progress {
 impl Progress {
     /// Records that a job starts. Returns `false` if it must not, because the report would lack it.
     #[inline]
-    pub(super) fn start(&self, partition: usize, position: Position) -> bool {
-        self.partition.store(partition, Relaxed);
-        self.ledger.store(position.ledger, Relaxed);
-        self.entry.store(position.entry, Relaxed);
+    pub(super) fn start(&self, job: Unfinished) -> bool {
+        self.topic.store(job.topic, Relaxed);
+        self.partition.store(job.partition, Relaxed);
+        self.ledger.store(job.position.ledger, Relaxed);
+        self.entry.store(job.position.entry, Relaxed);
         self.state.fetch_add(1, AcqRel) & ABANDONED == 0
     }
 
@@ -122,6 +126,16 @@ impl Progress {
     pub(super) fn finish(&self, outcome: Outcome) -> bool {
         self.counts.add(outcome);
         self.state.fetch_add(1, AcqRel) & REPLACED == 0
+    }
+
+    /// Returns the job that has started last.
+    pub(super) fn job(&self) -> Unfinished {
+        let (ledger, entry) = (self.ledger.load(Relaxed), self.entry.load(Relaxed));
+        Unfinished {
+            topic: self.topic.load(Relaxed),
+            partition: self.partition.load(Relaxed),
+            position: Position { ledger, entry },
+        }
     }
 
     pub(super) fn late_acks(&self) -> &Outstanding<Weak<dyn Abandon>> {
@@ -175,11 +189,7 @@ impl Progress {
         if is_running && state & REPLACED != 0 {
             report.failed += 1;
         } else if is_running {
-            let (ledger, entry) = (self.ledger.load(Relaxed), self.entry.load(Relaxed));
-            running = Some(Unfinished {
-                partition: self.partition.load(Relaxed),
-                position: Position { ledger, entry },
-            });
+            running = Some(self.job());
         }
         // A job that is just ending is both running and among the late acks.
         let late = self.late_acks.take().into_iter();
@@ -198,7 +208,7 @@ mod tests {
     fn a_job_that_ends_during_the_report_counts_once() {
         for is_replaced in [false, true] {
             let (progress, mut report) = (Progress::default(), Report::default());
-            assert!(progress.start(0, Position::NOWHERE));
+            assert!(progress.start(progress.job()));
             assert!(!is_replaced || progress.replace(progress.running().unwrap()));
             // The first half of `finish`.
             progress.counts.add(Outcome::Failed);

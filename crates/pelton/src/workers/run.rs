@@ -8,15 +8,20 @@ use crossbeam_utils::CachePadded;
 use pelton_shard::log;
 
 use super::Workers;
-use super::progress::{Counts, Progress, Report};
-use crate::SharedConsumer;
+use super::progress::{Counts, Progress, Report, Unfinished};
+use super::slow_jobs::{SlowJob, SlowJobs};
 use crate::error::WorkersError;
-use crate::port::UserWaker;
+use crate::pending::Pending;
+use crate::port::{Request, ShardOp, UserWaker};
+use crate::{SharedConsumer, Warning};
 
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) workers: Workers,
-    pub(super) progress: Box<[CachePadded<Progress>]>,
+    /// The names of their topics.
+    pub(super) topics: Arc<[String]>,
+    pub(super) progress: Box<[Arc<CachePadded<Progress>>]>,
+    slow_jobs: Option<SlowJobs>,
     /// The jobs that were settled after their worker had gone on.
     pub(super) late_counts: Counts,
     /// The first cause to stop.
@@ -28,19 +33,30 @@ pub(super) struct Run {
 }
 
 impl Run {
+    pub(super) fn subscription(&self) -> &str {
+        self.workers.pools[0].subscription()
+    }
+
+    /// Returns the name of the topic or partition to which a job's position belongs.
+    pub(super) fn topic_of(&self, job: Unfinished) -> &str {
+        self.workers.pools[job.topic].partition_name(job.partition)
+    }
+
     /// Keeps further jobs from starting. Only the first call's outcome counts.
     pub(super) fn stop(&self, outcome: Result<(), WorkersError>) {
         // Stopping the pool makes the workers' receives fail, which must not be taken for the cause.
         let _ = self.outcome.set(outcome);
-        self.workers.pool.stop();
+        self.workers.pools.iter().for_each(SharedConsumer::stop);
         self.caller.wake();
     }
 
     pub(super) fn is_stopped(&self, waker: Option<&Waker>) -> bool {
         waker.inspect(|it| self.caller.register(it));
         // No receive notices a shutdown while every worker is in a job.
-        if let Some(error) = self.workers.pool.poll_stopped(waker) {
-            let _ = self.outcome.set(Err(error.into()));
+        if self.outcome.get().is_none()
+            && let Some(error) = (self.workers.pools.iter()).find_map(|it| it.poll_stopped(waker))
+        {
+            self.stop(Err(error.into()));
         }
         self.outcome.get().is_some()
     }
@@ -73,8 +89,8 @@ impl Run {
 
     pub(super) fn lose_worker(&self, cause: String) {
         self.stop(Err(WorkersError::WorkerLost {
-            topic: self.workers.pool.topic().to_owned(),
-            subscription: self.workers.pool.subscription().to_owned(),
+            topic: self.topics[0].clone(),
+            subscription: self.subscription().to_owned(),
             cause,
         }));
     }
@@ -88,46 +104,92 @@ impl Run {
     }
 }
 
+/// The warnings of [`SlowJobs`].
+impl Run {
+    #[cold]
+    pub(super) fn start_timer(&self, worker: usize, attempt: u32) {
+        if let Some(slow_jobs) = &self.slow_jobs {
+            slow_jobs.start(worker, attempt);
+        }
+    }
+
+    #[cold]
+    pub(super) fn stop_timer(&self, worker: usize) {
+        if let Some(slow_jobs) = &self.slow_jobs
+            && let Some(slow) = slow_jobs.finish(worker, &self.progress[worker])
+        {
+            self.warn_of(&slow, "has ended");
+        }
+    }
+
+    pub(super) fn check_timers(&self) {
+        if let Some(slow_jobs) = &self.slow_jobs {
+            let all = self.progress.iter().enumerate();
+            all.filter_map(|(worker, it)| slow_jobs.check(worker, it))
+                .for_each(|it| self.warn_of(&it, "is still running"));
+        }
+    }
+
+    fn warn_of(&self, &SlowJob { job, attempt, time }: &SlowJob, state: &str) {
+        let (name, topic, position) = (self.subscription(), self.topic_of(job), job.position);
+        log!(
+            WARN,
+            "job_slow",
+            "attempt {attempt} at job {position} of the workers {name:?} of {topic:?} {state} after \
+             {time:.1?}, which is longer than their warn_after"
+        );
+        let shards = self.workers.topic.shards();
+        let request = Request::Shard(ShardOp::CountWarning(Warning::JobSlow));
+        drop(shards.command(shards.owner_of(topic), request, drop));
+    }
+}
+
 /// Ends a [`Run`] when it is dropped, so that no worker outlives a call that is cancelled or panics.
 pub(super) struct RunGuard {
     pub(super) run: Arc<Run>,
-    /// The only clone that keeps the pool open. A thread that hangs never drops its own, which would
+    /// The only clones that keep the pools open. A thread that hangs never drops its own, which would
     /// otherwise withhold its job and its keys from later workers.
-    pool: SharedConsumer,
+    pools: Vec<SharedConsumer>,
 }
 
 impl RunGuard {
     pub(super) fn new(mut workers: Workers) -> RunGuard {
-        let pool = workers.pool;
-        workers.pool = pool.weak_clone();
+        let pools = workers.pools;
+        workers.pools = pools.iter().map(SharedConsumer::weak_clone).collect();
         let most = workers.options.concurrency + workers.options.spare_threads;
-        let progress = (0..most).map(|_| CachePadded::default());
+        let progress = (0..most).map(|_| Arc::default());
+        let clock = workers.topic.engine.clock.clone();
         let run = Arc::new(Run {
+            topics: pools.iter().map(|it| it.topic().to_owned()).collect(),
             progress: progress.collect(),
+            slow_jobs: (workers.options.warn_after).map(|it| SlowJobs::new(it, most, clock)),
             late_counts: Counts::default(),
             workers,
             outcome: OnceLock::new(),
             alive: AtomicUsize::new(0),
             caller: UserWaker::default(),
         });
-        RunGuard { run, pool }
+        RunGuard { run, pools }
     }
 
     /// Gives up on the jobs that still run, and stores the acks of the others.
     pub(super) async fn finish(self) -> Result<Report, WorkersError> {
-        let (report, pool) = (self.run.abandon(), &self.pool);
+        let run = &self.run;
+        run.check_timers();
+        let report = run.abandon();
         if !report.unfinished.is_empty() {
+            let name = |&it: &Unfinished| format!("{} of {:?}", it.position, run.topic_of(it));
             log!(
                 WARN,
                 "jobs_unfinished",
-                "the workers {:?} of {:?} have stopped with jobs that can run again: {:?}",
-                pool.subscription(),
-                pool.topic(),
-                report.unfinished
+                "the workers {:?} have stopped with jobs that can run again: {}",
+                run.subscription(),
+                Vec::from_iter(report.unfinished.iter().map(name)).join(", ")
             );
         }
-        let flushed = pool.begin_flush_acks().await;
-        self.run.outcome.get().expect("it has stopped").clone()?;
+        let flushes = Vec::from_iter(self.pools.iter().map(SharedConsumer::begin_flush_acks));
+        let flushed = Pending::all(run.workers.topic.wait_policy(), flushes).await;
+        run.outcome.get().expect("it has stopped").clone()?;
         flushed?;
         Ok(report)
     }

@@ -24,7 +24,7 @@ pub(super) struct Spares {
 enum Place {
     Free,
     Working {
-        watch: JobWatch,
+        watches: Box<[JobWatch]>,
         /// Its job, if that has been cancelled, and when that was first seen.
         cancelled: Option<(JobNumber, u64)>,
     },
@@ -43,9 +43,9 @@ impl Spares {
         })
     }
 
-    pub(super) fn on_started(&mut self, index: usize, watch: JobWatch) {
+    pub(super) fn on_started(&mut self, index: usize, watches: Box<[JobWatch]>) {
         let cancelled = None;
-        self.threads[index] = Place::Working { watch, cancelled };
+        self.threads[index] = Place::Working { watches, cancelled };
     }
 
     pub(super) fn recheck_ns(&self) -> Option<u64> {
@@ -72,12 +72,13 @@ impl Spares {
         let is_stopped = run.is_stopped(None);
         self.recheck_ns = None;
         for (place, progress) in self.threads.iter_mut().zip(&run.progress) {
-            let Place::Working { watch, cancelled } = place else {
+            let Place::Working { watches, cancelled } = place else {
                 continue;
             };
-            waker.inspect(|it| watch.register(it));
+            waker.inspect(|waker| watches.iter().for_each(|it| it.register(waker)));
             // The job is read first, so the interruption cannot be that of an earlier one.
-            let (job, due_ns) = match (progress.running(), watch.interruption()) {
+            let running = progress.running();
+            let (job, due_ns) = match (running, watches.iter().find_map(JobWatch::interruption)) {
                 (_, None) => continue,
                 // The worker has just finished its job, or is about to start one that has timed out.
                 (None, Some(_)) => (None, now_ns + RECHECK_NS),

@@ -1,6 +1,6 @@
 //! Workers that are futures, on any executor.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -11,6 +11,7 @@ use super::group::Group;
 use super::job::{Job, JobError, catch_panic};
 use super::progress::Report;
 use super::run::{Run, RunGuard};
+use super::slow_jobs::CHECK_INTERVAL;
 use super::worker::Worker;
 use crate::context::TopicContext;
 use crate::error::WorkersError;
@@ -35,7 +36,7 @@ impl Workers {
     /// cancelled, or at the end of the grace period. A shutdown of the engine ends that period.
     ///
     /// # Errors
-    /// Fails if the engine shuts down or the topic is deleted, or if the acks cannot be stored.
+    /// Fails if the engine shuts down or a topic is deleted, or if the acks cannot be stored.
     ///
     /// # Cancel safety
     /// Dropping the future drops the running jobs, which return to the subscription as after a stop. It
@@ -105,20 +106,30 @@ impl Workers {
 async fn supervise(run: &Run, stop: impl Future, mut drive: impl FnMut(&Waker)) {
     let mut stop = pin!(stop);
     let mut grace = pin!(sleep(&run.workers.topic, run.workers.options.grace_period));
+    let mut checks = pin!(report_slow_jobs(run));
     poll_fn(|context| {
         if !run.is_stopped(None) && stop.as_mut().poll(context).is_ready() {
             run.stop(Ok(()));
         }
         drive(context.waker());
+        let _never_ready = checks.as_mut().poll(context);
         if !run.is_stopped(Some(context.waker())) {
             Poll::Pending
         } else if run.have_all_ended(None) {
             Poll::Ready(())
         } else {
-            grace.as_mut().poll(context)
+            grace.as_mut().poll(context).map(drop)
         }
     })
     .await;
+}
+
+async fn report_slow_jobs(run: &Run) {
+    let Workers { topic, options, .. } = &run.workers;
+    while options.warn_after.is_some() && sleep(topic, CHECK_INTERVAL).await {
+        run.check_timers();
+    }
+    pending().await
 }
 
 async fn run_worker<A, E>(worker: Worker, is_spawned: bool, work: impl FnMut(Arc<Job>) -> A)
@@ -136,14 +147,14 @@ where
     A: Future<Output = Result<(), E>>,
     E: Into<JobError>,
 {
-    let mut job = Arc::new(Job::new(worker.pool.watch()));
+    let mut job = Arc::new(worker.new_job());
     loop {
-        match worker.pool.recv_message_attended().await {
-            Ok(message) if worker.start(&message) => {
+        match worker.pools.recv_async().await {
+            Ok(message) if let Some(claim) = worker.start(&message) => {
                 Arc::get_mut(&mut job)
                     .expect("a job that is kept is replaced")
-                    .begin(message, worker.pool.last_attempt());
-                let has_woken_others = is_spawned && worker.pool.take_has_woken_others();
+                    .begin(message, claim);
+                let has_woken_others = is_spawned && worker.pools.take_has_woken_others();
                 let future = async {
                     // A task that another one wakes may have to wait for the thread of that one, as in tokio's
                     // LIFO slot. This job could keep the thread for long, so let the other worker start first.
@@ -220,15 +231,16 @@ async fn yield_now() {
     .await;
 }
 
-/// Sleeps on the engine's clock from the first poll, or until the engine has shut down.
-async fn sleep(topic: &TopicContext, time: Duration) {
+/// Sleeps on the engine's clock from the first poll. Returns `false` if the engine shuts down first.
+async fn sleep(topic: &TopicContext, time: Duration) -> bool {
     let shard = topic.shard();
     let end_ns = shard.now_ns().saturating_add(nanos(time));
     while shard.now_ns() < end_ns {
         let until_ns = end_ns.min(shard.now_ns() + SLEEP_STEP_NS);
         let request = Request::Shard(ShardOp::Sleep { until_ns });
         if topic.shards().command(shard, request, drop).await.is_err() {
-            return;
+            return false;
         }
     }
+    true
 }

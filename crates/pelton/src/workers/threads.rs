@@ -11,6 +11,7 @@ use super::Workers;
 use super::job::{Job, JobError, catch_panic};
 use super::progress::Report;
 use super::run::{Run, RunGuard};
+use super::slow_jobs::CHECK_INTERVAL;
 use super::spares::Spares;
 use super::stop::Stop;
 use super::worker::Worker;
@@ -30,7 +31,7 @@ impl Workers {
     /// The threads run on the CPUs of the process, even if the calling thread is pinned.
     ///
     /// # Errors
-    /// Fails if the engine shuts down or the topic is deleted, if the acks cannot be stored, or if a
+    /// Fails if the engine shuts down or a topic is deleted, if the acks cannot be stored, or if a
     /// thread cannot be started. It fails at once on a thread that runs a shard.
     pub fn run<F, E>(self, stop: Stop, work: F) -> Result<Report, WorkersError>
     where
@@ -39,8 +40,8 @@ impl Workers {
     {
         if !self.topic.wait_policy().may_block() {
             return Err(WorkersError::WouldBlock {
-                topic: self.pool.topic().to_owned(),
-                subscription: self.pool.subscription().to_owned(),
+                topic: self.pools[0].topic().to_owned(),
+                subscription: self.pools[0].subscription().to_owned(),
             });
         }
         let guard = RunGuard::new(self);
@@ -97,19 +98,23 @@ where
         }
         let worker = Worker::new(self.run, index);
         if let Some(spares) = &mut self.spares {
-            spares.on_started(index, worker.pool.watch());
+            spares.on_started(index, worker.pools.watches());
         }
         to_thread.send(worker).expect("the thread waits for it");
         true
     }
 
-    /// Replaces threads until `is_done` returns `true`, for at most `limit`.
+    /// Replaces threads and reports slow jobs until `is_done` returns `true`, for at most `limit`.
     fn supervise(&mut self, limit: Duration, is_done: fn(&Run, Option<&Waker>) -> bool) {
         // These waits are long, so they never spin, even if the engine's handles do.
         let mut waiter = Waiter::new(WaitPolicy::DETACHED);
         let end_ns = self.clock.now_ns().saturating_add(nanos(limit));
         loop {
-            let wake_ns = self.recheck_ns().min(end_ns);
+            let mut wake_ns = self.recheck_ns().min(end_ns);
+            if self.run.workers.options.warn_after.is_some() {
+                self.run.check_timers();
+                wake_ns = wake_ns.min(self.clock.now_ns() + nanos(CHECK_INTERVAL));
+            }
             let timeout = Duration::from_nanos(wake_ns.saturating_sub(self.clock.now_ns()));
             // The wait also ends if a thread has to be looked at sooner than planned. `is_done` comes
             // first, because it registers the waker that hears of a spare becoming free.
@@ -139,11 +144,11 @@ where
 }
 
 fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -> Result<(), E>) {
-    let mut job = Job::new(worker.pool.watch());
+    let mut job = worker.new_job();
     loop {
-        match worker.pool.recv_message() {
-            Ok(message) if worker.start(&message) => {
-                job.begin(message, worker.pool.last_attempt());
+        match worker.pools.recv() {
+            Ok(message) if let Some(claim) = worker.start(&message) => {
+                job.begin(message, claim);
                 let result = catch_panic(|| work(&job).map_err(Into::into)).flatten();
                 let goes_on = match job.receipts().has_any() {
                     false => worker.finish(job.end(), result),

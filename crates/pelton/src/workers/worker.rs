@@ -5,20 +5,25 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use pelton_shard::log;
 
-use super::job::{JobError, Retry};
+use super::job::{Job, JobError, Retry};
 use super::late_ack::LateAck;
-use super::progress::{Outcome, Progress};
+use super::progress::{Outcome, Progress, Unfinished};
 use super::run::Run;
+use crate::consumer::RankedPools;
 use crate::error::RecvError;
 use crate::port::murmur3_32;
-use crate::{Position, Receipt, ReceivedMessage, SharedConsumer};
+use crate::{Position, Receipt, ReceivedMessage};
 
 pub(super) struct Worker {
     /// It comes first so that it is dropped first. That settles an unfinished batch, which has to
     /// precede the last flush.
-    pub(super) pool: SharedConsumer,
+    pub(super) pools: RankedPools,
+    progress: Arc<CachePadded<Progress>>,
+    /// Whether the run looks for slow jobs.
+    is_timed: bool,
     member: Member,
 }
 
@@ -40,7 +45,9 @@ impl Worker {
         run.add_worker();
         let run = Arc::clone(run);
         Worker {
-            pool: run.workers.pool.clone(),
+            pools: RankedPools::join(&run.workers.pools),
+            progress: Arc::clone(&run.progress[index]),
+            is_timed: run.workers.options.warn_after.is_some(),
             member: Member { run, index },
         }
     }
@@ -57,14 +64,43 @@ impl Worker {
 
     #[inline]
     pub(super) fn progress(&self) -> &Progress {
-        &self.run().progress[self.member.index]
+        &self.progress
     }
 
-    /// Records that a job starts, or returns `false` if its message is to be given back instead.
+    pub(super) fn new_job(&self) -> Job {
+        Job::new(Arc::clone(&self.run().topics), self.pools.watches())
+    }
+
+    /// Records that a job starts, and returns the index of its topic and the number of its attempt.
+    /// Returns `None` if its message is to be given back instead.
     #[inline]
-    pub(super) fn start(&self, message: &ReceivedMessage) -> bool {
-        let partition = self.pool.last_partition();
-        self.progress().start(partition, message.position())
+    pub(super) fn start(&self, message: &ReceivedMessage) -> Option<(usize, u32)> {
+        let (job, attempt) = self.identify(message);
+        self.progress().start(job).then_some(())?;
+        if self.is_timed {
+            self.run().start_timer(self.member.index, attempt);
+        }
+        Some((job.topic, attempt))
+    }
+
+    /// Returns the job and the attempt of the message that it has received last.
+    #[inline(always)]
+    fn identify(&self, message: &ReceivedMessage) -> (Unfinished, u32) {
+        let pool = self.pools.current();
+        let job = Unfinished {
+            topic: self.pools.rank(),
+            partition: pool.last_partition(),
+            position: message.position(),
+        };
+        (job, pool.last_attempt())
+    }
+
+    #[inline]
+    fn record(&self, outcome: Outcome) -> bool {
+        if self.is_timed {
+            self.run().stop_timer(self.member.index);
+        }
+        self.progress.finish(outcome)
     }
 
     #[inline]
@@ -83,7 +119,9 @@ impl Worker {
         let outcome = match (message, &result) {
             (Some(message), Err(error)) => self.fail(message, error),
             (None, Err(error)) => {
-                self.run().log_failure("a committed job", error.text());
+                let topic = self.run().topic_of(self.progress.job());
+                self.run()
+                    .log_failure("a committed job", topic, error.text());
                 Outcome::Failed
             }
             (Some(message), Ok(())) => {
@@ -92,7 +130,7 @@ impl Worker {
             }
             (None, Ok(())) => Outcome::Succeeded,
         };
-        self.progress().finish(outcome)
+        self.record(outcome)
     }
 
     /// Like [`Worker::finish`], for a job that has called `ack_after`.
@@ -104,10 +142,9 @@ impl Worker {
         result: Result<(), JobError>,
     ) -> bool {
         if let Some(message) = message.take_if(|_| result.is_ok() && !receipts.is_empty()) {
-            let (run, pool) = (&self.member.run, &self.pool);
-            let claim = (pool.last_partition(), pool.last_attempt());
+            let (run, claim) = (&self.member.run, self.identify(&message));
             LateAck::begin(run, self.progress().late_acks(), message, claim, receipts);
-            return self.progress().finish(Outcome::Late);
+            return self.record(Outcome::Late);
         }
         self.finish(message, result)
     }
@@ -117,9 +154,10 @@ impl Worker {
         // A batch has one dead letter. If a later job of it were retried, this one would return with
         // that, out of order.
         if error.is_permanent() && self.is_keyed() {
-            self.pool.reject_rest_of_batch();
+            self.pools.reject_rest_of_batch();
         }
-        self.run().fail(message, self.pool.last_attempt(), error)
+        let claim = self.identify(&message);
+        self.run().fail(message, claim, error)
     }
 
     /// Handles a failed receive, and returns whether the worker ends.
@@ -128,10 +166,13 @@ impl Worker {
         match error {
             // The pool has made a dead letter of the entry.
             RecvError::Undecodable {
-                position, cause, ..
+                topic,
+                position,
+                cause,
+                ..
             } => {
                 self.run()
-                    .log_failure(format_args!("job {position}"), &cause.to_string());
+                    .log_failure(format_args!("job {position}"), &topic, &cause.to_string());
                 return ControlFlow::Continue(());
             }
             RecvError::EndOfTopic { .. } => self.run().stop(Ok(())),
@@ -143,8 +184,13 @@ impl Worker {
 
 /// Failed attempts, which a [`LateAck`] also reports.
 impl Run {
-    pub(super) fn fail(&self, message: ReceivedMessage, attempt: u32, error: &JobError) -> Outcome {
-        let position = message.position();
+    pub(super) fn fail(
+        &self,
+        message: ReceivedMessage,
+        (job, attempt): (Unfinished, u32),
+        error: &JobError,
+    ) -> Outcome {
+        let position = job.position;
         let delay = match error.retry() {
             Retry::Postponed(delay) => {
                 message.postpone(delay);
@@ -156,6 +202,7 @@ impl Run {
         };
         self.log_failure(
             format_args!("attempt {attempt} at job {position}"),
+            self.topic_of(job),
             error.text(),
         );
         message.note_error(error.text());
@@ -174,8 +221,8 @@ impl Run {
     }
 
     #[cold]
-    fn log_failure(&self, job: impl Display, error: &str) {
-        let (name, topic) = (self.workers.pool.subscription(), self.workers.pool.topic());
+    fn log_failure(&self, job: impl Display, topic: &str, error: &str) {
+        let name = self.subscription();
         log!(
             WARN,
             "job_failed",

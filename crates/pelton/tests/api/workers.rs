@@ -4,6 +4,8 @@ mod delays;
 mod hangs;
 mod late_acks;
 mod limits;
+mod priorities;
+mod slow_jobs;
 mod stops;
 
 use std::cell::{Cell, RefCell};

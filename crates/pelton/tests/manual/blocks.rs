@@ -346,6 +346,12 @@ workers.run_async(sigterm, |job| async move { deliver(job.payload()).await }).aw
 }
 
 ("docs/WORKERS.md", 2) => {
+let bulk = engine.topic("bulk").open_partitioned(4)?;
+let workers = jobs.workers("mail").then(&bulk).concurrency(8).open()?;
+workers.run(stop, move |job| run(job.payload()))?;
+}
+
+("docs/WORKERS.md", 3) => {
 use pelton::workers::JobError;
 
 let workers = jobs.workers("hooks").attempts(5).open()?;
@@ -357,7 +363,7 @@ workers.run(stop, move |job| match post(job.payload()) {
 })?;
 }
 
-("docs/WORKERS.md", 3) => {
+("docs/WORKERS.md", 4) => {
 use pelton::workers::JobError;
 
 let workers = jobs.workers("workers").concurrency(4).open()?;
@@ -369,7 +375,7 @@ workers.run(stop, move |job| {
 })?;
 }
 
-("docs/WORKERS.md", 4) => {
+("docs/WORKERS.md", 5) => {
 let pool = jobs.subscribe("workers").open_shared()?;
 std::thread::scope(|scope| {
     for mut worker in vec![pool.clone(); 4] {

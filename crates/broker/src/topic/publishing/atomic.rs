@@ -118,9 +118,7 @@ impl Producers {
                 Err(Rejection::Frozen) => return Err(Unaccepted::Waits(Obstacle::Full, id)),
                 Err(Rejection::Waits(_)) if admitted.contains(&topic.info.id) => {}
                 // These are the follow-ups of a job, which cannot make room before they are stored.
-                Err(Rejection::Waits(_))
-                    if write.job.is_some()
-                        && acks.last().is_some_and(|it| it.slot == topic.info.slot) => {}
+                Err(Rejection::Waits(_)) if send.is_follow_up => {}
                 Err(Rejection::Waits(_)) => {
                     let added = self.bytes_for(topic.info.id, write);
                     let mut blocking = topic.blocking_write(added, acks, subs, cx).peekable();

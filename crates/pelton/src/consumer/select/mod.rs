@@ -1,5 +1,6 @@
 //! A wait on several consumers.
 
+pub(super) mod ranked;
 pub(super) mod selectable;
 pub(super) mod selected;
 

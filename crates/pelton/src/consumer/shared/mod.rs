@@ -20,7 +20,7 @@ use crate::SeekTo;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{ConsumerOp, JobWatch, Request, WakerSeat, WorkerSeat};
+use crate::port::{ConsumerOp, JobWatch, Request, WakerSeat, WorkerSeat, WorkerSet};
 use crate::wait::{WaitPolicy, Waiter};
 
 /// A pool: one consumer from which any number of threads or tasks receive. Opened with
@@ -90,6 +90,8 @@ pub struct SharedConsumer {
     asker: Option<WakerSeat>,
     /// See [`SharedConsumer::take_has_woken_others`].
     has_woken_others: bool,
+    /// See [`SharedConsumer::set_ranked`].
+    is_ranked: bool,
     seat: WorkerSeat,
     is_waiting: bool,
     /// Whether that wait has a waker. A clone that sleeps keeps no block in memory.
@@ -112,6 +114,7 @@ impl SharedConsumer {
             empty: Vec::new(),
             asker: None,
             has_woken_others: false,
+            is_ranked: false,
             seat: parts.workers.join(),
             is_waiting: false,
             will_sleep: false,
@@ -204,11 +207,6 @@ impl SharedConsumer {
     /// kept but not polled, as across a `select!`, another worker gets the message after about 2 ms.
     pub async fn recv_message_async(&mut self) -> Result<ReceivedMessage, RecvError> {
         self.expect_unpolled();
-        self.wait_async(Self::take_message).await
-    }
-
-    /// Like [`SharedConsumer::recv_message_async`], for a caller that polls the future whenever it is woken.
-    pub(crate) async fn recv_message_attended(&mut self) -> Result<ReceivedMessage, RecvError> {
         self.wait_async(Self::take_message).await
     }
 
@@ -349,6 +347,23 @@ impl SharedConsumer {
     #[inline]
     pub(crate) fn last_partition(&self) -> usize {
         self.last
+    }
+
+    /// Returns the name of one of its partitions, or that of its topic if that has none.
+    pub(crate) fn partition_name(&self, index: usize) -> &str {
+        (self.parts.iter().nth(index)).map_or(self.topic(), |it| &it.topic.name)
+    }
+
+    /// See [`WorkerSet::link`].
+    pub(crate) fn link(pools: &[SharedConsumer]) {
+        WorkerSet::link(&Vec::from_iter(pools.iter().map(|it| &it.parts.workers)));
+    }
+
+    /// Makes this clone one of several that a worker chooses from. It then counts as a worker before
+    /// its first receive, and treats a topic at its end as an empty one.
+    pub(super) fn set_ranked(&mut self) {
+        self.is_ranked = true;
+        self.seat.set_receiving();
     }
 
     /// Returns a clone that does not keep the pool open. Neither do its own clones.

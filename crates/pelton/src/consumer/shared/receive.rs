@@ -60,14 +60,34 @@ impl SharedConsumer {
                 self.retire(announced);
             }
         }
-        let is_at_end = ended == self.claimers.len();
+        let is_at_end = ended == self.claimers.len() && !self.is_ranked;
         // A claim that was lost to another worker has left its entry there.
         self.seat.clear_job();
-        let (topic, subscription) = is_at_end.then(|| self.parts.names())?;
-        Some(Err(RecvError::EndOfTopic {
+        is_at_end.then(|| Err(self.end_of_topic()))
+    }
+
+    pub(in crate::consumer) fn is_at_end(&self) -> bool {
+        self.parts.iter().all(|it| it.signal.at_end())
+    }
+
+    pub(in crate::consumer) fn end_of_topic(&self) -> RecvError {
+        let (topic, subscription) = self.parts.names();
+        RecvError::EndOfTopic {
             topic,
             subscription,
-        }))
+        }
+    }
+
+    /// Records that the worker no longer runs its last entry.
+    pub(in crate::consumer) fn clear_job(&self) {
+        self.seat.clear_job();
+    }
+
+    /// Lets go of the block of that entry.
+    pub(in crate::consumer) fn leave(&mut self) {
+        if let Some(claimer) = self.claimers.get_mut(self.last) {
+            claimer.leave();
+        }
     }
 
     /// Tries the partitions besides the last one that have announced work.
@@ -138,20 +158,8 @@ impl SharedConsumer {
             return Some(Ok(ReceivedMessage::single(held)));
         }
         loop {
-            if let Some(batch) = &mut self.batch {
-                // In a keyed pool, the rest of the batch must not overtake a message that will be retried.
-                let is_in_order =
-                    self.parts.kind != SubscriptionKind::KeyShared || !batch.is_returning();
-                // After a timeout, another worker may have it.
-                let is_held = is_in_order
-                    && !self.seat.is_interrupted()
-                    && !self.parts.workers.is_stopped()
-                    && self.claimers[self.last].part.signal.closed().is_none();
-                if let Some(message) = is_held.then(|| batch.next()).flatten() {
-                    return Some(Ok(message));
-                }
-                batch.give_back();
-                self.batch = None;
+            if let Some(message) = self.take_from_batch() {
+                return Some(Ok(message));
             }
             match self.take()? {
                 Ok(batch) if batch.batch_messages() > 1 => {
@@ -162,8 +170,27 @@ impl SharedConsumer {
         }
     }
 
+    /// Returns the next message of the batch that this clone is in the middle of, or ends that batch.
+    #[inline(always)]
+    pub(in crate::consumer) fn take_from_batch(&mut self) -> Option<ReceivedMessage> {
+        let batch = self.batch.as_mut()?;
+        // In a keyed pool, the rest of the batch must not overtake a message that will be retried.
+        let is_in_order = self.parts.kind != SubscriptionKind::KeyShared || !batch.is_returning();
+        // After a timeout, another worker may have it.
+        let is_held = is_in_order
+            && !self.seat.is_interrupted()
+            && !self.parts.workers.is_stopped()
+            && self.claimers[self.last].part.signal.closed().is_none();
+        if let Some(message) = is_held.then(|| batch.next()).flatten() {
+            return Some(message);
+        }
+        batch.give_back();
+        self.batch = None;
+        None
+    }
+
     /// Asks to be woken for an offer. [`SharedConsumer::end_wait`] must follow, however the wait ends.
-    fn begin_wait(&mut self, waker: Option<&Waker>) {
+    pub(in crate::consumer) fn begin_wait(&mut self, waker: Option<&Waker>) {
         self.is_waiting = true;
         self.seat.begin_wait(waker);
         self.will_sleep = waker.is_some();
@@ -271,7 +298,11 @@ impl SharedConsumer {
         poll_fn(|context| waiting.0.poll_take(context, take)).await
     }
 
-    fn poll_take<T>(&mut self, context: &Context<'_>, take: Take<T>) -> Poll<Result<T, RecvError>> {
+    pub(in crate::consumer) fn poll_take<T>(
+        &mut self,
+        context: &Context<'_>,
+        take: Take<T>,
+    ) -> Poll<Result<T, RecvError>> {
         ready!(self.coop.poll_proceed(context));
         let found = take(self).or_else(|| take(self.register(Some(context.waker()))));
         self.coop

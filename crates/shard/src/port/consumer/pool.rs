@@ -49,6 +49,10 @@ impl Worker {
         self.on_offer.wake();
     }
 
+    fn is_interrupted(&self) -> bool {
+        self.job.load(Ordering::Acquire) & STATE_MASK > RUNNING
+    }
+
     fn wake_and_set(has_woken: &mut bool) -> impl FnMut(&Worker) {
         |worker| {
             worker.wake();
@@ -75,6 +79,8 @@ pub struct WorkerSet {
     on_stop: UserWaker,
     /// The last producer that was holding up a job when that timed out.
     timed_out_in: AtomicArc<ProducerSignal>,
+    /// See [`WorkerSet::link`].
+    linked: AtomicArc<Vec<Weak<WorkerSet>>>,
 }
 
 impl Default for WorkerSet {
@@ -89,6 +95,7 @@ impl Default for WorkerSet {
             is_stopped: AtomicBool::new(false),
             on_stop: UserWaker::default(),
             timed_out_in: AtomicArc::default(),
+            linked: AtomicArc::default(),
         }
     }
 }
@@ -98,6 +105,21 @@ impl WorkerSet {
     #[must_use]
     pub fn join(&self) -> WorkerSeat {
         WorkerSeat(Arc::new(self.idle.join()))
+    }
+
+    /// Records that the same workers serve all of these pools. One that hangs or waits in a job of any
+    /// is then known to be missing from the others too.
+    pub fn link(all: &[&Arc<WorkerSet>]) {
+        for set in all {
+            let others = all.iter().copied().filter(|it| !Arc::ptr_eq(it, set));
+            (set.linked).store(Some(Arc::new(others.map(Arc::downgrade).collect())));
+        }
+    }
+
+    /// Returns the other pools that its workers serve.
+    fn linked(&self) -> Vec<Arc<WorkerSet>> {
+        let upgrade = |all: Arc<Vec<Weak<_>>>| all.iter().filter_map(Weak::upgrade).collect();
+        self.linked.load().map(upgrade).unwrap_or_default()
     }
 
     /// Returns the partitions that a worker has to look at. Whatever would wake a worker for a partition
@@ -215,7 +237,7 @@ impl WorkerSeat {
     /// Returns whether its last entry was taken from it.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
-        self.0.job.load(Ordering::Acquire) & STATE_MASK > RUNNING
+        self.0.is_interrupted()
     }
 
     /// Returns a view of the worker's current entry.
@@ -519,6 +541,10 @@ impl PoolWorkers for PoolPort {
                 CANCELLED => found.cancelled += u32::from(is_ours),
                 _ => found.others += u32::from(worker.is_receiving.load(Ordering::Relaxed)),
             }
+        }
+        for other in self.workers.linked() {
+            let hung = other.idle.values().filter(|it| it.is_interrupted());
+            found.others = found.others.saturating_sub(hung.count() as u32);
         }
         found
     }

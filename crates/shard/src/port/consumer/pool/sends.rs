@@ -40,8 +40,9 @@ impl WorkerSet {
     /// Returns a topic that a job waits for, if every running job waits in a send. As long as one
     /// does something else, the pool is only slow.
     pub(crate) fn stall(&self) -> Option<Stall> {
-        let mut first = None;
-        for worker in self.idle.values() {
+        let (mut first, linked) = (None, self.linked());
+        let elsewhere = linked.iter().flat_map(|it| it.idle.values());
+        for worker in self.idle.values().chain(elsewhere) {
             match worker.held_by() {
                 None if worker.job.load(Relaxed) & STATE_MASK == RUNNING => return None,
                 producer => first = first.or(producer),
@@ -56,6 +57,9 @@ impl WorkerSet {
     /// Must be called when the job of `worker` times out, before the worker is woken.
     pub(super) fn note_timeout(&self, worker: &Worker) {
         if let Some(producer) = worker.held_by() {
+            for other in self.linked() {
+                other.timed_out_in.store(Some(Arc::clone(&producer)));
+            }
             self.timed_out_in.store(Some(producer));
         }
     }

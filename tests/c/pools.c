@@ -1,4 +1,4 @@
-// A pool with a thread for each worker. wrapper.cpp has a keyed one.
+// A pool with a thread for each worker, and one with limits by key.
 #include <pthread.h>
 
 #include "check.h"
@@ -55,7 +55,30 @@ static void workers_share_the_jobs(void) {
     close_queue(q);
 }
 
+static void keys_have_limits(void) {
+    const queue q = open_queue(NULL, NULL);
+    pelton_pool *pool = NULL;
+    INVALID("zero", pelton_pool_open(q.topic, "w", PAIRS("key_concurrency", "0"), &pool, &error));
+    INVALID("keyed", pelton_pool_open(q.topic, "w", PAIRS("key_rate", "1/1s"), &pool, &error));
+    INVALID("10/1s", pelton_pool_open(q.topic, "w", PAIRS("key_rate", "1/5ms"), &pool, &error));
+    const char *const options[] = {"key_concurrency", "3", "key_rate", "1/1h,2", NULL};
+    OK(pelton_pool_open(q.topic, "w", options, &pool, &error));
+    const pelton_attributes keyed = {.size = sizeof keyed, .key = "a", .key_size = 1};
+    pelton_message jobs[3] = {0};
+    for (int i = 0; i < 3; i++) {
+        store(q, "job", &keyed);
+    }
+    OK(pelton_pool_recv(pool, HOUR, &jobs[0], &error));
+    OK(pelton_pool_recv(pool, HOUR, &jobs[1], &error));
+    CHECK(pelton_pool_recv(pool, 1000000, &jobs[2], NULL) == PELTON_AGAIN);
+    OK(pelton_ack(&jobs[0]));
+    OK(pelton_ack(&jobs[1]));
+    pelton_pool_close(pool);
+    close_queue(q);
+}
+
 int main(void) {
     workers_share_the_jobs();
+    keys_have_limits();
     return 0;
 }

@@ -6,13 +6,15 @@ use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
 
 /// The most that the tracking of one entry is taken to cost.
 const ENTRY_BYTES_MAX: u64 = 384;
+/// The queues of a keyed pool may take this much however small the limit is.
+const QUEUE_BYTES_MIN: u64 = 8 << 10;
 
 /// The bytes that count towards the limit, of one subscription or topic, or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Charge {
     /// Entries that are delivered or wait for redelivery.
     pub(crate) active: u64,
-    /// The delivery times that are in memory.
+    /// The delivery times that are in memory, and the queues of keyed pools.
     pub(crate) listed: u64,
     /// The ids of idempotent sends.
     pub(crate) ids: u64,
@@ -110,6 +112,25 @@ impl Tracking {
         (self.limit / 4).saturating_sub(self.used.listed - own.listed) / 2
     }
 
+    /// Returns the bytes that the queues of a keyed pool may take.
+    pub(crate) fn queue_bytes_max(&self, own: Charge) -> u64 {
+        self.listed_max(own).max(self.free_queue_bytes())
+    }
+
+    /// Returns how much of the memory of such queues counts towards the limit.
+    pub(crate) fn charge_of_queues(&self, bytes: u64) -> u64 {
+        bytes.saturating_sub(self.free_queue_bytes())
+    }
+
+    fn free_queue_bytes(&self) -> u64 {
+        self.free_bytes().max(QUEUE_BYTES_MIN)
+    }
+
+    /// Has a topic's subscriptions scheduled when a charge next shrinks.
+    pub(crate) fn wait_for_room(&mut self, slot: TopicSlot) {
+        self.waiting.insert(slot);
+    }
+
     /// Replaces a charge. Returns the topics that may have room now.
     #[must_use = "their subscriptions wait until they are scheduled"]
     pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> BTreeSet<TopicSlot> {
@@ -131,7 +152,7 @@ impl Tracking {
         };
         let has_room = own.active == 0 || limit.has_room(used, own.active, 0);
         if !has_room {
-            self.waiting.insert(slot);
+            self.wait_for_room(slot);
         }
         has_room
     }

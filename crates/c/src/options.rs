@@ -10,7 +10,7 @@ use pelton::{
 use crate::arguments::Pairs;
 use crate::error::{Failure, Outcome};
 use crate::position::parse_initial;
-use crate::values::{Parsed, boolean, duration, flag, list, number, one_of, pair, size};
+use crate::values::{Parsed, boolean, duration, flag, list, number, one_of, pair, rate, size};
 
 pub(crate) type Table<B> = [(&'static str, fn(B, &str) -> Parsed<B>)];
 
@@ -99,7 +99,9 @@ pub(crate) const CONSUMER: &Table<SubscribeBuilder> = &[
     ("initial", |b, v| Ok(b.initial(parse_initial(v)?))),
     ("keep_newest", |b, v| Ok(b.keep_newest(number(v)?))),
     ("keep_newest_bytes", |b, v| Ok(b.keep_newest_bytes(size(v)?))),
+    ("key_concurrency", |b, v| Ok(b.key_concurrency(number(v)?))),
     ("key_ranges", |b, v| Ok(b.key_ranges(list(v, key_range)?))),
+    ("key_rate", |b, v| Ok(b.key_rate(rate(v)?))),
     ("kind", |b, v| Ok(b.kind(one_of(v, KINDS)?))),
     ("manual_permits", |b, v| flag(b, v, SubscribeBuilder::manual_permits)),
     ("name", |b, v| Ok(b.name(v))),

@@ -3,6 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use pelton::DispatchRate;
+
 /// The error describes a valid value.
 pub(crate) type Parsed<T> = Result<T, String>;
 
@@ -66,6 +68,26 @@ pub(crate) fn duration(text: &str) -> Parsed<Duration> {
 
 pub(crate) fn list<'a, T>(text: &'a str, item: impl Fn(&'a str) -> Parsed<T>) -> Parsed<Vec<T>> {
     text.split(',').map(|it| item(it.trim())).collect()
+}
+
+/// Parses the messages for a period and an optional burst, as in `100/1m,5`.
+pub(crate) fn rate(text: &str) -> Parsed<DispatchRate> {
+    let parse = || {
+        let (rate, burst) = pair(text, ',').map_or((text, None), |it| (it.0, Some(it.1)));
+        let (messages, period) = pair(rate, '/').ok()?;
+        let period = duration(period)
+            .ok()
+            .filter(|it| !it.is_zero() && it.subsec_nanos() == 0)?;
+        Some(DispatchRate {
+            messages: number(messages).ok()?,
+            period_s: period.as_secs().try_into().ok()?,
+            burst_messages: burst.map(number).transpose().ok()?,
+            ..DispatchRate::default()
+        })
+    };
+    let expected =
+        "messages for a period of whole seconds and an optional burst, as in 10/1s or 100/1m,5";
+    parse().ok_or_else(|| expected.to_owned())
 }
 
 pub(crate) fn pair(text: &str, separator: char) -> Parsed<(&str, &str)> {

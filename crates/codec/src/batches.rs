@@ -28,7 +28,7 @@ pub fn remove_acked(letter: &mut Letter) {
     };
     if letter.encoding == Encoding::Native {
         let key = Frame::split(&body).and_then(|(first, _)| first.key);
-        letter.key_hash = key.map_or(0, keys::key_hash).into();
+        letter.key_hash = key.map_or(0, keys::stored_hash);
     }
     let mut properties = Vec::new();
     Properties::of(&letter.properties)

@@ -187,7 +187,7 @@ impl TokenBucket {
     }
 
     /// Removes tokens without a reservation.
-    pub(crate) fn debit(&mut self, tokens: u64) {
+    pub fn debit(&mut self, tokens: u64) {
         self.level = self.level.saturating_sub(self.level_of(tokens));
     }
 
@@ -197,7 +197,7 @@ impl TokenBucket {
     }
 
     /// Puts tokens back, up to the capacity, which may be lower than when they were taken.
-    pub(crate) fn refund(&mut self, tokens: u64) {
+    pub fn refund(&mut self, tokens: u64) {
         let Some(rate) = self.rate else { return };
         let full = level_of(rate.capacity, rate.period_ns).max(self.level);
         self.level = self.level.saturating_add(self.level_of(tokens)).min(full);

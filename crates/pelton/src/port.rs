@@ -3,7 +3,7 @@
 pub(crate) use pelton_shard::broker::flow::{
     Account, AckSender, Counted, Granter, Received, Removals,
 };
-pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
+pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32, narrow_hash, stored_hash};
 pub(crate) use pelton_shard::broker::storage::{
     AtCursor, Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, PoolReader,
     SHARED_BODY_BYTES_MAX, payload_offset,
@@ -11,11 +11,11 @@ pub(crate) use pelton_shard::broker::storage::{
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, Author, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp,
     Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin, JobRules,
-    KeepNewest, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer, OfferPart,
-    Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply,
-    Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe, SubscribeOption,
-    Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome, WriteSend, WriterState,
-    earlier, producer_number,
+    KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer,
+    OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId,
+    Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe,
+    SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome,
+    WriteSend, WriterState, earlier, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason,

@@ -14,7 +14,7 @@ pub use pelton_rings::{Claim, Offered};
 use pelton_rings::{OfferReader, OfferWriter};
 use pelton_storage::{EntryBuf, PoolLease};
 
-use super::{ConsumerId, DeliveryId};
+use super::{ConsumerId, DeliveryId, KeyLimits};
 
 /// The bounds on the offers that are published at a time. Further ones wait in the core.
 const SLOTS_MIN: u32 = 8;
@@ -31,6 +31,8 @@ pub struct NewPool {
     pub(crate) window: u32,
     pub(crate) rules: Option<Arc<JobRules>>,
     pub(crate) workers: Arc<dyn PoolWorkers>,
+    /// These apply if the subscription is KeyShared.
+    pub key_limits: KeyLimits,
 }
 
 /// The rules of a pool whose loop the library runs, and not the application. Its partitions share them.
@@ -88,6 +90,7 @@ impl NewPool {
             window,
             rules,
             workers: workers.clone(),
+            key_limits: KeyLimits::default(),
         };
         (Box::new(pool), workers)
     }

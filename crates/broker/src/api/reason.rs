@@ -140,7 +140,8 @@ pub enum Why {
         /// `no_permits`, `unacked_cap` or `unwritable`: listed for the owner as well.
         owner_reason: &'static str,
     },
-    /// Reading has stopped because too many entries wait for blocked keys.
+    /// Reading has stopped because too many entries wait for blocked keys. In a keyed pool, their
+    /// queues have filled their memory, and the reasons that follow name the keys.
     KeyLookAheadFull {
         /// Entries waiting in replay.
         in_replay: u64,
@@ -387,15 +388,50 @@ pub enum Why {
         /// The pool's name.
         consumer: String,
     },
-    /// In a keyed pool, entries wait for an earlier one with their key.
+    /// In a keyed pool, entries wait for earlier ones with their key.
     #[non_exhaustive]
     KeyBusy {
         /// The hash of the key.
         hash: u16,
-        /// The entry that is running, or waits for a worker or for its retry.
+        /// The first 64 bytes of the key, if it is known. They are escaped unless they are UTF-8.
+        key: Option<String>,
+        /// The oldest entry that is running, or waits for a worker or for its retry.
         #[serde(serialize_with = "as_text")]
         position: Option<Position>,
         /// The number of entries that are known to wait for it.
+        waiting: u32,
+        /// The key's entries that are running or wait for a worker.
+        running: u32,
+        /// The key's entries that wait for their retry.
+        backing_off: u32,
+    },
+    /// In a keyed pool, a key has used up its rate. Ends with its next token.
+    #[non_exhaustive]
+    KeyRateLimited {
+        /// The hash of the key.
+        hash: u16,
+        /// The key, as in [`Why::KeyBusy`].
+        key: Option<String>,
+        /// The key's next entry.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
+        /// The number of its entries that are known to wait.
+        waiting: u32,
+        /// The time until the next token.
+        next_token_in_us: u64,
+    },
+    /// In a keyed pool, a key is within its limits and waits for its turn. An earlier reason says
+    /// what holds up the pool as a whole.
+    #[non_exhaustive]
+    KeyQueued {
+        /// The hash of the key, or 0 for the entries that have none.
+        hash: u16,
+        /// The key, as in [`Why::KeyBusy`].
+        key: Option<String>,
+        /// The key's next entry.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
+        /// The number of its entries that are known to wait.
         waiting: u32,
     },
     /// A Shared consumer of the library holds several entries, while others have none. A pool would give each
@@ -753,14 +789,45 @@ impl fmt::Display for Why {
             Why::WorkersStopped { consumer } => write!(f, "pool {consumer:?} is stopped"),
             Why::KeyBusy {
                 hash,
+                key,
                 position,
                 waiting,
+                running,
+                backing_off,
             } => {
-                write!(f, "{waiting} later job(s) with key hash {hash} wait for ")?;
+                write!(
+                    f,
+                    "{waiting} later job(s) {} wait for ",
+                    with_key(*hash, key)
+                )?;
                 match position {
-                    Some(at) => write!(f, "entry {at}"),
+                    Some(at) => write!(
+                        f,
+                        "entry {at} ({running} running, {backing_off} in backoff)"
+                    ),
                     None => f.write_str("an earlier one"),
                 }
+            }
+            Why::KeyRateLimited {
+                hash,
+                key,
+                waiting,
+                next_token_in_us,
+                ..
+            } => write!(
+                f,
+                "{waiting} job(s) {} wait for its rate, which has its next token in {:.3} s",
+                with_key(*hash, key),
+                *next_token_in_us as f64 / 1e6
+            ),
+            Why::KeyQueued {
+                hash, key, waiting, ..
+            } => {
+                write!(
+                    f,
+                    "{waiting} job(s) {} wait for their turn",
+                    with_key(*hash, key)
+                )
             }
             Why::BacklogHeld {
                 consumer,
@@ -808,6 +875,15 @@ impl fmt::Display for Why {
                 Ok(())
             }
         }
+    }
+}
+
+/// Names the key of some jobs. A key is the user's text, so it is quoted and escaped.
+fn with_key(hash: u16, key: &Option<String>) -> String {
+    match (key, hash) {
+        (Some(key), _) => format!("with key {key:?}"),
+        (None, 0) => "without a key".to_owned(),
+        (None, _) => format!("with key hash {hash}"),
     }
 }
 

@@ -19,6 +19,39 @@ pub fn unkeyed_hash(producer_name: &str, sequence: u64) -> u16 {
     fold(hash.finish())
 }
 
+/// The upper half of the stored hash of an entry that has a routing hash but no key.
+const KEYLESS_MARK: u32 = 0xffff;
+
+/// Returns the hash that is stored with an entry that has this key.
+///
+/// Its lower half is the [`key_hash`]. The upper half lets a keyed pool tell more keys apart. That is
+/// never 0, which it is in all entries that version 0.5.0 or earlier has stored.
+#[must_use]
+pub fn stored_hash(key: &[u8]) -> u32 {
+    let hash = murmur3_32(key);
+    (hash >> 16).clamp(1, KEYLESS_MARK - 1) << 16 | u32::from(fold(hash))
+}
+
+/// Returns the hash that is stored with a Pulsar entry without a key. Its lower half is the
+/// [`unkeyed_hash`].
+#[must_use]
+pub fn stored_unkeyed_hash(producer_name: &str, sequence: u64) -> u32 {
+    KEYLESS_MARK << 16 | u32::from(unkeyed_hash(producer_name, sequence))
+}
+
+/// Returns the half of a stored hash by which entries are routed, and which users see.
+#[inline]
+#[must_use]
+pub fn narrow_hash(stored: u32) -> u16 {
+    stored as u16
+}
+
+/// Returns whether an entry with this stored hash has no key.
+#[inline]
+pub(super) fn is_keyless(stored: u32) -> bool {
+    stored == 0 || stored >> 16 == KEYLESS_MARK
+}
+
 /// Returns the Murmur3 hash (x86, 32-bit, seed 0) of `bytes`.
 #[must_use]
 pub fn murmur3_32(bytes: &[u8]) -> u32 {

@@ -1,8 +1,10 @@
 //! Key_Shared ownership and ordering.
 //!
 //! Keys are represented by their 16-bit [`key_hash`]. [`Owners`] assigns hashes to consumers, and
-//! [`KeyOrder`] decides which entries can be delivered.
+//! [`KeyOrder`] decides which entries can be delivered. A keyed pool has `KeyQueues` instead, which
+//! tells keys apart by their [`stored_hash`].
 
+mod fair;
 mod hash;
 mod lookup;
 mod order;
@@ -17,7 +19,11 @@ mod tree;
 #[cfg(test)]
 mod order_model;
 
-pub use hash::{Murmur3, key_hash, murmur3_32, unkeyed_hash};
+pub(crate) use fair::{KeyId, KeyQueues, KeyReport, KeyWait, Line, Offered, Turn};
+pub use hash::{
+    Murmur3, key_hash, murmur3_32, narrow_hash, stored_hash, stored_unkeyed_hash, unkeyed_hash,
+};
+pub(crate) use order::Wait;
 pub use order::{Blocked, Draining, KeyOrder, Unblocked, look_ahead_limit};
 pub use owners::{AssignError, Change, Changes, KeyRange, Owners};
 pub use ring::Ring;

@@ -5,8 +5,6 @@
 //! Entries in replay or in a redelivery delay are tracked here; those with a future delivery time
 //! are not.
 //!
-//! For keyed pools the order is *serial*: a hash also waits while its own owner holds an entry of it.
-//!
 //! A waiting entry is kept in one of two places:
 //!
 //! - Most wait only because their owner had no permits when they were read. They join the end of
@@ -21,15 +19,10 @@
 
 use std::collections::BTreeSet;
 
-use pelton_flow::routing_hash;
-
 use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::queues::OwnerQueues;
 use crate::keys::tree::Tree;
 use crate::keys::{AssignError, Change, KeyRange, Owners};
-
-/// The hash of all entries without a key in a serial order. They never wait for each other.
-const KEYLESS: u16 = 1;
 
 /// The owners, holders and waiting entries of one Key_Shared subscription.
 ///
@@ -39,10 +32,8 @@ const KEYLESS: u16 = 1;
 pub struct KeyOrder {
     owners: Owners,
     known: KnownOwners,
-    /// The hashes up to this one ignore holders and earlier entries. That is all with
-    /// `allowOutOfOrderDelivery`, [`KEYLESS`] in a serial order, and otherwise none.
-    unordered_max: u16,
-    is_serial: bool,
+    /// With `allowOutOfOrderDelivery`, an entry ignores holders and earlier entries.
+    is_out_of_order: bool,
     /// The index into `states` plus one, by hash. Empty until the first state is added.
     index: Box<[u16]>,
     states: Vec<HashState>,
@@ -68,9 +59,6 @@ struct HashState {
     holder: u32,
     /// Messages held and not acked.
     pending: u64,
-    /// Those of them that are chunks of incomplete messages, in a serial order.
-    parts: u32,
-    is_serial: bool,
     /// The ordinal listed in `ready`, in ordered mode.
     listed: Option<u64>,
     /// Waiting entries, of both kinds.
@@ -84,9 +72,12 @@ struct HashState {
     bindings: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wait {
+/// What an entry that has been read waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Wait {
+    /// Its next delivery.
     Replay,
+    /// The end of a redelivery delay, or the retry of a read.
     Delay,
 }
 
@@ -167,8 +158,7 @@ impl KeyOrder {
         Self {
             owners,
             known: KnownOwners::default(),
-            unordered_max: if out_of_order { u16::MAX } else { 0 },
-            is_serial: false,
+            is_out_of_order: out_of_order,
             index: Box::default(),
             states: Vec::new(),
             free: Vec::new(),
@@ -182,35 +172,6 @@ impl KeyOrder {
         }
     }
 
-    /// Creates an empty state in which at most one entry of a key is held.
-    pub(crate) fn serial(owners: Owners) -> Self {
-        Self {
-            is_serial: true,
-            unordered_max: KEYLESS,
-            ..Self::new(owners, false)
-        }
-    }
-
-    #[inline]
-    pub(crate) fn is_serial(&self) -> bool {
-        self.is_serial
-    }
-
-    /// Returns the hash of an entry. `key_hash` is 0 if it has no key.
-    #[inline]
-    pub(crate) fn hash(&self, key_hash: u32, ordinal: u64) -> u16 {
-        match (self.is_serial, key_hash) {
-            (false, _) => routing_hash(key_hash, ordinal),
-            (true, 0) => KEYLESS,
-            (true, _) => routing_hash(key_hash, ordinal).max(KEYLESS + 1),
-        }
-    }
-
-    #[inline]
-    fn is_unordered(&self, hash: u16) -> bool {
-        hash <= self.unordered_max
-    }
-
     /// Returns the hash assignment.
     #[must_use]
     pub fn owners(&self) -> &Owners {
@@ -220,7 +181,7 @@ impl KeyOrder {
     /// Returns whether entries of a key may be reordered.
     #[must_use]
     pub fn is_out_of_order(&self) -> bool {
-        self.unordered_max == u16::MAX
+        self.is_out_of_order
     }
 
     /// Returns the memory of the tables by hash and of the hashes' states.
@@ -347,10 +308,9 @@ impl KeyOrder {
             let owner = self.known.owner(&self.owners, hash);
             return self.eligible_owner(owner);
         };
-        if !self.is_unordered(hash) {
+        if !self.is_out_of_order {
             let state = &mut self.states[at];
-            if let Some((holder, owner)) =
-                state.is_occupied().then_some(state.holder).zip(state.owner)
+            if let Some((holder, owner)) = state.draining().then_some(state.holder).zip(state.owner)
             {
                 state.refused += 1;
                 return Err(Blocked::Draining { holder, owner });
@@ -374,8 +334,8 @@ impl KeyOrder {
         let Some(state) = self.find(hash).map(|at| &self.states[at]) else {
             return self.owners.owner(hash);
         };
-        let waits = state.is_occupied() || matches!(self.lowest(hash), Some((_, Wait::Delay)));
-        state.owner.filter(|_| self.is_unordered(hash) || !waits)
+        let waits = state.draining() || matches!(self.lowest(hash), Some((_, Wait::Delay)));
+        state.owner.filter(|_| self.is_out_of_order || !waits)
     }
 
     fn eligible_owner(&self, owner: Option<u32>) -> Result<u32, Blocked> {
@@ -399,7 +359,7 @@ impl KeyOrder {
 
     /// Records a delivery. For a waiting entry, call [`Self::remove`] afterwards.
     pub fn hold(&mut self, hash: u16, consumer: u32, messages: u64) {
-        if self.is_unordered(hash) || messages == 0 {
+        if self.is_out_of_order || messages == 0 {
             return;
         }
         let at = self.find_or_add(hash);
@@ -410,25 +370,16 @@ impl KeyOrder {
         );
         state.holder = consumer;
         state.pending += messages;
-        let held_up = state.queue().filter(|_| state.is_occupied());
+        let held_up = state.queue().filter(|_| state.draining());
         self.relist(hash);
         if let Some(owner) = held_up {
             self.unblock_queue(owner);
         }
     }
 
-    /// Counts a chunk that completes no message, just before it is held (1) or released (-1). It cannot run
-    /// without the later chunks, so it must not hold those back.
-    pub(crate) fn count_part(&mut self, hash: u16, change: i32) {
-        if self.is_serial && !self.is_unordered(hash) {
-            let at = self.find_or_add(hash);
-            self.states[at].parts = self.states[at].parts.strict_add_signed(change);
-        }
-    }
-
     /// Releases messages that were acked or returned. Returns `Some` if this ends a drain.
     pub fn release(&mut self, hash: u16, messages: u64) -> Option<Unblocked> {
-        if self.is_unordered(hash) || messages == 0 {
+        if self.is_out_of_order || messages == 0 {
             return None;
         }
         let at = self.find(hash).expect("released hash was held");
@@ -436,9 +387,6 @@ impl KeyOrder {
         let was_draining = state.draining();
         state.pending -= messages;
         if state.pending > 0 {
-            if state.parts > 0 {
-                self.relist(hash);
-            }
             return None;
         }
         state.refused = 0;
@@ -495,7 +443,7 @@ impl KeyOrder {
             return;
         };
         self.count(hash, wait, false);
-        if self.is_unordered(hash) {
+        if self.is_out_of_order {
             self.unlist(self.state(hash).owner, ordinal, hash);
         } else {
             self.relist(hash);
@@ -524,7 +472,7 @@ impl KeyOrder {
             self.count(hash, before, false);
         }
         self.count(hash, wait, true);
-        if !self.is_unordered(hash) {
+        if !self.is_out_of_order {
             self.relist(hash);
         } else if wait == Wait::Replay {
             self.list(self.state(hash).owner, ordinal, hash);
@@ -620,19 +568,6 @@ impl KeyOrder {
         hottest.map(|state| (state.hash, state.replay))
     }
 
-    /// Returns the hashes of a serial order whose entries wait for an earlier one. Each comes with that entry
-    /// if it waits for a retry, and with the number of entries behind it.
-    pub(crate) fn busy_keys(&self) -> impl Iterator<Item = (u16, Option<u64>, u32)> {
-        let waiting = self
-            .busy()
-            .filter(|it| it.is_serial && it.hash != KEYLESS && it.replay > 0);
-        waiting.filter_map(|it| match self.lowest(it.hash) {
-            _ if it.is_occupied() => Some((it.hash, None, it.replay)),
-            Some((ordinal, Wait::Delay)) => Some((it.hash, Some(ordinal), it.replay)),
-            _ => None,
-        })
-    }
-
     /// Returns the unowned hashes that have waiting entries. Linear in the busy hashes.
     pub fn without_owner(&self) -> impl Iterator<Item = u16> {
         let waits = |state: &&HashState| state.waiting > 0 && state.owner.is_none();
@@ -669,7 +604,6 @@ impl KeyOrder {
         let state = HashState {
             hash,
             owner: self.known.owner(&self.owners, hash),
-            is_serial: self.is_serial,
             ..HashState::default()
         };
         let number = self.free.pop().unwrap_or_else(|| {
@@ -712,7 +646,7 @@ impl KeyOrder {
     fn relist(&mut self, hash: u16) {
         let at = self.find(hash).expect("hash has a state");
         let state = self.states[at];
-        let is_ready = state.waiting > state.queued && !state.is_occupied();
+        let is_ready = state.waiting > state.queued && !state.draining();
         let next = match is_ready.then(|| self.lowest(hash)).flatten() {
             Some((ordinal, Wait::Replay)) => Some(ordinal),
             _ => None,
@@ -736,7 +670,7 @@ impl KeyOrder {
         if let Some(ordinal) = self.states[at].listed.take() {
             self.unlist(owner, ordinal, hash);
         }
-        if self.is_unordered(hash) {
+        if self.is_out_of_order {
             for ordinal in self.replay_of(hash) {
                 self.unlist(owner, ordinal, hash);
             }
@@ -744,7 +678,7 @@ impl KeyOrder {
     }
 
     fn list_all(&mut self, hash: u16) {
-        if !self.is_unordered(hash) {
+        if !self.is_out_of_order {
             self.relist(hash);
             return;
         }
@@ -813,16 +747,9 @@ impl HashState {
         self.pending > 0 && self.owner != Some(self.holder)
     }
 
-    /// Returns whether the entries that are held keep the next one from its owner.
-    fn is_occupied(&self) -> bool {
-        self.pending > 0
-            && (self.owner != Some(self.holder)
-                || (self.is_serial && self.pending > self.parts.into()))
-    }
-
     /// Returns whether the hash waits for a holder or a delay, which no permit would end.
     fn is_held_up(&self) -> bool {
-        self.is_occupied() || self.waiting > self.replay
+        self.draining() || self.waiting > self.replay
     }
 
     /// Returns the owner, if its queue has entries of the hash.

@@ -1,6 +1,7 @@
 //! Chooses the consumer for the next entry. This is where the subscription types differ.
 
 mod election;
+mod keyed_pool;
 mod rotation;
 
 use self::election::{Election, ElectionOptions};
@@ -8,9 +9,10 @@ use self::rotation::Rotation;
 use crate::api::{Policy, RequestError, Subscribe, SubscriptionKind};
 use crate::consumer::{Consumer, Consumers};
 use crate::ids::Port;
-use crate::keys::{KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
+use crate::keys::{AssignError, KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
 
 pub(crate) use election::Step;
+pub(crate) use keyed_pool::KeyedPool;
 
 /// Entries per turn for a consumer that has no competitors.
 const ENTRIES_ALONE: u64 = 100;
@@ -21,6 +23,7 @@ pub(crate) enum Selector {
     Failover(Box<Election>),
     Shared(Rotation),
     KeyShared(Box<KeyOrder>),
+    KeyedPool(Box<KeyedPool>),
 }
 
 /// The consumer of an Exclusive subscription.
@@ -70,10 +73,12 @@ impl Selector {
                     Owners::Split(Split::default())
                 };
                 let out_of_order = first.key_shared.allow_out_of_order_delivery;
-                Selector::KeyShared(Box::new(match first.pool {
-                    Some(_) => KeyOrder::serial(owners),
-                    None => KeyOrder::new(owners, out_of_order),
-                }))
+                match &first.pool {
+                    Some(pool) => {
+                        Selector::KeyedPool(Box::new(KeyedPool::new(owners, pool.key_limits)))
+                    }
+                    None => Selector::KeyShared(Box::new(KeyOrder::new(owners, out_of_order))),
+                }
             }
         }
     }
@@ -89,12 +94,60 @@ impl Selector {
     pub(crate) fn accepts_key_mode(&self, request: &Subscribe) -> bool {
         let mode = &request.key_shared;
         let Selector::KeyShared(order) = self else {
-            return true;
+            return self.keyed_pool().is_none() || request.pool.is_some();
         };
         let sticky = matches!(order.owners(), Owners::Sticky(_));
         sticky != mode.ranges.is_empty()
             && order.is_out_of_order() == mode.allow_out_of_order_delivery
-            && order.is_serial() == request.pool.is_some()
+            && request.pool.is_none()
+    }
+
+    #[inline(always)]
+    pub(crate) fn keyed_pool(&self) -> Option<&KeyedPool> {
+        match self {
+            Selector::KeyedPool(pool) => Some(pool),
+            _ => None,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn keyed_pool_mut(&mut self) -> Option<&mut KeyedPool> {
+        match self {
+            Selector::KeyedPool(pool) => Some(pool),
+            _ => None,
+        }
+    }
+
+    /// Returns the assignment of the keys of a Key_Shared subscription.
+    pub(crate) fn owners(&self) -> Option<&Owners> {
+        match self {
+            Selector::KeyShared(order) => Some(order.owners()),
+            Selector::KeyedPool(pool) => Some(pool.queues.owners()),
+            _ => None,
+        }
+    }
+
+    /// Gives a consumer its share of the keys, if this is a Key_Shared subscription.
+    pub(crate) fn add_owner(
+        &mut self,
+        Port(slot): Port,
+        name: &str,
+        ranges: &[KeyRange],
+    ) -> Result<(), AssignError> {
+        match self {
+            Selector::KeyShared(order) => order.join(slot, name, ranges),
+            Selector::KeyedPool(pool) => pool.queues.join(slot, name),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns up to `count` entries that are likely to be delivered after `first`.
+    pub(crate) fn followers(&self, first: u64, count: u64) -> Vec<u64> {
+        let Selector::KeyedPool(pool) = self else {
+            return Vec::from_iter(first + 1..=first + count);
+        };
+        let others = pool.queues.upcoming(count + 1).filter(|&it| it != first);
+        others.take(count as usize).collect()
     }
 
     /// Returns the key hashes of a reader that wants only some.
@@ -112,10 +165,11 @@ impl Selector {
         request: &Subscribe,
         topic: &str,
     ) -> Result<(), RequestError> {
-        let Self::KeyShared(order) = self else {
-            return Ok(());
-        };
-        let joined = order.join(request.slot, &request.consumer, &request.key_shared.ranges);
+        let joined = self.add_owner(
+            Port(request.slot),
+            &request.consumer,
+            &request.key_shared.ranges,
+        );
         joined.map_err(|why| RequestError::KeyRanges {
             topic: topic.to_owned(),
             subscription: request.subscription.clone(),
@@ -131,7 +185,7 @@ impl Selector {
                 let priority = consumer.priority_level();
                 return election.join(slot, consumer.name(), priority, rank, now_ns);
             }
-            Self::Shared(_) | Self::KeyShared(_) => {}
+            Self::Shared(_) | Self::KeyShared(_) | Self::KeyedPool(_) => {}
         }
         Step::Nothing
     }
@@ -144,7 +198,7 @@ impl Selector {
         match self {
             Selector::Shared(rotation) => rotation.push(slot, consumer.priority_level()),
             Selector::KeyShared(order) => order.set_eligible(slot, true),
-            Selector::Exclusive(_) | Selector::Failover(_) => {}
+            Selector::Exclusive(_) | Selector::Failover(_) | Selector::KeyedPool(_) => {}
         }
     }
 
@@ -159,6 +213,7 @@ impl Selector {
                 rotation.remove(slot, consumer.priority_level());
             }
             Selector::KeyShared(order) => order.leave(slot),
+            Selector::KeyedPool(pool) => pool.queues.leave(slot),
             Selector::Shared(_) | Selector::Failover(_) => {}
         }
     }
@@ -168,7 +223,7 @@ impl Selector {
         match self {
             Selector::Exclusive(sole) => sole.slot.map(Port),
             Selector::Failover(election) => election.active().map(Port),
-            Selector::Shared(_) | Selector::KeyShared(_) => None,
+            Selector::Shared(_) | Selector::KeyShared(_) | Selector::KeyedPool(_) => None,
         }
     }
 
@@ -199,7 +254,7 @@ impl Selector {
             Selector::Shared(rotation) => rotation
                 .pick(entries_per_turn, ENTRIES_ALONE, is_ready)
                 .map(|(slot, entries)| (Port(slot), entries)),
-            Selector::KeyShared(_) => None,
+            Selector::KeyShared(_) | Selector::KeyedPool(_) => None,
         }
     }
 

@@ -139,6 +139,9 @@ impl Subscription {
             let messages = cx.log.messages_in(slot, unread.clone());
             self.samples.remove(&unread);
             self.cursor.ack_unread(unread);
+            if let Some(pool) = self.selector.keyed_pool_mut() {
+                pool.queues.begin_trim();
+            }
             self.stats.count_skipped(messages);
             self.stats.count_removed(Removal::Evicted, messages);
             self.missed.add(messages);

@@ -31,6 +31,13 @@ impl Subscription {
                 topic,
                 subscription,
             })
+        } else if consumers > 0
+            && let Some((open, new)) = self.selector.keyed_pool().zip(request.pool.as_ref())
+            && open.limits != new.key_limits
+        {
+            Err(self.info.not_possible(
+                "has a pool with another key_concurrency or key_rate: use the same on all of them",
+            ))
         } else if limit > 0 && consumers >= limit as usize {
             Err(RequestError::TooManyConsumers {
                 topic,
@@ -164,6 +171,9 @@ impl Subscription {
         let balanced = self.stats.end_attachment(&consumer, is_last);
         consumer.close();
         if is_last {
+            if let Some(pool) = self.selector.keyed_pool_mut() {
+                pool.restart();
+            }
             self.shrink(0);
         }
         self.wake_unblocked(cx);
@@ -196,8 +206,10 @@ impl Subscription {
     pub(super) fn suspend_consumer(&mut self, port: Port, cx: &mut Ctx) {
         let consumer = &mut cx.consumers[port];
         match &mut self.selector {
-            Selector::KeyShared(order) => {
-                if !matches!(order.owners(), Owners::Sticky(_)) && consumer.set_suspended(true) {
+            Selector::KeyShared(_) | Selector::KeyedPool(_) => {
+                if !matches!(self.selector.owners(), Some(Owners::Sticky(_)))
+                    && consumer.set_suspended(true)
+                {
                     self.selector.remove(port, consumer);
                     self.drains.update(&self.selector, cx);
                 }
@@ -223,9 +235,7 @@ impl Subscription {
         if !consumer.set_suspended(false) {
             return;
         }
-        if let Selector::KeyShared(order) = &mut self.selector
-            && order.join(port.0, consumer.name(), &[]).is_err()
-        {
+        if self.selector.add_owner(port, consumer.name(), &[]).is_err() {
             // Other consumers have taken every hash meanwhile.
             consumer.set_suspended(true);
             return;

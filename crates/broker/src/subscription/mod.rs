@@ -374,8 +374,9 @@ impl Subscription {
 
     /// Sets the monotonic timer to the earliest deadline of any part.
     pub(crate) fn arm_timer(&mut self, cx: &mut Ctx) {
-        let election = match &self.selector {
+        let selector = match &self.selector {
             Selector::Failover(election) => election.next_deadline_ns(),
+            Selector::KeyedPool(pool) => pool.queues.next_due_ns(),
             _ => None,
         };
         let deadlines = [
@@ -388,7 +389,7 @@ impl Subscription {
             self.probation.as_ref().and_then(|it| it.next_deadline_ns()),
             self.chunks.next_due_ns(),
             self.deliveries.pools().next_tick_ns(),
-            election,
+            selector,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
             self.compactor.as_ref().and_then(|it| it.due_ns()),
@@ -402,6 +403,9 @@ impl Subscription {
         let now_ns = cx.now.mono_ns;
         self.wakeup.on_timer(self.info.id, &mut cx.scheduler);
         self.rate.expire(now_ns);
+        if let Some(pool) = self.selector.keyed_pool_mut() {
+            pool.queues.advance(now_ns);
+        }
         self.deliveries.tick(&self.info, self.cursor.window(), cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.tick(now_ns);

@@ -261,6 +261,9 @@ impl Subscription {
         self.delayed.clear();
         self.lease_state.forget_left_behind();
         self.cursor.reset(ordinal, part);
+        if let Some(pool) = self.selector.keyed_pool_mut() {
+            pool.restart();
+        }
         cx.dead_letters.cancel(self.info.id);
         self.chunks = Chunks::default();
         self.reset_attempts(cx);

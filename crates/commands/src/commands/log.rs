@@ -300,7 +300,7 @@ fn entry_lines(out: &mut impl Write, entry: &DumpedEntry<'_>) -> io::Result<()> 
         meta.bytes,
         meta.producer,
         meta.sequence,
-        meta.key_hash,
+        meta.key_hash & 0xffff,
         meta.publish_ms
     )?;
     for (name, ms) in [

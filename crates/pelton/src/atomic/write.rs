@@ -7,8 +7,8 @@ use super::in_flight::Slot;
 use super::receipt::Origin;
 use super::{AtomicWriter, WriteReceipt};
 use crate::error::WriteError;
-use crate::message::{Message, frame, key_hash};
-use crate::port::{ConsumerId, Data, Settlement, SubmittedWrite, WriteSend};
+use crate::message::{Message, frame};
+use crate::port::{ConsumerId, Data, Settlement, SubmittedWrite, WriteSend, stored_hash};
 use crate::{Delivery, Topic};
 
 /// The most sends and acks of one [`Write`].
@@ -104,7 +104,7 @@ impl Write<'_> {
         write.sends.push(WriteSend {
             producer: destination.producer.id(),
             body: start..write.bodies.len(),
-            key_hash: message.key.map_or(0, key_hash),
+            key_hash: message.key.map_or(0, stored_hash),
             sequence: destination.sent,
             deliver_at_ms: message.deliver.unix_ms(clock),
             deadline_ms: message.deadline.unix_ms(clock),

@@ -23,7 +23,9 @@ use crate::port::{
     Subscriber, Support, UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
-use crate::{Backoff, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict};
+use crate::{
+    Backoff, DispatchRate, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict,
+};
 
 /// The maximum value of [`SubscribeBuilder::window`].
 pub const WINDOW_MESSAGES_MAX: u32 = 1 << 20;
@@ -55,6 +57,8 @@ pub struct SubscribeBuilder {
     is_pool: bool,
     /// Present for the pool of [`Workers`](crate::workers::Workers).
     job_rules: Option<Arc<JobRules>>,
+    key_concurrency: Option<u32>,
+    key_rate: Option<DispatchRate>,
     /// Whether `kind` was given. The default differs for a pool.
     has_kind: bool,
     keep_newest: Option<KeepNewest>,
@@ -83,6 +87,8 @@ impl SubscribeBuilder {
             is_handler: false,
             is_pool: false,
             job_rules: None,
+            key_concurrency: None,
+            key_rate: None,
             has_kind: false,
             keep_newest: None,
             has_ack_timeout: false,
@@ -632,7 +638,7 @@ impl SubscribeBuilder {
                 why,
             });
         }
-        if let Some(why) = self.invalid_option() {
+        if let Some(why) = self.invalid_option().or_else(|| self.invalid_key_limit()) {
             return Err(self.invalid(why));
         }
         if (1..=WINDOW_MESSAGES_MAX).contains(&self.window) {

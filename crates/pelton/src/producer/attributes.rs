@@ -1,9 +1,10 @@
 //! The attributes of an entry, combined from its messages.
 
 use crate::Clock;
-use crate::message::{Message, key_hash};
+use crate::message::Message;
 use crate::port::{
     Numbered, Outline, OutputId, Overlap, ProducerSignal, PublishExtras, payload_offset,
+    stored_hash,
 };
 
 #[derive(Default)]
@@ -22,7 +23,7 @@ impl EntryAttributes {
     pub(super) fn single(key: Option<&[u8]>, intended_ns: u64) -> EntryAttributes {
         EntryAttributes {
             messages: 1,
-            key_hash: key.map_or(0, key_hash),
+            key_hash: key.map_or(0, stored_hash),
             intended_ns,
             extras: None,
             numbered: 0,

@@ -3,8 +3,8 @@
 use super::attributes::EntryAttributes;
 use super::{Producer, Receipt};
 use crate::error::SendError;
-use crate::message::{Message, frame, key_hash};
-use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX};
+use crate::message::{Message, frame};
+use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX, stored_hash};
 
 impl Producer {
     /// Sends several messages as one entry. Blocks while the queue is full.
@@ -107,7 +107,7 @@ impl Producer {
                 return Err(self.size_error(bytes, 0));
             }
             if attributes.messages == 1 {
-                attributes.key_hash = message.key.map_or(0, key_hash);
+                attributes.key_hash = message.key.map_or(0, stored_hash);
             }
             let earliest =
                 attributes.intended_ns == 0 || message.intended_ns < attributes.intended_ns;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::attributes::EntryAttributes;
 use super::{Producer, Receipt};
-use crate::message::{Message, frame_in_place, framed_bytes, key_hash};
-use crate::port::{Outline, ProducerState};
+use crate::message::{Message, frame_in_place, framed_bytes};
+use crate::port::{Outline, ProducerState, stored_hash};
 use crate::wait::Waiter;
 
 /// The queue length from which a blocking send waits for the queue to drain, if the tail is open.
@@ -65,7 +65,7 @@ impl Producer {
             bytes: framed_bytes(key, payload.len()),
             payload_offset: framed_bytes(key, 0),
             messages: 1,
-            key_hash: key.map_or(0, key_hash),
+            key_hash: key.map_or(0, stored_hash),
             intended_ns: message.intended_ns,
             ..options
         };

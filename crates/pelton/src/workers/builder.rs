@@ -134,11 +134,29 @@ impl WorkersBuilder {
     }
 
     /// Runs the jobs of each [key](crate::Message::key) one at a time and in order, also across retries.
+    /// It is the same as a [`key_concurrency`](WorkersBuilder::key_concurrency) of 1.
     ///
     /// A batch counts under the key of its first message. If one of its jobs has to be retried, the
     /// later ones wait for it, and become a dead letter together with it.
-    pub fn by_key(mut self) -> WorkersBuilder {
-        self.options.is_keyed = true;
+    pub fn by_key(self) -> WorkersBuilder {
+        self.key_concurrency(1)
+    }
+
+    /// Makes the [keys](crate::Message::key) take turns, and runs at most `jobs` jobs of each at once.
+    /// It must not be zero. Only with 1 do a key's jobs [keep their order](crate::SharedConsumer#keyed-pools).
+    ///
+    /// Keep it below [`concurrency`](WorkersBuilder::concurrency), so that one key's slow jobs cannot
+    /// take every worker. Each topic and partition has its own turns and limits.
+    pub fn key_concurrency(mut self, jobs: usize) -> WorkersBuilder {
+        (self.options.is_keyed, self.options.key_concurrency) = (true, jobs);
+        self
+    }
+
+    /// Limits the rate at which the jobs of each key start, including retries. It needs
+    /// [`key_concurrency`](WorkersBuilder::key_concurrency) or [`by_key`](WorkersBuilder::by_key).
+    /// [`SubscribeBuilder::key_rate`](crate::SubscribeBuilder::key_rate) has the details.
+    pub fn key_rate(mut self, rate: crate::DispatchRate) -> WorkersBuilder {
+        self.options.key_rate = Some(rate);
         self
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::port::JobRules;
-use crate::{InitialPosition, Policy, SubscribeBuilder, SubscriptionKind};
+use crate::{DispatchRate, InitialPosition, Policy, SubscribeBuilder, SubscriptionKind};
 
 /// The limit for a topic that has none.
 const ATTEMPTS_DEFAULT: u32 = 10;
@@ -20,6 +20,8 @@ pub(super) struct Options {
     pub(super) warn_after: Option<Duration>,
     pub(super) grace_period: Duration,
     pub(super) is_keyed: bool,
+    pub(super) key_concurrency: usize,
+    pub(super) key_rate: Option<DispatchRate>,
 }
 
 impl Options {
@@ -33,6 +35,8 @@ impl Options {
         warn_after: None,
         grace_period: Duration::from_secs(10),
         is_keyed: false,
+        key_concurrency: 1,
+        key_rate: None,
     };
 
     pub(super) fn check(&self) -> Result<(), &'static str> {
@@ -61,12 +65,15 @@ impl Options {
         builder: SubscribeBuilder,
         rules: &Arc<JobRules>,
     ) -> SubscribeBuilder {
-        let kind = match self.is_keyed {
-            true => SubscriptionKind::KeyShared,
-            false => SubscriptionKind::Shared,
+        let mut builder = match self.is_keyed {
+            true => builder.key_concurrency(self.key_concurrency),
+            false => builder.kind(SubscriptionKind::Shared),
         };
+        if let Some(rate) = self.key_rate {
+            builder = builder.key_rate(rate);
+        }
         // A worker chooses the delay after an error. This backoff is for timeouts, which the shard nacks.
-        let builder = (builder.kind(kind).initial(InitialPosition::Earliest))
+        let builder = (builder.initial(InitialPosition::Earliest))
             .redelivery_backoff(self.first_delay, self.max_delay)
             .job_rules(Arc::clone(rules));
         match self.timeout {

@@ -39,6 +39,7 @@ mod durable;
 mod errors;
 mod event_loop;
 mod explain;
+mod fair_pools;
 mod fast_path;
 mod flight_recorder;
 mod footprint;

@@ -22,7 +22,9 @@ pub struct Bitmap {
 }
 
 impl Bitmap {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns whether it has no members.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.full.is_empty() && self.mixed.len() == 0
     }
 

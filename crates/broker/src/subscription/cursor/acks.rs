@@ -98,7 +98,10 @@ impl Subscription {
             || self.redeliveries.has_any_in(ordinals)
             || self.deliveries.has_numbers_in(ordinals)
             || !self.chunks.is_empty()
-            || matches!(self.selector, Selector::KeyShared(_))
+            || matches!(
+                self.selector,
+                Selector::KeyShared(_) | Selector::KeyedPool(_)
+            )
     }
 
     #[inline(never)]
@@ -185,11 +188,18 @@ impl Subscription {
                 self.delayed.remove(ordinal, due_ms.zip(messages));
             }
             State::Damaged => self.reads.forget_damaged(ordinal),
-            State::Unread
-            | State::Acked
-            | State::Committing
-            | State::DeadLettering
-            | State::Held(_) => {}
+            State::Unread => {
+                if let Some(pool) = self.selector.keyed_pool_mut()
+                    && ordinal < pool.scan.next
+                {
+                    let waits = |it| self.cursor.state(it) == State::Unread;
+                    match log.key_hash(self.info.topic.slot, ordinal) {
+                        Some(hash) => pool.queues.on_removed(ordinal, hash, waits),
+                        None => pool.queues.begin_trim(),
+                    }
+                }
+            }
+            State::Acked | State::Committing | State::DeadLettering | State::Held(_) => {}
         }
     }
 

@@ -93,6 +93,12 @@ impl Cursor {
         self.window.set(ordinal, state, 0);
     }
 
+    /// Makes an entry unread again. No consumer may hold it.
+    pub(crate) fn mark_unread(&mut self, ordinal: u64) {
+        self.set_state(ordinal, State::Unread);
+        self.read = self.read.min(ordinal);
+    }
+
     /// Makes a held entry wait for its atomic write. Returns its unacked messages.
     fn begin_commit(&mut self, ordinal: u64) -> u32 {
         let messages = self.window.messages(ordinal);
@@ -148,9 +154,13 @@ impl Cursor {
 
     /// Returns the first unread ordinal, which may not exist yet.
     pub(crate) fn first_unread(&self) -> u64 {
+        self.first_unread_from(self.read)
+    }
+
+    pub(crate) fn first_unread_from(&self, ordinal: u64) -> u64 {
         let found = self
             .window
-            .find(self.read..u64::MAX, |it| it == State::Unread);
+            .find(ordinal..u64::MAX, |it| it == State::Unread);
         found.expect("all entries after the window are unread")
     }
 

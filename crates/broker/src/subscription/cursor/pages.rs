@@ -12,6 +12,7 @@ use super::window::State;
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::Candidate;
+use crate::subscription::dispatch::keyed_pool::READING_MAX;
 use crate::subscription::observe::stats::Stats;
 
 /// Entries that have left the backlog without their page, and the messages they were taken for.
@@ -92,6 +93,9 @@ impl Subscription {
             || is_next(self.cursor.read())
             || self.next_replay().is_some_and(is_next)
             || self.delayed.uses_page(&ordinals)
+            || self.selector.keyed_pool().is_some_and(|it| {
+                is_next(it.scan.next) || it.queues.upcoming(1).take(READING_MAX).any(is_next)
+            })
     }
 
     /// Limits a candidate to its page. If that is not loaded, returns `None` and has a later pass

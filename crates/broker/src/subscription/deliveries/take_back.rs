@@ -116,6 +116,7 @@ impl Subscription {
                     let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), &cx.log);
                     let unstarted = Unstarted::Whole(messages, bytes);
                     self.deliveries.pools.refund(port, ordinal, unstarted);
+                    unstarted.refund_key(ordinal, &mut self.selector, cx.now.mono_ns);
                     self.end_delivery(port, ordinal, cx);
                     self.queue_replay(&cx.log, ordinal);
                     self.store_attempts(ordinal, cx);

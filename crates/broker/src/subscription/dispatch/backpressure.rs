@@ -4,7 +4,7 @@
 //! number of ack ranges, the engine's unacked messages and their memory. A reader that must not skip
 //! entries is held at a gap. A blocked subscription reads no new entries, but still redelivers.
 
-use super::key_shared::hash_in;
+use super::key_shared::hash_of;
 use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
 use crate::consumer::{Cap, Consumer, Consumers};
 use crate::context::Ctx;
@@ -319,15 +319,18 @@ impl Subscription {
     ) {
         let holder = &mut cx.consumers[port];
         if !self.chunks.is_empty() {
-            self.on_chunk_released(ordinal, holder, &cx.log);
+            self.on_chunk_released(ordinal, holder);
         }
         self.release_messages(holder, messages);
         if let Selector::KeyShared(order) = &mut self.selector {
-            let hash = hash_in(order, &cx.log, self.info.topic.slot, ordinal);
+            let hash = hash_of(&cx.log, self.info.topic.slot, ordinal);
             if order.release(hash, messages).is_some() {
                 self.drains.finish(hash);
                 self.backpressure.request_pass();
-            } else if order.is_serial() && order.in_replay() > 0 {
+            }
+        } else if let Selector::KeyedPool(pool) = &mut self.selector {
+            pool.queues.release(ordinal, messages);
+            if pool.needs_pass() {
                 self.backpressure.request_pass();
             }
         }

@@ -7,6 +7,7 @@
 use pelton_flow::{Allowance, Budget, Stop};
 use pelton_storage::Fetch;
 
+use super::key_shared::hash_of;
 use super::{Candidate, Pass};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -118,7 +119,10 @@ impl Subscription {
         allowance: Option<&Allowance>,
         cx: &mut Ctx,
     ) {
-        if self.plan_for(next, port, allowance, cx).is_sequential() {
+        // A keyed pool does not take its jobs in the order of the topic, and plans its own reads.
+        if self.selector.keyed_pool().is_none()
+            && self.plan_for(next, port, allowance, cx).is_sequential()
+        {
             let bytes = self.policy.dispatcher_read_ahead_bytes;
             cx.log
                 .read_ahead(self.slot(), next.ordinal + u64::from(entries), bytes);
@@ -191,7 +195,7 @@ impl Subscription {
         let Selector::KeyShared(order) = &self.selector else {
             return true;
         };
-        let owner = order.free_owner(self.hash_in_order(ordinal, &cx.log));
+        let owner = order.free_owner(hash_of(&cx.log, self.slot(), ordinal));
         let owner = owner.and_then(|port| cx.consumers.get(Port(port)));
         owner.is_some_and(Consumer::is_eligible)
     }

@@ -11,7 +11,7 @@ use crate::api::KeyStats;
 use crate::consumer::Consumers;
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::keys::{KeyOrder, Owners, look_ahead_limit};
+use crate::keys::{KeyOrder, Owners, Wait, look_ahead_limit};
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -23,22 +23,7 @@ pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
     routing_hash(key_hash, ordinal)
 }
 
-/// Returns the hash by which `order` knows an entry.
-#[inline]
-pub(crate) fn hash_in(order: &KeyOrder, log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
-    order.hash(log.key_hash(slot, ordinal).unwrap_or(0), ordinal)
-}
-
 impl Subscription {
-    /// See [`hash_in`].
-    #[inline]
-    pub(in crate::subscription) fn hash_in_order(&self, ordinal: u64, log: &Log) -> u16 {
-        match &self.selector {
-            Selector::KeyShared(order) => hash_in(order, log, self.slot(), ordinal),
-            _ => hash_of(log, self.slot(), ordinal),
-        }
-    }
-
     /// Runs a Key_Shared pass: delivers waiting entries, oldest first, then unread ones up to the
     /// look-ahead limit.
     ///
@@ -73,7 +58,7 @@ impl Subscription {
                     Screened::EndOfPass => return,
                 }
             }
-            let hash = known_hash.unwrap_or_else(|| self.hash_in_order(next.ordinal, &cx.log));
+            let hash = known_hash.unwrap_or_else(|| hash_of(&cx.log, self.slot(), next.ordinal));
             // This always matches. The selector is borrowed anew for each entry, because the calls
             // in between need all of `self`.
             let Selector::KeyShared(order) = &mut self.selector else {
@@ -114,7 +99,7 @@ impl Subscription {
                 }
                 OfferOutcome::Damaged => {
                     // It can never be delivered, so later entries of its key must not wait for it.
-                    self.update_key(&cx.log, next.ordinal, KeyOrder::remove);
+                    self.update_key(&cx.log, next.ordinal, None);
                     self.skip_damaged(cx);
                 }
                 // The entry waits for a read, for memory, or for its clearance after a crash. The
@@ -171,43 +156,72 @@ impl Subscription {
         let policy = &self.policy;
         look_ahead_limit(
             self.ports().len() as u64,
-            // A pool stands for any number of workers.
-            match self.deliveries.pools().is_empty() {
-                true => policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
-                false => 0,
-            },
+            policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
             policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
             policy.max_unacked_messages_per_subscription,
         )
     }
 
-    /// Calls `update` with the entry's ordinal and hash, if this is a Key_Shared subscription.
+    /// Tells the selector of a Key_Shared subscription what an entry that has been read waits for,
+    /// or with `None` that it no longer waits.
     #[inline]
     pub(in crate::subscription) fn update_key(
         &mut self,
         log: &Log,
         ordinal: u64,
-        update: impl FnOnce(&mut KeyOrder, u64, u16),
+        wait: Option<Wait>,
     ) {
-        if let Selector::KeyShared(order) = &mut self.selector {
-            let hash = hash_in(order, log, self.info.topic.slot, ordinal);
-            update(order, ordinal, hash);
+        let slot = self.slot();
+        match &mut self.selector {
+            Selector::KeyShared(order) => {
+                let hash = hash_of(log, slot, ordinal);
+                match wait {
+                    Some(Wait::Replay) => order.insert_replay(ordinal, hash),
+                    Some(Wait::Delay) => order.insert_delayed(ordinal, hash),
+                    None => order.remove(ordinal, hash),
+                }
+            }
+            Selector::KeyedPool(pool) => {
+                let hash = log.key_hash(slot, ordinal).unwrap_or(0);
+                pool.queues.set_wait(ordinal, hash, wait);
+            }
+            _ => {}
         }
     }
 
     /// Registers the waiting entries with a new selector.
     pub(in crate::subscription) fn index_waiting_keys(&mut self, log: &Log) {
-        let Selector::KeyShared(order) = &mut self.selector else {
-            return;
+        let mut next = match self.selector {
+            Selector::KeyShared(_) | Selector::KeyedPool(_) => 0,
+            Selector::Exclusive(_) | Selector::Failover(_) => self.cursor.first_unread(),
+            Selector::Shared(_) => return,
         };
-        let mut next = 0;
         while let Some(ordinal) = self.cursor.first_active(next..u64::MAX) {
             next = ordinal + 1;
-            let hash = |order: &KeyOrder| hash_in(order, log, self.info.topic.slot, ordinal);
-            match self.cursor.state(ordinal) {
-                State::Replay => order.insert_replay(ordinal, hash(order)),
-                State::RedeliveryDelay => order.insert_delayed(ordinal, hash(order)),
-                _ => {}
+            let wait = match self.cursor.state(ordinal) {
+                State::Replay => Wait::Replay,
+                State::RedeliveryDelay => Wait::Delay,
+                _ => continue,
+            };
+            let hints = log.hints(self.slot(), ordinal).unwrap_or_default();
+            let must_be_unread = match self.selector {
+                Selector::KeyShared(_) => false,
+                // A delayed job that has never started gets its place in its key from the scan.
+                Selector::KeyedPool(_) => {
+                    hints.deliver_at_ms > hints.publish_ms
+                        && !self.redeliveries.has_any_in(&(ordinal..next))
+                }
+                // A keyed pool has left earlier entries unread. If this one went first, a cumulative
+                // ack of it would cover them.
+                _ => true,
+            };
+            if must_be_unread && wait == Wait::Replay {
+                self.cancel_replay(log, ordinal);
+                self.cursor.mark_unread(ordinal);
+            } else if let Some(pool) = self.selector.keyed_pool_mut() {
+                pool.queues.adopt(ordinal, hints.key_hash, wait);
+            } else {
+                self.update_key(log, ordinal, Some(wait));
             }
         }
     }
@@ -287,15 +301,17 @@ impl Drains {
     }
 
     pub(crate) fn stats(&self, selector: &Selector) -> Option<KeyStats> {
-        let Selector::KeyShared(order) = selector else {
-            return None;
-        };
-        Some(KeyStats {
-            sticky: matches!(order.owners(), Owners::Sticky(_)),
-            out_of_order: order.is_out_of_order(),
-            ranges: order.owners().ranges(),
-            draining: order.draining().collect(),
+        let owners = selector.owners()?;
+        let mut stats = KeyStats {
+            sticky: matches!(owners, Owners::Sticky(_)),
+            ranges: owners.ranges(),
             drained_keys: self.total,
-        })
+            ..KeyStats::default()
+        };
+        if let Selector::KeyShared(order) = selector {
+            stats.out_of_order = order.is_out_of_order();
+            stats.draining = order.draining().collect();
+        }
+        Some(stats)
     }
 }

@@ -11,6 +11,7 @@ mod copies;
 pub(super) mod drained;
 pub(super) mod fetch;
 pub(super) mod key_shared;
+pub(super) mod keyed_pool;
 pub(super) mod lease;
 pub(super) mod memory;
 pub(super) mod non_persistent;
@@ -194,6 +195,7 @@ impl Subscription {
         let entries_max = pass.entries_left;
         match self.selector {
             Selector::KeyShared(_) => self.dispatch_by_key(pass, cx),
+            Selector::KeyedPool(_) => keyed_pool::KeyedPass::run(self, pass, cx),
             _ => self.dispatch_in_turn(pass, cx),
         }
         cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
@@ -357,7 +359,7 @@ impl Subscription {
             Timing::Due => self.follow_delayed(candidate, cx),
             Timing::NotBefore(_) => {
                 // The entries of a run cost less than single ones.
-                let examined = self.delay(candidate, cx) / 4;
+                let examined = self.delay(candidate, Self::is_early, cx) / 4;
                 pass.examined_left = pass.examined_left.saturating_sub(examined);
                 Screened::Removed
             }

@@ -13,7 +13,7 @@ use super::{Candidate, OfferOutcome, Pass};
 use crate::api::{Reason, Why};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
-use crate::keys::KeyOrder;
+use crate::keys::Wait;
 use crate::scheduler::Scheduler;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -263,7 +263,7 @@ impl Subscription {
         }
         self.cursor.set_state(ordinal, State::Replay);
         self.replay.remove(ordinal);
-        self.update_key(log, ordinal, KeyOrder::insert_delayed);
+        self.update_key(log, ordinal, Some(Wait::Delay));
         OfferOutcome::Parked
     }
 

@@ -3,6 +3,7 @@
 use pelton_flow::{Allowance, Budget, Bytes, DispatchRate, Entries, Terms, Withheld, is_exempt};
 use pelton_storage::{Durability, Log};
 
+use super::key_shared::hash_of;
 use super::{EXAMINED_MAX, Pass};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -145,11 +146,7 @@ impl Subscription {
         let is_deliverable = |ordinal: &u64| {
             let owned = match &self.selector {
                 Selector::KeyShared(order) => {
-                    let hash = self.hash_in_order(*ordinal, log);
-                    let owner = match order.is_serial() {
-                        true => order.free_owner(hash),
-                        false => order.owners().owner(hash),
-                    };
+                    let owner = order.owners().owner(hash_of(log, self.slot(), *ordinal));
                     owner.is_some_and(|owner| capacity(Port(owner)) > 0)
                 }
                 _ => true,
@@ -158,7 +155,11 @@ impl Subscription {
         };
         let unread = (self.cursor.read().max(self.floor())..log.ready_end(self.slot()))
             .filter(|&ordinal| self.cursor.state(ordinal) == State::Unread);
-        let next = self.replay.iter().chain(unread).take(EXAMINED_MAX as usize);
+        let next: &mut dyn Iterator<Item = u64> = match self.selector.keyed_pool() {
+            Some(pool) => &mut pool.queues.startable(),
+            None => &mut self.replay.iter().chain(unread),
+        };
+        let next = next.take(EXAMINED_MAX as usize);
         pass.budget(permits)
             .with_headroom(self.backpressure.total_headroom())
             .withheld(

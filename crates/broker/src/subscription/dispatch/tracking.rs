@@ -50,7 +50,16 @@ impl Tracked {
     /// Returns the charge to the shard. The next pass estimates it again.
     pub(crate) fn refund(&mut self, cx: &mut Ctx) {
         self.set(Charge::default(), cx);
+        self.invalidate();
+    }
+
+    /// Makes the next check estimate the charge, however short the window is.
+    pub(super) fn invalidate(&mut self) {
         self.window_min = 0;
+    }
+
+    pub(super) fn charge(&self) -> Charge {
+        self.charge
     }
 }
 
@@ -77,11 +86,13 @@ impl Subscription {
     #[inline(never)]
     fn update_tracking(&mut self, cx: &mut Ctx) {
         self.cursor.shrink(u64::MAX);
+        let queues = self.selector.keyed_pool().map_or(0, |it| it.queues.bytes());
         let charge = Charge {
             active: Some(self.active_bytes())
                 .filter(|&it| it > cx.tracking.free_bytes())
                 .unwrap_or(0),
-            listed: self.delayed.listed_entries() * LISTED_BYTES,
+            listed: self.delayed.listed_entries() * LISTED_BYTES
+                + cx.tracking.charge_of_queues(queues),
             ids: 0,
         };
         self.tracked.set(charge, cx);
@@ -107,8 +118,10 @@ impl Subscription {
     pub(crate) fn shrink(&mut self, expected: u64) {
         let expected = expected.max(KEPT_ENTRIES);
         self.cursor.shrink(expected);
-        if let Selector::KeyShared(order) = &mut self.selector {
-            order.shrink(expected as usize);
+        match &mut self.selector {
+            Selector::KeyShared(order) => order.shrink(expected as usize),
+            Selector::KeyedPool(pool) => pool.queues.shrink(expected as usize),
+            _ => {}
         }
     }
 
@@ -160,6 +173,7 @@ impl Subscription {
         entries.max(self.tracked.charge.active)
             + log.cursor_bytes(self.slot(), self.info.key)
             + self.delayed.bytes()
+            + self.selector.keyed_pool().map_or(0, |it| it.queues.bytes())
     }
 
     pub(crate) fn key_table_bytes(&self) -> usize {

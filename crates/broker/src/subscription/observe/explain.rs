@@ -2,6 +2,7 @@
 //!
 //! Reasons are derived on request from the state that dispatch uses, without changing it.
 
+use super::keys::{self, KEYS_LISTED_MAX};
 use crate::api::{Explanation, MemoryPart, Reason, SubscriptionKind, Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -10,10 +11,13 @@ use crate::keys::KeyOrder;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::dispatch::key_shared::hash_of;
 use crate::subscription::dispatch::reads::read_failed;
 
-/// The most keys listed for one kind of reason.
-const KEYS_LISTED_MAX: usize = 16;
+/// Returns whether a reason only follows from others, and so explains no stall by itself.
+fn is_consequence(reason: &Reason) -> bool {
+    matches!(reason.why, Why::KeyQueued { .. })
+}
 
 impl Subscription {
     pub(crate) fn explanation(&self, reasons: Vec<Reason>) -> Explanation {
@@ -55,6 +59,7 @@ impl Subscription {
         self.deliveries.pools().explain(&mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
+        reasons.sort_by_key(is_consequence);
         reasons
     }
 
@@ -104,7 +109,10 @@ impl Subscription {
             && has_entries()
             && has_consumer()
             && !self.backpressure.has_engine_hold()
-            && self.common_reasons(None, Vec::new(), cx).is_empty()
+            && self
+                .common_reasons(None, Vec::new(), cx)
+                .iter()
+                .all(is_consequence)
     }
 
     /// Lists what blocks the subscription as a whole.
@@ -139,6 +147,11 @@ impl Subscription {
         reasons.extend(self.next_entry_reason(cx));
         if let Selector::KeyShared(order) = &self.selector {
             reasons.extend(self.key_reasons(order, cx));
+        } else if let Selector::KeyedPool(pool) = &self.selector
+            && !self.ports().is_empty()
+        {
+            let whys = keys::explain(pool, self.slot(), cx).into_iter();
+            reasons.extend(whys.map(|it| cx.now.reason(self.stats.stalled_ns(), it)));
         }
         reasons
     }
@@ -157,7 +170,10 @@ impl Subscription {
             return read_reason(ordinal);
         }
         let (ready_end, end) = (cx.log.ready_end(self.slot()), cx.log.end(self.slot()));
-        let next = self.cursor.first_unread();
+        let pool = self.selector.keyed_pool();
+        let next = self
+            .cursor
+            .first_unread_from(pool.map_or(self.cursor.read(), |it| it.scan.next));
         if next < ready_end {
             return read_reason(next);
         }
@@ -175,7 +191,7 @@ impl Subscription {
         if let Some(timer) = self.timer_reasons(cx).next() {
             return Some(timer);
         }
-        if self.replay_entries() > 0 {
+        if self.replay_entries() > 0 || pool.is_some_and(|it| it.queues.queued() > 0) {
             return None; // They wait for their keys or chunk owners.
         }
         let position = cx.log.position_before(self.slot(), ready_end);
@@ -237,30 +253,6 @@ impl Subscription {
             new_owner: drain.owner.map(name),
             left: drain.left,
         }));
-        let mut busy = Vec::from_iter(order.busy_keys());
-        busy.sort_by_key(|&(hash, _, waiting)| (std::cmp::Reverse(waiting), hash));
-        whys.extend(
-            busy.into_iter()
-                .take(KEYS_LISTED_MAX)
-                .map(|(hash, retry, waiting)| {
-                    let held = self
-                        .cursor
-                        .window()
-                        .runs(self.floor()..u64::MAX, |it| matches!(it, State::Held(_)));
-                    let running = || {
-                        held.flatten()
-                            .find(|&it| self.hash_in_order(it, &cx.log) == hash)
-                    };
-                    let position = retry
-                        .or_else(running)
-                        .and_then(|it| cx.log.position(self.slot(), it));
-                    Why::KeyBusy {
-                        hash,
-                        position,
-                        waiting,
-                    }
-                }),
-        );
         let no_owner = order.without_owner().take(KEYS_LISTED_MAX);
         whys.extend(no_owner.map(|hash| Why::KeyNoOwner { hash }));
         for &slot in self.ports() {
@@ -272,7 +264,7 @@ impl Subscription {
                 continue;
             };
             whys.push(Why::KeyBlocked {
-                hash: self.hash_in_order(ordinal, &cx.log),
+                hash: hash_of(&cx.log, self.slot(), ordinal),
                 position: cx.log.position(self.slot(), ordinal),
                 owner: consumer.name().to_owned(),
                 owner_reason,

@@ -1,6 +1,7 @@
 //! The reports of a subscription: counters, latencies, wait times, explanations and warnings.
 
 pub(super) mod explain;
+mod keys;
 pub(super) mod stages;
 pub(super) mod stats;
 pub(super) mod waits;

@@ -2,11 +2,13 @@
 //!
 //! Unlike `explain`, which lists every reason, this examines one entry and one consumer.
 
+use super::keys;
 use crate::api::{Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::dispatch::key_shared::hash_of;
 
 impl Subscription {
     /// Starts the wait that follows a pass. `token_wait` classifies a wait at a rate limit.
@@ -63,7 +65,11 @@ impl Subscription {
     }
 
     fn wait_for_entry(&self, cx: &Ctx) -> Wait {
-        let has_replay = self.replay_entries() > 0;
+        let has_replay = self.replay_entries() > 0
+            || self
+                .selector
+                .keyed_pool()
+                .is_some_and(|it| it.queues.queued() > 0);
         match self.next_entry_reason(cx).map(|reason| reason.why) {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
             Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
@@ -85,6 +91,9 @@ impl Subscription {
         let order = match &self.selector {
             // While no consumer can take an entry, a pass sets none aside, and no key is to blame.
             Selector::KeyShared(order) if order.has_eligible() || order.in_replay() > 0 => order,
+            Selector::KeyedPool(pool) if !pool.queues.has_turns() => {
+                return keys::wait(pool, self.redeliveries.delayed_entries() > 0);
+            }
             _ => {
                 let slot = self.selector.active().unwrap_or(self.ports()[0]);
                 let consumer = cx.consumers.get(slot);
@@ -101,7 +110,7 @@ impl Subscription {
             .replay
             .first()
             .map_or(self.cursor.read(), |(ordinal, _)| ordinal);
-        let hash = self.hash_in_order(lowest, &cx.log);
+        let hash = hash_of(&cx.log, self.slot(), lowest);
         match (order.owners().owner(hash), order.held(hash)) {
             (None, _) => Wait::KeyNoOwner,
             (Some(owner), Some((holder, _))) if owner != holder => Wait::KeyDraining,

@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use pelton_flow::{Allowance, Bytes, Messages, Refund};
 
+use crate::selector::Selector;
+
 /// How many runs are kept beyond one for each held message. Acks do not remove a run, so those of
 /// finished entries can follow that of an entry which is still held.
 const SPARE_RUNS: u64 = 64;
@@ -16,6 +18,19 @@ pub(crate) enum Unstarted {
     Whole(Messages, Bytes),
     /// Some messages of a batch. Its bytes, and a token for the entry as a whole, stay spent.
     Part(Messages),
+}
+
+impl Unstarted {
+    /// Returns the tokens to the key of a held entry, if its pool has a rate by key.
+    pub(crate) fn refund_key(self, ordinal: u64, selector: &mut Selector, now_ns: u64) {
+        let tokens = match self {
+            Unstarted::Whole(messages, bytes) => [messages.0, bytes.0],
+            Unstarted::Part(messages) => [messages.0, 0],
+        };
+        if let Some(pool) = selector.keyed_pool_mut() {
+            pool.queues.refund(ordinal, tokens, now_ns);
+        }
+    }
 }
 
 /// The latest runs that were offered under a rate limit, oldest first.

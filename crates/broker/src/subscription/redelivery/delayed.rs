@@ -1,7 +1,8 @@
 //! Delayed delivery: entries that wait for the time their producer set.
 //!
 //! A delayed entry needs no index record. When it is due, it is *released*: its page is read, and it
-//! joins the replay set. Releases stay only a little ahead of the consumers.
+//! joins the replay set. Releases stay only a little ahead of the consumers. In a keyed pool, the scan
+//! releases entries instead, into the queues of their keys.
 
 use pelton_metrics::Lapse;
 use pelton_storage::{Log, TopicSlot};
@@ -39,14 +40,19 @@ impl Subscription {
 
     /// Parks a candidate until its delivery time, with the early entries that follow an unread one.
     /// Returns their number.
-    pub(in crate::subscription) fn delay(&mut self, candidate: Candidate, cx: &Ctx) -> u64 {
+    pub(in crate::subscription) fn delay(
+        &mut self,
+        candidate: Candidate,
+        is_early: impl Fn(&Self, u64, &Ctx) -> bool,
+        cx: &Ctx,
+    ) -> u64 {
         let (first, slot, listed_max) = (candidate.ordinal, self.slot(), self.listed_max(cx));
         let (group, mut end) = (group_of(first), first + 1);
         if candidate.state == State::Replay {
             self.cancel_replay(&cx.log, first);
         } else {
             let is_early =
-                |&at: &u64| self.cursor.state(at) == State::Unread && self.is_early(at, cx);
+                |&at: &u64| self.cursor.state(at) == State::Unread && is_early(self, at, cx);
             end += (end..candidate.end.min(group.end))
                 .take_while(is_early)
                 .count() as u64;
@@ -75,7 +81,7 @@ impl Subscription {
                     .is_some_and(|it| it.deliver_at_ms != 0)
             };
             if self.delayed.is_in_round() && state == State::Unread && has_time() {
-                self.delay(candidate, cx);
+                self.delay(candidate, Self::is_early, cx);
                 return Screened::Removed;
             }
         } else if self.members.kind().is_single()
@@ -92,7 +98,10 @@ impl Subscription {
 
     pub(crate) fn on_delivery_timer(&mut self, cx: &mut Ctx) {
         self.delayed.cancel_timer(self.info.id, &mut cx.scheduler);
-        self.release_delayed(cx);
+        match self.selector {
+            Selector::KeyedPool(_) => self.schedule(cx),
+            _ => self.release_delayed(cx),
+        }
     }
 
     pub(in crate::subscription) fn release_delayed_if_disabled(&mut self, cx: &mut Ctx) {
@@ -105,6 +114,9 @@ impl Subscription {
     /// again.
     #[inline(never)]
     pub(in crate::subscription) fn release_delayed(&mut self, cx: &mut Ctx) {
+        if self.selector.keyed_pool().is_some() {
+            return;
+        }
         let mut work = 0;
         while let Some((start, until_ms)) = self.next_due_group(cx.now.wall_ms)
             && work < RELEASE_WORK_MAX
@@ -121,7 +133,7 @@ impl Subscription {
         self.delayed.arm_timer(self.info.id, &mut cx.scheduler);
     }
 
-    fn next_due_group(&mut self, now_ms: u64) -> Option<(u64, u64)> {
+    pub(in crate::subscription) fn next_due_group(&mut self, now_ms: u64) -> Option<(u64, u64)> {
         let due = self.delayed.next_in_round(now_ms);
         match self.honors_delays() {
             true => due,
@@ -148,6 +160,31 @@ impl Subscription {
         may_read: bool,
         cx: &mut Ctx,
     ) -> Option<usize> {
+        let (examined, due) = self.take_due(start, until_ms, may_read, cx)?;
+        // A keyed pool can have left earlier entries unread. If a later one went first, a cumulative
+        // ack of it would cover them.
+        let unread = self
+            .members
+            .kind()
+            .is_single()
+            .then(|| self.cursor.first_unread());
+        for ordinal in due {
+            match unread.is_some_and(|it| it < ordinal) {
+                true => self.cursor.mark_unread(ordinal),
+                false => self.queue_replay(&cx.log, ordinal),
+            }
+        }
+        Some(examined)
+    }
+
+    /// Like [`Subscription::release_group`], but also returns the entries, whose state the caller sets.
+    pub(in crate::subscription) fn take_due(
+        &mut self,
+        start: u64,
+        until_ms: u64,
+        may_read: bool,
+        cx: &mut Ctx,
+    ) -> Option<(usize, impl Iterator<Item = u64> + use<>)> {
         let (cursor, is_delayed) = (&self.cursor, |state| state == State::DeliveryDelay);
         let read = |ordinal| delay_of(ordinal, cursor, self.slot(), &cx.log).ok_or(ordinal);
         // Every pass comes here while a page is missing, so that one is tried first.
@@ -178,13 +215,12 @@ impl Subscription {
         let examined = delays.len();
         self.delayed
             .release(start, until_ms, &mut delays, self.listed_max(cx));
-        for delay in delays {
+        for delay in &delays {
             if let Some(late_ms) = cx.now.wall_ms.checked_sub(delay.due_ms) {
                 cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);
             }
-            self.queue_replay(&cx.log, delay.ordinal);
         }
-        Some(examined)
+        Some((examined, delays.into_iter().map(|it| it.ordinal)))
     }
 
     /// Starts reading what the next groups of the round need. Most groups lie on two pages.

@@ -260,7 +260,7 @@ impl DelayedIndex {
     }
 
     /// Sets the timer for the next round. Passes continue the current one.
-    pub(super) fn arm_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
+    pub(crate) fn arm_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
         let at_ms = self.queue.next_due().filter(|_| !self.is_in_round());
         let timer = WallTimer::DelayedDelivery(id);
         scheduler

@@ -22,7 +22,7 @@ use self::timing::Timing;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
-use crate::keys::KeyOrder;
+use crate::keys::Wait;
 use crate::subscription::deliveries::{ALL, Exit};
 
 use crate::selector::Selector;
@@ -151,7 +151,7 @@ impl Subscription {
         };
         if waits {
             self.cursor.set_state(ordinal, State::RedeliveryDelay);
-            self.update_key(&cx.log, ordinal, KeyOrder::insert_delayed);
+            self.update_key(&cx.log, ordinal, Some(Wait::Delay));
             self.arm_timer(cx);
         } else {
             self.queue_replay(&cx.log, ordinal);
@@ -171,7 +171,7 @@ impl Subscription {
         self.unlist(log, ordinal, self.cursor.state(ordinal));
         self.redeliveries.arm(ordinal);
         self.cursor.set_state(ordinal, State::RedeliveryDelay);
-        self.update_key(log, ordinal, KeyOrder::insert_delayed);
+        self.update_key(log, ordinal, Some(Wait::Delay));
     }
 
     /// Queues the entries whose redelivery delay ends by `until_ns`.
@@ -183,13 +183,13 @@ impl Subscription {
 
     pub(in crate::subscription) fn cancel_redelivery(&mut self, log: &Log, ordinal: u64) {
         self.redeliveries.disarm(ordinal);
-        self.update_key(log, ordinal, KeyOrder::remove);
+        self.update_key(log, ordinal, None);
     }
 
     /// Queues an entry for delivery ahead of the unread ones.
     pub(in crate::subscription) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
         self.mark_for_replay(ordinal);
-        self.update_key(log, ordinal, KeyOrder::insert_replay);
+        self.update_key(log, ordinal, Some(Wait::Replay));
     }
 
     /// Like [`Subscription::queue_replay`], for a caller that tells the key order itself.
@@ -206,13 +206,14 @@ impl Subscription {
             // Later chunks may have been waiting for this entry.
             self.retry_unreadable(log);
         }
-        self.update_key(log, ordinal, KeyOrder::remove);
+        self.update_key(log, ordinal, None);
     }
 
-    /// Returns the entry that a pass would redeliver first.
+    /// Returns the entry that a pass would redeliver first, or the next job of a keyed pool.
     pub(in crate::subscription) fn next_replay(&self) -> Option<u64> {
         match &self.selector {
             Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
+            Selector::KeyedPool(pool) => pool.queues.first_job(),
             _ => self.replay.first().map(|(ordinal, _)| ordinal),
         }
     }

@@ -65,6 +65,7 @@ impl Subscription {
                         false => Unstarted::Part(part.min(messages)),
                     };
                     self.deliveries.pools_mut().refund(port, at, unstarted);
+                    unstarted.refund_key(at, &mut self.selector, now_ns);
                 }
                 self.nack(port, ordinal, Return::Unreceived, cx)
             }

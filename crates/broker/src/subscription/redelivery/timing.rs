@@ -106,7 +106,7 @@ impl Subscription {
         Timing::of(&hints, &self.policy, cx.now.wall_ms, self.honors_delays())
     }
 
-    pub(super) fn is_early(&self, ordinal: u64, cx: &Ctx) -> bool {
+    pub(in crate::subscription) fn is_early(&self, ordinal: u64, cx: &Ctx) -> bool {
         matches!(self.timing(ordinal, cx), Timing::NotBefore(_))
     }
 

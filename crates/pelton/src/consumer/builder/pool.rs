@@ -3,14 +3,57 @@
 use std::sync::{Arc, OnceLock};
 
 use super::SubscribeBuilder;
-use crate::SubscriptionKind;
 use crate::consumer::shared::SharedConsumer;
 use crate::consumer::shared::parts::{Attached, Part, Parts};
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
-use crate::port::{Granter, JobRules, NewPool, PoolPort, Ports};
+use crate::port::{Granter, JobRules, KeyLimits, NewPool, PoolPort, Ports};
+use crate::{DispatchRate, SubscriptionKind};
 
 impl SubscribeBuilder {
+    /// Makes a pool [keyed](SharedConsumer#keyed-pools), and lets at most `jobs` messages of one key
+    /// run at once. Only with 1, the default of a keyed pool, do they keep their order.
+    ///
+    /// Keep it below the number of workers, so that one key's slow jobs cannot take them all. Opening
+    /// fails if it is zero, if the consumer is not a pool, or if another
+    /// [kind](SubscribeBuilder::kind) than KeyShared is set.
+    pub fn key_concurrency(mut self, jobs: usize) -> SubscribeBuilder {
+        self.key_concurrency = Some(u32::try_from(jobs).unwrap_or(u32::MAX));
+        if !self.has_kind {
+            self = self.kind(SubscriptionKind::KeyShared);
+        }
+        self
+    }
+
+    /// Limits the rate at which the messages of each key of a
+    /// [keyed pool](SharedConsumer#keyed-pools) start, including retries.
+    ///
+    /// A key starts with its full burst, and can exceed that by
+    /// [`key_concurrency`](SubscribeBuilder::key_concurrency) entries. Opening fails if the pool is
+    /// not keyed, or if the rate is zero, relative to the publish rate or for the whole topic.
+    pub fn key_rate(mut self, rate: DispatchRate) -> SubscribeBuilder {
+        self.key_rate = Some(rate);
+        self
+    }
+
+    fn key_limits(&self) -> KeyLimits {
+        KeyLimits {
+            concurrency: self.key_concurrency.unwrap_or(1),
+            rate: self.key_rate,
+        }
+    }
+
+    pub(super) fn invalid_key_limit(&self) -> Option<&'static str> {
+        let is_keyed = self.kind == SubscriptionKind::KeyShared;
+        match (self.key_concurrency, self.key_rate) {
+            (None, None) => None,
+            _ if !self.is_pool => Some("key_concurrency and key_rate apply only to a pool"),
+            (Some(_), _) if !is_keyed => Some("key_concurrency needs the kind KeyShared"),
+            _ if !is_keyed => Some("key_rate needs a keyed pool; set key_concurrency too"),
+            _ => self.key_limits().fault(),
+        }
+    }
+
     /// Opens a [pool](SharedConsumer): one consumer that any number of workers clone. Blocks until it is
     /// attached and a new subscription is durable.
     ///
@@ -65,7 +108,9 @@ impl SubscribeBuilder {
             let (partition, workers) = (parts.count() as u32, Arc::clone(&parts.workers));
             let new_port =
                 |offers| PoolPort::new(offers, partition, workers, Part::shard_waker(part));
-            let (new, port) = NewPool::new(self.window, granter, self.job_rules.clone(), new_port);
+            let (mut new, port) =
+                NewPool::new(self.window, granter, self.job_rules.clone(), new_port);
+            new.key_limits = self.key_limits();
             pool = Some(new);
             Part {
                 port,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::message::{Message, Messages};
-use crate::port::{EntryBuf, EntryMeta};
+use crate::port::{EntryBuf, EntryMeta, narrow_hash};
 use crate::{Position, Properties};
 
 /// A borrowed entry: one or more messages, and their metadata.
@@ -114,6 +114,12 @@ impl<'a> Entry<'a> {
     #[must_use]
     #[inline]
     pub fn key_hash(&self) -> u32 {
+        narrow_hash(self.stored_hash()).into()
+    }
+
+    /// Returns the whole hash, which a copy of the entry must keep.
+    #[inline]
+    pub(crate) fn stored_hash(&self) -> u32 {
         self.meta().key_hash
     }
 

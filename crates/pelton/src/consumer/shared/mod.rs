@@ -43,13 +43,17 @@ use crate::wait::{WaitPolicy, Waiter};
 /// The pool closes with its last clone, and its unacknowledged messages are then redelivered.
 ///
 /// # Keyed pools
-/// With [`SubscriptionKind::KeyShared`](crate::SubscriptionKind::KeyShared), a key's message first starts
-/// only after the previous one is acknowledged or a dead letter, also across retries. An attempt that has
-/// timed out or was cancelled can overlap the next, and a restart repeats a key's last messages in order.
+/// A pool is *keyed* if it has a [`key_concurrency`](crate::SubscribeBuilder::key_concurrency) or
+/// the kind [`KeyShared`](crate::SubscriptionKind::KeyShared). Keys then take turns, so the backlog
+/// of one does not hold up the others. Each can also have a [rate](crate::SubscribeBuilder::key_rate).
 ///
-/// Messages without a key have no order, and a delayed one joins the order when it is due. Keys are
-/// told apart by 16 bits of their hashes, so two keys occasionally wait for each other. All consumers of
-/// the subscription must be pools.
+/// With a limit of 1, the default, a key's message first starts only after the previous one is
+/// acknowledged or a dead letter, also across retries. An attempt that has timed out or was cancelled
+/// can overlap the next, and a restart repeats a key's last messages in order. With a higher limit, a
+/// message in backoff gives up its place, and a key with 100 of those starts only retries.
+///
+/// Messages without a key share one turn, and have no limits. A delayed message joins its key when it
+/// is due. All consumers of the subscription must be pools with the same limits.
 ///
 /// # Examples
 /// ```

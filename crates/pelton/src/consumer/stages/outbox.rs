@@ -25,8 +25,8 @@ use std::task::Waker;
 use super::numbering::Numbering;
 use crate::consumer::Entry;
 use crate::error::{ForwardError, StageError};
-use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
-use crate::port::{ConsumerSignal, Forwarding, OutputId, ProducerState};
+use crate::message::{KEY_BYTES_MAX, Message, frame};
+use crate::port::{ConsumerSignal, Forwarding, OutputId, ProducerState, stored_hash};
 use crate::producer::{Destination, Forwarder, Offered, Outlet, Output, Receipt};
 use crate::{Durability, Obstacle, Position};
 
@@ -161,7 +161,7 @@ impl<T> Outbox<T> {
         self.check(to, message.framed_bytes(), is_key_valid)?;
         let (to, start) = (self.outlet_of(to), self.bodies.len());
         frame(&mut self.bodies, message);
-        self.push(to, start, 1, message.key.map_or(0, key_hash));
+        self.push(to, start, 1, message.key.map_or(0, stored_hash));
         Ok(())
     }
 
@@ -194,8 +194,8 @@ impl<T> Outbox<T> {
         // keep the stored hash rather than computing it: it may be that of a Pulsar ordering key,
         // which is not in the body.
         let key_hash = match first.key == Message::first_of(entry.body()).key {
-            true => entry.key_hash(),
-            false => first.key.map_or(0, key_hash),
+            true => entry.stored_hash(),
+            false => first.key.map_or(0, stored_hash),
         };
         let (to, start, mut messages) = (self.outlet_of(to), self.bodies.len(), 0);
         for message in entry.messages() {
@@ -220,7 +220,7 @@ impl<T> Outbox<T> {
     pub(super) fn stage_relay(&mut self, Relay(to): Relay, entry: &Entry<'_>) {
         let start = self.bodies.len();
         self.bodies.extend_from_slice(entry.body());
-        self.push(to, start, entry.batch_messages(), entry.key_hash());
+        self.push(to, start, entry.batch_messages(), entry.stored_hash());
     }
 
     #[inline(always)]
@@ -322,7 +322,7 @@ impl<T> Outbox<T> {
         let output = Output {
             body: entry.body(),
             messages: entry.batch_messages(),
-            key_hash: entry.key_hash(),
+            key_hash: entry.stored_hash(),
             id: None,
         };
         self.has_shortcuts && self.outlets[to].append(&output)

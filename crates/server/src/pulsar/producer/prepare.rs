@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::num::NonZeroU32;
 
 use pelton_shard::PublishExtras;
-use pelton_shard::broker::keys::{key_hash, unkeyed_hash};
+use pelton_shard::broker::keys::{stored_hash, stored_unkeyed_hash};
 use pelton_shard::broker::{Chunk, Numbered, RecentChunks};
 use pelton_wire::commands::Send;
 use pelton_wire::{Entry, MessageMetadata, ProtocolError, checksum_of};
@@ -104,8 +104,8 @@ fn of_entry<'a>(
     let metadata = &entry.metadata;
     let has_key = metadata.ordering_key.is_some() || metadata.partition_key.is_some();
     let hash = match has_key {
-        true => key_hash(&metadata.routing_key()),
-        false => unkeyed_hash(metadata.producer_name, metadata.sequence_id),
+        true => stored_hash(&metadata.routing_key()),
+        false => stored_unkeyed_hash(metadata.producer_name, metadata.sequence_id),
     };
     let last = metadata.last_sequence_id().max(send.highest_sequence_id());
     let (chunk, renamed) = metadata
@@ -130,7 +130,7 @@ fn of_entry<'a>(
             needs_sync: false,
         },
         messages: metadata.message_count(),
-        key_hash: u32::from(hash),
+        key_hash: hash,
     };
     let body = match renamed.flatten() {
         Some(renamed) => Body::new(renamed),

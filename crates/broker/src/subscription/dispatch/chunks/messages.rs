@@ -114,6 +114,10 @@ impl Messages {
         self.messages.values()
     }
 
+    pub(super) fn is_uncapped(&self, ordinal: u64) -> bool {
+        self.parts.get(&ordinal).is_some_and(|it| it.is_uncapped)
+    }
+
     pub(crate) fn key_at(&self, ordinal: u64) -> Option<MessageKey> {
         Some(self.parts.get(&ordinal)?.message)
     }

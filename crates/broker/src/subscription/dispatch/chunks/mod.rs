@@ -18,13 +18,12 @@ use pelton_metrics::{Counter, Warning};
 use pelton_storage::Log;
 
 use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
-use super::key_shared::hash_in;
+use super::key_shared::hash_of;
 use super::{Candidate, OfferOutcome};
 use crate::api::{Chunk, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::keys::KeyOrder;
 use crate::scheduler::DueQueue;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
@@ -123,6 +122,13 @@ impl Chunks {
         self.messages.key_at(ordinal)
     }
 
+    /// Returns whether an entry is a held chunk that counts towards no limit, because it completes no
+    /// message.
+    #[inline]
+    pub(crate) fn is_part(&self, ordinal: u64) -> bool {
+        !self.is_empty() && self.messages.is_uncapped(ordinal)
+    }
+
     /// Returns the message that a chunk starts or continues, if any of its chunks is tracked.
     fn find(&self, chunk: Chunk, ordinal: u64) -> Option<(MessageKey, &Message)> {
         let key = self.messages.find(chunk, ordinal)?;
@@ -148,13 +154,13 @@ impl Chunks {
         ordinal: u64,
         port: Port,
         selector: &mut Selector,
-        hash: impl FnOnce(&KeyOrder) -> u16,
+        hash: impl FnOnce() -> u16,
     ) -> bool {
         let (key, is_uncapped) = self.messages.hold(chunk, ordinal, port);
         if let Selector::KeyShared(order) = selector
             && let Some(message) = self.messages.get_mut(key)
         {
-            let bound_hash = message.is_incomplete().then(|| hash(order));
+            let bound_hash = message.is_incomplete().then(hash);
             if let Some(hash) = bound_hash {
                 order.bind(hash);
             }
@@ -278,13 +284,12 @@ impl Subscription {
         log: &Log,
     ) -> bool {
         let port = consumer.port();
-        let hash = |order: &KeyOrder| hash_in(order, log, self.info.topic.slot, ordinal);
+        let hash = || hash_of(log, self.info.topic.slot, ordinal);
         let is_uncapped = self
             .chunks
             .hold(chunk, ordinal, port, &mut self.selector, hash);
         if is_uncapped {
             self.backpressure.add_uncapped(consumer);
-            self.update_key(log, ordinal, |order, _, hash| order.count_part(hash, 1));
         }
         self.chunks.unpark_first(port, &mut self.replay);
         is_uncapped
@@ -297,14 +302,12 @@ impl Subscription {
         &mut self,
         ordinal: u64,
         holder: &mut Consumer,
-        log: &Log,
     ) {
         let Some(released) = self.chunks.release(ordinal, &mut self.selector) else {
             return;
         };
         if released.was_uncapped {
             self.backpressure.recap(holder);
-            self.update_key(log, ordinal, |order, _, hash| order.count_part(hash, -1));
         }
         if released.frees_key {
             self.backpressure.request_pass();

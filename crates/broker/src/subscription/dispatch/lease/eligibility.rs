@@ -112,9 +112,8 @@ impl Subscription {
                 return Err(ReceiveFallback::Consumer);
             }
             // Only a pass can hold back a key, or divide entries between a pool and others.
-            _ if !pools.is_empty()
-                && (ports.len() > 1 || !matches!(selector, Selector::Shared(_))) =>
-            {
+            Selector::KeyedPool(_) => return Err(ReceiveFallback::Consumer),
+            _ if !pools.is_empty() && ports.len() > 1 => {
                 return Err(ReceiveFallback::Consumer);
             }
             Selector::Exclusive(_) => EligibleConsumers::collect(ports.iter().copied())?,

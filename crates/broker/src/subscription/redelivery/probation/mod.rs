@@ -233,7 +233,8 @@ impl Subscription {
                 Step::Deliver(most) => {
                     let is_in_group =
                         |&at: &u64| self.redeliveries.attempts(at).running == Running::InGroup;
-                    let later = (ordinal + 1..ordinal + most).take_while(is_in_group);
+                    let later = self.selector.followers(ordinal, most - 1);
+                    let later = later.into_iter().take_while(is_in_group);
                     break Clearance::Recorded(1 + later.count() as u32);
                 }
                 Step::Wait => break Clearance::Wait,
@@ -270,14 +271,17 @@ impl Subscription {
         let busy_ns = consumers.map(|it| it.account().notices().take_busy_ns());
         let workers = self.ports().len() as u64 + self.deliveries.pools().extra_waiters();
         let pace = (workers, busy_ns.max().unwrap_or(0));
-        let group = probation.search.next_group(first, pace, |search, at| {
-            let attempts = self.redeliveries.attempts(at);
-            matches!(self.cursor.state(at), State::Unread | State::Replay)
-                && attempts.running == Running::Unrecorded
-                && !search.is_suspect(attempts)
-                && !self.redeliveries.is_withheld(at)
-                && !self.is_early(at, cx)
-        });
+        let followers = |count| self.selector.followers(first, count);
+        let group = probation
+            .search
+            .next_group(first, pace, followers, |search, at| {
+                let attempts = self.redeliveries.attempts(at);
+                matches!(self.cursor.state(at), State::Unread | State::Replay)
+                    && attempts.running == Running::Unrecorded
+                    && !search.is_suspect(attempts)
+                    && !self.redeliveries.is_withheld(at)
+                    && !self.is_early(at, cx)
+            });
         self.store_running(probation, &group, Running::InGroup, cx);
     }
 

@@ -267,12 +267,13 @@ impl Search {
     }
 
     /// Returns the entries of a group that starts at `first`. `busy_ns` is the longest time that one of
-    /// the `consumers` has recently taken for its share, and `may_join` tells which later entries wait
-    /// for a delivery.
+    /// the `consumers` has recently taken for its share. `followers` returns a number of entries that
+    /// are likely to be next, and `may_join` tells which of them wait for a delivery.
     pub(super) fn next_group(
         &mut self,
         first: u64,
         (consumers, busy_ns): (u64, u64),
+        followers: impl FnOnce(u64) -> Vec<u64>,
         may_join: impl Fn(&Search, u64) -> bool,
     ) -> Vec<u64> {
         let share = match busy_ns < QUICK_SHARE_NS {
@@ -281,8 +282,8 @@ impl Search {
         };
         let consumers = consumers.max(1);
         self.share = (share.min(GROUP_ENTRIES_MAX / consumers)).clamp(1, SHARE_MAX);
-        let later = first + 1..(first + self.share * consumers).min(self.end);
-        let later = later.filter(|&it| may_join(self, it));
+        let later = followers(self.share * consumers - 1).into_iter();
+        let later = later.filter(|&it| it < self.end && may_join(self, it));
         let group = Vec::from_iter(std::iter::once(first).chain(later));
         self.grouped_left = self.grouped_left.saturating_sub(group.len() as u64);
         group
@@ -343,7 +344,11 @@ mod tests {
     #[test]
     fn a_share_follows_the_time_that_consumers_take() {
         let mut search = Search::after_crash(u64::MAX, 0);
-        let mut size = |busy_ns| search.next_group(0, (2, busy_ns), |_, _| true).len();
+        let mut size = |busy_ns| {
+            search
+                .next_group(0, (2, busy_ns), |n| Vec::from_iter(1..=n), |_, _| true)
+                .len()
+        };
         let quick = Vec::from_iter((0..10).map(|_| size(0)));
         assert_eq!(quick, [2, 4, 8, 16, 32, 64, 128, 256, 512, 512]);
         assert_eq!([size(SECOND), size(SECOND), size(0)], [256, 128, 256]);
@@ -354,7 +359,10 @@ mod tests {
         let (mut search, isolation) = (Search::after_crash(1 << 30, 1 << 20), Isolation::default());
         let mut first = 0;
         while search.step((first, crashed(0)), None, &isolation, 0) == Step::StoreGroup {
-            first += search.next_group(first, (1, 0), |_, _| true).len() as u64;
+            let followers = |n| Vec::from_iter(first + 1..=first + n);
+            first += search
+                .next_group(first, (1, 0), followers, |_, _| true)
+                .len() as u64;
         }
         assert!((GROUPED_MAX..GROUPED_MAX + SHARE_MAX).contains(&first));
         assert!(search.continues_from(first) && !search.continues_from(1 << 20));

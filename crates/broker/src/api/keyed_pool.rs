@@ -1,0 +1,61 @@
+//! The limits and the statistics of a keyed pool.
+
+use pelton_flow::DispatchRate;
+
+/// The limits that apply to each key of a pool. All pools of a subscription must have the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyLimits {
+    /// The most jobs that run at once, at least 1.
+    pub concurrency: u32,
+    /// The rate at which jobs start.
+    pub rate: Option<DispatchRate>,
+}
+
+impl Default for KeyLimits {
+    fn default() -> KeyLimits {
+        KeyLimits {
+            concurrency: 1,
+            rate: None,
+        }
+    }
+}
+
+impl KeyLimits {
+    /// Returns why the limits cannot be used.
+    #[must_use]
+    pub fn fault(&self) -> Option<&'static str> {
+        if self.concurrency == 0 {
+            return Some("key_concurrency is zero, so no job with a key would run; use at least 1");
+        }
+        let rate = self.rate?;
+        if rate.messages <= 0 && rate.bytes <= 0 {
+            Some("key_rate is zero or negative; leave it out for no limit")
+        } else if rate.burst_messages == Some(0) || rate.burst_bytes == Some(0) {
+            Some("the burst of key_rate is zero, so no job with a key would run; use at least 1")
+        } else if rate.relative_to_publish_rate {
+            Some("key_rate cannot be relative to the publish rate, which is not measured by key")
+        } else {
+            (rate.whole_topic).then_some(
+                "key_rate cannot set whole_topic; each partition has its own limits by key",
+            )
+        }
+    }
+}
+
+/// The keys of a subscription whose consumers are keyed pools.
+///
+/// The counters start at 0 when the first of those pools opens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct KeyedPoolStats {
+    /// The keys that have a job which waits for its key's turn or limits.
+    pub waiting_keys: u64,
+    /// The jobs in the keys' queues. A batch counts once.
+    pub queued_jobs: u64,
+    /// The keys that wait for a token of their rate.
+    pub throttled_keys: u64,
+    /// Counter: how often a key has begun such a wait.
+    pub throttle_events: u64,
+    /// Counter: the length of those waits in microseconds, summed over all keys.
+    pub throttled_us: u64,
+}

@@ -1,0 +1,160 @@
+//! Describes the keys of a pool, without changing what is dispatched.
+
+use std::cmp::Reverse;
+
+use super::{KeyId, KeyQueues, Phase};
+use crate::keys::hash::{key_hash, narrow_hash};
+use crate::keys::order::Wait;
+
+/// A longer key is reported by its start.
+const NAME_BYTES_MAX: usize = 64;
+
+/// A key with waiting jobs.
+#[derive(Debug)]
+pub(crate) struct KeyReport {
+    /// The routing hash, or 0 for the jobs without a key.
+    pub(crate) hash: u16,
+    pub(crate) name: Option<String>,
+    pub(crate) waiting: u64,
+    /// The job that a busy key waits for, or else the key's next job.
+    pub(crate) ordinal: Option<u64>,
+    pub(crate) wait: KeyWait,
+}
+
+#[derive(Debug)]
+pub(crate) enum KeyWait {
+    /// Its own earlier jobs hold it up.
+    Busy {
+        running: u32,
+        backing_off: u32,
+    },
+    Throttled {
+        until_ns: u64,
+    },
+    Turn,
+}
+
+impl KeyQueues {
+    /// Returns the number of queued jobs.
+    #[inline]
+    pub(crate) fn queued(&self) -> u64 {
+        self.queued - self.stale
+    }
+
+    /// Counts the keys that have waiting jobs. Linear in the keys.
+    pub(crate) fn waiting_keys(&self) -> u64 {
+        let keys = self.keys.iter().filter(|it| !it.1.is_keyless());
+        keys.filter(|it| it.1.waiting() > 0).count() as u64
+    }
+
+    pub(crate) fn throttled_keys(&self) -> u64 {
+        self.rates.as_ref().map_or(0, |it| it.throttled_keys())
+    }
+
+    /// Returns how often a key has run out of tokens, and the sum of the keys' waits in microseconds.
+    pub(crate) fn throttled(&self, now_ns: u64) -> (u64, u64) {
+        let rates = self.rates.as_ref();
+        rates.map_or((0, 0), |it| {
+            (it.events(), (it.throttled_ns_at(now_ns) / 1_000) as u64)
+        })
+    }
+
+    /// Returns the job of the first key that may start one.
+    pub(crate) fn first_job(&self) -> Option<u64> {
+        let id = self.has_turns().then(|| self.turns.all().next())??;
+        Some(self.next_job(id)?.ordinal)
+    }
+
+    /// Returns the jobs that would be offered next, if none ended meanwhile.
+    pub(crate) fn startable(&self) -> impl Iterator<Item = u64> {
+        self.turns.all().flat_map(|id| {
+            let places = match self.keys[id].is_keyless() {
+                true => u32::MAX,
+                false => self.concurrency - self.keys[id].running,
+            };
+            self.jobs_of(id).take(places as usize)
+        })
+    }
+
+    /// Returns the jobs that are likely to be among the next `count`, as earlier ones end.
+    pub(crate) fn upcoming(&self, count: u64) -> impl Iterator<Item = u64> {
+        let keys = self.turns.all().take(count as usize).count() as u64 + self.active_jobs;
+        let each = count.div_ceil(keys.max(1)) as usize;
+        (self.turns.all()).flat_map(move |id| self.jobs_of(id).take(each))
+    }
+
+    /// Returns the waiting jobs of a key in their order. Some may be stale.
+    fn jobs_of(&self, id: KeyId) -> impl Iterator<Item = u64> {
+        let from = move |ordinal| Some(self.returned.first_from((id, Wait::Replay, ordinal))?.0.2);
+        let returned = std::iter::successors(from(0), move |it| from(it + 1));
+        let key = &self.keys[id];
+        returned.take(key.ready as usize).chain(key.queue.iter())
+    }
+
+    /// Returns whether a key has queued jobs, and nobody has looked for its name yet.
+    #[inline]
+    pub(crate) fn needs_name(&self, id: KeyId) -> bool {
+        let key = &self.keys[id];
+        !key.was_name_read && key.queue.len() > 0 && !key.is_keyless()
+    }
+
+    /// Sets the name of a key, unless it has another hash. That is so for the partition key of a
+    /// Pulsar message that also has an ordering key.
+    pub(crate) fn set_name(&mut self, id: KeyId, name: Option<&[u8]>) {
+        let key = &mut self.keys[id];
+        if !std::mem::replace(&mut key.was_name_read, true)
+            && let Some(name) = name.filter(|it| key_hash(it) == narrow_hash(key.hash))
+        {
+            key.name
+                .extend_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
+        }
+    }
+
+    /// Describes the `most` keys with the most waiting jobs. Linear in the keys and the active jobs.
+    pub(crate) fn longest(&self, most: usize) -> Vec<KeyReport> {
+        let waiting = self.keys.iter().filter(|it| it.1.waiting() > 0);
+        let mut all = Vec::from_iter(waiting.map(|(id, it)| (Reverse(it.waiting()), it.hash, id)));
+        if all.len() > most {
+            all.select_nth_unstable(most);
+            all.truncate(most);
+        }
+        all.sort_unstable();
+        all.into_iter().map(|(.., id)| self.report(id)).collect()
+    }
+
+    fn report(&self, id: KeyId) -> KeyReport {
+        let key = &self.keys[id];
+        let (running, backing_off) = (key.running, key.backing_off);
+        let (ordinal, wait) = match (self.next_job(id), self.throttled_until_ns(id)) {
+            (Some(turn), Some(until_ns)) => (Some(turn.ordinal), KeyWait::Throttled { until_ns }),
+            (Some(turn), None) => (Some(turn.ordinal), KeyWait::Turn),
+            (None, _) => (
+                self.blocking_job(id),
+                KeyWait::Busy {
+                    running,
+                    backing_off,
+                },
+            ),
+        };
+        KeyReport {
+            hash: narrow_hash(key.hash),
+            name: (!key.name.is_empty()).then(|| match std::str::from_utf8(&key.name) {
+                Ok(text) => text.to_owned(),
+                Err(_) => key.name.escape_ascii().to_string(),
+            }),
+            waiting: key.waiting(),
+            ordinal,
+            wait,
+        }
+    }
+
+    /// Returns the oldest of the jobs that keep a key from starting another.
+    fn blocking_job(&self, id: KeyId) -> Option<u64> {
+        let key = &self.keys[id];
+        if key.running < self.concurrency {
+            return (key.backing_off > 0).then(|| self.first_returned(id, Wait::Delay));
+        }
+        let mut own = self.active.iter().filter(|it| it.1.0 == id);
+        Some(own.find(|it| matches!(it.1.1, Phase::Running(_)))?.0)
+    }
+}

@@ -1,0 +1,270 @@
+//! The dispatch pass of a keyed pool.
+//!
+//! It first [scans](scan) new entries into the queues of their keys, and then offers one job of each
+//! key in turn. A queued job stays [`State::Unread`], which costs almost no memory, so jobs are not
+//! delivered in the order of the topic and the cursor's read position stays at the oldest.
+//!
+//! A key whose job is on disk keeps its turn while that is [read](reads). Other keys go on
+//! meanwhile, but leave it a permit and a token. Otherwise the keys whose jobs are in memory would
+//! take them all.
+
+mod reads;
+mod scan;
+
+use pelton_flow::{Bytes, Entries, Messages};
+
+use super::{Candidate, OfferOutcome, Pass};
+use crate::context::Ctx;
+use crate::ids::Port;
+use crate::keys::{KeyId, Line, Offered, Turn};
+use crate::selector::KeyedPool;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::redelivery::timing::Timing;
+
+/// The most keys of a pool for which a pass starts or checks a read.
+pub(in crate::subscription) const READING_MAX: usize = 16;
+
+/// What has become of a key's turn.
+enum Served {
+    /// The key has left its place in the line, or has another job now.
+    Done,
+    /// Its job is not in memory.
+    OnDisk,
+    /// The pool takes no further job for now.
+    PoolFull,
+    EndOfPass,
+}
+
+pub(super) struct KeyedPass<'a> {
+    sub: &'a mut Subscription,
+    pass: &'a mut Pass,
+    cx: &'a mut Ctx,
+    /// The entries before this ordinal are in packs, whose index pages may have to be loaded.
+    unpacked_start: u64,
+    /// Set if the pass has left something that waits for a read, to the start of that wait.
+    reading_since_ns: Option<u64>,
+    /// Whether the log has refused a read, and so would refuse others.
+    is_out_of_buffers: bool,
+}
+
+impl KeyedPass<'_> {
+    #[inline(never)]
+    pub(super) fn run(sub: &mut Subscription, pass: &mut Pass, cx: &mut Ctx) {
+        if sub.ports().is_empty() {
+            return;
+        }
+        let (unpacked_start, now_ns) = (cx.log.unpacked_start(sub.slot()), cx.now.mono_ns);
+        let mut this = KeyedPass {
+            sub,
+            pass,
+            cx,
+            unpacked_start,
+            reading_since_ns: None,
+            is_out_of_buffers: false,
+        };
+        this.pool().queues.advance(now_ns);
+        this.scan();
+        this.serve_pools();
+        this.finish();
+    }
+
+    /// The selector is borrowed anew for each use, because most calls need the whole subscription.
+    #[inline(always)]
+    fn pool(&mut self) -> &mut KeyedPool {
+        (self.sub.selector.keyed_pool_mut()).expect("only a keyed pool has this pass")
+    }
+
+    fn serve_pools(&mut self) {
+        if !self.sub.backpressure.blocked() {
+            self.pool().queues.end_hold();
+        }
+        let (first, pools) = (self.pool().first_pool, self.pool().queues.pools().len());
+        for number in (first..first + pools).map(|it| it % pools) {
+            if !self.serve_pool(number) {
+                return;
+            }
+        }
+    }
+
+    /// Offers jobs to one pool. Returns whether the pass goes on.
+    fn serve_pool(&mut self, number: usize) -> bool {
+        let (ring, reading) = (Line::Ring(number as u32), Line::Reading(number as u32));
+        // The keys at the front of `reading` that this pass has found to be still on disk.
+        let mut on_disk = 0;
+        loop {
+            let queues = &self.pool().queues;
+            let awaited = queues.len_of(reading) as usize;
+            let is_awaited = on_disk < awaited.min(READING_MAX);
+            let (turn, reserved) = match is_awaited {
+                true => (queues.turn(reading, on_disk), on_disk),
+                false => (queues.turn(ring, 0), awaited),
+            };
+            let Some(turn) = turn else {
+                return true;
+            };
+            match self.serve(turn, number, reserved as u64) {
+                Served::Done => {}
+                Served::OnDisk => {
+                    if on_disk < READING_MAX {
+                        self.read(turn.ordinal);
+                        on_disk += 1;
+                    }
+                    if !is_awaited {
+                        self.pool().queues.set_aside(turn.key, reading);
+                        self.pass.examine();
+                    }
+                }
+                Served::PoolFull => return true,
+                Served::EndOfPass => return false,
+            }
+        }
+    }
+
+    /// Offers the job of a turn to a pool, if that leaves `reserved` permits and tokens.
+    #[inline(always)]
+    fn serve(&mut self, turn: Turn, pool: usize, reserved: u64) -> Served {
+        let (ordinal, port) = (turn.ordinal, Port(self.pool().queues.pools()[pool]));
+        let state = if turn.is_returned {
+            State::Replay
+        } else {
+            State::Unread
+        };
+        let job = Candidate {
+            ordinal,
+            end: ordinal + 1,
+            state,
+        };
+        if self.pass.is_exhausted() {
+            self.sub.schedule(self.cx);
+            return Served::EndOfPass;
+        }
+        if !self.screen(turn, job) {
+            self.pass.examine();
+            return Served::Done;
+        }
+        if !self.has_room(port, reserved) {
+            return Served::PoolFull;
+        }
+        if self.is_unloaded(ordinal) {
+            return Served::OnDisk;
+        }
+        let (read, (_, messages, bytes)) = (self.sub.cursor.read(), self.sub.stats.delivered());
+        let outcome = self.sub.offer(job, port, 1, self.pass, self.cx);
+        // That has moved the read position past the job, but earlier jobs of other keys are unread.
+        self.sub.cursor.read_to(read);
+        match outcome {
+            OfferOutcome::Delivered(_) => {
+                let (_, all_messages, all_bytes) = self.sub.stats.delivered();
+                let offered = Offered {
+                    port: port.0,
+                    messages: (all_messages.0 - messages.0) as u32,
+                    bytes: all_bytes.0 - bytes.0,
+                    is_part: self.sub.chunks.is_part(ordinal),
+                };
+                let keyed = self.pool();
+                keyed.queues.start(turn, offered);
+                keyed.read_ahead.on_job();
+                keyed.first_pool = pool + 1;
+                self.read_name(turn.key, ordinal);
+            }
+            OfferOutcome::Damaged => {
+                // It can never be delivered, so later jobs of its key must not wait for it.
+                self.sub.update_key(&self.cx.log, ordinal, None);
+                self.sub.skip_damaged(self.cx);
+            }
+            OfferOutcome::Parked => _ = self.pass.examine(),
+            OfferOutcome::OnDisk => return Served::OnDisk,
+            OfferOutcome::Pending if self.is_being_read(ordinal) => return Served::OnDisk,
+            // The job waits for memory, or for its clearance after a crash. Its key stays first,
+            // because the search for the cause of a crash needs the next pass to choose the same job.
+            OfferOutcome::Pending | OfferOutcome::ChunkOf(_) => return Served::EndOfPass,
+            OfferOutcome::Throttled => {
+                self.pass.refused = Some(self.sub.withheld(self.pass, self.cx));
+                return Served::EndOfPass;
+            }
+        }
+        Served::Done
+    }
+
+    /// Returns whether a job may be offered. If not, the job is removed or its key is set aside.
+    #[inline(always)]
+    fn screen(&mut self, turn: Turn, job: Candidate) -> bool {
+        if !turn.is_returned && self.sub.cursor.state(job.ordinal) != State::Unread {
+            self.pool().queues.drop_first(turn.key);
+            return false;
+        }
+        match self.sub.timing(job.ordinal, self.cx) {
+            Timing::Undeliverable(why) => self.sub.discard_undeliverable(job.ordinal, why, self.cx),
+            // The clock was set back since the job became due. The next scan sets the timer.
+            Timing::NotBefore(_) => {
+                self.delay(job);
+                self.sub.schedule(self.cx);
+            }
+            // A blocked subscription still redelivers, since those acks may be what unblocks it.
+            Timing::Due if self.sub.backpressure.blocked() && !turn.is_returned => {
+                self.pool().queues.set_aside(turn.key, Line::HeldBack);
+            }
+            Timing::Due => return self.pool().queues.admit(turn.key),
+        }
+        false
+    }
+
+    /// Returns whether a pool can take a job, and then still one for each of `reserved` other keys.
+    #[inline(always)]
+    fn has_room(&mut self, port: Port, reserved: u64) -> bool {
+        let consumer = &mut self.cx.consumers[port];
+        let is_ready = consumer.poll_ready();
+        consumer.set_listed(is_ready);
+        let leaves_tokens = || {
+            self.pass.allowance.is_none_or(|mut it| {
+                it.spend(Entries(reserved), Messages(reserved), Bytes(0));
+                !it.is_spent()
+            })
+        };
+        let leaves_permits = || consumer.account().available() > reserved.cast_signed();
+        is_ready
+            && !self.sub.backpressure.is_full()
+            && (reserved == 0 || (leaves_permits() && leaves_tokens()))
+    }
+
+    /// Keeps the key of a job for `explain`, if other jobs wait for it. The index has only hashes,
+    /// and by the time that someone asks, no job of a stuck key may be in memory.
+    #[inline(always)]
+    fn read_name(&mut self, key: KeyId, ordinal: u64) {
+        if self.pool().queues.needs_name(key)
+            && let Some(read_keys) = self.cx.format.read_keys
+            && let Some((block, at, _)) = self.cx.log.run(self.sub.slot(), ordinal, 1)
+        {
+            let queues = &mut self.pool().queues;
+            read_keys(&block, at, &mut |it| queues.set_name(key, Some(it.key)));
+            queues.set_name(key, None);
+        }
+    }
+
+    /// Brings the read position, the waits and the timer up to date.
+    fn finish(mut self) {
+        let (floor, bytes_max) = (self.sub.floor(), self.queue_bytes_max());
+        let pool = self.pool();
+        if pool.queues.trim(floor) || (pool.scan.is_full && pool.queues.bytes() < bytes_max) {
+            self.sub.schedule(self.cx);
+        }
+        let KeyedPass { sub, cx, .. } = self;
+        sub.reads.end_wait();
+        if let Some(since_ns) = self.reading_since_ns {
+            sub.reads.begin_wait(since_ns);
+        }
+        if let Some(pool) = sub.selector.keyed_pool_mut() {
+            let find = |from, end| (sub.cursor.window()).find(from..end, |it| it == State::Unread);
+            let read = pool.scan.first_unread(find);
+            sub.cursor.read_to(read);
+            if let Some(due_ns) = pool.queues.next_due_ns() {
+                sub.wakeup
+                    .advance_timer(sub.info.id, due_ns, &mut cx.scheduler);
+            }
+            if cx.tracking.charge_of_queues(pool.queues.bytes()) > 0 {
+                sub.tracked.invalidate();
+            }
+        }
+    }
+}

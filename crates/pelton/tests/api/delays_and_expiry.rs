@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pelton::{Clock, Durability, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind};
+use pelton::{
+    Clock, Durability, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind, Why,
+};
 
 use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_of, subscribed};
 use crate::fixture::Fixture;
@@ -212,6 +214,29 @@ fn send_delayed(it: &mut Fixture, letter: &str, delay_ms: u64) -> Result<(), Rec
     let message = Message::from(letter).deliver_after(Duration::from_millis(delay_ms));
     let receipt = it.producer.send_message(message).unwrap();
     it.driver.run_until(receipt).map(drop)
+}
+
+#[test]
+fn a_message_that_becomes_due_while_tracking_memory_is_full_arrives_once_there_is_room() {
+    let world = Engine::simulated(1).tracking_bytes(4 << 10);
+    let mut it = Fixture::open(world, Durability::Memory);
+    let mut consumer = it.join(SubscriptionKind::Shared, |it| it);
+    send_delayed(&mut it, "d", 2_000).unwrap();
+    // These open the shared tail again, so that a read lease could replace the pass that ends the wait.
+    it.send(&"a".repeat(100));
+    for delivery in it.take(&mut consumer) {
+        delivery.nack_after(Duration::from_millis(1));
+    }
+    let retries = it.take(&mut consumer);
+    it.driver.run_for(Duration::from_secs(3));
+    let why = it.why();
+    assert!(matches!(why, Why::MemoryFull { .. }), "{why:?}");
+    assert_eq!(retries.len(), 100);
+
+    retries.into_iter().for_each(|it| it.ack());
+    assert_eq!(it.read(&mut consumer), "d");
+    send_delayed(&mut it, "e", 10).unwrap();
+    assert_eq!(it.read(&mut consumer), "e");
 }
 
 #[test]

@@ -109,7 +109,7 @@ impl DelayedIndex {
             .or(self.queue.next_due())
     }
 
-    pub(super) fn is_in_round(&self) -> bool {
+    pub(crate) fn is_in_round(&self) -> bool {
         !self.round.is_empty()
     }
 

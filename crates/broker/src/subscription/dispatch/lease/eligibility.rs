@@ -102,6 +102,8 @@ impl Subscription {
             // Only a pass can report or answer these.
             && missed.is_empty()
             && questions.is_empty() && pools.are_ready_for_lease()
+            // A round of due entries has no timer, and only passes continue it.
+            && !delayed.is_in_round()
             // Otherwise the delayed entries are delivered first.
             && (delayed.entries() == 0 || self.honors_delays());
         let mut has_room =

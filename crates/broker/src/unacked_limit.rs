@@ -31,6 +31,11 @@ pub(crate) struct UnackedLimit {
     armed: bool,
 }
 
+/// The unacked messages with which a topic has left its shard. The next shard cannot count them
+/// itself, because the arrival may recall the offers of a pool.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Migrated(i64);
+
 impl UnackedLimit {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
@@ -67,16 +72,29 @@ impl UnackedLimit {
     }
 
     /// Reports a departing topic's messages now, before its next shard reports their acks.
-    pub(crate) fn on_leaving(&mut self, topic: &Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn on_leaving(
+        &mut self,
+        topic: &Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Migrated {
         if self.limit > 0 {
             self.count(subs, cx);
         }
         // Also without a limit, since one may be set during the migration.
-        self.migrated += sum_unacked(topic.subs_in(subs));
+        let unacked = sum_unacked(topic.subs_in(subs));
+        self.migrated += unacked;
+        Migrated(unacked)
     }
 
-    pub(crate) fn on_arrived(&mut self, topic: &Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.migrated -= sum_unacked(topic.subs_in(subs));
+    pub(crate) fn on_arrived(
+        &mut self,
+        Migrated(unacked): Migrated,
+        topic: &Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        self.migrated -= unacked;
         if self.limit == 0 {
             // The limit may have been removed during the migration. No count would then end its
             // holds.

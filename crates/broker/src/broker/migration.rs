@@ -33,6 +33,7 @@ use crate::ids::Port;
 use crate::rate_limit::DetachedLimits;
 use crate::subscription::{Subscription, TopicInfo};
 use crate::topic::{Producer, Topic};
+use crate::unacked_limit::Migrated;
 
 const HAS_RESERVE: &str = "its reserve keeps it on its shard";
 const PRODUCER_WAITING: &str = "a producer waits for exclusive access";
@@ -47,6 +48,7 @@ pub struct DetachedTopic {
     /// The effects for those consumers and producers that the release itself has caused.
     effects: VecDeque<Effect>,
     limits: DetachedLimits,
+    unacked: Migrated,
     payload: Payload,
     serials: Serials,
 }
@@ -124,8 +126,14 @@ impl DetachedTopic {
     /// Returns the delivered but unacked messages of all subscriptions.
     #[must_use]
     pub fn unacked_messages(&self) -> u64 {
-        self.subs.iter().map(Subscription::unacked).sum()
+        self.subs.iter().map(delivered_unacked).sum()
     }
+}
+
+/// Returns the unacked messages of a subscription, without those that are only on offer to a pool.
+/// No worker has seen those, so recalling them causes no redelivery.
+fn delivered_unacked(sub: &Subscription) -> u64 {
+    (sub.unacked()).saturating_sub(sub.deliveries().pools().unclaimed())
 }
 
 /// Returns whether an effect is addressed to one of these consumers or producers.
@@ -163,7 +171,7 @@ impl Broker {
     #[must_use]
     pub fn unacked_messages(&self, topic: TopicId) -> u64 {
         self.topics.find(topic).map_or(0, |topic| {
-            topic.subs_in(&self.subs).map(Subscription::unacked).sum()
+            topic.subs_in(&self.subs).map(delivered_unacked).sum()
         })
     }
 
@@ -297,7 +305,7 @@ impl Broker {
         self.topics[id].close_tail(&mut self.subs, &mut self.cx);
         self.record_acks();
         let (topic, subs, cx) = (&self.topics[id], &mut self.subs, &mut self.cx);
-        self.unacked_limit.on_leaving(topic, subs, cx);
+        let unacked = self.unacked_limit.on_leaving(topic, subs, cx);
         let limits = self.rate_limits.detach(topic, subs, cx);
         let payload = match topic.is_stored() {
             true => Payload::Stored(Some(Box::new(CopyEnd {
@@ -326,6 +334,7 @@ impl Broker {
                 .collect(),
             effects,
             limits,
+            unacked,
             payload,
             serials: self.serials,
         }))
@@ -418,7 +427,8 @@ impl Broker {
         for &id in topic.subs() {
             subs[id].resume(cx);
         }
-        self.unacked_limit.on_arrived(topic, subs, cx);
+        self.unacked_limit
+            .on_arrived(carried.unacked, topic, subs, cx);
         topic.info().id
     }
 }

@@ -227,6 +227,24 @@ fn a_pool_that_arrives_during_a_shutdown_starts_no_further_job() {
 }
 
 #[test]
+fn the_offers_of_a_pool_that_stops_during_a_move_do_not_count_as_redelivered() {
+    let open_pool = |it: &mut Migration| {
+        let pool = within(&mut it.driver, it.topic.subscribe("p").begin_shared()).unwrap();
+        // The target applies the rate as the topic arrives, and so finds the pool stopped.
+        let rate = Some(DispatchRate::messages_per_second(1_000));
+        let limited = it.topic.begin_set_subscription_dispatch_rate("p", rate);
+        within(&mut it.driver, limited).unwrap();
+        it.store(1);
+        pool
+    };
+    at_every_step_after(Durability::Synced, open_pool, |mut it, moving, pool| {
+        pool.stop();
+        let record = within(&mut it.driver, moving).unwrap();
+        assert_eq!(record.redelivered_messages, 0);
+    });
+}
+
+#[test]
 fn workers_end_if_the_last_job_of_a_terminated_topic_becomes_a_dead_letter_during_a_move() {
     // These names spread the dead-letter topic over the source, the target and the third shard.
     for (durability, name) in [Durability::Memory, Durability::Synced]

@@ -100,6 +100,11 @@ impl Pools {
         self.all.iter_mut().for_each(|it| it.observe(cx));
     }
 
+    /// Returns the messages on offer that no worker has claimed.
+    pub(crate) fn unclaimed(&self) -> u64 {
+        self.all.iter().map(Pool::unclaimed).sum()
+    }
+
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
         self.all.iter().any(|it| it.is_on_offer(ordinal))
     }

@@ -122,6 +122,10 @@ impl Pool {
         }
     }
 
+    pub(super) fn unclaimed(&self) -> u64 {
+        self.queue.unclaimed()
+    }
+
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
         self.queue.is_unclaimed(ordinal)
     }

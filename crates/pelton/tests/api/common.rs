@@ -184,10 +184,15 @@ impl Source {
 }
 
 /// A waker that counts its calls.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Wakes(AtomicUsize);
 
 impl Wakes {
+    /// Returns whether there was a call since the last [`Wakes::take`].
+    pub(crate) fn has_any(&self) -> bool {
+        self.0.load(Ordering::SeqCst) > 0
+    }
+
     /// Returns the number of calls since the last time.
     pub(crate) fn take(&self) -> usize {
         self.0.swap(0, Ordering::SeqCst)

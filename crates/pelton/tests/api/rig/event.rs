@@ -1,6 +1,7 @@
 //! What the program has done or seen, as the history and the checkers learn it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pelton::{Cancellation, Entry, InitialPosition, Message, Position, StoredWrite, WriteError};
@@ -8,6 +9,7 @@ use pelton::{Cancellation, Entry, InitialPosition, Message, Position, StoredWrit
 use super::label::Label;
 use super::plan::{Limit, Rate};
 use super::step::{Ending, Fate};
+use crate::common::Wakes;
 
 /// Entries, attempts and writes are named by their indices in the history.
 #[derive(Debug)]
@@ -248,6 +250,8 @@ pub(super) enum Moment {
     Rested {
         since: Duration,
         free: Vec<usize>,
+        /// The wake-ups from now on of each receive that sleeps, with its subscription.
+        sleepers: Vec<(usize, Arc<Wakes>)>,
     },
     /// The consumers have paused, and sends to the topics `waiting` have no outcome.
     Paused {

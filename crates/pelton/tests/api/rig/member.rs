@@ -2,11 +2,13 @@
 
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use pelton::{Consumer, Delivery, ReceivedMessage, RecvError, Select, SelectError, SharedConsumer};
 
 use super::event::{How, Receiver, Seen};
 use super::task::Task;
+use crate::common::Wakes;
 
 pub(super) enum Source {
     Consumer(Box<Consumer>),
@@ -58,6 +60,10 @@ impl Member {
     /// Returns whether its async receive has been woken, if it has one.
     pub(super) fn is_woken(&self) -> Option<bool> {
         self.task.as_ref().map(Task::is_woken)
+    }
+
+    pub(super) fn wakes(&self) -> Option<Arc<Wakes>> {
+        self.task.as_ref().map(Task::wakes)
     }
 
     /// Drops any async receive, which has borrowed the source.

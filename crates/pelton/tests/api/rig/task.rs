@@ -22,11 +22,12 @@ impl<T> Task<T> {
     }
 
     pub(super) fn is_woken(&self) -> bool {
-        let is_woken = self.wakes.take() > 0;
-        if is_woken {
-            self.wakes.wake_by_ref();
-        }
-        is_woken
+        self.wakes.has_any()
+    }
+
+    /// Returns the count of its wake-ups since its last poll.
+    pub(super) fn wakes(&self) -> Arc<Wakes> {
+        Arc::clone(&self.wakes)
     }
 
     /// Polls it while it is woken, at most `most` times. It must not be polled after it has ended.

@@ -25,12 +25,23 @@ fn is_cause(why: &Why, history: &History<'_>) -> bool {
 
 impl Checker for FreeWorkers {
     fn probe(&mut self, moment: &Moment, history: &History<'_>, process: &mut Process<'_>) {
-        if let Moment::Rested { since, free } = moment {
+        if let Moment::Rested {
+            since,
+            free,
+            sleepers,
+        } = moment
+        {
             for &sub in free {
                 if let Some(entry) = history.ready(sub, *since) {
                     let whys = process.whys(sub);
+                    // Asking takes simulated time, in which a token can arrive. The job is then on
+                    // offer, and a worker must have been woken for it.
+                    let has_new_token = history.subs[sub].has_rate
+                        && !history.plan.is_exact
+                        && whys.iter().any(|it| matches!(it, Why::WorkersBusy { .. }))
+                        && sleepers.iter().any(|it| it.0 == sub && it.1.has_any());
                     assert!(
-                        whys.iter().any(|it| is_cause(it, history)),
+                        has_new_token || whys.iter().any(|it| is_cause(it, history)),
                         "a worker of s{sub} sleeps beside entry {entry}: {whys:?}"
                     );
                 }

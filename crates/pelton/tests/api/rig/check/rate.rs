@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Checker;
 use crate::rig::dice::ms;
-use crate::rig::event::{Event, Moment};
+use crate::rig::event::{Event, How, Moment};
 use crate::rig::history::History;
 use crate::rig::plan::{BATCH_MAX, Rate, Style};
 use crate::rig::process::Process;
@@ -27,7 +27,11 @@ impl Limit {
 }
 
 #[derive(Default)]
-pub(super) struct Rates(BTreeMap<usize, Limit>);
+pub(super) struct Rates {
+    limits: BTreeMap<usize, Limit>,
+    /// By its member number, the entry that each stage has dropped and not received again.
+    dropped: BTreeMap<usize, usize>,
+}
 
 impl Checker for Rates {
     fn check(&mut self, event: &Event, history: &History<'_>) {
@@ -57,19 +61,32 @@ impl Checker for Rates {
                         rate.burst + 2 * BATCH_MAX
                     });
                 limit.paid = vec![[now, empty]; history.plan.topic_of(sub).partitions.max(1)];
-                self.0.insert(sub, limit);
+                self.limits.insert(sub, limit);
             }
-            Event::RateSet { sub, .. } => _ = self.0.remove(&sub),
-            Event::Stopped { .. } => self.0.clear(),
+            Event::RateSet { sub, .. } => _ = self.limits.remove(&sub),
+            Event::Stopped { .. } => self.limits.clear(),
+            Event::Settled {
+                attempt,
+                how: How::Nack,
+            } => {
+                let attempt = &history.attempts[attempt];
+                if history.plan.subs[attempt.by.sub].style == Style::Stage {
+                    self.dropped.insert(attempt.by.member, attempt.entry);
+                }
+            }
             Event::Started {
                 attempt,
                 entry,
                 ref seen,
             } => {
-                let (by, entry) = (history.attempts[attempt].by, &history.entries[entry]);
-                let plan = &history.plan.subs[by.sub];
+                let by = history.attempts[attempt].by;
+                // A stage keeps an entry that it drops, so the shard delivers that only once.
+                if self.dropped.remove(&by.member) == Some(entry) {
+                    return;
+                }
+                let (plan, entry) = (&history.plan.subs[by.sub], &history.entries[entry]);
                 let Some(limit) = self
-                    .0
+                    .limits
                     .get_mut(&by.sub)
                     .filter(|_| by.is_pool == plan.is_pool())
                 else {
@@ -112,7 +129,7 @@ impl Checker for Rates {
     }
 
     fn probe(&mut self, moment: &Moment, history: &History<'_>, process: &mut Process<'_>) {
-        let Moment::Rested { since, free } = moment else {
+        let Moment::Rested { since, free, .. } = moment else {
             return;
         };
         // A neighbour's tokens pay for what it prefetches.
@@ -120,7 +137,8 @@ impl Checker for Rates {
             .iter()
             .filter(|_| !history.plan.has(Step::ToggleNeighbour))
         {
-            if let (Some(limit), Some(entry)) = (self.0.get(&sub), history.ready(sub, *since)) {
+            if let (Some(limit), Some(entry)) = (self.limits.get(&sub), history.ready(sub, *since))
+            {
                 let paid = limit.paid[history.entries[entry].partition][1];
                 let has_tokens =
                     paid + limit.time_of(2) <= *since + limit.time_of(limit.rate.burst);

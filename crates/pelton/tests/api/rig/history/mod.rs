@@ -50,6 +50,8 @@ pub(super) struct Entry {
     pub(super) expires_ms: [u64; 2],
     pub(super) outcome: Outcome,
     pub(super) position: Option<Position>,
+    /// The number of the event with which its position became known.
+    pub(super) placed: u64,
     /// Whether it survives a power cut.
     pub(super) is_synced: bool,
     /// Whether a power cut or the end of its topic may have lost it.
@@ -78,6 +80,7 @@ impl Entry {
             expires_ms: [u64::MAX; 2],
             outcome: Outcome::Pending,
             position: None,
+            placed: 0,
             is_synced: false,
             may_be_lost: false,
         }
@@ -108,7 +111,10 @@ pub(super) struct SubHistory {
     /// By their entries.
     pub(super) jobs: BTreeMap<usize, Job>,
     pub(super) is_paused: bool,
+    pub(super) has_rate: bool,
     pub(super) has_sought: bool,
+    /// The number of the event with which its last seek began.
+    seek_began: u64,
     /// The number of its seeks.
     pub(super) epoch: u32,
     /// The changes up to this event are stored.
@@ -296,11 +302,10 @@ impl<'p> History<'p> {
         self.count += 1;
         match *event {
             Event::Outcome { entry, ref outcome } => self.set_outcome(entry, outcome.clone()),
-            Event::Placed { .. }
-            | Event::SeekBegun { .. }
-            | Event::RateSet { .. }
-            | Event::Fenced
-            | Event::Resumed { .. } => {}
+            Event::Placed { entry } => self.entries[entry].placed = self.count,
+            Event::SeekBegun { sub } => self.subs[sub].seek_began = self.count,
+            Event::RateSet { sub, rate, .. } => self.subs[sub].has_rate = rate.is_some(),
+            Event::Fenced | Event::Resumed { .. } => {}
             Event::Started {
                 attempt, ref seen, ..
             } => self.start(attempt, seen),

@@ -24,12 +24,15 @@ impl History<'_> {
         let (unknown, crashes) = (self.unknown_job(), self.counted_crashes());
         self.subs[sub].has_sought = true;
         self.begin_epoch(sub);
+        let began = self.subs[sub].seek_began;
         for (&serial, job) in &mut self.subs[sub].jobs {
             let entry = &self.entries[serial];
             let is_ahead = match (to, entry.position) {
                 (InitialPosition::Earliest, _) => Some(true),
                 (InitialPosition::At(first), Some(position)) => Some(position >= first),
-                (_, position) => position.map(|_| false),
+                // A handler can report an entry during the seek. That may have been stored on
+                // either side of the end that the seek has found.
+                (_, position) => position.filter(|_| entry.placed < began).map(|_| false),
             };
             let is_waiting =
                 matches!(job.state, State::Waiting { .. }) && !job.is_optional && !is_new;

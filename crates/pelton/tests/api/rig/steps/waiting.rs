@@ -24,7 +24,7 @@ impl Run<'_, '_> {
                 since = self.process.now();
             }
         }
-        let mut free = Vec::new();
+        let (mut free, mut sleepers) = (Vec::new(), Vec::new());
         for (sub, group) in self.groups.iter().enumerate() {
             let is_own = |member| group.pool.as_ref().is_some_and(|it| it.0.member == member);
             for member in group
@@ -35,13 +35,20 @@ impl Run<'_, '_> {
                 free.extend([sub].into_iter().chain(member.fallback.map(|it| it.sub)));
             }
             let crew = group.crew.as_ref();
+            let wakes = group.members.iter().filter_map(|it| it.wakes());
+            let wakes = wakes.chain(crew.map(|it| it.task.wakes()));
+            sleepers.extend(wakes.filter(|it| !it.has_any()).map(|it| (sub, it)));
             free.extend(
                 crew.filter(|it| it.running() < self.plan.subs[sub].members)
                     .map(|_| sub),
             );
         }
         free.dedup();
-        self.probe(Moment::Rested { since, free });
+        self.probe(Moment::Rested {
+            since,
+            free,
+            sleepers,
+        });
         if self.world.one_in(4) {
             self.sample();
         }

@@ -1,8 +1,8 @@
-//! Requests of several steps that proceed while nobody polls their [`Pending`].
+//! Futures that proceed while nobody polls them, because each reply does that on the shard's thread.
 //!
-//! A [`Pending::of_future`] takes its next step only when its owner polls it. That is too late if sends
-//! wait for the step, because the owner may wait for a receipt first. Here each reply polls the future
-//! instead, on the shard's thread.
+//! An ordinary future takes its next step only when its owner polls it. That is too late if sends
+//! wait for the step, because the owner may wait for a receipt first. And a request whose owner has
+//! dropped it must still close the handle that it opens.
 #![expect(
     clippy::disallowed_types,
     reason = "held for one step of a request, and a shard never waits for the future's lock"
@@ -15,7 +15,6 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use crossbeam_utils::atomic::AtomicCell;
 
-use crate::pending::Pending;
 use crate::port::UserWaker;
 use crate::wait::WaitPolicy;
 
@@ -29,28 +28,21 @@ struct Task<T> {
 }
 
 /// Drops the future and its result, which closes their handles before any later open.
-struct Owner<T>(Arc<Task<T>>, WaitPolicy);
+pub(crate) struct Owner<T>(Arc<Task<T>>, WaitPolicy);
 
-impl<T: Send + 'static> Pending<T> {
-    /// Like [`Pending::of_future`], but the future proceeds without being polled. It must not block or
-    /// call the user's code.
-    pub(crate) fn eager(
-        wait: WaitPolicy,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> Pending<T> {
-        let task = Task {
-            future: Mutex::new(Some(Box::pin(future))),
-            result: AtomicCell::new(None),
-            woken: AtomicBool::new(false),
-            owner: UserWaker::default(),
-        };
-        let owner = Owner(Arc::new(task), wait);
-        Pending::new(wait, move |waker| owner.attempt(waker))
-    }
+/// Runs a future without an owner. The wakers that it has registered keep it alive.
+pub(crate) fn detach(future: impl Future<Output = ()> + Send + 'static) {
+    Task::new(future).run();
 }
 
 impl<T: Send + 'static> Owner<T> {
-    fn attempt(&self, waker: Option<&Waker>) -> Option<T> {
+    /// The future starts with the first [`Owner::attempt`].
+    pub(crate) fn new(wait: WaitPolicy, future: impl Future<Output = T> + Send + 'static) -> Self {
+        Owner(Task::new(future), wait)
+    }
+
+    /// Takes the result, or registers `waker` if one is given.
+    pub(crate) fn attempt(&self, waker: Option<&Waker>) -> Option<T> {
         if let Some(waker) = waker {
             self.0.owner.register(waker);
         }
@@ -74,6 +66,15 @@ impl<T> Drop for Owner<T> {
 }
 
 impl<T: Send + 'static> Task<T> {
+    fn new(future: impl Future<Output = T> + Send + 'static) -> Arc<Task<T>> {
+        Arc::new(Task {
+            future: Mutex::new(Some(Box::pin(future))),
+            result: AtomicCell::new(None),
+            woken: AtomicBool::new(false),
+            owner: UserWaker::default(),
+        })
+    }
+
     /// Polls the future, or leaves that to the thread that is already polling it. Returns true if this
     /// call has completed it.
     fn run(self: &Arc<Self>) -> bool {

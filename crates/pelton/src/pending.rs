@@ -2,15 +2,14 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crossbeam_utils::atomic::AtomicCell;
 use pelton_shard::log;
 
+use crate::eager;
 use crate::port::{NoReply, ReplyFrom};
 use crate::wait::{WaitPolicy, Waiter};
 
@@ -85,6 +84,19 @@ impl<T> Pending<T> {
         })
     }
 
+    /// Like [`Pending::of_future`], but the future proceeds without being polled. It must not block
+    /// or call the user's code.
+    pub(crate) fn eager(
+        wait: WaitPolicy,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Pending<T>
+    where
+        T: Send + 'static,
+    {
+        let owner = eager::Owner::new(wait, future);
+        Pending::new(wait, move |waker| owner.attempt(waker))
+    }
+
     /// Creates a `Pending` that is already complete.
     pub(crate) fn ready(value: T) -> Pending<T> {
         Pending {
@@ -102,7 +114,10 @@ impl<T> Pending<T> {
         T: 'static,
     {
         self.adopt = Some(|mut attempt| {
-            Orphan::adopt(Box::new(move |waker| attempt(waker).map(drop)));
+            // The reply arrives on the shard's thread, where dropping the result detaches the handle.
+            eager::detach(poll_fn(move |context| {
+                attempt(Some(context.waker())).map_or(Poll::Pending, |_| Poll::Ready(()))
+            }));
         });
         self
     }
@@ -291,43 +306,6 @@ impl<T> fmt::Debug for Pending<T> {
         f.debug_struct("Pending")
             .field("ready", &self.ready.is_some())
             .finish_non_exhaustive()
-    }
-}
-
-/// The attempt of a dropped [`Pending`]. It acts as its own waker: the reply completes it on the
-/// shard's thread, where dropping the result detaches the handle.
-struct Orphan {
-    /// Empty while a thread runs the attempt, and once that is complete.
-    attempt: AtomicCell<Option<Box<Attempt<()>>>>,
-    woken: AtomicBool,
-}
-
-impl Orphan {
-    fn adopt(attempt: Attempt<()>) {
-        let orphan = Orphan {
-            attempt: AtomicCell::new(Some(Box::new(attempt))),
-            woken: AtomicBool::new(false),
-        };
-        Arc::new(orphan).wake();
-    }
-}
-
-impl Wake for Orphan {
-    fn wake(self: Arc<Self>) {
-        let waker = Waker::from(Arc::clone(&self));
-        self.woken.store(true, Ordering::Release);
-        while let Some(mut attempt) = self.attempt.take() {
-            self.woken.swap(false, Ordering::AcqRel);
-            if attempt(Some(&waker)).is_some() {
-                return;
-            }
-            // If the reply arrived while this thread had the attempt, its wake-up found the cell empty and
-            // only set `woken`. Both threads exchange the cell, so this one then sees that.
-            self.attempt.swap(Some(attempt));
-            if !self.woken.load(Ordering::Acquire) {
-                return;
-            }
-        }
     }
 }
 

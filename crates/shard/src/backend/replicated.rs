@@ -10,7 +10,7 @@ use pelton_broker::storage::{DiskOp, DiskOpKind, Log, Options as LogOptions, Rec
 use pelton_broker::{Letter, MetaDone, MetaOp};
 use pelton_metrics::{Counter, ShardMetrics};
 use pelton_rings::{QueueReceiver, QueueSender, unbounded};
-use pelton_sys::{KvWrite, Notifier};
+use pelton_sys::{Flag, KvWrite, Notifier};
 
 use crate::backend::BackendDone;
 use crate::error::OpenError;
@@ -40,6 +40,8 @@ pub(crate) struct ReplicatedDisk {
     notifier: Notifier,
     sender: QueueSender<Completion>,
     completions: QueueReceiver<Completion>,
+    /// Set after each completion. A shutdown waits for it, because the shard no longer polls then.
+    has_completed: Arc<Flag>,
     in_flight: usize,
 }
 
@@ -69,6 +71,7 @@ impl ReplicatedDisk {
             notifier,
             sender,
             completions,
+            has_completed: Arc::default(),
             in_flight: 0,
         }
     }
@@ -147,22 +150,23 @@ impl ReplicatedDisk {
         done: &mut VecDeque<BackendDone>,
     ) -> usize {
         while self.in_flight > 0
-            && let Some(completion) = self.poll_for(grace)
+            && let Some(completion) = self.wait_for_completion(grace)
         {
             done.push_back(self.complete(completion, now_ns, metrics));
         }
         self.in_flight
     }
 
-    /// Returns the next completion that comes within `time`. A completion wakes only the shard's poller.
-    fn poll_for(&self, time: Duration) -> Option<Completion> {
-        (0..=time.as_millis()).find_map(|_| {
+    /// Returns the next completion, or `None` if none comes within `time`.
+    fn wait_for_completion(&self, time: Duration) -> Option<Completion> {
+        loop {
+            // Clear the flag first, so that a completion which the pop misses sets it again.
+            self.has_completed.clear();
             let completion = self.completions.pop();
-            if completion.is_none() {
-                pelton_sys::Flag::default().wait(Some(Duration::from_millis(1)));
+            if completion.is_some() || !self.has_completed.wait(Some(time)) {
+                return completion;
             }
-            completion
-        })
+        }
     }
 
     /// Returns the callback of a new operation.
@@ -174,6 +178,7 @@ impl ReplicatedDisk {
     ) -> Done<T> {
         self.in_flight += 1;
         let (sender, notifier) = (self.sender.clone(), self.notifier.clone());
+        let has_completed = Arc::clone(&self.has_completed);
         Box::new(move |result| {
             let _ = sender.send(Completion {
                 kind,
@@ -181,6 +186,7 @@ impl ReplicatedDisk {
                 done: wrap(result),
             });
             notifier.wake();
+            has_completed.set();
         })
     }
 

@@ -3,7 +3,7 @@
 mod sends;
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
@@ -61,6 +61,16 @@ impl Worker {
     }
 }
 
+/// How far a pool is prepared for workers that ask whether it is drained.
+enum Questions {
+    /// Any empty partition may be retired.
+    Unexpected,
+    /// Only drained partitions may be retired, but others may still be retired from before.
+    Expected,
+    /// Every retired partition is drained.
+    Prepared,
+}
+
 /// The workers of a pool, over all of its partitions.
 #[derive(Debug)]
 pub struct WorkerSet {
@@ -69,10 +79,8 @@ pub struct WorkerSet {
     partitions: WorkBits,
     /// The workers that wait to hear whether the pool is drained.
     askers: WakerSet,
-    /// See [`WorkerSet::expect_questions`].
-    has_questions: AtomicBool,
-    /// Set after that, once no partition is retired without being drained.
-    are_retired_drained: AtomicBool,
+    /// A [`Questions`], which only advances.
+    questions: AtomicU8,
     /// See [`WorkerSet::expect_unpolled`].
     may_be_unpolled: AtomicBool,
     is_stopped: AtomicBool,
@@ -89,8 +97,7 @@ impl Default for WorkerSet {
             idle: IdleSet::default(),
             partitions: WorkBits::new(PARTITIONS_MAX as usize),
             askers: WakerSet::default(),
-            has_questions: AtomicBool::new(false),
-            are_retired_drained: AtomicBool::new(false),
+            questions: AtomicU8::new(Questions::Unexpected as u8),
             may_be_unpolled: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             on_stop: UserWaker::default(),
@@ -134,10 +141,12 @@ impl WorkerSet {
     /// partitions that are known to be drained may be retired.
     #[inline]
     pub fn expect_questions(&self) {
-        if !self.are_retired_drained.load(Ordering::Acquire) {
-            self.has_questions.store(true, Ordering::Release);
+        let state = &self.questions;
+        if state.load(Ordering::Acquire) != Questions::Prepared as u8 {
+            // Another worker may have been preempted between these steps, so this one repeats them.
+            state.fetch_max(Questions::Expected as u8, Ordering::AcqRel);
             self.partitions.announce_all();
-            self.are_retired_drained.store(true, Ordering::Release);
+            state.store(Questions::Prepared as u8, Ordering::Release);
         }
     }
 
@@ -145,7 +154,7 @@ impl WorkerSet {
     #[inline]
     #[must_use]
     pub fn has_questions(&self) -> bool {
-        self.has_questions.load(Ordering::Acquire)
+        self.questions.load(Ordering::Acquire) != Questions::Unexpected as u8
     }
 
     /// Begins a wait for the answer to such a question.

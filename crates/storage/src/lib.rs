@@ -75,8 +75,8 @@ pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
 pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
 pub use segment::table::INDEX_RECORD_BYTES;
 pub use shared_tail::{
-    Appender, AtCursor, LeaseReader, PoolLease, PoolReader, ReadLease, SHARED_BODY_BYTES_MAX,
-    SharedTail, Taken, TakenRun,
+    Appender, AtCursor, LEASES_MAX, LeaseReader, PoolLease, PoolReader, ReadLease,
+    SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
 };
 pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;

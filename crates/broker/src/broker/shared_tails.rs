@@ -153,6 +153,11 @@ impl Broker {
         if !topic.has_open_tail() || (!subs[id].is_leased() && last.is_some_and(is_known)) {
             return;
         }
+        // Its other events depend only on the appends, so the leases of other subscriptions need no
+        // visit. But its consumers may have asked for a lease, which the renewal grants.
+        if !subs[id].is_leased() && !topic.has_unreconciled_appends(cx) {
+            return topic.queue_renewal(cx);
+        }
         if revokes || (last.is_none() && how.is_some_and(|it| !it.is_timing())) {
             subs[id].revoke_leases(ReceiveFallback::Order, cx);
         }

@@ -30,7 +30,7 @@ pub use reader::{LeaseReader, Taken, TakenRun};
 pub const SHARED_BODY_BYTES_MAX: usize = 16 << 10;
 
 /// The most read leases on one topic. Each costs a producer one wake-up.
-pub(crate) const LEASES_MAX: usize = 32;
+pub const LEASES_MAX: usize = 32;
 
 /// The shard's bit among the sleepers of a cell. The lower ones belong to the leases.
 pub(crate) const SHARD: u64 = 1 << LEASES_MAX;

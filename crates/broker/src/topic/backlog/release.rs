@@ -19,6 +19,11 @@ impl Topic {
 
     #[cold]
     fn is_held(&mut self, subs: &Subscriptions, cx: &Ctx) -> bool {
+        // Many subscriptions can release the oldest entry in one turn. Until the trim, each would
+        // search all others for a holder in vain.
+        if self.retained.is_trim_queued() {
+            return false;
+        }
         // A limit on the retained size can release entries although no cursor does.
         if self.policy.retention.keeps() {
             return false;

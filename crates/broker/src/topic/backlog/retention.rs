@@ -44,6 +44,10 @@ impl Retained {
         self.pinned
     }
 
+    pub(super) fn is_trim_queued(&self) -> bool {
+        self.trim_queued
+    }
+
     /// Returns whether the next trim gives up the retained entries.
     pub(in crate::topic) fn is_reclaimed(&self) -> bool {
         self.reclaim

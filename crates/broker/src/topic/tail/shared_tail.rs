@@ -26,8 +26,8 @@
 use std::sync::Arc;
 
 use pelton_storage::{
-    Appender, Durability, Encoding, Ids, Log, NewEntry, Opening, PlainEntry, Position, Reconciled,
-    SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
+    Appender, Durability, Encoding, Ids, LEASES_MAX, Log, NewEntry, Opening, PlainEntry, Position,
+    Reconciled, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
 };
 
 use super::state::{Needs, Opened, Retry, TailState};
@@ -330,7 +330,7 @@ impl Topic {
     }
 
     /// Has [`Topic::renew_tail`] called at the end of the turn.
-    pub(super) fn queue_renewal(&mut self, cx: &mut Ctx) {
+    pub(crate) fn queue_renewal(&mut self, cx: &mut Ctx) {
         if let Some(tail) = &mut self.tail {
             (cx.scheduler.tails.to_renew).push(self.info.id, &mut tail.renewal_queued);
         }
@@ -525,7 +525,10 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> bool {
-        let open = self.opened_mut();
+        // Once all leases are taken, every pass and renewal would examine the other subscriptions
+        // in vain. An interrupted one is still tried, since that ends its claim to a new lease.
+        let may_grant = self.leased().len() < LEASES_MAX || subs[id].is_lease_interrupted();
+        let open = self.opened_mut().filter(|_| may_grant);
         let Some(open) = open.filter(|_| subs[id].grant_leases(tokens, cx)) else {
             return false;
         };

@@ -7,7 +7,7 @@ use pelton::SubscriptionKind::{Exclusive, KeyShared};
 use pelton::metrics::{Counter, Counters, ShardCounter, Warning};
 use pelton::{EngineMetrics, SubscriptionStats, TopicStats};
 
-use super::plan::{Plan, Style, SubPlan, TopicPlan, sub_name};
+use super::plan::{Plan, Style, SubPlan, TopicPlan};
 use super::process::Process;
 use super::step::{Settle, Step};
 
@@ -21,6 +21,8 @@ struct Sample<'a> {
     /// Whether its sends, and its receives, bypass the shard.
     has_tail: bool,
     has_lease: bool,
+    /// Whether its topic is the second of its `Workers`.
+    is_later: bool,
 }
 
 impl Sample<'_> {
@@ -106,6 +108,9 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("partition", |it| {
         it.topic.partitions > 1 && it.stats.acked_messages > 0
     }),
+    ("priorities", |it| {
+        it.is_later && it.has_acked(Style::Workers)
+    }),
     ("rate limit", |it| {
         it.stats
             .throttled
@@ -186,7 +191,7 @@ impl Marks {
                     && let Some(stats) = topic_stats
                         .subscriptions
                         .iter()
-                        .find(|it| it.name == sub_name(at))
+                        .find(|it| it.name == plan.sub_name(at))
                 {
                     let receives = path.and_then(|it| it.subscription(&stats.name));
                     let sample = Sample {
@@ -195,6 +200,7 @@ impl Marks {
                         topic_stats,
                         sub,
                         stats,
+                        is_later: plan.owner(at) != at,
                         has_tail: path.is_some_and(|it| it.send_fallback.is_none()),
                         has_lease: receives.is_some_and(|it| it.receive_fallback.is_none()),
                     };

@@ -90,6 +90,34 @@ impl Plan {
         (self.subs.iter().enumerate()).filter(move |it| it.1.topic == topic)
     }
 
+    /// Returns the subscription whose `Workers` have this one as their fallback, or else this one.
+    pub(super) fn owner(&self, sub: usize) -> usize {
+        let serves = |it: &SubPlan| it.style == Style::Workers && it.fallback == Some(sub);
+        self.subs.iter().position(serves).unwrap_or(sub)
+    }
+
+    /// Returns this subscription, and the fallback if its `Workers` have one.
+    pub(super) fn served(&self, sub: usize) -> impl Iterator<Item = usize> + use<> {
+        let fallback = self.subs[sub].fallback.filter(|&it| self.owner(it) == sub);
+        [sub].into_iter().chain(fallback)
+    }
+
+    /// `Workers` use one name on all their topics.
+    pub(super) fn sub_name(&self, sub: usize) -> String {
+        format!("s{}", self.owner(sub))
+    }
+
+    /// Makes the `Workers` of `first` serve `later` too, which thus gets their options.
+    pub(super) fn share_workers(&mut self, first: usize, later: usize) {
+        self.subs[later] = SubPlan {
+            topic: self.subs[later].topic,
+            rates: self.subs[later].rates.clone(),
+            fallback: None,
+            ..self.subs[first].clone()
+        };
+        self.subs[first].fallback = Some(later);
+    }
+
     pub(super) fn topic_of(&self, sub: usize) -> &TopicPlan {
         &self.topics[self.subs[sub].topic]
     }
@@ -118,10 +146,6 @@ pub(super) fn topic_name(topic: usize) -> String {
 }
 
 /// The name of a subscription. They are numbered across all topics.
-pub(super) fn sub_name(sub: usize) -> String {
-    format!("s{sub}")
-}
-
 /// What a topic does about a growing backlog. Quotas are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Limit {
@@ -263,6 +287,7 @@ pub(super) struct SubPlan {
     /// second, and splits each message into parts for the first.
     pub(super) destinations: Vec<usize>,
     /// A pool without members, from which some members of this one take jobs if they have no other.
+    /// For `Workers`, it is the subscription of their second topic.
     pub(super) fallback: Option<usize>,
 }
 

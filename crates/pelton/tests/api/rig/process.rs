@@ -10,7 +10,7 @@ use pelton::{
 };
 
 use super::dice::ms;
-use super::plan::{Plan, sub_name, topic_name};
+use super::plan::{Plan, topic_name};
 use super::step::Ending;
 
 /// Longer than any timer, delay and clock step together.
@@ -74,8 +74,8 @@ impl<'w> Process<'w> {
             self.wait(part.begin_set_compaction(plan.is_compacted))
                 .unwrap();
             for (sub, _) in self.plan.subs_of(at) {
-                let created =
-                    part.begin_create_subscription(&sub_name(sub), InitialPosition::Earliest);
+                let created = part
+                    .begin_create_subscription(&self.plan.sub_name(sub), InitialPosition::Earliest);
                 self.wait(created).unwrap();
             }
         }
@@ -94,8 +94,8 @@ impl<'w> Process<'w> {
     ) -> Pending<Result<SharedConsumer, SubscribeError>> {
         let topic = &self.topics[self.plan.subs[sub].topic];
         match &topic.whole {
-            Some(whole) => whole.begin_subscribe_shared(&sub_name(sub), with),
-            None => with(topic.parts[0].subscribe(sub_name(sub))).begin_shared(),
+            Some(whole) => whole.begin_subscribe_shared(&self.plan.sub_name(sub), with),
+            None => with(topic.parts[0].subscribe(self.plan.sub_name(sub))).begin_shared(),
         }
     }
 
@@ -156,7 +156,7 @@ impl<'w> Process<'w> {
         let own = self
             .explain()
             .into_iter()
-            .filter(|it| it.subscription == sub_name(sub));
+            .filter(|it| it.subscription == self.plan.sub_name(sub));
         own.flat_map(|it| it.reasons).map(|it| it.why).collect()
     }
 
@@ -173,7 +173,7 @@ impl<'w> Process<'w> {
         let parts = self.parts_of(sub);
         parts
             .iter()
-            .map(|it| all.subscription(it.name(), &sub_name(sub)))
+            .map(|it| all.subscription(it.name(), &self.plan.sub_name(sub)))
             .collect()
     }
 
@@ -187,7 +187,7 @@ impl<'w> Process<'w> {
         format!(
             "{}-{}-DLQ",
             topic_name(self.plan.subs[sub].topic),
-            sub_name(sub)
+            self.plan.sub_name(sub)
         )
     }
 

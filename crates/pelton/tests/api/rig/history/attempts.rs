@@ -276,7 +276,11 @@ impl History<'_> {
         let topic = self.plan.topic_of(by.sub);
         self.attempts[attempt].is_stale = true;
 
-        self.change(by.sub, entry).fail(failure, topic);
+        // The wall clock may have been set back to before the entry's delivery time.
+        let delivery = self.entries[entry].due.map(|it| it + self.wall_lag);
+        let [earliest, latest] = failure.due;
+        let due = [earliest, latest.max(delivery.unwrap_or_default())];
+        (self.change(by.sub, entry)).fail(&Failure { due, ..*failure }, topic);
     }
 
     /// Marks the attempt that runs a job as stale, if there is one.

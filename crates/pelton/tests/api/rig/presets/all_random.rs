@@ -246,6 +246,12 @@ fn draw(world: &Simulation) -> Plan {
             plan.subs.push(draw_sub(world, topic, &plan));
         }
     }
+    let mut crews = (0..plan.subs.len()).filter(|&it| plan.subs[it].style == Style::Workers);
+    if let (Some(first), Some(later)) = (crews.next(), crews.next_back())
+        && plan.subs[first].topic != plan.subs[later].topic
+    {
+        plan.share_workers(first, later);
+    }
     plan
 }
 

@@ -1,7 +1,7 @@
 //! Opening and closing the members of a subscription.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use crate::rig::callback::{self, Reporter};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, How, Receiver};
 use crate::rig::member::{Item, Member, Source};
-use crate::rig::plan::{Style, SubPlan, sub_name};
+use crate::rig::plan::{Style, SubPlan, topic_name};
 use crate::rig::process::PATIENCE;
 use crate::rig::run::Run;
 use crate::rig::task::Task;
@@ -108,7 +108,7 @@ impl Run<'_, '_> {
                 self.groups[sub].pool = Some(self.open_pool(sub, is_new)?);
                 (0..plan.members).for_each(|_| self.add_clone(sub));
             }
-            Style::Workers => self.open_crew(sub)?,
+            Style::Workers => self.open_crew(self.plan.owner(sub))?,
             _ => {
                 for (partition, part) in self.process.parts_of(sub).iter().enumerate() {
                     for _ in 0..plan.members {
@@ -146,7 +146,7 @@ impl Run<'_, '_> {
 
     fn add_consumer(&mut self, sub: usize, partition: usize, is_new: bool) -> Option<()> {
         let by = self.new_receiver(sub, false);
-        let builder = self.process.parts_of(sub)[partition].subscribe(sub_name(sub));
+        let builder = self.process.parts_of(sub)[partition].subscribe(self.plan.sub_name(sub));
         let source = Source::Consumer(self.ask(self.options(by, is_new)(builder).begin())?.into());
         let member = Member::new(by, partition, source, self.plan.subs[sub].by_message);
         self.groups[sub].members.push(member);
@@ -168,7 +168,7 @@ impl Run<'_, '_> {
             to.push(self.ask(self.process.topics[topic].parts[0].begin_forwarder())?);
         }
         let (builder, reporter) = (
-            self.options(by, is_new)(part.subscribe(sub_name(sub))),
+            self.options(by, is_new)(part.subscribe(self.plan.sub_name(sub))),
             self.reporter(by),
         );
         let calls = (plan.style == Style::ExactHandler || plan.backoff.is_some())
@@ -190,11 +190,15 @@ impl Run<'_, '_> {
     }
 
     fn open_crew(&mut self, sub: usize) -> Option<()> {
+        // Each of its subscriptions asks for it.
+        if self.groups[sub].crew.is_some() {
+            return Some(());
+        }
         let (plan, by) = (&self.plan.subs[sub], self.new_receiver(sub, true));
         let topic = &self.process.topics[plan.topic];
         let builder = match &topic.whole {
-            Some(whole) => whole.workers(sub_name(sub)),
-            None => topic.parts[0].workers(sub_name(sub)),
+            Some(whole) => whole.workers(self.plan.sub_name(sub)),
+            None => topic.parts[0].workers(self.plan.sub_name(sub)),
         };
         let (first, longest) = plan.backoff.unwrap_or_default();
         let mut builder = builder
@@ -206,6 +210,20 @@ impl Run<'_, '_> {
         }
         if plan.kind == KeyShared {
             builder = builder.by_key();
+        }
+        let mut reporters = BTreeMap::from([(topic_name(plan.topic), self.reporter(by))]);
+        if let Some(later) = plan.fallback {
+            let topic = self.plan.subs[later].topic;
+            builder = match &self.process.topics[topic].whole {
+                Some(whole) => builder.then(whole),
+                None => builder.then(&self.process.topics[topic].parts[0]),
+            };
+            let by = Receiver {
+                sub: later,
+                after: Some(sub),
+                ..by
+            };
+            reporters.insert(topic_name(topic), self.reporter(by));
         }
         let workers = self.ask(builder.begin())?;
         let (jobs, stop) = (
@@ -221,12 +239,13 @@ impl Run<'_, '_> {
                 Poll::Pending
             }
         });
-        let (reporter, count) = (self.reporter(by), Rc::new(Cell::new(0)));
+        let count = Rc::new(Cell::new(0));
         let latest = Rc::<Cell<Weak<Job>>>::default();
         let started = Rc::clone(&latest);
         let task = Task::new(workers.run_async(stopped, move |job| {
             started.set(Arc::downgrade(&job));
-            let job = callback::job(reporter.clone(), count.replace(count.get() + 1), job);
+            let reporter = reporters[job.topic()].clone();
+            let job = callback::job(reporter, count.replace(count.get() + 1), job);
             let running = running.upgrade();
             async move { (job.await, running).0 }
         }));
@@ -240,6 +259,7 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn close_group(&mut self, sub: usize) {
+        let sub = self.plan.owner(sub);
         if let Some(crew) = self.groups[sub]
             .crew
             .as_ref()
@@ -276,7 +296,9 @@ impl Run<'_, '_> {
             });
         }
         if !group.crew.unwrap().stop.0.get() {
-            self.on_end_of_topic(sub);
+            self.plan
+                .served(sub)
+                .for_each(|it| self.on_end_of_topic(it));
             self.marks.hit("the end of workers");
         }
         self.on_closed(sub, Vec::from_iter(group.numbers));
@@ -295,11 +317,13 @@ impl Run<'_, '_> {
                 }
             });
         }
-        self.record(Event::TakenBack {
-            sub,
-            members,
-            is_nack: false,
-        });
+        for sub in self.plan.served(sub) {
+            self.record(Event::TakenBack {
+                sub,
+                members: members.clone(),
+                is_nack: false,
+            });
+        }
     }
 
     pub(super) fn pick_member(&self, fits: impl Fn(&SubPlan) -> bool) -> Option<(usize, usize)> {

@@ -6,7 +6,7 @@ use pelton::{DispatchRate, InitialPosition, Letters, MoveError, Pending};
 
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Outcome};
-use crate::rig::plan::{Limit, Rate, Style, SubPlan, sub_name, topic_name};
+use crate::rig::plan::{Limit, Rate, Style, SubPlan, topic_name};
 use crate::rig::run::Run;
 use crate::rig::step::{Form, Settle, Step};
 
@@ -62,7 +62,7 @@ impl Run<'_, '_> {
         for &entry in &chosen {
             let sent = &self.judge.history.entries[entry];
             let part = &self.process.topics[sent.topic].parts[sent.partition];
-            match self.ask(part.begin_cancel(&sub_name(sub), sent.position.unwrap())) {
+            match self.ask(part.begin_cancel(&self.plan.sub_name(sub), sent.position.unwrap())) {
                 Some(result) => self.record(Event::Cancelled { sub, entry, result }),
                 None => self.record(Event::Doubted { sub }),
             }
@@ -98,7 +98,7 @@ impl Run<'_, '_> {
             (Some((_, pool)), _) => vec![pool.begin_seek(to)],
             (_, [only]) => vec![only.consumer()?.begin_seek(to)],
             _ => (self.process.parts_of(sub).iter())
-                .map(|it| it.begin_seek(&sub_name(sub), to))
+                .map(|it| it.begin_seek(&self.plan.sub_name(sub), to))
                 .collect(),
         };
         self.record(Event::SeekBegun { sub });
@@ -129,8 +129,8 @@ impl Run<'_, '_> {
         self.close_group(sub);
         self.record(Event::SeekBegun { sub });
         for part in self.process.parts_of(sub) {
-            self.ask(part.begin_unsubscribe(&sub_name(sub)));
-            self.ask(part.begin_create_subscription(&sub_name(sub), to));
+            self.ask(part.begin_unsubscribe(&self.plan.sub_name(sub)));
+            self.ask(part.begin_create_subscription(&self.plan.sub_name(sub), to));
         }
         // What is still on its way may come before or after the new subscription.
         self.record(if self.is_broken() {
@@ -153,7 +153,7 @@ impl Run<'_, '_> {
     pub(in crate::rig) fn set_paused(&mut self, sub: usize, is_paused: bool) -> Option<()> {
         if self.judge.history.subs[sub].is_paused != is_paused {
             for part in self.process.parts_of(sub) {
-                self.ask(part.begin_set_paused(&sub_name(sub), is_paused))?;
+                self.ask(part.begin_set_paused(&self.plan.sub_name(sub), is_paused))?;
             }
             self.record(Event::Paused { sub, is_paused });
         }
@@ -178,7 +178,7 @@ impl Run<'_, '_> {
             is_new,
         });
         for part in self.process.parts_of(sub) {
-            self.ask(part.begin_set_subscription_dispatch_rate(&sub_name(sub), limit))?;
+            self.ask(part.begin_set_subscription_dispatch_rate(&self.plan.sub_name(sub), limit))?;
         }
         self.record(Event::RateSet { sub, rate, is_new });
         Some(())

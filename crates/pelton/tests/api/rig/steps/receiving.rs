@@ -5,7 +5,7 @@ use pelton::{OnDrop, RecvError};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, How, Receiver, Seen};
 use crate::rig::member::{Item, Source};
-use crate::rig::plan::{Style, SubPlan, sub_name};
+use crate::rig::plan::{Style, SubPlan};
 use crate::rig::run::{Held, Run};
 use crate::rig::step::{Fate, Form, Settle, Step};
 
@@ -330,7 +330,7 @@ impl Run<'_, '_> {
         let sub = self.pick_sub(SubPlan::is_manual)?;
         self.close_group(sub);
         let builder = self.process.parts_of(sub)[0]
-            .subscribe(sub_name(sub))
+            .subscribe(self.plan.sub_name(sub))
             .on_drop(OnDrop::Keep);
         let mut consumer = self.ask(builder.begin())?;
         let by = Receiver {

@@ -208,8 +208,9 @@ impl Run<'_, '_> {
         let opening = self.process.topics[topic].parts.first()?.sender().begin();
         let sender =
             self.ask_unless(opening, |it| matches!(it, ProducerError::Terminated { .. }))?;
-        self.poll_crew(sub, 1);
-        let job = self.groups[sub].crew.as_ref()?.take_latest()?;
+        let owner = self.plan.owner(sub);
+        self.poll_crew(owner, 1);
+        let job = self.groups[owner].crew.as_ref()?.take_latest()?;
 
         let number = self.new_handle();
         let serial = self.judge.history.add(Entry {

@@ -37,11 +37,12 @@ impl Run<'_, '_> {
             let crew = group.crew.as_ref();
             let wakes = group.members.iter().filter_map(|it| it.wakes());
             let wakes = wakes.chain(crew.map(|it| it.task.wakes()));
-            sleepers.extend(wakes.filter(|it| !it.has_any()).map(|it| (sub, it)));
-            free.extend(
-                crew.filter(|it| it.running() < self.plan.subs[sub].members)
-                    .map(|_| sub),
-            );
+            for wakes in wakes.filter(|it| !it.has_any()) {
+                sleepers.extend(self.plan.served(sub).map(|it| (it, wakes.clone())));
+            }
+            if crew.is_some_and(|it| it.running() < self.plan.subs[sub].members) {
+                free.extend(self.plan.served(sub));
+            }
         }
         free.dedup();
         self.probe(Moment::Rested {
@@ -222,7 +223,8 @@ impl Run<'_, '_> {
                 return Some(format!("a job of s{sub}"));
             }
             let is_running = group.crew.is_some() || group.members.iter().any(|it| !it.has_ended);
-            (is_running && self.judge.history.topics[plan.topic].is_terminated)
+            let mut topics = self.plan.served(sub).map(|it| self.plan.subs[it].topic);
+            (is_running && topics.all(|it| self.judge.history.topics[it].is_terminated))
                 .then(|| format!("s{sub} of a terminated topic"))
         })
     }

@@ -9,7 +9,7 @@ use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Seen};
 use crate::rig::history::{Entry, History, Write};
 use crate::rig::member::Item;
-use crate::rig::plan::{SubPlan, sub_name};
+use crate::rig::plan::SubPlan;
 use crate::rig::run::{Held, Run};
 use crate::rig::step::{Settle, Step};
 
@@ -234,7 +234,7 @@ impl Run<'_, '_> {
     pub(in crate::rig) fn read_backlogs(&mut self) {
         let mut backlogs = Vec::new();
         for sub in 0..self.plan.subs.len() {
-            let builder = self.process.parts_of(sub)[0].subscribe(sub_name(sub));
+            let builder = self.process.parts_of(sub)[0].subscribe(self.plan.sub_name(sub));
             let mut consumer = self.ask(builder.on_drop(OnDrop::Keep).begin()).unwrap();
             let count = self.process.total(sub, |it| it.backlog_entries);
             let next = |_| {

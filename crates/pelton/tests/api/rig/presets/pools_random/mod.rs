@@ -14,7 +14,7 @@ use crate::rig::campaign;
 use crate::rig::check::{Backlog, Checker, Precedence, Timers};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::plan::{Plan, Rate, Style, SubPlan, TopicPlan};
-use crate::rig::step::{Ending, Form, Settle, Step};
+use crate::rig::step::{Ending, Fate, Form, Settle, Step};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -150,6 +150,59 @@ fn every_receive_follows_the_model_while_leases_come_and_go() {
         1,
         &["out: pool's lease"],
     );
+}
+
+/// One `Workers` serves both topics.
+fn draw_priorities(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> Plan {
+    let topic = || TopicPlan {
+        partitions: world.index(3),
+        attempts: Some((3, 0)),
+        is_retained: true,
+        ..TopicPlan::new(world.pick(&[Memory, Written, Synced]))
+    };
+    let (kind, members) = (world.pick(&[Shared, Shared, KeyShared]), 1 + world.index(3));
+    let sub = |topic| SubPlan {
+        windows: vec![1_000],
+        timeouts: vec![Some(TIMEOUT)],
+        backoff: Some((ms(200), ms(200))),
+        ..SubPlan::new(topic, Style::Workers, kind, members)
+    };
+    checkers.extend([
+        Box::new(Precedence::default()) as Box<dyn Checker>,
+        Box::new(Timers),
+    ]);
+    let mut plan = Plan {
+        topics: vec![topic(), topic()],
+        subs: vec![sub(0), sub(1)],
+        steps: vec![
+            (20, Step::Send(1)),
+            (4, Step::Send(15)),
+            (20, Step::Receive),
+            (2, Step::Cancel),
+            (2, Step::SetPaused),
+            (1, Step::Seek),
+            (1, Step::Reopen),
+            (2, Step::Move),
+            (4, Step::Rest),
+            (10, Step::Run(ms(1_000))),
+            (10, Step::Turn),
+        ],
+        fates: &[
+            (20, Fate::Sound),
+            (2, Fate::Fails),
+            (1, Fate::Hangs),
+            (1, Fate::Postpones),
+        ],
+        is_exact: true,
+        ..Plan::default()
+    };
+    plan.share_workers(0, 1);
+    plan
+}
+
+#[test]
+fn workers_serve_a_later_topic_only_while_the_first_has_no_job() {
+    campaign(draw_priorities, 1, &["priorities", "ack timeout", "move"]);
 }
 
 /// There are 50 jobs for each kill, and `PELTON_POOL_KILLS` sets the kills of a seed.

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::error::LoadError;
 use crate::render::Table;
-use crate::report::compare::{median, noise_of};
+use crate::report::compare::{median, trimmed_range};
 use crate::text::{self, printable};
 use crate::units;
 
@@ -24,6 +24,9 @@ const FIGURES: [(&str, &str); 8] = [
     ("latency_ns.control.p50", "control p50"),
     ("latency_ns.control.p99", "control p99"),
 ];
+
+/// No noise excuses a change by more than this factor. Otherwise one wild run could hide any.
+const EXCUSED_FACTOR_MAX: f64 = 3.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -46,7 +49,7 @@ struct Change {
     after: f64,
     /// `after / before - 1`.
     change: f64,
-    /// The sum of both sides' relative noise.
+    /// The relative change at which the ranges of the two sides would touch.
     noise: Option<f64>,
     judgement: Judgement,
 }
@@ -92,9 +95,20 @@ pub struct Changes {
 /// The reports of one side.
 struct Runs(Vec<Value>);
 
+/// One side's values of a figure.
+#[derive(Clone, Copy)]
+struct Side {
+    median: f64,
+    /// The factors by which its samples reach below and above the median, if they are known.
+    reach: Option<[f64; 2]>,
+    /// The number of reports that lack the figure.
+    lacking: usize,
+}
+
 impl Changes {
     /// Reads and compares two JSON reports, or two directories of them. A figure has regressed if it
-    /// is worse by more than its noise and by more than the share `threshold`.
+    /// is worse by more than its noise and by more than the share `threshold`. One that only the first
+    /// side has is a failed check.
     ///
     /// # Errors
     /// If a file is not a report, or the reports are of different scenarios.
@@ -124,8 +138,16 @@ impl Changes {
                 .flat_map(failures)
                 .map(|it| format!("on the first side, {it}")),
         );
-        for part in parts(&before.0[0]) {
-            let name = part["scenario"].as_str().unwrap_or_default();
+        let all_parts = all().flat_map(parts);
+        for name in distinct(all_parts.filter_map(|part| part["scenario"].as_str())) {
+            if after.parts(name).next().is_none() {
+                violations.push(format!("the second side lacks {name}"));
+                continue;
+            }
+            if before.parts(name).next().is_none() {
+                warnings.push(format!("the first side lacks {name}"));
+                continue;
+            }
             let [first, second] = [before, after].map(|side| {
                 BTreeSet::from_iter(side.parts(name).filter_map(|it| it["workload"].as_str()))
             });
@@ -135,30 +157,28 @@ impl Changes {
                     "the workloads differ. Before: {first}. After: {second}"
                 ));
             }
-            violations.extend(
-                after
-                    .parts(name)
-                    .next()
-                    .is_none()
-                    .then(|| format!("the second side lacks {name}")),
-            );
-            let ratios = part["ratio"]
-                .as_object()
-                .into_iter()
-                .flat_map(|it| it.keys());
-            let ratios = ratios.map(|name| (format!("ratio.{name}"), name.replace('_', " ")));
-            let figures = FIGURES
-                .into_iter()
-                .map(|(path, label)| (path.to_owned(), label.to_owned()));
-            changes.extend(figures.chain(ratios).filter_map(|(path, label)| {
-                compare(name, path, label, [before, after], threshold)
-            }));
+            for (path, label) in figures(before.parts(name).chain(after.parts(name))) {
+                let what = format!("the {label} of {name}");
+                match [before, after].map(|side| side.figure(name, &path)) {
+                    [None, None] => {}
+                    [Some(_), None] => violations.push(why_lacking(&path, &what)),
+                    [None, Some(_)] => warnings.push(format!("the first side lacks {what}")),
+                    [Some(first), _] if first.median <= 0.0 => {
+                        warnings.push(format!("{what} is 0 on the first side"));
+                    }
+                    [Some(first), Some(second)] => {
+                        for (side, count) in [("first", first.lacking), ("second", second.lacking)]
+                        {
+                            let reports = units::many(count as u64, "report");
+                            let warning =
+                                format!("{what} is missing in {reports} of the {side} side");
+                            warnings.extend((count > 0).then_some(warning));
+                        }
+                        changes.push(compare(name, path, label, [first, second], threshold));
+                    }
+                }
+            }
         }
-        let found_rate = |runs: &Runs| runs.0.iter().any(|run| run["highest_per_s"].is_number());
-        violations.extend(
-            (found_rate(before) && !found_rate(after))
-                .then(|| "no rate holds the objective any more".to_owned()),
-        );
         if changes.is_empty() && violations.is_empty() {
             return Err(LoadError::Options {
                 why: "the reports have no figure in common".into(),
@@ -218,36 +238,66 @@ impl Changes {
     }
 }
 
-fn compare(
-    part: &str,
-    figure: String,
-    label: String,
-    sides: [&Runs; 2],
-    threshold: f64,
-) -> Option<Change> {
-    let [before, after] = sides.map(|side| side.figure(part, &figure));
-    let (before, noise_before) = before.filter(|it| it.0 > 0.0)?;
-    let (after, noise_after) = after?;
-    let noise = noise_before
-        .zip(noise_after)
-        .map(|(one, other)| one + other);
+/// Returns each name once, in the order of their first occurrences.
+fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
+    let mut seen = BTreeSet::new();
+    names.filter(move |name| seen.insert(*name))
+}
+
+/// Returns the path and the label of each figure that one of `parts` may have.
+fn figures<'a>(parts: impl Iterator<Item = &'a Value>) -> Vec<(String, String)> {
+    let ratios = parts.filter_map(|part| part["ratio"].as_object()).flatten();
+    let ratios = distinct(ratios.map(|(name, _)| name.as_str()))
+        .map(|name| (format!("ratio.{name}"), name.replace('_', " ")));
+    let fixed = FIGURES.map(|(path, label)| (path.to_owned(), label.to_owned()));
+    fixed.into_iter().chain(ratios).collect()
+}
+
+fn why_lacking(path: &str, what: &str) -> String {
+    match path {
+        "highest_per_s" => "no rate holds the objective any more".to_owned(),
+        _ if path.contains("p99") => {
+            format!("the second side lacks {what}, which needs 1,000 samples")
+        }
+        _ => format!("the second side lacks {what}"),
+    }
+}
+
+fn compare(part: &str, figure: String, label: String, sides: [Side; 2], threshold: f64) -> Change {
+    let [before, after] = sides.map(|side| side.median);
+    let [lower, higher] = if before <= after {
+        sides
+    } else {
+        [sides[1], sides[0]]
+    };
+    // A sample that is even further from the other side is no reason to doubt the change.
+    let reaches = lower.reach.zip(higher.reach);
+    let noise = reaches
+        .map(|([_, up], [down, _])| up * down - 1.0)
+        .filter(|it| it.is_finite());
     let is_tail = figure.contains("p90") || figure.contains("p99");
-    // The name of a ratio of latencies has its percentile, or ends with `rtt`.
-    let is_latency = is_tail || figure.contains("p50") || figure.contains("rtt");
+    // The name of a ratio of times has its percentile, `rtt` or `cpu`.
+    let is_time = is_tail || ["p50", "rtt", "cpu"].iter().any(|it| figure.contains(it));
     // As a factor, so that halving a rate counts like doubling a latency.
-    let worse = if is_latency {
+    let worse = if is_time {
         after / before
     } else {
         before / after
     };
-    let limit = 1.0 + threshold.max(noise.unwrap_or(0.0));
+    let is_unknown = is_tail && noise.is_none();
+    let excused = if is_unknown {
+        EXCUSED_FACTOR_MAX
+    } else {
+        EXCUSED_FACTOR_MAX.min(1.0 + noise.unwrap_or(0.0))
+    };
+    let limit = excused.max(1.0 + threshold);
     let judgement = match () {
-        () if is_tail && noise.is_none() => Judgement::Unknown,
         () if worse > limit => Judgement::Regression,
         () if worse < 1.0 / limit => Judgement::Improvement,
+        () if is_unknown => Judgement::Unknown,
         () => Judgement::Unchanged,
     };
-    Some(Change {
+    Change {
         part: part.to_owned(),
         figure,
         label,
@@ -256,7 +306,7 @@ fn compare(
         change: after / before - 1.0,
         noise,
         judgement,
-    })
+    }
 }
 
 /// Returns why a run has not passed.
@@ -298,7 +348,10 @@ impl Runs {
             Ok(entries) => entries
                 .flatten()
                 .map(|it| it.path())
-                .filter(|it| it.extension().is_some_and(|it| it == "json"))
+                .filter(|it| {
+                    it.extension()
+                        .is_some_and(|it| it.eq_ignore_ascii_case("json"))
+                })
                 .collect(),
             Err(_) => [path.to_owned()].into(),
         };
@@ -328,7 +381,7 @@ impl Runs {
 
     /// Returns the median of a figure and its noise: that between the runs if there are enough of
     /// them, or else that within them.
-    fn figure(&self, part: &str, path: &str) -> Option<(f64, Option<f64>)> {
+    fn figure(&self, part: &str, path: &str) -> Option<Side> {
         let values = || {
             self.parts(part)
                 .filter_map(|part| path.split('.').fold(part, |it, key| &it[key]).as_f64())
@@ -339,7 +392,13 @@ impl Runs {
                     .filter_map(|part| part["noise"][path].as_f64()),
             )
         };
-        Some((median(values())?, noise_of(values()).or_else(within)))
+        let middle = median(values())?;
+        let between = trimmed_range(values()).map(|[low, high]| [middle / low, high / middle]);
+        Some(Side {
+            median: middle,
+            reach: between.or_else(|| Some([1.0 + within()?; 2])),
+            lacking: self.0.len().saturating_sub(values().count()),
+        })
     }
 }
 
@@ -416,5 +475,63 @@ mod tests {
                 .unwrap_err()
                 .is_usage()
         );
+    }
+
+    #[test]
+    fn one_wild_run_hides_no_regression() {
+        let p99 = |before: [u64; 3], after: [u64; 3]| {
+            let [before, after] = [before, after].map(|side| side.map(|ns| run(1.0, ns, None)));
+            judge(&before, &after)[2]
+        };
+        assert_eq!(p99([100; 3], [1_000, 1_000, 20_000]), Regression);
+        assert_eq!(p99([100; 3], [150, 150, 20_000]), Regression);
+        assert_eq!(p99([100, 100, 20_000], [1_000; 3]), Regression);
+        assert_eq!(p99([100; 3], [90, 1_000, 1_000]), Regression);
+        assert_eq!(p99([100; 3], [90, 150, 150]), Unchanged);
+        assert_eq!(p99([150, 150, 20_000], [100; 3]), Improvement);
+    }
+
+    #[test]
+    fn neither_large_nor_unknown_noise_excuses_a_tenfold_change() {
+        for noise in [Some(20.0), None] {
+            let (before, after) = (run(100.0, 100, noise), run(10.0, 1_000, noise));
+            assert_eq!(judge(&[before], &[after]), [Regression; 3]);
+        }
+        let runs = |rate| vec![run(rate, 100, None); 3];
+        assert_eq!(judge(&runs(100.0), &runs(0.0))[0], Regression);
+    }
+
+    #[test]
+    fn more_cpu_time_is_worse() {
+        let with =
+            |ratio| [json!({ "scenario": "mix", "ratio": { "cpu_vs_equal_channel": ratio } })];
+        assert_eq!(judge(&with(1.0), &with(2.0)), [Regression]);
+    }
+
+    #[test]
+    fn no_figure_is_dropped_silently() {
+        let whole = run(1.0, 1, None);
+        let mut short = whole.clone();
+        short["latency_ns"]["end_to_end"]["p50"] = Value::Null;
+        let of = |before: &[&Value], after: &[&Value]| {
+            let [before, after] =
+                [before, after].map(|it| Runs(it.iter().copied().cloned().collect()));
+            Changes::of(&before, &after, 0.1).unwrap()
+        };
+        assert_eq!(
+            of(&[&whole], &[&short]).violations,
+            ["the second side lacks the p50 of run"]
+        );
+        assert_eq!(
+            of(&[&short], &[&whole]).warnings,
+            ["the first side lacks the p50 of run"]
+        );
+        assert_eq!(
+            of(&[&whole], &[&whole, &short]).warnings,
+            ["the p50 of run is missing in 1 report of the second side"]
+        );
+        let mut more = whole.clone();
+        more["ratio"] = json!({ "rate_vs_channel": 1 });
+        assert_eq!(of(&[&whole, &more], &[&whole]).regressions(), 1);
     }
 }

@@ -131,8 +131,9 @@ pub(crate) struct Sweep {
     pub(crate) workload: WorkloadArgs,
 }
 
-/// A figure has regressed if it is worse by more than its noise and by more than the threshold. The
-/// noise within one run understates that between runs, so prefer directories of three or more.
+/// A figure has regressed if it is worse by more than its noise and by more than the threshold.
+/// Noise excuses at most a factor of 3. That within one run understates that between runs, so prefer
+/// directories of three or more.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Compare {
     /// A report from --json, or a directory with those of repeated runs

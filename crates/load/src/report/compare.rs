@@ -98,14 +98,21 @@ pub struct Comparison {
     pub ratio_noise: Option<f64>,
 }
 
-/// Returns half the range of `samples`, relative to their median. The highest and the lowest tenth
-/// do not count, and fewer than three samples give no result.
-pub(crate) fn noise_of(samples: impl Iterator<Item = f64>) -> Option<f64> {
+/// Returns the lowest and the highest of `samples`. The highest and the lowest tenth do not count,
+/// and fewer than three samples give no result.
+pub(crate) fn trimmed_range(samples: impl Iterator<Item = f64>) -> Option<[f64; 2]> {
     let mut sorted = Vec::from_iter(samples);
     sorted.sort_by(f64::total_cmp);
-    let middle = median(sorted.iter().copied()).filter(|&it| it > 0.0 && sorted.len() >= 3)?;
     let trimmed = sorted.len() / 10;
-    Some((sorted[sorted.len() - 1 - trimmed] - sorted[trimmed]) / 2.0 / middle)
+    (sorted.len() >= 3).then(|| [sorted[trimmed], sorted[sorted.len() - 1 - trimmed]])
+}
+
+/// Returns half the [`trimmed_range`] of `samples`, relative to their median.
+pub(crate) fn noise_of(samples: impl Iterator<Item = f64>) -> Option<f64> {
+    let samples = Vec::from_iter(samples);
+    let middle = median(samples.iter().copied()).filter(|&it| it > 0.0)?;
+    let [lowest, highest] = trimmed_range(samples.into_iter())?;
+    Some((highest - lowest) / 2.0 / middle)
 }
 
 impl Comparison {

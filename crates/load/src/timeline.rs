@@ -126,8 +126,8 @@ impl Timeline {
             published_before: 0,
             loaded: (0, 0),
             resumed: None,
-            end_to_end: Histogram::new(DIGITS),
-            receipt: Histogram::new(DIGITS),
+            end_to_end: Histogram::unbounded(DIGITS),
+            receipt: Histogram::unbounded(DIGITS),
             points: Vec::new(),
         }
     }
@@ -210,8 +210,8 @@ impl Timeline {
         let interval = Interval {
             point,
             ended_unix_ms: self.clock.wall_ms(),
-            end_to_end: mem::replace(&mut self.end_to_end, Histogram::new(DIGITS)),
-            receipt: mem::replace(&mut self.receipt, Histogram::new(DIGITS)),
+            end_to_end: mem::replace(&mut self.end_to_end, Histogram::unbounded(DIGITS)),
+            receipt: mem::replace(&mut self.receipt, Histogram::unbounded(DIGITS)),
         };
         if let Some(intervals) = &self.intervals {
             let _ = intervals.send(interval);

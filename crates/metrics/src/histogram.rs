@@ -15,6 +15,8 @@ const SAMPLES_ABOVE_MIN: u128 = 10;
 /// counts in the top bucket and in [`Histogram::clamped`]. `min` and the sum are exact, `max` is
 /// exact up to [`MAX_NS`]. Counts and sum saturate: they stay at their largest value, never wrap.
 ///
+/// [`Histogram::unbounded`] creates one without that limit.
+///
 /// The samples are kept in an [`hdrhistogram::Histogram`], which [`Histogram::as_hdr`] returns.
 #[derive(Clone)]
 pub struct Histogram {
@@ -44,13 +46,18 @@ impl Exact {
     /// Includes a value `count` times, where neither is 0. Returns the value, clamped.
     #[inline(always)]
     pub(crate) fn record(&mut self, value_ns: u64, count: u64) -> u64 {
-        let bounded_ns = value_ns.min(MAX_NS);
+        self.record_up_to(MAX_NS, value_ns, count)
+    }
+
+    #[inline(always)]
+    fn record_up_to(&mut self, limit_ns: u64, value_ns: u64, count: u64) -> u64 {
+        let bounded_ns = value_ns.min(limit_ns);
         self.sum_ns = self
             .sum_ns
             .saturating_add(u128::from(value_ns) * u128::from(count));
         self.min_ns = self.min_ns.min(bounded_ns);
         self.max_ns = self.max_ns.max(bounded_ns);
-        if value_ns > MAX_NS {
+        if value_ns > limit_ns {
             self.clamped = self.clamped.saturating_add(count);
         }
         bounded_ns
@@ -90,6 +97,27 @@ impl Histogram {
         }
     }
 
+    /// Like [`Histogram::new`], but values above [`MAX_NS`] keep their size. Recording one may
+    /// allocate.
+    ///
+    /// # Panics
+    /// If `digits` is not 1 to 5.
+    #[must_use]
+    pub fn unbounded(digits: u8) -> Histogram {
+        let mut histogram = Histogram::new(digits);
+        histogram.hdr.auto(true);
+        histogram
+    }
+
+    /// Returns the value to which larger ones are clamped.
+    fn limit_ns(&self) -> u64 {
+        if self.hdr.is_auto_resize() {
+            u64::MAX
+        } else {
+            MAX_NS
+        }
+    }
+
     /// Returns the samples, in nanoseconds, for use with the [`hdrhistogram`] crate.
     #[must_use]
     pub fn as_hdr(&self) -> &hdrhistogram::Histogram<u64> {
@@ -107,15 +135,30 @@ impl Histogram {
         let bounded_ns = match (value_ns, count) {
             (_, 0) => return,
             (0, _) => 0,
-            _ => self.exact.record(value_ns, count),
+            _ => self.exact.record_up_to(self.limit_ns(), value_ns, count),
         };
-        self.hdr.saturating_record_n(bounded_ns, count);
+        self.count_in_bucket(bounded_ns, count);
+    }
+
+    #[inline]
+    fn count_in_bucket(&mut self, value_ns: u64, count: u64) {
+        let counted = self.hdr.record_n(value_ns.min(self.limit_ns()), count);
+        counted.expect("every value up to the limit has a bucket");
     }
 
     /// Adds the samples of `other`. If the precisions differ, the result has the lower one.
     pub fn merge(&mut self, other: &Histogram) {
-        if self.digits() == other.digits() {
-            self.hdr.add(&other.hdr).expect("the ranges are equal");
+        if other.exact.max_ns > self.limit_ns() {
+            let above = other.buckets().filter(|it| it.low_ns > MAX_NS);
+            let exact = Exact {
+                min_ns: other.exact.min_ns.min(MAX_NS),
+                max_ns: MAX_NS,
+                clamped: above.fold(other.clamped(), |sum, it| sum.saturating_add(it.count)),
+                ..other.exact
+            };
+            self.add_buckets(other.recorded(), &exact);
+        } else if self.digits() == other.digits() {
+            self.hdr.add(&other.hdr).expect("its values are in range");
             self.exact.merge(&other.exact);
         } else {
             // The crate would take the lower bound of each bucket, and so understate latencies.
@@ -125,7 +168,7 @@ impl Histogram {
 
     /// Adds values with their non-zero counts, and the exact figures of the same samples.
     pub(crate) fn add_buckets(&mut self, buckets: impl Iterator<Item = (u64, u64)>, exact: &Exact) {
-        buckets.for_each(|(value_ns, count)| self.hdr.saturating_record_n(value_ns, count));
+        buckets.for_each(|(value_ns, count)| self.count_in_bucket(value_ns, count));
         self.exact.merge(exact);
     }
 
@@ -169,7 +212,7 @@ impl Histogram {
         self.exact.sum_ns
     }
 
-    /// Returns the number of samples above [`MAX_NS`], saturating.
+    /// Returns the number of samples that were clamped to [`MAX_NS`], saturating.
     #[must_use]
     pub fn clamped(&self) -> u64 {
         self.exact.clamped
@@ -222,7 +265,7 @@ impl Histogram {
     pub(crate) fn buckets(&self) -> impl Iterator<Item = Bucket> + '_ {
         self.hdr.iter_recorded().map(|bucket| Bucket {
             low_ns: self.hdr.lowest_equivalent(bucket.value_iterated_to()),
-            high_ns: bucket.value_iterated_to().min(MAX_NS),
+            high_ns: bucket.value_iterated_to().min(self.limit_ns()),
             count: bucket.count_at_value(),
         })
     }
@@ -288,7 +331,7 @@ pub struct Summary {
     pub p999: Option<u64>,
     /// The 99.99th percentile.
     pub p9999: Option<u64>,
-    /// The exact maximum, at most [`MAX_NS`].
+    /// The exact maximum, at most [`MAX_NS`] unless the histogram is [unbounded](Histogram::unbounded).
     pub max: u64,
 }
 
@@ -325,6 +368,24 @@ mod tests {
 
             shard.record_n(7, (1 << 32) + 5);
             assert_eq!(shard.count(), (1 << 32) + 10);
+        }
+    }
+
+    #[test]
+    fn an_unbounded_histogram_keeps_long_times_through_copies_and_merges() {
+        let mut long = Histogram::unbounded(3).clone();
+        long.record(u64::MAX);
+        long.clear();
+        (1..=1_000).for_each(|seconds| long.record(seconds * 1_000_000_000));
+        for (mut merged, expected) in [
+            (Histogram::unbounded(3), (99, 100, 0)),
+            (Histogram::unbounded(2), (99, 100, 0)),
+            (Histogram::new(3), (6, 6, 940)),
+        ] {
+            merged.merge(&long.since(&Histogram::unbounded(3)));
+            let Summary { p99, max, .. } = merged.summary();
+            let [p99, max] = [p99.unwrap(), max].map(|ns| ns / 10_000_000_000);
+            assert_eq!((p99, max, merged.clamped()), expected);
         }
     }
 

@@ -94,7 +94,7 @@ impl RawLog {
         entry_bytes: usize,
         over: impl Fn(u64) -> bool,
     ) -> Result<Histogram, LoadError> {
-        let mut latency = Histogram::new(DIGITS);
+        let mut latency = Histogram::unbounded(DIGITS);
         let mut waiter = Waiter::default();
         let mut group = Vec::new();
         while let now_ns = clock.now_ns()

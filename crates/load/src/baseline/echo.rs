@@ -52,7 +52,7 @@ fn send(
     echo: &Thread,
     over: impl Fn(u64) -> bool,
 ) -> Histogram {
-    let mut latency = Histogram::new(DIGITS);
+    let mut latency = Histogram::unbounded(DIGITS);
     let mut waiter = Waiter::default();
     let mut in_flight = 0;
     while let now_ns = clock.now_ns()

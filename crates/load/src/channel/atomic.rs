@@ -118,7 +118,7 @@ fn one_at_a_time(stage: &Stage<'_>, is_atomic: bool) -> Result<Round> {
     let (mut consumer, mut writer) = stage.open_worker()?;
     let mut producer = stage.topics[1].producer().open()?;
     let (clock, cpu) = (Clock::new(), CpuMeter::start());
-    let mut times = Histogram::new(DIGITS);
+    let mut times = Histogram::unbounded(DIGITS);
     for _ in 0..stage.inputs {
         let input = is_atomic.then(|| consumer.recv()).transpose()?;
         let start_ns = clock.now_ns();

@@ -36,7 +36,7 @@ pub(super) fn scene() -> Scene {
 /// Returns the times from when they were due.
 fn follow(mut consumer: Consumer, count: u64, start_ns: u64) -> Result<Histogram> {
     let clock = Clock::new();
-    let mut waits = Histogram::new(DIGITS);
+    let mut waits = Histogram::unbounded(DIGITS);
     let mut seen = 0;
     let mut first = None;
     while seen < count {
@@ -77,7 +77,7 @@ fn measure(engine: &Engine, messages: u64, has_stalled: bool) -> Result<Round> {
     let [(reach_half, half), (join, joined)] = [(); 2].map(|()| bounded::<()>(0));
     let mut reach_half = Some(reach_half);
     let [mut rate, mut halfway] = [None; 2];
-    let mut waits = Histogram::new(DIGITS);
+    let mut waits = Histogram::unbounded(DIGITS);
     let cpu = CpuMeter::start();
     let clock = Clock::new();
     let start_ns = clock.now_ns();

@@ -141,7 +141,7 @@ impl<K: Check> Default for Timer<K> {
         Timer {
             check: K::default(),
             clock: Clock::new(),
-            waits: Histogram::new(DIGITS),
+            waits: Histogram::unbounded(DIGITS),
             work: NO_WORK,
             probe: None,
         }
@@ -158,7 +158,7 @@ impl<K: Check> Timer<K> {
 
     /// Verifies the round, and returns the waits at all receivers.
     fn finish(timers: PerThread<Timer<K>>, sent: u64) -> Result<Histogram> {
-        let mut waits = Histogram::new(DIGITS);
+        let mut waits = Histogram::unbounded(DIGITS);
         timers.iter().for_each(|it| waits.merge(&it.0.waits));
         let checks = Vec::from_iter(timers.into_iter().map(|it| it.0.check));
         K::verify(&checks, &[sent]).map(|()| waits)
@@ -438,7 +438,7 @@ pub(super) fn round_trips<const BYTES: usize>(
     let (sender, requests) = out.ends();
     let (replier, replies) = back.ends();
     let [mut served, mut answered] = [(); 2].map(|()| Padded(InOrder::default()));
-    let mut times = Histogram::new(DIGITS);
+    let mut times = Histogram::unbounded(DIGITS);
     let echo = Box::new(|| {
         while let Some(number) = requests.receive(|it| served.0.record(it).then(|| sequence(it)))? {
             replier.send(message(number))?;
@@ -468,7 +468,7 @@ pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Resul
     let mut handles = topics::plain(engine, "requests", 1, 1)?;
     let (requester, requests) = handles.ends();
     let mut answered = InOrder::<BYTES>::default();
-    let mut times = Histogram::new(DIGITS);
+    let mut times = Histogram::unbounded(DIGITS);
     let echo = Box::new(|| {
         for _ in 0..count {
             let request = requests.recv_message()?;

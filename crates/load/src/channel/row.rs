@@ -132,7 +132,7 @@ impl Round {
 
     /// Creates a round from latencies that were timed elsewhere, each with its count.
     pub fn of_samples(samples: impl Iterator<Item = (u64, u64)>) -> Round {
-        let mut waits = Histogram::new(DIGITS);
+        let mut waits = Histogram::unbounded(DIGITS);
         samples.for_each(|(ns, count)| waits.record_n(ns, count));
         Round::latency(waits, [])
     }

@@ -118,7 +118,7 @@ impl Measured {
     /// Returns the latencies of all rounds together.
     #[must_use]
     pub fn waits(&self) -> Histogram {
-        let mut all = Histogram::new(DIGITS);
+        let mut all = Histogram::unbounded(DIGITS);
         let each = self.rounds.iter().filter_map(Round::waits);
         each.for_each(|it| all.merge(it));
         all

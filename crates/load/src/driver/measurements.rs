@@ -20,8 +20,8 @@ pub(crate) struct Latencies {
 impl Latencies {
     fn new() -> Latencies {
         Latencies {
-            end_to_end: Histogram::new(DIGITS),
-            receipt: Histogram::new(DIGITS),
+            end_to_end: Histogram::unbounded(DIGITS),
+            receipt: Histogram::unbounded(DIGITS),
         }
     }
 
@@ -128,5 +128,34 @@ impl Measurements {
             part.numbers
                 .push(("nacked_messages".into(), self.nacked as f64));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::table::latency_row;
+
+    #[test]
+    fn a_stall_of_minutes_is_reported_in_full_or_as_a_lower_bound() {
+        const STALL_NS: u64 = 700_000_000_000;
+        let totals = Totals {
+            published: 0,
+            backlog: 0,
+        };
+        let mut measurements = Measurements::new(Timeline::new(None));
+        measurements.reset(totals);
+        measurements.record_latencies(STALL_NS, 1_000);
+        measurements.record_receipt(STALL_NS, true);
+        let mut part = Part::new("run", "memory");
+        measurements.report(&mut part, 1.0, totals);
+        let cells = |histogram| latency_row(String::new(), histogram);
+        assert_eq!(cells(&part.end_to_end)[1..4], ["700 s"; 3]);
+        assert_eq!(part.publish_receipt.summary().max, STALL_NS);
+        assert_eq!(part.timeline[0].end_to_end.p99, Some(STALL_NS));
+
+        let mut of_a_shard = Histogram::new(DIGITS);
+        of_a_shard.record(STALL_NS);
+        assert_eq!(cells(&of_a_shard)[6], "≥60.0 s");
     }
 }

@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn distribution_is_monotonic_and_ends_at_maximum() {
-        let mut histogram = Histogram::new(DIGITS);
+        let mut histogram = Histogram::unbounded(DIGITS);
         (1..=100_000).for_each(|ns| histogram.record(ns));
         let points = points(&histogram);
         assert!((30..200).contains(&points.len()), "{}", points.len());
@@ -97,12 +97,12 @@ mod tests {
 
     #[test]
     fn empty_histogram_has_no_points() {
-        assert_eq!(points(&Histogram::new(DIGITS)), []);
+        assert_eq!(points(&Histogram::unbounded(DIGITS)), []);
     }
 
     #[test]
     fn single_value_gives_one_point() {
-        let mut histogram = Histogram::new(DIGITS);
+        let mut histogram = Histogram::unbounded(DIGITS);
         histogram.record_n(5_000, 1_000_000);
         let points = points(&histogram);
         assert_eq!(points.len(), 1);

@@ -90,7 +90,7 @@ impl Part {
     /// Creates an empty part.
     #[must_use]
     pub fn new(name: &'static str, durability: &'static str) -> Part {
-        let empty = || Histogram::new(DIGITS);
+        let empty = || Histogram::unbounded(DIGITS);
         Part {
             name,
             title: String::new(),
@@ -142,7 +142,16 @@ impl Part {
             .comparisons
             .iter()
             .filter_map(|it| Some(format!("{}: {}", it.what, it.noise()?)));
-        self.warnings.iter().cloned().chain(lag).chain(noise)
+        let clamped = self.stages_with_time().filter(|(_, it)| it.clamped() > 0);
+        let bounds = clamped.map(|(stage, _)| {
+            format!("stage {stage}: 60 s is a lower bound, since a shard measures no more")
+        });
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(lag)
+            .chain(noise)
+            .chain(bounds)
     }
 
     /// Iterates over the stages with nonzero time.

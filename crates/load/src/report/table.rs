@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use pelton_metrics::Histogram;
+use pelton_metrics::{Histogram, MAX_NS};
 
 use crate::render::Table;
 use crate::render::style::{BOLD, DIM, GREEN, PLAIN, RED, YELLOW};
@@ -202,7 +202,11 @@ fn latency_table(part: &Part) -> String {
 /// Returns the cells below [`LATENCY_HEADER`].
 pub(crate) fn latency_row(label: String, histogram: &Histogram) -> [String; 8] {
     let summary = histogram.summary();
-    let cell = |ns: Option<u64>| ns.map_or_else(|| "-".to_owned(), units::duration);
+    let cell = |ns: Option<u64>| match ns {
+        None => "-".to_owned(),
+        Some(ns @ MAX_NS..) if histogram.clamped() > 0 => format!("≥{}", units::duration(ns)),
+        Some(ns) => units::duration(ns),
+    };
     [
         label,
         cell(summary.p50),
@@ -210,7 +214,7 @@ pub(crate) fn latency_row(label: String, histogram: &Histogram) -> [String; 8] {
         cell(summary.p99),
         cell(summary.p999),
         cell(summary.p9999),
-        units::duration(summary.max),
+        cell(Some(summary.max)),
         units::count(summary.count),
     ]
 }

@@ -160,7 +160,7 @@ impl Workload {
 
     /// Runs the schedule for one second. Messages that find a full queue are skipped.
     fn second(&mut self) -> Result<Second, LoadError> {
-        let mut latency = Histogram::new(DIGITS);
+        let mut latency = Histogram::unbounded(DIGITS);
         loop {
             let now_ns = self.clock.now_ns();
             for (sender, schedule) in &mut self.senders {
@@ -199,7 +199,7 @@ impl Workload {
 
     /// Waits for all deliveries, giving up after [`STALL_NS`] without progress.
     fn drain(&mut self) {
-        let mut rest = Histogram::new(DIGITS);
+        let mut rest = Histogram::unbounded(DIGITS);
         let mut progress_ns = self.clock.now_ns();
         while self.verifier.outstanding() > 0 {
             let now_ns = self.clock.now_ns();
@@ -252,8 +252,8 @@ fn report(
         .map(|it| it.requested_ns + it.prepare_ns + it.pause_ns)
         .max();
     let balanced_ns = last_ns.unwrap_or(acting_ns);
-    let mut phases =
-        ["before", "until balanced", "balanced"].map(|name| (name, 0_u32, Histogram::new(DIGITS)));
+    let mut phases = ["before", "until balanced", "balanced"]
+        .map(|name| (name, 0_u32, Histogram::unbounded(DIGITS)));
     for (i, second) in measured.into_iter().enumerate() {
         let phase = match () {
             () if i < before => 0,

@@ -42,7 +42,7 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
     })?;
     session.driver.receive_backlog()?;
     session.begin()?;
-    let mut receipts = Histogram::new(DIGITS);
+    let mut receipts = Histogram::unbounded(DIGITS);
     let mut measured_ns = 0;
     let plan = Rounds::new("synced:")
         .count(paced.rounds())
@@ -100,7 +100,7 @@ fn time_calls(
     end_ns: u64,
     mut call: impl FnMut() -> Result<(), LoadError>,
 ) -> Result<Histogram, LoadError> {
-    let mut durations = Histogram::new(DIGITS);
+    let mut durations = Histogram::unbounded(DIGITS);
     while let now_ns = bench.clock.now_ns()
         && let Some(due_ns) = schedule.next_ns(now_ns)
         && now_ns.max(due_ns) < end_ns

@@ -164,7 +164,7 @@ struct Results {
 
 impl Results {
     fn new() -> Results {
-        let empty = || Histogram::new(DIGITS);
+        let empty = || Histogram::unbounded(DIGITS);
         Results {
             latencies: LOADS.map(|_| [empty(), empty()]).into(),
             stats: empty(),
@@ -337,10 +337,10 @@ impl<'e> RequestLoad<'e> {
             fifo,
             queued: VecDeque::new(),
             in_flight: Vec::new(),
-            control: Histogram::new(DIGITS),
-            stats: Histogram::new(DIGITS),
+            control: Histogram::unbounded(DIGITS),
+            stats: Histogram::unbounded(DIGITS),
             lag: Lag::new(),
-            full_percent: Histogram::new(DIGITS),
+            full_percent: Histogram::unbounded(DIGITS),
             seconds: 0.0,
             arrived: 0,
         }

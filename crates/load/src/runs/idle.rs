@@ -25,7 +25,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadEr
     let mut verifier = Verifier::new(1, 1);
     let subscription = verifier.add_subscription("every hundredth topic", 0..1);
     let consumer = verifier.add_consumer(subscription);
-    let mut opened = Histogram::new(DIGITS);
+    let mut opened = Histogram::unbounded(DIGITS);
     let mut topics = Vec::with_capacity(TOPICS);
     let clock = engine.clock();
     let before_bytes = pelton::limits::process_rss_bytes();

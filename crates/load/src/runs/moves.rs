@@ -90,8 +90,8 @@ impl<'e> Mover<'e> {
             to: 1,
             in_flight: None,
             moves: Moves::default(),
-            pause: Histogram::new(DIGITS),
-            total: Histogram::new(DIGITS),
+            pause: Histogram::unbounded(DIGITS),
+            total: Histogram::unbounded(DIGITS),
         }
     }
 

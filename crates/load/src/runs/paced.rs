@@ -82,7 +82,7 @@ impl Paced {
             rounds,
             entries: entries / rounds,
             round_ns: (seconds * 1e9) as u64 / rounds,
-            raw: Histogram::new(DIGITS),
+            raw: Histogram::unbounded(DIGITS),
         }
     }
 

@@ -132,7 +132,7 @@ impl HandlerProbe {
             _guard: guard,
             payload: vec![crate::workload::payload::FILL; message_bytes],
             sent: 0,
-            latency: Histogram::new(DIGITS),
+            latency: Histogram::unbounded(DIGITS),
         })
     }
 
@@ -172,7 +172,7 @@ impl HandlerProbe {
     /// Runs one round and returns its latencies, also adding them to the total.
     fn round(&mut self, bench: &Bench<'_>, for_ns: u64) -> Result<Histogram, LoadError> {
         let clock = &bench.clock;
-        let kept = std::mem::replace(&mut self.latency, Histogram::new(DIGITS));
+        let kept = std::mem::replace(&mut self.latency, Histogram::unbounded(DIGITS));
         let start_ns = clock.now_ns();
         while clock.now_ns() - start_ns < for_ns && !bench.stopped() {
             self.once(clock)?;

@@ -201,7 +201,7 @@ impl Lag {
     #[must_use]
     pub fn new() -> Lag {
         Lag {
-            late: Histogram::new(DIGITS),
+            late: Histogram::unbounded(DIGITS),
             backpressured: 0,
         }
     }

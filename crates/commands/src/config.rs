@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{ArgMatches, Args, Command};
-use pelton_load::text;
+use pelton_load::{syntax, text};
 use toml::{Spanned, Value};
 
 use crate::outcome::{CliError, usage_error_text};
@@ -55,10 +55,9 @@ pub(crate) fn merge_into<T: Args>(
     text: &str,
     flags: Vec<OsString>,
 ) -> Result<(T, ArgMatches), String> {
-    // The error's own text quotes the line, which can hold a password.
     let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|error| {
         let line = text::line_number(text, error.span().unwrap_or_default().start);
-        let cause = error.message().replace('\n', ", ");
+        let cause = toml_cause(text, &error);
         format!("line {line}: TOML parse error: {cause}")
     })?;
     let command = command::<T>(name);
@@ -90,6 +89,14 @@ pub(crate) fn merge_into<T: Args>(
     let matches = parse(args)?;
     let parsed = T::from_arg_matches(&matches).map_err(|error| first_line(&error))?;
     Ok((parsed, matches))
+}
+
+/// Returns the cause of an error in `text`. The error's own text quotes the line, which can hold a
+/// password.
+pub(crate) fn toml_cause(text: &str, error: &toml::de::Error) -> String {
+    let number = text::line_number(text, error.span().unwrap_or_default().start);
+    let lookalike = text.lines().nth(number - 1).and_then(syntax::lookalike);
+    lookalike.unwrap_or_else(|| error.message().replace('\n', ", "))
 }
 
 pub(crate) fn command<T: Args>(name: &'static str) -> Command {

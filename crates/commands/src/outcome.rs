@@ -107,7 +107,7 @@ pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
 }
 
 /// Returns the text of a usage error. In the arguments that it quotes, credentials are hidden and control
-/// characters are escaped.
+/// characters and special spaces are escaped.
 pub(crate) fn usage_error_text(error: &clap::Error) -> String {
     let mut text = error.to_string();
     let kinds = [
@@ -117,7 +117,15 @@ pub(crate) fn usage_error_text(error: &clap::Error) -> String {
     ];
     for argument in kinds.into_iter().filter_map(|kind| error.get(kind)) {
         let argument = argument.to_string();
-        text = text.replace(&argument, &printable(&argument_without_secrets(&argument)));
+        let mut shown = String::new();
+        for c in printable(&argument_without_secrets(&argument)).chars() {
+            // With a no-break space, a value that was refused would look correct.
+            match c.is_whitespace() {
+                true => shown.extend(c.escape_default()),
+                false => shown.push(c),
+            }
+        }
+        text = text.replace(&argument, &shown);
     }
     without_secrets(&text)
 }

@@ -26,6 +26,8 @@
 pub mod channel;
 pub mod parse;
 pub mod render;
+#[cfg(feature = "scenarios")]
+pub mod syntax;
 pub mod units;
 
 mod baseline;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::error::LoadError;
 use crate::render::Table;
 use crate::report::compare::{median, trimmed_range};
+use crate::syntax::json_cause;
 use crate::text::{self, printable};
 use crate::units;
 
@@ -363,7 +364,13 @@ impl Runs {
                     file,
                     "it is not a benchmark report of schema 1".into(),
                 )),
-                Err(error) => Err(invalid(file, format!("it is not JSON: {error}"))),
+                Err(error) => {
+                    let (line, cause) = (error.line(), json_cause(&text, &error));
+                    Err(invalid(
+                        file,
+                        format!("it is not JSON: line {line}: {cause}"),
+                    ))
+                }
             }
         };
         match files.is_empty() {

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValue, TypedValueParser};
 use pelton_client::Address;
 use pelton_load::{Fault, InputFormat, Objective, Options, Scenario, Server, TimeUnit, parse};
 
 use super::connection::SecurityArgs;
-use super::values::{at_least_1, namespace, positive, positive_bytes, positive_duration};
+use super::values::{at_least_1, namespace, one_of, positive, positive_bytes, positive_duration};
 use super::workload::WorkloadArgs;
 use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
 use crate::outcome::{CliError, warn};
@@ -25,7 +25,7 @@ pub(crate) struct Bench {
     pub(crate) command: Option<BenchCommand>,
 
     /// Scenario to run
-    #[arg(value_name = "SCENARIO", default_value = "mix", value_parser = scenario_parser())]
+    #[arg(value_name = "SCENARIO", default_value = "mix", value_parser = scenario_parser(), ignore_case = true)]
     pub(crate) scenario: Scenario,
 
     /// Leaves out the measurements of this machine's limits, e.g. to keep them out of a profile
@@ -172,7 +172,7 @@ pub(crate) struct Setup {
     batch: Option<usize>,
 
     /// When a message counts as stored (default: by scenario; synced for run and sweep)
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     durability: Option<Durability>,
 
     /// Number of shards, one thread each; auto is one per usable CPU
@@ -185,7 +185,7 @@ pub(crate) struct Setup {
 
     /// How a shard waits for work; a busy one keeps its CPU during the baselines too (default:
     /// adaptive)
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     idle: Option<Idle>,
 
     /// Existing directory for the run's temporary data (default: the current one)
@@ -193,7 +193,7 @@ pub(crate) struct Setup {
     dir: Option<PathBuf>,
 
     /// Disk driver (default: $PELTON_DISK, or auto)
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     disk: Option<Disk>,
 
     /// Runs a busy thread on each CPU, during the baselines too
@@ -277,7 +277,7 @@ pub(crate) struct Replay {
     time_field: Option<String>,
 
     /// Unit of numeric times (default: from the field's name or the numbers' size)
-    #[arg(long, value_name = "UNIT", value_parser = time_unit_parser())]
+    #[arg(long, value_name = "UNIT", value_parser = time_unit_parser(), ignore_case = true)]
     time_unit: Option<TimeUnit>,
 
     /// CSV delimiter: one character, or tab (default: detected)
@@ -343,7 +343,7 @@ enum Target {
 
 fn target(text: &str) -> Result<Target, String> {
     match text {
-        "embedded" => Ok(Target::Embedded),
+        _ if text.eq_ignore_ascii_case("embedded") => Ok(Target::Embedded),
         url => Address::pulsar(url)
             .map(Target::Server)
             .map_err(|why| format!("{why}, or embedded")),
@@ -352,27 +352,16 @@ fn target(text: &str) -> Result<Target, String> {
 
 fn delimiter(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
-        b"tab" | b"\\t" => Ok(b'\t'),
+        name if name.eq_ignore_ascii_case(b"tab") || name == b"\\t" => Ok(b'\t'),
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
         _ => Err("expected one ASCII character, or tab".into()),
     }
 }
 
 fn time_unit_parser() -> impl TypedValueParser<Value = TimeUnit> {
-    PossibleValuesParser::new(TimeUnit::ALL.map(|(_, symbol)| symbol)).map(|name| {
-        let found = TimeUnit::ALL
-            .into_iter()
-            .find(|(_, symbol)| *symbol == name);
-        found.expect("the parser accepts only known units").0
-    })
+    one_of(TimeUnit::ALL.map(|(unit, symbol)| (PossibleValue::new(symbol), unit)))
 }
 
 fn scenario_parser() -> impl TypedValueParser<Value = Scenario> {
-    let values = Scenario::ALL.map(|s| PossibleValue::new(s.name()).help(s.help()));
-    PossibleValuesParser::new(values).map(|name| {
-        let found = Scenario::ALL
-            .into_iter()
-            .find(|scenario| scenario.name() == name);
-        found.expect("the parser accepts only known scenarios")
-    })
+    one_of(Scenario::ALL.map(|it| (PossibleValue::new(it.name()).help(it.help()), it)))
 }

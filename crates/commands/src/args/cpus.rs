@@ -18,7 +18,7 @@ impl Shards {
     pub(crate) fn parse(text: &str) -> Result<Shards, String> {
         match text.parse() {
             Ok(shards) if (1..=SHARDS_MAX).contains(&shards) => Ok(Shards::Exactly(shards)),
-            _ if text == "auto" => Ok(Shards::Auto),
+            _ if text.eq_ignore_ascii_case("auto") => Ok(Shards::Auto),
             _ => Err(format!(
                 "expected an integer from 1 to {SHARDS_MAX}, or auto"
             )),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValue, TypedValueParser};
 use pelton_load::Scene;
 
 /// Runs scenes about permits, batches, debt and rate limits on an in-process engine, and compares
@@ -13,7 +13,7 @@ use pelton_load::Scene;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Flow {
     /// Shows one scene (default: all)
-    #[arg(long, value_name = "NAME", value_parser = scene_parser())]
+    #[arg(long, value_name = "NAME", value_parser = scene_parser(), ignore_case = true)]
     pub(crate) scene: Option<Scene>,
 
     /// Prints the results as JSON in place of the table
@@ -26,10 +26,5 @@ pub(crate) struct Flow {
 }
 
 fn scene_parser() -> impl TypedValueParser<Value = Scene> {
-    let values = Scene::ALL.map(|scene| PossibleValue::new(scene.name()).help(scene.help()));
-    PossibleValuesParser::new(values).map(|name| {
-        let mut all = Scene::ALL.into_iter();
-        let found = all.find(|scene| scene.name() == name);
-        found.expect("the parser accepts only known scenes")
-    })
+    super::values::one_of(Scene::ALL.map(|it| (PossibleValue::new(it.name()).help(it.help()), it)))
 }

@@ -88,6 +88,7 @@ pub(crate) enum Command {
     /// Prints a completion script, e.g. for `source <(pelton completions bash)`
     Completions {
         /// The shell
+        #[arg(ignore_case = true)]
         shell: clap_complete::Shell,
     },
     /// Prints the messages of a server's topic
@@ -273,6 +274,30 @@ mod tests {
     #[test]
     fn argument_definitions_are_consistent() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn every_choice_is_accepted_in_any_case() {
+        let mut commands = vec![Args::command()];
+        while let Some(command) = commands.pop() {
+            for argument in command.get_arguments() {
+                let choices = argument.get_possible_values();
+                let has_names = choices.first().is_some_and(|it| it.get_name() != "true");
+                assert!(
+                    !has_names || argument.is_ignore_case_set(),
+                    "{}",
+                    argument.get_id()
+                );
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
+        for line in [
+            "pelton bench REPLAY --time-unit MS --delimiter TAB --target Embedded",
+            "pelton bench run --fault STALL@1s --shards AUTO",
+            "pelton simulate s0 --strategy PAIR-FILL",
+        ] {
+            Args::try_parse_from(line.split(' ')).unwrap();
+        }
     }
 
     #[test]

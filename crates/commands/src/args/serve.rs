@@ -93,7 +93,7 @@ pub(crate) struct Serve {
     pub(crate) restrict_metrics: bool,
 
     /// Smallest object with its own series in /metrics, unless a scrape sets ?detail=
-    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = MetricsDetail::Consumer)]
+    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", default_value_t = MetricsDetail::Consumer)]
     pub(crate) metrics_detail: MetricsDetail,
 
     /// Keeps each shard's recent turns, parks and disk operations for `pelton trace`
@@ -109,11 +109,11 @@ pub(crate) struct Serve {
     pub(crate) trace_stall_ms: u64,
 
     /// Least severe level that is logged to standard error
-    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = LogLevel::Info)]
+    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", default_value_t = LogLevel::Info)]
     pub(crate) log_level: LogLevel,
 
     /// Format of log lines
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text)]
+    #[arg(long, value_enum, ignore_case = true, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
 
     /// Number of shards, one thread each; auto is one per usable CPU. Only a number that is given reduces
@@ -130,7 +130,7 @@ pub(crate) struct Serve {
     pub(crate) cpus: Option<Cpus>,
 
     /// How a shard waits for work
-    #[arg(long, value_enum, default_value_t = Idle::Adaptive)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Idle::Adaptive)]
     pub(crate) idle: Idle,
 
     /// Moves topics from busy shards to less loaded ones
@@ -138,7 +138,7 @@ pub(crate) struct Serve {
     pub(crate) balance: bool,
 
     /// Durability of new topics
-    #[arg(long, value_enum, default_value_t = Durability::Synced)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Durability::Synced)]
     pub(crate) durability: Durability,
 
     /// Partition count of automatically created topics; 0 leaves them unpartitioned
@@ -154,7 +154,7 @@ pub(crate) struct Serve {
     pub(crate) cluster_name: ClusterName,
 
     /// Disk driver
-    #[arg(long, value_enum, default_value_t = Disk::Auto)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Disk::Auto)]
     pub(crate) disk: Disk,
 
     /// Memory limit for all shards together, bytes or e.g. 512MiB; if unset, 400 MiB a shard and at most

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::builder::{PossibleValue, TypedValueParser};
 use pelton_balance::simulate::scenarios;
 
 /// The worked example with divisible load, which is not among the library's scenarios.
@@ -12,7 +12,7 @@ pub(crate) const ISSUE: &str = "issue-18173";
 #[command(after_long_help = HELP, after_help = "Your own loads and examples: pelton simulate --help")]
 pub(crate) struct Simulate {
     /// Scenario to simulate (default: S0)
-    #[arg(value_name = "SCENARIO", value_parser = scenario_parser(), conflicts_with = "input")]
+    #[arg(value_name = "SCENARIO", value_parser = scenario_parser(), ignore_case = true, conflicts_with = "input")]
     pub(crate) scenario: Option<String>,
 
     /// Simulates your own loads from a TOML file
@@ -20,7 +20,7 @@ pub(crate) struct Simulate {
     pub(crate) input: Option<PathBuf>,
 
     /// Balancing strategy (default: pair-fill)
-    #[arg(long, value_name = "S", value_parser = strategy_parser())]
+    #[arg(long, value_name = "S", value_parser = strategy_parser(), ignore_case = true)]
     pub(crate) strategy: Option<String>,
 
     /// Compares all strategies
@@ -114,15 +114,22 @@ pub(crate) fn names() -> Vec<[String; 2]> {
     [issue].into_iter().chain(named).collect()
 }
 
-fn scenario_parser() -> PossibleValuesParser {
+fn scenario_parser() -> impl TypedValueParser<Value = String> {
     let names = names().into_iter();
-    PossibleValuesParser::new(names.map(|[name, title]| PossibleValue::new(name).help(title)))
+    name_parser(names.map(|[name, title]| PossibleValue::new(name).help(title)))
 }
 
-fn strategy_parser() -> PossibleValuesParser {
+fn strategy_parser() -> impl TypedValueParser<Value = String> {
     let hidden = PossibleValue::new("avg-pair-keyed").hide(true);
     let named = STRATEGIES.map(|[name, help]| PossibleValue::new(name).help(help));
-    PossibleValuesParser::new(named.into_iter().chain([hidden]))
+    name_parser(named.into_iter().chain([hidden]))
+}
+
+/// Gives a name as it is spelled here, in whichever case it was typed.
+fn name_parser(
+    names: impl Iterator<Item = PossibleValue>,
+) -> impl TypedValueParser<Value = String> {
+    super::values::one_of(names.map(|it| (it.clone(), it.get_name().to_owned())))
 }
 
 #[cfg(test)]

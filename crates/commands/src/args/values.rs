@@ -2,11 +2,23 @@
 
 use std::time::Duration;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use pelton_load::parse;
 use pelton_wire::{Namespace, TopicName};
 
 /// One week. A longer duration is probably a typo.
 const DURATION_MAX: Duration = Duration::from_secs(604_800);
+
+/// Returns a parser that takes one of the names, and gives the value beside it.
+pub(super) fn one_of<T: Clone + Send + Sync + 'static>(
+    choices: impl IntoIterator<Item = (PossibleValue, T)>,
+) -> impl TypedValueParser<Value = T> {
+    let (names, values): (Vec<_>, Vec<_>) = choices.into_iter().unzip();
+    PossibleValuesParser::new(names.clone()).map(move |given| {
+        let index = names.iter().position(|it| it.matches(&given, true));
+        values[index.expect("the parser accepts only these names")].clone()
+    })
+}
 
 pub(super) fn positive(text: &str) -> Result<f64, String> {
     let value = text

@@ -61,7 +61,9 @@ impl FromStr for Fault {
         };
         let (what, when) = text.trim().split_once('@').ok_or_else(invalid)?;
         let (name, index) = what.split_once(':').unwrap_or((what, "0"));
-        let kind = FaultKind::ALL.into_iter().find(|kind| kind.name() == name);
+        let kind = FaultKind::ALL
+            .into_iter()
+            .find(|kind| kind.name().eq_ignore_ascii_case(name));
         let kind = kind.ok_or_else(invalid)?;
         let (start, length) = match (when.split_once('+'), kind) {
             (Some(_), FaultKind::Move) => return Err(invalid()),

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value, json};
+use pelton_load::syntax::{json_object, json_type};
+use serde_json::{Value, json};
 
 /// The fields of a message that its producer sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,6 +15,8 @@ pub(super) struct Record {
     pub(super) properties: BTreeMap<String, String>,
     pub(super) event_time_ms: Option<u64>,
 }
+
+const FIELDS: &str = "payload, payload_base64, key, key_base64, properties or event_time_ms";
 
 /// The fields that `consume` adds, and `produce` ignores.
 const ASSIGNED: [&str; 4] = ["topic", "id", "publish_time_ms", "redeliveries"];
@@ -39,47 +42,65 @@ impl Record {
 
     /// Parses an object. What it lacks is taken from `defaults`.
     pub(super) fn from_json(line: &[u8], defaults: &Record) -> Result<Record, String> {
-        let object: Map<String, Value> =
-            serde_json::from_slice(line).map_err(|_| "it is not a JSON object")?;
+        let line = str::from_utf8(line).map_err(|error| {
+            format!(
+                "it is not UTF-8 text, from byte {}",
+                error.valid_up_to() + 1
+            )
+        })?;
+        let object =
+            json_object(line).map_err(|cause| format!("it is not a JSON object: {cause}"))?;
+        let mut record = defaults.clone();
+        for (name, value) in &object {
+            record.set(name, value)?;
+        }
+
         if !object.contains_key("payload") && !object.contains_key("payload_base64") {
             return Err("it has no field \"payload\"".into());
         }
-        let mut record = defaults.clone();
-        for (name, value) in &object {
-            // Any other value would have to be encoded again, which can change its numbers.
-            let text = |value: &Value| {
-                value
-                    .as_str()
-                    .map(str::to_owned)
-                    .ok_or_else(|| format!("its {name} must be text"))
-            };
-            let decode = || {
-                STANDARD
-                    .decode(text(value)?)
-                    .map_err(|_| format!("its {name} is not base64"))
-            };
-            match (&**name, value) {
-                ("payload", _) => record.payload = text(value)?.into(),
-                ("payload_base64", _) => record.payload = decode()?,
-                (_, Value::Null) => {}
-                ("key", _) => record.key = Some(text(value)?.into()),
-                ("key_base64", _) => record.key = Some(decode()?),
-                ("properties", Value::Object(all)) => {
-                    for (property, value) in all {
-                        record.properties.insert(property.clone(), text(value)?);
-                    }
-                }
-                ("event_time_ms", _) if value.is_u64() => record.event_time_ms = value.as_u64(),
-                (name, _) if ASSIGNED.contains(&name) => {}
-                _ => {
-                    return Err(format!(
-                        "its field {name:?} is unknown or has the wrong type"
-                    ));
-                }
-            }
-        }
         Ok(record)
     }
+
+    fn set(&mut self, name: &str, value: &Value) -> Result<(), String> {
+        let decode = || {
+            STANDARD
+                .decode(text(name, value)?)
+                .map_err(|error| format!("its {name} is not base64: {error}"))
+        };
+        match (name, value) {
+            ("payload", _) => self.payload = text(name, value)?.into(),
+            ("payload_base64", _) => self.payload = decode()?,
+            (_, Value::Null) => {}
+            ("key", _) => self.key = Some(text(name, value)?.into()),
+            ("key_base64", _) => self.key = Some(decode()?),
+            ("properties", Value::Object(all)) => {
+                for (property, value) in all {
+                    let value = text(&format!("property {property:?}"), value)?;
+                    self.properties.insert(property.clone(), value.into());
+                }
+            }
+            ("properties", _) => return Err(wrong_type(name, "an object", value)),
+            ("event_time_ms", Value::Number(number)) => {
+                let invalid = || format!("its {name} must be an integer from 0, not {number}");
+                self.event_time_ms = Some(number.as_u64().ok_or_else(invalid)?);
+            }
+            ("event_time_ms", _) => return Err(wrong_type(name, "a number", value)),
+            _ if ASSIGNED.contains(&name) => {}
+            _ => return Err(format!("its field {name:?} is unknown; use {FIELDS}")),
+        }
+        Ok(())
+    }
+}
+
+/// Refuses any other type. It would have to be encoded again, which can change its numbers.
+fn text<'a>(name: &str, value: &'a Value) -> Result<&'a str, String> {
+    value
+        .as_str()
+        .ok_or_else(|| wrong_type(name, "text", value))
+}
+
+fn wrong_type(name: &str, expected: &str, value: &Value) -> String {
+    format!("its {name} must be {expected}, not {}", json_type(value))
 }
 
 #[cfg(test)]
@@ -107,5 +128,28 @@ mod tests {
                 .contains("kye")
         );
         assert!(parse(r#"{"key":"k"}"#).unwrap_err().contains("payload"));
+    }
+
+    #[test]
+    fn a_refusal_names_its_cause() {
+        let error = |line: &[u8]| Record::from_json(line, &Record::default()).unwrap_err();
+        for (line, cause) in [
+            (r#"{"payload":"é",}"#, "trailing comma at column 16"),
+            ("{\"payload\":\u{a0}\"\"}", "no-break space"),
+            ("{", "ends before its closing"),
+            ("[1]", "it is an array"),
+            (r#"{"Payload":""}"#, "\"Payload\" is unknown; use payload"),
+            (r#"{"properties":[]}"#, "must be an object, not an array"),
+            (
+                r#"{"properties":{"a":1}}"#,
+                "\"a\" must be text, not a number",
+            ),
+            (r#"{"event_time_ms":"5"}"#, "must be a number, not text"),
+            (r#"{"event_time_ms":-5}"#, "integer from 0, not -5"),
+        ] {
+            let error = error(line.as_bytes());
+            assert!(error.contains(cause), "{line}: {error}");
+        }
+        assert!(error(b"{\"\xe9").ends_with("not UTF-8 text, from byte 3"));
     }
 }

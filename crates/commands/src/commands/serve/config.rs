@@ -96,6 +96,13 @@ mod tests {
     }
 
     #[test]
+    fn the_case_of_a_choice_does_not_matter() {
+        let file = "durability = \"WRITTEN\"\nlog_level = \"Warn\"\nshards = \"Auto\"";
+        let printed = |file: &str| to_toml(&merge(file, Vec::new()).unwrap()).unwrap();
+        assert_eq!(printed(file), printed(&file.to_lowercase()));
+    }
+
+    #[test]
     fn every_flag_is_a_documented_key() {
         // JSON keeps unset options as null, whereas TOML omits them.
         let values = serde_json::json!(merge("", Vec::new()).unwrap());
@@ -140,6 +147,9 @@ mod tests {
             ("cpus = [0, 0]", "CPU 0 is listed twice"),
             ("idle = \"spin\"", "key idle: invalid value 'spin'"),
             ("shards = ", "TOML parse error"),
+            ("shards =\u{a0}2", "no-break space (U+00A0) at column 9"),
+            ("idle = “busy”", "typographic quote"),
+            ("idle = \"busy\u{a0}\"", r"invalid value 'busy\u{a0}'"),
         ] {
             let error = merge(bad, Vec::new()).unwrap_err();
             assert!(

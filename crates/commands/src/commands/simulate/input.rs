@@ -7,6 +7,7 @@ use pelton_load::text;
 use serde::Deserialize;
 use toml::Spanned;
 
+use crate::config::toml_cause;
 use crate::outcome::CliError;
 
 /// The limit on shards times rounds. Every round is kept, which at this limit takes about 100 MB for
@@ -82,7 +83,7 @@ pub(super) fn read(path: &Path) -> Result<Scenario, CliError> {
 fn parse(text: &str, name: &str) -> Result<Scenario, InputError> {
     let file: File = toml::from_str(text).map_err(|error| InputError {
         at: error.span(),
-        message: error.message().replace('\n', ", "),
+        message: toml_cause(text, &error),
         remedy: "pelton simulate --help shows an example",
     })?;
     if file.shard.is_empty() {

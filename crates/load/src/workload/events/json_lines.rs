@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::record::{FIX_LINE, InputError, InputFormat, Record};
+use crate::syntax::json_object;
 
 /// Returns whether `text` is meant to be JSON, even if a comment or a bracket comes first.
 pub(super) fn is_likely(text: &str) -> bool {
@@ -51,12 +52,8 @@ pub(super) fn read(
 }
 
 fn object(number: usize, line: &str) -> Result<Map<String, Value>, InputError> {
-    serde_json::from_str(line).map_err(|error| {
-        // Drop the parser's line number, which is always 1.
-        let text = error.to_string();
-        let what = text.split(" at line ").next().unwrap_or(&text);
-        let column = error.column();
-        let why = format!("line {number} is not a JSON object: {what} at column {column}");
+    json_object(line).map_err(|cause| {
+        let why = format!("line {number} is not a JSON object: {cause}");
         match line.trim() {
             "{" => (why, "put each object on one line, as `jq -c .` does"),
             line if line.starts_with('[') => {

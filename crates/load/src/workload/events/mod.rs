@@ -94,10 +94,15 @@ impl Events {
         };
         let fields = read(&text, format, &mut notes, &mut add)?;
         if lines.is_empty() {
-            return Err((
-                "it has no lines".into(),
-                "set --input to a file with events",
-            ));
+            let other_file = "set --input to a file with events";
+            return Err(match () {
+                () if !fields.is_empty() => (
+                    format!("it has the header {fields:?}, but no rows below it"),
+                    "add rows, or use --header 0 if that line is an event",
+                ),
+                () if text.is_empty() => ("it has no lines".into(), other_file),
+                () => ("all its rows are empty".into(), other_file),
+            });
         }
         match times.offsets_ns(&mut notes)? {
             Some(offsets) => lines

@@ -55,6 +55,11 @@ fn a_file_without_times_is_untimed() {
 #[test]
 fn invalid_input_is_reported_with_its_line() {
     assert!(parse("", None).unwrap_err().contains("no lines"));
+    assert_eq!(
+        parse("time_ms,k\n,\n", None).unwrap_err(),
+        r#"it has the header ["time_ms", "k"], but no rows below it"#
+    );
+    assert_eq!(parse("\n \n", None).unwrap_err(), "all its rows are empty");
     let error = parse("{}\nnot json\n", None).unwrap_err();
     assert!(error.starts_with("line 2 is not a JSON object"), "{error}");
     assert!(

@@ -10,7 +10,7 @@ use super::row::Round;
 use super::scene::Scene;
 use super::setup::Setup;
 use super::topics::{Feature, QUOTA_BYTES};
-use super::{Result, atomic, features, feed, headline, peers, pools, senders, topics};
+use super::{Result, atomic, features, feed, headline, keyed, peers, pools, senders, topics};
 
 /// The message size in the scenes of features.
 const BYTES: usize = 128;
@@ -49,6 +49,7 @@ pub fn scenes() -> Vec<Scene> {
     ]);
     scenes.extend(senders::scenes());
     scenes.extend(pools::scenes());
+    scenes.extend(keyed::scenes());
     scenes.push(feed::scene());
     scenes.extend(atomic::scenes());
     scenes

@@ -18,6 +18,7 @@ mod checks;
 mod features;
 mod feed;
 mod headline;
+mod keyed;
 mod list;
 mod measures;
 #[cfg(feature = "scenarios")]

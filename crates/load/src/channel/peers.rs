@@ -83,7 +83,10 @@ impl Like {
     }
 
     /// Opens a channel, in a peer with this many threads that receive.
-    fn open<const BYTES: usize>(self, receivers: usize) -> (Input<BYTES>, Output<BYTES>) {
+    pub(super) fn open<const BYTES: usize>(
+        self,
+        receivers: usize,
+    ) -> (Input<BYTES>, Output<BYTES>) {
         let (input, from) = bounded(self.slots::<BYTES>());
         let output = Output {
             from,
@@ -95,7 +98,7 @@ impl Like {
     }
 }
 
-type Input<const BYTES: usize> = crossbeam_channel::Sender<[u8; BYTES]>;
+pub(super) type Input<const BYTES: usize> = crossbeam_channel::Sender<[u8; BYTES]>;
 
 impl<const BYTES: usize> Sender<BYTES> for Input<BYTES> {
     #[inline(always)]

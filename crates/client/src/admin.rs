@@ -159,7 +159,7 @@ impl Admin {
     ) -> Result<Response<Bytes>, ClientError> {
         let tls = self.security.tls(address)?;
         let send = async {
-            let socket = TcpStream::from_std(connect(address)?)?;
+            let socket = TcpStream::from_std(connect(address, self.timeout.unwrap_or(TIMEOUT))?)?;
             match tls {
                 Some((config, name)) => {
                     exchange(

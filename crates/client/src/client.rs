@@ -96,6 +96,12 @@ impl Client {
         })
     }
 
+    /// Makes the calls that wait for the server fail at this time of a [`pelton_sys::Clock`], unless
+    /// their own limits end first.
+    pub fn set_deadline(&mut self, deadline_ns: u64) {
+        self.pool.set_deadline(deadline_ns);
+    }
+
     /// Returns whether the server says that it is Pelton.
     #[must_use]
     pub fn is_pelton(&self) -> bool {
@@ -390,7 +396,8 @@ fn retry(
     mut attach: impl FnMut(&mut Pool) -> Result<(), ClientError>,
     is_transient: impl Fn(&ClientError) -> bool,
 ) -> Result<(), ClientError> {
-    let deadline_ns = pool.clock().now_ns() + REATTACH_NS;
+    let timeout = pool.timeout(Duration::from_nanos(REATTACH_NS));
+    let deadline_ns = pool.clock().now_ns() + pelton_sys::nanos(timeout);
     loop {
         match attach(pool) {
             Err(error) if is_transient(&error) && pool.clock().now_ns() < deadline_ns => {

@@ -48,12 +48,13 @@ impl Connection {
         security: &Security,
         (registry, token): (&Registry, Token),
         is_first: bool,
+        timeout: Duration,
     ) -> Result<Connection, ClientError> {
         let tls = security.tls(address)?;
         let open = || {
             // A later connection is retried by the loop that attaches its producer or consumer again.
             let connect = if is_first { connect } else { connect_once };
-            let mut stream = TcpStream::from_std(connect(address)?);
+            let mut stream = TcpStream::from_std(connect(address, timeout)?);
             stream.set_nodelay(true)?;
             registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
             let tls = tls.map(|(config, name)| ClientConnection::new(config, name));
@@ -165,22 +166,23 @@ impl Connection {
     clippy::disallowed_methods,
     reason = "a client does not run on a shard"
 )]
-pub(crate) fn connect(address: &Address) -> io::Result<std::net::TcpStream> {
+pub(crate) fn connect(address: &Address, timeout: Duration) -> io::Result<std::net::TcpStream> {
     for _ in 0..REFUSED_RETRIES {
-        match connect_once(address) {
+        match connect_once(address, timeout) {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 std::thread::sleep(REFUSED_DELAY);
             }
             result => return result,
         }
     }
-    connect_once(address)
+    connect_once(address, timeout)
 }
 
-fn connect_once(address: &Address) -> io::Result<std::net::TcpStream> {
+fn connect_once(address: &Address, timeout: Duration) -> io::Result<std::net::TcpStream> {
+    let timeout = timeout.clamp(Duration::from_millis(1), CONNECT_TIMEOUT);
     let mut result = Err(io::Error::other("its name has no address"));
     for socket in address.socket().to_socket_addrs()? {
-        result = result.or_else(|_| std::net::TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT));
+        result = result.or_else(|_| std::net::TcpStream::connect_timeout(&socket, timeout));
     }
     let stream = result?;
     stream.set_nonblocking(true)?;

@@ -78,6 +78,8 @@ pub(crate) struct Pool {
     /// The last id given to a connection or request.
     serial: usize,
     server: ServerInfo,
+    /// The time beyond which no call waits.
+    deadline_ns: u64,
 }
 
 impl Pool {
@@ -92,6 +94,7 @@ impl Pool {
             deferred: VecDeque::new(),
             serial: 0,
             server: ServerInfo::default(),
+            deadline_ns: u64::MAX,
         };
         pool.service_link()?;
         Ok(pool)
@@ -103,6 +106,16 @@ impl Pool {
 
     pub(crate) fn clock(&self) -> &Clock {
         &self.clock
+    }
+
+    pub(crate) fn set_deadline(&mut self, deadline_ns: u64) {
+        self.deadline_ns = deadline_ns;
+    }
+
+    /// Returns `limit`, or the time until the deadline if that is shorter.
+    pub(crate) fn timeout(&self, limit: Duration) -> Duration {
+        let left_ns = self.deadline_ns.saturating_sub(self.clock.now_ns());
+        limit.min(Duration::from_nanos(left_ns))
     }
 
     pub(crate) fn waker(&self) -> Result<Waker, ClientError> {
@@ -203,8 +216,14 @@ impl Pool {
             LinkId(self.serial),
             (self.poll.registry(), Token(self.serial)),
         );
-        let mut connection =
-            Connection::open(&route.address, &self.security, registration, is_first)?;
+        let timeout = self.timeout(RESPONSE_TIMEOUT);
+        let mut connection = Connection::open(
+            &route.address,
+            &self.security,
+            registration,
+            is_first,
+            timeout,
+        )?;
         let authentication = self.security.authentication();
         let connect = Connect {
             client_version: CLIENT_VERSION,
@@ -259,13 +278,14 @@ impl Pool {
         request_id: u64,
         extract: impl Fn(&Command<'_>) -> Option<T>,
     ) -> Result<T, ClientError> {
-        let deadline_ns = self.clock.now_ns() + nanos(RESPONSE_TIMEOUT);
+        let timeout = self.timeout(RESPONSE_TIMEOUT);
+        let deadline_ns = self.clock.now_ns() + nanos(timeout);
         let (mut response, mut deferred) = (None, std::mem::take(&mut self.deferred));
         let mut lost = None;
         while response.is_none() && lost.is_none() {
             let left = Duration::from_nanos(deadline_ns.saturating_sub(self.clock.now_ns()));
             if left.is_zero() {
-                let seconds = RESPONSE_TIMEOUT.as_secs();
+                let seconds = timeout.as_secs();
                 lost = Some(self.failed(format!("no response within {seconds} s")));
                 break;
             }

@@ -52,6 +52,9 @@ pub enum LoadError {
     /// The busy threads could not be started.
     #[error("starting a busy thread on each CPU failed: {0}; omit --busy")]
     Busy(String),
+    /// The target has stopped responding.
+    #[error("the target made no progress for 10 s")]
+    Stalled,
     /// Stopped before anything was measured.
     #[error("interrupted before anything was measured; temporary files were removed")]
     Interrupted,

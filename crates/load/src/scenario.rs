@@ -326,7 +326,10 @@ impl Options {
     }
 
     pub(crate) fn durability(&self) -> Durability {
-        self.durability.unwrap_or(self.scenario.durability())
+        let implied = self.workload.mapped_tail.then_some(Durability::Written);
+        self.durability
+            .or(implied)
+            .unwrap_or(self.scenario.durability())
     }
 
     pub(crate) fn message_bytes(&self) -> usize {
@@ -418,8 +421,43 @@ impl Options {
                 format!("shard count {} is out of range", self.shards),
                 "use --shards 1 to 64",
             ),
-            () => self.check_sizes().and(self.workload.check(self.seconds())),
+            () => self
+                .check_sizes()
+                .and(self.check_library_features())
+                .and(self.workload.check(self.seconds())),
         }
+    }
+
+    fn check_library_features(&self) -> Result<(), LoadError> {
+        let Workload {
+            workers,
+            ids,
+            mapped_tail,
+            ..
+        } = self.workload;
+        let (why, remedy) = match () {
+            () if self.server.is_some() && (workers.is_some() || ids || mapped_tail) => (
+                "--workers, --ids and --mapped-tail need an in-process engine",
+                "omit them, or --target",
+            ),
+            () if mapped_tail && self.durability() != Durability::Written => (
+                "only written topics use a mapped tail",
+                "use --durability written, or omit it",
+            ),
+            () if mapped_tail && ids => (
+                "messages with ids do not use a mapped tail",
+                "omit --ids or --mapped-tail",
+            ),
+            () if ids && self.batch() > 1 => (
+                "the messages of a batch have no ids of their own",
+                "omit --ids or --batch",
+            ),
+            () => return Ok(()),
+        };
+        Err(LoadError::Options {
+            why: why.into(),
+            remedy,
+        })
     }
 
     fn check_sizes(&self) -> Result<(), LoadError> {

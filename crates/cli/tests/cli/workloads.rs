@@ -200,7 +200,7 @@ fn bash_completes_commands_and_flags() {
                 .unwrap()
                 .stdout
         ),
-        "--keys --key-skew\n"
+        "--keys --key-skew --key-concurrency --key-rate\n"
     );
 }
 
@@ -226,4 +226,73 @@ fn the_rates_over_time_leave_out_the_drain() {
     let rates = Vec::from_iter(rates.map(|(_, rest)| rest.split_once("msg/s").unwrap().0.trim()));
     let is_possible = |rate: &&str| rate.parse::<f64>().is_ok_and(|it| it < 200.0);
     assert!(!rates.is_empty() && rates.iter().all(is_possible), "{log}");
+}
+
+#[test]
+fn pools_run_every_job_once_through_failures_and_moves() {
+    let dir = tempfile::tempdir().unwrap();
+    let common = "run --workers 3 --topics 2 --partitions 2 --producers 2 --subscriptions 2 \
+                  --rate 1k --duration 400ms --nack 20% --fault move@100ms";
+    for (workload, described) in [
+        ("--ids --work 5us", "ids"),
+        ("--mapped-tail", "a mapped tail"),
+        ("--batch 5 --durability memory", "3 workers"),
+        (
+            "--type key-shared --keys 5 --work 1ms",
+            "1 job of a key at once",
+        ),
+    ] {
+        let report = report(&dir, &format!("{common} {workload}"));
+        assert!(report["messages"]["acked"].as_u64() > Some(0), "{report}");
+        assert!(
+            report["workload"].as_str().unwrap().contains(described),
+            "{report}"
+        );
+    }
+}
+
+#[test]
+fn the_limits_of_a_file_bind_until_the_end_of_the_run() {
+    let dir = tempfile::tempdir().unwrap();
+    // Each allows at most 2 jobs at once and 2 a second, so the backlog would take minutes.
+    for limit in [
+        "dispatch_rate = 2",
+        "workers = 4\ndispatch_rate = 2",
+        "workers = 2\nwork = \"1s\"",
+        "workers = 50\nkeys = 1\nkey_concurrency = 2\nwork = \"1s\"",
+        "workers = 4\nkeys = 2\nkey_concurrency = 2\nkey_rate = 1",
+    ] {
+        fs::write(dir.path().join("limit.toml"), limit).unwrap();
+        let report = report(
+            &dir,
+            "run limit.toml --durability memory --rate 2k --duration 300ms",
+        );
+        let seconds = report["seconds"].as_f64().unwrap();
+        let jobs = report["rate"]["achieved_per_s"].as_f64().unwrap() * seconds;
+        assert!(jobs <= 4.0 + 2.0 * seconds, "{limit}: {report}");
+        assert_eq!(report["messages"]["published"], report["messages"]["acked"]);
+    }
+}
+
+#[test]
+fn options_that_would_have_no_effect_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    for (flags, remedy) in [
+        ("--key-concurrency 2", "add --workers"),
+        ("--workers 2 --key-rate 5", "add --key-concurrency"),
+        ("--workers 2 --key-concurrency 0", "at least 1"),
+        ("--workers 2 --consumers 2", "omit --consumers"),
+        ("--workers 2 --type failover", "omit --type"),
+        ("--workers 2 --fault stall@1s", "only the fault move"),
+        ("--workers 6k --topics 2", "10,000 workers"),
+        ("--mapped-tail --durability memory", "--durability written"),
+        ("--mapped-tail --ids", "omit --ids"),
+        ("--ids --batch 2", "omit --ids"),
+    ] {
+        let out = bench(&dir, &format!("run {flags}"));
+        assert!(
+            out.status.code() == Some(2) && text(&out.stderr).contains(remedy),
+            "{out:?}"
+        );
+    }
 }

@@ -58,11 +58,15 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
     consumers: usize,
 
-    /// Subscription type (default: shared with several consumers or nacks, or else exclusive)
+    /// Gives each subscription a pool of N worker threads, in place of consumers
+    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>)]
+    workers: Option<usize>,
+
+    /// Subscription type (default: shared with several consumers, workers or nacks, or else exclusive)
     #[arg(long, value_enum, ignore_case = true)]
     r#type: Option<SubscriptionType>,
 
-    /// Distinct keys (default: 1k for key-shared or with a skew, or else none)
+    /// Distinct keys (default: 1k for key-shared, limits by key or a skew, or else none)
     #[arg(long, value_name = "N", value_parser = parse::count::<usize>)]
     keys: Option<usize>,
 
@@ -70,6 +74,26 @@ pub(crate) struct WorkloadArgs {
     /// frequent as the second
     #[arg(long, value_name = "S", default_value_t = 0.0, value_parser = skew)]
     key_skew: f64,
+
+    /// Jobs of one key that a pool runs at once; 1 keeps their order
+    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>)]
+    key_concurrency: Option<usize>,
+
+    /// Jobs of one key that a pool starts in a second; needs --key-concurrency
+    #[arg(long, value_name = "R", value_parser = at_least_1::<i64>)]
+    key_rate: Option<i64>,
+
+    /// Messages that each subscription may get from each partition in a second
+    #[arg(long, value_name = "R", value_parser = at_least_1::<i64>)]
+    dispatch_rate: Option<i64>,
+
+    /// Gives each message an id, which its topic remembers
+    #[arg(long)]
+    ids: bool,
+
+    /// Gives the engine a mapped tail; implies --durability written
+    #[arg(long)]
+    mapped_tail: bool,
 
     /// How sends are spread at the --rate
     #[arg(long, value_enum, ignore_case = true, default_value_t = Arrivals::Uniform)]
@@ -79,11 +103,11 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = positive_duration)]
     burst_period: Duration,
 
-    /// Time that a consumer takes for each message, e.g. 200us; simulated without using a CPU
+    /// Time for each message, e.g. 1ms. A consumer's is simulated. A worker sleeps, or below 200us spins
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
     work: Duration,
 
-    /// Share of deliveries that consumers nack, e.g. 1%
+    /// Share of deliveries that consumers nack or workers fail, e.g. 1%
     #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::share)]
     nack: f64,
 
@@ -110,9 +134,12 @@ impl WorkloadArgs {
             Some(SubscriptionType::Exclusive) => SubscriptionKind::Exclusive,
             Some(SubscriptionType::Failover) => SubscriptionKind::Failover,
             Some(SubscriptionType::KeyShared) => SubscriptionKind::KeyShared,
+            None if self.key_concurrency.is_some() => SubscriptionKind::KeyShared,
+            None if self.workers.is_some() => SubscriptionKind::Shared,
             None if self.consumers == 1 && self.nack == 0.0 => SubscriptionKind::Exclusive,
             Some(SubscriptionType::Shared) | None => SubscriptionKind::Shared,
         };
+        let is_keyed_pool = self.workers.is_some() && kind == SubscriptionKind::KeyShared;
         let needs_keys = kind == SubscriptionKind::KeyShared || self.key_skew > 0.0;
         Workload {
             topics: self.topics,
@@ -120,6 +147,12 @@ impl WorkloadArgs {
             producers: self.producers,
             subscriptions: self.subscriptions,
             consumers: self.consumers,
+            workers: self.workers,
+            key_concurrency: self.key_concurrency.or(is_keyed_pool.then_some(1)),
+            key_rate: self.key_rate,
+            dispatch_rate: self.dispatch_rate,
+            ids: self.ids,
+            mapped_tail: self.mapped_tail,
             kind,
             keys: self
                 .keys

@@ -26,6 +26,7 @@ use crate::scenario::{DiskDriver, Options};
 use crate::timeline::{Interval, Timeline};
 use crate::workdir::WorkDir;
 use crate::workload::busy::BusyThreads;
+use crate::workload::wait::CLEAN_UP;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,6 +45,7 @@ pub(crate) struct Bench<'a> {
     pub(crate) trace: Option<Trace>,
     watch: &'a Watch<'a>,
     work: Option<WorkDir>,
+    stalled: Arc<AtomicBool>,
 }
 
 /// Progress reporting and cancellation for a run.
@@ -136,6 +138,7 @@ impl<'a> Bench<'a> {
             trace: None,
             watch,
             work: None,
+            stalled: Arc::default(),
         }
     }
 
@@ -150,7 +153,7 @@ impl<'a> Bench<'a> {
         let busy = options.busy.then(BusyThreads::start).transpose()?;
         let (mut parts, headline) = measure(&mut bench)?;
         let busy_threads = busy.map_or(0, |busy| busy.count());
-        let interrupted = bench.stopped();
+        let interrupted = bench.is_interrupted();
         if interrupted {
             // Keep a part without measurements only if it found a violation.
             parts.retain(|part| {
@@ -199,7 +202,17 @@ impl<'a> Bench<'a> {
         Timeline::new(self.watch.intervals.clone())
     }
 
+    /// Returns the flag that a driver sets when it gives up on the target.
+    pub(crate) fn stalled(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.stalled)
+    }
+
+    /// Returns whether the remaining rounds and parts must be left out.
     pub(crate) fn stopped(&self) -> bool {
+        self.is_interrupted() || self.stalled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
         self.watch.stop.load(Ordering::Relaxed)
     }
 
@@ -233,6 +246,7 @@ impl<'a> Bench<'a> {
         };
         let idle = self.options.idle.unwrap_or_default();
         let builder = builder.flight_recorder(self.options.trace);
+        let builder = builder.mapped_tail(self.options.workload.mapped_tail);
         let mut builder = builder.shards(self.options.shards()).idle(idle);
         if let Some(cpus) = &self.options.cpus {
             builder = builder.cpus(cpus.iter().copied());
@@ -379,6 +393,16 @@ pub(crate) fn p50_over_limit(
 
 /// Shuts an engine down gracefully.
 pub(crate) fn close(bench: &mut Bench<'_>, engine: &Engine) -> Result<(), LoadError> {
+    if bench.stalled.load(Ordering::Relaxed) {
+        // The report describes the stall, and an error here would take its place.
+        bench.trace = engine
+            .begin_trace()
+            .wait_timeout(CLEAN_UP / 2)
+            .and_then(Result::ok)
+            .flatten();
+        let _ = engine.shutdown(CLEAN_UP / 2);
+        return Ok(());
+    }
     bench.trace = engine.trace().map_err(LoadError::engine)?;
     bench.progress("stopping the engine");
     let report = engine.shutdown(SHUTDOWN_TIMEOUT);

@@ -3,7 +3,8 @@
 //!
 //! Order is checked per producer. A KeyShared subscription promises it per key, and a Shared one
 //! only at each consumer. A nacked message may come late. When the protocol lets a server deliver
-//! messages again, only those sent before that moment are excused.
+//! messages again, only those sent before that moment are excused. A pool promises order only with one
+//! job of a key at a time, but then also across retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -113,8 +114,13 @@ impl Checks {
     pub(super) fn header(&self, to: Destination, intended_ns: u64) -> Header {
         let keys = ordered_keys(&self.workload);
         let key = if keys > 1 { to.key } else { 0 };
+        // A job does not know its partition, so its worker tells that from the producer.
+        let first = self
+            .workload
+            .workers
+            .map_or(0, |_| to.partition * self.workload.producers);
         Header {
-            producer: to.producer as u32,
+            producer: (first + to.producer) as u32,
             key: (to.producer * keys + key) as u32,
             sequence: self.verifiers[to.partition].next_sequence(to.producer),
             intended_ns,
@@ -210,7 +216,10 @@ impl Checks {
         let subscription = consumer / self.workload.consumers;
         let excused = self.excused.get(&(subscription, first.producer as usize));
         let Excused { reorder, repeat } = excused.cloned().unwrap_or_default();
-        let is_unordered = self.workload.kind == SubscriptionKind::Shared && !self.is_pelton;
+        let is_unordered = match self.workload.workers {
+            Some(_) => self.workload.key_concurrency != Some(1),
+            None => self.workload.kind == SubscriptionKind::Shared && !self.is_pelton,
+        };
         let was_nacked = self
             .nacked
             .remove(&(subscription, first.producer, first.sequence));

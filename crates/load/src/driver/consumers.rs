@@ -33,15 +33,19 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    /// Attaches all consumers, without permits.
+    /// Attaches all consumers, without permits. A workload with pools has none.
     pub(super) fn attach_all(
         workload: &Workload,
         transport: &mut dyn Transport,
     ) -> Result<Consumers, LoadError> {
+        let count = match workload.workers {
+            Some(_) => 0,
+            None => workload.all_partitions() * workload.topic_consumers(),
+        };
         let consumers = Consumers {
             workload: workload.clone(),
             workers: Workers::new(workload.topics * workload.topic_consumers()),
-            used: vec![0; workload.all_partitions() * workload.topic_consumers()],
+            used: vec![0; count],
             budget: Budget::new(workload.window),
             nack: 0.0,
             random: fastrand::Rng::with_seed(!workload.seed),

@@ -9,18 +9,23 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton::{
-    Consumer, Delivery, Engine, InitialPosition, Message, MoveError, MoveRecord, OnDrop, Pending,
-    Producer, Receipt, Topic, TrySendError, Verdict,
+    Consumer, Delivery, DispatchRate, Engine, InitialPosition, Message, MoveError, MoveRecord,
+    OnDrop, Pending, Producer, Receipt, Topic, TrySendError, Verdict,
 };
 use slab::Slab;
 
+use crate::driver::checks::subscription_name;
 use crate::driver::content::Content;
+use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
+use crate::driver::pools::Pools;
 use crate::driver::transport::{
     Arrivals, Attachment, EntryId, Event, Outgoing, Settlement, Transport,
 };
 use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
+use crate::workload::payload::HEADER_BYTES;
+use crate::workload::spec::Workload;
 
 /// Up to this many consumers are polled in turn. Beyond it, idle ones wait for their wakers.
 const POLLED_MAX: usize = 64;
@@ -59,6 +64,7 @@ struct Timed {
 #[derive(Debug)]
 struct ProducerSlot {
     producer: Producer,
+    has_ids: bool,
     /// Oldest first.
     timed: VecDeque<Timed>,
     more_ns: VecDeque<u64>,
@@ -71,7 +77,11 @@ impl ProducerSlot {
         let message = |payload, intended_ns| {
             let mut message = Message::new(payload).intended_ns(intended_ns);
             message.key = entries.key;
-            message
+            // No two messages of a partition have the same header.
+            match self.has_ids {
+                true => message.id(&payload[..HEADER_BYTES]),
+                false => message,
+            }
         };
         let payloads = || entries.payloads.chunks_exact(entries.message_bytes);
         let &[intended_ns] = entries.intended_ns else {
@@ -131,12 +141,21 @@ pub(crate) struct Embedded<'e> {
     /// The producer whose queue was full at the latest send.
     full: Option<usize>,
     tuning: Tuning,
+    workload: Workload,
+    deadline: Deadline,
+    /// They take the place of the consumers.
+    pools: Option<Pools>,
     partitions: Vec<Topic>,
     engine: &'e Engine,
 }
 
 impl<'e> Embedded<'e> {
-    pub(crate) fn new(engine: &'e Engine, partitions: Vec<Topic>, tuning: Tuning) -> Embedded<'e> {
+    pub(crate) fn new(
+        engine: &'e Engine,
+        partitions: Vec<Topic>,
+        workload: &Workload,
+        tuning: Tuning,
+    ) -> Embedded<'e> {
         Embedded {
             held: Slab::new(),
             early: Vec::new(),
@@ -149,9 +168,34 @@ impl<'e> Embedded<'e> {
             moves: Vec::new(),
             full: None,
             tuning,
+            workload: workload.clone(),
+            deadline: Deadline::from_now(),
+            pools: None,
             partitions,
             engine,
         }
+    }
+
+    pub(crate) fn with_pools(self, pools: Option<Pools>) -> Embedded<'e> {
+        Embedded { pools, ..self }
+    }
+
+    /// Waits until no subscription has a backlog. Workers flush their acks only when they stop.
+    fn wait_for_pool_acks(&self) -> Result<Option<String>, LoadError> {
+        for topic in &self.partitions {
+            let deadline = Deadline::from_now();
+            loop {
+                let stats = Deadline::from_now().wait(topic.begin_subscriptions())?;
+                if stats.iter().all(|it| it.backlog_messages == 0) {
+                    break;
+                }
+                if deadline.has_passed() {
+                    return Ok(Some(topic.name().to_owned()));
+                }
+                thread::park_timeout(Duration::from_millis(1));
+            }
+        }
+        Ok(None)
     }
 
     fn start_polling(&mut self, consumer: usize) {
@@ -289,6 +333,28 @@ impl Transport for Embedded<'_> {
         true
     }
 
+    fn set_deadline(&mut self, deadline: Deadline) {
+        self.deadline = deadline;
+    }
+
+    fn set_limited(&mut self, is_limited: bool) -> Result<(), LoadError> {
+        if let Some(pools) = &mut self.pools {
+            pools.set_limited(is_limited, &mut self.deadline)?;
+        }
+        let Some(per_s) = self.workload.dispatch_rate else {
+            return Ok(());
+        };
+        let rate = is_limited.then(|| DispatchRate::messages_per_second(per_s));
+        let mut changes = Vec::new();
+        for name in (0..self.workload.subscriptions).map(subscription_name) {
+            let topics = self.partitions.iter();
+            changes.extend(topics.map(|it| it.begin_set_subscription_dispatch_rate(&name, rate)));
+        }
+        changes
+            .into_iter()
+            .try_for_each(|it| self.deadline.wait(it))
+    }
+
     fn open_producer(&mut self, partition: usize) -> Result<(), LoadError> {
         let producer = self.partitions[partition]
             .producer()
@@ -296,6 +362,7 @@ impl Transport for Embedded<'_> {
             .open();
         self.producers.push(ProducerSlot {
             producer: producer.map_err(LoadError::engine)?,
+            has_ids: self.workload.ids,
             timed: VecDeque::new(),
             more_ns: VecDeque::new(),
         });
@@ -313,6 +380,7 @@ impl Transport for Embedded<'_> {
             .manual_permits()
             .on_drop(OnDrop::Keep);
         if consumer == self.consumers.len() {
+            self.deadline = Deadline::from_now();
             self.consumers.push(ConsumerSlot {
                 consumer: None,
                 partition: to.partition,
@@ -320,7 +388,7 @@ impl Transport for Embedded<'_> {
                 is_polled: false,
             });
         }
-        self.consumers[consumer].consumer = Some(builder.open().map_err(LoadError::engine)?);
+        self.consumers[consumer].consumer = Some(self.deadline.wait(builder.begin())?);
         self.start_polling(consumer);
         Ok(())
     }
@@ -328,9 +396,7 @@ impl Transport for Embedded<'_> {
     fn detach(&mut self, consumer: usize) -> Result<(), LoadError> {
         self.early.retain(|(index, _)| *index != consumer);
         let attached = self.consumers[consumer].consumer.take();
-        attached
-            .map_or(Ok(()), Consumer::close)
-            .map_err(LoadError::engine)
+        attached.map_or(Ok(()), |mut it| self.deadline.wait(it.begin_flush_acks()))
     }
 
     fn try_send(&mut self, producer: usize, entries: Outgoing<'_>) -> Result<usize, LoadError> {
@@ -385,6 +451,9 @@ impl Transport for Embedded<'_> {
         if !self.tuning.is_bulk {
             self.poll_receipts(&mut arrivals.receipts)?;
             self.hold_deliveries(inbox.content, &mut arrivals.events)?;
+            if let Some(pools) = &self.pools {
+                pools.poll(&mut arrivals.events)?;
+            }
             return Ok(0);
         }
         // These entries are timed as they are taken, so the receipts must not delay them.
@@ -420,7 +489,10 @@ impl Transport for Embedded<'_> {
             .first()
             .and_then(|&it| self.producers[it].timed.front());
         if let Some(timed) = oldest {
-            timed.receipt.wait().map_err(LoadError::engine)?;
+            timed
+                .receipt
+                .wait_timeout(self.deadline.left())
+                .map_err(LoadError::engine)?;
         }
         self.poll_receipts(&mut arrivals.receipts)
     }
@@ -429,25 +501,33 @@ impl Transport for Embedded<'_> {
         // The driver has waited only for the receipts that it times.
         if self.tuning.is_bulk {
             for slot in &mut self.producers {
-                slot.producer.flush().map_err(LoadError::engine)?;
+                let flushed = slot.producer.flush_timeout(self.deadline.left());
+                if !flushed.map_err(LoadError::engine)? {
+                    return Err(LoadError::Stalled);
+                }
             }
         }
-        for moved in self.moves.drain(..).flat_map(Pending::wait) {
-            moved.map_err(LoadError::engine)?;
+        for moved in self.moves.drain(..) {
+            self.deadline.wait(moved)?;
+        }
+        if self.pools.is_some() {
+            return self.wait_for_pool_acks();
         }
         // Started together, so that they share commits.
         let flushes =
             Vec::from_iter(attached(&mut self.consumers).map(|(_, it)| it.begin_flush_acks()));
         flushes
             .into_iter()
-            .flat_map(Pending::wait)
-            .try_for_each(|it| it.map_err(LoadError::engine))?;
+            .try_for_each(|it| self.deadline.wait(it))?;
         // The engine's own counts are compared afterwards.
         Ok(None)
     }
 
     fn close(self: Box<Self>) -> Option<String> {
         // The topics go with the engine's directory.
-        None
+        let stopped = self.pools?.stop(self.deadline);
+        stopped
+            .err()
+            .map(|why| format!("the workers did not stop: {why}"))
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct Measurements {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
     nacked: u64,
+    /// The most jobs of one key that have run at once. The warm-up counts too.
+    pub(super) key_running_max: usize,
     pub(crate) timeline: Timeline,
 }
 
@@ -53,6 +55,7 @@ impl Measurements {
             messages: 0,
             bytes: 0,
             nacked: 0,
+            key_running_max: 0,
             timeline,
         }
     }

@@ -6,9 +6,11 @@ mod budget;
 pub(crate) mod checks;
 mod consumers;
 pub(crate) mod content;
+mod deadline;
 pub(crate) mod embedded;
 mod inbox;
 pub(crate) mod measurements;
+pub(crate) mod pools;
 mod producers;
 pub(crate) mod remote;
 mod server_topics;
@@ -21,23 +23,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pelton::{Clock, EngineStats};
+use pelton_client::ClientError;
 
+use crate::bench::Bench;
 use crate::driver::checks::{Checks, subscription_name};
 use crate::driver::consumers::{Consumers, Context};
 use crate::driver::content::Content;
+use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
 use crate::driver::measurements::Measurements;
 use crate::driver::producers::{Outbox, Producers};
-use crate::driver::transport::{Arrivals, Event, Transport};
+use crate::driver::transport::{Arrivals, Event, Finished, Transport};
 use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::timeline::{Timeline, Totals};
+use crate::timeline::Totals;
 use crate::units;
 use crate::workload::faults::{Fault, FaultKind};
 use crate::workload::schedule::Schedule;
 use crate::workload::spec::Workload;
-use crate::workload::wait::{STALL_NS, Waiter};
+use crate::workload::wait::Waiter;
 
 /// A step of a [`Fault`].
 #[derive(Clone, Copy, Debug)]
@@ -61,8 +66,11 @@ pub(crate) struct Driver<'e> {
     /// With their times, the next one last.
     actions: Vec<(u64, Action)>,
     arrivals: Arrivals,
-    /// Whether outstanding messages have timed out, which ends the run.
-    is_stalled: bool,
+    deadline: Deadline,
+    /// Whether the deadline has passed, which ends the run.
+    stalled: Arc<AtomicBool>,
+    /// Whether the workload's rate limits apply.
+    is_limited: bool,
     waiter: Waiter,
     /// Producers and consumers that the server closed.
     reattached: u64,
@@ -77,8 +85,7 @@ impl<'e> Driver<'e> {
         workload: &Workload,
         content: Content,
         tuning: Tuning,
-        timeline: Timeline,
-        stop: Arc<AtomicBool>,
+        bench: &Bench<'_>,
     ) -> Result<Driver<'e>, LoadError> {
         let consumers = Consumers::attach_all(workload, &mut *transport)?;
         let producers = Producers::open_all(workload, &content, tuning, &mut *transport)?;
@@ -89,14 +96,16 @@ impl<'e> Driver<'e> {
             producers,
             workload: workload.clone(),
             clock: Clock::new(),
-            stop,
+            stop: bench.stop(),
             transport,
             content,
             consumers,
-            measurements: Measurements::new(timeline),
+            measurements: Measurements::new(bench.timeline()),
             actions: Vec::new(),
             arrivals: Arrivals::default(),
-            is_stalled: false,
+            deadline: Deadline::from_now(),
+            stalled: bench.stalled(),
+            is_limited: false,
             waiter: Waiter::default(),
             reattached: 0,
             unacked_partition: None,
@@ -120,9 +129,47 @@ impl<'e> Driver<'e> {
         )
     }
 
-    /// Returns whether a wait for deliveries or receipts has timed out.
+    /// Returns whether a wait for the target has timed out.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.is_stalled
+        self.stalled.load(Ordering::Relaxed)
+    }
+
+    /// Ends all waits for the target. What is outstanding counts as lost.
+    pub(crate) fn give_up(&mut self) {
+        self.stalled.store(true, Ordering::Relaxed);
+        self.set_deadline(Deadline { at_ns: 0 });
+    }
+
+    fn set_deadline(&mut self, deadline: Deadline) {
+        self.deadline = deadline;
+        self.transport.set_deadline(deadline);
+    }
+
+    /// Runs a step that waits for the target, with a deadline that counts from `from_ns`. A step
+    /// that misses it is no error, so that the run still has a report. All later ones are skipped.
+    fn step(
+        &mut self,
+        from_ns: u64,
+        step: impl FnOnce(&mut Self) -> Result<(), LoadError>,
+    ) -> Result<(), LoadError> {
+        if self.is_stalled() {
+            return Ok(());
+        }
+        self.set_deadline(Deadline::after(from_ns));
+        match step(self) {
+            Err(LoadError::Stalled) => {}
+            Err(LoadError::Server(ClientError::Connection { .. }))
+                if self.deadline.has_passed() => {}
+            result => return result,
+        }
+        self.give_up();
+        Ok(())
+    }
+
+    /// Applies the workload's rate limits and the work of its pools, until the next drain.
+    pub(crate) fn apply_limits(&mut self) -> Result<(), LoadError> {
+        self.is_limited = true;
+        self.step(self.now_ns(), |it| it.transport.set_limited(true))
     }
 
     #[inline]
@@ -178,11 +225,15 @@ impl<'e> Driver<'e> {
 
     /// Sends and receives until `end_ns`, the end of the schedule or a stop request.
     pub(crate) fn run(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
+        self.step(end_ns, |it| it.load(schedule, end_ns))
+    }
+
+    fn load(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
         self.consumers.start_work(self.now_ns());
         self.measurements.timeline.resume();
         loop {
             let now_ns = self.now_ns();
-            let is_over = now_ns >= end_ns || self.is_stalled || self.stop.load(Ordering::Relaxed);
+            let is_over = now_ns >= end_ns || self.stop.load(Ordering::Relaxed);
             if is_over {
                 self.measurements.timeline.pause();
             }
@@ -211,10 +262,16 @@ impl<'e> Driver<'e> {
         }
     }
 
-    /// Receives and acks everything that is outstanding, without work times, nacks or faults. After
-    /// [`STALL_NS`] without progress, the rest counts as lost.
+    /// Receives and acks everything that is outstanding, without work times, rate limits, nacks or
+    /// faults. At the [`Deadline`], the rest counts as lost.
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
-        self.cancel_faults()?;
+        self.step(self.now_ns(), |it| {
+            it.cancel_faults()?;
+            match std::mem::take(&mut it.is_limited) {
+                true => it.transport.set_limited(false),
+                false => Ok(()),
+            }
+        })?;
         self.consumers.stop_work(self.now_ns());
         self.receive_while(|it| it.checks.totals().backlog + it.producers.unconfirmed() as u64)
     }
@@ -227,23 +284,23 @@ impl<'e> Driver<'e> {
         self.receive_while(|it| until.saturating_sub(it.measurements.messages))
     }
 
-    /// Receives until `outstanding` is 0, or has not changed for [`STALL_NS`].
+    /// Receives until `outstanding` is 0. Each change of it is progress.
     fn receive_while(&mut self, outstanding: impl Fn(&Self) -> u64) -> Result<(), LoadError> {
-        let mut last = outstanding(self);
-        let mut progress_ns = self.now_ns();
-        while last > 0 && !self.is_stalled {
-            match self.receive()? {
-                0 => self.idle(u64::MAX)?,
-                _ => self.waiter.received(),
+        self.step(self.now_ns(), |it| {
+            while let before @ 1.. = outstanding(it) {
+                match it.receive()? {
+                    0 => it.idle(u64::MAX)?,
+                    _ => it.waiter.received(),
+                }
+                let now_ns = it.now_ns();
+                if outstanding(it) != before {
+                    it.set_deadline(Deadline::after(now_ns));
+                } else if now_ns >= it.deadline.at_ns {
+                    return Err(LoadError::Stalled);
+                }
             }
-            let now_ns = self.now_ns();
-            if outstanding(self) != last {
-                last = outstanding(self);
-                progress_ns = now_ns;
-            }
-            self.is_stalled = now_ns - progress_ns > STALL_NS;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Sends one entry into an empty queue, and returns when that was.
@@ -267,7 +324,7 @@ impl<'e> Driver<'e> {
         while self.checks.totals().backlog > 0 {
             std::hint::spin_loop();
             polls += 1;
-            if polls.is_multiple_of(1 << 20) && self.now_ns() - start_ns > STALL_NS {
+            if polls.is_multiple_of(1 << 20) && Deadline::after(start_ns).has_passed() {
                 return Err(LoadError::engine(
                     "a message was not delivered within 10 s; please report this bug",
                 ));
@@ -280,15 +337,17 @@ impl<'e> Driver<'e> {
     /// Sends one entry and sleeps until its receipt, which must be timed.
     pub(crate) fn send_and_wait(&mut self) -> Result<(), LoadError> {
         let start_ns = self.send_one()?;
-        while self.producers.unconfirmed() > 0 {
-            if self.now_ns() - start_ns > STALL_NS {
-                return Err(LoadError::engine("a send got no receipt within 10 s"));
+        self.step(start_ns, |it| {
+            while it.producers.unconfirmed() > 0 {
+                if it.now_ns() >= it.deadline.at_ns {
+                    return Err(LoadError::Stalled);
+                }
+                it.transport.wait_for_receipt(&mut it.arrivals)?;
+                it.handle_arrivals()?;
+                it.receive()?;
             }
-            self.transport.wait_for_receipt(&mut self.arrivals)?;
-            self.handle_arrivals()?;
-            self.receive()?;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Has the only consumer receive what was sent, and leaves it without permits.
@@ -346,6 +405,7 @@ impl<'e> Driver<'e> {
                     self.checks.arrived(consumer, &received);
                     self.consumers.receive(consumer, entry, received, now_ns);
                 }
+                Event::Job(job) => self.record_job(&job),
                 Event::Resent { producer, entries } => {
                     self.reattached += 1;
                     self.checks
@@ -361,6 +421,17 @@ impl<'e> Driver<'e> {
         self.arrivals.events = events;
         let (consumers, mut cx, measurements) = self.split();
         Ok(count + consumers.settle(&mut cx, measurements, now_ns)?)
+    }
+
+    fn record_job(&mut self, job: &Finished) {
+        let measured = &mut self.measurements;
+        measured.key_running_max = measured.key_running_max.max(job.running);
+        if job.has_failed {
+            measured.record_nack(&job.received);
+        } else {
+            let new = self.checks.acked(job.consumer, &job.received);
+            measured.record_delivery(&job.received, new, job.started_ns);
+        }
     }
 
     fn idle(&mut self, until_ns: u64) -> Result<(), LoadError> {
@@ -404,8 +475,13 @@ impl<'e> Driver<'e> {
 
     /// Waits until all acks have arrived.
     pub(crate) fn flush(&mut self) -> Result<(), LoadError> {
-        self.unacked_partition = self.transport.flush()?;
-        Ok(())
+        self.step(self.now_ns(), |it| {
+            it.unacked_partition = it.transport.flush()?;
+            match it.unacked_partition {
+                Some(_) => Err(LoadError::Stalled),
+                None => Ok(()),
+            }
+        })
     }
 
     /// Checks that an embedded engine has counted all acks. Call it after [`Driver::flush`].
@@ -435,9 +511,21 @@ impl<'e> Driver<'e> {
         let (verdict, warning) = self.checks.verdict();
         part.verdict = verdict;
         part.warnings.extend(warning);
+        if self.is_stalled() {
+            part.broken.push(self.describe_stall());
+        }
+        if let Some(limit) = self.workload.key_concurrency {
+            let most = self.measurements.key_running_max;
+            part.figures
+                .push(("jobs of one key", format!("at most {most} at once")));
+            part.numbers
+                .push(("key_running_max_jobs".into(), most as f64));
+            let broken = format!("{most} jobs of one key ran at once, with a limit of {limit}");
+            part.broken.extend((most > limit).then_some(broken));
+        }
         if let Some(partition) = &self.unacked_partition {
             part.broken.push(format!(
-                "the server still has unacked messages on {partition}"
+                "the target still has unacked messages on {partition}"
             ));
         }
         if self.reattached > 0 && !self.workload.moves_topics() {
@@ -463,8 +551,21 @@ impl<'e> Driver<'e> {
         }
     }
 
+    fn describe_stall(&self) -> String {
+        let stalled = LoadError::Stalled;
+        let mut text = format!("{stalled}, so the run ended without its acks being confirmed");
+        if let missing @ 1.. = self.checks.totals().backlog {
+            let missing = units::many(missing, "message");
+            text += &format!("; the latencies leave out {missing} that never arrived");
+        }
+        text
+    }
+
     /// Removes the run's topics. Returns a warning if they remain.
-    pub(crate) fn close(self) -> Option<String> {
+    pub(crate) fn close(mut self) -> Option<String> {
+        if !self.is_stalled() {
+            self.set_deadline(Deadline::from_now());
+        }
         self.transport.close()
     }
 }

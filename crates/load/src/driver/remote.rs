@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pelton::{Clock, SubscriptionKind};
+use pelton::{Clock, DispatchRate, SubscriptionKind};
 use pelton_client::{Client, ClientError, ConsumerId, ProducerId, Subscription};
 use pelton_wire::commands::{InitialPosition, SubType};
 use pelton_wire::{Batch, Entry, MessageId, MessageMetadata, SingleMessageMetadata, push_single};
 use slab::Slab;
 
 use crate::driver::content::{Content, Received};
+use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
 use crate::driver::server_topics::ServerTopics;
 use crate::driver::transport::{
@@ -18,7 +19,7 @@ use crate::driver::transport::{
 use crate::error::LoadError;
 use crate::scenario::Server;
 use crate::workload::spec::Workload;
-use crate::workload::wait::STALL_NS;
+use crate::workload::wait::CLEAN_UP;
 
 /// Time and size limits for ack grouping, as in the C++ client.
 const ACK_NS: u64 = 100_000_000;
@@ -40,6 +41,8 @@ pub(crate) struct Remote {
     client: Client,
     topics: ServerTopics,
     clock: Clock,
+    deadline: Deadline,
+    dispatch_rate: Option<DispatchRate>,
     consumers: Vec<ConsumerSlot>,
     /// The consumers of a subscription.
     consumers_each: usize,
@@ -76,6 +79,10 @@ impl Remote {
             topics: ServerTopics::create(server, &mut client, workload)?,
             client,
             clock: Clock::new(),
+            deadline: Deadline::from_now(),
+            dispatch_rate: workload
+                .dispatch_rate
+                .map(DispatchRate::messages_per_second),
             consumers: Vec::new(),
             consumers_each: workload.consumers,
             indexes: Vec::new(),
@@ -104,7 +111,9 @@ impl Remote {
 
     /// Deletes the subscriptions, so that the topics at least keep no messages.
     fn unsubscribe_all(&mut self) -> Result<(), ClientError> {
+        let timeout_ns = pelton_sys::nanos(self.deadline.left().max(CLEAN_UP));
         for subscription in self.consumers.chunks(self.consumers_each) {
+            self.client.set_deadline(self.clock.now_ns() + timeout_ns);
             subscription[1..]
                 .iter()
                 .try_for_each(|it| self.client.close(it.id))?;
@@ -121,6 +130,23 @@ impl Transport for Remote {
 
     fn is_pelton(&self) -> bool {
         self.client.is_pelton()
+    }
+
+    fn set_deadline(&mut self, deadline: Deadline) {
+        self.deadline = deadline;
+        self.client.set_deadline(deadline.at_ns);
+    }
+
+    fn set_limited(&mut self, is_limited: bool) -> Result<(), LoadError> {
+        let Some(limit) = self.dispatch_rate else {
+            return Ok(());
+        };
+        let rate = if is_limited {
+            limit
+        } else {
+            DispatchRate::default()
+        };
+        self.topics.set_dispatch_rate(rate, self.deadline)
     }
 
     fn open_producer(&mut self, partition: usize) -> Result<(), LoadError> {
@@ -271,15 +297,21 @@ impl Transport for Remote {
     fn flush(&mut self) -> Result<Option<String>, LoadError> {
         self.send_all_acks();
         self.client.wait(Duration::ZERO);
-        self.topics.finish_moves()?;
-        // Acks have no response, and a request may overtake them.
-        let deadline_ns = self.clock.now_ns() + STALL_NS;
-        for slot in self.consumers.iter().step_by(self.consumers_each) {
-            while self.client.is_all_acked(slot.id) == Some(false) {
-                if self.clock.now_ns() > deadline_ns {
-                    return Ok(Some(self.topics.partition(slot.partition).to_owned()));
-                }
+        self.topics.finish_moves(self.deadline)?;
+        for consumer in (0..self.consumers.len()).step_by(self.consumers_each) {
+            let ConsumerSlot { id, partition, .. } = self.consumers[consumer];
+            // Acks have no response, and a request may overtake them.
+            let mut has_unacked = false;
+            while !self.deadline.has_passed() && self.client.is_all_acked(id) == Some(false) {
+                has_unacked = true;
                 self.client.wait(Duration::from_millis(1));
+            }
+            match self.deadline.has_passed() {
+                true if has_unacked => {
+                    return Ok(Some(self.topics.partition(partition).to_owned()));
+                }
+                true => return Err(LoadError::Stalled),
+                false => self.set_deadline(Deadline::from_now()),
             }
         }
         Ok(None)
@@ -291,10 +323,13 @@ impl Transport for Remote {
             let _ = self.unsubscribe_all();
         }
         let Remote {
-            client, mut topics, ..
+            client,
+            mut topics,
+            deadline,
+            ..
         } = *self;
         drop(client);
-        topics.remove()
+        topics.remove(deadline)
     }
 }
 

@@ -1,14 +1,17 @@
 //! Creates a run's topics on a server, and removes them.
 
-use std::thread::{Builder, JoinHandle};
+use std::thread::Builder;
 
-use pelton::Clock;
+use crossbeam_channel::{Receiver, bounded};
+use pelton::{Clock, DispatchRate};
 use pelton_client::{Admin, Client, ClientError, Method, topic_path};
 use pelton_wire::{TopicName, partition_name};
 
+use crate::driver::deadline::Deadline;
 use crate::error::LoadError;
 use crate::scenario::Server;
 use crate::workload::spec::Workload;
+use crate::workload::wait::CLEAN_UP;
 
 /// The topics of a run. Dropping this removes them, so their clients must be closed first.
 #[derive(Debug)]
@@ -20,7 +23,9 @@ pub(super) struct ServerTopics {
     /// The paths that delete the topics.
     created: Vec<String>,
     partitions: Vec<String>,
-    moves: Vec<JoinHandle<Result<String, ClientError>>>,
+    /// The paths of the topics' dispatch rates.
+    rates: Vec<String>,
+    moves: Vec<Receiver<Result<String, ClientError>>>,
 }
 
 impl ServerTopics {
@@ -45,9 +50,11 @@ impl ServerTopics {
             ),
             created: Vec::new(),
             partitions: Vec::new(),
+            rates: Vec::new(),
             moves: Vec::new(),
         };
-        let needs_admin = workload.partitions > 0 || workload.moves_topics();
+        let needs_admin =
+            workload.partitions > 0 || workload.moves_topics() || workload.dispatch_rate.is_some();
         for index in 0..workload.topics {
             let name = format!("{}-{index}", topics.prefix);
             let name = TopicName::parse(&name).map_err(LoadError::engine)?;
@@ -62,7 +69,9 @@ impl ServerTopics {
                 Ok(_) => {}
                 Err(why) if needs_admin => {
                     return Err(LoadError::Options {
-                        why: format!("partitions and moves need the server's admin API, but {why}"),
+                        why: format!(
+                            "partitions, moves and rate limits need the admin API, but {why}"
+                        ),
                         remedy: "specify it with --admin URL",
                     });
                 }
@@ -85,6 +94,8 @@ impl ServerTopics {
         };
         admin.call(Method::PUT, &path, &body)?;
         self.created.push(path + "?force=true");
+        self.rates
+            .push(topic_path(&name) + "/subscriptionDispatchRate");
         match partitions {
             0 => self.partitions.push(name.to_string()),
             _ => self
@@ -107,22 +118,47 @@ impl ServerTopics {
         let admin = self.admin.clone().map_err(LoadError::engine)?;
         let name = TopicName::parse(&self.partitions[index]).map_err(LoadError::engine)?;
         let path = topic_path(&name) + "/unload";
-        let thread = Builder::new().spawn(move || admin.call(Method::PUT, &path, ""));
-        self.moves.push(thread.map_err(LoadError::engine)?);
+        let (done, result) = bounded(1);
+        let thread =
+            Builder::new().spawn(move || _ = done.send(admin.call(Method::PUT, &path, "")));
+        thread.map_err(LoadError::engine)?;
+        self.moves.push(result);
         Ok(())
     }
 
-    pub(super) fn finish_moves(&mut self) -> Result<(), LoadError> {
-        for thread in self.moves.drain(..) {
-            thread.join().expect("a request does not panic")?;
+    pub(super) fn finish_moves(&mut self, deadline: Deadline) -> Result<(), LoadError> {
+        for result in self.moves.drain(..) {
+            result
+                .recv_timeout(deadline.left())
+                .map_err(|_| LoadError::Stalled)??;
+        }
+        Ok(())
+    }
+
+    /// Sets the rate of each subscription on each partition.
+    pub(super) fn set_dispatch_rate(
+        &self,
+        rate: DispatchRate,
+        mut deadline: Deadline,
+    ) -> Result<(), LoadError> {
+        let body = serde_json::json!(rate).to_string();
+        for path in &self.rates {
+            let admin = self.admin.clone().map_err(LoadError::engine)?;
+            admin
+                .with_timeout(Some(deadline.left()))
+                .call(Method::POST, path, &body)?;
+            deadline = Deadline::from_now();
         }
         Ok(())
     }
 
     /// Returns a warning if topics remain.
-    pub(super) fn remove(&mut self) -> Option<String> {
+    pub(super) fn remove(&mut self, deadline: Deadline) -> Option<String> {
         let why = match &self.admin {
             Ok(admin) => {
+                let admin = admin
+                    .clone()
+                    .with_timeout(Some(deadline.left().max(CLEAN_UP)));
                 let mut failure = None;
                 for path in self.created.drain(..) {
                     match admin.call(Method::DELETE, &path, "") {
@@ -153,6 +189,6 @@ fn left(prefix: &str, why: impl std::fmt::Display) -> String {
 impl Drop for ServerTopics {
     fn drop(&mut self) {
         // The run has failed, and its error matters more than this one.
-        let _ = self.remove();
+        let _ = self.remove(Deadline::from_now());
     }
 }

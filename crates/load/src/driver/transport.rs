@@ -8,6 +8,7 @@ use std::fmt;
 use pelton::SubscriptionKind;
 
 use crate::driver::content::Received;
+use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
 use crate::error::LoadError;
 use crate::workload::wait::STOP_POLL_NS;
@@ -48,6 +49,18 @@ pub(crate) struct Attachment {
     pub(super) window: u32,
 }
 
+/// An attempt at a job.
+#[derive(Debug)]
+pub(crate) struct Finished {
+    /// The pool's consumer on the job's partition.
+    pub(super) consumer: usize,
+    pub(super) received: Received,
+    pub(super) started_ns: u64,
+    /// How many jobs of its key were running then, with this one. It is 0 unless the pool is keyed.
+    pub(super) running: usize,
+    pub(super) has_failed: bool,
+}
+
 #[derive(Debug)]
 pub(crate) enum Event {
     Entry {
@@ -55,6 +68,8 @@ pub(crate) enum Event {
         entry: EntryId,
         received: Received,
     },
+    /// A worker of a pool has finished a job.
+    Job(Finished),
     /// The producer has sent again the entries that had no receipt.
     Resent { producer: usize, entries: usize },
     /// The server closed the consumer, which is now attached again without permits.
@@ -76,6 +91,12 @@ pub(crate) trait Transport: fmt::Debug {
     /// Returns whether this is Pelton, which promises more than the Pulsar protocol does: order at
     /// each consumer of a Shared subscription, and less than an entry beyond the permits.
     fn is_pelton(&self) -> bool;
+
+    /// Limits how long the calls that follow wait for the target.
+    fn set_deadline(&mut self, deadline: Deadline);
+
+    /// Applies the workload's rate limits and the work of its pools, or lifts them.
+    fn set_limited(&mut self, is_limited: bool) -> Result<(), LoadError>;
 
     /// Opens the next producer.
     fn open_producer(&mut self, partition: usize) -> Result<(), LoadError>;

@@ -44,7 +44,7 @@ impl Tuning {
     pub(crate) fn application(workload: &Workload, content: &Content) -> Tuning {
         let entries = (BACKLOG_BYTES / content.entry_bytes()).clamp(16, BACKLOG_ENTRIES);
         // Every consumer must be able to have work.
-        let entries = entries.max(2 * workload.topics * workload.consumers);
+        let entries = entries.max(2 * workload.topics * workload.concurrency());
         Tuning {
             is_bulk: false,
             burst: BURST,

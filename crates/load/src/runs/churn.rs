@@ -82,7 +82,7 @@ fn churn(
     let mut attached = Vec::from_iter(0..CONSUMERS);
     let mut detached = Vec::new();
     let mut totals = ChurnStats::default();
-    while driver.now_ns() < end_ns && !bench.stopped() && !driver.is_stalled() {
+    while driver.now_ns() < end_ns && !bench.stopped() {
         driver.run(&mut schedule, end_ns.min(driver.now_ns() + CHANGE_NS))?;
         // Fibonacci hashing gives an irregular but repeatable sequence.
         let random = (totals.changes + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;

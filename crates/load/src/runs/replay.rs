@@ -59,6 +59,9 @@ pub(super) fn run(
         session.driver.run(&mut schedule, now_ns + STALL_NS)?;
         is_stuck = due_ns <= now_ns && schedule.sent() == sent && !bench.stopped();
     }
+    if is_stuck {
+        session.driver.give_up();
+    }
     session.driver.measurements.timeline.pause();
     session.driver.drain()?;
     let mut part = session.part("replay", (session.driver.now_ns() - start_ns) as f64 / 1e9)?;

@@ -1,13 +1,16 @@
 //! A [`Driver`] that is attached to its target, and the measurement of what that costs.
 
+use pelton::workers::WorkersBuilder;
 use pelton::{Engine, SubscriptionKind, Topic};
 use pelton_sys::nanos;
 
 use crate::baseline::server_cpu::ServerCpu;
 use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
 use crate::driver::Driver;
+use crate::driver::checks::subscription_name;
 use crate::driver::content::Content;
 use crate::driver::embedded::Embedded;
+use crate::driver::pools::Pools;
 use crate::driver::remote::Remote;
 use crate::driver::transport::Transport;
 use crate::driver::tuning::Tuning;
@@ -72,8 +75,10 @@ impl<'e> Session<'e> {
         let tuning = Tuning::application(&options.workload, &content);
         let (transport, server_cpu): (Box<dyn Transport>, _) = match target {
             Target::Engine(engine) => {
-                let partitions = open_topics(engine, options, &content)?;
-                (Box::new(Embedded::new(engine, partitions, tuning)), None)
+                let (partitions, builders) = open_topics(engine, options, &content)?;
+                let pools = Pools::new(builders, &options.workload, options.message_bytes());
+                let embedded = Embedded::new(engine, partitions, &options.workload, tuning);
+                (Box::new(embedded.with_pools(pools)), None)
             }
             Target::Server(server) => {
                 let remote = Remote::open(server, &options.workload, &content)?;
@@ -81,14 +86,7 @@ impl<'e> Session<'e> {
                 (Box::new(remote), cpu)
             }
         };
-        let driver = Driver::open(
-            transport,
-            &options.workload,
-            content,
-            tuning,
-            bench.timeline(),
-            bench.stop(),
-        )?;
+        let driver = Driver::open(transport, &options.workload, content, tuning, bench)?;
         Ok(Session {
             server_cpu,
             ..Session::new(driver, options.clone(), target)
@@ -132,15 +130,8 @@ impl<'e> Session<'e> {
             batch: shape.batch,
         };
         let tuning = Tuning::bulk(&workload, &content, shape.sample, shape.in_flight);
-        let transport = Box::new(Embedded::new(engine, topics, tuning));
-        let driver = Driver::open(
-            transport,
-            &workload,
-            content,
-            tuning,
-            bench.timeline(),
-            bench.stop(),
-        )?;
+        let transport = Box::new(Embedded::new(engine, topics, &workload, tuning));
+        let driver = Driver::open(transport, &workload, content, tuning, bench)?;
         let options = Options {
             workload,
             durability: Some(shape.durability),
@@ -196,6 +187,7 @@ impl<'e> Session<'e> {
             .warm_up
             .map_or(warm_up_ns(WARM_UP_NS, measured_s), nanos);
         self.driver.open_windows()?;
+        self.driver.apply_limits()?;
         let start_ns = self.driver.now_ns();
         let mut schedule = Schedule::new(workload.pace(rate, self.options.batch()), start_ns);
         self.driver.run(&mut schedule, start_ns + for_ns)?;
@@ -209,6 +201,7 @@ impl<'e> Session<'e> {
         rate: Option<u64>,
         seconds: f64,
     ) -> Result<(Part, Option<String>), LoadError> {
+        self.driver.apply_limits()?;
         self.begin()?;
         let start_ns = self.driver.now_ns();
         let published = self.driver.totals().published;
@@ -235,7 +228,8 @@ impl<'e> Session<'e> {
         let unsent_ns = now_ns.saturating_sub(schedule.next_ns(now_ns).unwrap_or(now_ns));
         let workload = &self.options.workload;
         let expected = (totals.published - published) * workload.subscriptions as u64;
-        let in_work = (workload.topics * workload.topic_consumers() * self.options.batch()) as u64;
+        let workers = workload.topics * workload.subscriptions * workload.concurrency();
+        let in_work = (workers * self.options.batch()) as u64;
         let shortfall = match () {
             () if rate.is_none() => None,
             () if unsent_ns as f64 > BEHIND_MAX * took_ns as f64 => Some(format!(
@@ -255,7 +249,9 @@ impl<'e> Session<'e> {
 
     /// Starts a new measurement.
     pub(super) fn begin(&mut self) -> Result<(), LoadError> {
-        if let Target::Engine(engine) = self.target {
+        if let Target::Engine(engine) = self.target
+            && !self.driver.is_stalled()
+        {
             self.meter = Some(Meter::start(engine)?);
         }
         self.server_ns = self.used_ns();
@@ -269,14 +265,26 @@ impl<'e> Session<'e> {
         let used_ns = self.used_since_ns(self.server_ns);
         let messages = self.driver.measurements.messages;
         self.driver.flush()?;
-        if let Some(meter) = self.meter.take() {
+        if let Some(meter) = self.meter.take()
+            && !self.driver.is_stalled()
+        {
             self.driver.compare_acks(&meter.read(&mut part)?);
         }
         part.cpu.server_ns_per_message = used_ns
             .filter(|_| messages > 0)
             .map(|ns| ns as f64 / messages as f64);
         self.driver.report(&mut part, seconds);
+        part.warnings.extend(self.unmapped_tail());
         Ok(part)
+    }
+
+    /// Returns a warning if the engine has declined to map its tail.
+    fn unmapped_tail(&self) -> Option<String> {
+        let Target::Engine(engine) = self.target else {
+            return None;
+        };
+        (self.options.workload.mapped_tail && !engine.dir()?.join("shard-0/tail").exists())
+            .then(|| "the tail was not mapped; set --dir to ext4, or XFS without reflinks".into())
     }
 
     /// Describes the messages and the target.
@@ -323,30 +331,38 @@ impl<'e> Session<'e> {
     }
 }
 
-/// Returns the partitions of all topics. A replay has one on each shard.
+/// Returns the partitions of all topics, and a pool's builder for each of their subscriptions. A
+/// replay has one partition on each shard.
 fn open_topics(
     engine: &Engine,
     options: &Options,
     content: &Content,
-) -> Result<Vec<Topic>, LoadError> {
+) -> Result<(Vec<Topic>, Vec<WorkersBuilder>), LoadError> {
     if let Content::Replayed { .. } = content {
-        return topics_on_all_shards(engine, "replay", options.durability());
+        let topics = topics_on_all_shards(engine, "replay", options.durability())?;
+        return Ok((topics, Vec::new()));
     }
     let Workload {
         topics, partitions, ..
     } = options.workload;
     let mut all = Vec::new();
+    let mut pools = Vec::new();
     for index in 0..topics {
         let builder = engine
             .topic(format!("bench-{index}"))
             .durability(options.durability());
-        let opened = match partitions {
-            0 => builder.open().map(|topic| vec![topic]),
-            _ => builder
+        let names = (0..options.workload.subscriptions).map(subscription_name);
+        if partitions == 0 {
+            let topic = builder.open().map_err(LoadError::engine)?;
+            pools.extend(names.map(|name| topic.workers(name)));
+            all.push(topic);
+        } else {
+            let topic = builder
                 .open_partitioned(partitions as u32)
-                .map(|it| it.partitions().to_vec()),
-        };
-        all.extend(opened.map_err(LoadError::engine)?);
+                .map_err(LoadError::engine)?;
+            pools.extend(names.map(|name| topic.workers(name)));
+            all.extend_from_slice(topic.partitions());
+        }
     }
-    Ok(all)
+    Ok((all, pools))
 }

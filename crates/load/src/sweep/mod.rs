@@ -78,7 +78,7 @@ pub fn sweep(
             sweep.add(step);
             Ok(Some(holds))
         })?;
-        sweep.interrupted = bench.stopped();
+        sweep.interrupted = bench.is_interrupted();
         sweep.warnings.extend(session.close());
         Ok(sweep)
     })?;

@@ -12,6 +12,8 @@ use crate::workload::schedule::Pace;
 
 /// Producers or consumers over all partitions. An engine takes 131,072 of each.
 const HANDLES_MAX: usize = 100_000;
+/// Workers over all pools. Each is a thread.
+const WORKERS_MAX: usize = 10_000;
 const KEYS_MAX: usize = 10_000_000;
 
 /// Counters of 8 B for the order of each key, producer and subscription.
@@ -41,6 +43,18 @@ pub struct Workload {
     pub subscriptions: usize,
     /// Consumers of each subscription. Each receives from all partitions.
     pub consumers: usize,
+    /// Gives each subscription a pool of this many workers, in place of consumers.
+    pub workers: Option<usize>,
+    /// The jobs of one key that a pool runs at once.
+    pub key_concurrency: Option<usize>,
+    /// The jobs of one key that a pool starts in a second.
+    pub key_rate: Option<i64>,
+    /// The messages that a subscription gets from each partition in a second.
+    pub dispatch_rate: Option<i64>,
+    /// Whether each message has an id.
+    pub ids: bool,
+    /// Whether the engine has a mapped tail.
+    pub mapped_tail: bool,
     /// The subscription type.
     pub kind: SubscriptionKind,
     /// Distinct keys; with 0, messages have none.
@@ -49,7 +63,7 @@ pub struct Workload {
     pub key_skew: f64,
     /// The spread of sends.
     pub arrivals: Arrivals,
-    /// The time that a consumer takes for each message. It is simulated and uses no CPU.
+    /// The time that a consumer or a worker takes for each message. That of a consumer is simulated.
     pub work: Duration,
     /// The share of entries that consumers nack.
     pub nack: f64,
@@ -73,6 +87,12 @@ impl Default for Workload {
             producers: 1,
             subscriptions: 1,
             consumers: 1,
+            workers: None,
+            key_concurrency: None,
+            key_rate: None,
+            dispatch_rate: None,
+            ids: false,
+            mapped_tail: false,
             kind: SubscriptionKind::Exclusive,
             keys: 0,
             key_skew: 0.0,
@@ -102,6 +122,11 @@ impl Workload {
     /// Returns the consumers of one topic or partition.
     pub(crate) fn topic_consumers(&self) -> usize {
         self.subscriptions.saturating_mul(self.consumers)
+    }
+
+    /// Returns how many entries of one subscription can be worked on at once.
+    pub(crate) fn concurrency(&self) -> usize {
+        self.workers.unwrap_or(self.consumers)
     }
 
     pub(crate) fn moves_topics(&self) -> bool {
@@ -143,6 +168,7 @@ impl Workload {
     }
 
     pub(crate) fn check(&self, seconds: f64) -> Result<(), LoadError> {
+        self.check_pools()?;
         let invalid = |why: String, remedy| Err(LoadError::Options { why, remedy });
         let handles = |each: usize| self.all_partitions().saturating_mul(each);
         let counters = handles(self.producers)
@@ -168,7 +194,7 @@ impl Workload {
                 "use fewer --keys, --producers or --subscriptions",
             ),
             () if self.keys == 0 && (is_key_shared || self.key_skew > 0.0) => invalid(
-                "key-shared subscriptions and --key-skew need keys".into(),
+                "key-shared subscriptions, limits by key and --key-skew need keys".into(),
                 "use --keys 1 or more",
             ),
             () if self.nack > 0.0 && !is_shared => invalid(
@@ -187,6 +213,45 @@ impl Workload {
             }
             () => self.faults.iter().try_for_each(|it| self.check_fault(it, seconds)),
         }
+    }
+
+    fn check_pools(&self) -> Result<(), LoadError> {
+        let pools = self.topics.saturating_mul(self.subscriptions);
+        let is_keyed = self.key_concurrency.is_some();
+        let kind = if is_keyed {
+            SubscriptionKind::KeyShared
+        } else {
+            SubscriptionKind::Shared
+        };
+        let (why, remedy) = match self.workers {
+            None if is_keyed || self.key_rate.is_some() => {
+                ("limits by key need a pool", "add --workers N")
+            }
+            Some(_) if self.key_rate.is_some() && !is_keyed => {
+                ("--key-rate needs a keyed pool", "add --key-concurrency N")
+            }
+            Some(_) if self.consumers > 1 || self.window != Workload::default().window => (
+                "a pool takes the place of consumers and their permits",
+                "omit --consumers and --window, or --workers",
+            ),
+            Some(_) if self.kind != kind => (
+                "a pool is shared, or key-shared if it has limits by key",
+                "omit --type",
+            ),
+            Some(workers) if workers.saturating_mul(pools) > WORKERS_MAX => (
+                "the workload has more than 10,000 workers over all pools",
+                "use fewer --topics, --subscriptions or --workers",
+            ),
+            Some(_) if self.faults.iter().any(|it| it.kind != FaultKind::Move) => (
+                "a pool has no consumer to stall or drop",
+                "use --consumers, or only the fault move",
+            ),
+            _ => return Ok(()),
+        };
+        Err(LoadError::Options {
+            why: why.into(),
+            remedy,
+        })
     }
 
     fn check_fault(&self, fault: &Fault, seconds: f64) -> Result<(), LoadError> {
@@ -230,7 +295,10 @@ impl Workload {
             "{} and {} of {}{}",
             many(self.producers, "producer"),
             many(self.subscriptions, &format!("{:?} subscription", self.kind)),
-            many(self.consumers, "consumer"),
+            many(
+                self.concurrency(),
+                self.workers.map_or("consumer", |_| "worker")
+            ),
             if self.topics > 1 { " each" } else { "" },
         ));
         let optional = [
@@ -244,6 +312,8 @@ impl Workload {
                 self.nack > 0.0,
                 format!("{:.3} % nacked", self.nack * 100.0),
             ),
+            (self.ids, "ids".into()),
+            (self.mapped_tail, "a mapped tail".into()),
             (self.connections > 1, many(self.connections, "connection")),
             (
                 self.arrivals == Arrivals::Poisson,
@@ -255,6 +325,14 @@ impl Workload {
                 .into_iter()
                 .filter_map(|(is_set, text)| is_set.then_some(text)),
         );
+        let limits = [
+            self.key_concurrency
+                .map(|it| format!("{} of a key at once", many(it, "job"))),
+            self.key_rate.map(|it| format!("{it} msg/s for a key")),
+            self.dispatch_rate
+                .map(|it| format!("a dispatch rate of {it} msg/s")),
+        ];
+        parts.extend(limits.into_iter().flatten());
         if let Arrivals::Burst(period) = self.arrivals {
             parts.push(format!("a burst every {}", units::duration(nanos(period))));
         }

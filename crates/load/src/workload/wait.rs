@@ -1,6 +1,7 @@
 //! How a load generator waits for its next send or for a reply.
 
 use std::hint::spin_loop;
+use std::time::Duration;
 
 /// Idle time before parking. Longer than a wake-up, so that a busy engine never pays for one.
 const SPIN_NS: u64 = 30_000;
@@ -13,6 +14,10 @@ pub(crate) const STOP_POLL_NS: u64 = 50_000_000;
 
 /// Outstanding messages count as lost after this long without progress.
 pub(crate) const STALL_NS: u64 = 10_000_000_000;
+
+/// How long a target that has stalled gets to remove a topic, or to shut down. It may only have lost
+/// a message, and still respond.
+pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
 
 /// A reply is overdue after this long, which is more than waking its thread normally takes.
 const OVERDUE_NS: u64 = 50_000;

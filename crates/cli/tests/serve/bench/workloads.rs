@@ -1,6 +1,9 @@
 //! `pelton bench` against a server: workloads, faults, replay and the removal of its topics.
 
-use pelton_testkit::Server;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
+use pelton_testkit::{Server, binary};
 use serde_json::{Value, json};
 
 use crate::commands::{error, ok};
@@ -103,4 +106,62 @@ fn a_run_that_fails_removes_its_topics() {
     );
     assert!(error(&server, &run, b"").contains("uota"));
     assert_eq!(ok(&server, "topics list a/b"), "");
+}
+
+#[test]
+fn a_server_gets_the_dispatch_rate_but_no_pool() {
+    let server = Server::start(&[]);
+    let run = format!(
+        "bench run {} --rate 2k --duration 300ms --json",
+        target(&server)
+    );
+    let report = verified(&ok(
+        &server,
+        &format!("{run} --partitions 2 --dispatch-rate 1"),
+    ));
+    assert!(
+        report["rate"]["achieved_per_s"].as_f64() < Some(50.0),
+        "{report}"
+    );
+    assert!(error(&server, &format!("{run} --workers 2"), b"").contains("in-process engine"));
+}
+
+/// With a timeout for each partition, this would take longer than a test may.
+#[test]
+fn a_run_against_a_frozen_server_ends_and_says_what_is_missing() {
+    let signal = |name: &str, pid: u32| {
+        let status = Command::new("kill").arg(name).arg(pid.to_string()).status();
+        assert!(status.unwrap().success());
+    };
+    let server = Server::start(&[]);
+    let line = format!(
+        "bench run {} --partitions 64 --rate 200 --duration 1h --warm-up 0 --json",
+        target(&server)
+    );
+    let mut run = Command::new(binary())
+        .args(line.split(' '))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(run.stderr.take().unwrap()).lines();
+    let mut seconds = lines
+        .map(Result::unwrap)
+        .filter(|it| it.contains(" s  sent "));
+    seconds.next().unwrap();
+    signal("-STOP", server.child.id());
+    seconds.nth(1).unwrap();
+    signal("-INT", run.id());
+    let out = run.wait_with_output().unwrap();
+    signal("-CONT", server.child.id());
+    assert_eq!(out.status.code(), Some(1));
+    let report: Value = serde_json::from_slice(&out.stdout).unwrap();
+    for (list, expected) in [
+        ("violations", "no progress for 10 s"),
+        ("violations", "that never arrived"),
+        ("violations", "got no receipt"),
+        ("warnings", "no response within 2 s"),
+    ] {
+        assert!(report[list].to_string().contains(expected), "{report}");
+    }
 }

@@ -43,6 +43,8 @@ fn deterministic_scenes_pass_and_match_the_docs() {
         "pool-rates",
         "pool-backlog",
         "pool-refunds",
+        "key-turns",
+        "key-rates",
     ];
     for scene in scenes {
         let (code, table) = flow(&["--scene", scene]);

@@ -10,6 +10,7 @@ mod collector;
 mod dispatches;
 mod figure;
 mod harness;
+mod keys;
 mod leases;
 mod legacy;
 mod legacy_limit;
@@ -66,6 +67,10 @@ pub enum Scene {
     PoolBacklog,
     /// The jobs that a pool starts under a rate limit, after its offers were taken back.
     PoolRefunds,
+    /// The turns of a pool's keys, beside a flood and beside jobs that hang.
+    KeyTurns,
+    /// The rate of each key of a pool.
+    KeyRates,
 }
 
 /// The time source of a scene.
@@ -109,7 +114,7 @@ pub struct FlowReport {
 
 impl Scene {
     /// All scenes, in execution order.
-    pub const ALL: [Scene; 16] = [
+    pub const ALL: [Scene; 18] = [
         Scene::Permits,
         Scene::Debt,
         Scene::Mixed,
@@ -126,6 +131,8 @@ impl Scene {
         Scene::PoolRates,
         Scene::PoolBacklog,
         Scene::PoolRefunds,
+        Scene::KeyTurns,
+        Scene::KeyRates,
     ];
 
     /// Returns the command-line name.
@@ -148,6 +155,8 @@ impl Scene {
             Scene::PoolRates => "pool-rates",
             Scene::PoolBacklog => "pool-backlog",
             Scene::PoolRefunds => "pool-refunds",
+            Scene::KeyTurns => "key-turns",
+            Scene::KeyRates => "key-rates",
         }
     }
 
@@ -171,6 +180,8 @@ impl Scene {
             Scene::PoolRates => "Message and byte limits for a pool whose workers pause for 5 s",
             Scene::PoolBacklog => "Backlog caused by throttling versus a pool's slow workers",
             Scene::PoolRefunds => "20 jobs an hour, after 30 were cancelled, expired or paused",
+            Scene::KeyTurns => "Keys take turns, beside a flood and beside jobs that hang",
+            Scene::KeyRates => "10 jobs/s for each key, with a pause, retries and cancellations",
         }
     }
 
@@ -200,6 +211,8 @@ impl Scene {
             Scene::PoolRates => pools::rates(),
             Scene::PoolBacklog => pools::backlogs(),
             Scene::PoolRefunds => refunds::starts(),
+            Scene::KeyTurns => keys::turns(),
+            Scene::KeyRates => keys::rates(),
         }
     }
 }

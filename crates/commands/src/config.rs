@@ -95,8 +95,8 @@ pub(crate) fn merge_into<T: Args>(
 /// password.
 pub(crate) fn toml_cause(text: &str, error: &toml::de::Error) -> String {
     let number = text::line_number(text, error.span().unwrap_or_default().start);
-    let lookalike = text.lines().nth(number - 1).and_then(syntax::lookalike);
-    lookalike.unwrap_or_else(|| error.message().replace('\n', ", "))
+    let pasted = text.lines().nth(number - 1).and_then(syntax::paste_error);
+    pasted.unwrap_or_else(|| error.message().replace('\n', ", "))
 }
 
 pub(crate) fn command<T: Args>(name: &'static str) -> Command {

@@ -7,9 +7,13 @@ use serde_json::{Map, Value};
 
 use crate::text::is_unprintable;
 
-/// Describes the first such character of a line, outside its strings and its comment.
+/// Describes the first such character of a line, outside its strings and its comment, or a
+/// Markdown fence that was copied along.
 #[must_use]
-pub fn lookalike(line: &str) -> Option<String> {
+pub fn paste_error(line: &str) -> Option<String> {
+    if line.trim_start().starts_with("```") {
+        return Some("the Markdown fence ``` must be removed".into());
+    }
     let mut quote = None;
     let mut chars = line.chars().zip(1..);
     while let Some((c, column)) = chars.next() {
@@ -49,7 +53,16 @@ pub(crate) fn json_cause(text: &str, error: &serde_json::Error) -> String {
         .lines()
         .nth(error.line().saturating_sub(1))
         .unwrap_or_default();
-    lookalike(line).unwrap_or_else(|| {
+    if text.trim().is_empty() {
+        return "it is empty".into();
+    }
+    let rest = line
+        .get(error.column().saturating_sub(1)..)
+        .unwrap_or_default();
+    if ["//", "/*", "#"].iter().any(|it| rest.starts_with(it)) {
+        return "JSON has no comments".into();
+    }
+    paste_error(line).unwrap_or_else(|| {
         let message = error.to_string();
         let what = message.split(" at line ").next().unwrap_or(&message);
         // The parser counts bytes, and an editor characters.
@@ -68,7 +81,7 @@ pub fn json_object(line: &str) -> Result<Map<String, Value>, String> {
     match serde_json::from_str(line) {
         Ok(Value::Object(object)) => Ok(object),
         Ok(other) => Err(format!("it is {}", json_type(&other))),
-        Err(error) if error.is_eof() => Err("it ends before its closing quote or bracket".into()),
+        Err(_) if line.trim_start().starts_with('[') => Err("it starts an array".into()),
         Err(error) => Err(json_cause(line, &error)),
     }
 }
@@ -100,8 +113,8 @@ mod tests {
                 "invisible character (U+200B) at column 9",
             ),
         ] {
-            assert!(lookalike(line).unwrap().contains(expected), "{line}");
+            assert!(paste_error(line).unwrap().contains(expected), "{line}");
         }
-        assert_eq!(lookalike("a = \"\\\"\u{a0}'\" # “b”"), None);
+        assert_eq!(paste_error("a = \"\\\"\u{a0}'\" # “b”"), None);
     }
 }

@@ -16,7 +16,14 @@ pub(super) struct Record {
     pub(super) event_time_ms: Option<u64>,
 }
 
-const FIELDS: &str = "payload, payload_base64, key, key_base64, properties or event_time_ms";
+const FIELDS: [&str; 6] = [
+    "payload",
+    "payload_base64",
+    "key",
+    "key_base64",
+    "properties",
+    "event_time_ms",
+];
 
 /// The fields that `consume` adds, and `produce` ignores.
 const ASSIGNED: [&str; 4] = ["topic", "id", "publish_time_ms", "redeliveries"];
@@ -86,7 +93,11 @@ impl Record {
             }
             ("event_time_ms", _) => return Err(wrong_type(name, "a number", value)),
             _ if ASSIGNED.contains(&name) => {}
-            _ => return Err(format!("its field {name:?} is unknown; use {FIELDS}")),
+            _ => {
+                return Err(format!(
+                    "its field {name:?} is unknown; use one of {FIELDS:?}"
+                ));
+            }
         }
         Ok(())
     }
@@ -136,9 +147,12 @@ mod tests {
         for (line, cause) in [
             (r#"{"payload":"é",}"#, "trailing comma at column 16"),
             ("{\"payload\":\u{a0}\"\"}", "no-break space"),
-            ("{", "ends before its closing"),
+            ("{", "EOF while parsing an object"),
             ("[1]", "it is an array"),
-            (r#"{"Payload":""}"#, "\"Payload\" is unknown; use payload"),
+            ("[", "it starts an array"),
+            ("// orders", "JSON has no comments"),
+            ("```json", "Markdown fence"),
+            (r#"{"Payload":""}"#, "\"Payload\" is unknown; use one of"),
             (r#"{"properties":[]}"#, "must be an object, not an array"),
             (
                 r#"{"properties":{"a":1}}"#,

@@ -108,8 +108,8 @@ struct Side {
 
 impl Changes {
     /// Reads and compares two JSON reports, or two directories of them. A figure has regressed if it
-    /// is worse by more than its noise and by more than the share `threshold`. One that only the first
-    /// side has is a failed check.
+    /// is worse by more than its noise and by more than the share `threshold`. One that only the
+    /// first side has is a failed check.
     ///
     /// # Errors
     /// If a file is not a report, or the reports are of different scenarios.

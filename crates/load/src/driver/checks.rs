@@ -3,8 +3,8 @@
 //!
 //! Order is checked per producer. A KeyShared subscription promises it per key, and a Shared one
 //! only at each consumer. A nacked message may come late. When the protocol lets a server deliver
-//! messages again, only those sent before that moment are excused. A pool promises order only with one
-//! job of a key at a time, but then also across retries.
+//! messages again, only those sent before that moment are excused. A pool promises order only with
+//! one job of a key at a time, but then also across retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -44,7 +44,29 @@ impl Deadline {
         let answer = request
             .wait_timeout(self.left())
             .ok_or(LoadError::Stalled)?;
-        *self = Deadline::from_now();
+        // While the load runs, the deadline counts from its end, and a later fault still needs it.
+        self.at_ns = self.at_ns.max(Deadline::from_now().at_ns);
         answer.map_err(LoadError::engine)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_never_brings_the_deadline_forward() {
+        let engine = pelton::Engine::in_memory().open().unwrap();
+        let at_ns = Deadline::from_now().at_ns + 100 * STALL_NS;
+        let mut deadline = Deadline { at_ns };
+        deadline.wait(engine.begin_stats()).unwrap();
+        assert_eq!(deadline.at_ns, at_ns);
+    }
+
+    #[test]
+    fn an_engine_that_never_answers_has_stalled() {
+        let (engine, _driver) = pelton::Engine::in_memory().open_driven().unwrap();
+        let answer = Deadline { at_ns: 0 }.wait(engine.begin_stats());
+        assert!(matches!(answer, Err(LoadError::Stalled)));
     }
 }

@@ -185,7 +185,9 @@ impl<'e> Embedded<'e> {
         for topic in &self.partitions {
             let deadline = Deadline::from_now();
             loop {
-                let stats = Deadline::from_now().wait(topic.begin_subscriptions())?;
+                // An answer with a backlog is no progress, so it renews only a copy.
+                let mut copy = deadline;
+                let stats = copy.wait(topic.begin_subscriptions())?;
                 if stats.iter().all(|it| it.backlog_messages == 0) {
                     break;
                 }

@@ -29,6 +29,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A dispatch rate holds back subscription {{ $labels.subscription }} of {{ $labels.topic }}.
+      - alert: PeltonSubscriptionLate
+        expr: pelton_subscription_oldest_due_age_seconds{subscription!="__compaction"} > 900
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} has a message that is long overdue. Run pelton explain.
+      - alert: PeltonDeadLetters
+        expr: increase(pelton_subscription_dead_letters_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} has given up messages. Run pelton peek on its dead-letter topic.
       - alert: PeltonShardsUnserved
         expr: pelton_cluster_unserved_shards > 0
         for: 1m

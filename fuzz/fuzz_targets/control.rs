@@ -33,6 +33,7 @@ fn valid(kind: u8) -> Option<Vec<u8>> {
         3 => Request::Members { topic },
         4 => Request::Stats { topic },
         5 => Request::Peek {
+            id: None,
             topic,
             subscription: Some(name),
             count: u32::MAX,

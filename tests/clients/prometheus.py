@@ -35,6 +35,8 @@ FAULTS = {
     "PeltonShardUnhealthy": ("pelton_shard_healthy", "1x30 0x30"),
     "PeltonFailures": ("pelton_failures_total", "3x30 3+1x30"),
     "PeltonSubscriptionThrottled": ("pelton_subscription_dispatch_throttled_seconds_total", "0+6x30 180+60x30"),
+    "PeltonSubscriptionLate": ("pelton_subscription_oldest_due_age_seconds", "5x30 60+60x30"),
+    "PeltonDeadLetters": ("pelton_subscription_dead_letters_total", "3x30 3+1x30"),
     "PeltonShardsUnserved": ("pelton_cluster_unserved_shards", "0x30 2x30"),
     "PeltonJetStreamFull": ("pelton_cluster_jetstream_refusals_total", "3x30 3+1x30"),
 }

@@ -10,7 +10,8 @@ use crate::api::{Effect, EntryFormat, Now, Reason, RequestError, RequestId, Resp
 use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
 use crate::isolation::Isolation;
-use crate::metrics::{Metrics, Sampler};
+use crate::metrics::Metrics;
+use crate::sampling::Sampler;
 use crate::scheduler::{Scheduler, Timer};
 use crate::tracking::{Charge, Tracking};
 use crate::unread_letters::UnreadLetters;

@@ -38,6 +38,7 @@ mod metrics;
 pub mod probes;
 mod rate_limit;
 mod rebuild;
+mod sampling;
 mod scan;
 mod scheduler;
 mod selector;

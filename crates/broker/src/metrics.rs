@@ -5,8 +5,6 @@ use pelton_metrics::{
 };
 use pelton_storage::Reconciled;
 
-use crate::ids::SubId;
-
 /// Passes that deliver fewer entries are counted with a single increment.
 const SMALL_PLANS: usize = 128;
 
@@ -107,50 +105,4 @@ impl Metrics {
 fn record(histogram: &mut Option<Histogram>, value: u64) {
     let histogram = histogram.get_or_insert_with(|| Histogram::new(SHARD_DIGITS));
     histogram.record(value);
-}
-
-/// The first entry published after this interval is sampled.
-const SAMPLE_INTERVAL_NS: u64 = 1_000_000;
-
-/// Chooses the entries whose latency is broken down by stage.
-#[derive(Debug, Default)]
-pub(crate) struct Sampler {
-    next_ns: u64,
-    turn_ns: u64,
-    /// Subscriptions with a sample that passed through a stage in the turn at `turn_ns`.
-    untimed: Vec<SubId>,
-}
-
-impl Sampler {
-    #[inline(always)]
-    pub(crate) fn is_due(&self, now_ns: u64) -> bool {
-        now_ns >= self.next_ns
-    }
-
-    /// Returns the interval at which each of several consumers that sample for themselves does so.
-    pub(crate) fn interval_ns(&self, samplers: usize) -> u64 {
-        SAMPLE_INTERVAL_NS * samplers.max(1) as u64
-    }
-
-    pub(crate) fn restart(&mut self, now_ns: u64) {
-        self.next_ns = now_ns.saturating_add(SAMPLE_INTERVAL_NS);
-    }
-
-    /// Asks the shard for an extra clock reading in this turn.
-    pub(crate) fn request_clock(&mut self, sub: SubId, turn_ns: u64) {
-        if std::mem::replace(&mut self.turn_ns, turn_ns) != turn_ns {
-            // A driver without a clock never drains the list.
-            self.untimed.clear();
-        }
-        self.untimed.push(sub);
-    }
-
-    #[inline]
-    pub(crate) fn needs_clock(&self) -> bool {
-        !self.untimed.is_empty()
-    }
-
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = SubId> {
-        self.untimed.drain(..)
-    }
 }

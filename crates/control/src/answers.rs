@@ -86,7 +86,13 @@ impl<'a> Answers<'a> {
                 topic,
                 subscription,
                 count,
-            } => to_json(peek::backlogs(target, &topic, subscription.as_deref(), count).await?),
+                id,
+            } => {
+                let entry = id.map(|[ledger, entry]| Position { ledger, entry });
+                to_json(
+                    peek::backlogs(target, &topic, subscription.as_deref(), entry, count).await?,
+                )
+            }
             Request::Trace => match Trace::take(target.shards()).await.map_err(stopped)? {
                 Some(trace) => Ok(trace.to_json()),
                 None => Err(

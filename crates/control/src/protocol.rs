@@ -50,6 +50,9 @@ pub enum Request {
         topic: String,
         subscription: Option<String>,
         count: u32,
+        /// The ledger and the entry of the only one to show.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<[u64; 2]>,
     },
     /// The contents of the flight recorder.
     Trace,

@@ -36,8 +36,6 @@ pub struct Permits {
     asked: Asked,
     offered: Offered,
     timings: Timings,
-    /// Whether a worker of a pool is in [`AckSender::start_timing`].
-    is_timing: AtomicBool,
 }
 
 /// One more than the messages received when the consumer last found no message. It has its own
@@ -104,7 +102,6 @@ impl Granter {
                 has_had_question: AtomicBool::new(false),
             },
             timings: Timings::new(),
-            is_timing: AtomicBool::new(false),
         });
         let account = Account {
             permits: Arc::clone(&permits),
@@ -150,11 +147,11 @@ impl Granter {
         self.received
     }
 
-    /// Passes the sample that `timing` returns to the shard, unless too many are waiting. Returns
-    /// whether it did. The entry's ack [completes](AckSender::time_ack) it.
-    pub fn start_timing(&mut self, timing: impl FnOnce() -> Timing) -> bool {
-        let timings = &self.permits.timings;
-        timings.has_room().then(|| timings.push(timing())).is_some()
+    /// Returns the stopwatches of this pair.
+    #[inline(always)]
+    #[must_use]
+    pub fn timings(&self) -> &Timings {
+        &self.permits.timings
     }
 
     /// Records that the application wants a message and has none queued.
@@ -268,23 +265,41 @@ impl AckSender {
         }
     }
 
-    /// Like [`Granter::start_timing`], for the workers of a pool. The queue has one writer, so the sample is
-    /// skipped while another worker adds one.
-    pub fn start_timing(&self, timing: impl FnOnce() -> Timing) {
-        if !self.0.is_timing.swap(true, Ordering::Acquire) {
-            if self.0.timings.has_room() {
-                self.0.timings.push(timing());
-            }
-            self.0.is_timing.store(false, Ordering::Release);
-        }
+    /// Returns the stopwatches of this pair.
+    #[inline(always)]
+    #[must_use]
+    pub fn timings(&self) -> &Timings {
+        &self.0.timings
+    }
+}
+
+/// The shard's view of one of a consumer's [`Timings`]. Dropping it frees that.
+#[derive(Debug)]
+pub struct Stopwatch(Arc<Permits>, usize);
+
+impl Stopwatch {
+    /// Returns when a lessee or a worker of a pool took the entry.
+    #[must_use]
+    pub fn taken_ns(&self) -> Option<u64> {
+        self.0.timings.taken_ns(self.1)
     }
 
-    /// Reads the clock if one of these entries is [sampled](Granter::start_timing).
-    #[inline(always)]
-    pub fn time_ack(&self, first: u64, entries: u32, now_ns: impl FnOnce() -> u64) {
-        if self.0.timings.awaits(first, entries) {
-            self.0.timings.ack(now_ns());
-        }
+    /// Returns when the entry was acked, unless that was by its position.
+    #[must_use]
+    pub fn acked_ns(&self) -> Option<u64> {
+        self.0.timings.acked_ns(self.1)
+    }
+
+    /// Returns whether enough others are left for a lessee.
+    #[must_use]
+    pub fn may_be_kept(&self) -> bool {
+        self.0.timings.has_room()
+    }
+}
+
+impl Drop for Stopwatch {
+    fn drop(&mut self) {
+        self.0.timings.free(self.1);
     }
 }
 
@@ -349,10 +364,22 @@ impl Account {
         self.permits.acks.expect_scattered();
     }
 
-    /// Removes the consumer's oldest latency sample, if its ordinal is below `end`.
+    /// Returns a new latency sample of a lessee whose ordinal is below `end`.
+    #[inline]
     #[must_use]
-    pub fn take_timing(&self, end: u64) -> Option<Timing> {
-        self.permits.timings.pop(end)
+    pub fn take_timing(&self, end: u64) -> Option<(Timing, Stopwatch)> {
+        let (index, timing) = self.permits.timings.collect(end).next()?;
+        Some((timing, Stopwatch(Arc::clone(&self.permits), index)))
+    }
+
+    /// Has a handle or a handler time the ack of an entry that it holds, if it has a stopwatch to spare.
+    #[must_use]
+    pub fn start_stopwatch(&self, ordinal: u64) -> Option<Stopwatch> {
+        let Permits { timings, asked, .. } = &*self.permits;
+        let is_local = self.accepts_leases || asked.0.load(Ordering::Relaxed) == u64::MAX;
+        let index =
+            (is_local && timings.has_room()).then(|| timings.start_delivered(ordinal))??;
+        Some(Stopwatch(Arc::clone(&self.permits), index))
     }
 
     /// Declares that the consumer is a handle of the library. It can take entries under a read lease, and

@@ -1,12 +1,30 @@
-//! The latency samples of a consumer that takes entries without the shard.
+//! The stopwatches with which a consumer times its sampled entries.
+//!
+//! The shard learns of an ack later, and under a read lease much later. So the thread that acks a
+//! sampled entry reads the clock itself. A lessee starts the stopwatches of the entries that it picks,
+//! and the shard those of the entries that it delivers. Only the shard frees them.
 
-use crate::sync::{AtomicU64, Ordering};
+// No delivery depends on these, so they are not part of the loom models.
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU8, AtomicU64};
 
-/// The samples that can wait for the shard. The weight of a later one makes up for those skipped.
-const SLOTS: usize = 8;
+use pelton_rings::OnceBox;
+
+const SLOTS: usize = u64::BITS as usize;
+/// A quiet consumer needs no more than these. The others are allocated on first use.
+const INLINE_SLOTS: usize = 4;
+/// The shard leaves the rest to a lessee.
+const SHARD_SLOTS: u32 = 32;
+/// A lessee has the shard collect its samples when it has used this many.
+const NOTICE_SLOTS: u32 = 52;
+/// For more entries than this, searching the slots is cheaper than reading their marks.
+const MARKS_READ_MAX: u32 = 16;
+
+/// A slot's state is this bit with the ordinal, and then the time of the ack.
+const RUNNING: u64 = 1 << 63;
 const NONE: u64 = u64::MAX;
 
-/// The times of one entry, in monotonic nanoseconds.
+/// An entry that a lessee has picked. Times are in monotonic nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timing {
     /// The entry.
@@ -17,95 +35,205 @@ pub struct Timing {
     pub appended_ns: u64,
     /// When the consumer took it.
     pub taken_ns: u64,
-    /// When it was acked, if the consumer's side has seen that.
-    pub acked_ns: Option<u64>,
-    /// The number of samples that it stands for, at least 1.
+    /// The number of messages that it stands for.
     pub weight: u32,
 }
 
-/// A queue from the consumer to its shard. Any thread can add the ack to the newest sample.
-#[derive(Debug)]
-pub(crate) struct Timings {
-    /// The ordinal of the newest sample, until it is acked.
-    unacked: AtomicU64,
-    written: AtomicU64,
-    read: AtomicU64,
-    /// The fields of a [`Timing`], in order.
-    slots: [[AtomicU64; 6]; SLOTS],
+#[derive(Debug, Default)]
+struct Slot {
+    state: AtomicU64,
+    ordinal: AtomicU64,
+    arrived_ns: AtomicU64,
+    appended_ns: AtomicU64,
+    taken_ns: AtomicU64,
+    weight: AtomicU64,
 }
 
-const ACKED: usize = 4;
+/// The stopwatches of one consumer. Any thread may use them.
+#[derive(Debug)]
+pub struct Timings {
+    /// The running stopwatches by the low byte of their ordinal. Most acks read only one of these.
+    marks: [AtomicU8; 256],
+    /// A bit for each slot in use, and for each that the shard has not heard of.
+    used: AtomicU64,
+    uncollected: AtomicU64,
+    inline: [Slot; INLINE_SLOTS],
+    more: OnceBox<[Slot; SLOTS - INLINE_SLOTS]>,
+}
+
+fn indexes(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let index = (bits != 0).then(|| bits.trailing_zeros() as usize);
+        bits &= bits.wrapping_sub(1);
+        index
+    })
+}
 
 impl Timings {
     pub(crate) fn new() -> Timings {
         Timings {
-            unacked: AtomicU64::new(NONE),
-            written: AtomicU64::new(0),
-            read: AtomicU64::new(0),
-            slots: std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))),
+            marks: [const { AtomicU8::new(0) }; 256],
+            used: AtomicU64::new(0),
+            uncollected: AtomicU64::new(0),
+            inline: Default::default(),
+            more: OnceBox::default(),
         }
     }
 
-    fn slot(&self, index: u64) -> &[AtomicU64; 6] {
-        &self.slots[index as usize % SLOTS]
-    }
-
-    /// Returns `false` if the queue is full, or the shard has yet to take over an unacked sample.
-    pub(crate) fn has_room(&self) -> bool {
-        let waiting = self.written.load(Ordering::Relaxed) - self.read.load(Ordering::Acquire);
-        waiting == 0 || (waiting < SLOTS as u64 && self.unacked.load(Ordering::Relaxed) == NONE)
-    }
-
-    /// Only one thread may push, and only if there is room.
-    pub(crate) fn push(&self, timing: Timing) {
-        let written = self.written.load(Ordering::Relaxed);
-        let fields = [
-            timing.ordinal,
-            timing.arrived_ns,
-            timing.appended_ns,
-            timing.taken_ns,
-            NONE,
-            timing.weight.into(),
-        ];
-        for (field, value) in self.slot(written).iter().zip(fields) {
-            field.store(value, Ordering::Relaxed);
+    #[inline]
+    fn slot(&self, index: usize) -> &Slot {
+        match index.checked_sub(INLINE_SLOTS) {
+            None => &self.inline[index],
+            Some(index) => &self.more.get().unwrap_or_else(|| self.allocate())[index],
         }
-        self.unacked.store(timing.ordinal, Ordering::Relaxed);
-        self.written.store(written + 1, Ordering::Release);
     }
 
-    /// Returns whether the newest sample is among the `entries` from `first` on, and unacked.
+    #[cold]
+    #[inline(never)]
+    fn allocate(&self) -> &[Slot; SLOTS - INLINE_SLOTS] {
+        (self.more).get_or_init(|| std::array::from_fn(|_| Slot::default()))
+    }
+
     #[inline(always)]
-    pub(crate) fn awaits(&self, first: u64, entries: u32) -> bool {
-        self.unacked.load(Ordering::Relaxed).wrapping_sub(first) < entries.into()
+    fn mark(&self, ordinal: u64) -> &AtomicU8 {
+        &self.marks[usize::from(ordinal as u8)]
     }
 
-    pub(crate) fn ack(&self, now_ns: u64) {
-        let newest = self.written.load(Ordering::Relaxed).wrapping_sub(1);
-        self.slot(newest)[ACKED].store(now_ns, Ordering::Relaxed);
-        self.unacked.store(NONE, Ordering::Relaxed);
+    fn occupy(&self, timing: Timing) -> Option<usize> {
+        let set_lowest = |used: u64| Some(used | used.checked_add(1)?);
+        let before = self.used.fetch_update(AcqRel, Relaxed, set_lowest).ok()?;
+        let index = before.trailing_ones() as usize;
+        let slot = self.slot(index);
+        slot.ordinal.store(timing.ordinal, Relaxed);
+        slot.arrived_ns.store(timing.arrived_ns, Relaxed);
+        slot.appended_ns.store(timing.appended_ns, Relaxed);
+        slot.taken_ns.store(timing.taken_ns, Relaxed);
+        slot.weight.store(timing.weight.into(), Relaxed);
+        self.mark(timing.ordinal).fetch_add(1, Relaxed);
+        slot.state.store(RUNNING | timing.ordinal, Release);
+        Some(index)
     }
 
-    /// Removes the oldest sample, if its ordinal is below `end`.
-    pub(crate) fn pop(&self, end: u64) -> Option<Timing> {
-        let read = self.read.load(Ordering::Relaxed);
-        if read == self.written.load(Ordering::Acquire) {
-            return None;
+    /// Starts a stopwatch for an entry that a lessee has taken. Returns `false` if all are in use. Calls
+    /// `notify` if the shard should collect them.
+    pub fn start(&self, timing: Timing, notify: impl FnOnce()) -> bool {
+        let Some(index) = self.occupy(timing) else {
+            return false;
+        };
+        self.uncollected.fetch_or(1 << index, Release);
+        if index >= NOTICE_SLOTS as usize {
+            notify();
         }
-        let fields = self.slot(read).each_ref();
-        let [ordinal, arrived_ns, appended_ns, taken_ns, acked_ns, weight] =
-            fields.map(|field| field.load(Ordering::Relaxed));
-        (ordinal < end).then(|| {
-            self.read.store(read + 1, Ordering::Release);
-            Timing {
-                ordinal,
-                arrived_ns,
-                appended_ns,
-                taken_ns,
-                acked_ns: (acked_ns != NONE).then_some(acked_ns),
-                weight: weight as u32,
+        true
+    }
+
+    /// Returns `false` if none of the `entries` from `first` on has a running stopwatch.
+    #[inline(always)]
+    #[must_use]
+    pub fn may_time(&self, first: u64, entries: u32) -> bool {
+        let is_marked = |at: u32| self.mark(first.wrapping_add(at.into())).load(Relaxed) != 0;
+        entries > MARKS_READ_MAX || (0..entries).any(is_marked)
+    }
+
+    /// Returns the running stopwatches of some entries, each with its state.
+    fn running(&self, first: u64, entries: u32) -> impl Iterator<Item = (&Slot, u64)> {
+        let slots = indexes(self.used.load(Acquire)).map(|it| self.slot(it));
+        let states = slots.map(|it| (it, it.state.load(Acquire)));
+        states.filter(move |it| it.1.wrapping_sub(RUNNING | first) < entries.into())
+    }
+
+    /// Returns how many of these entries lead up to and include the first with a running stopwatch. A
+    /// loop that acks many entries at once stops there, so that later ones do not add to its time.
+    #[inline]
+    #[must_use]
+    pub fn through_next(&self, first: u64, entries: u32) -> u32 {
+        if !self.may_time(first, entries) {
+            return entries;
+        }
+        let next = self.running(first, entries).map(|it| it.1).min();
+        next.map_or(entries, |state| (state - (RUNNING | first)) as u32 + 1)
+    }
+
+    /// Records that a worker of a pool starts an entry.
+    #[inline(always)]
+    pub fn on_claim(&self, ordinal: u64, now_ns: impl FnOnce() -> u64) {
+        if self.may_time(ordinal, 1) {
+            self.set_taken(ordinal, now_ns());
+        }
+    }
+
+    #[cold]
+    fn set_taken(&self, ordinal: u64, now_ns: u64) {
+        (self.running(ordinal, 1)).for_each(|(slot, _)| slot.taken_ns.store(now_ns, Relaxed));
+    }
+
+    /// Stops the stopwatches of entries that are about to be acked.
+    #[inline(always)]
+    pub fn on_ack(&self, first: u64, entries: u32, now_ns: impl Fn() -> u64) {
+        if self.may_time(first, entries) {
+            self.stop(first, entries, now_ns);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn stop(&self, first: u64, entries: u32, now_ns: impl Fn() -> u64) {
+        for (slot, state) in self.running(first, entries) {
+            // The exchange fails if the shard has freed the slot meanwhile.
+            let stopped =
+                (slot.state).compare_exchange(state, now_ns() & !RUNNING, AcqRel, Relaxed);
+            if stopped.is_ok() {
+                self.mark(state).fetch_sub(1, Relaxed);
             }
+        }
+    }
+}
+
+/// The shard's side. Each index that it gets must be passed to [`Timings::free`] once.
+impl Timings {
+    /// Returns whether the shard may hold another stopwatch for as long as its entry is unacked.
+    pub(crate) fn has_room(&self) -> bool {
+        (self.used.load(Relaxed) & !self.uncollected.load(Relaxed)).count_ones() < SHARD_SLOTS
+    }
+
+    pub(crate) fn start_delivered(&self, ordinal: u64) -> Option<usize> {
+        self.occupy(Timing {
+            ordinal,
+            taken_ns: NONE,
+            ..Timing::default()
         })
+    }
+
+    /// Returns the new samples of a lessee whose ordinals are below `end`.
+    pub(crate) fn collect(&self, end: u64) -> impl Iterator<Item = (usize, Timing)> {
+        indexes(self.uncollected.load(Acquire)).filter_map(move |index| {
+            let slot = self.slot(index);
+            let timing = Timing {
+                ordinal: Some(slot.ordinal.load(Relaxed)).filter(|&it| it < end)?,
+                arrived_ns: slot.arrived_ns.load(Relaxed),
+                appended_ns: slot.appended_ns.load(Relaxed),
+                taken_ns: slot.taken_ns.load(Relaxed),
+                weight: slot.weight.load(Relaxed) as u32,
+            };
+            self.uncollected.fetch_and(!(1 << index), Relaxed);
+            Some((index, timing))
+        })
+    }
+
+    pub(crate) fn taken_ns(&self, index: usize) -> Option<u64> {
+        Some(self.slot(index).taken_ns.load(Relaxed)).filter(|&it| it != NONE)
+    }
+
+    pub(crate) fn acked_ns(&self, index: usize) -> Option<u64> {
+        Some(self.slot(index).state.load(Acquire)).filter(|it| it & RUNNING == 0)
+    }
+
+    pub(crate) fn free(&self, index: usize) {
+        let state = self.slot(index).state.swap(0, AcqRel);
+        if state & RUNNING != 0 {
+            self.mark(state).fetch_sub(1, Relaxed);
+        }
+        self.used.fetch_and(!(1 << index), Release);
     }
 }
 
@@ -116,31 +244,30 @@ mod tests {
     fn timing(ordinal: u64) -> Timing {
         Timing {
             ordinal,
-            weight: 1,
             ..Timing::default()
         }
     }
 
     #[test]
-    fn an_unacked_sample_blocks_the_next_until_the_shard_has_it() {
+    fn acks_in_any_order_stop_only_their_own_stopwatches() {
         let timings = Timings::new();
-        timings.push(timing(7));
-        assert!(!timings.has_room() && timings.awaits(5, 3) && !timings.awaits(5, 2));
-        assert_eq!(timings.pop(7), None);
-        assert_eq!(timings.pop(8), Some(timing(7)));
-        assert!(timings.has_room());
+        for ordinal in [7, 263, 300, 900] {
+            assert!(timings.start(timing(ordinal), || panic!("there is room")));
+        }
+        assert_eq!([0, 8].map(|it| timings.through_next(it, 100)), [8, 100]);
+        timings.on_ack(263, 1, || 10);
+        timings.on_ack(200, 101, || 20);
+        let acks = timings.collect(900).map(|it| timings.acked_ns(it.0));
+        assert_eq!(Vec::from_iter(acks), [None, Some(10), Some(20)]);
+        assert_eq!(Vec::from_iter(timings.collect(901)), [(3, timing(900))]);
+        (0..4).for_each(|it| timings.free(it));
+        assert!((0..256).all(|it| !timings.may_time(it, 1)));
     }
 
     #[test]
-    fn acked_samples_queue_up_to_a_limit() {
-        let timings = Timings::new();
-        let mut pushed = 0;
-        while timings.has_room() {
-            timings.push(timing(pushed));
-            timings.ack(100 + pushed);
-            pushed += 1;
-        }
-        let acks = std::iter::from_fn(|| timings.pop(u64::MAX)?.acked_ns);
-        assert!(acks.eq(100..100 + SLOTS as u64));
+    fn the_shard_is_notified_before_the_slots_run_out() {
+        let (timings, mut notices) = (Timings::new(), Vec::new());
+        let started = (0..).take_while(|&it| timings.start(timing(it), || notices.push(it)));
+        assert_eq!((started.count(), notices[0]), (SLOTS, NOTICE_SLOTS.into()));
     }
 }

@@ -34,6 +34,7 @@ pub use warning::Warning;
 #[doc(hidden)]
 pub use {
     recorder::Recorder,
+    stage::StageRecorder,
     text::{Kind, Page, shard_page},
     throttled::{THROTTLED_FAMILIES, ThrottledRow, ThrottledSeries, throttled_page},
 };

@@ -50,7 +50,7 @@ pub struct ShardMetrics {
     /// Time a close, or another request that comes after the data of its source, waited for that data
     /// and in its lane, in nanoseconds.
     pub fenced_wait: Histogram,
-    /// Time per stage from arrival to ack, sampled at most once per millisecond.
+    /// Time per stage from arrival to ack. Each sample counts as the messages that it stands for.
     pub stages: Stages,
     /// Time a topic was paused while leaving this shard, in nanoseconds.
     pub move_pause: Histogram,

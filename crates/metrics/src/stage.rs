@@ -11,11 +11,11 @@ pub enum Stage {
     Appended,
     /// Waiting to reach the topic's durability level.
     Durable,
-    /// Waiting for the next dispatch pass or its delivery time.
+    /// Waiting for the next dispatch pass, or for the end of its backoff.
     Planned,
     /// Waiting for a disk read of this or an earlier entry.
     Read,
-    /// Waiting for an eligible consumer: permits, ring space, the unacked limit or its key.
+    /// Waiting for an eligible consumer: a free worker, permits, ring space, the unacked limit or its key.
     PermitWait,
     /// Waiting for rate limit tokens.
     LimiterWait,
@@ -86,14 +86,9 @@ impl Stages {
 
     /// Records one entry's stage times with a weight of `samples`.
     pub fn record(&mut self, spent_ns: &StageTimes, samples: u64) {
-        for (histogram, &ns) in self.each.iter_mut().zip(spent_ns) {
-            histogram.record_n(ns, samples);
-        }
-        let publish = &spent_ns[..=Stage::Durable as usize];
-        self.publish.record_n(publish.iter().sum(), samples);
-        let dispatch = &spent_ns[Stage::Planned as usize..=Stage::HandedOver as usize];
-        self.dispatch.record_n(dispatch.iter().sum(), samples);
-        self.end_to_end.record_n(spent_ns.iter().sum(), samples);
+        let mut recorder = StageRecorder::default();
+        recorder.record(self, spent_ns, samples);
+        recorder.flush(self);
     }
 
     /// Returns every stage in order, with its histogram.
@@ -145,5 +140,46 @@ impl Stages {
         self.publish.clear();
         self.dispatch.clear();
         self.end_to_end.clear();
+    }
+}
+
+/// Records stage times, but only counts the zeros until it is flushed. Most stages of most entries take
+/// no time. Not part of the public API.
+#[derive(Debug, Default)]
+pub struct StageRecorder {
+    zeros: [u64; Stage::ALL.len()],
+    publish_zeros: u64,
+}
+
+impl StageRecorder {
+    /// Like [`Stages::record`]. `into` is incomplete until the next flush.
+    pub fn record(&mut self, into: &mut Stages, spent_ns: &StageTimes, samples: u64) {
+        let record = |histogram: &mut Histogram, zeros: &mut u64, ns| match ns {
+            0 => *zeros = zeros.wrapping_add(samples),
+            _ => histogram.record_n(ns, samples),
+        };
+        for ((histogram, zeros), &ns) in into.each.iter_mut().zip(&mut self.zeros).zip(spent_ns) {
+            record(histogram, zeros, ns);
+        }
+        let publish = &spent_ns[..=Stage::Durable as usize];
+        record(
+            &mut into.publish,
+            &mut self.publish_zeros,
+            publish.iter().sum(),
+        );
+        let dispatch = &spent_ns[Stage::Planned as usize..=Stage::HandedOver as usize];
+        into.dispatch.record_n(dispatch.iter().sum(), samples);
+        into.end_to_end.record_n(spent_ns.iter().sum(), samples);
+    }
+
+    /// Adds the zeros to `into`.
+    pub fn flush(&mut self, into: &mut Stages) {
+        let taken = std::mem::take(self);
+        let each = into.each.iter_mut().zip(taken.zeros);
+        for (histogram, zeros) in each.chain([(&mut into.publish, taken.publish_zeros)]) {
+            if zeros > 0 {
+                histogram.record_n(0, zeros);
+            }
+        }
     }
 }

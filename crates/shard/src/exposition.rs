@@ -4,7 +4,8 @@
 //! Pulsar's names.
 
 use pelton_broker::{
-    ConsumerStats, Delivered, FastPath, StorageStats, SubscriptionStats, Tokens, TopicStats,
+    ConsumerStats, Delivered, FastPath, StorageStats, SubscriptionStats, SubscriptionTotals,
+    Tokens, TopicStats,
 };
 use pelton_metrics::{Kind, Page};
 use pelton_sys::{Kv, logging};
@@ -139,7 +140,12 @@ pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
 pub type SubscriptionSeries = fn(&mut Page, &[(&str, &str)], &SubscriptionStats);
 
 /// The name, help text and series of a subscription's counters, except those of rate limits.
-pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 2] = [
+pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 3] = [
+    (
+        "pelton_subscription_dead_letters_total",
+        "Messages moved to the dead-letter topic.",
+        |page, labels, sub| page.number(labels, sub.dead_lettered_messages),
+    ),
     (
         "pelton_subscription_acked_messages_total",
         "Messages acked.",
@@ -155,6 +161,40 @@ pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 2] = [
         },
     ),
 ];
+
+/// The name, type, help text and value of the families that describe a subscription's jobs.
+pub const JOB_FAMILIES: [(&str, Kind, &str, Get<SubscriptionTotals, f64>); 3] = [
+    (
+        "pelton_subscription_failed_attempts_total",
+        Kind::Counter,
+        "Deliveries that were nacked, rejected or timed out.",
+        |sub| sub.failed_attempts as f64,
+    ),
+    (
+        "pelton_subscription_running_jobs",
+        Kind::Gauge,
+        "Messages that the workers of pools have received and not settled.",
+        |sub| sub.running_jobs as f64,
+    ),
+    (
+        "pelton_subscription_oldest_due_age_seconds",
+        Kind::Gauge,
+        "Time for which the oldest unacked message has been due.",
+        |sub| sub.oldest_due_age_ms as f64 / 1e3,
+    ),
+];
+
+/// Writes a series of the current family for each subscription of the topic that has `labels`.
+pub fn jobs(
+    page: &mut Page,
+    labels: &[(&str, &str)],
+    subs: &[SubscriptionTotals],
+    get: Get<SubscriptionTotals, f64>,
+) {
+    for sub in subs {
+        page.decimal(&[labels, &[("subscription", &sub.name)]].concat(), get(sub));
+    }
+}
 
 /// The name, help text and value of each gauge that has a series per consumer.
 pub const CONSUMER_FAMILIES: [(&str, &str, Get<ConsumerStats, f64>); 4] = [

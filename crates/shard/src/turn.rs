@@ -337,7 +337,7 @@ impl Shard {
         }
     }
 
-    /// Ends the current latency stage of the sampled entry. About one is sampled per millisecond.
+    /// Ends the current latency stage of the sampled entries. Most turns have none.
     #[inline]
     fn end_stage(&mut self) {
         if self.broker.is_timing_stage() {

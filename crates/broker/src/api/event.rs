@@ -385,7 +385,7 @@ pub enum Effect {
     Stages {
         /// The time in each stage, adding up to the total latency.
         spent_ns: StageTimes,
-        /// The sample's weight, at least 1.
+        /// The messages that it stands for, at least 1.
         samples: u32,
     },
     /// Log a likely mistake. It is already counted.

@@ -134,6 +134,10 @@ pub trait PoolWorkers: Debug + Send + Sync {
     /// Wakes every worker that waits.
     fn wake_all(&self);
 
+    /// Passes the ordinal of each worker's last entry to `visit`, with the monotonic time of its claim.
+    /// The entry may have been settled since.
+    fn for_each_job(&self, visit: &mut dyn FnMut(u64, u64));
+
     /// Counts the workers by what has become of their last entry.
     fn interrupted(&self) -> Interrupted;
 }

@@ -382,6 +382,19 @@ pub enum Why {
         /// The number of such workers.
         workers: u32,
     },
+    /// Workers of a pool have jobs that are not acked yet.
+    #[non_exhaustive]
+    JobRunning {
+        /// The pool's name.
+        consumer: String,
+        /// The entry of the oldest job.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
+        /// How long that has run. It is unknown if its worker has received another job since.
+        age_ms: Option<u64>,
+        /// The messages that are running.
+        running: u64,
+    },
     /// A pool has been stopped, and is not closed yet.
     #[non_exhaustive]
     WorkersStopped {
@@ -787,6 +800,18 @@ impl fmt::Display for Why {
                 "{workers} worker(s) of pool {consumer:?} have not returned from a job that has timed out or was cancelled"
             ),
             Why::WorkersStopped { consumer } => write!(f, "pool {consumer:?} is stopped"),
+            Why::JobRunning {
+                position,
+                age_ms,
+                running,
+                ..
+            } => {
+                write!(f, "{running} job(s) are running")?;
+                if let Some(position) = position {
+                    write!(f, ", and the oldest is entry {position}")?;
+                }
+                age_ms.map_or(Ok(()), |ms| write!(f, ", which started {ms} ms ago"))
+            }
             Why::KeyBusy {
                 hash,
                 key,

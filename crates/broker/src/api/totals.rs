@@ -1,6 +1,7 @@
 //! The figures of a topic that [`crate::TopicStats`], which cannot grow, has no field for.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::FastPath;
 
@@ -22,6 +23,21 @@ pub struct TopicTotals {
     pub backlog_bytes_max: Option<u64>,
     /// `None` unless the topic has had a producer of the library.
     pub fast_path: Option<Box<FastPath>>,
+    /// Those of each subscription.
+    pub subscriptions: Vec<SubscriptionTotals>,
+}
+
+/// The figures that a scrape reports beside a subscription's statistics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscriptionTotals {
+    /// The subscription.
+    pub name: Arc<str>,
+    /// Messages that were nacked, rejected or timed out. A rewind counts as one.
+    pub failed_attempts: u64,
+    /// Messages that the workers of pools have received and not settled.
+    pub running_jobs: u64,
+    /// How long the oldest unacked message has been due, or 0.
+    pub oldest_due_age_ms: u64,
 }
 
 /// A topic's delivery totals since the engine was opened, including subscriptions that have ended.

@@ -54,7 +54,8 @@ impl Broker {
     /// Estimates the memory of the next few topics, whose names follow `after`.
     #[must_use]
     pub fn memory_page(&self, after: &str) -> Paged<TopicMemory> {
-        let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
+        let Paged { content, next } =
+            self.page(after, |topic| super::observe::objects_in(topic, &self.subs));
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
         for topic in content {
             let slot = topic.info().slot;

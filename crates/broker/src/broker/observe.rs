@@ -6,9 +6,11 @@ use pelton_storage::SegmentId;
 use super::Broker;
 use crate::api::{
     BrokerStats, ConsumerId, Explanation, Forward, Needs, Now, Obstacle, Paged, Reply, RequestId,
-    Response, Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
+    Response, SlowMessage, Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
 };
 use crate::ids::Port;
+use crate::sampling::Slowest;
+use crate::subscription::Subscriptions;
 use crate::topic::{HotTopic, Room, Topic, TopicLoad};
 use crate::watchdog::{Faults, Watchdog};
 
@@ -16,13 +18,19 @@ use crate::watchdog::{Faults, Watchdog};
 /// figures are those of one instant.
 const PAGE_OBJECTS: usize = 128;
 
+/// Returns what a topic counts towards [`PAGE_OBJECTS`].
+pub(super) fn objects_in(topic: &Topic, subs: &Subscriptions) -> usize {
+    let subs = topic.subs_in(subs);
+    1 + subs.map(|sub| 1 + sub.ports().len()).sum::<usize>()
+}
+
 impl Broker {
     pub(crate) fn stats(&self) -> BrokerStats {
         self.stats_of(&Vec::from_iter(self.topics.iter()), true)
     }
 
     pub(super) fn stats_page(&self, after: &str) -> Paged<(BrokerStats, Vec<TopicTotals>)> {
-        let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
+        let Paged { content, next } = self.page(after, |topic| objects_in(topic, &self.subs));
         let totals = content
             .iter()
             .map(|it| it.totals(&self.subs, &self.cx))
@@ -33,7 +41,7 @@ impl Broker {
 
     /// Returns the topics of a page of statistics or explanations.
     pub(super) fn page_ids(&self, after: &str) -> Vec<TopicId> {
-        let page = self.page(after, |topic| self.objects_in(topic));
+        let page = self.page(after, |topic| objects_in(topic, &self.subs));
         page.content.iter().map(|it| it.info().id).collect()
     }
 
@@ -64,11 +72,6 @@ impl Broker {
         let last = topics.next().and(content.last());
         let next = last.map(|topic| topic.info().name.to_string());
         Paged { content, next }
-    }
-
-    pub(super) fn objects_in(&self, topic: &Topic) -> usize {
-        let subs = topic.subs_in(&self.subs);
-        1 + subs.map(|sub| 1 + sub.ports().len()).sum::<usize>()
     }
 
     fn stats_of(&self, topics: &[&Topic], is_first_page: bool) -> BrokerStats {
@@ -133,7 +136,7 @@ impl Broker {
         self.cx.now = now;
         self.catch_up_page(after, Needs::Deliveries);
         self.rate_limits.apply_pending(&mut self.cx);
-        let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
+        let Paged { content, next } = self.page(after, |topic| objects_in(topic, &self.subs));
         let content = self.explain_topics(content, add_reasons);
         Paged { content, next }
     }
@@ -317,6 +320,12 @@ impl Broker {
                 sub.samples_mut().end_untimed_stages(at_ns);
             }
         }
+    }
+
+    /// Returns the slowest recent messages, in no order. They are kept from the first call on.
+    pub fn watch_slow_messages(&mut self, now_ns: u64) -> Vec<SlowMessage> {
+        let slowest = &mut self.cx.sampler.slowest;
+        (slowest.get_or_insert_with(|| Box::new(Slowest::new()))).recent(now_ns)
     }
 
     /// Returns the load of each topic that was active since the last call. Idle topics cost

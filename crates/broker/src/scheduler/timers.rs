@@ -26,6 +26,8 @@ pub(crate) enum Timer {
     ShrinkTail(TopicId),
     /// The next step in freeing the acked entries that lie behind an unacked one of a memory topic.
     Sweep(TopicId),
+    /// The flight recorder's look for the slow entries of a subscription.
+    Look(SubId),
     /// The watchdog's second check of a subscription that had delivered this many messages.
     Watchdog(SubId, u64),
     /// The end of a [`ShardOp::Sleep`](crate::ShardOp::Sleep).

@@ -63,7 +63,7 @@ impl TopicInfo {
 #[derive(Debug)]
 pub(crate) struct SubInfo {
     pub(crate) id: SubId,
-    pub(crate) name: Box<str>,
+    pub(crate) name: Arc<str>,
     pub(crate) key: SubKey,
     /// Whether it outlives its consumers and keeps unacked entries from being trimmed.
     pub(crate) durable: bool,

@@ -78,6 +78,8 @@ pub(crate) use continuous::Growth;
 pub(crate) use dispatch::Pass;
 pub(crate) use dispatch::lease::TokenSource;
 pub(crate) use info::{SubInfo, TopicInfo};
+pub(crate) use observe::running;
+pub(crate) use observe::stages::Picked;
 pub(crate) use observe::stats::Removal;
 pub(crate) use redelivery::Return;
 pub(crate) use redelivery::expiry::SWEEP_ENTRIES_MAX;
@@ -452,6 +454,7 @@ impl Subscription {
     /// Rebinds a migrated subscription to its new shard.
     pub(crate) fn rebind(&mut self, id: SubId, topic: TopicInfo, log: &Log) {
         (self.info.id, self.info.topic) = (id, topic);
+        self.samples.on_moved();
         // The new log has its own count of appended bytes.
         self.cursor.forget_backlog_bytes();
         if let Some(compactor) = &mut self.compactor {

@@ -92,9 +92,10 @@ fn stalls_do_not_reduce_the_sampling_rate() {
         count += u64::from(samples);
         sum_ns += u64::from(samples) * spent_ns.iter().sum::<u64>();
     }
-    assert_eq!((world.stages.len(), count), (8, 1_000));
+    assert_eq!(world.stages.len(), 128);
+    assert!(count.abs_diff(2_000) <= 2, "{count} messages");
     let mean_ms = sum_ns / count / MS;
-    assert!((400..600).contains(&mean_ms), "{mean_ms} ms of truly 500");
+    assert!((490..510).contains(&mean_ms), "{mean_ms} ms of truly 500");
 }
 
 #[test]

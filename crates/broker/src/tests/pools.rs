@@ -45,6 +45,7 @@ impl PoolWorkers for Workers {
     }
     fn begin_check(&self) {}
     fn wake_all(&self) {}
+    fn for_each_job(&self, _: &mut dyn FnMut(u64, u64)) {}
     fn interrupted(&self) -> crate::Interrupted {
         crate::Interrupted::default()
     }

@@ -183,6 +183,7 @@ fn slow_and_dead_clients_hold_up_nothing() {
         topic: "t".into(),
         subscription: None,
         count: 1,
+        id: None,
     };
     drop(send(&path, &peek.encode()));
     let silent = Vec::from_iter((0..40).map(|_| send(&path, b"pel")));

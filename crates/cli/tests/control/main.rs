@@ -6,6 +6,7 @@ mod fixture;
 mod guards;
 mod guide;
 mod peek;
+mod profiling;
 mod reports;
 #[path = "../../../../tests/skip.rs"]
 mod skip;

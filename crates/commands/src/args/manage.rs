@@ -49,8 +49,16 @@ pub(crate) struct Peek {
     #[arg(long, short = 'n', value_name = "N", default_value_t = 10, value_parser = peek_count)]
     pub(crate) count: u32,
 
+    /// Show only this message, as explain and trace name it
+    #[arg(long, value_name = "LEDGER:ENTRY", value_parser = peek_id)]
+    pub(crate) id: Option<Position>,
+
     #[command(flatten)]
     pub(crate) common: Inspect,
+}
+
+fn peek_id(text: &str) -> Result<Position, String> {
+    position(text).map_err(|_| "expected LEDGER:ENTRY, such as 3:17".into())
 }
 
 fn peek_count(text: &str) -> Result<u32, String> {

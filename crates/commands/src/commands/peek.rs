@@ -24,6 +24,7 @@ pub(crate) fn run(args: &Peek) -> Result<(), CliError> {
             topic,
             subscription: args.subscription.clone(),
             count: args.count,
+            id: args.id.map(|it| [it.ledger, it.entry]),
         })?);
     }
     if args.common.json {
@@ -31,6 +32,12 @@ pub(crate) fn run(args: &Peek) -> Result<(), CliError> {
     }
     if all.is_empty() {
         return print("nothing waits: the topic has no subscription\n");
+    }
+    if let Some(id) = args
+        .id
+        .filter(|_| all.iter().all(|it| it.messages.is_empty()))
+    {
+        return print(&format!("no unacked message has the id {id}\n"));
     }
     let lines = all.iter().flat_map(backlog_lines);
     print(&String::from_iter(
@@ -73,7 +80,15 @@ fn message_lines(message: &Message) -> Vec<String> {
         let _ = write!(title, ", after {}", attempts(message.attempts));
     }
     let origin = message.dead_letter.as_ref();
+    let time = |ms: u64| {
+        let time = i64::try_from(ms)
+            .ok()
+            .and_then(|it| Timestamp::from_millisecond(it).ok());
+        format!("{:.3}", time.unwrap_or(Timestamp::MAX))
+    };
     let fields = [
+        ("started", message.started_unix_ms.map(time)),
+        ("due", message.due_unix_ms.map(time)),
         ("error", message.error.clone()),
         (
             "source",

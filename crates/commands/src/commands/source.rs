@@ -108,9 +108,14 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
             topic,
             subscription,
             count,
+            id,
         } => {
+            let id = parameter(
+                "&id",
+                &id.map(|[ledger, entry]| format!("{ledger}:{entry}")),
+            );
             let only = parameter("&subscription", subscription);
-            get(&format!("{}/peek?count={count}{only}", path_of(topic)?))?
+            get(&format!("{}/peek?count={count}{only}{id}", path_of(topic)?))?
         }
         Request::Trace => get("/pelton/trace")?,
         Request::Backup { path } => post("/pelton/backup", &json!({ "path": path }).to_string())?,

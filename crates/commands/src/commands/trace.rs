@@ -1,7 +1,10 @@
-//! `pelton trace`: saves an engine's flight recorder and lists its longest delays.
+//! `pelton trace`: saves an engine's flight recorder and lists its slowest messages and longest delays.
+
+use std::collections::BTreeMap;
 
 use pelton_control::protocol::Request;
 use pelton_load::render::table;
+use pelton_load::text::printable;
 use pelton_load::units;
 use serde::Deserialize;
 
@@ -11,6 +14,9 @@ use crate::files::{check_output, is_stdout, write};
 use crate::outcome::{CliError, print};
 
 const DELAYS_SHOWN: usize = 10;
+/// Each slow job has a cause of its own, while the messages that waited for one thing are alike.
+const JOBS_SHOWN: usize = 10;
+const WAITS_SHOWN: usize = 3;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -23,6 +29,22 @@ struct TraceFile {
 #[serde(rename_all = "camelCase")]
 struct OtherData {
     taken_us: f64,
+    /// Longest first. An engine of version 0.5.0 has none.
+    #[serde(default)]
+    slow_messages: Vec<SlowMessage>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SlowMessage {
+    topic: String,
+    subscription: String,
+    position: String,
+    attempt: u32,
+    stage: String,
+    cause: String,
+    took_us: f64,
+    ended_us: f64,
 }
 
 /// Times are in microseconds.
@@ -53,7 +75,6 @@ pub(crate) fn run(args: &Trace) -> Result<(), CliError> {
     write(&args.file, &text)?;
     delays.retain(|event| event.cat == "delay");
     delays.sort_by(|a, b| b.dur.total_cmp(&a.dur));
-    let time = |us: f64| units::duration((us * 1e3) as u64);
     let rows = delays.into_iter().take(DELAYS_SHOWN).map(|it| {
         let shard = it.pid.saturating_sub(1).to_string();
         [
@@ -68,7 +89,50 @@ pub(crate) fn run(args: &Trace) -> Result<(), CliError> {
         _ => table([">LONGEST", "CAUSE", ">SHARD", ">AGO"], rows),
     };
     print(&format!(
-        "{delays}wrote {}; open it at https://ui.perfetto.dev\n",
+        "{}{delays}wrote {}; open it at https://ui.perfetto.dev\n",
+        slow_messages(&other_data),
         args.file.display()
     ))
+}
+
+fn time(us: f64) -> String {
+    units::duration((us * 1e3) as u64)
+}
+
+/// Returns a table with the slowest messages of each cause, or nothing.
+fn slow_messages(data: &OtherData) -> String {
+    let (mut counts, mut rows) = (BTreeMap::new(), Vec::new());
+    for it in &data.slow_messages {
+        let count = counts.entry(&it.cause).or_insert(0);
+        *count += 1;
+        if *count <= WAITS_SHOWN || (it.cause == "slow job" && *count <= JOBS_SHOWN) {
+            let (took, ago) = (time(it.took_us), time(data.taken_us - it.ended_us));
+            let attempt = it.attempt.to_string();
+            let cells = [
+                &took,
+                &it.cause,
+                &it.stage,
+                &it.topic,
+                &it.subscription,
+                &it.position,
+                &attempt,
+                &ago,
+            ];
+            rows.push(cells.map(|it| printable(it).to_string()));
+        }
+    }
+    if rows.is_empty() {
+        return String::new();
+    }
+    let header = [
+        ">SLOWEST",
+        "CAUSE",
+        "STAGE",
+        "TOPIC",
+        "SUBSCRIPTION",
+        "POSITION",
+        ">ATTEMPT",
+        ">AGO",
+    ];
+    table(header, rows.into_iter()) + "\n"
 }

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use pelton_shard::broker::{
-    ConsumerStats, Delivered, FastPath, SubscriptionStats, TopicStats, TopicTotals, WriteCounts,
+    ConsumerStats, Delivered, FastPath, SubscriptionStats, SubscriptionTotals, TopicStats,
+    TopicTotals, WriteCounts,
 };
 
 /// The shortest interval that gives a meaningful rate.
@@ -89,6 +90,11 @@ impl Measured {
     /// Returns the size limit of its backlog quota.
     pub fn backlog_bytes_max(&self) -> Option<u64> {
         self.totals.backlog_bytes_max
+    }
+
+    /// Returns the figures of its subscriptions that their statistics lack.
+    pub fn subscription_totals(&self) -> &[SubscriptionTotals] {
+        &self.totals.subscriptions
     }
 
     /// Returns its fast path, if it has had a producer of the library.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{Explanation, Reason, TopicStats};
+use pelton_shard::broker::{Explanation, Reason, TopicStats, Why};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -94,6 +94,15 @@ pub struct Subscription {
     pub stuck: bool,
     pub waits_total: u64,
     pub waits: Vec<Wait>,
+    pub oldest_job: Option<Job>,
+}
+
+/// A running job of a pool.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Job {
+    pub position: String,
+    pub age_ms: Option<u64>,
 }
 
 /// One such reason.
@@ -148,6 +157,10 @@ impl Overview {
         for topic in &mut self.topics {
             for sub in &mut topic.subscriptions {
                 if let Some(reasons) = by_name.get(&(&*topic.name, &*sub.name)) {
+                    sub.oldest_job = reasons
+                        .iter()
+                        .filter_map(Job::of)
+                        .max_by_key(|it| it.age_ms);
                     sub.waits_total = reasons.len() as u64;
                     sub.waits = reasons.iter().take(WAITS_MAX).map(Wait::new).collect();
                 }
@@ -222,6 +235,19 @@ impl Topic {
             subscriptions_total: row.totals.subscriptions,
             subscriptions: subscriptions.collect(),
         }
+    }
+}
+
+impl Job {
+    fn of(reason: &Reason) -> Option<Job> {
+        let Why::JobRunning {
+            position, age_ms, ..
+        } = reason.why
+        else {
+            return None;
+        };
+        let position = position?.to_string();
+        Some(Job { position, age_ms })
     }
 }
 

@@ -8,6 +8,7 @@ use pelton_codec::native::Frame;
 use pelton_codec::{Decoder, Stored};
 use pelton_shard::ShardCall;
 
+use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
     ADMIN_READER_PREFIX, ATTEMPTS_PROPERTY, CHUNK_PROPERTY, COMPACTION_SUBSCRIPTION,
     ERROR_PROPERTY, EntryStatus, Properties, Run,
@@ -55,6 +56,10 @@ pub struct Message {
     pub publish_unix_ms: u64,
     /// See [`EntryStatus::state`].
     pub state: String,
+    /// When a worker of a pool started it, if it is running.
+    pub started_unix_ms: Option<u64>,
+    /// The end of its delay or backoff, if it waits and has one.
+    pub due_unix_ms: Option<u64>,
     /// The consumer that has it, if that has a name.
     pub consumer: Option<String>,
     /// The deliveries of this subscription that have failed.
@@ -137,6 +142,7 @@ impl Origin {
 }
 
 /// Returns up to `count` messages of each subscription of an unpartitioned topic, or of `only` one.
+/// With an `entry`, returns only messages of that.
 ///
 /// # Errors
 /// Fails if the topic or the subscription does not exist, or a read fails.
@@ -144,6 +150,7 @@ pub async fn backlogs<C: Caller>(
     caller: &C,
     topic: &str,
     only: Option<&str>,
+    entry: Option<Position>,
     count: u32,
 ) -> Result<Vec<Backlog>, C::Error> {
     let id = caller
@@ -168,9 +175,9 @@ pub async fn backlogs<C: Caller>(
     };
     let mut all = Vec::new();
     for (subscription, backlog_messages) in sizes {
-        let mut from = None;
+        let mut from = entry;
         while page.room() > 0 {
-            let most = page.room().min(READ_ENTRIES_MAX);
+            let most = page.room().min(entry.map_or(READ_ENTRIES_MAX, |_| 1));
             let read = ShardCall::read_backlog(id, &subscription, from, most);
             let entries = caller.call(topic, read).await?;
             let slots = entries
@@ -178,9 +185,13 @@ pub async fn backlogs<C: Caller>(
                 .iter()
                 .flat_map(|run| (0..run.count).map(move |it| (run, run.first_slot + it)));
             for ((run, slot), status) in slots.zip(entries.statuses) {
-                page.add(run, slot, status);
+                if entry.is_none_or(|it| it == run.block.position(slot)) {
+                    page.add(run, slot, status);
+                }
             }
-            from = entries.next;
+            from = entries
+                .next
+                .filter(|&next| entry.is_none_or(|it| it == next));
             if from.is_none() {
                 break;
             }
@@ -229,6 +240,8 @@ impl Page {
             state: status.state.to_owned(),
             consumer: status.consumer.filter(|it| !it.is_empty()),
             attempts: status.attempts,
+            started_unix_ms: status.started_unix_ms,
+            due_unix_ms: status.due_unix_ms,
             error: status.error,
             dead_letter: Origin::of(stored.annotations),
             ..Message::default()

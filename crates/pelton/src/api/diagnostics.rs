@@ -5,6 +5,7 @@
 //! | Why does a consumer receive nothing? | [`Engine::explain`] | [`Explanation`] |
 //! | Has a shard or its disk failed? | [`Engine::health`] | [`ShardHealth`] |
 //! | What did the shards do during a latency spike? | [`Engine::trace`] | [`Trace`] |
+//! | Which messages were slow, and why? | [`Trace::slow_messages`] | [`SlowMessage`] |
 //! | Do a topic's messages bypass the shard, and if not, why? | [`Engine::explain_fast_path`] | [`FastPath`] |
 //! | Is this host set up well? | [`host_report`] | [`HostReport`] |
 //!
@@ -41,7 +42,7 @@ pub use pelton_shard::broker::flow::{ScopeKind as LimitScope, Unit as LimitUnit}
 #[doc(inline)]
 pub use pelton_shard::broker::{
     CapScope, Explanation, FastPath, MemoryPart, Obstacle, PausedBy, Reason, ReceiveFallback,
-    SendFallback, SubscriptionPath, Why,
+    SendFallback, SlowMessage, SubscriptionPath, Why,
 };
 #[doc(inline)]
 pub use pelton_shard::{

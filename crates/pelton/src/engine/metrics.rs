@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use pelton_shard::broker::TopicTotals;
 use pelton_shard::exposition::{
-    self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES,
-    TOPIC_FAMILIES,
+    self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, SUBSCRIPTION_COUNTERS,
+    SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
 };
 
 use super::Engine;
@@ -167,6 +167,17 @@ impl EngineMetrics {
             page.family(name, Kind::Counter, help);
             self.subscriptions()
                 .for_each(|(labels, sub)| series(&mut page, &labels, &sub.throttled));
+        }
+        for (name, kind, help, get) in JOB_FAMILIES {
+            page.family(name, kind, help);
+            for (topic, totals) in self.topics.values() {
+                exposition::jobs(
+                    &mut page,
+                    &[("topic", &topic.name)],
+                    &totals.subscriptions,
+                    get,
+                );
+            }
         }
         for (name, help, series) in FAST_PATH_FAMILIES {
             page.family(name, Kind::Gauge, help);

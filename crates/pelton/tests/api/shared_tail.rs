@@ -688,8 +688,7 @@ fn the_latency_of_a_stalled_lessee_includes_the_entries_that_it_has_left() {
     let stages = metrics.unwrap().merged().stages;
     let latencies = stages.end_to_end().as_hdr();
     assert!(latencies.len() >= 450, "{} samples", latencies.len());
-    // A subscription tracks eight samples, so the oldest stands for up to a quarter of the entries.
-    assert!(latencies.max() >= 375_000_000, "{} ns", latencies.max());
+    assert!(latencies.max() >= 475_000_000, "{} ns", latencies.max());
 }
 
 #[test]

@@ -12,7 +12,7 @@ use pelton_broker::Run;
 use pelton_broker::flow::{Grant, Granter};
 use pelton_sys::Clock;
 
-use crate::endpoint::skipped::Skipped;
+use crate::endpoint::skipped::{Skipped, next_ordinal};
 use crate::endpoint::verdicts::Verdicts;
 use crate::port::{Called, Forwarding, Handler, HandlerDelivery, Shared, Verdict};
 
@@ -241,21 +241,29 @@ impl HandlerPort {
         }
         // The run was sized by an earlier measurement, and they vary.
         let is_short = run.count / 2 < self.entries_per_turn;
+        let (timings, end) = (
+            self.granter.timings(),
+            next_ordinal(run) + u64::from(run.count),
+        );
         while run.count > 0 && !self.forwarding.is_blocked {
+            // The calls pause after a sampled entry, so that its ack is timed.
+            let (first, count) = (end - u64::from(run.count), run.count);
+            run.count = timings.through_next(first, count);
             let mut delivery = HandlerDelivery::new(run, &self.waker, is_stopping, is_short);
             let called = self.handler.with(|it| it.call_while_acked(&mut delivery));
             let (slot, settled) = (delivery.place().1, delivery.into_settled());
             verdicts.ack_slots(&run.block, run.first_slot..slot);
+            timings.on_ack(first, slot - run.first_slot, || clock.now_ns());
             if slot > run.first_slot {
                 run.missed = 0;
             }
-            (run.first_slot, run.count) = (slot, run.count - (slot - run.first_slot));
+            (run.first_slot, run.count) = (slot, count - (slot - run.first_slot));
             let Some(called) = called else {
                 (verdicts.panicked, self.has_panicked) = (true, true);
                 return;
             };
             match called {
-                None => break,
+                None => continue,
                 Some(Called::Settled(verdict)) => {
                     match settled {
                         None => verdicts.record(verdict, &[run.block.position(slot)]),

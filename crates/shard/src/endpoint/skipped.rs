@@ -71,6 +71,15 @@ impl Skipped {
     }
 }
 
+/// Returns the ordinal of the next entry of a run.
+#[inline(always)]
+pub(super) fn next_ordinal(run: &Run) -> u64 {
+    match run.messages == run.count || run.count == 0 {
+        true => run.first_ordinal,
+        false => unhandled(run).next().map_or(run.first_ordinal, |it| it.0),
+    }
+}
+
 /// Returns the ordinal and the messages of each entry that is left of a run.
 ///
 /// Handling an entry advances `first_slot`, but leaves `first_ordinal` and `messages` as they are. So the

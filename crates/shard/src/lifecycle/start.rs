@@ -411,10 +411,13 @@ impl ShardConfig {
         Ok(broker)
     }
 
-    fn assemble(self, poller: Poller, broker: Broker, device: Device) -> Shard {
+    fn assemble(self, poller: Poller, mut broker: Broker, device: Device) -> Shard {
         let parker = Parker::new(self.options.idle, self.spin, poller);
         let now_ns = self.options.clock.now_ns();
         let is_recording = self.options.flight_recorder || self.alarm.is_some();
+        if is_recording {
+            broker.watch_slow_messages(now_ns);
+        }
         let recorder = is_recording.then(|| FlightRecorder::new(now_ns, self.alarm));
         Shard::new(
             self.links,

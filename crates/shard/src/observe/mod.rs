@@ -12,7 +12,7 @@ use std::mem;
 use pelton_balance::Round;
 use pelton_broker::storage::LogStats;
 use pelton_broker::{Broker, BrokerStats, Outcome, Receipts, Refusal, TopicLoad};
-use pelton_metrics::{Counter, Counters, Recorder, ShardMetrics};
+use pelton_metrics::{Counter, Counters, Recorder, ShardMetrics, StageRecorder, StageTimes};
 use pelton_rings::Lane;
 
 use crate::observe::recorder::FlightRecorder;
@@ -38,6 +38,7 @@ pub(crate) struct Observer {
     /// Covers the time before that, if there is any.
     reported: Option<Box<ShardMetrics>>,
     data_waits: Recorder,
+    stages: StageRecorder,
     turns: TurnStats,
     recorder: Option<Box<FlightRecorder>>,
     stalls: StallDetector,
@@ -58,6 +59,7 @@ impl Observer {
             metrics: Box::new(ShardMetrics::new()),
             reported: None,
             data_waits: Recorder::default(),
+            stages: StageRecorder::default(),
             turns: TurnStats::new(),
             recorder: recorder.map(Box::new),
             stalls: StallDetector::default(),
@@ -224,6 +226,10 @@ impl Observer {
         self.counters().add(counter, u64::from(receipts.count));
     }
 
+    pub(crate) fn record_stages(&mut self, spent_ns: &StageTimes, samples: u32) {
+        (self.stages).record(&mut self.metrics.stages, spent_ns, samples.into());
+    }
+
     pub(crate) fn record_hot_topic(&mut self, topic: String) {
         self.counters().increment(Counter::HotTopics);
         *self.metrics.hot_topics.entry(topic).or_default() += 1;
@@ -289,6 +295,7 @@ impl Observer {
         lanes.stalled_ns = self.stalls.stalled_ns(now_ns);
         self.turns.drain_into(&mut self.metrics);
         self.data_waits.drain_into(&mut self.metrics.data_wait);
+        self.stages.flush(&mut self.metrics.stages);
         match period {
             Period::SinceLastReport => {
                 self.reported.get_or_insert_default().merge(&self.metrics);

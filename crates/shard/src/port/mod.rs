@@ -16,7 +16,7 @@ use pelton_broker::flow::{Admission, ControlQuota, Granter};
 use pelton_broker::storage::LeaseReader;
 use pelton_broker::{
     Address, BrokerStats, ConsumerId, Event, HotTopic, Now, Paged, Reply, Request, RequestError,
-    Run,
+    Run, SlowMessage,
 };
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
@@ -49,8 +49,8 @@ pub use pelton_broker::Settlement;
 
 pub use consumer::handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 pub use consumer::handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
-pub use consumer::pool::{Attachment, JobWatch, PoolPort, WorkerSeat, WorkerSet};
-pub use consumer::pool_lease::LeasedPool;
+pub use consumer::pool::{Attachment, JobWatch, LeasedPool, PoolPort, WorkerSeat, WorkerSet};
+pub use consumer::timing::sample_taken;
 pub use control::backup::{BackupStep, Overwritten};
 pub use control::call::{CallError, CallReply, ShardCall, TopicReport};
 pub use control::frontend::{Frontend, FrontendFactory};
@@ -123,8 +123,9 @@ pub enum Control {
     Trace {
         /// Memory for the copy, so that the shard need not allocate it.
         spare: Vec<Span>,
-        /// Receives the spans in no order and with repeats, or `None` if the recorder is off.
-        reply: ReplyTo<Option<Vec<Span>>>,
+        /// Receives the spans in no order and with repeats, and the slow messages. It is `None` if
+        /// the recorder is off.
+        reply: ReplyTo<Option<(Vec<Span>, Vec<SlowMessage>)>>,
     },
     /// Migrates a topic to another shard.
     Move(MoveTopic),

@@ -1,9 +1,12 @@
 //! Writes a trace in the Trace Event Format. A shard appears as a process, with one track for its
 //! event loop and as many for the disk as it had operations in flight.
 //!
-//! All strings are constants, so none needs escaping.
+//! Slow messages are listed in `otherData`. Only their names need escaping.
 
 use std::fmt::{self, Write as _};
+
+use pelton_broker::SlowMessage;
+use pelton_metrics::Stage;
 
 use super::Trace;
 use crate::stats::{Activity, Span};
@@ -49,11 +52,45 @@ pub(super) fn render(trace: &Trace) -> String {
         events.extend((1..=disk_tracks.len()).map(|index| label("thread_name", index, "disk")));
     }
     format!(
-        "{{\"displayTimeUnit\":\"ns\",\"otherData\":{{\"takenUnixMs\":{},\"takenUs\":{}}},\"traceEvents\":[\n{}\n]}}\n",
+        "{{\"displayTimeUnit\":\"ns\",\"otherData\":{{\"takenUnixMs\":{},\"takenUs\":{},\"slowMessages\":[{}]}},\"traceEvents\":[\n{}\n]}}\n",
         trace.taken_unix_ms,
         Micros(trace.taken_ns),
+        Vec::from_iter(trace.slow_messages.iter().map(slow_message)).join(",\n"),
         events.join(",\n")
     )
+}
+
+fn slow_message(message: &SlowMessage) -> String {
+    let stages = Stage::ALL
+        .into_iter()
+        .zip(message.stages_ns)
+        .filter(|it| it.1 > 0);
+    let stages = stages.map(|(stage, ns)| format!(r#""{}":{}"#, stage.name(), Micros(ns)));
+    let fields = [
+        ("topic", quoted(&message.topic)),
+        ("subscription", quoted(&message.subscription)),
+        ("position", quoted(&message.position.to_string())),
+        ("attempt", message.attempt.to_string()),
+        ("stage", quoted(message.stage.name())),
+        ("cause", quoted(message.cause())),
+        ("tookUs", Micros(message.took_ns).to_string()),
+        ("endedUs", Micros(message.ended_ns).to_string()),
+        (
+            "stagesUs",
+            format!("{{{}}}", Vec::from_iter(stages).join(",")),
+        ),
+    ];
+    let fields = fields.map(|(name, value)| format!(r#""{name}":{value}"#));
+    format!("{{{}}}", fields.join(","))
+}
+
+/// Returns a JSON string in printable ASCII, which is also safe to print on a terminal.
+fn quoted(text: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(byte @ b' '..=b'~') if !b"\"\\".contains(&byte) => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    format!("\"{}\"", String::from_iter(text.encode_utf16().map(escape)))
 }
 
 /// Returns the first track that is free, because spans on one track must not overlap. `tracks` has

@@ -5,6 +5,8 @@ mod stalls;
 
 use std::cmp::Reverse;
 
+use pelton_broker::SlowMessage;
+
 pub use stalls::StallTraces;
 pub(crate) use stalls::{StallAlarm, StallWriter};
 
@@ -20,6 +22,7 @@ const IN_FLIGHT_SPANS: usize = 256;
 #[derive(Clone, Debug)]
 pub struct Trace {
     shards: Vec<Vec<Span>>,
+    slow_messages: Vec<SlowMessage>,
     taken_ns: u64,
     taken_unix_ms: u64,
 }
@@ -38,15 +41,20 @@ impl Trace {
             requests.map(|(shard, spare)| shard.ask(|reply| Control::Trace { spare, reply }));
         let (replies, clock) = (Vec::from_iter(replies), shards[0].clock.clone());
         async move {
-            let mut shards = Vec::new();
+            let (mut shards, mut slow_messages) = (Vec::new(), Vec::new());
             for reply in replies {
                 match reply.await.map_err(|NoReply| shards.len())? {
-                    Some(spans) => shards.push(in_order(spans)),
+                    Some((spans, messages)) => {
+                        shards.push(in_order(spans));
+                        slow_messages.extend(messages);
+                    }
                     None => return Ok(None),
                 }
             }
+            slow_messages.sort_by_key(|it| Reverse(it.took_ns));
             Ok(Some(Trace {
                 shards,
+                slow_messages,
                 taken_ns: clock.now_ns(),
                 taken_unix_ms: clock.wall_ms(),
             }))
@@ -57,6 +65,13 @@ impl Trace {
     #[must_use]
     pub fn shards(&self) -> &[Vec<Span>] {
         &self.shards
+    }
+
+    /// Returns the slowest messages of the last ten minutes, longest first. Each shard keeps 16 for each
+    /// [cause](SlowMessage::cause) and minute.
+    #[must_use]
+    pub fn slow_messages(&self) -> &[SlowMessage] {
+        &self.slow_messages
     }
 
     /// Renders the trace in the Trace Event Format, which Perfetto and `chrome://tracing` open.

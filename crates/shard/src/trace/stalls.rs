@@ -168,6 +168,7 @@ mod tests {
         for taken_unix_ms in 95..110 {
             let trace = Trace {
                 shards: Vec::new(),
+                slow_messages: Vec::new(),
                 taken_ns: 0,
                 taken_unix_ms,
             };

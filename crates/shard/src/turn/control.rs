@@ -89,7 +89,12 @@ impl Shard {
             }
             Control::Trace { spare, reply } => {
                 let recorder = self.observer.recorder();
-                reply.send(recorder.map(|it| it.copy_into(spare, now.mono_ns)));
+                let spans = recorder.map(|it| it.copy_into(spare, now.mono_ns));
+                reply.send(spans.map(|spans| {
+                    // Lessees may have acked without notice.
+                    self.broker.reconcile_tails(now);
+                    (spans, self.broker.watch_slow_messages(now.mono_ns))
+                }));
             }
             Control::Hot { topic, hot } => {
                 self.broker.set_hot(&topic, hot);

@@ -181,12 +181,7 @@ impl Shard {
             Effect::DeadLetter { token, letter } => self.send_letter(token, letter),
             Effect::Limit { to, message } => self.outbox.send(to, PeerMessage::Limit(message)),
             Effect::Active { consumer, active } => self.consumers.set_active(consumer, active),
-            Effect::Stages { spent_ns, samples } => {
-                self.observer
-                    .metrics()
-                    .stages
-                    .record(&spent_ns, samples.into());
-            }
+            Effect::Stages { spent_ns, samples } => self.observer.record_stages(&spent_ns, samples),
             Effect::Warning(warned) => warnings::log(self.shared.index, &warned),
             Effect::LogState(state) => self.set_log_state(state),
         }

@@ -199,6 +199,11 @@ impl LeaseReader {
         std::mem::take(&mut self.has_notice)
     }
 
+    /// Makes the next [`LeaseReader::take_notice`] return `true`.
+    pub fn raise_notice(&mut self) {
+        self.has_notice = true;
+    }
+
     /// Takes a run under a lease that has a filter, a rate limit or an age limit. `limit` is the
     /// cap on received messages that the caller has read.
     ///

@@ -123,6 +123,10 @@ pub struct BacklogCount {
 pub struct EntryStatus {
     /// A few words, such as "waiting".
     pub state: &'static str,
+    /// When a worker of a pool started it, if it is running.
+    pub started_unix_ms: Option<u64>,
+    /// The end of its delay or backoff, if it waits and has one.
+    pub due_unix_ms: Option<u64>,
     /// The name of the consumer that has it.
     pub consumer: Option<String>,
     /// The deliveries that have failed.

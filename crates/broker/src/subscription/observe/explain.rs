@@ -57,6 +57,7 @@ impl Subscription {
             reasons.push(held);
         }
         self.deliveries.pools().explain(&mut reasons, cx);
+        super::running::explain(self, &mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons.sort_by_key(is_consequence);

@@ -56,6 +56,7 @@ struct History {
     /// When messages last expired, in Unix milliseconds.
     expired_ms: u64,
     returned_messages: u64,
+    failed_attempts: u64,
     chunked_messages: u64,
     read_epoch: u64,
     no_consumer_ns: u64,
@@ -137,6 +138,14 @@ impl Stats {
 
     pub(crate) fn count_returned(&mut self, messages: u32) {
         self.history.returned_messages += u64::from(messages);
+    }
+
+    pub(crate) fn count_failed(&mut self, messages: u32) {
+        self.history.failed_attempts += u64::from(messages);
+    }
+
+    pub(super) fn failed_attempts(&self) -> u64 {
+        self.history.failed_attempts
     }
 
     /// Counts the messages whose last chunk is in `slots`, here and for their consumer.

@@ -26,7 +26,9 @@ use self::queue::Amount;
 use self::state::Pool;
 use super::wakeup::Wakeup;
 use super::{ALL, Exit, Lifetime, Pass, SubInfo, Subscription};
-use crate::api::{Chunk, DeadLetter, Effect, Interruption, NewPool, Offer, Policy, Reason, Run};
+use crate::api::{
+    Chunk, DeadLetter, Effect, Interruption, NewPool, Offer, Policy, PoolWorkers, Reason, Run,
+};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::warning::Warner;
@@ -103,6 +105,11 @@ impl Pools {
     /// Returns the messages on offer that no worker has claimed.
     pub(crate) fn unclaimed(&self) -> u64 {
         self.all.iter().map(Pool::unclaimed).sum()
+    }
+
+    /// Returns the port, the workers and the unclaimed messages of each pool.
+    pub(super) fn each(&self) -> impl Iterator<Item = (Port, &dyn PoolWorkers, u64)> {
+        (self.all.iter()).map(|it| (it.port(), it.workers(), it.unclaimed()))
     }
 
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {

@@ -88,6 +88,11 @@ impl Redeliveries {
         self.timers.len()
     }
 
+    /// Returns when the delay of an entry that backs off ends.
+    pub(super) fn due_ns(&self, ordinal: u64) -> Option<u64> {
+        Some(self.entries.get(&ordinal)?.due_ns)
+    }
+
     pub(super) fn attempts(&self, ordinal: u64) -> Attempts {
         self.entries
             .get(&ordinal)

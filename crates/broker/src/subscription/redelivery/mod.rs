@@ -85,6 +85,7 @@ impl Subscription {
     /// nacked one.
     pub(in crate::subscription) fn rewind_from(&mut self, port: Port, first: u64, cx: &mut Ctx) {
         self.stats.next_read_epoch();
+        self.stats.count_failed(1);
         self.check_nack_policies(port, cx);
         self.take_back(first..u64::MAX, None, Exit::REWIND, cx);
         self.wake_unblocked(cx);
@@ -101,6 +102,9 @@ impl Subscription {
         why: Return,
         cx: &mut Ctx,
     ) {
+        if matches!(why, Return::Nacked { .. } | Return::Rejected) {
+            self.stats.count_failed(messages);
+        }
         let dead = match &self.policy.dead_letter {
             // A rejected entry is never redelivered. Without a policy, `dead_letter` discards it.
             _ if why == Return::Rejected => Some(DeadReason::Rejected),

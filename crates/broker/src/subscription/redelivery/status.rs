@@ -5,22 +5,23 @@ use pelton_storage::Position;
 
 use crate::api::{Entries, EntryStatus};
 use crate::context::Ctx;
-use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::{Subscription, running};
 
 impl Subscription {
     pub(crate) fn read_backlog(&self, from: Option<Position>, most: u32, cx: &mut Ctx) -> Entries {
         let mut entries = self.as_view().read_kept(from, most, &mut cx.log);
+        let jobs = running::all_jobs(self);
         for run in &entries.runs {
             let ordinals = run.first_ordinal..run.first_ordinal + u64::from(run.count);
             entries
                 .statuses
-                .extend(ordinals.map(|it| self.status_of(it, cx)));
+                .extend(ordinals.map(|it| self.status_of(it, &jobs, cx)));
         }
         entries
     }
 
-    fn status_of(&self, ordinal: u64, cx: &Ctx) -> EntryStatus {
+    fn status_of(&self, ordinal: u64, jobs: &[(u64, u64)], cx: &Ctx) -> EntryStatus {
         let mut consumer = None;
         let state = match self.cursor.state(ordinal) {
             // A pool also holds the entries that none of its workers has taken yet.
@@ -36,8 +37,21 @@ impl Subscription {
             State::Damaged => "damaged",
         };
         let error = self.redeliveries.errors().and_then(|it| it.get(ordinal));
+        let due_ms = match self.cursor.state(ordinal) {
+            State::RedeliveryDelay => {
+                (self.redeliveries.due_ns(ordinal)).map(|it| cx.now.wall_ms_at(it))
+            }
+            State::DeliveryDelay | State::Unread | State::Replay => cx
+                .log
+                .hints(self.slot(), ordinal)
+                .map(|it| it.deliver_at_ms),
+            _ => None,
+        };
+        let job = jobs.iter().find(|it| it.1 == ordinal);
         EntryStatus {
             state,
+            started_unix_ms: job.map(|it| cx.now.wall_ms_at(it.0)),
+            due_unix_ms: due_ms.filter(|&it| it > 0),
             consumer,
             attempts: self.redeliveries.used_attempts(ordinal),
             error: error.map(str::to_owned),

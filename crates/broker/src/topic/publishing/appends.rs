@@ -1,9 +1,11 @@
 //! Accounts for new entries, whether they came from a ring, a shared tail, an atomic write or as letters.
 
+use pelton_flow::Stretch;
 use pelton_storage::{Durability, Hints, NewEntry, Reconciled};
 
 use crate::context::Ctx;
-use crate::subscription::Subscriptions;
+use crate::sampling::SAMPLE_INTERVAL_NS;
+use crate::subscription::{Picked, Subscriptions};
 use crate::topic::Topic;
 
 /// Entries that the log has added to a topic.
@@ -66,11 +68,26 @@ impl Topic {
         if is_special || self.expiry.is_some() || self.gate.needs_checks {
             self.apply_limits(first, added, subs, cx);
         }
-        if cx.sampler.is_due(cx.now.mono_ns) {
-            match added {
-                Added::Entry { entry, .. } => self.sample(first, entry.arrived_ns, None, subs, cx),
-                Added::Reconciled(_) => self.sample_reconciled(first, subs, cx),
-            }
+        // Lessees pick their own samples.
+        let is_leased =
+            matches!(added, Added::Reconciled(_)) && self.subs_in(subs).all(|it| it.is_leased());
+        if !is_leased && !cx.sampler.picker.skips(messages, cx.now.mono_ns) {
+            let at_ns = cx.now.mono_ns;
+            let times = match added {
+                Added::Entry { entry, .. } => Some((entry.arrived_ns, entry.deliver_at_ms)),
+                Added::Reconciled(_) => None,
+            };
+            self.pick_samples(
+                Stretch {
+                    first,
+                    entries,
+                    messages,
+                    at_ns,
+                },
+                times,
+                subs,
+                cx,
+            );
         }
     }
 
@@ -109,34 +126,61 @@ impl Topic {
         }
     }
 
+    /// `times` has the arrival and the delivery time of an entry that the shard has appended itself.
     #[cold]
-    fn sample_reconciled(&mut self, first: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
-        if self.subs_in(subs).any(|it| !it.is_leased())
-            && let Some(meta) = cx.log.meta(self.info.slot, first)
-        {
-            self.sample(first, meta.arrived_ns, Some(meta.appended_ns), subs, cx);
-        }
-    }
-
-    /// Starts a latency sample on every subscription that does not take its own.
-    #[cold]
-    fn sample(
+    fn pick_samples(
         &mut self,
-        ordinal: u64,
-        arrived_ns: u64,
-        appended_ns: Option<u64>,
+        new: Stretch,
+        times: Option<(u64, u64)>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        cx.sampler.restart(cx.now.mono_ns);
-        self.sample_append(ordinal, &cx.log);
+        let (slot, log, mut picks) = (
+            self.info.slot,
+            &cx.log,
+            std::mem::take(&mut cx.sampler.picks),
+        );
+        let messages_of = |ordinal| match new.entries {
+            1 => new.messages as u32,
+            _ => log.messages(slot, ordinal).unwrap_or(1),
+        };
+        cx.sampler
+            .picker
+            .pick(new, SAMPLE_INTERVAL_NS, messages_of, |ordinal, weight| {
+                picks.push((ordinal, weight));
+                true
+            });
+        for (ordinal, weight) in picks.drain(..) {
+            let (arrived_ns, appended_ns, deliver_at_ms) = if let Some(times) = times {
+                (times.0, None, times.1)
+            } else if let Some(meta) = cx.log.meta(slot, ordinal) {
+                (meta.arrived_ns, Some(meta.appended_ns), 0)
+            } else {
+                continue;
+            };
+            self.sample(
+                Picked {
+                    ordinal,
+                    weight,
+                    arrived_ns,
+                    appended_ns,
+                    deliver_at_ms,
+                },
+                subs,
+                cx,
+            );
+        }
+        cx.sampler.picks = picks;
+    }
+
+    /// Starts a latency sample on every subscription that does not take its own.
+    fn sample(&mut self, picked: Picked, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.sample_append(picked.ordinal, &cx.log);
         // A sample ends with an ack, and non-persistent topics have none.
         if self.info.durability != Durability::NonPersistent {
             for &id in &self.subs {
-                if !subs[id].is_leased() {
-                    subs[id]
-                        .samples_mut()
-                        .start(id, ordinal, arrived_ns, appended_ns, cx);
+                if !subs[id].is_leased() && !subs[id].info().is_compaction() {
+                    subs[id].samples_mut().start(id, picked, cx);
                 }
             }
         }

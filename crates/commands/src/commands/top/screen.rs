@@ -209,8 +209,21 @@ impl Screen {
                 let Some(it) = subscription else {
                     return (vec![name, text("-"), rate(topic.rate_in)], Style::new());
                 };
-                let waits = Vec::from_iter(it.waits.iter().map(|wait| wait.kind.replace('_', " ")))
-                    .join(", ");
+                let job = it.oldest_job.as_ref().map(|job| {
+                    let age = job
+                        .age_ms
+                        .map(|ms| units::duration(ms.saturating_mul(1_000_000)));
+                    format!(
+                        "job {} ({})",
+                        job.position,
+                        age.as_deref().unwrap_or("running")
+                    )
+                });
+                let others = it.waits.iter().filter(|wait| wait.kind != "job_running");
+                let mut waits = Vec::from_iter(others.map(|wait| wait.kind.replace('_', " ")));
+                waits.dedup();
+                waits.extend(job);
+                let waits = waits.join(", ");
                 let waits = text(&format!("{}{waits}", if it.stuck { "STUCK: " } else { "" }));
                 let backlog = number(units::count(it.backlog_messages));
                 let cells = vec![

@@ -170,8 +170,10 @@ impl Acker {
         if self.signal.resets() != self.resets {
             return self.ack_positions(count, &position);
         }
-        let shard = || self.shards.at(self.signal.home());
-        self.counter.time_ack(first, count, || shard().now_ns());
+        let shard = move || self.shards.at(self.signal.home());
+        self.counter
+            .timings()
+            .on_ack(first, count, move || shard().now_ns());
         match self.counter.add(first, count) {
             Counted::Quiet => {}
             // If the topic has just moved, this may reach its old shard, which passes the

@@ -97,7 +97,9 @@ impl Consumer {
     fn drain_run(&mut self, max: usize, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
         let Some(run) = &self.current else { return 0 };
         let (block, first) = (&*run.block, self.taken);
-        let end = first + (run.count - first).min(u32::try_from(max).unwrap_or(u32::MAX));
+        let count = (run.count - first).min(u32::try_from(max).unwrap_or(u32::MAX));
+        let timings = self.acker.counter().timings();
+        let end = first + timings.through_next(run.first_ordinal + u64::from(first), count);
         let mut verdicts = Verdicts {
             acker: &self.acker,
             handle: &mut self.handle,

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use pelton_codec::{DecodeError, Decoder, Stored};
+use pelton_shard::broker::flow::{Picker, Stretch};
+use pelton_shard::sample_taken;
 
 use super::parts::Part;
 use crate::Position;
@@ -41,6 +43,8 @@ pub(super) struct Claimer {
     missed: u32,
     /// The last watched entry whose claim by another worker it has reported to the shard.
     reported: Option<Place>,
+    /// Picks among the entries that it claims under a lease.
+    picker: Picker,
 }
 
 impl Claimer {
@@ -56,6 +60,7 @@ impl Claimer {
             received: 0,
             missed: 0,
             reported: None,
+            picker: Picker::default(),
         }
     }
 
@@ -80,18 +85,28 @@ impl Claimer {
                 Some((found, _)) => break found,
                 None => continue,
             };
+            let at_ns = seat.start_job(|| &part.topic.engine.clock);
             seat.set_job(&part.port, ordinal);
             if !part.report(lease.entries.claim(ordinal), acker.id()) {
                 continue;
             }
             block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
-            lease.sample(
-                block,
-                slot,
-                ordinal,
-                acker.counter(),
-                &part.topic.engine.clock,
-            );
+            if !self.picker.skips(1, at_ns) {
+                let claimed = Stretch {
+                    first: ordinal,
+                    entries: 1,
+                    messages: 1,
+                    at_ns,
+                };
+                sample(
+                    &mut self.picker,
+                    (block, slot),
+                    claimed,
+                    lease,
+                    &self.part,
+                    acker,
+                );
+            }
             return Some(Held {
                 loan: acker.lend_often(block),
                 converted: None,
@@ -118,8 +133,10 @@ impl Claimer {
     fn claim_held(&mut self, seat: &WorkerSeat) -> Option<Held> {
         let (port, offered, acker) = (&*self.part.port, self.offer.as_ref()?, self.acker.as_mut()?);
         let offer = &offered.value;
+        let clock = || &self.part.topic.engine.clock;
         let index = loop {
             let index = port.offers.next_in(offered)?;
+            seat.start_job(clock);
             seat.set_job(port, offer.delivery(index).ordinal);
             if self
                 .part
@@ -129,6 +146,7 @@ impl Claimer {
             }
         };
         let (slot, id) = (offer.first_slot.wrapping_add(index), offer.delivery(index));
+        (acker.counter().timings()).on_claim(id.ordinal, || clock().now_ns());
         offer.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
         Some(Held {
             loan: acker.lend_often(&offer.block),
@@ -281,6 +299,28 @@ impl Claimer {
         }
         is_drained
     }
+}
+
+#[cold]
+fn sample(
+    picker: &mut Picker,
+    place: (&EntryBuf, u32),
+    claimed: Stretch,
+    lease: &LeasedPool,
+    part: &Arc<Part>,
+    acker: &Acker,
+) {
+    // Each worker has a reference to the partition. With many of them, each takes fewer samples.
+    let workers = Arc::strong_count(part).saturating_sub(1).max(1) as u64;
+    let interval_ns = (lease.entries.lease().sample_interval_ns()).saturating_mul(workers);
+    sample_taken(
+        picker,
+        place,
+        claimed,
+        interval_ns,
+        &part.topic.engine.clock,
+        |it| (acker.counter().timings()).start(it, || part.shard().granted(acker.id().slot)),
+    );
 }
 
 /// Returns whether the shard is short of memory, and wants the entries of an offer copied out of their block.

@@ -3,19 +3,17 @@
 use std::sync::Arc;
 
 use pelton_broker::Run;
-use pelton_broker::flow::{Granter, Timing};
+use pelton_broker::flow::{Granter, Picker, Stretch};
 use pelton_broker::storage::{LeaseReader, Taken, TakenRun};
 use pelton_sys::Clock;
 
+use super::timing::sample_taken;
 use crate::wall_clock::WallClock;
 
 #[derive(Debug)]
 pub(super) struct LeaseHolder {
     reader: LeaseReader,
-    /// The append time and the ordinal of the last sampled entry.
-    sampled: Option<(u64, u64)>,
-    /// The append time from which the next entry is sampled.
-    sample_from_ns: u64,
+    picker: Picker,
     /// Created by the first take that needs the time.
     wall_clock: Option<WallClock>,
 }
@@ -24,8 +22,7 @@ impl LeaseHolder {
     pub(super) fn new(reader: LeaseReader) -> LeaseHolder {
         LeaseHolder {
             reader,
-            sampled: None,
-            sample_from_ns: 0,
+            picker: Picker::default(),
             wall_clock: None,
         }
     }
@@ -47,10 +44,11 @@ impl LeaseHolder {
         };
         let taken = self.reader.take(granter, will_sleep, now);
         if let Taken::Run(run) = &taken
-            && self.reader.block().meta(run.first_slot).appended_ns >= self.sample_from_ns
+            && let at_ns = self.reader.block().meta(run.first_slot).appended_ns
+            && !self.picker.skips(run.messages.into(), at_ns)
         {
             // Passing a copy lets the other takes keep the run in registers.
-            self.sample(&TakenRun { ..*run }, granter, clock());
+            self.sample(&TakenRun { ..*run }, at_ns, granter, clock());
         }
         taken
     }
@@ -67,35 +65,22 @@ impl LeaseHolder {
         self.reader.take_notice()
     }
 
-    /// Samples the first entry of a run. It stands for every interval with an entry since the last
-    /// sample, so that a stalled consumer does not sample least when its latency is highest.
     #[cold]
-    fn sample(&mut self, run: &TakenRun, granter: &mut Granter, clock: &Clock) {
-        let (block, interval_ns) = (
-            self.reader.block(),
-            self.reader.lease().sample_interval_ns(),
-        );
-        let is_sampled = granter.start_timing(|| {
-            let first = block.meta(run.first_slot);
-            let last_ns = block.meta(run.first_slot + run.count - 1).appended_ns;
-            let last = run.first_ordinal + u64::from(run.count) - 1;
-            let before = (first.appended_ns, run.first_ordinal.wrapping_sub(1));
-            let (since_ns, after) = self.sampled.replace((last_ns, last)).unwrap_or(before);
-            let intervals = last_ns.saturating_sub(since_ns) / interval_ns;
-            Timing {
-                ordinal: run.first_ordinal,
-                arrived_ns: first.arrived_ns,
-                appended_ns: first.appended_ns,
-                taken_ns: clock.now_ns(),
-                acked_ns: None,
-                weight: (intervals.min(last.wrapping_sub(after))).clamp(1, u32::MAX.into()) as u32,
-            }
-        });
-        let from_ns = match (is_sampled, self.sampled) {
-            (true, Some((last_ns, _))) => last_ns,
-            _ => block.meta(run.first_slot).appended_ns,
+    fn sample(&mut self, run: &TakenRun, at_ns: u64, granter: &Granter, clock: &Clock) {
+        let taken = Stretch {
+            first: run.first_ordinal,
+            entries: run.count.into(),
+            messages: run.messages.into(),
+            at_ns,
         };
-        self.sample_from_ns = from_ns.saturating_add(interval_ns);
+        let place = (&**self.reader.block(), run.first_slot);
+        let (interval_ns, mut notifies) = (self.reader.lease().sample_interval_ns(), false);
+        sample_taken(&mut self.picker, place, taken, interval_ns, clock, |it| {
+            granter.timings().start(it, || notifies = true)
+        });
+        if notifies {
+            self.reader.raise_notice();
+        }
     }
 
     /// Makes `run` what a pass would have delivered for `taken`. Keeping its block, if that is the

@@ -8,4 +8,4 @@ pub(super) mod handle;
 pub(super) mod handler;
 mod lease_holder;
 pub(super) mod pool;
-pub(super) mod pool_lease;
+pub(super) mod timing;

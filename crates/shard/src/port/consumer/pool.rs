@@ -11,8 +11,9 @@ use pelton_broker::flow::{AckSender, Need};
 use pelton_broker::storage::PoolLease;
 use pelton_broker::{ConsumerId, Interrupted, Interruption, Offers, PoolWorkers};
 use pelton_rings::{AtomicArc, IdleSet, Seat, WorkBits};
+use pelton_sys::Clock;
 
-use super::pool_lease::LeasedPool;
+use super::timing::JobStart;
 use crate::partition::PARTITIONS_MAX;
 use crate::port::waker_set::WakerSet;
 use crate::port::{ProducerSignal, UserWaker, WakerSeat};
@@ -35,6 +36,7 @@ const _: () = assert!(PARTITIONS_MAX <= 1 << (64 - PARTITION_SHIFT));
 struct Worker {
     /// The entry that the worker has claimed last, or is about to claim.
     job: AtomicU64,
+    start: JobStart,
     /// Whether its clone has ever asked for an entry. Some clones only keep the pool open.
     is_receiving: AtomicBool,
     on_offer: UserWaker,
@@ -229,18 +231,25 @@ impl WorkerSeat {
         self.0.is_receiving.store(true, Ordering::Relaxed);
     }
 
+    /// Records and returns the time at which the worker is about to claim an entry.
+    #[inline(always)]
+    pub fn start_job<'a>(&self, clock: impl FnOnce() -> &'a Clock) -> u64 {
+        self.0.start.begin(clock)
+    }
+
     /// Records the entry that the worker is about to claim. The claim publishes this, so a shard that knows
     /// of the claim also finds the worker.
     #[inline(always)]
     pub fn set_job(&self, port: &PoolPort, ordinal: u64) {
         let word =
             port.partition << PARTITION_SHIFT | (ordinal & ORDINAL_MASK) << STATE_BITS | RUNNING;
-        self.0.job.store(word, Ordering::Relaxed);
+        self.0.job.store(word, Ordering::Release);
     }
 
     /// Records that the worker runs no entry.
     pub fn clear_job(&self) {
         self.0.job.store(NO_JOB, Ordering::Relaxed);
+        self.0.start.expire();
     }
 
     /// Returns whether its last entry was taken from it.
@@ -301,6 +310,15 @@ pub struct Attachment {
     pub resets: u32,
     /// The ack counter.
     pub acks: AckSender,
+}
+
+/// The read lease of a pool.
+#[derive(Debug)]
+pub struct LeasedPool {
+    /// The lease.
+    pub entries: Arc<PoolLease>,
+    /// The serial of the id to which its entries are delivered.
+    pub serial: u32,
 }
 
 /// The workers' side of a pool on one topic or partition.
@@ -411,7 +429,7 @@ impl PoolPort {
             .workers
             .idle
             .values()
-            .map(|it| (it, it.job.load(Ordering::Relaxed)));
+            .map(|it| (it, it.job.load(Ordering::Acquire)));
         jobs.filter(move |(_, job)| {
             job >> PARTITION_SHIFT == self.partition && job & STATE_MASK == state
         })
@@ -472,8 +490,10 @@ impl PoolWorkers for PoolPort {
             shard: Arc::clone(&self.shard),
         };
         lease.lease().set_waker(Arc::new(on_append).into());
-        self.lease
-            .store(Some(Arc::new(LeasedPool::new(lease, self.serial()))));
+        self.lease.store(Some(Arc::new(LeasedPool {
+            entries: lease,
+            serial: self.serial(),
+        })));
         self.wake(0);
         // A request for an earlier lease may have been lost in a move.
         self.begin_check();
@@ -534,6 +554,13 @@ impl PoolWorkers for PoolPort {
 
     fn begin_check(&self) {
         self.shard.is_asked.swap(false, Ordering::AcqRel);
+    }
+
+    fn for_each_job(&self, visit: &mut dyn FnMut(u64, u64)) {
+        for (worker, job) in self.jobs(RUNNING) {
+            worker.start.expire();
+            visit(job >> STATE_BITS & ORDINAL_MASK, worker.start.started_ns());
+        }
     }
 
     fn wake_all(&self) {

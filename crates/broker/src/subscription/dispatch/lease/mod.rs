@@ -250,8 +250,7 @@ impl Subscription {
     /// Chooses whether acks notify the shard. Returns `true` if some were counted without notice and
     /// must now be collected.
     pub(crate) fn set_quiet_acks(&mut self, may_be_quiet: bool, cx: &Ctx) -> bool {
-        // A sample that the shard tracks ends when the shard sees its ack.
-        let is_quiet = may_be_quiet && self.samples.is_empty();
+        let is_quiet = may_be_quiet && !self.samples.awaits_ack();
         let Some(leases) = (self.lease_state.open.as_mut()).filter(|it| it.is_quiet != is_quiet)
         else {
             return false;

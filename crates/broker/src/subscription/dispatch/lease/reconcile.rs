@@ -114,11 +114,12 @@ impl Subscription {
         for lessee in &mut each {
             let port = lessee.port;
             // An ack ends a latency sample, so the consumer's samples are adopted before its acks.
-            while let Some(timing) = cx.consumers[port].account().take_timing(lessee.reconciled) {
-                self.samples.adopt(timing, &self.cursor, cx);
-            }
+            self.samples.adopt(port, lessee.reconciled, &self.info, cx);
             self.apply_counted_acks(port, std::mem::take(&mut lessee.acked), cx);
             self.apply_ack_ranges(port, &mut lessee.more_acked, cx);
+        }
+        if cx.sampler.slowest.is_some() && self.floor() < cx.log.end(self.slot()) {
+            self.samples.plan_look(self.info.id, cx);
         }
         if was_free {
             // Applying all takes before all acks makes the unacked count peak, although the

@@ -8,6 +8,7 @@ use pelton_storage::{Log, TopicSlot};
 
 use super::{LeaseGroup, Lessee, TokenSource};
 use crate::context::Ctx;
+use crate::sampling::LESSEE_INTERVAL_NS;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::backpressure::Backpressure;
 
@@ -140,7 +141,7 @@ impl Subscription {
                 totals: old.totals.zip(added, u64::saturating_add),
             });
             // Each lessee takes its own latency samples, so with several each takes fewer.
-            let interval_ns = cx.sampler.interval_ns(tails).saturating_mul(lessees);
+            let interval_ns = LESSEE_INTERVAL_NS * tails.max(1) as u64 * lessees;
             lessee.lease.set_sample_interval_ns(interval_ns);
         }
     }

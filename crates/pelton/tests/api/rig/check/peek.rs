@@ -32,7 +32,10 @@ impl Checker for Peek {
             process.engine.control_target(),
             process.topics[topic].parts[0].name().to_owned(),
         );
-        for backlog in process.wait(backlogs(&target, &name, None, 100)).unwrap() {
+        for backlog in process
+            .wait(backlogs(&target, &name, None, None, 100))
+            .unwrap()
+        {
             let mut previous = None;
             for message in backlog.messages {
                 let (first, second) = message.id.split_once(':').unwrap();
@@ -43,6 +46,15 @@ impl Checker for Peek {
                 let place = Some((position, message.batch_index));
                 assert!(
                     std::mem::replace(&mut previous, place) < place,
+                    "{message:?}"
+                );
+                assert!(
+                    message.started_unix_ms.is_none() || message.state == "delivered",
+                    "{message:?}"
+                );
+                let waits_for_time = matches!(&*message.state, "delayed" | "backing off");
+                assert!(
+                    message.due_unix_ms.is_some() || !waits_for_time,
                     "{message:?}"
                 );
                 let key = message.key.as_ref().map(|it| it.to_bytes());

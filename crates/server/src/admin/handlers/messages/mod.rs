@@ -60,7 +60,18 @@ pub(in crate::admin) async fn backlogs(topic: Topic<'_>) -> Result {
         )));
     }
     let only = request.query("subscription")?;
-    let all = peek::backlogs(topic.cx, &topic.path.name, only.as_deref(), count as u32);
+    let parse = |id: &str| {
+        id.parse()
+            .map_err(|_| HttpError::invalid(format!("id {id:?} is not LEDGER:ENTRY")))
+    };
+    let entry = request.query("id")?.as_deref().map(parse).transpose()?;
+    let all = peek::backlogs(
+        topic.cx,
+        &topic.path.name,
+        only.as_deref(),
+        entry,
+        count as u32,
+    );
     all.await.map(response::json)
 }
 

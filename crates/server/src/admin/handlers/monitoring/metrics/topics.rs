@@ -11,8 +11,8 @@ use pelton_control::report::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES};
 use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{
-    CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, SUBSCRIPTION_COUNTERS,
-    SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers,
+    CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, JOB_FAMILIES, SUBSCRIPTION_COUNTERS,
+    SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers, jobs,
 };
 
 use super::{Label, storage};
@@ -234,6 +234,12 @@ impl Writer<'_> {
         for &(name, help, series) in THROTTLED_FAMILIES {
             self.per_subscription((name, Kind::Counter, help), |page, labels, _, sub| {
                 series(page, labels, &sub.throttled);
+            })
+            .await?;
+        }
+        for (name, kind, help, get) in JOB_FAMILIES {
+            self.per_topic((name, kind, help), |page, labels, topic| {
+                jobs(page, labels, topic.subscription_totals(), get);
             })
             .await?;
         }

@@ -1,0 +1,142 @@
+//! The command of the profiling guide names each cause of a slow service, after it has passed.
+
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use pelton::{DispatchRate, Durability, Engine, Topic};
+use pelton_sys::HeldSyncs;
+use pelton_testkit::{binary, wait_until};
+
+use crate::fixture::{Cli, assert_has, backlog, output_of, small};
+
+const GUIDE: &str = include_str!("../../../../docs/PROFILING.md");
+
+/// How long each cause lasts. Nothing else in these tests should take nearly as long.
+const INCIDENT: Duration = Duration::from_secs(2);
+
+/// Sends jobs that sleep for `ms`, and returns the position of the last.
+fn send(topic: &Topic, jobs: usize, ms: u16) -> String {
+    let mut producer = topic.producer().open().unwrap();
+    let receipts = Vec::from_iter((0..jobs).map(|_| producer.send(ms.to_le_bytes()).unwrap()));
+    let positions = Vec::from_iter(receipts.into_iter().map(|it| it.wait().unwrap()));
+    positions[jobs - 1].to_string()
+}
+
+/// Runs a service with two workers through an incident, and returns the first row of the guide's
+/// command. The guide must give the `remedy` for the cause in that row.
+fn diagnose(
+    durability: Durability,
+    remedy: &str,
+    incident: impl FnOnce(&Topic, (&Engine, &Path)),
+) -> String {
+    let home = tempfile::tempdir().unwrap();
+    let data = home.path().join("jobs.data");
+    let builder = small(&data).control(true).flight_recorder(true);
+    let engine = builder.open().unwrap();
+    let topic = engine.topic("jobs").durability(durability).open().unwrap();
+    let pool = topic.subscribe("workers").open_shared().unwrap();
+    let workers = [pool.clone(), pool].map(|mut worker| {
+        let work = move || {
+            while let Ok(job) = worker.recv_message() {
+                let ms = u16::from_le_bytes(job.payload().try_into().unwrap());
+                thread::sleep(Duration::from_millis(ms.into()));
+                job.ack();
+            }
+        };
+        thread::Builder::new().spawn(work).unwrap()
+    });
+    let usual_load = || {
+        send(&topic, 20, 0);
+        wait_until(|| backlog(&topic) == 0);
+    };
+    usual_load();
+    incident(&topic, (&engine, &data));
+    usual_load();
+
+    let line = GUIDE
+        .lines()
+        .find_map(|it| it.strip_prefix("$ pelton "))
+        .unwrap();
+    let text = output_of(
+        Command::new(binary())
+            .args(line.split(' '))
+            .current_dir(&home),
+    )
+    .unwrap();
+    println!("$ pelton {line}\n{text}");
+    let row = text.lines().nth(1).unwrap().trim();
+    let cause = format!("| `{}` |", row.split("  ").nth(1).unwrap());
+    assert_has(
+        GUIDE.lines().find(|it| it.starts_with(&cause)).unwrap(),
+        &[remedy],
+    );
+    assert_has(row, &["jobs", "workers"]);
+    engine.abort();
+    workers.into_iter().for_each(|it| it.join().unwrap());
+    row.to_owned()
+}
+
+#[test]
+fn a_slow_job_is_named() {
+    let mut position = String::new();
+    let row = diagnose(Durability::Memory, "Look up the job", |topic, _| {
+        position = send(topic, 1, INCIDENT.as_millis() as u16);
+    });
+    assert_has(&row, &["slow job", &format!(" {position} ")]);
+}
+
+#[test]
+fn too_few_workers_are_named() {
+    diagnose(Durability::Written, "Add workers", |topic, _| {
+        send(topic, 200, INCIDENT.as_millis() as u16 / 100);
+    });
+}
+
+#[test]
+fn a_rate_limit_is_named() {
+    diagnose(Durability::Memory, "Raise the", |topic, _| {
+        let rate = DispatchRate::messages_per_second(100);
+        topic.update_policy(|it| it.dispatch_rate = rate).unwrap();
+        // The burst lets a second's worth pass at once.
+        send(topic, 100 * (1 + INCIDENT.as_secs() as usize), 0);
+    });
+}
+
+#[test]
+fn a_held_sync_is_named() {
+    diagnose(
+        Durability::Synced,
+        "Check the disk",
+        |topic, (engine, data)| {
+            let mut producer = topic.producer().open().unwrap();
+            let other = engine.topic("other").durability(Durability::Written);
+            let mut buffered = other.open().unwrap().producer().open().unwrap();
+            let held = HeldSyncs::new(data);
+            // After a buffered write, a commit needs the `fdatasync` that is held.
+            buffered.send("x").unwrap();
+            let receipt = producer.send([0; 2]).unwrap();
+            thread::sleep(INCIDENT);
+            assert!(receipt.try_get().is_none());
+            drop(held);
+        },
+    );
+}
+
+#[test]
+fn top_explain_and_peek_name_a_job_that_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = small(dir.path()).control(true).open().unwrap();
+    let topic = engine.topic("jobs").open().unwrap();
+    let mut worker = topic.subscribe("workers").open_shared().unwrap();
+    let (id, cli) = (send(&topic, 1, 0), Cli::dir(dir.path()));
+    let _job = worker.recv().unwrap();
+    for command in ["top", "explain"] {
+        let text = cli.ok(command);
+        assert!(text.contains(&id) && !text.contains("caught"), "{text}");
+    }
+    assert_has(&cli.ok(&format!("peek jobs --id {id}")), &[&id, "started"]);
+    assert_has(&cli.ok("peek jobs --id 0:99"), &["no unacked message"]);
+    cli.fails("peek jobs --id 7", "LEDGER:ENTRY");
+}

@@ -1,0 +1,186 @@
+//! Slow and running jobs in traces, explanations, peeks and metrics.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pelton::{Clock, Delivery, Durability, Engine, Message, SubscriptionKind, Why};
+use pelton_control::report::peek::backlogs;
+
+use crate::fixture::Fixture;
+
+const MS: u64 = 1_000_000;
+
+/// Runs ten jobs of 2 s among 30,000, in a pool of this kind or else in a plain consumer.
+fn check_trace(pool: Option<SubscriptionKind>) {
+    let (clock, manual) = Clock::manual();
+    let builder = Engine::in_memory()
+        .clock(clock.clone())
+        .flight_recorder(true);
+    let (engine, mut driver) = builder.open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let subscribe = topic.subscribe("s\"\\é");
+    let mut receive: Box<dyn FnMut() -> Option<Delivery>> = if let Some(kind) = pool {
+        let mut worker = driver
+            .run_until(subscribe.kind(kind).begin_shared())
+            .unwrap();
+        Box::new(move || worker.try_recv().unwrap())
+    } else {
+        let mut consumer = driver.run_until(subscribe.begin()).unwrap();
+        Box::new(move || consumer.try_recv().unwrap())
+    };
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let mut slow = BTreeSet::new();
+    for number in 0..30_000 {
+        for key in (0..if number % 500 == 0 { 500 } else { 0 }).map(u32::to_le_bytes) {
+            producer
+                .send_message(Message::new(b"job").key(&key))
+                .unwrap();
+        }
+        let job = loop {
+            match receive() {
+                Some(job) => break job,
+                None => driver.run_once(),
+            };
+        };
+        // Two in a row, so that the second must not be charged for the first.
+        if matches!(number % 6_000, 1_234 | 1_235) {
+            slow.insert(job.position());
+            for _ in 0..200 {
+                while driver.run_once().items > 0 {}
+                manual.set_ns(clock.now_ns() + 10 * MS);
+            }
+        }
+        job.ack();
+    }
+    let trace = driver.run_until(engine.begin_trace()).unwrap().unwrap();
+    let jobs = Vec::from_iter(trace.slow_messages().iter().filter(|it| it.is_job));
+    assert_eq!(BTreeSet::from_iter(jobs.iter().map(|it| it.position)), slow);
+    assert_eq!(jobs.len(), 10);
+    let least_ms = if pool.is_some() { 2_000 } else { 1_850 };
+    for job in jobs {
+        assert!((least_ms..=2_000).contains(&(job.took_ns / MS)), "{job:?}");
+        assert_eq!(
+            (&*job.topic, job.attempt, job.cause()),
+            ("t", 1, "slow job")
+        );
+    }
+    assert!(
+        trace
+            .to_json()
+            .contains(r#""subscription":"s\u0022\u005c\u00e9""#)
+    );
+
+    manual.set_ns(clock.now_ns() + 11 * 60_000 * MS);
+    let later = driver.run_until(engine.begin_trace()).unwrap().unwrap();
+    assert_eq!(later.slow_messages(), []);
+}
+
+#[test]
+fn a_trace_names_every_slow_job_of_a_pool() {
+    check_trace(Some(SubscriptionKind::Shared));
+    check_trace(Some(SubscriptionKind::KeyShared));
+}
+
+#[test]
+fn a_trace_names_the_messages_that_have_held_up_a_consumer() {
+    check_trace(None);
+}
+
+/// Returns the failed attempts, dead letters, running jobs and whole seconds of the oldest due message.
+fn series(f: &mut Fixture) -> [u64; 4] {
+    f.run_briefly();
+    let page = f
+        .driver
+        .run_until(f.engine.begin_metrics())
+        .unwrap()
+        .to_prometheus();
+    [
+        "failed_attempts_total",
+        "dead_letters_total",
+        "running_jobs",
+        "oldest_due_age_seconds",
+    ]
+    .map(|name| {
+        let prefix = format!(r#"pelton_subscription_{name}{{topic="t",subscription="s"}} "#);
+        let value = page.lines().find_map(|it| it.strip_prefix(&prefix));
+        value.expect(name).parse::<f64>().unwrap() as u64
+    })
+}
+
+#[test]
+fn explain_names_the_oldest_running_job() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        let mut f = Fixture::new(durability);
+        let pool = f.driver.run_until(f.topic.subscribe("s").begin_shared());
+        let (mut workers, mut jobs) = (vec![pool.unwrap(); 2], Vec::new());
+        let sent = f.send("ab");
+        for worker in &mut workers {
+            f.driver.run_for(Duration::from_secs(3));
+            jobs.push(f.driver.run_until(worker.recv_async()).unwrap());
+        }
+        let oldest = |f: &mut Fixture| match f.why() {
+            Why::JobRunning {
+                position,
+                age_ms,
+                running,
+                ..
+            } => (position.unwrap(), age_ms.map(|it| it / 100), running),
+            other => panic!("{other}"),
+        };
+        assert_eq!(oldest(&mut f), (sent[0], Some(30), 2));
+        f.send("c");
+        jobs.push(f.driver.run_until(workers[0].recv_async()).unwrap());
+        assert_eq!(oldest(&mut f), (sent[0], None, 3), "its worker has gone on");
+        jobs.into_iter().for_each(Delivery::ack);
+        f.run_briefly();
+        assert!(matches!(f.why(), Why::CaughtUp { .. }));
+    }
+}
+
+#[test]
+fn peek_and_the_series_follow_a_job_from_its_delay_to_its_dead_letter() {
+    let mut f = Fixture::new(Durability::Synced);
+    f.limit_attempts(2, 0);
+    let pool = f.driver.run_until(f.topic.subscribe("s").begin_shared());
+    let (mut worker, start_ms) = (pool.unwrap(), f.engine.clock().wall_ms());
+    let [_, id] = [3_600, 10].map(|seconds| {
+        let message = Message::new(b"job").deliver_after(Duration::from_secs(seconds));
+        f.driver
+            .run_until(f.producer.send_message(message).unwrap())
+            .unwrap()
+    });
+    // The seconds at which the job has started and is due.
+    let peek = |f: &mut Fixture| {
+        let target = f.engine.control_target();
+        let all = f
+            .driver
+            .run_until(backlogs(&target, "t", None, Some(id), 10))
+            .unwrap();
+        let times = all[0]
+            .messages
+            .iter()
+            .map(|it| [it.started_unix_ms, it.due_unix_ms]);
+        Vec::from_iter(times.map(|it| it.map(|ms| Some((ms? - start_ms) / 1_000))))
+    };
+    f.driver.run_for(Duration::from_secs(5));
+    assert_eq!(
+        (series(&mut f), peek(&mut f)),
+        ([0; 4], vec![[None, Some(10)]])
+    );
+    f.driver.run_for(Duration::from_secs(7));
+    assert_eq!(series(&mut f), [0, 0, 0, 2]);
+    let job = f.driver.run_until(worker.recv_async()).unwrap();
+    f.driver.run_for(Duration::from_secs(3));
+    assert_eq!(
+        (series(&mut f), peek(&mut f)),
+        ([0, 0, 1, 5], vec![[Some(12), None]])
+    );
+    job.nack_after(Duration::from_secs(4));
+    assert_eq!(
+        (series(&mut f), peek(&mut f)),
+        ([1, 0, 0, 5], vec![[None, Some(19)]])
+    );
+    f.driver.run_until(worker.recv_async()).unwrap().nack();
+    f.driver.run_for(Duration::from_secs(1));
+    assert_eq!((series(&mut f), peek(&mut f)), ([2, 1, 0, 0], vec![]));
+}

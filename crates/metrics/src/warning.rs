@@ -1,143 +1,236 @@
 //! Likely mistakes in the use of an engine.
 
-/// Something that is allowed, but is usually a mistake.
-///
-/// [`Counters::warnings`](crate::Counters::warnings) counts the messages affected. Each topic or
-/// subscription logs a warning at most once a minute.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Warning {
-    /// An entry was redelivered at once, after it had returned ten times in quick succession.
-    RedeliveryLoop,
-    /// An Exclusive or Failover subscription delivered an entry before its delivery time.
-    DelayIgnored,
-    /// An entry was receipted and discarded, because its topic has no subscription or retention.
-    NoSubscription,
-    /// A seek, or a new subscription or reader, skipped entries from its target on because they were
-    /// acked and removed. Counts these requests, not messages.
-    SeekOutOfRange,
-    /// An entry was removed before a reader or non-durable subscription had received it.
-    ReaderOvertaken,
-    /// The lossy subscriptions of a memory topic lost its newest entry, because the newest entries of a
-    /// shard exceeded their share of its memory. Counts entries.
-    NewestDropped,
-    /// A stage, an atomic writer or the jobs of workers wait for a topic whose consumers wait, in
-    /// the end, for them. Counts consumers, not messages.
-    WaitCycle,
-    /// An option or a policy has no effect on the type of a subscription or its topic. Counts the
-    /// subscribes and nacks that it concerns, not messages.
-    OptionIgnored,
-    /// A shutdown discarded messages of a memory topic that no consumer had been given.
-    BacklogDiscarded,
-    /// A rejected message was discarded, because the topic has no dead-letter policy.
-    RejectDiscarded,
-    /// A delivery that had been taken back got a plain ack, on a subscription whose entries are otherwise
-    /// acked by atomic writes. Counts entries.
-    StaleAck,
-    /// A compacted memory topic refused a message, because the views of its shard are full.
-    ViewFull,
-    /// A Pulsar client's message was accepted, although the topic's TTL ends before its delay.
-    DelayBeyondTtl,
-    /// A Pulsar client's batch was dropped because it starts with a duplicate, although it also has new
-    /// messages. Counts batches.
-    PartlyDuplicate,
-    /// A dead letter was stored without the properties that name its origin, because they did not fit.
-    OriginDropped,
-    /// An attempt was not stored, so a restart can forget it. Counts records of attempts, not messages.
-    AttemptsNotStored,
-    /// An ack of a part of a batch came before the batch's index had been read from disk. Counts acks.
-    PartialAckIgnored,
-    /// A subscription cannot reach the end of a terminated topic, because a chunked message lacks its last
-    /// chunk. Counts how often this was found, not messages.
-    ChunksMissing,
-    /// A subscription is gone, because the metadata is older than the log. Counts subscriptions.
-    SubscriptionLost,
-    /// A delayed entry was not delivered, because its TTL ended before its delivery time. Counts entries.
-    ExpiredBeforeDue,
-    /// A subscription gets no new entries, because too many of its entries are unacked. Counts how often
-    /// it began to wait, not messages.
-    TrackingFull,
-    /// The atomic write of a job was refused, so the job runs again after its backoff. Counts
-    /// writes.
-    CommitRefused,
-    /// No worker of a pool has returned from a job that has timed out or was cancelled, so no job starts.
-    /// Counts how often this was found, which is once a minute while it lasts.
-    WorkersHung,
-    /// The id windows of a shard's topics add up to more ids than it has room for. Counts the
-    /// windows that were set or first used beyond that room, not messages.
-    IdWindowsTooLarge,
-    /// A message was refused, because its shard has no memory for another id.
-    IdMemoryFull,
-    /// Unread dead letters take more than a quarter of the backlog of a shard's memory topics.
-    /// Counts how often this was found, not messages.
-    DeadLettersUnread,
-    /// A job has run for longer than the `warn_after` of its workers. Counts attempts.
-    JobSlow,
+/// Defines [`Warning`] from one row for each kind. A log line is the name of a topic or subscription, the
+/// `text` and the `remedy`. A row leaves out a part that varies, and its reporter supplies that.
+macro_rules! warnings {
+    ($(
+        $(#[$doc:meta])+
+        $id:ident = $name:literal { $(text: $text:literal,)? $(remedy: $remedy:literal,)? }
+    )+) => {
+        /// Something that is allowed, but is usually a mistake.
+        ///
+        /// [`Counters::warnings`](crate::Counters::warnings) counts the messages affected, whether or
+        /// not the program has a `tracing` subscriber for the log lines.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Warning {
+            $($(#[$doc])+ $id,)+
+        }
+
+        impl Warning {
+            /// Every kind.
+            pub const ALL: &[Warning] = &[$(Warning::$id,)+];
+
+            /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Warning::$id => $name,)+
+                }
+            }
+
+            /// Returns the text, and the remedy with its separator. Either can be empty.
+            #[doc(hidden)]
+            #[must_use]
+            pub const fn wording(self) -> (&'static str, &'static str) {
+                match self {
+                    $(Warning::$id => (concat!("" $(, $text)?), concat!("" $(, "; ", $remedy)?)),)+
+                }
+            }
+        }
+    };
 }
 
-impl Warning {
-    /// Every kind.
-    pub const ALL: &[Warning] = &[
-        Warning::RedeliveryLoop,
-        Warning::DelayIgnored,
-        Warning::NoSubscription,
-        Warning::SeekOutOfRange,
-        Warning::ReaderOvertaken,
-        Warning::NewestDropped,
-        Warning::WaitCycle,
-        Warning::OptionIgnored,
-        Warning::BacklogDiscarded,
-        Warning::RejectDiscarded,
-        Warning::StaleAck,
-        Warning::ViewFull,
-        Warning::DelayBeyondTtl,
-        Warning::PartlyDuplicate,
-        Warning::OriginDropped,
-        Warning::AttemptsNotStored,
-        Warning::PartialAckIgnored,
-        Warning::ChunksMissing,
-        Warning::SubscriptionLost,
-        Warning::ExpiredBeforeDue,
-        Warning::TrackingFull,
-        Warning::CommitRefused,
-        Warning::WorkersHung,
-        Warning::IdWindowsTooLarge,
-        Warning::IdMemoryFull,
-        Warning::DeadLettersUnread,
-        Warning::JobSlow,
-    ];
-
-    /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Warning::RedeliveryLoop => "redelivery_loop",
-            Warning::DelayIgnored => "delay_ignored",
-            Warning::NoSubscription => "no_subscription",
-            Warning::SeekOutOfRange => "seek_out_of_range",
-            Warning::ReaderOvertaken => "reader_overtaken",
-            Warning::NewestDropped => "newest_dropped",
-            Warning::WaitCycle => "wait_cycle",
-            Warning::OptionIgnored => "option_ignored",
-            Warning::BacklogDiscarded => "backlog_discarded",
-            Warning::RejectDiscarded => "reject_discarded",
-            Warning::StaleAck => "stale_ack",
-            Warning::ViewFull => "view_full",
-            Warning::DelayBeyondTtl => "delay_beyond_ttl",
-            Warning::PartlyDuplicate => "partly_duplicate",
-            Warning::OriginDropped => "origin_dropped",
-            Warning::AttemptsNotStored => "attempts_not_stored",
-            Warning::PartialAckIgnored => "partial_ack_ignored",
-            Warning::ChunksMissing => "chunks_missing",
-            Warning::SubscriptionLost => "subscription_lost",
-            Warning::ExpiredBeforeDue => "expired_before_due",
-            Warning::TrackingFull => "tracking_full",
-            Warning::CommitRefused => "commit_refused",
-            Warning::WorkersHung => "workers_hung",
-            Warning::IdWindowsTooLarge => "id_windows_too_large",
-            Warning::IdMemoryFull => "id_memory_full",
-            Warning::DeadLettersUnread => "dead_letters_unread",
-            Warning::JobSlow => "job_slow",
-        }
+warnings! {
+    /// An entry was redelivered at once, after it had returned ten times in quick succession.
+    RedeliveryLoop = "redelivery_loop" {
+        text: "keeps redelivering an entry that is nacked or dropped",
+        remedy: "reject the entry, or subscribe with a redelivery_backoff",
     }
+    /// An Exclusive or Failover subscription delivered an entry before its delivery time.
+    DelayIgnored = "delay_ignored" {
+        text: "delivers delayed messages early because it is Exclusive or Failover",
+        remedy: "subscribe as Shared, or with delayed_delivery",
+    }
+    /// An entry was receipted and discarded, because its topic has no subscription or retention.
+    NoSubscription = "no_subscription" {
+        text: "discards messages after their receipt because it has no subscription",
+        remedy: "call create_subscription before sending, or set a retention",
+    }
+    /// A seek, or a new subscription or reader, skipped entries from its target on because they were
+    /// acked and removed. Counts these requests, not messages.
+    SeekOutOfRange = "seek_out_of_range" {
+        text: "skips messages from the position of its start or seek on, because they were \
+            acked and removed",
+        remedy: "set a retention that covers them",
+    }
+    /// An entry was removed before a reader or non-durable subscription had received it.
+    ReaderOvertaken = "reader_overtaken" {
+        text: "skips messages that were removed before it read them",
+        remedy: "set a retention that covers its lag, or use a durable subscription",
+    }
+    /// The lossy subscriptions of a memory topic lost its newest entry, because the newest entries of a
+    /// shard exceeded their share of its memory. Counts entries.
+    NewestDropped = "newest_dropped" {
+        text: "has lost its newest message, because those of all lossy subscriptions take more \
+            than a quarter of the shard's backlog",
+        remedy: "raise memory_backlog_bytes",
+    }
+    /// A stage, an atomic writer or the jobs of workers wait for a topic whose consumers wait, in
+    /// the end, for them. Counts consumers, not messages.
+    WaitCycle = "wait_cycle" {
+        text: "forwards in a cycle of full topics: their sends wait for room, while the stages \
+            or jobs that would make it wait in those sends",
+        remedy: "at a quota, jobs should use Job::send_follow_up, and otherwise one of the topics \
+            that explain names needs a higher limit",
+    }
+    /// An option or a policy has no effect on the type of a subscription or its topic. Counts the
+    /// subscribes and nacks that it concerns, not messages.
+    OptionIgnored = "option_ignored" {}
+    /// A shutdown discarded messages of a memory topic that no consumer had been given.
+    BacklogDiscarded = "backlog_discarded" {
+        text: "loses its backlog in this shutdown, because the topic is in memory",
+        remedy: "terminate the topic and receive until its end first, or use a durable topic",
+    }
+    /// A rejected message was discarded, because the topic has no dead-letter policy.
+    RejectDiscarded = "reject_discarded" {
+        text: "discards rejected messages, because the topic has no dead_letter policy",
+        remedy: "set one, or ack the messages that are not needed",
+    }
+    /// A delivery that had been taken back got a plain ack, on a subscription whose entries are otherwise
+    /// acked by atomic writes. Counts entries.
+    StaleAck = "stale_ack" {
+        text: "got a plain ack of a delivery that had timed out or was taken back, so no atomic \
+            write stores the outputs of that entry",
+        remedy: "ack its entries only through writes",
+    }
+    /// A compacted memory topic refused a message, because the views of its shard are full.
+    ViewFull = "view_full" {
+        text: "refuses new keys, because the compacted views of its shard are full",
+        remedy: "delete keys, or raise memory_backlog_bytes",
+    }
+    /// A Pulsar client's message was accepted, although the topic's TTL ends before its delay.
+    DelayBeyondTtl = "delay_beyond_ttl" {
+        text: "accepts messages whose delay is longer than its TTL, so they expire before they \
+            are due",
+        remedy: "raise messageTTL, or shorten the delay",
+    }
+    /// A Pulsar client's batch was dropped because it starts with a duplicate, although it also has new
+    /// messages. Counts batches.
+    PartlyDuplicate = "partly_duplicate" {
+        text: "has dropped a batch with new messages, because it starts with a duplicate",
+        remedy: "continue after the producer's last sequence id, or resend without batching",
+    }
+    /// A dead letter was stored without the properties that name its origin, because they did not fit.
+    OriginDropped = "origin_dropped" {
+        text: "has stored a dead letter without the properties of its origin, because they do \
+            not fit",
+        remedy: "raise memory_backlog_bytes, or send smaller messages",
+    }
+    /// An attempt was not stored, so a restart can forget it. Counts records of attempts, not messages.
+    AttemptsNotStored = "attempts_not_stored" {
+        text: "cannot store attempts, so a restart can forget them and their delays",
+        remedy: "free disk space, or finish the cluster's upgrade",
+    }
+    /// An ack of a part of a batch came before the batch's index had been read from disk. Counts acks.
+    PartialAckIgnored = "partial_ack_ignored" {
+        text: "has ignored the ack of a part of a batch that it has not read since the start, \
+            and delivers the whole batch again",
+        remedy: "ask for ack receipts to avoid that",
+    }
+    /// A subscription cannot reach the end of a terminated topic, because a chunked message lacks its last
+    /// chunk. Counts how often this was found, not messages.
+    ChunksMissing = "chunks_missing" {
+        text: "cannot reach the end of the terminated topic, because only incomplete chunked \
+            messages are left",
+        remedy: "clear its backlog",
+    }
+    /// A subscription is gone, because the metadata is older than the log. Counts subscriptions.
+    SubscriptionLost = "subscription_lost" {
+        text: "is gone with its backlog, because meta.redb is older than the log",
+        remedy: "restore the whole directory from one backup",
+    }
+    /// A delayed entry was not delivered, because its TTL ended before its delivery time. Counts entries.
+    ExpiredBeforeDue = "expired_before_due" {
+        text: "has lost delayed messages, because the topic's TTL ended before they were due",
+        remedy: "raise the TTL",
+    }
+    /// A subscription gets no new entries, because too many of its entries are unacked. Counts how often
+    /// it began to wait, not messages.
+    TrackingFull = "tracking_full" {
+        text: "gets no new messages, because the memory that tracks unacked ones is full",
+        remedy: "ack sooner, or raise the memory limit",
+    }
+    /// The atomic write of a job was refused, so the job runs again after its backoff. Counts
+    /// writes.
+    CommitRefused = "commit_refused" {
+        text: "has a job whose atomic write was refused, so it is not done",
+        remedy: "the receipt of Job::commit has the cause",
+    }
+    /// No worker of a pool has returned from a job that has timed out or was cancelled, so no job starts.
+    /// Counts how often this was found, which is once a minute while it lasts.
+    WorkersHung = "workers_hung" {
+        text: "runs no job, because all workers of its pool hang in jobs that have timed out or \
+            were cancelled",
+        remedy: "let jobs check has_timed_out and is_cancelled, or raise spare_threads",
+    }
+    /// The id windows of a shard's topics add up to more ids than it has room for. Counts the
+    /// windows that were set or first used beyond that room, not messages.
+    IdWindowsTooLarge = "id_windows_too_large" {
+        text: "has an id window that, with those of the shard's other topics and partitions, \
+            exceeds the memory for ids, so new ids can be refused",
+        remedy: "lower the counts with set_id_window, or raise the memory limit",
+    }
+    /// A message was refused, because its shard has no memory for another id.
+    IdMemoryFull = "id_memory_full" {
+        text: "refuses messages with new ids, because the shard's memory for ids is full",
+        remedy: "shorten the windows of its topics with set_id_window, or raise the memory limit",
+    }
+    /// Unread dead letters take more than a quarter of the backlog of a shard's memory topics.
+    /// Counts how often this was found, not messages.
+    DeadLettersUnread = "dead_letters_unread" {
+        text: "has most of the unread dead letters that take over a quarter of the shard's \
+            backlog, and sends to memory topics will wait once that is full",
+        remedy: "ack or return the letters, or give the topic a backlog quota that evicts",
+    }
+    /// A job has run for longer than the `warn_after` of its workers. Counts attempts.
+    JobSlow = "job_slow" {}
+    /// An ack on a durable topic came after a shutdown or the close of its consumer. Consecutive
+    /// acks can count as one.
+    AckNotStored = "ack_not_stored" {
+        remedy: "stop the workers first",
+    }
+    /// Workers have set a limit of attempts that also applies to other subscriptions. Counts opens.
+    AttemptsShared = "attempts_shared" {}
+    /// `Delivery::payload` returned only the first message of a batch. Counts calls.
+    BatchUnread = "batch_unread" {
+        remedy: "use Consumer::recv_message or Delivery::messages",
+    }
+    /// A subscription has given up an entry. Counts the times that a letter was sent.
+    DeadLetter = "dead_letter" {}
+    /// A job of workers has failed. Counts attempts.
+    JobFailed = "job_failed" {}
+    /// Jobs were still running when the grace period of their workers ended. Counts stops.
+    JobsUnfinished = "jobs_unfinished" {}
+    /// A Key_Shared consumer has received a batch with several keys. Counts consumers.
+    MixedKeys = "mixed_keys" {
+        remedy: "send with send_batch_by_key or key-based batching",
+    }
+    /// An exactly-once stage forwards to a less durable topic. Counts how often this was found.
+    OutputLessDurable = "output_less_durable" {
+        remedy: "give both the same durability",
+    }
+    /// A request without a timeout has blocked its thread for a minute. Counts requests.
+    RequestWaiting = "request_waiting" {
+        remedy: "if it should be quick, check the engine's health for a stalled shard or disk",
+    }
+    /// An entry was not delivered, because it cannot be converted. Counts entries.
+    UndecodableEntry = "undecodable_entry" {}
+    /// The library has released the messages that a server had kept for topics without a
+    /// subscription. Counts opens.
+    UnclaimedReleased = "unclaimed_released" {
+        remedy: "set a retention to keep such messages",
+    }
+    /// A compaction threshold was turned off, or has no effect. Counts how often this was found.
+    ViewNotCompacted = "view_not_compacted" {}
 }

@@ -63,6 +63,11 @@ pub(crate) struct TopicContext {
 }
 
 impl TopicContext {
+    /// Returns the place to report the warnings about this topic.
+    pub(crate) fn warnings(&self) -> &pelton_shard::Warnings {
+        self.shards().owner_of(&self.name).warnings()
+    }
+
     pub(crate) fn new(
         name: String,
         id: TopicId,

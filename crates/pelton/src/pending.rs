@@ -7,7 +7,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use pelton_shard::log;
+use pelton_shard::Warnings;
 
 use crate::eager;
 use crate::port::{NoReply, ReplyFrom};
@@ -214,11 +214,10 @@ impl WaitPolicy {
         let mut wait =
             |timeout| Waiter::new(self).wait(timeout, |waker| is_done(waker).then_some(()));
         if wait(timeout.or(Some(warn_after))).is_none() && timeout.is_none() {
-            log!(
-                WARN,
-                "request_waiting",
-                "a request has blocked thread {:?} for {warn_after:?}; if it should be quick, check the \
-                 engine's health for a stalled shard or disk",
+            pelton_shard::warning!(
+                Warnings::of_process(),
+                RequestWaiting,
+                "a request has blocked thread {:?} for {warn_after:?}",
                 std::thread::current().name().unwrap_or("unnamed")
             );
             wait(None);

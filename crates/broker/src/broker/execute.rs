@@ -257,10 +257,6 @@ impl Broker {
                 cx.scheduler.timers.insert(Timer::Reply(id), until_ns);
                 return Ok(None);
             }
-            ShardOp::CountWarning(kind) => {
-                cx.metrics.count_warnings(kind, 1);
-                Reply::Done
-            }
             ShardOp::DeadLetter(letter) => return self.receive_letter(id, letter),
             ShardOp::DeleteRecords(names) => {
                 let write = self.metadata.delete_records(id, &names);

@@ -71,7 +71,7 @@ fn ignored_acks_parameters_and_parts_of_policies_are_logged() {
 
 #[test]
 fn a_threshold_is_logged_as_off_only_if_none_is_inherited() {
-    let server = Server::start(&[]);
+    let server = Server::start(&["--shards", "1"]);
     let [kept, off] = ["kept", "off"].map(|name| {
         server.update("PUT", &format!("{TOPICS}/{name}"), "");
         format!("{TOPICS}/{name}/compactionThreshold")
@@ -84,6 +84,8 @@ fn a_threshold_is_logged_as_off_only_if_none_is_inherited() {
     assert_next(&server, "view_not_compacted", "default/off");
     server.update("DELETE", &inherited, "");
     assert_next(&server, "view_not_compacted", "\"public/default");
+    let series = r#"pelton_warnings_total{shard="0",kind="view_not_compacted"}"#;
+    assert_eq!(metric(&server, series), 2);
 }
 
 #[test]

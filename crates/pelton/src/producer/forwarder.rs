@@ -57,9 +57,9 @@ impl Forwarder {
     #[cold]
     fn warn_of_options(&mut self) {
         self.has_warned = true;
-        pelton_shard::log!(
-            WARN,
-            "option_ignored",
+        pelton_shard::warning!(
+            self.destination.topic.warnings(),
+            OptionIgnored,
             "a forward to topic {:?} ignores the message's id, sequence id, delivery time and deadline; \
              use a sender for those, or exactly_once against duplicates",
             self.topic()

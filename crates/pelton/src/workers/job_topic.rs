@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use pelton_shard::log;
-
 use super::options::Options;
 use crate::error::{PolicyError, SubscribeError};
 use crate::pending::Pending;
@@ -116,9 +114,9 @@ impl JobTopic {
         let is_other = |name: &&str| ![subscription, COMPACTION_SUBSCRIPTION].contains(name);
         let others = Vec::from_iter(names.filter(is_other));
         if !others.is_empty() {
-            log!(
-                WARN,
-                "attempts_shared",
+            pelton_shard::warning!(
+                self.first.context().warnings(),
+                AttemptsShared,
                 "the workers {subscription:?} have limited {:?} to {attempts} attempts, which also applies \
                  to its subscriptions {others:?} unless their workers name a limit of their own",
                 self.first.name()

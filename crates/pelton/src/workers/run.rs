@@ -5,15 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
-use pelton_shard::log;
 
 use super::Workers;
 use super::progress::{Counts, Progress, Report, Unfinished};
 use super::slow_jobs::{SlowJob, SlowJobs};
+use crate::SharedConsumer;
 use crate::error::WorkersError;
 use crate::pending::Pending;
-use crate::port::{Request, ShardOp, UserWaker};
-use crate::{SharedConsumer, Warning};
+use crate::port::UserWaker;
 
 #[derive(Debug)]
 pub(super) struct Run {
@@ -132,15 +131,12 @@ impl Run {
 
     fn warn_of(&self, &SlowJob { job, attempt, time }: &SlowJob, state: &str) {
         let (name, topic, position) = (self.subscription(), self.topic_of(job), job.position);
-        log!(
-            WARN,
-            "job_slow",
+        pelton_shard::warning!(
+            self.workers.topic.warnings(),
+            JobSlow,
             "attempt {attempt} at job {position} of the workers {name:?} of {topic:?} {state} after \
              {time:.1?}, which is longer than their warn_after"
         );
-        let shards = self.workers.topic.shards();
-        let request = Request::Shard(ShardOp::CountWarning(Warning::JobSlow));
-        drop(shards.command(shards.owner_of(topic), request, drop));
     }
 }
 
@@ -179,9 +175,9 @@ impl RunGuard {
         let report = run.abandon();
         if !report.unfinished.is_empty() {
             let name = |&it: &Unfinished| format!("{} of {:?}", it.position, run.topic_of(it));
-            log!(
-                WARN,
-                "jobs_unfinished",
+            pelton_shard::warning!(
+                run.workers.topic.warnings(),
+                JobsUnfinished,
                 "the workers {:?} have stopped with jobs that can run again: {}",
                 run.subscription(),
                 Vec::from_iter(report.unfinished.iter().map(name)).join(", ")

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
-use pelton_shard::log;
 
 use super::job::{Job, JobError, Retry};
 use super::late_ack::LateAck;
@@ -223,9 +222,9 @@ impl Run {
     #[cold]
     fn log_failure(&self, job: impl Display, topic: &str, error: &str) {
         let name = self.subscription();
-        log!(
-            WARN,
-            "job_failed",
+        pelton_shard::warning!(
+            self.workers.topic.warnings(),
+            JobFailed,
             "{job} of the workers {name:?} of {topic:?} failed: {error}"
         );
     }

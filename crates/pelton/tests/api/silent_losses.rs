@@ -173,7 +173,7 @@ fn the_payload_of_a_batch_is_logged_once() {
             assert_eq!(delivery.payload(), &letters.as_bytes()[..1]);
             delivery.ack();
         }
-        f.run_briefly();
+        assert_eq!(f.warnings(Warning::BatchUnread), 2);
     });
     assert_logged(&lines, &[&["batch_unread", "recv_message"]]);
 }
@@ -198,6 +198,10 @@ fn an_exactly_once_stage_logs_a_less_durable_destination() {
             let _guard = f.driver.run_until(stage).unwrap();
             f.send("ab");
             f.run_briefly();
+            assert_eq!(
+                f.warnings(Warning::OutputLessDurable),
+                u64::from(durability == Written)
+            );
         })
     };
     assert_logged(&forward(Written), &[&["output_less_durable", r#""to""#]]);
@@ -260,4 +264,12 @@ fn a_subscription_that_old_metadata_lacks_is_counted() {
     assert_eq!(create("second"), 0);
     std::fs::write(&metadata, old).unwrap();
     assert_eq!([create("third"), create("fourth")], [1, 0]);
+}
+
+#[test]
+fn the_manual_describes_every_kind() {
+    let page = include_str!("../../../../docs/METRICS.md");
+    for kind in Warning::ALL {
+        assert!(page.contains(&format!("`{}`", kind.name())), "{kind:?}");
+    }
 }

@@ -183,4 +183,5 @@ fn peek_and_the_series_follow_a_job_from_its_delay_to_its_dead_letter() {
     f.driver.run_until(worker.recv_async()).unwrap().nack();
     f.driver.run_for(Duration::from_secs(1));
     assert_eq!((series(&mut f), peek(&mut f)), ([2, 1, 0, 0], vec![]));
+    assert_eq!(f.warnings(pelton::Warning::DeadLetter), 1);
 }

@@ -6,6 +6,8 @@ use hyper::Uri;
 use hyper::body::Bytes;
 use hyper::header::ACCEPT_ENCODING;
 use hyper::http::request::Parts;
+use pelton_metrics::Warning;
+use pelton_shard::Warnings;
 use percent_encoding::percent_decode_str;
 
 use super::path::Dialect;
@@ -83,6 +85,7 @@ impl Request {
             .filter_map(|it| it.split_once('='));
         if let Some((name, _)) = pairs.find(|it| !matches!(it.1, "" | "false") && !is_known(it.0)) {
             let path = self.uri.path();
+            Warnings::of_process().count(Warning::OptionIgnored);
             pelton_shard::log!(
                 once_a_minute WARN,
                 "option_ignored",

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
+use pelton_shard::Warnings;
 use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::{Kv, ReplyFrom, Runtime, log, reply, spawn_named};
 use serde_json::Value;
@@ -191,9 +192,9 @@ impl Catalog {
     pub(crate) fn warn_of_thresholds(&self) {
         let _no_reply_needed = self.call(Reach::Nothing, |worker| {
             if worker.policies.any_compaction_threshold() {
-                pelton_shard::log!(
-                    WARN,
-                    "view_not_compacted",
+                pelton_shard::warning!(
+                    Warnings::of_process(),
+                    ViewNotCompacted,
                     "compactionThreshold has no effect without the admin API, so its topics keep every new \
                      message; serve that API, or use Topic::set_compaction"
                 );

@@ -10,6 +10,7 @@ use pelton_sys::{AnchoredPath, DirLock, LOCK_FILE, create_private_dir, disable_c
 
 use crate::SHARDS_MAX;
 use crate::error::OpenError;
+use crate::port::Warnings;
 
 pub(crate) const META_FILE: &str = "meta.redb";
 
@@ -133,11 +134,11 @@ pub(crate) fn note_unclaimed(dir: &AnchoredPath, are_kept: bool) {
     if are_kept {
         let _ = path.open_or_create();
     } else if path.remove_file().is_ok() {
-        pelton_sys::log!(
-            WARN,
-            "unclaimed_released",
+        crate::warning!(
+            Warnings::of_process(),
+            UnclaimedReleased,
             "pelton serve has used {}, and the library releases the messages that it had kept for topics \
-             without a subscription; set a retention to keep such messages",
+             without a subscription",
             dir.display()
         );
     }

@@ -5,7 +5,6 @@ mod off_cpu;
 pub(crate) mod recorder;
 mod stalls;
 mod turn_stats;
-pub(crate) mod warnings;
 
 use std::mem;
 

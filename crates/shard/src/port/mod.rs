@@ -39,6 +39,7 @@ mod signal;
 mod sleepers;
 mod user_code;
 mod waker_set;
+pub(crate) mod warnings;
 
 use crate::health::{Monitor, ShardHealth};
 use crate::stats::{LaneLevels, LongTurn, ShardLoad, Span};
@@ -73,6 +74,7 @@ pub use sleepers::Sleepers;
 pub use user_code::UserWaker;
 pub(crate) use user_code::catch_panic;
 pub use waker_set::WakerSeat;
+pub use warnings::Warnings;
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 64 KiB per
 /// shard.
@@ -511,6 +513,12 @@ impl ShardHandle {
         self.clock.now_ns()
     }
 
+    /// Returns the place to report the warnings about its topics.
+    #[must_use]
+    pub fn warnings(&self) -> &Warnings {
+        &self.shared.warnings
+    }
+
     /// Notifies the shard that the consumer in `slot` has new permits or a changed state.
     pub fn granted(&self, slot: u32) {
         self.shared.granted(slot);
@@ -639,6 +647,7 @@ pub(crate) struct Shared {
     pub(crate) inbox: PriorityRing<Stamped, Data>,
     overflow: Overflow,
     pub(crate) refusals: CachePadded<Refusals>,
+    pub(crate) warnings: Box<Warnings>,
     /// The time of the last turn or poll. Only the shard writes it.
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
     pub(crate) publishes: ReadyBits,
@@ -675,6 +684,7 @@ impl Shared {
             inbox,
             overflow,
             refusals: CachePadded::default(),
+            warnings: Box::new(Warnings::new()),
             heartbeat_ns: CachePadded::default(),
             publishes: ReadyBits::new(PORTS_MAX),
             appends: ReadyBits::new(PORTS_MAX),

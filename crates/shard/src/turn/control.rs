@@ -310,6 +310,7 @@ impl Shard {
         self.backend.collect_counters(counters);
         counters.add(Counter::ForcedData, self.inbox.take_forced());
         self.shared.refusals.take(counters);
+        self.shared.warnings.take(counters);
         self.observer
             .sample_stall(now.mono_ns, self.inbox.stalled());
         let lanes = self.inbox.levels(now.mono_ns);

@@ -7,8 +7,8 @@ use pelton_metrics::Counter;
 
 use crate::endpoint::consumers::Pressure;
 use crate::mesh::message::PeerMessage;
-use crate::observe::warnings;
 use crate::port::ProducerState;
+use crate::port::warnings;
 use crate::stats::TurnWork;
 use crate::turn::Shard;
 use crate::turn::quota::{PASSES_PER_STEP, Quota};

@@ -1,6 +1,7 @@
 //! Prepares dead letters and carries them to their topic.
 
 use pelton_broker::{Event, Letter, Now, Properties, Request, ShardOp};
+use pelton_metrics::Warning;
 use pelton_sys::log;
 
 use crate::event_loop::requests::Pending;
@@ -16,6 +17,7 @@ impl Shard {
     /// Starts to store a letter of this shard's broker.
     #[cold]
     pub(super) fn send_letter(&mut self, token: u64, mut letter: Box<Letter>) {
+        self.shared.warnings.count(Warning::DeadLetter);
         log_letter(&letter);
         if let Some(remove_acked) = self.broker.entry_format().remove_acked {
             remove_acked(&mut letter);

@@ -1,7 +1,6 @@
 //! Operations on a shard.
 
 use pelton_flow::DispatchRate;
-use pelton_metrics::Warning;
 
 use super::{Handling, NameChange, Needs};
 use crate::api::{CopyEnd, CopyHead, CopyId, Letter};
@@ -22,8 +21,6 @@ pub enum ShardOp {
         /// In nanoseconds.
         until_ns: u64,
     },
-    /// Counts a warning that the caller has logged.
-    CountWarning(Warning),
     /// Appends a dead letter, creating the topic if necessary. Replies once it is stored, and synced
     /// if both topics are durable. The sender finds the topic's shard.
     DeadLetter(Box<Letter>),
@@ -81,7 +78,6 @@ impl ShardOp {
             Self::DeleteRecords(_) => Handling::ordered(Needs::Nothing),
             Self::SetUnackedLimit { .. }
             | Self::Sleep { .. }
-            | Self::CountWarning(_)
             | Self::BeginCopy(_)
             | Self::EndCopy(..)
             | Self::Stats

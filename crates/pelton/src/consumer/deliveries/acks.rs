@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pelton_shard::log;
+use pelton_shard::Warnings;
 
 use super::rewind::Rewinds;
 use crate::Position;
+use crate::Warning;
 use crate::port::{
     AckCoalescer, AckSender, Attachment, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
     DeliveryId, DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
@@ -342,31 +343,37 @@ impl Acker {
         }
     }
 
+    fn warnings(&self) -> &Warnings {
+        self.shards.at(self.signal.home()).warnings()
+    }
+
     #[cold]
     fn warn_of_lost_ack(&self) {
         if self.options.is_stored {
-            log!(
-                WARN,
-                "ack_not_stored",
+            pelton_shard::warning!(
+                self.warnings(),
+                AckNotStored,
                 "an ack on {:?} came after its consumer had closed or the engine had shut down, so the \
-                 message can be delivered again; stop the workers first",
+                 message can be delivered again",
                 self.topic
             );
         }
     }
 
-    /// Warns once that the application reads only the first message of batches.
+    /// Counts a batch of which the application reads only the first message, and logs that once.
     #[cold]
     pub(super) fn warn_of_unread_batch(&self) {
         let has_warned = &self.has_warned_of_batch;
         if !has_warned.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
-            log!(
-                WARN,
-                "batch_unread",
+            pelton_shard::warning!(
+                self.warnings(),
+                BatchUnread,
                 "Delivery::payload returned only the first message of a batch of {:?}, but an ack covers \
-                 all of them; use Consumer::recv_message or Delivery::messages",
+                 all of them",
                 self.topic
             );
+        } else {
+            self.warnings().count(Warning::BatchUnread);
         }
     }
 }

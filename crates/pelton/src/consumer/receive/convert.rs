@@ -123,7 +123,11 @@ impl Consumer {
             position, cause, ..
         } = error
         {
-            pelton_shard::log!(WARN, "undecodable_entry", "a stream has ended: {text}");
+            pelton_shard::warning!(
+                self.topic.warnings(),
+                UndecodableEntry,
+                "a stream has ended: {text}"
+            );
             (self.converter.ready).push_front(Ready::Failure(position, cause));
         }
     }

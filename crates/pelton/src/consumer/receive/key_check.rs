@@ -1,7 +1,6 @@
 //! Warns of batches that break the order of a KeyShared subscription.
 
 use pelton_codec::Stored;
-use pelton_shard::log;
 
 use crate::context::TopicContext;
 use crate::port::{EntryMeta, Run};
@@ -44,11 +43,11 @@ impl KeyCheck {
         topic: &TopicContext,
     ) {
         if self.batches_left > 0 && meta.messages > 1 && self.has_mixed_keys(body) {
-            log!(
-                WARN,
-                "mixed_keys",
+            pelton_shard::warning!(
+                topic.warnings(),
+                MixedKeys,
                 "a KeyShared subscription of {:?} received a batch of mixed keys, which can put \
-                 one key on two consumers; send with send_batch_by_key or key-based batching",
+                 one key on two consumers",
                 topic.name
             );
         }

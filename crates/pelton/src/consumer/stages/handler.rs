@@ -13,9 +13,10 @@ use std::task::Waker;
 use std::time::Duration;
 
 use pelton_codec::{Decoded, Decoder, Stored};
-use pelton_shard::log;
+use pelton_shard::{Warnings, log};
 
 use super::outbox::{Committed, Outbox, Relay};
+use crate::Warning;
 use crate::consumer::deliveries::entry::{Entry, Meta};
 use crate::context::TopicContext;
 use crate::error::{ForwardError, RecvError};
@@ -404,6 +405,7 @@ impl Converter {
     fn report_failures(&mut self) {
         while let Some((position, cause)) = self.decoder.next_failure() {
             let error = RecvError::undecodable(&self.topic, &self.subscription, position, cause);
+            Warnings::of_process().count(Warning::UndecodableEntry);
             log!(ERROR, "undecodable_entry", "{error}");
             let _ = self.error.set(error);
         }

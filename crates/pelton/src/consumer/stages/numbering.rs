@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use pelton_shard::{log, names};
+use pelton_shard::names;
 
 use crate::port::{OutputId, ProducerId, TopicId, producer_number};
 use crate::producer::Destination;
@@ -117,11 +117,10 @@ impl Numbering {
                 true => "a power cut can make its consumers get an output twice",
                 false => "a crash can lose outputs",
             };
-            log!(
-                WARN,
-                "output_less_durable",
-                "an exactly-once stage forwards from {source:?} to the less durable topic {:?}, so {risk}; \
-                 give both the same durability",
+            pelton_shard::warning!(
+                to.topic.warnings(),
+                OutputLessDurable,
+                "an exactly-once stage forwards from {source:?} to the less durable topic {:?}, so {risk}",
                 to.topic.name
             );
         }

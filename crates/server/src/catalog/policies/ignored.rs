@@ -1,6 +1,6 @@
 //! The parts of Pulsar's policies that are stored, but have no effect.
 
-use pelton_shard::log;
+use pelton_shard::Warnings;
 use serde_json::Value;
 
 use super::fields::DELAYED_DELIVERY;
@@ -14,7 +14,13 @@ const TICK_MS: f64 = 1_000.0;
 /// defaults do not count.
 pub(super) fn warn_of(scope: &str, policy: &str, value: &Value) {
     let exceeds = |it: &Value, default| it.as_f64() > Some(default);
-    let warn = |what: &str| log!(WARN, "option_ignored", "{scope:?} ignores {what}");
+    let warn = |what: &str| {
+        pelton_shard::warning!(
+            Warnings::of_process(),
+            OptionIgnored,
+            "{scope:?} ignores {what}"
+        );
+    };
     match policy {
         DELAYED_DELIVERY if exceeds(&value["tickTime"], TICK_MS) => {
             warn("tickTime, and delivers each message when it is due");

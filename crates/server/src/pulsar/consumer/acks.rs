@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 
+use pelton_shard::Warnings;
 use pelton_shard::broker::{Acks, ConsumerId, Request, SubscriptionKind, SubscriptionOp};
 use pelton_shard::log;
 use pelton_wire::NO_ID;
@@ -67,9 +68,9 @@ pub(super) fn validate(ack: &Ack<'_>, kind: SubscriptionKind) -> Result<bool, Re
 /// Logs an ack that [`validate`] has found to have no effect.
 #[cold]
 pub(super) fn log_ignored(Subscription { topic, name, .. }: &Subscription) {
-    log!(
-        WARN,
-        "option_ignored",
+    pelton_shard::warning!(
+        Warnings::of_process(),
+        OptionIgnored,
         "subscription {name:?} of {:?} ignores cumulative acks, because it is Shared or Key_Shared; ack \
          each message",
         topic.name()

@@ -4,6 +4,8 @@ use std::sync::atomic::{Ordering, fence};
 use std::task::Waker;
 
 use pelton_codec::DecodeError;
+use pelton_metrics::Warning;
+use pelton_shard::Warnings;
 use pelton_shard::broker::storage::{EntryMeta, Position};
 use pelton_shard::broker::{
     AckSet, ConsumerId, ConsumerOp, ConsumerStats, InitialPosition, Reply, Request, Run,
@@ -430,6 +432,7 @@ fn withhold(
     handle: &mut ConsumerHandle,
 ) {
     let (position, topic) = (meta.position, subscription.topic.name());
+    Warnings::of_process().count(Warning::UndecodableEntry);
     log!(
         ERROR,
         "undecodable_entry",

@@ -6,6 +6,8 @@ use std::mem;
 use std::sync::Arc;
 
 use pelton_codec::{Content, DecodeError, Stored, to_pulsar_within};
+use pelton_metrics::Warning;
+use pelton_shard::Warnings;
 use pelton_shard::broker::storage::EntryBuf;
 use pelton_wire::Command;
 
@@ -251,6 +253,7 @@ impl<'a> Slices<'a> {
 }
 
 fn warn_of_origin(letter: Stored<'_>) {
+    Warnings::of_process().count(Warning::OriginDropped);
     pelton_shard::log!(
         once_a_minute WARN,
         "origin_dropped",

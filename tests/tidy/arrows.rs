@@ -101,7 +101,7 @@ const ALLOWED: [(&str, &[&str]); 22] = [
 ];
 
 /// Additional allowed dev-dependencies.
-const ALLOWED_IN_TESTS: [(&str, &str); 9] = [
+const ALLOWED_IN_TESTS: [(&str, &str); 10] = [
     // The counting allocator and forks, which are unsafe code.
     ("pelton", "pelton-sys"),
     // The binary's tests speak the protocol, embed the server and read its files and reports.
@@ -113,6 +113,8 @@ const ALLOWED_IN_TESTS: [(&str, &str); 9] = [
     ("pelton-cli", "pelton-shard"),
     ("pelton-cli", "pelton-testkit"),
     ("pelton-cli", "pelton-wire"),
+    // They also hold syncs back.
+    ("pelton-cli", "pelton-sys"),
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.

@@ -372,11 +372,12 @@ impl Account {
         Some((timing, Stopwatch(Arc::clone(&self.permits), index)))
     }
 
-    /// Has a handle or a handler time the ack of an entry that it holds, if it has a stopwatch to spare.
+    /// Has a handle, a pool or a handler time an entry that it holds, if it has a stopwatch to spare.
     #[must_use]
-    pub fn start_stopwatch(&self, ordinal: u64) -> Option<Stopwatch> {
+    pub fn start_stopwatch(&self, ordinal: u64, is_pool: bool) -> Option<Stopwatch> {
         let Permits { timings, asked, .. } = &*self.permits;
-        let is_local = self.accepts_leases || asked.0.load(Ordering::Relaxed) == u64::MAX;
+        let is_local =
+            is_pool || self.accepts_leases || asked.0.load(Ordering::Relaxed) == u64::MAX;
         let index =
             (is_local && timings.has_room()).then(|| timings.start_delivered(ordinal))??;
         Some(Stopwatch(Arc::clone(&self.permits), index))

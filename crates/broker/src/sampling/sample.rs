@@ -62,6 +62,8 @@ pub(crate) struct Sample {
     pub(crate) attempt: u32,
     /// Whether [`Stage::Acked`] began when the application started on the entry, not at a prefetch.
     pub(crate) is_job: bool,
+    /// Whether a pool holds it, and no worker is known to have claimed it.
+    pub(crate) is_offered: bool,
     pub(crate) stopwatch: Option<Stopwatch>,
     /// A stage that was passed in this turn and has no duration yet.
     pub(crate) untimed: Option<Stage>,
@@ -82,6 +84,7 @@ impl Sample {
             weight,
             attempt: 1,
             is_job: false,
+            is_offered: false,
             stopwatch: None,
             untimed: None,
             phase: Phase::New,
@@ -120,6 +123,10 @@ impl Sample {
 
     pub(crate) fn change_phase(&mut self, next: Phase, clock: &QueueClock) {
         self.leave_phase(clock);
+        if std::mem::take(&mut self.is_offered) {
+            // The offer was recalled.
+            self.stage = Stage::PermitWait;
+        }
         let stage = match next {
             Phase::New => Stage::Durable,
             Phase::Queued | Phase::Delayed | Phase::BackingOff => Stage::Planned,
@@ -141,8 +148,9 @@ impl Sample {
             self.since_ns = clock.now_ns;
         }
         // A pool holds an entry from its offer on, but until the claim it waits for a worker.
-        let taken_ns = self.stopwatch.take().and_then(|it| it.taken_ns());
-        if let Some(taken_ns) = taken_ns.filter(|&it| it > self.since_ns) {
+        let stopwatch = self.stopwatch.take().filter(|_| self.is_offered);
+        if let Some(taken_ns) = stopwatch.and_then(|it| it.taken_ns()) {
+            (self.is_offered, self.is_job) = (false, true);
             self.stage = Stage::PermitWait;
             self.enter(Stage::Acked, taken_ns);
         }

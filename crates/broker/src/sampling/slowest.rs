@@ -29,13 +29,18 @@ impl Slowest {
         let minute = now_ns / MINUTE_NS;
         let (mut rivals, mut fastest) = (0, None::<&mut SlowMessage>);
         let current = self.all.iter_mut().rev().take_while(|it| it.0 == minute);
-        for (_, old) in current.filter(|it| (it.1.stage, it.1.is_job) == (new.stage, new.is_job)) {
+        for (_, old) in current.filter(|it| it.1.stage == new.stage) {
             // A long job can be both sampled and found by a look.
             if (old.position, &old.topic, &old.subscription)
                 == (new.position, &new.topic, &new.subscription)
             {
-                (rivals, fastest) = (KEPT_PER_CAUSE, Some(old));
-                break;
+                if (old.is_job, old.took_ns) < (new.is_job, new.took_ns) {
+                    *old = new;
+                }
+                return;
+            }
+            if old.is_job != new.is_job {
+                continue;
             }
             rivals += 1;
             if fastest.as_ref().is_none_or(|it| old.took_ns < it.took_ns) {

@@ -273,9 +273,5 @@ fn percentiles_of_for_each() {
 
 #[test]
 fn latency_counts_from_the_due_time() {
-    run(
-        Durability::Memory,
-        Receivers::Pool(Shared, 10),
-        Load::Delays,
-    );
+    run(Durability::Memory, Receivers::Pool(Shared, 2), Load::Delays);
 }

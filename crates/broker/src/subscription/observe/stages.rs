@@ -304,7 +304,10 @@ impl Entries<'_> {
             && sample.stopwatch.is_none()
             && self.refused != Some(port)
         {
-            sample.stopwatch = cx.consumers[port].account().start_stopwatch(sample.ordinal);
+            let consumer = &cx.consumers[port];
+            sample.stopwatch = consumer
+                .account()
+                .start_stopwatch(sample.ordinal, consumer.is_pool());
             self.refused = sample.stopwatch.is_none().then_some(port);
         }
         true
@@ -323,7 +326,7 @@ impl Entries<'_> {
                 sample.set_due(0);
             }
             sample.attempt = self.history.used_attempts(sample.ordinal).saturating_add(1);
-            sample.is_job = cx.consumers[port].is_pool();
+            (sample.is_offered, sample.is_job) = (cx.consumers[port].is_pool(), false);
             sample.untimed = Some(Stage::HandedOver);
             cx.sampler.request_clock(self.info.id, now_ns);
         }
@@ -333,10 +336,6 @@ impl Entries<'_> {
 /// Passes a sample that has ended to the histograms and to the flight recorder.
 #[inline(never)]
 fn report(sample: &mut Sample, clock: &QueueClock, info: &SubInfo, cx: &mut Ctx) {
-    if cx.sampler.slowest.is_some() && sample.weight > 0 {
-        // Without the time of its claim, a job cannot be told from the wait for a worker.
-        sample.is_job &= (sample.stopwatch.as_ref()).is_some_and(|it| it.taken_ns().is_some());
-    }
     let (ended_ns, spent_ns) = sample.finish(clock);
     if let samples @ 1.. = sample.weight {
         cx.effects.push_back(Effect::Stages { spent_ns, samples });
@@ -398,7 +397,9 @@ impl Subscription {
 
     /// Returns the stage of entries that are durable and due but not yet delivered.
     fn waiting_stage(&self) -> Stage {
-        if self.rate.waits_for_tokens() {
+        let keys = self.selector.keyed_pool().map(|it| &it.queues);
+        let are_keys_throttled = keys.is_some_and(|it| it.throttled_keys() > 0 && !it.has_turns());
+        if self.rate.waits_for_tokens() || are_keys_throttled {
             Stage::LimiterWait
         } else if self.is_scheduled() {
             Stage::Planned

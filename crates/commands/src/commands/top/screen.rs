@@ -1,6 +1,6 @@
 //! The state of `pelton top`, its keys and its layout.
 
-use pelton_control::report::overview::{Overview, Subscription, Topic};
+use pelton_control::report::overview::{Job, Overview, Subscription, Topic};
 use pelton_load::text::printable;
 use pelton_load::units;
 use ratatui::buffer::Buffer;
@@ -209,20 +209,14 @@ impl Screen {
                 let Some(it) = subscription else {
                     return (vec![name, text("-"), rate(topic.rate_in)], Style::new());
                 };
-                let job = it.oldest_job.as_ref().map(|job| {
-                    let age = job
-                        .age_ms
-                        .map(|ms| units::duration(ms.saturating_mul(1_000_000)));
-                    format!(
-                        "job {} ({})",
-                        job.position,
-                        age.as_deref().unwrap_or("running")
-                    )
-                });
                 let others = it.waits.iter().filter(|wait| wait.kind != "job_running");
                 let mut waits = Vec::from_iter(others.map(|wait| wait.kind.replace('_', " ")));
                 waits.dedup();
-                waits.extend(job);
+                waits.extend(
+                    it.oldest_job
+                        .as_ref()
+                        .map(|job| name_job(job, waits.is_empty())),
+                );
                 let waits = waits.join(", ");
                 let waits = text(&format!("{}{waits}", if it.stuck { "STUCK: " } else { "" }));
                 let backlog = number(units::count(it.backlog_messages));
@@ -368,6 +362,18 @@ fn text(text: &str) -> Line<'static> {
 
 fn number(value: impl AsRef<str>) -> Line<'static> {
     text(value.as_ref()).right_aligned()
+}
+
+/// Leaves out the ledger unless the job `is_alone` in its cell, which would cut the position short.
+fn name_job(job: &Job, is_alone: bool) -> String {
+    let age = job
+        .age_ms
+        .map(|ms| units::duration(ms.saturating_mul(1_000_000)));
+    let age = age.as_deref().unwrap_or("running");
+    match job.position.split_once(':') {
+        Some((_, entry)) if !is_alone => format!("job ..:{entry} {age}"),
+        _ => format!("job {} {age}", job.position),
+    }
 }
 
 #[cfg(test)]

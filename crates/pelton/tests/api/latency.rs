@@ -14,6 +14,8 @@ use crate::fixture::Fixture;
 const MESSAGES: u64 = 100_000;
 const US: u64 = 1_000;
 const MS: u64 = 1_000_000;
+/// While a job of this length runs, no other starts.
+const STALL_NS: u64 = 400 * MS;
 
 #[derive(Clone, Copy, Debug)]
 enum Load {
@@ -60,9 +62,7 @@ impl Load {
                 Load::Bursts(length, ns) => (burst(length, 2 * length * ns), 1, ns),
                 Load::Batches if random.below(20) == 0 => (5 * MS, 100, MS + random.below(MS)),
                 Load::Batches => (5 * MS, 1, 10 * US),
-                Load::Stall if (50_000..50_000 + workers).contains(&sent) => {
-                    (0, 1, 400 * MS / workers)
-                }
+                Load::Stall if sent == MESSAGES / 2 => (0, 1, STALL_NS.div_ceil(workers)),
                 Load::Stall => (100 * US, 1, 20 * US),
                 Load::Changing if sent % 10_000 < 1_000 => (5 * MS, 1, 20 * US),
                 Load::Changing => (5 * US, 1, 20 * US),
@@ -144,7 +144,7 @@ fn run(durability: Durability, receivers: Receivers, load: Load) {
     let mut jobs = load.jobs(workers.len() as u64, clock.now_ns());
     let total: u64 = jobs.iter().map(|it| it.messages).sum();
     let mut running = Vec::from_iter(workers.iter().map(|_| None::<(u64, u64, Delivery)>));
-    let mut all_ns = Vec::new();
+    let (mut all_ns, mut resume_ns) = (Vec::new(), 0);
     while all_ns.len() < total as usize {
         let now_ns = clock.now_ns();
         while let Some(job) = jobs.front().filter(|it| it.send_ns <= now_ns)
@@ -157,9 +157,12 @@ fn run(durability: Durability, receivers: Receivers, load: Load) {
                 all_ns.extend(delivery.messages().map(|_| now_ns.saturating_sub(due_ns)));
                 delivery.ack();
             }
-            if running.is_none() {
+            if running.is_none() && now_ns >= resume_ns {
                 *running = receive().map(|delivery| {
                     let [due_ns, work_ns] = times(delivery.messages().next().unwrap().payload);
+                    if work_ns >= STALL_NS {
+                        resume_ns = now_ns + work_ns;
+                    }
                     (now_ns + work_ns, due_ns, delivery)
                 });
             }

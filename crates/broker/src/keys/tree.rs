@@ -43,15 +43,6 @@ impl<K: Copy + Ord, V: Copy> Tree<K, V> {
         self.leaves[leaf].get(at).copied()
     }
 
-    pub(super) fn get(&self, key: K) -> Option<V> {
-        let (leaf, found) = self.find(key)?;
-        Some(self.leaves[leaf][found.ok()?].1)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(K, V)> {
-        self.leaves.iter().flatten()
-    }
-
     /// Returns the value that it has replaced.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (index, found) = self.find(key).unwrap_or_else(|| {

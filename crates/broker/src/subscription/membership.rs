@@ -173,6 +173,7 @@ impl Subscription {
         if is_last {
             if let Some(pool) = self.selector.keyed_pool_mut() {
                 pool.restart();
+                self.cursor.set_spread(0);
             }
             self.shrink(0);
         }

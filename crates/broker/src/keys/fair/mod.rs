@@ -9,6 +9,7 @@
 //!
 //! This module knows neither the log nor the consumers.
 
+mod by_ordinal;
 mod ordinals;
 mod rates;
 mod removal;
@@ -21,6 +22,7 @@ mod tests;
 
 use pelton_flow::Limits;
 
+use self::by_ordinal::ByOrdinal;
 use self::ordinals::ORDINAL_BYTES;
 use self::rates::{KeyRates, RATE_BYTES};
 use self::table::{KEY_BYTES, KeyTable};
@@ -36,6 +38,9 @@ pub(crate) use turns::Line;
 /// A key with this many jobs in backoff starts only retries. Otherwise a key whose jobs all fail
 /// would turn its whole queue into active jobs, which take far more memory.
 const BACKING_OFF_MAX: u32 = 100;
+
+/// The length from which a queue lets its key fall far behind others, or get far ahead.
+const LONG_QUEUE: u64 = 16;
 
 /// Names a key for as long as it exists.
 pub(crate) type KeyId = u32;
@@ -79,14 +84,15 @@ pub(crate) struct KeyQueues {
     keys: KeyTable,
     turns: Turns,
     rates: Option<Box<KeyRates>>,
-    /// The active jobs, by ordinal.
-    active: Tree<u64, (KeyId, Phase)>,
+    /// The active jobs.
+    active: ByOrdinal<(KeyId, Phase)>,
     /// Those of them that have returned.
     returned: Tree<(KeyId, Wait, u64)>,
-    active_jobs: u64,
     /// The total length of the queues, and how many of those jobs are known to be gone.
     queued: u64,
     stale: u64,
+    /// The number of queues with at least [`LONG_QUEUE`] jobs.
+    long_queues: u64,
     /// The keys below this id have yet to be [trimmed](KeyQueues::trim).
     untrimmed: KeyId,
 }
@@ -100,9 +106,9 @@ impl KeyQueues {
             keys: KeyTable::new(),
             turns: Turns::default(),
             rates: rate.map(|it| Box::new(KeyRates::new(it))),
-            active: Tree::new(),
+            active: ByOrdinal::default(),
             returned: Tree::new(),
-            active_jobs: 0,
+            long_queues: 0,
             queued: 0,
             stale: 0,
             untrimmed: 0,
@@ -168,6 +174,7 @@ impl KeyQueues {
         let queue = &mut self.keys[id].queue;
         queue.push(ordinal);
         self.queued += 1;
+        self.long_queues += u64::from(queue.len() == LONG_QUEUE);
         if queue.len() == 1 {
             self.update(id);
         }
@@ -212,7 +219,7 @@ impl KeyQueues {
     }
 
     /// Returns the job that a key may start, apart from its rate.
-    #[inline]
+    #[inline(always)]
     fn next_job(&self, id: KeyId) -> Option<Turn> {
         let key = &self.keys[id];
         let is_limited = !key.is_keyless();
@@ -329,17 +336,15 @@ impl KeyQueues {
             self.returned.insert((id, wait, ordinal), ());
         }
         *self.count_of(id, phase) += 1;
-        self.active_jobs += 1;
     }
 
     #[inline]
     fn deactivate(&mut self, ordinal: u64) -> Option<(KeyId, Phase)> {
-        let (id, phase) = self.active.remove(ordinal)?;
+        let (id, phase) = self.active.remove(&ordinal)?;
         if let Phase::Returned(wait) = phase {
             self.returned.remove((id, wait, ordinal));
         }
         *self.count_of(id, phase) -= 1;
-        self.active_jobs -= 1;
         Some((id, phase))
     }
 
@@ -394,7 +399,8 @@ impl KeyQueues {
     /// Returns the messages and bytes of a held job that no worker has started to its key's buckets.
     pub(crate) fn refund(&mut self, ordinal: u64, [messages, bytes]: [u64; 2], now_ns: u64) {
         self.advance(now_ns);
-        if let Some((id, phase @ (Phase::Running(_) | Phase::Part))) = self.active.get(ordinal)
+        if let Some((id, phase @ (Phase::Running(_) | Phase::Part))) =
+            self.active.get(&ordinal).copied()
             && let Some(rates) = self.rates_of(id)
         {
             rates.refund(id, [if phase == Phase::Part { 0 } else { messages }, bytes]);
@@ -411,12 +417,22 @@ impl KeyQueues {
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
         let key_bytes = KEY_BYTES + self.rates.as_ref().map_or(0, |_| RATE_BYTES);
-        self.queued * ORDINAL_BYTES + self.keys.len().saturating_sub(self.active_jobs) * key_bytes
+        self.queued * ORDINAL_BYTES
+            + self.keys.len().saturating_sub(self.active.len() as u64) * key_bytes
+    }
+
+    /// Estimates the number of ordinals over which the keys' next jobs are spread, if many keys have a
+    /// backlog. Turns take the same number of jobs from each, and so their fronts drift apart.
+    #[inline]
+    pub(crate) fn spread(&self) -> u64 {
+        (512 * self.long_queues).min(2 * self.queued)
     }
 
     /// Frees the unused memory, if it is far more than `expected` jobs need.
     pub(crate) fn shrink(&mut self, expected: usize) {
-        self.active.shrink(expected);
+        if self.active.capacity() / 4 > expected.max(self.active.len()) {
+            self.active.shrink_to(expected);
+        }
         self.returned.shrink(expected);
         if self.keys.shrink(expected) {
             let end = self.keys.end() as usize;

@@ -3,7 +3,7 @@
 //! A queue cannot cheaply lose a job from its middle. So such a job stays, *stale*, and a pass drops
 //! it when it gets to the front. A stuck key has no turns, so its queue is also cleaned here.
 
-use super::{KeyId, KeyQueues};
+use super::{KeyId, KeyQueues, LONG_QUEUE};
 
 /// The keys and jobs that one call of [`KeyQueues::trim`] examines.
 const TRIM_STEPS_MAX: u32 = 4_096;
@@ -13,6 +13,7 @@ impl KeyQueues {
     #[inline]
     pub(super) fn pop(&mut self, id: KeyId, is_stale: bool) {
         let key = &mut self.keys[id];
+        self.long_queues -= u64::from(key.queue.len() == LONG_QUEUE);
         key.queue.pop();
         self.queued -= 1;
         // The count is an estimate, since not every removal is reported with its key.
@@ -50,7 +51,9 @@ impl KeyQueues {
         let key = &mut self.keys[id];
         self.queued -= key.queue.len();
         self.stale -= u64::from(std::mem::take(&mut key.stale));
+        self.long_queues -= u64::from(key.queue.len() >= LONG_QUEUE);
         key.queue.retain(keeps);
+        self.long_queues += u64::from(key.queue.len() >= LONG_QUEUE);
         self.queued += key.queue.len();
     }
 
@@ -86,6 +89,6 @@ impl KeyQueues {
                 self.update(id);
             }
         }
-        (self.queued, self.stale) = (0, 0);
+        (self.queued, self.stale, self.long_queues) = (0, 0, 0);
     }
 }

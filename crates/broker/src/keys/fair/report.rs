@@ -78,7 +78,7 @@ impl KeyQueues {
 
     /// Returns the jobs that are likely to be among the next `count`, as earlier ones end.
     pub(crate) fn upcoming(&self, count: u64) -> impl Iterator<Item = u64> {
-        let keys = self.turns.all().take(count as usize).count() as u64 + self.active_jobs;
+        let keys = self.turns.all().take(count as usize).count() as u64 + self.active.len() as u64;
         let each = count.div_ceil(keys.max(1)) as usize;
         (self.turns.all()).flat_map(move |id| self.jobs_of(id).take(each))
     }
@@ -154,7 +154,10 @@ impl KeyQueues {
         if key.running < self.concurrency {
             return (key.backing_off > 0).then(|| self.first_returned(id, Wait::Delay));
         }
-        let mut own = self.active.iter().filter(|it| it.1.0 == id);
-        Some(own.find(|it| matches!(it.1.1, Phase::Running(_)))?.0)
+        let own = self
+            .active
+            .iter()
+            .filter(|it| matches!(*it.1, (key, Phase::Running(_)) if key == id));
+        own.map(|it| *it.0).min()
     }
 }

@@ -12,12 +12,12 @@ use slab::Slab;
 use super::KeyId;
 use super::ordinals::OrdinalQueue;
 use crate::keys::hash::{is_keyless, narrow_hash};
-use crate::keys::tree::Tree;
 
 /// The memory of a key, with its place in the index and in a line.
 pub(super) const KEY_BYTES: u64 = size_of::<Key>() as u64 + 32;
 /// The most removed keys whose buffers are kept for new ones.
 const SPARES_MAX: usize = 1_024;
+const BUCKETS_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Key {
@@ -36,6 +36,8 @@ pub(super) struct Key {
     /// The start of the key itself, for `explain`. It is empty if that is not known.
     pub(super) name: Vec<u8>,
     pub(super) was_name_read: bool,
+    /// The next key of its bucket.
+    next: Option<KeyId>,
 }
 
 impl Key {
@@ -60,15 +62,11 @@ impl Key {
 #[derive(Debug)]
 pub(super) struct KeyTable {
     keys: Slab<Key>,
-    /// By [`rank`].
-    index: Tree<u32, KeyId>,
+    /// The first key of each chain. The lower half of a hash chooses the bucket, so a narrow key is in
+    /// the chain of its wide ones.
+    buckets: Vec<Option<KeyId>>,
     narrow_keys: u32,
     spares: Vec<(OrdinalQueue, Vec<u8>)>,
-}
-
-/// Orders hashes by their lower half, so that a narrow one directly precedes its wide ones.
-fn rank(hash: u32) -> u32 {
-    hash.rotate_left(16)
 }
 
 fn normalized(hash: u32) -> u32 {
@@ -79,7 +77,7 @@ impl KeyTable {
     pub(super) fn new() -> KeyTable {
         KeyTable {
             keys: Slab::new(),
-            index: Tree::new(),
+            buckets: vec![None],
             narrow_keys: 0,
             spares: Vec::new(),
         }
@@ -104,7 +102,28 @@ impl KeyTable {
 
     #[inline]
     fn find(&self, hash: u32) -> Option<KeyId> {
-        self.index.get(rank(normalized(hash)))
+        let hash = normalized(hash);
+        self.chain(hash).find(|&it| self[it].hash == hash)
+    }
+
+    #[inline]
+    fn bucket_of(&self, hash: u32) -> usize {
+        hash as usize & (self.buckets.len() - 1)
+    }
+
+    #[inline]
+    fn chain(&self, hash: u32) -> impl Iterator<Item = KeyId> {
+        std::iter::successors(self.buckets[self.bucket_of(hash)], |&it| self[it].next)
+    }
+
+    /// Fits the number of buckets to that of the keys.
+    #[cold]
+    fn rehash(&mut self) {
+        let len = (2 * self.keys.len()).next_power_of_two().min(BUCKETS_MAX);
+        self.buckets = vec![None; len];
+        for (id, key) in &mut self.keys {
+            key.next = self.buckets[key.hash as usize & (len - 1)].replace(id as KeyId);
+        }
     }
 
     /// Returns the narrow key that has the lower half of `hash`.
@@ -129,12 +148,13 @@ impl KeyTable {
     /// Returns whether a key is narrow, and has to wait for the earlier jobs of wide keys.
     #[inline]
     pub(super) fn follows_wide_keys(&self, key: &Key) -> bool {
-        key.is_narrow() && key.last_pool.is_none() && {
-            let after = |rank: u32| self.index.first_from(rank.checked_add(1)?);
-            std::iter::successors(after(rank(key.hash)), |it| after(it.0))
-                .take_while(|it| it.0 >> 16 == key.hash)
-                .any(|it| !self[it.1].is_idle())
-        }
+        key.is_narrow() && key.last_pool.is_none() && self.has_busy_wide_key(key.hash)
+    }
+
+    #[cold]
+    fn has_busy_wide_key(&self, half: u32) -> bool {
+        let mut keys = self.chain(half).map(|it| &self[it]);
+        keys.any(|it| !it.is_narrow() && u32::from(narrow_hash(it.hash)) == half && !it.is_idle())
     }
 
     pub(super) fn add(&mut self, hash: u32) -> KeyId {
@@ -147,15 +167,24 @@ impl KeyTable {
         };
         self.narrow_keys += u32::from(key.is_narrow());
         let id = self.keys.insert(key) as KeyId;
-        self.index.insert(rank(hash), id);
+        let bucket = self.bucket_of(hash);
+        self[id].next = self.buckets[bucket].replace(id);
+        if self.keys.len().min(BUCKETS_MAX) > self.buckets.len() {
+            self.rehash();
+        }
         id
     }
 
     /// Removes an idle key.
     pub(super) fn remove(&mut self, id: KeyId) {
+        let previous = self.chain(self[id].hash).take_while(|&it| it != id).last();
         let mut key = self.keys.remove(id as usize);
         self.narrow_keys -= u32::from(key.is_narrow());
-        self.index.remove(rank(key.hash));
+        let bucket = self.bucket_of(key.hash);
+        match previous {
+            Some(previous) => self[previous].next = key.next,
+            None => self.buckets[bucket] = key.next,
+        }
         if self.spares.len() < SPARES_MAX {
             key.name.clear();
             self.spares.push((key.queue, key.name));
@@ -167,7 +196,7 @@ impl KeyTable {
         let is_oversized = self.keys.capacity() / 4 > expected.max(self.keys.len());
         if is_oversized {
             self.keys.shrink_to_fit();
-            self.index.shrink(expected);
+            self.rehash();
             self.spares = Vec::new();
         }
         is_oversized

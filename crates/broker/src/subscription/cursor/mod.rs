@@ -93,6 +93,11 @@ impl Cursor {
         self.window.set(ordinal, state, 0);
     }
 
+    /// See [`Window::set_spread`].
+    pub(crate) fn set_spread(&mut self, entries: u64) {
+        self.window.set_spread(entries);
+    }
+
     /// Makes an entry unread again. No consumer may hold it.
     pub(crate) fn mark_unread(&mut self, ordinal: u64) {
         self.set_state(ordinal, State::Unread);

@@ -110,6 +110,8 @@ pub(crate) struct Window {
     /// The ordinal of the first of `states`. It is usually the floor.
     base: u64,
     states: VecDeque<u64>,
+    /// [`RECENT_MAX`], unless it was [widened](Window::set_spread).
+    recent_max: u64,
     /// The number of acked entries after the floor, and of the ranges they form.
     acked: u64,
     ranges: u64,
@@ -122,6 +124,7 @@ impl Window {
             old: Runs::default(),
             base: floor,
             states: VecDeque::new(),
+            recent_max: RECENT_MAX,
             acked: 0,
             ranges: 0,
         }
@@ -151,6 +154,18 @@ impl Window {
 
     pub(crate) fn bytes(&self) -> u64 {
         (self.states.capacity() * size_of::<u64>() + self.old.bytes()) as u64
+    }
+
+    /// Lets the deque cover at least `entries`, for deliveries that are spread that far. Each would
+    /// otherwise take several searches of the runs.
+    pub(crate) fn set_spread(&mut self, entries: u64) {
+        self.recent_max = entries.max(RECENT_MAX);
+    }
+
+    /// Returns the memory that [`Window::set_spread`] has added to the deque.
+    pub(crate) fn spread_bytes(&self) -> u64 {
+        let entries = self.recent_max.min(self.states.len() as u64);
+        entries.saturating_sub(RECENT_MAX) * size_of::<u64>() as u64
     }
 
     /// Frees the capacity that many unacked entries have left behind, if it is far more than `expected`
@@ -393,8 +408,8 @@ impl Window {
     /// Shortens the deque if `ordinal` is far from its start.
     #[inline(always)]
     fn spill_behind(&mut self, ordinal: u64) {
-        if ordinal - self.base >= RECENT_MAX {
-            self.spill(ordinal - RECENT_MAX / 4 * 3);
+        if ordinal - self.base >= self.recent_max {
+            self.spill(ordinal - (self.recent_max - RECENT_MAX / 4));
         }
     }
 
@@ -502,7 +517,7 @@ impl Window {
             self.old.remove(ordinal..ordinal + 1);
             return self.old.insert(ordinal..ordinal + 1, word);
         }
-        if ordinal - self.end() > RECENT_MAX {
+        if ordinal - self.end() > self.recent_max {
             self.spill(ordinal);
         }
         let offset = (ordinal - self.base) as usize;

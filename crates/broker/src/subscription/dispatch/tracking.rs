@@ -92,7 +92,8 @@ impl Subscription {
                 .filter(|&it| it > cx.tracking.free_bytes())
                 .unwrap_or(0),
             listed: self.delayed.listed_entries() * LISTED_BYTES
-                + cx.tracking.charge_of_queues(queues),
+                + cx.tracking
+                    .charge_of_queues(queues + self.cursor.window().spread_bytes()),
             ids: 0,
         };
         self.tracked.set(charge, cx);

@@ -258,6 +258,9 @@ impl KeyedPass<'_> {
             let find = |from, end| (sub.cursor.window()).find(from..end, |it| it == State::Unread);
             let read = pool.scan.first_unread(find);
             sub.cursor.read_to(read);
+            // The window takes eight bytes for an entry, so this adds less than half to the memory.
+            sub.cursor
+                .set_spread(pool.queues.spread().min(bytes_max / 20));
             if let Some(due_ns) = pool.queues.next_due_ns() {
                 sub.wakeup
                     .advance_timer(sub.info.id, due_ns, &mut cx.scheduler);

@@ -404,3 +404,18 @@ fn new_jobs_run_while_a_retry_is_read_from_disk() {
     pool.ack(&job);
     pool.expect_end();
 }
+
+/// A worker reads the watch after its claim, and can be preempted in between.
+#[test]
+fn a_watch_outlasts_an_ack_that_finds_its_claim() {
+    let mut pool = Pool::open(Shared, 1);
+    (0..3).for_each(|_| pool.world.publish_keyed(0, 1));
+    let first = pool.expect(&[0], 0);
+    pool.world.run_until_idle();
+    let workers = Arc::clone(&pool.workers);
+    let offers = &workers.0;
+    assert_eq!(offers.claim(&offers.current().unwrap(), 0), Claim::Watched);
+    pool.ack(&first);
+    pool.world.run_until_idle();
+    assert!(offers.passed_watch().is_some() || offers.current().is_some());
+}

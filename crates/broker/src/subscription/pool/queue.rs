@@ -59,6 +59,8 @@ pub(super) struct Queue {
     amount: Amount,
     /// The entry whose claim notifies the shard, unless that is known to have happened.
     watched: Option<Place>,
+    /// Whether that has happened since the last [`Queue::end_passed_watch`].
+    has_passed_watch: bool,
 }
 
 impl Queue {
@@ -69,6 +71,7 @@ impl Queue {
             published: 0,
             amount: Amount::default(),
             watched: None,
+            has_passed_watch: false,
         }
     }
 
@@ -148,10 +151,16 @@ impl Queue {
         }
     }
 
-    fn remove_before(&mut self, cursor: Place, mut claimed: impl FnMut(Range<u64>, u64)) {
-        if self.watched.take_if(|it| *it < cursor).is_some() {
+    /// Spares workers from reporting a watched claim that has been observed. Only a pass may call this:
+    /// a worker reads the watch after its claim, so if it ended earlier, nobody might ask for that pass.
+    pub(super) fn end_passed_watch(&mut self) {
+        if std::mem::take(&mut self.has_passed_watch) && self.watched.is_none() {
             self.writer.unwatch();
         }
+    }
+
+    fn remove_before(&mut self, cursor: Place, mut claimed: impl FnMut(Range<u64>, u64)) {
+        self.has_passed_watch |= self.watched.take_if(|it| *it < cursor).is_some();
         while self.published > 0
             && let count @ 1.. = self.open[0].entries_before(cursor)
         {

@@ -176,6 +176,7 @@ impl Pool {
     /// Sets the permits for a pass, and returns the bytes that it may deliver. As for any consumer, permits
     /// are granted again when half of them are used up, so that passes stay large.
     pub(super) fn grant(&mut self, consumer: &mut Consumer) -> u64 {
+        self.queue.end_passed_watch();
         let open = self.queue.amount();
         let bytes = self.limit.bytes.saturating_sub(open.bytes);
         let room = if bytes > 0 {

@@ -162,37 +162,67 @@ pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 3] = [
     ),
 ];
 
+/// Returns the value of a subscription, unless it has no such series.
+pub type JobValue = Get<SubscriptionTotals, Option<f64>>;
+
 /// The name, type, help text and value of the families that describe a subscription's jobs.
-pub const JOB_FAMILIES: [(&str, Kind, &str, Get<SubscriptionTotals, f64>); 3] = [
+pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 8] = [
     (
         "pelton_subscription_failed_attempts_total",
         Kind::Counter,
         "Deliveries that were nacked, rejected or timed out.",
-        |sub| sub.failed_attempts as f64,
+        |sub| Some(sub.failed_attempts as f64),
     ),
     (
         "pelton_subscription_running_jobs",
         Kind::Gauge,
         "Messages that the workers of pools have received and not settled.",
-        |sub| sub.running_jobs as f64,
+        |sub| Some(sub.running_jobs as f64),
     ),
     (
         "pelton_subscription_oldest_due_age_seconds",
         Kind::Gauge,
         "Time for which the oldest unacked message has been due.",
-        |sub| sub.oldest_due_age_ms as f64 / 1e3,
+        |sub| Some(sub.oldest_due_age_ms as f64 / 1e3),
+    ),
+    (
+        "pelton_subscription_waiting_keys",
+        Kind::Gauge,
+        "Keys of a keyed pool that have a waiting job.",
+        |sub| Some(sub.keys?.waiting_keys as f64),
+    ),
+    (
+        "pelton_subscription_key_queued_jobs",
+        Kind::Gauge,
+        "Jobs in the queues of those keys.",
+        |sub| Some(sub.keys?.queued_jobs as f64),
+    ),
+    (
+        "pelton_subscription_throttled_keys",
+        Kind::Gauge,
+        "Keys that wait for a token of their rate.",
+        |sub| Some(sub.keys?.throttled_keys as f64),
+    ),
+    (
+        "pelton_subscription_key_throttle_events_total",
+        Kind::Counter,
+        "Waits of keys for a token.",
+        |sub| Some(sub.keys?.throttle_events as f64),
+    ),
+    (
+        "pelton_subscription_key_throttled_seconds_total",
+        Kind::Counter,
+        "Time for which keys have waited for tokens, summed over all keys.",
+        |sub| Some(sub.keys?.throttled_us as f64 / 1e6),
     ),
 ];
 
 /// Writes a series of the current family for each subscription of the topic that has `labels`.
-pub fn jobs(
-    page: &mut Page,
-    labels: &[(&str, &str)],
-    subs: &[SubscriptionTotals],
-    get: Get<SubscriptionTotals, f64>,
-) {
+pub fn jobs(page: &mut Page, labels: &[(&str, &str)], subs: &[SubscriptionTotals], get: JobValue) {
     for sub in subs {
-        page.decimal(&[labels, &[("subscription", &sub.name)]].concat(), get(sub));
+        if let Some(value) = get(sub) {
+            page.decimal(&[labels, &[("subscription", &sub.name)]].concat(), value);
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::FastPath;
+use super::{FastPath, KeyedPoolStats};
 
 /// The inclusive upper bounds of all but the last of [`WriteCounts::by_size`].
 #[rustfmt::skip]
@@ -38,6 +38,8 @@ pub struct SubscriptionTotals {
     pub running_jobs: u64,
     /// How long the oldest unacked message has been due, or 0.
     pub oldest_due_age_ms: u64,
+    /// Present if its consumers are keyed pools, or its last ones were.
+    pub keys: Option<KeyedPoolStats>,
 }
 
 /// A topic's delivery totals since the engine was opened, including subscriptions that have ended.

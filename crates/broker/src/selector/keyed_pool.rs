@@ -90,10 +90,10 @@ impl Scan {
     }
 }
 
-/// The entries that each job adds to the credit for reading ahead, and the limit on that credit.
+/// The entries that each job adds to the credit for reading ahead.
 const CREDIT_PER_JOB: u64 = 3;
 const CREDIT_MAX: u64 = 32_768;
-/// A read may use this part of the credit.
+/// One read may use the credit divided by this.
 const READS_PER_CREDIT: u64 = 16;
 
 /// Decides how many neighbours of a job are read from disk with it.

@@ -419,3 +419,18 @@ fn a_watch_outlasts_an_ack_that_finds_its_claim() {
     pool.world.run_until_idle();
     assert!(offers.passed_watch().is_some() || offers.current().is_some());
 }
+
+#[test]
+fn the_chunks_of_a_message_share_one_turn() {
+    let mut pool = Pool::open(KeyShared, 1);
+    pool.world.publish_keyed(0, 1);
+    // More keys have a chunked message than a pool can hold incomplete.
+    for key in 1..1_100 {
+        (0..2).for_each(|id| pool.publish_chunk(key, key.into(), id, 2));
+    }
+    pool.expect(&[0], 0);
+    for key in 1..1_100 {
+        let job = pool.expect(&[2 * key - 1, 2 * key], 0);
+        pool.ack(&job);
+    }
+}

@@ -15,8 +15,12 @@ const GUIDE: &str = include_str!("../../../../docs/TROUBLESHOOTING.md");
 
 /// The expected output of each command, in the guide's order.
 const EXPECTED: [&[&str]; 8] = [
-    &["workers", "STUCK: key busy"],
-    &["key_busy", ":504"],
+    &[
+        "workers",
+        "STUCK: key busy",
+        "49 later job(s) with key \"customer 4\"",
+    ],
+    &["key_busy", "with key \"customer 4\"", ":504"],
     &[
         "2 of 50 unacked",
         ":504",

@@ -14,6 +14,7 @@ use super::listing::{Row, Selection, Totals};
 
 /// Each consumer can add a reason, so a subscription lists only this many.
 const WAITS_MAX: usize = 8;
+const KEY_QUEUES_MAX: usize = 5;
 
 /// Asking about one topic takes as many requests to a shard as a walk over about this many.
 const WALK_TOPICS_PER_LOOKUP: u64 = 64;
@@ -32,6 +33,17 @@ pub struct Overview {
     pub totals: Totals,
     pub shards: Vec<Shard>,
     pub topics: Vec<Topic>,
+    pub key_queues: Vec<KeyQueue>,
+}
+
+/// One of the longest queues of keys, among the keyed pools of the listed subscriptions.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct KeyQueue {
+    pub topic: String,
+    pub subscription: String,
+    pub waiting: u32,
+    pub why: String,
 }
 
 /// A shard's load and recent latencies.
@@ -163,9 +175,14 @@ impl Overview {
                         .max_by_key(|it| it.age_ms);
                     sub.waits_total = reasons.len() as u64;
                     sub.waits = reasons.iter().take(WAITS_MAX).map(Wait::new).collect();
+                    let queue_of = |it| KeyQueue::of(it, &topic.name, &sub.name);
+                    self.key_queues.extend(reasons.iter().filter_map(queue_of));
                 }
             }
         }
+        self.key_queues
+            .sort_by_key(|it| std::cmp::Reverse(it.waiting));
+        self.key_queues.truncate(KEY_QUEUES_MAX);
     }
 
     /// Returns a row for each subscription, and for each topic without one.
@@ -248,6 +265,23 @@ impl Job {
         };
         let position = position?.to_string();
         Some(Job { position, age_ms })
+    }
+}
+
+impl KeyQueue {
+    fn of(reason: &Reason, topic: &str, subscription: &str) -> Option<KeyQueue> {
+        let (Why::KeyBusy { waiting, .. }
+        | Why::KeyRateLimited { waiting, .. }
+        | Why::KeyQueued { waiting, .. }) = reason.why
+        else {
+            return None;
+        };
+        Some(KeyQueue {
+            topic: topic.to_owned(),
+            subscription: subscription.to_owned(),
+            waiting,
+            why: reason.why.to_string(),
+        })
     }
 }
 

@@ -19,8 +19,8 @@ pub use crate::engine::{EngineMetrics, EngineStats, PROMETHEUS_CONTENT_TYPE};
 
 #[doc(inline)]
 pub use pelton_shard::broker::{
-    BrokerStats, ConsumerStats, KeyStats, StorageStats, SubscriptionStats, Timestamps, Tokens,
-    TopicStats, TopicSummary, Waited,
+    BrokerStats, ConsumerStats, KeyStats, KeyedPoolStats, StorageStats, SubscriptionStats,
+    Timestamps, Tokens, TopicStats, TopicSummary, Waited,
 };
 #[doc(inline)]
 pub use pelton_shard::port::ShardStats;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pelton_shard::broker::TopicTotals;
+use pelton_shard::broker::{KeyedPoolStats, TopicTotals};
 use pelton_shard::exposition::{
     self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, SUBSCRIPTION_COUNTERS,
     SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
@@ -128,6 +128,14 @@ impl EngineMetrics {
     /// Returns what [`Engine::explain_fast_path`] does, by name.
     pub fn fast_paths(&self) -> impl Iterator<Item = &FastPath> {
         (self.topics.values()).filter_map(|(_, totals)| totals.fast_path.as_deref())
+    }
+
+    /// Returns the figures of a subscription's keys, if it has a
+    /// [keyed pool](crate::SharedConsumer#keyed-pools). Each partition is a topic of its own here.
+    #[must_use]
+    pub fn keyed_pool(&self, topic: &str, subscription: &str) -> Option<KeyedPoolStats> {
+        let mut all = self.topics.get(topic)?.1.subscriptions.iter();
+        all.find(|it| &*it.name == subscription)?.keys
     }
 
     /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].

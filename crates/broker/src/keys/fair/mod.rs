@@ -286,16 +286,22 @@ impl KeyQueues {
             true => _ = self.deactivate(ordinal),
             false => self.pop(id, false),
         }
-        let (phase, messages) = match offered.is_part {
-            true => (Phase::Part, 0),
-            false => (Phase::Running(offered.messages), offered.messages),
+        let phase = match offered.is_part {
+            true => Phase::Part,
+            false => Phase::Running(offered.messages),
         };
         self.activate(ordinal, id, phase);
         self.keys[id].last_pool = Some(offered.port);
         if let Some(rates) = self.rates_of(id) {
-            rates.debit(id, [messages.into(), offered.bytes]);
+            match offered.is_part {
+                true => rates.defer(id, offered.bytes),
+                false => rates.debit(id, [offered.messages.into(), offered.bytes]),
+            }
         }
-        self.turns.remove(id);
+        // The chunks of a message share one turn. A pool can hold only so many incomplete messages.
+        if !offered.is_part {
+            self.turns.remove(id);
+        }
         self.update(id);
     }
 

@@ -29,6 +29,8 @@ pub(super) struct KeyRates {
 struct KeyRate {
     /// For messages and for bytes.
     buckets: [TokenBucket; 2],
+    /// The bytes of the chunks that were offered since the last whole job.
+    deferred_bytes: u64,
     timer_ns: Option<u64>,
     is_throttled: bool,
 }
@@ -90,17 +92,27 @@ impl KeyRates {
         until_ns.is_none()
     }
 
+    /// Adds the bytes of a chunk to the next charge, so that no key is throttled within a message.
+    pub(super) fn defer(&mut self, key: KeyId, bytes: u64) {
+        self.keys[key as usize].deferred_bytes += bytes;
+    }
+
     /// Charges the messages and bytes of a job that was just admitted.
-    pub(super) fn debit(&mut self, key: KeyId, tokens: [u64; 2]) {
-        let buckets = self.keys[key as usize].buckets.iter_mut();
+    pub(super) fn debit(&mut self, key: KeyId, mut tokens: [u64; 2]) {
+        let rate = &mut self.keys[key as usize];
+        tokens[1] += std::mem::take(&mut rate.deferred_bytes);
+        let buckets = rate.buckets.iter_mut();
         buckets
             .zip(tokens)
             .for_each(|(it, tokens)| it.debit(tokens));
     }
 
     /// Returns the tokens of a job that has not started, which may end the key's wait.
-    pub(super) fn refund(&mut self, key: KeyId, tokens: [u64; 2]) {
-        let buckets = self.keys[key as usize].buckets.iter_mut();
+    pub(super) fn refund(&mut self, key: KeyId, mut tokens: [u64; 2]) {
+        let rate = &mut self.keys[key as usize];
+        let uncharged = tokens[1].min(rate.deferred_bytes);
+        (tokens[1], rate.deferred_bytes) = (tokens[1] - uncharged, rate.deferred_bytes - uncharged);
+        let buckets = rate.buckets.iter_mut();
         buckets
             .zip(tokens)
             .for_each(|(it, tokens)| it.refund(tokens));

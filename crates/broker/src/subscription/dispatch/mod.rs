@@ -4,6 +4,9 @@
 //! of consecutive slots of one block. Others are fetched, and the completed read schedules another
 //! pass. Unread entries overtake the replay set only while the retry of a pool's job is being read.
 //! Permits are debited on delivery, by the exact message count of each entry.
+//!
+//! Key_Shared consumers and keyed pools choose their entries differently, in [`key_shared`] and
+//! [`keyed_pool`].
 
 pub(super) mod backpressure;
 pub(super) mod chunks;

@@ -142,5 +142,6 @@ pub(crate) fn totals(sub: &Subscription, cx: &Ctx) -> SubscriptionTotals {
         failed_attempts: sub.stats.failed_attempts(),
         running_jobs: running.sum(),
         oldest_due_age_ms: cx.now.wall_ms - oldest_due_ms(sub, cx),
+        keys: sub.selector.keyed_pool().map(|it| it.stats(cx.now.mono_ns)),
     }
 }

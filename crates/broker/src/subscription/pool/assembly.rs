@@ -75,14 +75,21 @@ impl Assembly {
     }
 
     /// Removes a message that the dispatch of `later` shows to be abandoned. It is offered as it is, and
-    /// its worker reports that it cannot be decoded.
-    pub(super) fn pop_abandoned(&mut self, later: &Offer, now_ns: u64) -> Option<Offer> {
+    /// its worker reports that it cannot be decoded. Entries that were stored from `oldest_waiting_ms` on
+    /// may have yet to be dispatched, and its next chunk could be one of them.
+    pub(super) fn pop_abandoned(
+        &mut self,
+        later: &Offer,
+        oldest_waiting_ms: u64,
+        now_ns: u64,
+    ) -> Option<Offer> {
         let stored_ms = |it: &Offer| it.block.meta(it.first_slot).publish_ms;
         let is_full = self.0.len() > MESSAGES_MAX;
         let is_abandoned = |it: &mut Incomplete| {
             is_full
                 || (now_ns >= it.since_ns + WAIT_MIN_NS
-                    && stored_ms(later) >= stored_ms(&it.latest) + ABANDONED_AFTER_MS)
+                    && stored_ms(later).min(oldest_waiting_ms)
+                        >= stored_ms(&it.latest) + ABANDONED_AFTER_MS)
         };
         self.0
             .pop_front_if(is_abandoned)

@@ -32,6 +32,8 @@ pub(crate) struct Pool {
     limit: Amount,
     queue: Queue,
     assembly: Assembly,
+    /// In a keyed pool with chunks, when the oldest entry that waits was stored. Otherwise `u64::MAX`.
+    oldest_waiting_ms: u64,
     charges: Charges,
     /// Present if it has an ack timeout.
     ticks: Option<Ticks>,
@@ -62,6 +64,7 @@ impl Pool {
             limit: Amount::default(),
             queue: Queue::new(new.writer),
             assembly: Assembly::default(),
+            oldest_waiting_ms: u64::MAX,
             charges: Charges::default(),
             lease: None,
             ticks: consumer.ack_timeout_ns().map(Ticks::new),
@@ -128,6 +131,10 @@ impl Pool {
 
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
         self.queue.is_unclaimed(ordinal)
+    }
+
+    pub(crate) fn set_oldest_waiting(&mut self, stored_ms: u64) {
+        self.oldest_waiting_ms = stored_ms;
     }
 
     pub(super) fn charges(&mut self) -> &mut Charges {
@@ -274,7 +281,10 @@ impl Pool {
             part: run.still.map(|it| Arc::new(OfferPart::Unacked(it))),
             block: run.block,
         };
-        while let Some(abandoned) = self.assembly.pop_abandoned(&rest, now_ns) {
+        while let Some(abandoned) =
+            self.assembly
+                .pop_abandoned(&rest, self.oldest_waiting_ms, now_ns)
+        {
             self.push_offer(abandoned);
         }
         if are_singles && chunk.is_none() && expiry_of.is_none() && rest.count <= OFFER_ITEMS_MAX {

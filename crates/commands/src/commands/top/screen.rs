@@ -109,8 +109,10 @@ impl Screen {
 
     /// Returns the lines that show everything but the details and the keys.
     pub(super) fn full_height(&self) -> u16 {
-        u16::try_from(6 + self.overview.shards.len() + self.overview.rows().len())
-            .unwrap_or(u16::MAX)
+        u16::try_from(
+            6 + self.overview.shards.len() + self.overview.rows().len() + self.key_queues(0).len(),
+        )
+        .unwrap_or(u16::MAX)
     }
 
     pub(super) fn render(&mut self, area: Rect, buffer: &mut Buffer, is_interactive: bool) {
@@ -125,6 +127,15 @@ impl Screen {
         let [top, bottom, keys] =
             Layout::vertical([Fill(1), Length(extra * DETAIL_LINES), Length(extra)]).areas(area);
         let [header, shards, topics] = Layout::vertical(lines).spacing(1).areas(top);
+        let queues = self.key_queues(area.width);
+        let most = if is_interactive {
+            topics.height / 2
+        } else {
+            u16::MAX
+        };
+        let [topics, below] =
+            Layout::vertical([Fill(1), Length(most.min(queues.len() as u16))]).areas(topics);
+        Paragraph::new(queues).render(below, buffer);
         self.header(area.width).render(header, buffer);
         Widget::render(self.shards(area.width), shards, buffer);
         // Until the user chooses a row, the selection stays on the first.
@@ -247,6 +258,21 @@ impl Screen {
         ];
         let columns = [Fill(4), Fill(3), Length(9), Length(9), Length(10), Fill(4)];
         table(header, columns, rows.collect(), width).row_highlight_style(Style::new().reversed())
+    }
+
+    /// Returns the lines about the keys with the longest queues, or none if no key waits.
+    fn key_queues(&self, width: u16) -> Vec<Line<'static>> {
+        let queues = &self.overview.key_queues;
+        let heading =
+            (!queues.is_empty()).then(|| [text(""), text("LONGEST QUEUES OF KEYS").bold()]);
+        let lines = queues.iter().map(|it| {
+            let topic = it
+                .topic
+                .strip_prefix(DEFAULT_NAMESPACE)
+                .unwrap_or(&it.topic);
+            clipped(&format!("{topic}/{}: {}", it.subscription, it.why), width)
+        });
+        heading.into_iter().flatten().chain(lines).collect()
     }
 
     fn details(&self, selected: Option<usize>) -> Paragraph<'static> {

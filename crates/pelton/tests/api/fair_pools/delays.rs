@@ -54,3 +54,14 @@ fn the_due_jobs_of_a_stuck_key_hold_up_no_other() {
     scene.f.driver.run_for(3 * SECOND);
     assert_eq!(words(&scene.start()), "a b");
 }
+
+#[test]
+fn it_waits_for_a_job_that_was_sent_before_its_time_and_is_not_synced_yet() {
+    let mut scene = Scene::new(Synced, 1);
+    scene.store(job("a2").deliver_after(SECOND));
+    scene.f.run_briefly();
+    scene.f.producer.send_message(job("a1")).unwrap();
+    scene.f.driver.run_once();
+    scene.f.world.step_wall_clock(2_000);
+    assert_eq!(scene.run(2), "a1 a2");
+}

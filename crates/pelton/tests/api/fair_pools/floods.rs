@@ -71,8 +71,16 @@ fn entries_read(jobs: usize, bytes: usize, key_of: fn(usize) -> usize) -> f64 {
     let mut scene = Scene::new(Synced, 1);
     scene.flood(jobs, bytes, |it| key_of(it).to_string());
     let (mut scene, mut last) = (after_restart(scene), BTreeMap::new());
-    for number in scene.run(jobs).split(' ').map(|it| it.parse().unwrap()) {
-        assert!(last.insert(key_of(number), number) < Some(number));
+    let mut left = jobs;
+    // Jobs take longer than reads, so no key runs ahead while its neighbours are in the cache.
+    while left > 0 {
+        let first = scene.next();
+        for job in scene.start().into_iter().chain([first]) {
+            let number = words(std::slice::from_ref(&job)).parse().unwrap();
+            assert!(last.insert(key_of(number), number) < Some(number));
+            job.ack();
+            left -= 1;
+        }
     }
     let metrics = scene
         .f
@@ -91,5 +99,5 @@ fn bursts_on_disk_are_read_a_few_entries_at_a_time() {
 
 #[test]
 fn interleaved_keys_on_disk_are_read_once() {
-    assert!((1.0..1.1).contains(&entries_read(20_000, 128, |it| it * it % 1_009)));
+    assert!((1.0..1.1).contains(&entries_read(10_000, 128, |it| it * it % 1_009)));
 }

@@ -37,6 +37,22 @@ fn each_key_starts_its_burst_and_then_exactly_its_rate() {
             "start {count} is at {at_ms} ms"
         );
     }
+    let metrics = scene
+        .f
+        .driver
+        .run_until(scene.f.engine.begin_metrics())
+        .unwrap();
+    let keys = metrics.keyed_pool("t", "s").unwrap();
+    assert_eq!(
+        (keys.throttle_events, keys.waiting_keys, keys.queued_jobs),
+        (300, 0, 0)
+    );
+    assert!(
+        (29_900_000..30_100_000).contains(&keys.throttled_us),
+        "{keys:?}"
+    );
+    let series = r#"key_throttle_events_total{topic="t",subscription="s"} 300"#;
+    assert!(metrics.to_prometheus().contains(series));
 }
 
 #[test]

@@ -149,6 +149,9 @@ impl KeyedPass<'_> {
         if self.is_unloaded(ordinal) {
             return Served::OnDisk;
         }
+        if !self.sub.chunks.is_empty() {
+            self.protect_chunks(port);
+        }
         let (read, (_, messages, bytes)) = (self.sub.cursor.read(), self.sub.stats.delivered());
         let outcome = self.sub.offer(job, port, 1, self.pass, self.cx);
         // That has moved the read position past the job, but earlier jobs of other keys are unread.
@@ -226,6 +229,19 @@ impl KeyedPass<'_> {
         is_ready
             && !self.sub.backpressure.is_full()
             && (reserved == 0 || (leaves_permits() && leaves_tokens()))
+    }
+
+    /// Keeps a pool from taking a newer job of another key as proof that the rest of a chunked message
+    /// will never come.
+    #[cold]
+    fn protect_chunks(&mut self, port: Port) {
+        let stored_ms = self
+            .cx
+            .log
+            .publish_ms(self.sub.slot(), self.sub.first_waiting());
+        if let Some(pool) = self.sub.deliveries.pools_mut().get_mut(port) {
+            pool.set_oldest_waiting(stored_ms.unwrap_or(0));
+        }
     }
 
     /// Keeps the key of a job for `explain`, if other jobs wait for it. The index has only hashes,

@@ -31,7 +31,7 @@ impl KeyedPass<'_> {
                 self.sub.await_page(ordinal, true, self.cx);
                 return self.begin_wait();
             }
-            let due = self.due_before(next);
+            let due = self.due_before(next.unwrap_or(ready_end));
             if (next.is_some() || due.is_some()) && self.pool().queues.bytes() >= bytes_max {
                 self.pool().scan.is_full = true;
                 return self.cx.tracking.wait_for_room(slot);
@@ -42,13 +42,18 @@ impl KeyedPass<'_> {
                     None => return self.begin_wait(),
                 },
                 (None, Some(ordinal)) => self.scan_entry(ordinal, ready_end),
-                (None, None) if self.sub.is_timed => {
-                    return (self.sub.delayed).arm_timer(self.sub.info.id, &mut self.cx.scheduler);
-                }
-                (None, None) => return,
+                (None, None) => return self.arm_delivery_timer(),
             };
         }
         self.sub.schedule(self.cx);
+    }
+
+    /// A job that is due by now waits for an earlier entry to become durable, which schedules a pass.
+    fn arm_delivery_timer(&mut self) {
+        let (delayed, now_ms) = (&mut self.sub.delayed, self.cx.now.wall_ms);
+        if self.sub.is_timed && delayed.next_due_ms().is_none_or(|it| it > now_ms) {
+            delayed.arm_timer(self.sub.info.id, &mut self.cx.scheduler);
+        }
     }
 
     pub(super) fn queue_bytes_max(&self) -> u64 {
@@ -106,9 +111,9 @@ impl KeyedPass<'_> {
     /// Returns a group with delayed jobs that precede the entry `next`, and the time at which they
     /// are due. A round of the index goes in the order of the topic, so each covers only one time.
     #[inline(always)]
-    fn due_before(&mut self, next: Option<u64>) -> Option<(u64, u64)> {
+    fn due_before(&mut self, next: u64) -> Option<(u64, u64)> {
         let due_ms = self.sub.delayed.next_due_ms()?;
-        let stored_ms = next.and_then(|it| self.cx.log.publish_ms(self.sub.slot(), it));
+        let stored_ms = self.cx.log.publish_ms(self.sub.slot(), next);
         let until_ms = due_ms.min(self.cx.now.wall_ms);
         self.sub
             .next_due_group(until_ms.min(stored_ms.unwrap_or(u64::MAX)))
@@ -124,6 +129,10 @@ impl KeyedPass<'_> {
                 self.pool().scan.on_due(ordinal);
                 self.enqueue(ordinal);
             }
+        }
+        // The jobs may be the holes between too many acks, and must not wait for those to be filled.
+        if self.sub.backpressure.has_too_many_ranges() {
+            self.sub.check_ack_ranges(self.cx);
         }
         Some(examined as u64)
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use pelton::Durability::{Memory, Synced, Written};
-use pelton::SubscriptionKind::{Exclusive, KeyShared};
+use pelton::SubscriptionKind::Exclusive;
 use pelton::metrics::{Counter, Counters, ShardCounter, Warning};
+use pelton::stats::KeyedPoolStats;
 use pelton::{EngineMetrics, SubscriptionStats, TopicStats};
 
 use super::plan::{Plan, Style, SubPlan, TopicPlan};
@@ -18,6 +19,7 @@ struct Sample<'a> {
     topic_stats: &'a TopicStats,
     sub: &'a SubPlan,
     stats: &'a SubscriptionStats,
+    keys: Option<KeyedPoolStats>,
     /// Whether its sends, and its receives, bypass the shard.
     has_tail: bool,
     has_lease: bool,
@@ -93,7 +95,13 @@ const SAMPLED: &[(&str, Evidence)] = &[
         it.has_acked(Style::ExactHandler)
     }),
     ("keyed pool", |it| {
-        it.sub.is_pool() && it.sub.kind == KeyShared && it.stats.acked_messages > 0
+        it.sub.is_keyed_pool() && it.stats.acked_messages > 0
+    }),
+    ("key concurrency", |it| {
+        it.sub.key_concurrency > 1 && it.stats.unacked_messages > 1
+    }),
+    ("key rate", |it| {
+        it.keys.is_some_and(|it| it.throttle_events > 0)
     }),
     ("last attempt", |it| {
         it.has(Counter::DeadOfDeliveries) || it.has(Counter::DeadOfRedeliveries)
@@ -201,6 +209,7 @@ impl Marks {
                         sub,
                         stats,
                         is_later: plan.owner(at) != at,
+                        keys: metrics.keyed_pool(part.name(), &stats.name),
                         has_tail: path.is_some_and(|it| it.send_fallback.is_none()),
                         has_lease: receives.is_some_and(|it| it.receive_fallback.is_none()),
                     };

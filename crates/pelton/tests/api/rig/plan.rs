@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
-use pelton::{BacklogPolicy, DeadLetter, Durability, Policy};
+use pelton::{BacklogPolicy, DeadLetter, DispatchRate, Durability, Policy};
 
 use super::dice::ms;
 use super::step::{Ending, Fate, Form, Settle, Step};
@@ -253,11 +253,24 @@ pub(super) enum Style {
     Stage,
 }
 
-/// A dispatch rate of each partition, in messages.
+/// A dispatch rate of each partition or key, in messages.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Rate {
     pub(super) per_second: u32,
     pub(super) burst: u32,
+}
+
+impl Rate {
+    pub(super) fn time_of(self, messages: u32) -> Duration {
+        Duration::from_secs(1) * messages / self.per_second
+    }
+
+    pub(super) fn policy(self) -> DispatchRate {
+        DispatchRate {
+            burst_messages: Some(self.burst.into()),
+            ..DispatchRate::messages_per_second(self.per_second.into())
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -274,6 +287,9 @@ pub(super) struct SubPlan {
     pub(super) backoff: Option<(Duration, Duration)>,
     /// The first is the one at each start, and [`Step::SetRate`] picks any.
     pub(super) rates: Vec<Option<Rate>>,
+    /// The limits of each key of a keyed pool.
+    pub(super) key_concurrency: usize,
+    pub(super) key_rate: Option<Rate>,
     pub(super) keep_newest: Option<u64>,
     pub(super) has_manual_permits: bool,
     /// Whether it receives with `recv_message`.
@@ -307,6 +323,8 @@ impl SubPlan {
             timeouts: vec![None],
             backoff: None,
             rates: vec![None],
+            key_concurrency: 1,
+            key_rate: None,
             keep_newest: None,
             has_manual_permits: false,
             by_message: false,
@@ -328,6 +346,10 @@ impl SubPlan {
 
     pub(super) fn is_pool(&self) -> bool {
         matches!(self.style, Style::Pool | Style::Workers)
+    }
+
+    pub(super) fn is_keyed_pool(&self) -> bool {
+        self.is_pool() && self.kind == KeyShared
     }
 
     /// Returns whether the program settles its deliveries in steps of their own.

@@ -16,8 +16,8 @@ fn is_cause(why: &Why, history: &History<'_>) -> bool {
         _ if history.plan.is_exact => false,
         // `Rates` checks this one.
         Why::RateLimited { .. } => true,
-        // The history does not know every job of a key, and two keys can share a hash.
-        Why::KeyBusy { .. } | Why::KeyLookAheadFull { .. } => true,
+        // The history does not know every job of a key.
+        Why::KeyBusy { .. } | Why::KeyRateLimited { .. } | Why::KeyLookAheadFull { .. } => true,
         Why::MemoryFull { .. } | Why::DeadLetterBlocked { .. } | Why::Moving { .. } => true,
         _ => false,
     }

@@ -1,13 +1,11 @@
-//! In a keyed pool, a key's job starts only after the previous one is acked or a dead letter.
-//! Delayed jobs are exempt.
+//! With a limit of 1, a key's job starts only after the previous one is acked or a dead letter.
+//! A delayed job takes its place in that order when it is due.
 
 use std::collections::BTreeMap;
 
-use pelton::SubscriptionKind::KeyShared;
-
 use super::Checker;
 use crate::rig::event::Event;
-use crate::rig::history::{History, State};
+use crate::rig::history::{Entry, History, State};
 
 #[derive(Default)]
 pub(super) struct Keys {
@@ -24,13 +22,14 @@ impl Checker for Keys {
                 ref seen,
             } => {
                 let (by, sent) = (history.attempts[attempt].by, &history.entries[entry]);
-                let is_keyed = by.is_pool && history.plan.subs[by.sub].kind == KeyShared;
+                let plan = &history.plan.subs[by.sub];
+                // A job that was due waits again if the clock is set back.
+                let is_ordered = plan.is_keyed_pool()
+                    && plan.key_concurrency == 1
+                    && !(sent.due.is_some() && history.has_clock_steps);
                 // The rest of a batch may follow its own timeout.
                 let is_rest = seen.is_part && history.job(by.sub, entry).starts > 0;
-                let Some(key) = sent
-                    .key
-                    .filter(|_| is_keyed && sent.due.is_none() && !is_rest)
-                else {
+                let Some(key) = sent.key.filter(|_| is_ordered && !is_rest) else {
                     return;
                 };
                 let Some(last) = self
@@ -43,11 +42,17 @@ impl Checker for Keys {
                 let Some(job) = history.subs[by.sub].jobs.get(&last) else {
                     return;
                 };
-                assert!(
-                    history.entries[last].position < sent.position,
-                    "s{} starts entry {entry} after {last}",
-                    by.sub
-                );
+                let earlier = &history.entries[last];
+                let joined = |it: &Entry| it.due.unwrap_or(it.sent);
+                let is_in_order = match (earlier.due, sent.due) {
+                    (None, None) => earlier.position < sent.position,
+                    _ if history.has_clock_steps => return,
+                    _ => {
+                        !history.plan.is_exact
+                            || joined(earlier) <= joined(sent) + history.plan.slack
+                    }
+                };
+                assert!(is_in_order, "s{} starts entry {entry} after {last}", by.sub);
                 let may_be_over = match job.state {
                     State::Waiting { .. } => false,
                     State::Running { attempt } => history.may_have_ended(attempt),

@@ -9,6 +9,7 @@ mod cancel;
 mod feed;
 mod free_workers;
 mod ids;
+mod key_limits;
 mod keys;
 mod killer;
 mod letters;
@@ -22,6 +23,7 @@ mod precedence;
 mod rate;
 mod starts;
 mod timers;
+mod turns;
 mod view;
 mod waits;
 
@@ -30,6 +32,7 @@ pub(super) use self::feed::Feed;
 pub(super) use self::killer::Killer;
 pub(super) use self::precedence::Precedence;
 pub(super) use self::timers::Timers;
+pub(super) use self::turns::Turns;
 use super::event::{Event, Moment};
 use super::history::History;
 use super::process::Process;
@@ -55,6 +58,7 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(backoff::Backoff),
         Box::new(order::Order::default()),
         Box::new(keys::Keys::default()),
+        Box::new(key_limits::KeyLimits::default()),
         Box::new(rate::Rates::default()),
         Box::new(free_workers::FreeWorkers),
         Box::new(letters::Letters),

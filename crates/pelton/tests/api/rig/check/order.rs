@@ -84,7 +84,8 @@ impl Order {
         let is_alone = by.is_pool && !history.plan.has(Step::ToggleNeighbour);
         let is_promised = match plan.kind {
             Shared => is_alone,
-            KeyShared => entry.key.is_some(),
+            // Two pools can each have a job of a key that allows several at once.
+            KeyShared => entry.key.is_some() && (plan.key_concurrency == 1 || is_alone),
             _ => true,
         };
         if is_promised && !(is_exempt || may_be_late) && history.job(by.sub, serial).starts == 0 {

@@ -22,7 +22,7 @@ struct Limit {
 
 impl Limit {
     fn time_of(&self, messages: u32) -> Duration {
-        Duration::from_secs(1) * messages / self.rate.per_second
+        self.rate.time_of(messages)
     }
 }
 

@@ -121,6 +121,7 @@ impl History<'_> {
 
     pub(super) fn start(&mut self, attempt: usize, seen: &Seen) {
         let Attempt { by, entry, .. } = self.attempts[attempt];
+        self.charge_key(by.sub, entry);
         let topic = self.plan.topic_of(by.sub);
         let job = self.subs[by.sub].jobs.get_mut(&entry).unwrap();
         // What has outlasted one power cut outlasts the next.

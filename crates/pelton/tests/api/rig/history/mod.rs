@@ -5,12 +5,12 @@
 
 mod attempts;
 mod job;
+mod ready;
 mod resets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pelton::SubscriptionKind::KeyShared;
 use pelton::{Cancellation, Durability, Position, StoredWrite, WriteError};
 
 pub(super) use self::attempts::Attempt;
@@ -113,6 +113,8 @@ pub(super) struct SubHistory {
     pub(super) is_paused: bool,
     pub(super) has_rate: bool,
     pub(super) has_sought: bool,
+    /// For each key, the latest time until which its rate pays for its starts so far.
+    keys_paid: BTreeMap<u32, Duration>,
     /// The number of the event with which its last seek began.
     seek_began: u64,
     /// The number of its seeks.
@@ -281,21 +283,6 @@ impl<'p> History<'p> {
                 .jobs
                 .get(&entry)
                 .is_some_and(|it| !it.is_optional)
-    }
-
-    /// Returns a job that a free worker could have had since the time `since`.
-    pub(super) fn ready(&self, sub: usize, since: Duration) -> Option<usize> {
-        let is_due =
-            |it: &Job| matches!(it.state, State::Waiting { latest, .. } if latest <= since);
-        let (jobs, plan) = (&self.subs[sub].jobs, &self.plan.subs[sub]);
-        let is_keyed = plan.kind == KeyShared;
-        let is_busy = |it: &Job| is_keyed && it.starts > 0 && !it.is_finished() && !is_due(it);
-        let busy = jobs.iter().filter(|it| is_busy(it.1));
-        let busy = BTreeSet::from_iter(busy.filter_map(|it| self.entries[*it.0].key));
-        let is_free = |it: usize| self.entries[it].key.is_none_or(|key| !busy.contains(&key));
-        let mut due = jobs.iter().filter(|it| is_due(it.1)).map(|it| *it.0);
-        let found = due.find(|&it| self.is_owed(sub, it) && is_free(it));
-        found.filter(|_| !self.subs[sub].is_paused)
     }
 
     pub(super) fn apply(&mut self, event: &Event) {

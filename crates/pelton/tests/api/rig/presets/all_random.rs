@@ -139,6 +139,10 @@ fn draw_sub(world: &Simulation, topic: usize, plan: &Plan) -> SubPlan {
     if world.one_in(3) {
         sub.rates = vec![Some(world.pick(&[slow, slow, fast])), None];
     }
+    if sub.is_keyed_pool() {
+        sub.key_concurrency = world.pick(&[1, 1, 2]);
+        sub.key_rate = world.one_in(2).then_some(fast);
+    }
     if !matches!(style, ExactHandler | Stage) && !world.one_in(3) {
         sub.backoff = Some((ms(50), ms(1_000))).filter(|_| style == Workers || !world.one_in(3));
         sub.timeouts = vec![

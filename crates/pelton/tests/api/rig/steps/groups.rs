@@ -91,6 +91,12 @@ impl Run<'_, '_> {
             if let Some(messages) = plan.keep_newest.filter(|_| is_new) {
                 builder = builder.keep_newest(messages);
             }
+            if plan.key_concurrency > 1 {
+                builder = builder.key_concurrency(plan.key_concurrency);
+            }
+            if let Some(rate) = plan.key_rate {
+                builder = builder.key_rate(rate.policy());
+            }
             if plan.has_manual_permits {
                 builder = builder.manual_permits();
             }
@@ -209,7 +215,10 @@ impl Run<'_, '_> {
             builder = builder.timeout(timeout);
         }
         if plan.kind == KeyShared {
-            builder = builder.by_key();
+            builder = builder.key_concurrency(plan.key_concurrency);
+        }
+        if let Some(rate) = plan.key_rate {
+            builder = builder.key_rate(rate.policy());
         }
         let mut reporters = BTreeMap::from([(topic_name(plan.topic), self.reporter(by))]);
         if let Some(later) = plan.fallback {

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use pelton::{DispatchRate, InitialPosition, Letters, MoveError, Pending};
+use pelton::{InitialPosition, Letters, MoveError, Pending};
 
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Outcome};
@@ -167,10 +167,7 @@ impl Run<'_, '_> {
         is_new: bool,
     ) -> Option<()> {
         (self.plan.subs[sub].rates != [None]).then_some(())?;
-        let limit = rate.map(|it| DispatchRate {
-            burst_messages: Some(it.burst.into()),
-            ..DispatchRate::messages_per_second(it.per_second.into())
-        });
+        let limit = rate.map(Rate::policy);
         // A handler runs during the request, under either limit.
         self.record(Event::RateSet {
             sub,

@@ -11,7 +11,7 @@ use pelton::SubscriptionKind::{KeyShared, Shared};
 
 use crate::common::check_seeds;
 use crate::rig::campaign;
-use crate::rig::check::{Backlog, Checker, Precedence, Timers};
+use crate::rig::check::{Backlog, Checker, Precedence, Timers, Turns};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::plan::{Plan, Rate, Style, SubPlan, TopicPlan};
 use crate::rig::step::{Ending, Fate, Form, Settle, Step};
@@ -203,6 +203,45 @@ fn draw_priorities(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> 
 #[test]
 fn workers_serve_a_later_topic_only_while_the_first_has_no_job() {
     campaign(draw_priorities, 1, &["priorities", "ack timeout", "move"]);
+}
+
+/// A keyed pool whose keys have limits, backlogs and delayed jobs.
+fn draw_fair(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> Plan {
+    let mut plan = draw(world, checkers, false);
+    let pool = &mut plan.subs[0];
+    (pool.kind, pool.key_concurrency) = (KeyShared, world.pick(&[1, 1, 2, 3]));
+    pool.key_rate = world.one_in(2).then_some(Rate {
+        per_second: 2,
+        burst: 1 + world.index(3) as u32,
+    });
+    plan.forms = &[
+        (8, Form::Plain),
+        (2, Form::Keyless),
+        (1, Form::Batch),
+        (2, Form::Delayed),
+    ];
+    plan.keys = 4;
+    plan.steps.extend([(3, Step::Send(15)), (6, Step::Cancel)]);
+    if !plan.has(Step::ToggleNeighbour) {
+        checkers.push(Box::new(Turns::default()));
+    }
+    plan
+}
+
+#[test]
+fn keys_take_turns_within_their_limits() {
+    campaign(
+        draw_fair,
+        2,
+        &[
+            "key concurrency",
+            "key rate",
+            "delay",
+            "move",
+            "partition",
+            "read from disk",
+        ],
+    );
 }
 
 /// There are 50 jobs for each kill, and `PELTON_POOL_KILLS` sets the kills of a seed.

@@ -123,6 +123,12 @@ fn freeze_the_stage() {
 
 #[test]
 #[ignore = "a generator, run once"]
+fn freeze_the_keyed_backlog() {
+    pack(&output("keyed.tar.gz"), super::keyed_data::write);
+}
+
+#[test]
+#[ignore = "a generator, run once"]
 fn freeze_the_mapped_tail() {
     super::mapped_data::write(|data| archive_to(&output("mapped.tar.gz"), data));
 }

@@ -7,6 +7,7 @@ mod compacted_data;
 mod format_5;
 mod generate;
 mod interface;
+mod keyed_data;
 mod library_data;
 mod mapped_data;
 mod names_data;

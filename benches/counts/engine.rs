@@ -259,6 +259,83 @@ fn pool_stream_x10000(mut pool: Pool) -> Pool {
     pool
 }
 
+/// A keyed pool whose jobs have random keys, and whose backlog keeps its length.
+struct KeyedPool {
+    pool: SharedConsumer,
+    driven: Driven,
+    keys: u64,
+    random: u64,
+}
+
+impl KeyedPool {
+    fn streaming(keys: u64, backlog: u32) -> KeyedPool {
+        let mut driven = Driven::warm();
+        let Driven { driver, engine, .. } = &mut driven;
+        let topic = driver
+            .run_until(engine.topic("keyed").begin())
+            .expect("opens");
+        let pool = topic.subscribe("s").key_concurrency(1).begin_shared();
+        let pool = driver.run_until(pool).expect("opens");
+        driven.producer = driver.run_until(topic.producer().begin()).expect("opens");
+        let mut pool = KeyedPool {
+            pool,
+            driven,
+            keys,
+            random: 1,
+        };
+        (0..backlog / 250).for_each(|_| pool.send_burst());
+        // The turns scatter the jobs over the backlog, which takes a while.
+        pool.stream(backlog + 20_000);
+        pool
+    }
+
+    fn send_burst(&mut self) {
+        for _ in 0..250 {
+            self.random = self
+                .random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            let key = ((self.random >> 33) % self.keys).to_le_bytes();
+            let job = Message::new(&[7; 64]).key(&key);
+            while let Err(error) = self.driven.producer.send_message(job) {
+                assert!(
+                    matches!(error, pelton::SendError::WouldBlock { .. }),
+                    "{error}"
+                );
+                self.driven.turn();
+            }
+        }
+        self.driven.turn();
+    }
+
+    /// Passes `jobs` in bursts of 250, with a turn whenever the worker finds none.
+    fn stream(&mut self, jobs: u32) {
+        for _ in 0..jobs / 250 {
+            self.send_burst();
+            let mut left = 250;
+            while left > 0 {
+                match self.pool.try_recv_message().expect("it is open") {
+                    Some(job) => {
+                        job.ack();
+                        left -= 1;
+                    }
+                    None => _ = self.driven.turn(),
+                }
+            }
+        }
+    }
+}
+
+#[library_benchmark]
+#[bench::backlog_0(args = (KeyedPool::streaming(1_000, 0)), config = limit("keyed_pool_0_x10000"))]
+#[bench::backlog_5000(args = (KeyedPool::streaming(1_000, 5_000)), config = limit("keyed_pool_5000_x10000"))]
+#[bench::backlog_300000(args = (KeyedPool::streaming(1_000, 300_000)), config = limit("keyed_pool_300000_x10000"))]
+#[bench::four_keys(args = (KeyedPool::streaming(4, 5_000)), config = limit("keyed_pool_4_keys_x10000"))]
+fn keyed_pool_x10000(mut pool: KeyedPool) -> KeyedPool {
+    pool.stream(10_000);
+    pool
+}
+
 #[library_benchmark(config = limit("empty_turn_x1000"))]
 #[bench::run(Driven::warm())]
 fn empty_turn_x1000(mut driven: Driven) -> Driven {
@@ -276,6 +353,7 @@ library_benchmark_group!(
         stream_with_ids_x10000,
         key_shared_backlog_x10000,
         pool_stream_x10000,
+        keyed_pool_x10000,
         empty_turn_x1000
     ]
 );

@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use pelton::policy::{BacklogPolicy, Letters};
 use pelton::workers::{JobError, Stop};
-use pelton::{Durability, Engine, InitialPosition, Message, Position, Topic};
+use pelton::{DispatchRate, Durability, Engine, InitialPosition, Message, Position, Topic};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -303,5 +305,40 @@ fn growing(engine: &Engine) -> Outcome {
     });
     keys.sort_unstable();
     assert_eq!(keys, Vec::from_iter(0..20));
+    Ok(())
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_call_is_repeated_until_the_other_server_takes_it() -> Outcome {
+    let (engine, stop, payload) = (Engine::in_memory().open()?, Stop::new(), b"hook");
+    let (done, calls) = (stop.clone(), Arc::new(AtomicUsize::new(0)));
+    let count = Arc::clone(&calls);
+    let post = move |_: &[u8]| {
+        let status: u16 = [429, 503, 200][count.fetch_add(1, Relaxed)];
+        (status == 200).then(|| done.stop());
+        (status, Duration::from_millis(1))
+    };
+
+    use pelton::workers::JobError;
+
+    let (urgent, hooks) = (engine.topic("urgent").open()?, engine.topic("hooks").open()?);
+    let rate = DispatchRate { burst_messages: Some(1), ..DispatchRate::messages_per_second(10) };
+    let workers = urgent.workers("deliver").then(&hooks).concurrency(32) // urgent jobs go first
+        .key_concurrency(4).key_rate(rate)                               // for each tenant
+        .attempts(8).timeout(Duration::from_secs(30)).spare_threads(32).open()?;
+
+    let sender = hooks.sender().open()?;
+    sender.store(Message::new(payload).key(b"tenant-7"))?;
+
+    workers.run(stop, move |job| match post(job.payload()) { // the status, and the time of Retry-After
+        (200..300, _) => Ok(()),
+        (429, delay) => Err(JobError::postpone(delay)),           // uses no attempt
+        (503, delay) => Err(JobError::retry_after(delay, "503")), // uses an attempt
+        (status, _) => Err(status.into()),                        // waits for the backoff
+    })?;
+
+    assert_eq!(calls.load(Relaxed), 3);
+    assert_eq!(hooks.subscriptions()?[0].backlog_messages, 0);
     Ok(())
 }

@@ -65,8 +65,6 @@ impl Pool {
             let receipt = receipt.ok_or_else(|| LoadError::engine("an empty queue took no job"))?;
             let position = self.harness.wait(receipt)?;
             if jobs.len() == 0 {
-                // The request makes the shard account for the appends that have bypassed it.
-                self.harness.stats()?;
                 return self.harness.run_until_idle().map(|()| position);
             }
         }

@@ -207,7 +207,12 @@ impl Subscription {
 
     /// Returns whether a pass would have nothing to do before the next append.
     pub(crate) fn has_read_all(&self, end: u64) -> bool {
-        self.cursor.read() >= end || self.cursor.first_unread() >= end
+        self.cursor.read() >= end
+            || match self.selector.keyed_pool() {
+                // Its unread entries wait for their own keys, and the next one may have another.
+                Some(pool) => !pool.scan.is_full,
+                None => self.cursor.first_unread() >= end,
+            }
     }
 
     /// Returns whether a lessee could still take one of these entries.

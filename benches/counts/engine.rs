@@ -283,7 +283,11 @@ impl KeyedPool {
             keys,
             random: 1,
         };
-        (0..backlog / 250).for_each(|_| pool.send_burst());
+        // As many turns as in a stream, or the backlog would stay in the queue of the producer.
+        for _ in 0..backlog / 250 {
+            pool.send_burst();
+            (0..4).for_each(|_| _ = pool.driven.turn());
+        }
         // The turns scatter the jobs over the backlog, which takes a while.
         pool.stream(backlog + 20_000);
         pool

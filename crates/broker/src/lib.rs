@@ -29,6 +29,7 @@ mod broker;
 mod consumer;
 mod context;
 mod dead_letter;
+mod deferred_acks;
 pub mod fake;
 mod ids;
 mod isolation;

@@ -302,6 +302,8 @@ impl Broker {
             return Err(ReleaseError::Busy(why));
         }
         let TopicInfo { id, slot, .. } = *topic.info();
+        self.deferred_acks
+            .collect(&mut self.topics, &mut self.subs, &mut self.cx);
         self.topics[id].close_tail(&mut self.subs, &mut self.cx);
         self.record_acks();
         let (topic, subs, cx) = (&self.topics[id], &mut self.subs, &mut self.cx);

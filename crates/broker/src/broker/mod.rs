@@ -25,6 +25,7 @@ use crate::api::{
     RestoreError, Settlement, earlier,
 };
 use crate::context::{Ctx, Serials};
+use crate::deferred_acks::DeferredAcks;
 use crate::ids::Port;
 use crate::isolation::Isolation;
 use crate::metadata::{Metadata, Restored};
@@ -54,6 +55,7 @@ pub struct Broker {
     writes: Writes,
     scans: Scans,
     watchdog: Watchdog,
+    deferred_acks: DeferredAcks,
     shrinker: Shrinker,
 }
 
@@ -74,6 +76,7 @@ impl Broker {
             commits: CommitWaiters::default(),
             writes: Writes::default(),
             scans: Scans::new(options.format),
+            deferred_acks: DeferredAcks::default(),
             watchdog: Watchdog::default(),
             shrinker: Shrinker::default(),
         };
@@ -147,6 +150,7 @@ impl Broker {
             }
             Event::Settle { consumer, how } => self.settle(consumer, how),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
+            Event::Acked { slot } if self.deferred_acks.defer(Port(slot), subs, cx) => {}
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),
             Event::Request { id, request } => self.on_request(id, request),

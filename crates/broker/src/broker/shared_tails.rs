@@ -102,6 +102,8 @@ impl Broker {
     /// Reconciles every open tail, and frees what was acked.
     pub fn reconcile_tails(&mut self, now: Now) {
         self.cx.now = now;
+        self.deferred_acks
+            .collect(&mut self.topics, &mut self.subs, &mut self.cx);
         self.for_each_open_tail(|broker, id| {
             broker.reconcile_topic(id);
             broker.trim_now(id);
@@ -192,6 +194,8 @@ impl Broker {
     }
 
     pub(super) fn before_request(&mut self, request: &Request) {
+        self.deferred_acks
+            .collect(&mut self.topics, &mut self.subs, &mut self.cx);
         if self.cx.scheduler.tails.open.is_empty() {
             return;
         }
@@ -234,6 +238,8 @@ impl Broker {
 
     /// The first page also has the shard's counters, which need every topic reconciled.
     pub(super) fn catch_up_page(&mut self, after: &str, needs: Needs) {
+        self.deferred_acks
+            .collect(&mut self.topics, &mut self.subs, &mut self.cx);
         if self.cx.scheduler.tails.open.is_empty() {
             return;
         }
@@ -246,6 +252,8 @@ impl Broker {
     }
 
     pub(super) fn catch_up_all(&mut self, needs: Needs) {
+        self.deferred_acks
+            .collect(&mut self.topics, &mut self.subs, &mut self.cx);
         self.for_each_open_tail(|broker, id| broker.catch_up(id, needs));
     }
 

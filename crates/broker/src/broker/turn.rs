@@ -82,9 +82,11 @@ impl Broker {
         }
     }
 
-    /// See [`pelton_storage::Log::enable_lingering`].
+    /// Lets [writes](pelton_storage::Log::enable_lingering) and the acks of busy pools wait a moment
+    /// for others. The clock must advance by itself.
     pub fn enable_lingering(&mut self) {
         self.cx.log.enable_lingering();
+        self.deferred_acks.enable();
     }
 
     /// Announces that the next turn follows at once with more input, so that its entries can share a
@@ -233,6 +235,7 @@ impl Broker {
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
             Timer::Reply(id) => cx.respond(id, Ok(Some(Reply::Done))),
             Timer::RetryWrites => self.writes.on_timer(cx),
+            Timer::DeferredAcks => self.deferred_acks.collect(&mut self.topics, subs, cx),
             Timer::SweepTails => self.sweep_tails(),
             Timer::ShrinkTail(id) => self.topics.get_mut(id)?.set_tail_awake(cx),
             Timer::Sweep(id) => self.topics.on_sweep_timer(id, subs, cx),

@@ -18,6 +18,8 @@ pub(crate) enum Timer {
     SharedRate(LimitId),
     /// The periodic count of unacked messages.
     CountUnacked,
+    /// The collection of the acks that busy pools have counted.
+    DeferredAcks,
     /// The periodic reconciliation of shared tails.
     SweepTails,
     /// Another attempt at the atomic writes that wait for room.

@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use pelton_flow::{AckSender, DispatchRate, Granter};
+use pelton_flow::{AckSender, Counted, DispatchRate, Granter};
 use pelton_storage::{Durability, PoolLease, Position};
 use proptest::prelude::*;
 
@@ -22,10 +22,12 @@ const KEY: u32 = 77;
 
 /// Workers that poll, and so need no notices.
 #[derive(Debug)]
-struct Workers(Offers);
+struct Workers(Offers, OnceLock<AckSender>);
 
 impl PoolWorkers for Workers {
-    fn attach(&self, _: ConsumerId, _: AckSender) {}
+    fn attach(&self, _: ConsumerId, acks: AckSender) {
+        self.1.get_or_init(|| acks);
+    }
     fn interrupt(&self, _: Range<u64>, _: Interruption) -> bool {
         false
     }
@@ -78,7 +80,8 @@ impl Pool {
     fn within(mut world: World, kind: SubscriptionKind, window: u32) -> Pool {
         let (granter, account) = Granter::pair();
         world.config.capped = true;
-        let (pool, workers) = NewPool::new(window, granter, None, Workers);
+        let (pool, workers) =
+            NewPool::new(window, granter, None, |it| Workers(it, OnceLock::new()));
         let id = world.subscribe("s", 0, |it| {
             (it.kind, it.account, it.pool) = (kind, account, Some(pool));
             it.delays.ack_timeout_ms = (TIMEOUT_NS / 1_000_000) as u32;
@@ -433,4 +436,30 @@ fn the_chunks_of_a_message_share_one_turn() {
         let job = pool.expect(&[2 * key - 1, 2 * key], 0);
         pool.ack(&job);
     }
+}
+
+#[test]
+fn the_quick_acks_of_a_busy_pool_wait_for_a_timer_or_a_request() {
+    let mut pool = Pool::open(Shared, 1_000);
+    pool.world.broker.enable_lingering();
+    (0..1_000).for_each(|_| pool.world.publish_keyed(0, 1));
+    // Runs 20 jobs, and returns how many of their acks have notified the shard.
+    let run = |pool: &mut Pool| {
+        let mut notifications = 0;
+        for job in [(); 20].map(|()| pool.claim().unwrap()) {
+            if pool.workers.1.get().unwrap().add(job.id.ordinal, 1) == Counted::Notify {
+                pool.world.send(Event::Acked { slot: pool.id.slot });
+                notifications += 1;
+            }
+        }
+        notifications
+    };
+    let unacked =
+        |pool: &Pool| pool.world.broker.stats().topics[0].subscriptions[0].backlog_messages;
+    assert_eq!((run(&mut pool), unacked(&pool)), (2, 999));
+    pool.world.pass_ns(2_000_000);
+    assert_eq!(unacked(&pool), 980);
+    assert!(run(&mut pool) <= 2);
+    pool.world.policy_of("{}");
+    assert_eq!(unacked(&pool), 960);
 }

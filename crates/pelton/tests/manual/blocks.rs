@@ -247,13 +247,33 @@ dead.update_policy(|policy| {
 }
 
 ("docs/RECIPES.md", 8) => {
+use pelton::workers::JobError;
+
+let (urgent, hooks) = (engine.topic("urgent").open()?, engine.topic("hooks").open()?);
+let rate = DispatchRate { burst_messages: Some(1), ..DispatchRate::messages_per_second(10) };
+let workers = urgent.workers("deliver").then(&hooks).concurrency(32) // urgent jobs go first
+    .key_concurrency(4).key_rate(rate)                               // for each tenant
+    .attempts(8).timeout(Duration::from_secs(30)).spare_threads(32).open()?;
+
+let sender = hooks.sender().open()?;
+sender.store(Message::new(payload).key(b"tenant-7"))?;
+
+workers.run(stop, move |job| match post(job.payload()) { // the status, and the time of Retry-After
+    (200..300, _) => Ok(()),
+    (429, delay) => Err(JobError::postpone(delay)),           // uses no attempt
+    (503, delay) => Err(JobError::retry_after(delay, "503")), // uses an attempt
+    (status, _) => Err(status.into()),                        // waits for the backoff
+})?;
+}
+
+("docs/RECIPES.md", 9) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
 let sender = quotes.sender().open()?;
 sender.send(Message::new(b"101.5").key(b"ACME"))?;
 }
 
-("docs/RECIPES.md", 9) => {
+("docs/RECIPES.md", 10) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
     for quote in consumer.messages() {
@@ -276,12 +296,12 @@ loop {
 }
 }
 
-("docs/RECIPES.md", 10) => {
+("docs/RECIPES.md", 11) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/RECIPES.md", 11) => {
+("docs/RECIPES.md", 12) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).fail_on_gap().open()?;
@@ -294,14 +314,14 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/RECIPES.md", 12) => {
+("docs/RECIPES.md", 13) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
 }
 
-("docs/RECIPES.md", 13) => {
+("docs/RECIPES.md", 14) => {
 let topic = engine.topic("work").durability(Durability::Memory).open()?;
 topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
 let mut consumer = topic.subscribe("main").open()?;
@@ -322,13 +342,13 @@ for message in consumer.messages() {
 }
 }
 
-("docs/RECIPES.md", 14) => {
+("docs/RECIPES.md", 15) => {
 let jobs = engine.topic("jobs").open_partitioned(1)?;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/RECIPES.md", 15) => {
+("docs/RECIPES.md", 16) => {
 let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 

@@ -38,6 +38,8 @@ pub(super) use charges::Unstarted;
 /// Tokens are spent when an entry is offered, so workers that have paused could start all offers at once.
 /// Under a rate limit, only this long a stretch of the rate is therefore on offer.
 const OFFERED_NS: u64 = 20_000_000;
+/// With this many messages on offer, the workers of a pool are busy for a while.
+const BUSY_OFFERS: u64 = 256;
 
 /// The pools among a subscription's consumers. There is usually at most one.
 #[derive(Debug)]
@@ -77,6 +79,10 @@ impl Pools {
     /// Returns whether a rate limit applies at present.
     pub(super) fn has_rate(&self) -> bool {
         self.by_rate.messages.min(self.by_rate.bytes) < u64::MAX
+    }
+
+    pub(crate) fn are_busy(&self) -> bool {
+        self.all.iter().all(|it| it.last_offered() >= BUSY_OFFERS)
     }
 
     pub(super) fn are_ready_for_lease(&self) -> bool {

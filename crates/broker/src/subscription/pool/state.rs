@@ -129,6 +129,11 @@ impl Pool {
         self.queue.unclaimed()
     }
 
+    /// Returns the messages that were on offer when the shard last looked.
+    pub(super) fn last_offered(&self) -> u64 {
+        self.queue.amount().messages
+    }
+
     pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
         self.queue.is_unclaimed(ordinal)
     }

@@ -828,7 +828,7 @@ impl fmt::Display for Why {
                 match position {
                     Some(at) => write!(
                         f,
-                        "entry {at} ({running} running, {backing_off} in backoff)"
+                        "entry {at} ({running} running or ready, {backing_off} in backoff)"
                     ),
                     None => f.write_str("an earlier one"),
                 }

@@ -150,10 +150,16 @@ impl Sample {
         // A pool holds an entry from its offer on, but until the claim it waits for a worker.
         let stopwatch = self.stopwatch.take().filter(|_| self.is_offered);
         if let Some(taken_ns) = stopwatch.and_then(|it| it.taken_ns()) {
-            (self.is_offered, self.is_job) = (false, true);
-            self.stage = Stage::PermitWait;
-            self.enter(Stage::Acked, taken_ns);
+            self.wait_for_worker(taken_ns, true);
         }
+    }
+
+    /// Counts the time of an offer up to `end_ns` as a wait for a worker.
+    #[inline]
+    pub(crate) fn wait_for_worker(&mut self, end_ns: u64, is_claimed: bool) {
+        (self.is_offered, self.is_job) = (!is_claimed, is_claimed);
+        self.stage = Stage::PermitWait;
+        self.enter(Stage::Acked, end_ns);
     }
 
     /// Takes back the time after `at_ns`, from the last stages.

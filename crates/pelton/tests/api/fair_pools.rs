@@ -281,7 +281,7 @@ fn explain_names_the_longest_queues_with_escaped_keys() {
     scene.f.run_briefly();
     let lines = Vec::from_iter(scene.whys().iter().map(Why::to_string));
     let busy = format!(
-        r#"4 later job(s) with key "\u{{1b}}[2J\n" wait for entry {} (1 running, 0 in backoff)"#,
+        r#"4 later job(s) with key "\u{{1b}}[2J\n" wait for entry {} (1 running or ready, 0 in backoff)"#,
         running[0].position()
     );
     assert_eq!(lines[0], busy);
@@ -300,6 +300,21 @@ fn an_exclusive_consumer_after_a_keyed_pool_gets_the_order_of_the_topic() {
     let mut f = scene.close();
     let mut consumer = f.join(Exclusive, |it| it);
     assert_eq!(words(&f.take(&mut consumer)), "a1 a2 b1 c1");
+}
+
+#[test]
+fn explain_names_a_lack_of_workers_before_the_keys() {
+    let mut scene = Scene::new(Memory, 1);
+    scene.send("a1 a2 b1 b2");
+    let _running = scene.next();
+    let whys = scene.whys();
+    assert!(
+        matches!(
+            &whys[..],
+            [Why::WorkersBusy { .. }, Why::KeyBusy { .. }, ..]
+        ),
+        "{whys:?}"
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pelton::metrics::Stage;
 use pelton::{Clock, Delivery, Durability, Engine, Message, SubscriptionKind, Why};
 use pelton_control::report::peek::backlogs;
 
@@ -84,6 +85,50 @@ fn a_trace_names_every_slow_job_of_a_pool() {
 #[test]
 fn a_trace_names_the_messages_that_have_held_up_a_consumer() {
     check_trace(None);
+}
+
+/// These jobs are short, but wait for their delivery time, and then for the worker.
+#[test]
+fn a_trace_blames_no_job_for_its_wait() {
+    for (jobs, idle_ms) in [(1, 0), (100, 2_000)] {
+        let (clock, manual) = Clock::manual();
+        let builder = Engine::in_memory().clock(clock.clone());
+        let (engine, mut driver) = builder.flight_recorder(true).open_driven().unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let mut worker = driver
+            .run_until(topic.subscribe("s").begin_shared())
+            .unwrap();
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        let mut wait = |ms: u64| {
+            for _ in 0..ms / 10 {
+                while driver.run_once().items > 0 {}
+                manual.set_ns(clock.now_ns() + 10 * MS);
+            }
+        };
+        for _ in 0..jobs {
+            let job = Message::new(b"job").deliver_after(Duration::from_secs(3));
+            producer.send_message(job).unwrap();
+            wait(10);
+        }
+        wait(3_020 + idle_ms);
+        let taken = Vec::from_iter(std::iter::from_fn(|| worker.try_recv().unwrap()));
+        assert_eq!(taken.len(), jobs);
+        wait(60);
+        taken.into_iter().for_each(Delivery::ack);
+        wait(60);
+        let trace = driver.run_until(engine.begin_trace()).unwrap().unwrap();
+        let long = Vec::from_iter(
+            trace
+                .slow_messages()
+                .iter()
+                .filter(|it| it.took_ns > 500 * MS),
+        );
+        assert_eq!(long.is_empty(), idle_ms == 0, "{long:?}");
+        assert!(
+            long.iter().all(|it| it.stage == Stage::PermitWait),
+            "{long:?}"
+        );
+    }
 }
 
 /// Returns the failed attempts, dead letters, running jobs and whole seconds of the oldest due message.

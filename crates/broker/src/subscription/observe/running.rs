@@ -69,7 +69,10 @@ pub(super) fn explain(sub: &Subscription, reasons: &mut Vec<Reason>, cx: &Ctx) {
 /// These are the long jobs of pools, and the oldest unacked entry if the last look has seen it too.
 pub(crate) fn look(sub: &mut Subscription, cx: &mut Ctx) {
     let (floor, now_ns) = (sub.floor(), cx.now.mono_ns);
-    let before = sub.samples.oldest.take().filter(|it| it.0 == floor);
+    // The time since the last look belongs to a job only if the entry was running then too.
+    let is_taken = matches!(sub.cursor.state(floor), State::Held(it) if is_running(sub, it, floor));
+    let oldest = (floor, is_taken);
+    let before = sub.samples.oldest.take().filter(|it| it.0 == oldest);
     if floor >= cx.log.end(sub.slot()) || sub.ports().is_empty() {
         return;
     }
@@ -89,7 +92,7 @@ pub(crate) fn look(sub: &mut Subscription, cx: &mut Ctx) {
         });
     }
     match (before, sub.cursor.state(floor)) {
-        (Some((_, seen_ns)), State::Held(port)) if !pools.is_on_offer(floor) => {
+        (Some((_, seen_ns)), State::Held(port)) if is_taken => {
             found.push(job(floor, port, seen_ns));
         }
         // A lessee takes entries without notice, and a timed entry may not be due.
@@ -104,7 +107,8 @@ pub(crate) fn look(sub: &mut Subscription, cx: &mut Ctx) {
     if before.is_none() || (!pools.is_empty() && sub.unacked() > 0) {
         sub.samples.plan_look(sub.info.id, cx);
     }
-    sub.samples.oldest = Some((floor, now_ns));
+    sub.samples.oldest = Some((oldest, now_ns));
+    sub.samples.check_offers(|it| pools.is_on_offer(it), now_ns);
     found.into_iter().for_each(|it| sub.samples.add_found(it));
     sub.advance_samples(cx);
 }
@@ -123,7 +127,8 @@ fn oldest_due_ms(sub: &Subscription, cx: &Ctx) -> u64 {
         let Some(publish_ms) = cx.log.publish_ms(slot, ordinal) else {
             continue;
         };
-        let deliver_at_ms = cx.log.hints(slot, ordinal).map_or(0, |it| it.deliver_at_ms);
+        let hints = cx.log.hints(slot, ordinal).filter(|_| sub.honors_delays());
+        let deliver_at_ms = hints.map_or(0, |it| it.deliver_at_ms);
         oldest_ms = oldest_ms.min(publish_ms.max(deliver_at_ms));
         // Later entries were published later.
         if oldest_ms <= publish_ms {

@@ -58,8 +58,8 @@ pub(crate) struct Samples {
     /// The acked messages at the last update.
     acked: u64,
     next_look_ns: u64,
-    /// The oldest unacked entry at the last look, and the time of that.
-    pub(super) oldest: Option<(u64, u64)>,
+    /// The oldest unacked entry at the last look and whether it was taken, and the time of that.
+    pub(super) oldest: Option<((u64, bool), u64)>,
 }
 
 impl Samples {
@@ -184,6 +184,15 @@ impl Samples {
         if is_new && self.found.len() < FOUND_MAX {
             self.found.push(sample);
             self.is_active = true;
+        }
+    }
+
+    /// A pool has only a few stopwatches, so its workers time only some claims. For the other
+    /// samples, the time until a look finds them claimed counts as a wait for a worker.
+    pub(super) fn check_offers(&mut self, is_on_offer: impl Fn(u64) -> bool, now_ns: u64) {
+        let untimed = |it: &&mut Sample| it.is_offered && it.stopwatch.is_none();
+        for sample in self.list.iter_mut().chain(&mut self.found).filter(untimed) {
+            sample.wait_for_worker(now_ns, !is_on_offer(sample.ordinal));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Large backlogs. `PELTON_JOBS` sets the size of a flood; the manual's figures are for 1,100,000.
+//! Large backlogs. `PELTON_JOBS` sets the size of a flood.
 
 use std::collections::BTreeMap;
 

@@ -171,18 +171,24 @@ fn topics_take_turns_at_the_memory_that_a_third_frees() {
             .unwrap();
     }
     let mut floods = [&first, &second].map(|topic| Flood::new(it.producer(topic), 0, 5_000));
-    for _ in 0..200 {
-        floods.iter_mut().for_each(Flood::send);
-        it.driver.run_for(STEP);
-        consumers[0]
-            .try_recv()
-            .unwrap()
-            .into_iter()
-            .for_each(Delivery::ack);
-    }
-    let stats = it.driver.run_until(it.engine.begin_stats()).unwrap();
-    let [a, b] = ["a", "b"].map(|it| stats.subscription(it, "s").unwrap().backlog_messages);
-    assert!(a.min(b) >= 20 && a.abs_diff(b) <= 8, "{a} and {b}");
+    let mut backlogs_after = |steps| {
+        for _ in 0..steps {
+            floods.iter_mut().for_each(Flood::send);
+            it.driver.run_for(STEP);
+            consumers[0]
+                .try_recv()
+                .unwrap()
+                .into_iter()
+                .for_each(Delivery::ack);
+        }
+        let stats = it.driver.run_until(it.engine.begin_stats()).unwrap();
+        ["a", "b"].map(|it| stats.subscription(it, "s").unwrap().backlog_messages)
+    };
+    // Turns begin once the memory is full. Until then, the first flood is up to eight sends ahead.
+    let (before, after) = (backlogs_after(4), backlogs_after(196));
+    assert!(before[1] < 32 && before[0] - before[1] <= 8, "{before:?}");
+    let [a, b] = [0, 1].map(|it| after[it] - before[it]);
+    assert!(a.min(b) >= 10 && a.abs_diff(b) <= 4, "{a} and {b}");
 }
 
 #[test]

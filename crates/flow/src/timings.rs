@@ -17,6 +17,7 @@ const INLINE_SLOTS: usize = 4;
 const SHARD_SLOTS: u32 = 32;
 /// A lessee has the shard collect its samples when it has used this many.
 const NOTICE_SLOTS: u32 = 52;
+const MARKS: usize = 2 * SLOTS;
 /// For more entries than this, searching the slots is cheaper than reading their marks.
 const MARKS_READ_MAX: u32 = 16;
 
@@ -52,8 +53,8 @@ struct Slot {
 /// The stopwatches of one consumer. Any thread may use them.
 #[derive(Debug)]
 pub struct Timings {
-    /// The running stopwatches by the low byte of their ordinal. Most acks read only one of these.
-    marks: [AtomicU8; 256],
+    /// The running stopwatches by the low bits of their ordinal. Most acks read only one of these.
+    marks: [AtomicU8; MARKS],
     /// A bit for each slot in use, and for each that the shard has not heard of.
     used: AtomicU64,
     uncollected: AtomicU64,
@@ -72,7 +73,7 @@ fn indexes(mut bits: u64) -> impl Iterator<Item = usize> {
 impl Timings {
     pub(crate) fn new() -> Timings {
         Timings {
-            marks: [const { AtomicU8::new(0) }; 256],
+            marks: [const { AtomicU8::new(0) }; MARKS],
             used: AtomicU64::new(0),
             uncollected: AtomicU64::new(0),
             inline: Default::default(),
@@ -96,7 +97,7 @@ impl Timings {
 
     #[inline(always)]
     fn mark(&self, ordinal: u64) -> &AtomicU8 {
-        &self.marks[usize::from(ordinal as u8)]
+        &self.marks[ordinal as usize % MARKS]
     }
 
     fn occupy(&self, timing: Timing) -> Option<usize> {

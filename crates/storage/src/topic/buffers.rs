@@ -168,6 +168,14 @@ impl Buffers {
         unshared(&mut shell).swap(&mut self.open);
         let (first, before) = (self.open_first, self.open_before);
         let buf = cache.freeze(BufKey { slot, first }, shell, self.open_kind(durable));
+        self.push_frozen(buf, before);
+    }
+
+    fn push_frozen(&mut self, buf: FrozenBuf, before: Totals) {
+        // Most topics are idle, and need less than the four places that a first push allocates.
+        if self.frozen.capacity() == 0 {
+            self.frozen.reserve_exact(2);
+        }
         let charged = self.charged;
         self.frozen.push_back(Frozen {
             buf,

@@ -8,7 +8,7 @@ use std::sync::atomic::{Ordering, fence};
 use pelton_flow::LeaseRules;
 use pelton_rings::Found;
 
-use super::{Buffers, Frozen};
+use super::Buffers;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::mapped;
 use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
@@ -271,7 +271,7 @@ impl Buffers {
         };
         let mut tail = OpenTail {
             shared: Arc::clone(shared),
-            spares: VecDeque::new(),
+            spares: VecDeque::with_capacity(2),
             opened_at: end,
             zero: Position {
                 entry: next.entry.wrapping_sub(end),
@@ -310,12 +310,7 @@ impl Buffers {
         let buf = cache.use_spare(spare, first);
         set_first(buf.entries().shared_block(), first);
         self.charged = self.charged.wrapping_add(buf.backlog_charge());
-        let charged = self.charged;
-        self.frozen.push_back(Frozen {
-            buf,
-            before,
-            charged,
-        });
+        self.push_frozen(buf, before);
     }
 
     /// Counts the entries that were appended after those in `totals`.

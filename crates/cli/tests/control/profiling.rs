@@ -1,5 +1,10 @@
 //! The command of the profiling guide names each cause of a slow service, after it has passed.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the sleeps are the delays that the command must find"
+)]
+
 use std::path::Path;
 use std::process::Command;
 use std::thread;

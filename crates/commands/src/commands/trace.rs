@@ -134,5 +134,5 @@ fn slow_messages(data: &OtherData) -> String {
         ">ATTEMPT",
         ">AGO",
     ];
-    table(header, rows.into_iter()) + "\n"
+    table(header, rows) + "\n"
 }

@@ -284,7 +284,8 @@ fn explain_names_the_longest_queues_with_escaped_keys() {
         r#"4 later job(s) with key "\u{{1b}}[2J\n" wait for entry {} (1 running or ready, 0 in backoff)"#,
         running[0].position()
     );
-    assert_eq!(lines[0], busy);
+    assert!(matches!(scene.whys()[0], Why::WorkersBusy { .. }));
+    assert_eq!(lines[1], busy);
     assert_eq!(
         lines[lines.len() - 1],
         r#"2 job(s) with key "c" wait for their turn"#

@@ -88,7 +88,8 @@ impl WorkersBuilder {
     /// not be zero. By default the topic keeps its limit, or gets one of 10 if it has none.
     ///
     /// These workers keep their limit until the program or an operator changes the limits of the topic's
-    /// [`Policy::dead_letter`]. Opening also writes it to that policy, so it applies to the topic's other
+    /// [`Policy::dead_letter`](crate::Policy::dead_letter).
+    /// Opening also writes it to that policy, so it applies to the topic's other
     /// consumers that name no limit. If there are other subscriptions, that logs `attempts_shared`.
     pub fn attempts(mut self, attempts: u32) -> WorkersBuilder {
         self.options.attempts = Some(attempts);

@@ -103,6 +103,7 @@ fn a_trace_blames_no_job_for_its_wait() {
             for _ in 0..ms / 10 {
                 while driver.run_once().items > 0 {}
                 manual.set_ns(clock.now_ns() + 10 * MS);
+                manual.set_wall_ms(clock.wall_ms() + 10);
             }
         };
         for _ in 0..jobs {

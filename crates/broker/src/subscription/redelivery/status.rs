@@ -44,7 +44,7 @@ impl Subscription {
             State::DeliveryDelay | State::Unread | State::Replay => cx
                 .log
                 .hints(self.slot(), ordinal)
-                .filter(|_| self.honors_delays())
+                .filter(|_| state == "delayed" || self.honors_delays())
                 .map(|it| it.deliver_at_ms),
             _ => None,
         };

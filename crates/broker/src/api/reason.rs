@@ -434,7 +434,7 @@ pub enum Why {
         next_token_in_us: u64,
     },
     /// In a keyed pool, a key is within its limits and waits for its turn. An earlier reason says
-    /// what holds up the pool as a whole.
+    /// why the whole pool is blocked.
     #[non_exhaustive]
     KeyQueued {
         /// The hash of the key, or 0 for the entries that have none.

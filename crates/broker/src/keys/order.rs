@@ -72,7 +72,7 @@ struct HashState {
     bindings: u32,
 }
 
-/// What an entry that has been read waits for.
+/// The wait state of an entry that has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wait {
     /// Its next delivery.

@@ -42,7 +42,7 @@ pub(crate) struct Pools {
     stops: Vec<Stop>,
 }
 
-/// What the workers of all pools use.
+/// The state that the workers of all pools share.
 #[derive(Debug)]
 struct Shared {
     workload: Workload,

@@ -26,7 +26,7 @@ struct Pool {
     starts: Vec<(u8, u64)>,
 }
 
-/// What becomes of each job that starts.
+/// The outcome of each job that starts.
 #[derive(Clone, Copy)]
 enum Outcome {
     Succeeds,

@@ -25,7 +25,7 @@ use crate::subscription::redelivery::timing::Timing;
 /// The most keys of a pool for which a pass starts or checks a read.
 pub(in crate::subscription) const READING_MAX: usize = 16;
 
-/// What has become of a key's turn.
+/// The outcome of a key's turn.
 enum Served {
     /// The key has left its place in the line, or has another job now.
     Done,

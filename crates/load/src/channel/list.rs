@@ -10,7 +10,9 @@ use super::row::Round;
 use super::scene::Scene;
 use super::setup::Setup;
 use super::topics::{Feature, QUOTA_BYTES};
-use super::{Result, atomic, features, feed, headline, keyed, peers, pools, senders, topics};
+use super::{
+    Result, atomic, durable, features, feed, headline, keyed, peers, pools, senders, topics,
+};
 
 /// The message size in the scenes of features.
 const BYTES: usize = 128;
@@ -52,6 +54,7 @@ pub fn scenes() -> Vec<Scene> {
     scenes.extend(keyed::scenes());
     scenes.push(feed::scene());
     scenes.extend(atomic::scenes());
+    scenes.extend(durable::scenes());
     scenes
 }
 

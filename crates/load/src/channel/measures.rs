@@ -1,6 +1,7 @@
 //! One round of each kind of measurement. A topic and its peer run the same loops.
 
 use std::hint;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pelton::{Clock, Engine};
@@ -31,6 +32,14 @@ pub enum Length {
 }
 
 impl Length {
+    /// Scales the length of a round, and returns that of each sender.
+    fn of_each(self, setup: &Setup, senders: usize) -> Length {
+        match self {
+            Length::Messages(all) => Length::Messages(setup.scaled(all) / senders as u64),
+            Length::Ns(ns) => Length::Ns(setup.scaled(ns)),
+        }
+    }
+
     /// Returns how many messages to send before asking again, or 0 at the end.
     #[inline]
     fn next(self, sent: u64, elapsed_ns: u64) -> u64 {
@@ -250,6 +259,13 @@ pub enum Measure {
         /// The receiver's work for each message.
         work: Work,
     },
+    /// The rate, and the time from a send until the message is received, if no sender pauses.
+    Unpaced {
+        /// The length of the round, for all senders together.
+        length: Length,
+        /// The receiver's work for each message.
+        work: Work,
+    },
     /// The time to work off the messages that were sent before the receivers started.
     Backlog {
         /// Their number.
@@ -299,6 +315,7 @@ impl Measure {
                 };
                 room(wait, pace.messages())
             }
+            Measure::Unpaced { length, .. } => Measure::Stream(length).like(setup),
             Measure::Backlog { messages, .. } => room(Wait::Briefly, setup.scaled(messages)),
         }
     }
@@ -311,12 +328,7 @@ impl Measure {
     ) -> Result<Round> {
         match self {
             Measure::Stream(length) => {
-                let each = match length {
-                    Length::Messages(all) => {
-                        Length::Messages(setup.scaled(all) / queue.senders.len() as u64)
-                    }
-                    Length::Ns(ns) => Length::Ns(setup.scaled(ns)),
-                };
+                let each = length.of_each(setup, queue.senders.len());
                 stream::<BYTES, K>(&mut queue, each)?.verified()
             }
             Measure::Paced {
@@ -327,6 +339,10 @@ impl Measure {
             } => {
                 let pace = Pace::new(arrivals, per_s, WARM_UP_NS, setup.scaled(messages));
                 paced::<BYTES, K>(&mut queue, pace, work, false)
+            }
+            Measure::Unpaced { length, work } => {
+                let each = length.of_each(setup, queue.senders.len());
+                unpaced::<BYTES, K>(&mut queue, each, work)
             }
             Measure::Backlog { messages, work } => {
                 let messages = setup.scaled(messages).min(CAPACITY as u64);
@@ -385,6 +401,46 @@ pub(super) fn paced<const BYTES: usize, K: Check>(
         blame: probes.map(|(sender, receiver)| Blame::new(&sender.finish(), &receiver.finish())),
         ..Round::latency(waits, [cpu])
     })
+}
+
+/// Runs and verifies a round in which each sender starts a send as soon as its last has returned.
+/// The senders share one sequence, so that the numbers can serve as ids.
+fn unpaced<const BYTES: usize, K: Check>(
+    Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+    length: Length,
+    work: Work,
+) -> Result<Round> {
+    let markers = K::end_markers(receivers.count());
+    let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
+    let next = &Padded(AtomicU64::new(0));
+    let clock = &Clock::new();
+    let (cpu, start_ns) = (CpuMeter::start(), clock.now_ns());
+    beside(receivers.tasks(&mut timers), &mut || {
+        let tasks = senders.iter_mut().map(|Padded(sender)| {
+            Box::new(move || {
+                let mut sent = 0;
+                while let now_ns = clock.now_ns()
+                    && length.next(sent, now_ns.saturating_sub(start_ns)) > 0
+                {
+                    let sequence = next.0.fetch_add(1, Ordering::Relaxed);
+                    sender.send(timed_message(sequence, now_ns))?;
+                    sent += 1;
+                }
+                sender.flush()
+            }) as Task<'_>
+        });
+        // The first sender stays on this thread, so that its end markers follow its messages.
+        let mut others = Vec::from_iter(tasks);
+        let mut first = Some(others.remove(0));
+        let result = beside(others, &mut || first.take().expect("it is called once")());
+        drop(first);
+        result.and(send_end_markers(&mut senders[0].0, markers))
+    })?;
+    let sent = next.0.load(Ordering::Relaxed);
+    let rate = Reading::rate(sent as f64 * 1e9 / (clock.now_ns() - start_ns) as f64);
+    let cpu = cpu.each(sent);
+    senders[0].0.check_stored()?;
+    Ok(Round::latency(Timer::finish(timers, sent)?, [rate, cpu]))
 }
 
 /// Measures the time from the start of the receivers until they have all finished.

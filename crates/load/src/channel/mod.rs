@@ -15,6 +15,7 @@ mod atomic;
 mod blame;
 mod callback;
 mod checks;
+mod durable;
 mod features;
 mod feed;
 mod headline;

@@ -258,6 +258,29 @@ impl<const BYTES: usize> Sender<BYTES> for MappedFile<BYTES> {
     }
 }
 
+pub(super) struct WrittenFile<const BYTES: usize> {
+    log: RawLog,
+    channel: Input<BYTES>,
+}
+
+/// Like [`written`], with a call of `pwrite` in place of the copy.
+pub(super) fn pwritten<const BYTES: usize>(
+    like: Like,
+    dir: &Path,
+) -> Result<Peer<WrittenFile<BYTES>, BYTES>> {
+    let log = RawLog::create(dir)?;
+    let (channel, output) = like.open(1);
+    Ok(Queue::new([WrittenFile { log, channel }], [output]))
+}
+
+impl<const BYTES: usize> Sender<BYTES> for WrittenFile<BYTES> {
+    fn send(&mut self, message: [u8; BYTES]) -> Result<()> {
+        self.log.write(&message)?;
+        Ok(self.channel.send(message)?)
+    }
+}
+
+#[derive(Clone)]
 pub(super) struct GroupCommit<const BYTES: usize> {
     channel: Input<BYTES>,
     first_error: crossbeam_channel::Receiver<LoadError>,
@@ -270,6 +293,17 @@ pub(super) fn synced<const BYTES: usize>(
     dir: &Path,
     receivers: usize,
 ) -> Result<Peer<GroupCommit<BYTES>, BYTES>> {
+    let (sender, output) = group_commit(like, dir, receivers, |_| Ok(()))?;
+    Ok(Queue::new([sender], repeat_n(output, receivers)))
+}
+
+/// Starts the thread of [`synced`], which calls `confirm` for each message that it has passed on.
+fn group_commit<const BYTES: usize>(
+    like: Like,
+    dir: &Path,
+    receivers: usize,
+    confirm: impl Fn(&[u8; BYTES]) -> Result<()> + Send + 'static,
+) -> Result<(GroupCommit<BYTES>, Output<BYTES>)> {
     let mut log = RawLog::create(dir)?;
     let like = like.one_of(2);
     let (channel, waiting) = like.open(receivers + 1);
@@ -286,14 +320,16 @@ pub(super) fn synced<const BYTES: usize>(
             if let Err(error) = log.write(group.as_flattened()).and_then(|()| log.sync()) {
                 let _ = report.try_send(error);
             }
-            group.drain(..).try_for_each(|it| synced.send(it))?;
+            group.iter().try_for_each(|it| synced.send(*it))?;
+            group.iter().try_for_each(&confirm)?;
+            group.clear();
         }
     })?;
     let sender = GroupCommit {
         channel,
         first_error,
     };
-    Ok(Queue::new([sender], repeat_n(output, receivers)))
+    Ok((sender, output))
 }
 
 impl<const BYTES: usize> Sender<BYTES> for GroupCommit<BYTES> {
@@ -306,6 +342,47 @@ impl<const BYTES: usize> Sender<BYTES> for GroupCommit<BYTES> {
         self.first_error
             .try_recv()
             .map_or(Ok(()), |it| Err(it.into()))
+    }
+}
+
+/// The word of a message that tells the group-commit thread which sender waits for it.
+const SENDER_WORD: usize = 3;
+
+pub(super) struct Storing<const BYTES: usize> {
+    to: GroupCommit<BYTES>,
+    index: u64,
+    receipts: crossbeam_channel::Receiver<()>,
+}
+
+/// Like [`synced`], with senders that wait until each message is synced.
+pub(super) fn storing<const BYTES: usize>(
+    like: Like,
+    dir: &Path,
+    senders: usize,
+    receivers: usize,
+) -> Result<Peer<Storing<BYTES>, BYTES>> {
+    let (waiting, receipts): (Vec<_>, Vec<_>) = (0..senders).map(|_| bounded::<()>(1)).unzip();
+    let (to, output) = group_commit::<BYTES>(like, dir, receivers, move |message| {
+        let index = u64::from_le_bytes(message.as_chunks().0[SENDER_WORD]);
+        Ok(waiting[index as usize].send(())?)
+    })?;
+    let senders = (0..).zip(receipts).map(|(index, receipts)| Storing {
+        to: to.clone(),
+        index,
+        receipts,
+    });
+    Ok(Queue::new(senders, repeat_n(output, receivers)))
+}
+
+impl<const BYTES: usize> Sender<BYTES> for Storing<BYTES> {
+    fn send(&mut self, mut message: [u8; BYTES]) -> Result<()> {
+        message.as_chunks_mut().0[SENDER_WORD] = self.index.to_le_bytes();
+        self.to.send(message)?;
+        Ok(self.receipts.recv()?)
+    }
+
+    fn check_stored(&mut self) -> Result<()> {
+        self.to.check_stored()
     }
 }
 
@@ -333,6 +410,22 @@ mod tests {
             synced(like, dir.path(), 1).unwrap(),
             &dir.path().join("raw-log"),
         );
+        check(
+            pwritten(like, dir.path()).unwrap(),
+            &dir.path().join("raw-log"),
+        );
+    }
+
+    #[test]
+    fn a_storing_sender_returns_once_its_message_is_in_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let like = Like::topic(Wait::Park).with_slots(8);
+        let mut peer = storing::<64>(like, dir.path(), 3, 1).unwrap();
+        for (fill, sender) in (7..).zip(&mut peer.senders) {
+            sender.0.send([fill; 64]).unwrap();
+            let file = std::fs::read(dir.path().join("raw-log")).unwrap();
+            assert!(file.chunks(64).any(|it| it.ends_with(&[fill; 32])));
+        }
     }
 
     #[test]

@@ -114,7 +114,7 @@ fn pool(name: &str, measure: Measure, workers: usize, subscribe: Subscribe) -> S
 }
 
 /// The recipe's topic has its engine's default durability: memory, or synced if it has a directory.
-fn job_recipe(name: &str, measure: Measure, durability: Durability) -> Scene {
+pub(super) fn job_recipe(name: &str, measure: Measure, durability: Durability) -> Scene {
     let pelton = move |setup: &Setup| {
         setup.with(setup.builder(durability)?, &|engine| {
             measure.run::<BYTES, OnceEach>(setup, recipe::open(engine)?)

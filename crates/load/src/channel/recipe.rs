@@ -2,6 +2,7 @@
 //!
 //! The marked lines are the recipe's. `tests/tidy/manual.rs` fails if the two differ.
 
+use std::iter::repeat_n;
 use std::mem;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use pelton::{Engine, InitialPosition, Message, Receipt, Topic};
 
 use super::Result;
 use super::checks::Record;
-use super::queue::{Padded, Queue, Receivers, Sender, Task};
+use super::queue::{Padded, Queue, Receivers, Sender, Task, per_thread};
 
 /// The recipe's concurrency, which its peer gets too.
 pub(super) const WORKERS: usize = 4;
@@ -47,8 +48,34 @@ pub(super) fn open(engine: &Engine) -> Result<Queue<JobSender, JobWorkers>> {
     let (jobs, sender) = open_topic(engine)?;
     Ok(Queue::from_sender(
         JobSender(sender),
-        JobWorkers(Some(open_workers(&jobs)?)),
+        JobWorkers::new(open_workers(&jobs)?, WORKERS),
     ))
+}
+
+/// Like [`open`], with another concurrency.
+pub(super) fn open_with_workers(
+    engine: &Engine,
+    count: usize,
+) -> Result<Queue<JobSender, JobWorkers>> {
+    let (jobs, sender) = open_topic(engine)?;
+    let workers = jobs.workers("workers").concurrency(count).attempts(5);
+    let workers = workers.timeout(Duration::from_secs(30)).spare_threads(100);
+    Ok(Queue::from_sender(
+        JobSender(sender),
+        JobWorkers::new(workers.open()?, count),
+    ))
+}
+
+/// Like [`open`], for threads that share the sender and call `store`.
+pub(super) fn open_storing(
+    engine: &Engine,
+    threads: usize,
+) -> Result<Queue<StoringSender, JobWorkers>> {
+    let (jobs, sender) = open_topic(engine)?;
+    Ok(Queue {
+        senders: per_thread(repeat_n(sender, threads).map(StoringSender)),
+        receivers: JobWorkers::new(open_workers(&jobs)?, WORKERS),
+    })
 }
 
 /// Gives each job its sequence number as its id.
@@ -61,16 +88,35 @@ impl<const BYTES: usize> Sender<BYTES> for JobSender {
     }
 }
 
+/// Like [`JobSender`], but waits until each job is stored.
+pub(super) struct StoringSender(pelton::Sender);
+
+impl<const BYTES: usize> Sender<BYTES> for StoringSender {
+    fn send(&mut self, job: [u8; BYTES]) -> Result<()> {
+        Ok(self.0.store(Message::new(&job).id(&job[..8])).map(drop)?)
+    }
+}
+
 /// Workers for one round. Jobs start in order, so the first end marker can stop them all.
-pub(super) struct JobWorkers(Option<Workers>);
+pub(super) struct JobWorkers {
+    workers: Option<Workers>,
+    count: usize,
+}
+
+impl JobWorkers {
+    fn new(workers: Workers, count: usize) -> JobWorkers {
+        let workers = Some(workers);
+        JobWorkers { workers, count }
+    }
+}
 
 impl Receivers for JobWorkers {
     fn count(&self) -> usize {
-        WORKERS
+        self.count
     }
 
     fn tasks<'a>(&'a mut self, records: &'a mut [Padded<impl Record>]) -> Vec<Task<'a>> {
-        let workers = self.0.take().expect("the workers run once");
+        let workers = self.workers.take().expect("the workers run once");
         let (give, spare) = crossbeam_channel::unbounded();
         for record in &mut *records {
             give.send(mem::take(&mut record.0))

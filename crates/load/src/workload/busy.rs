@@ -19,6 +19,12 @@ impl BusyThreads {
     /// # Errors
     /// If a thread cannot be started or pinned.
     pub fn start() -> Result<BusyThreads, LoadError> {
+        // No spin hint: it would let a hypervisor or a sibling thread have the CPU.
+        BusyThreads::repeating(|| ())
+    }
+
+    /// Like [`BusyThreads::start`], with threads that call `step` in a loop.
+    pub(crate) fn repeating(step: fn()) -> Result<BusyThreads, LoadError> {
         let cpus = core_affinity::get_core_ids().unwrap_or_default();
         if cpus.is_empty() {
             return Err(LoadError::Busy("the allowed CPUs are unknown".into()));
@@ -31,8 +37,9 @@ impl BusyThreads {
             let (stop, (report, pinned)) = (Arc::clone(&busy.stop), crossbeam_channel::bounded(1));
             let thread = Builder::new().name("pelton-busy".into()).spawn(move || {
                 let _ = report.send(core_affinity::set_for_current(cpu));
-                // No spin hint: it would let a hypervisor or a sibling thread have the CPU.
-                while !stop.load(Ordering::Relaxed) {}
+                while !stop.load(Ordering::Relaxed) {
+                    step();
+                }
             });
             let thread = thread.map_err(|error| LoadError::Busy(error.to_string()))?;
             busy.threads.push(thread);

@@ -23,7 +23,7 @@ const TARGETS: [(&str, &str, &str, f64); 14] = [
     ("mapped", "chronicle_pretouch", P99, 0.5),
     ("mapped", "chronicle_pretouch", RATE, 1.5),
     ("mapped", "archive", P99, 3.0),
-    ("mapped", "archive", RATE, 0.8),
+    ("mapped", "archive", RATE, 1.0),
     ("written", "mapped_file", P50, 30.0),
     ("written", "mapped_file", P99, 8.0),
     ("synced", "group_commit", P50, 1.3),

@@ -44,6 +44,7 @@ pub struct Simulation {
     world: World,
     memory_backlog_bytes: Option<u64>,
     tracking_bytes: Option<u64>,
+    max_unacked_messages: u64,
     is_prepared: bool,
 }
 
@@ -55,6 +56,7 @@ impl Engine {
             world: World::new(seed),
             memory_backlog_bytes: None,
             tracking_bytes: None,
+            max_unacked_messages: 0,
             is_prepared: false,
         }
     }
@@ -75,6 +77,15 @@ impl Simulation {
     #[must_use]
     pub fn tracking_bytes(mut self, bytes: u64) -> Simulation {
         self.tracking_bytes = Some(bytes);
+        self
+    }
+
+    /// Sets [`Builder::max_unacked_messages`](crate::Builder::max_unacked_messages) for the engines
+    /// that it opens.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn max_unacked_messages(mut self, messages: u64) -> Simulation {
+        self.max_unacked_messages = messages;
         self
     }
 
@@ -113,6 +124,7 @@ impl Simulation {
     pub fn open_with_shards(&self, shards: usize) -> Result<(Engine, Driver), OpenError> {
         let mut builder = Engine::in_memory()
             .segment_bytes(SEGMENT_BYTES)
+            .max_unacked_messages(self.max_unacked_messages)
             .prepare(self.is_prepared);
         if let Some(bytes) = self.memory_backlog_bytes {
             builder = builder.memory_backlog_bytes(bytes);

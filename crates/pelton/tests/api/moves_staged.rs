@@ -9,8 +9,8 @@ use std::time::Duration;
 use pelton::workers::JobError;
 use pelton::{
     Consumer, DeadLetter, DispatchRate, Driver, Durability, Engine, Fault, MoveError, MoveRecord,
-    Pending, Policy, Producer, ProducerAccess, Receipt, Simulation, SubscriptionKind,
-    TerminateError, Topic, Verdict, Why,
+    Pending, Policy, Producer, ProducerAccess, Receipt, SharedConsumer, Simulation,
+    SubscriptionKind, TerminateError, Topic, Verdict, Why,
 };
 
 use crate::common::LONG;
@@ -226,17 +226,45 @@ fn a_pool_that_arrives_during_a_shutdown_starts_no_further_job() {
     assert!(arrivals > 0);
 }
 
+/// Opens a pool that has this many new jobs on offer.
+fn pool_with_offers(it: &mut Migration, jobs: u8) -> SharedConsumer {
+    let pool = within(&mut it.driver, it.topic.subscribe("p").begin_shared()).unwrap();
+    // The target applies the rate as the topic arrives, and so notices if the pool has stopped.
+    let rate = Some(DispatchRate::messages_per_second(1_000));
+    let limited = it.topic.begin_set_subscription_dispatch_rate("p", rate);
+    within(&mut it.driver, limited).unwrap();
+    (1..=jobs).for_each(|number| it.store(number));
+    pool
+}
+
+#[test]
+fn the_offers_of_a_pool_that_stops_during_a_move_leave_the_unacked_limit_of_the_engine() {
+    let open_pool = |it: &mut Migration| {
+        *it = Migration::open(
+            Engine::simulated(1).max_unacked_messages(10),
+            Durability::Synced,
+        );
+        pool_with_offers(it, 7)
+    };
+    at_every_step_after(Durability::Synced, open_pool, |mut it, moving, pool| {
+        pool.stop();
+        within(&mut it.driver, moving).unwrap();
+        drop(pool);
+        let subscribe = it.topic.subscribe("p").kind(SubscriptionKind::Shared);
+        let mut consumer = within(&mut it.driver, subscribe.begin()).unwrap();
+        // The shards count between the sends, so the limit is exact.
+        for number in 8..=12 {
+            it.driver.run_for(3_000 * MS);
+            it.store(number);
+        }
+        let held = Vec::from_iter(std::iter::from_fn(|| consumer.try_recv().unwrap()));
+        assert_eq!(held.len(), 10);
+    });
+}
+
 #[test]
 fn the_offers_of_a_pool_that_stops_during_a_move_do_not_count_as_redelivered() {
-    let open_pool = |it: &mut Migration| {
-        let pool = within(&mut it.driver, it.topic.subscribe("p").begin_shared()).unwrap();
-        // The target applies the rate as the topic arrives, and so finds the pool stopped.
-        let rate = Some(DispatchRate::messages_per_second(1_000));
-        let limited = it.topic.begin_set_subscription_dispatch_rate("p", rate);
-        within(&mut it.driver, limited).unwrap();
-        it.store(1);
-        pool
-    };
+    let open_pool = |it: &mut Migration| pool_with_offers(it, 1);
     at_every_step_after(Durability::Synced, open_pool, |mut it, moving, pool| {
         pool.stop();
         let record = within(&mut it.driver, moving).unwrap();

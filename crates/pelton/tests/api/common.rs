@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
@@ -153,10 +153,11 @@ pub(crate) fn seeds(factor: u64) -> Range<u64> {
 
 /// Runs a simulation for each of the [`seeds`].
 pub(crate) fn check_seeds(run: fn(u64)) {
-    check_seeds_times(1, run);
+    check_seeds_on(1, seeds(1), run);
 }
 
-pub(crate) fn check_seeds_times(factor: u64, run: impl Fn(u64)) {
+/// Shares the `seeds` among this many threads.
+pub(crate) fn check_seeds_on(threads: usize, seeds: Range<u64>, run: impl Fn(u64) + Sync) {
     let has_failed = |&seed: &u64| {
         let has_failed = catch_unwind(AssertUnwindSafe(|| run(seed))).is_err();
         if has_failed {
@@ -164,7 +165,22 @@ pub(crate) fn check_seeds_times(factor: u64, run: impl Fn(u64)) {
         }
         has_failed
     };
-    let failed: Vec<u64> = seeds(factor).filter(has_failed).take(20).collect();
+    let next = AtomicU64::new(seeds.start);
+    let work = || {
+        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        Vec::from_iter(
+            own.take_while(|&it| it < seeds.end)
+                .filter(has_failed)
+                .take(20),
+        )
+    };
+    let mut failed = Vec::new();
+    std::thread::scope(|scope| {
+        let others = Vec::from_iter((1..threads).map(|_| scope.spawn(work)));
+        failed = work();
+        failed.extend(others.into_iter().flat_map(|it| it.join().unwrap()));
+    });
+    failed.sort_unstable();
     assert!(failed.is_empty(), "PELTON_SIM_SEED: {failed:?}");
 }
 

@@ -181,11 +181,15 @@ impl Driver {
             return self.shards[0].turn();
         };
         let now_ns = world.now_ns();
-        let mut due: Vec<_> = self.shards.iter_mut().collect();
-        due.retain_mut(|it| it.turn_ns().is_some_and(|ns| ns <= now_ns));
-        let more = !due.is_empty();
+        let (mut due, mut idle) = (Vec::new(), Work::default());
+        for driven in &mut self.shards {
+            match driven.turn_ns() {
+                Some(ns) if ns <= now_ns => due.push(driven),
+                later => idle.next_deadline_ns = earlier(idle.next_deadline_ns, later),
+            }
+        }
         let items = match due.len() as u64 {
-            0 => 0,
+            0 => return idle,
             count => due[world.below(count) as usize].simulated_turn(),
         };
         let next_deadline_ns = self
@@ -195,7 +199,7 @@ impl Driver {
             .min();
         Work {
             items,
-            more,
+            more: true,
             next_deadline_ns,
         }
     }

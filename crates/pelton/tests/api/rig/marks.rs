@@ -222,6 +222,16 @@ impl Marks {
         }
     }
 
+    pub(super) fn merge(mut self, other: Marks) -> Marks {
+        for (name, count) in other.hits {
+            *self.hits.entry(name).or_default() += count;
+        }
+        for (step, count) in other.steps {
+            *self.steps.entry(step).or_default() += count;
+        }
+        self
+    }
+
     /// Fails unless the campaign has reached the marks `required`, and has taken every step.
     pub(super) fn check(&self, required: &[&str]) {
         let missing = Vec::from_iter(required.iter().filter(|it| !self.hits.contains_key(**it)));

@@ -33,7 +33,8 @@ mod step;
 mod steps;
 mod task;
 
-use std::cell::RefCell;
+use std::sync::mpsc;
+use std::thread::available_parallelism;
 
 use pelton::{Engine, Simulation};
 
@@ -44,18 +45,28 @@ use self::marks::Marks;
 use self::plan::Plan;
 use self::run::Run;
 use self::step::{Ending, Step};
-use crate::common::{SEEDS_DEFAULT, check_seeds_times, seeds};
+use crate::common::{SEEDS_DEFAULT, check_seeds_on, seeds};
+
+/// The threads of one campaign. Several campaigns run at a time, and each run has its disks in memory.
+const THREADS_MAX: usize = 4;
 
 /// Draws a plan, and may add checkers to the general ones.
 type Preset = fn(&Simulation, &mut Vec<Box<dyn Checker>>) -> Plan;
 
 /// Runs a preset for `factor` times the usual seeds. Together they must reach the marks `required`.
 fn campaign(preset: Preset, factor: u64, required: &[&str]) {
-    let marks = RefCell::new(Marks::default());
-    check_seeds_times(factor, |seed| run(seed, preset, &mut marks.borrow_mut()));
-    println!("{:?}", marks.borrow());
+    // On one thread, the longest campaign would go on alone long after all other tests.
+    let threads = available_parallelism().map_or(1, |it| it.get().min(THREADS_MAX));
+    let (report, reports) = mpsc::channel();
+    check_seeds_on(threads, seeds(factor), |seed| {
+        let mut marks = Marks::default();
+        run(seed, preset, &mut marks);
+        report.send(marks).unwrap();
+    });
+    let marks = reports.try_iter().fold(Marks::default(), Marks::merge);
+    println!("{marks:?}");
     if seeds(1).count() as u64 >= SEEDS_DEFAULT {
-        marks.borrow().check(required);
+        marks.check(required);
     }
 }
 

@@ -195,9 +195,8 @@ impl<'w> Process<'w> {
     pub(super) fn subs_with_letters(&mut self) -> Vec<usize> {
         let topics = self.wait(self.engine.begin_topics()).unwrap();
         let exists = |&sub: &usize| {
-            topics
-                .iter()
-                .any(|it| it.name == self.letter_topic_name(sub))
+            let name = self.letter_topic_name(sub);
+            topics.iter().any(|it| it.name == name)
         };
         (0..self.plan.subs.len()).filter(exists).collect()
     }

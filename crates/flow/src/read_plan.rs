@@ -170,11 +170,14 @@ impl Tightest {
         (self.messages | self.bytes | self.entries) >= 0
     }
 
+    /// There must be room. No amount is negative then, so the subtractions cannot overflow.
     #[inline]
     fn charge(&mut self, messages: Messages, bytes: Bytes) {
-        self.messages = self.messages.saturating_sub_unsigned(messages.0);
-        self.bytes = self.bytes.saturating_sub_unsigned(bytes.0);
-        self.entries -= 1;
+        debug_assert!(self.has_room());
+        let signed = |amount| i64::try_from(amount).unwrap_or(i64::MAX);
+        self.messages = self.messages.wrapping_sub(signed(messages.0));
+        self.bytes = self.bytes.wrapping_sub(signed(bytes.0));
+        self.entries = self.entries.wrapping_sub(1);
     }
 }
 

@@ -299,20 +299,25 @@ impl EntryBuf {
             bytes: meta.properties_bytes.wrapping_add(meta.bytes),
             has_properties: meta.properties_bytes > 0,
         };
-        let _ = match &self.shared {
-            Some(block) => block.shapes(slots).all(|shape| {
-                visit(EntrySize {
+        // `Iterator::all` is not inlined here, and would keep the visitor's state in memory.
+        if let Some(block) = &self.shared {
+            for shape in block.shapes(slots) {
+                let size = EntrySize {
                     messages: shape.tag,
                     bytes: shape.body.into(),
                     has_properties: false,
-                })
-            }),
-            None => match &self.metas[slots.start as usize..slots.end as usize] {
-                // The loop is a call, which costs a lone message more than its visit.
-                [only] => visit(size_of(only)),
-                several => several.iter().all(|meta| visit(size_of(meta))),
-            },
-        };
+                };
+                if !visit(size) {
+                    break;
+                }
+            }
+        } else {
+            for meta in &self.metas[slots.start as usize..slots.end as usize] {
+                if !visit(size_of(meta)) {
+                    break;
+                }
+            }
+        }
     }
 
     /// Returns the entries of a block of a shared tail from `slot` on, as far as they have been
@@ -383,8 +388,8 @@ impl EntryBuf {
     /// Returns whether a payload of `bytes` fits without reallocation.
     #[inline]
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.metas.len() < SLOTS_MAX
-            && self.data.capacity() - self.data.len() >= bytes.wrapping_add(PADDING_MAX)
+        let free = self.data.capacity().wrapping_sub(self.data.len());
+        self.metas.len() < SLOTS_MAX && free >= bytes.wrapping_add(PADDING_MAX)
     }
 
     /// With `IN_REGISTERS`, the metadata is written first, so that the entry's fields are not spilled

@@ -17,6 +17,7 @@ pub(crate) const CLASS_GROW_MAX: u8 = 7;
 pub(crate) const CLASSES: usize = 19;
 
 /// Returns the smallest class that holds `bytes`.
+#[inline(always)]
 pub(crate) fn class_for(bytes: usize) -> u8 {
     if bytes <= class_bytes(0) {
         return 0;
@@ -31,14 +32,24 @@ pub(crate) fn class_holding(entries: usize, bytes: usize) -> u8 {
     class_for(bytes.max(entries * size_of::<EntryMeta>()))
 }
 
-pub(crate) fn class_bytes(class: u8) -> usize {
-    1 << (CLASS_BITS_MIN + u32::from(class))
+pub(crate) const fn class_bytes(class: u8) -> usize {
+    1 << (CLASS_BITS_MIN + class as u32)
 }
 
 /// Returns the bytes accounted for a buffer of this class, including metadata.
+#[inline]
 pub(crate) fn class_charge(class: u8) -> u64 {
-    let bytes = class_bytes(class);
-    (bytes + bytes.min(SLOTS_MAX * size_of::<EntryMeta>())) as u64
+    // A topic with a waiting consumer needs this four times for each message.
+    static CHARGES: [u32; CLASSES] = {
+        let (mut charges, mut class) = ([0; CLASSES], 0);
+        while class < CLASSES {
+            let (bytes, metas) = (class_bytes(class as u8), SLOTS_MAX * size_of::<EntryMeta>());
+            charges[class] = (bytes + if bytes < metas { bytes } else { metas }) as u32;
+            class += 1;
+        }
+        charges
+    };
+    CHARGES[usize::from(class)].into()
 }
 
 /// Like [`class_charge`], for a block of a shared tail.

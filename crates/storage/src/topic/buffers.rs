@@ -67,7 +67,9 @@ impl Buffers {
 
     #[inline]
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.shell.is_some() && self.open.has_room(bytes)
+        // Without a shell, `open` has no capacity.
+        debug_assert!(self.shell.is_some() || !self.open.has_room(0));
+        self.open.has_room(bytes)
     }
 
     /// Returns the size class for a new buffer that must hold `bytes`.

@@ -39,11 +39,14 @@ pub struct HotTopic {
     pub until_ns: u64,
 }
 
+// The layout keeps the two counters of a publish apart. The compiler would add to neighbours with
+// vector instructions, which takes six instead of two.
 #[derive(Debug, Default)]
+#[repr(C)]
 pub(in crate::topic) struct Load {
     entries_in: u64,
-    bytes_in: u64,
     handled_ns: u64,
+    bytes_in: u64,
     /// The deliveries of the subscriptions that have ended.
     ended: Delivered,
     /// The totals at the last report.

@@ -57,9 +57,10 @@ impl ReceiptQueue {
             (_, Durability::Written) => &mut self.written,
             _ => &mut self.synced,
         };
+        // A receipt never waits for a later commit than its own.
         if queue
             .back_mut()
-            .is_none_or(|pending| !pending.join(&append))
+            .is_none_or(|pending| pending.ticket != append.ticket || !pending.join(&append))
         {
             queue.push_back(Pending::new(&append));
         }
@@ -214,13 +215,12 @@ impl Pending {
         let Outcome::Stored(first) = run.outcome else {
             return false;
         };
-        // A receipt never waits for a later commit than its own.
-        let continues = self.ticket == append.ticket
-            && run.producer == append.producer
+        let continues = run.producer == append.producer
             && run.first_sequence.wrapping_add(run.count.into()) == append.sequence
             && append.position.is_behind(first, run.count.into());
         if continues {
-            run.count += 1;
+            // A run has only the entries of one turn or one commit.
+            run.count = run.count.wrapping_add(1);
         }
         continues
     }

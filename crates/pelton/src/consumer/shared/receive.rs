@@ -154,7 +154,10 @@ impl SharedConsumer {
     pub(in crate::consumer) fn take_message(
         &mut self,
     ) -> Option<Result<ReceivedMessage, RecvError>> {
-        if let Some(held) = self.take_plain() {
+        // Around a sleep the fast path seldom finds anything, and `take` would repeat its look.
+        if !self.will_sleep
+            && let Some(held) = self.take_plain()
+        {
             return Some(Ok(ReceivedMessage::single(held)));
         }
         loop {

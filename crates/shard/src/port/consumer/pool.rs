@@ -248,8 +248,9 @@ impl WorkerSeat {
 
     /// Records that the worker runs no entry.
     pub fn clear_job(&self) {
-        self.0.job.store(NO_JOB, Ordering::Relaxed);
-        self.0.start.expire();
+        let worker = &**self.0;
+        worker.job.store(NO_JOB, Ordering::Relaxed);
+        worker.start.expire();
     }
 
     /// Returns whether its last entry was taken from it.

@@ -1,31 +1,39 @@
 //! Pauses a thread at a chosen instruction of a call, as a preemption could. For tests on x86-64.
 //!
-//! The thread sets the processor's trap flag, so that it gets a `SIGTRAP` after each instruction. The handler
-//! counts those, and blocks at the chosen one. Instructions within [`Unpaused`] are not counted.
+//! The thread sets the processor's trap flag, so that it gets a `SIGTRAP` after each instruction, or
+//! a breakpoint, which raises that signal at one address. The handler blocks at the chosen place.
+//! Instructions within [`Unpaused`] are no places.
+
+mod breakpoint;
+mod tour;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
 use std::sync::Once;
+use std::sync::atomic::{Ordering::SeqCst, compiler_fence};
+
+use self::breakpoint::Breakpoint;
+pub use self::tour::Tour;
 
 const TRAP_FLAG: i64 = 1 << 8;
 
-/// The places in a call that are counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Places {
-    /// After each instruction.
-    All,
-    /// After each atomic read-modify-write and each system call, where other threads most often see a change.
-    Synchronizing,
+/// Where a call is paused.
+#[derive(Debug)]
+pub enum Place<'a> {
+    /// After the atomic read-modify-write or system call with this index. That is where other threads
+    /// most often see a change.
+    Synchronizing(u64),
+    /// Before an instruction at which the tour has not paused yet.
+    Next(&'a mut Tour),
 }
 
 struct Trace<'a> {
-    places: Places,
-    /// The places before the pause.
-    left: u64,
-    /// Whether the instruction that has just run is one of `places`.
-    is_place: bool,
-    pause: Option<&'a mut dyn FnMut()>,
+    place: Place<'a>,
+    /// Whether the instruction that has just run is a synchronizing one.
+    has_synchronized: bool,
+    breakpoint: Option<Breakpoint>,
+    pause: Option<&'a mut dyn FnMut(i64)>,
 }
 
 thread_local! {
@@ -33,32 +41,41 @@ thread_local! {
     static IS_ALLOCATING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `call`, and interrupts it with `pause` after `skipped` of its `places`. If the call has no more places
-/// than that, `pause` does not run.
+/// Runs `call`, and interrupts it with `pause` if it reaches `place`. `pause` gets the address.
 ///
 /// # Safety
 /// `pause` runs in a signal handler in the middle of `call`. It must not panic, and must use nothing of this
 /// thread that `call` may be using, such as a thread-local or a lock.
-unsafe fn interrupt(places: Places, skipped: u64, pause: &mut dyn FnMut(), call: &mut dyn FnMut()) {
+unsafe fn interrupt<'a>(
+    mut place: Place<'a>,
+    pause: &'a mut dyn FnMut(i64),
+    call: &mut dyn FnMut(),
+) {
     /// Ends the trace also if `call` panics. The handler then clears the flag.
     struct Tracing;
     impl Drop for Tracing {
         fn drop(&mut self) {
             TRACE.set(std::ptr::null_mut());
+            compiler_fence(SeqCst);
         }
     }
 
     install_handler();
+    let breakpoint = match &mut place {
+        Place::Synchronizing(_) => None,
+        Place::Next(tour) => tour.begin_call(),
+    };
+    let flags = if breakpoint.is_some() { 0 } else { TRAP_FLAG };
     let mut trace = Trace {
-        places,
-        left: skipped,
-        is_place: false,
+        place,
+        has_synchronized: false,
+        breakpoint,
         pause: Some(pause),
     };
     TRACE.set((&raw mut trace).cast());
     let _tracing = Tracing;
     // SAFETY: this only sets the trap flag, for which a handler is installed.
-    unsafe { std::arch::asm!("pushfq", "or qword ptr [rsp], 0x100", "popfq") };
+    unsafe { std::arch::asm!("pushfq", "or qword ptr [rsp], {}", "popfq", in(reg) flags) };
     call();
 }
 
@@ -72,24 +89,28 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// Runs `call`, and pauses it after `skipped` of its `places`, until [`Pause::during`] returns. Returns
-    /// `false` if that takes longer than `patience`, after which the call goes on.
+    /// Runs `call`, and pauses it at `place`, until [`Pause::during`] returns.
+    ///
+    /// # Errors
+    /// Describes the place if that takes longer than `patience`, after which the call goes on.
     pub fn run(
         &self,
-        (places, skipped): (Places, u64),
+        place: Place<'_>,
         patience: std::time::Duration,
         call: &mut dyn FnMut(),
-    ) -> bool {
-        let mut is_in_time = true;
-        let pause = &mut || {
+    ) -> Result<(), String> {
+        let mut late_at = None;
+        let pause = &mut |address| {
             self.has_begun.set();
             self.is_decided.set();
-            is_in_time = self.is_over.wait(Some(patience));
+            late_at = (!self.is_over.wait(Some(patience))).then_some(address);
         };
         // SAFETY: flags use only atomics, the clock and futexes.
-        unsafe { interrupt(places, skipped, pause, call) };
+        unsafe { interrupt(place, pause, call) };
         self.skip();
-        is_in_time
+        // The executable is loaded at a random address, so only a distance identifies the instruction.
+        let origin = on_trap as *const () as i64;
+        late_at.map_or(Ok(()), |it: i64| Err(format!("on_trap{:+}", it - origin)))
     }
 
     /// Tells [`Pause::during`] that no pause will begin any more.
@@ -124,7 +145,10 @@ extern "C" fn on_trap(_: c_int, _: *mut libc::siginfo_t, context: *mut c_void) {
     let registers = unsafe { &mut (*context.cast::<libc::ucontext_t>()).uc_mcontext.gregs };
     // SAFETY: `interrupt` keeps the trace alive while it is set, and does not access it meanwhile.
     let trace = unsafe { TRACE.get().as_mut() };
-    finish_repetition(registers);
+    // The handler's own copy could run into a breakpoint.
+    if registers[libc::REG_EFL as usize] & TRAP_FLAG != 0 {
+        finish_repetition(registers);
+    }
     let goes_on = trace.is_some_and(|trace| trace.step(registers[libc::REG_RIP as usize]));
     if !goes_on {
         registers[libc::REG_EFL as usize] &= !TRAP_FLAG;
@@ -171,22 +195,28 @@ fn code_byte(address: i64, index: usize) -> u8 {
 impl Trace<'_> {
     /// Follows an instruction. `next` is the address of the one after it. Returns `false` after the pause.
     fn step(&mut self, next: i64) -> bool {
-        let is_next_place = self.places == Places::All || synchronizes(next);
-        if !std::mem::replace(&mut self.is_place, is_next_place) || IS_ALLOCATING.get() {
-            return true;
-        }
-        let Some(left) = self.left.checked_sub(1) else {
+        let has_synchronized = std::mem::replace(&mut self.has_synchronized, synchronizes(next));
+        let is_reached = match &mut self.place {
+            _ if self.pause.is_none() => return false,
+            _ if IS_ALLOCATING.get() => false,
+            Place::Next(tour) => tour.pauses_at(next),
+            Place::Synchronizing(0) => has_synchronized,
+            Place::Synchronizing(left) => {
+                *left -= u64::from(has_synchronized);
+                false
+            }
+        };
+        if is_reached {
             // SAFETY: this returns the address of this thread's `errno`, which the call may be about to read.
             let errno = unsafe { libc::__errno_location() };
             // SAFETY: as above.
             let saved = unsafe { errno.read() };
-            self.pause.take().into_iter().for_each(|pause| pause());
+            drop(self.breakpoint.take());
+            self.pause.take().into_iter().for_each(|pause| pause(next));
             // SAFETY: as above.
             unsafe { errno.write(saved) };
-            return false;
-        };
-        self.left = left;
-        true
+        }
+        !is_reached
     }
 }
 
@@ -207,7 +237,10 @@ pub struct Unpaused;
 
 fn unpaused<T>(call: impl FnOnce() -> T) -> T {
     IS_ALLOCATING.set(true);
-    let result = call();
+    // The compiler knows that `malloc` does not read the flag, and would remove the store.
+    compiler_fence(SeqCst);
+    let result = std::hint::black_box(call());
+    compiler_fence(SeqCst);
     IS_ALLOCATING.set(false);
     result
 }

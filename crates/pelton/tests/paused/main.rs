@@ -1,10 +1,9 @@
 //! A thread that is paused within a call holds up no other.
 //!
-//! Each test repeats one call, and pauses it at a later place each time. Meanwhile [another thread](world)
+//! Each test repeats one call, and pauses it at another place each time. Meanwhile [another thread](world)
 //! sends, flushes, receives, acks and nacks, on the same handles and topic and on another topic of the shard.
 //! By default the places are a sample of those after atomic operations and system calls. With
-//! `PELTON_PAUSES=atomics` they are all of those, and with `PELTON_PAUSES=all` all instructions. Both are meant
-//! for `--release`.
+//! `PELTON_PAUSES=all`, which is meant for `--release`, they are all instructions.
 #![cfg(target_arch = "x86_64")]
 #![expect(
     clippy::disallowed_types,
@@ -13,15 +12,18 @@
 
 mod world;
 
+use std::collections::BTreeSet;
+use std::hint::black_box;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::{InitialPosition, Message, Select, SubscriptionKind};
-use pelton_sys::pause::{Pause, Places, Unpaused};
+use pelton_sys::pause::{Pause, Place, Tour, Unpaused};
 
 use self::world::World;
 
@@ -34,51 +36,55 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A timeout with which a receive prepares to sleep, and then gives up.
 const MOMENT: Duration = Duration::from_micros(1);
 
+/// Reaching a place takes a signal for each instruction before it, so the sample thins out towards the
+/// end. It also has a last place: an unoptimized push to a lane is so slow under the trace that a
+/// shard can pass over its slot every time.
+const SAMPLE: [u64; 10] = [0, 1, 2, 4, 7, 11, 17, 26, 40, 61];
+
 /// Runs the part of a round that is paused.
 type Paused<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
 
 /// Repeats `round` on the handles that `open` returns, until its call has no further place to pause at.
 fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_>)) {
-    // Reaching a place takes a signal for each instruction before it, so a sample thins out towards the end. It
-    // also has a last place: an unoptimized push to a lane is so slow under the trace that a shard can pass over
-    // its slot every time.
-    let (places, misses_max, next): (_, _, fn(u64) -> Option<u64>) =
-        match std::env::var("PELTON_PAUSES").as_deref() {
-            Ok("all") => (Places::All, 3, |it| Some(it + 1)),
-            Ok("atomics") => (Places::Synchronizing, 3, |it| Some(it + 1)),
-            _ => (Places::Synchronizing, 1, |it| {
-                (it < 60).then_some(it + 1 + it / 2)
-            }),
-        };
     for durability in [Memory, Synced] {
         let world = World::open(durability);
         let mut handles = open(&world);
         // The first call of a thread may open a queue, which takes locks as every open does.
         round(&world, &mut handles, &mut |call| call());
-        let (mut skipped, mut pauses, mut misses) = (0, 0, 0);
-        // The length of a call varies, so one that ends early is not the last.
-        while misses < misses_max {
-            let pause = Pause::default();
+        let mut pause_at = |place: Place<'_>| {
+            let (pause, mut place) = (Pause::default(), Some(place));
             let was_paused = thread::scope(|scope| {
                 let other = scope.spawn(|| pause.during(|| world.work()));
                 let _ends_the_wait_after_a_panic = Skip(&pause);
                 round(&world, &mut handles, &mut |call| {
-                    let is_in_time = pause.run((places, skipped), PATIENCE, call);
-                    let step = world.step();
-                    assert!(
-                        is_in_time,
-                        "{durability:?}: a pause at {skipped} holds up {step}"
-                    );
+                    let held_up = pause.run(place.take().unwrap(), PATIENCE, call);
+                    if let Err(place) = held_up {
+                        panic!(
+                            "{durability:?}: a pause at {place} holds up {}",
+                            world.step()
+                        );
+                    }
                 });
                 other.join().unwrap().is_some()
             });
-            match (was_paused, next(skipped)) {
-                (true, Some(later)) => (skipped, pauses, misses) = (later, pauses + 1, 0),
-                (true, None) => (pauses, misses) = (pauses + 1, misses_max),
-                (false, _) => misses += 1,
+            if !was_paused {
+                // The next call takes the same path only if it finds the same state.
+                thread::scope(|scope| _ = scope.spawn(|| world.work()));
             }
+            was_paused
+        };
+        if std::env::var("PELTON_PAUSES").as_deref() == Ok("all") {
+            let mut tour = Tour::default();
+            while !tour.is_over() {
+                pause_at(Place::Next(&mut tour));
+            }
+            println!("{durability:?}: {tour}");
+        } else {
+            let pauses = SAMPLE
+                .iter()
+                .take_while(|&&it| pause_at(Place::Synchronizing(it)));
+            println!("{durability:?}: {} pauses", pauses.count());
         }
-        println!("{durability:?}: {pauses} pauses, up to place {skipped}");
         world.close();
     }
 }
@@ -119,13 +125,42 @@ fn the_test_finds_a_lock_that_a_paused_thread_holds() {
         let pause = Pause::default();
         thread::scope(|scope| {
             let other = scope.spawn(|| pause.during(|| lock.try_lock().is_err()));
-            pause.run((Places::Synchronizing, skipped), PATIENCE, &mut || {
-                drop(lock.lock())
-            });
+            pause
+                .run(Place::Synchronizing(skipped), PATIENCE, &mut || {
+                    drop(lock.lock())
+                })
+                .unwrap();
             other.join().unwrap()
         })
     };
     assert_eq!([0, 1, 2].map(is_held_at), [Some(true), Some(false), None]);
+}
+
+#[test]
+fn a_tour_pauses_in_each_pass_of_a_loop_and_on_each_path() {
+    #[inline(never)]
+    fn detour(state: &AtomicU64) {
+        state.store(4, Relaxed);
+        black_box(state).store(0, Relaxed);
+    }
+
+    let (mut tour, mut seen, mut calls) = (Tour::default(), BTreeSet::new(), 0);
+    while !tour.is_over() {
+        let (pause, state) = (Pause::default(), AtomicU64::new(0));
+        calls += 1;
+        thread::scope(|scope| {
+            let other = scope.spawn(|| pause.during(|| state.load(Relaxed)));
+            let call = &mut || {
+                (1..black_box(4)).for_each(|it| black_box(&state).store(it, Relaxed));
+                if calls % 2 == 0 {
+                    detour(&state);
+                }
+            };
+            pause.run(Place::Next(&mut tour), PATIENCE, call).unwrap();
+            seen.extend(other.join().unwrap());
+        });
+    }
+    assert_eq!(seen, BTreeSet::from([0, 1, 2, 3, 4]));
 }
 
 #[test]
@@ -347,6 +382,10 @@ fn consumer_cumulative_ack() {
     check(
         |world| world.topic.subscribe("own").open().unwrap(),
         |world, consumer, paused| {
+            // The other thread's jobs would fill the memory.
+            while let Some(job) = consumer.try_recv().unwrap() {
+                job.ack();
+            }
             world.sender.store("job").unwrap();
             let job = consumer.recv().unwrap();
             paused(&mut || consumer.ack_cumulative(&job).unwrap());

@@ -173,6 +173,7 @@ impl Buffers {
         self.push_frozen(buf, before);
     }
 
+    #[inline(always)]
     fn push_frozen(&mut self, buf: FrozenBuf, before: Totals) {
         // Most topics are idle, and need less than the four places that a first push allocates.
         if self.frozen.capacity() == 0 {

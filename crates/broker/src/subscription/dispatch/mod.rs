@@ -171,9 +171,12 @@ impl Taken {
         block: &EntryBuf,
         first_slot: u32,
     ) {
+        if self.count == 1 {
+            return cursor.hold(ordinal, port, std::iter::once(self.messages));
+        }
         let slots = first_slot..first_slot + self.count;
-        if self.count == 1 || self.count == self.messages {
-            let each = std::iter::repeat_n(self.messages / self.count, slots.len());
+        if self.count == self.messages {
+            let each = std::iter::repeat_n(1, slots.len());
             cursor.hold(ordinal, port, each);
         } else {
             let each = slots.map(|slot| block.messages(slot));

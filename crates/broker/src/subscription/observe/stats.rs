@@ -117,9 +117,9 @@ impl Stats {
     pub(crate) fn count_delivered(&mut self, entries: u64, messages: u64, bytes: u64, now_ns: u64) {
         probe!(dispatch, messages, bytes);
         self.sent_ns = now_ns;
-        self.delivered += messages;
-        self.delivered_entries += entries;
-        self.delivered_bytes += bytes;
+        self.delivered = self.delivered.wrapping_add(messages);
+        self.delivered_entries = self.delivered_entries.wrapping_add(entries);
+        self.delivered_bytes = self.delivered_bytes.wrapping_add(bytes);
     }
 
     #[inline(always)]

@@ -202,7 +202,7 @@ impl KeyQueues {
     #[inline]
     pub(crate) fn turn(&self, line: Line, skipped: usize) -> Option<Turn> {
         let id = self.turns.iter(line).nth(skipped)?;
-        Some(self.next_job(id).expect("a key in a line has a job"))
+        Some(self.front_of(id).expect("a key in a line has a job"))
     }
 
     /// Moves a key from its line to the end of another.
@@ -226,8 +226,9 @@ impl KeyQueues {
         if is_limited && (key.running >= self.concurrency || self.keys.follows_wide_keys(key)) {
             return None;
         }
-        let returned = (key.ready > 0).then(|| self.first_returned(id, Wait::Replay));
+        let turn = self.front_of(id)?;
         if is_limited && key.backing_off > 0 {
+            let returned = turn.is_returned.then_some(turn.ordinal);
             let must_wait = match self.concurrency {
                 1 => returned.is_none_or(|it| it > self.first_returned(id, Wait::Delay)),
                 _ => returned.is_none() && key.backing_off >= BACKING_OFF_MAX,
@@ -236,6 +237,14 @@ impl KeyQueues {
                 return None;
             }
         }
+        Some(turn)
+    }
+
+    /// Returns the job that is first in a key's order, whether or not its limits let that start.
+    #[inline(always)]
+    fn front_of(&self, id: KeyId) -> Option<Turn> {
+        let key = &self.keys[id];
+        let returned = (key.ready > 0).then(|| self.first_returned(id, Wait::Replay));
         Some(Turn {
             key: id,
             ordinal: returned.or(key.queue.front())?,

@@ -147,6 +147,15 @@ impl Cursor {
         self.read = ordinal;
     }
 
+    /// Moves the read position past entries that are no longer unread, if it is at their start. A
+    /// keyed pool takes entries out of order, and earlier ones may still be unread.
+    #[inline(always)]
+    pub(crate) fn read_past(&mut self, ordinals: Range<u64>) {
+        if self.read == ordinals.start {
+            self.read = ordinals.end;
+        }
+    }
+
     /// Advances the read position to the first unread entry before `ready_end` and returns it.
     #[inline(always)]
     pub(crate) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {

@@ -88,10 +88,9 @@ impl Subscription {
                 continue;
             };
             match self.offer(next, port, 1, pass, cx) {
-                OfferOutcome::Delivered(_) => {
+                OfferOutcome::Delivered { messages, .. } => {
                     // If the hash changes owners, the new one gets none of its entries until this
                     // consumer has acked or returned these messages.
-                    let messages = self.cursor.window().messages(next.ordinal);
                     if let Selector::KeyShared(order) = &mut self.selector {
                         order.hold(hash, port.0, messages.into());
                         order.remove(next.ordinal, hash);

@@ -68,8 +68,12 @@ pub(crate) struct Pass {
 /// The result of offering a candidate to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OfferOutcome {
-    /// This many entries were delivered.
-    Delivered(u64),
+    /// A run was delivered. Only its unacked messages count.
+    Delivered {
+        entries: u64,
+        messages: u32,
+        bytes: u64,
+    },
     /// The entry is damaged and was skipped.
     Damaged,
     /// The entry is being read or waits for memory. The read, a timer, a skip or a seek
@@ -285,7 +289,7 @@ impl Subscription {
                 break;
             }
             match self.offer(candidate, port, turn_left, pass, cx) {
-                OfferOutcome::Delivered(entries) => self.selector.took(port, entries),
+                OfferOutcome::Delivered { entries, .. } => self.selector.took(port, entries),
                 OfferOutcome::Damaged => {
                     self.discard_undeliverable(candidate.ordinal, Undeliverable::Damaged, cx)
                 }
@@ -502,7 +506,11 @@ impl Subscription {
             self.warnings
                 .check_delays(delivered, &self.info, &self.members, &self.policy, cx);
         }
-        OfferOutcome::Delivered(entries)
+        OfferOutcome::Delivered {
+            entries,
+            messages: taken.messages,
+            bytes: taken.bytes,
+        }
     }
 
     /// Applies what earlier runs of the engine have stored about an entry. Returns the length of its run
@@ -631,7 +639,9 @@ impl Subscription {
         taken.messages = part_messages.unwrap_or_else(whole);
         taken.hold(&mut self.cursor, ordinal, port, block, first_slot);
         match state {
-            State::Unread => self.cursor.read_to(ordinal + u64::from(taken.count)),
+            State::Unread => self
+                .cursor
+                .read_past(ordinal..ordinal + u64::from(taken.count)),
             _ => self.replay.remove_run(ordinal, u64::from(taken.count)),
         }
         debug_assert!(
@@ -662,7 +672,9 @@ impl Subscription {
     pub(in crate::subscription) fn pass_over(&mut self, candidate: Candidate) {
         match candidate.state {
             State::Replay => self.replay.remove(candidate.ordinal),
-            _ => self.cursor.read_to(candidate.ordinal + 1),
+            _ => self
+                .cursor
+                .read_past(candidate.ordinal..candidate.ordinal + 1),
         }
     }
 }

@@ -14,9 +14,29 @@ use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::key_shared::hash_of;
 use crate::subscription::dispatch::reads::read_failed;
 
-/// Returns whether a reason only follows from others, and so explains no stall by itself.
-fn is_consequence(reason: &Reason) -> bool {
-    matches!(reason.why, Why::KeyQueued { .. })
+/// The order in which reasons are listed.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// It holds up the subscription or a consumer.
+    General,
+    /// It concerns some keys or entries. A key is also busy while its jobs wait for a worker, so a
+    /// general reason may be the cause.
+    Specific,
+    /// It only follows from others, and so explains no stall by itself.
+    Consequence,
+}
+
+fn rank(reason: &Reason) -> Rank {
+    match reason.why {
+        Why::KeyBusy { .. }
+        | Why::KeyRateLimited { .. }
+        | Why::WorkersHung { .. }
+        | Why::JobRunning { .. }
+        | Why::DeadLetterBlocked { .. }
+        | Why::Damaged { .. } => Rank::Specific,
+        Why::KeyQueued { .. } => Rank::Consequence,
+        _ => Rank::General,
+    }
 }
 
 impl Subscription {
@@ -60,7 +80,7 @@ impl Subscription {
         super::running::explain(self, &mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
-        reasons.sort_by_key(is_consequence);
+        reasons.sort_by_key(rank);
         reasons
     }
 
@@ -113,7 +133,7 @@ impl Subscription {
             && self
                 .common_reasons(None, Vec::new(), cx)
                 .iter()
-                .all(is_consequence)
+                .all(|it| rank(it) == Rank::Consequence)
     }
 
     /// Lists what blocks the subscription as a whole.

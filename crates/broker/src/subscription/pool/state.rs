@@ -438,11 +438,7 @@ impl Pool {
                 Why::NoPermits { .. } => it.consumer != reason.consumer,
                 _ => true,
             });
-            // A key is also busy while its jobs wait for a worker, so that cause comes first.
-            let is_key =
-                |it: &Reason| matches!(it.why, Why::KeyBusy { .. } | Why::KeyQueued { .. });
-            let first_key = reasons.iter().position(is_key);
-            reasons.insert(first_key.unwrap_or(reasons.len()), reason);
+            reasons.push(reason);
         }
         if let workers @ 1.. = self.hung_workers() {
             reasons.push(consumer.reason(

@@ -56,7 +56,7 @@ impl Subscription {
             end += (end..candidate.end.min(group.end))
                 .take_while(is_early)
                 .count() as u64;
-            self.cursor.read_to(end);
+            self.cursor.read_past(first..end);
         }
         let delays = (first..end).map(|ordinal| {
             self.cursor.delay(ordinal);

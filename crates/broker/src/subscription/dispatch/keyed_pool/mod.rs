@@ -152,17 +152,14 @@ impl KeyedPass<'_> {
         if !self.sub.chunks.is_empty() {
             self.protect_chunks(port);
         }
-        let (read, (_, messages, bytes)) = (self.sub.cursor.read(), self.sub.stats.delivered());
-        let outcome = self.sub.offer(job, port, 1, self.pass, self.cx);
-        // That has moved the read position past the job, but earlier jobs of other keys are unread.
-        self.sub.cursor.read_to(read);
-        match outcome {
-            OfferOutcome::Delivered(_) => {
-                let (_, all_messages, all_bytes) = self.sub.stats.delivered();
+        match self.sub.offer(job, port, 1, self.pass, self.cx) {
+            OfferOutcome::Delivered {
+                messages, bytes, ..
+            } => {
                 let offered = Offered {
                     port: port.0,
-                    messages: (all_messages.0 - messages.0) as u32,
-                    bytes: all_bytes.0 - bytes.0,
+                    messages,
+                    bytes,
                     is_part: self.sub.chunks.is_part(ordinal),
                 };
                 let keyed = self.pool();

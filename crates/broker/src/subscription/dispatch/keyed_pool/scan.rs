@@ -102,10 +102,7 @@ impl KeyedPass<'_> {
 
     /// Parks a job with the delayed ones that follow it, and returns their number.
     pub(super) fn delay(&mut self, first: Candidate) -> u64 {
-        let read = self.sub.cursor.read();
-        let parked = self.sub.delay(first, is_delayed, self.cx);
-        self.sub.cursor.read_to(read);
-        parked
+        self.sub.delay(first, is_delayed, self.cx)
     }
 
     /// Returns a group with delayed jobs that precede the entry `next`, and the time at which they

@@ -72,6 +72,7 @@ impl Timestamp {
     }
 
     /// Returns Unix milliseconds, or 0 if unset. Reads the clock only for a relative time.
+    #[inline]
     pub(crate) fn unix_ms(self, clock: &Clock) -> u64 {
         self.resolve(|| clock.wall_ms())
     }
@@ -253,6 +254,7 @@ impl<'a> Message<'a> {
     }
 
     /// Returns the hash of the id. It is stored, so the function and its key can never change.
+    #[inline]
     pub(crate) fn id_hash(&self) -> Option<IdHash> {
         let hash = siphasher::sip128::SipHasher24::new().hash(self.id?);
         Some(IdHash([hash.h1, hash.h2]))

@@ -108,7 +108,7 @@ pub use shelf::Shelf;
 pub use slots::{INITIAL_SLOTS, SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
 pub use stack::Stack;
-pub use sync::{CachePadded, Full, prefetch_for_write};
+pub use sync::{CachePadded, Full, prefetch_for_read, prefetch_for_write};
 pub use wait_list::{WaitEntry, WaitHost, WaitList};
 pub use waker_slot::WakerSlot;
 pub use work_bits::{Announced, WorkBits};

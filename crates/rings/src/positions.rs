@@ -341,6 +341,23 @@ impl<S> Reader<S> {
         self.observe(&poll)
     }
 
+    /// Returns whether the current buffer has a value `after` positions ahead. `poll` is as in
+    /// [`Reader::has_value`].
+    #[inline(always)]
+    pub(crate) fn has_value_after(
+        &mut self,
+        after: usize,
+        poll: impl Fn(&S, usize) -> Option<usize>,
+    ) -> bool {
+        while self.known() <= after {
+            match poll(self.slots(), self.cached_tail) {
+                Some(tail) => self.cached_tail = tail,
+                None => return false,
+            }
+        }
+        true
+    }
+
     /// Returns the number of values that are known to be published.
     #[inline(always)]
     pub(crate) fn known(&self) -> usize {

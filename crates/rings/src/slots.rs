@@ -324,6 +324,19 @@ impl<T> SlotReceiver<T> {
         }
     }
 
+    /// Calls `f` on the slot `after` positions ahead, if it is published and in the current buffer.
+    #[inline(always)]
+    pub fn peek(&mut self, after: usize, f: impl FnOnce(&T)) {
+        if self.reader.has_value_after(after, Ring::burst_at) {
+            let position = self.reader.next().wrapping_add(after);
+            self.reader.slots().slot(position).value.with(|slot| {
+                // SAFETY: the slot lies before a tail of this buffer that was read with Acquire, so it
+                // is the consumer's, and a SlotReceiver cannot be cloned.
+                f(unsafe { &*slot });
+            });
+        }
+    }
+
     /// Returns whether nothing is published (an Acquire load: suitable for the recheck before
     /// sleeping).
     #[inline(always)]

@@ -118,7 +118,7 @@ pub fn prefetch_for_write<T>(address: *const T) {
 
 /// Prefetches a cache line for reading. Does nothing except on x86-64 and AArch64.
 #[inline(always)]
-pub(crate) fn prefetch_for_read<T>(address: *const T) {
+pub fn prefetch_for_read<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a hint: it reads and writes nothing, and no address makes it fault.
     unsafe {

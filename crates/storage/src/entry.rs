@@ -19,6 +19,7 @@ pub enum Durability {
 impl Durability {
     /// Returns whether entries and cursors are written to disk.
     #[must_use]
+    #[inline]
     pub fn is_stored(self) -> bool {
         matches!(self, Durability::Written | Durability::Synced)
     }

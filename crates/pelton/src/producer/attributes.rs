@@ -44,8 +44,14 @@ impl EntryAttributes {
     pub(super) fn add(&mut self, message: &Message<'_>, clock: &Clock) {
         if message.has_extras() {
             self.numbered += u32::from(message.sequence.is_some());
-            let extras = self.extras.unwrap_or_default();
-            self.extras = Some(combine(extras, *message, self.messages == 1, clock));
+            let mut extras = self.extras.unwrap_or_default();
+            combine(
+                &mut extras,
+                &message.for_slow_path(),
+                self.messages == 1,
+                clock,
+            );
+            self.extras = Some(extras);
         } else if let Some(extras) = &mut self.extras {
             extras.deadline_ms = 0;
         }
@@ -85,14 +91,24 @@ impl EntryAttributes {
     }
 }
 
+/// Sets the attributes of an entry of one message in its slot, where they are empty. They are large,
+/// and collecting them in an [`EntryAttributes`] would copy them several times.
+#[inline(always)]
+pub(super) fn write_single(
+    extras: &mut PublishExtras,
+    message: &Message<'_>,
+    failures_seen: u64,
+    clock: &Clock,
+) {
+    combine(extras, message, true, clock);
+    if let Some(numbered) = &mut extras.numbered {
+        (numbered.failures_seen, numbered.overlap) = (failures_seen, Overlap::Refuse);
+    }
+}
+
 /// Keeps the latest times, so that no message of a batch is delivered or dropped early.
 #[inline(never)]
-fn combine(
-    mut extras: PublishExtras,
-    message: Message<'_>,
-    is_first: bool,
-    clock: &Clock,
-) -> PublishExtras {
+fn combine(extras: &mut PublishExtras, message: &Message<'_>, is_first: bool, clock: &Clock) {
     extras.deliver_at_ms = extras.deliver_at_ms.max(message.deliver.unix_ms(clock));
     let deadline_ms = message.deadline.unix_ms(clock);
     let none = deadline_ms == 0 || (!is_first && extras.deadline_ms == 0);
@@ -109,5 +125,4 @@ fn combine(
         all.first = all.first.min(sequence);
         all.last = all.last.max(sequence);
     }
-    extras
 }

@@ -28,14 +28,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use self::attributes::EntryAttributes;
+use self::attributes::{EntryAttributes, write_single};
 use self::receipt::{ReceiptTracker, blame_fork};
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes};
 use crate::ownership::Loss;
-use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState};
+use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash};
 use crate::reply::Mailbox;
 use crate::shards::Shards;
 use crate::wait::Waiter;
@@ -643,21 +643,30 @@ impl Producer {
 
     #[inline(always)]
     fn push_one(&mut self, message: &Message<'_>) {
-        let mut attributes = EntryAttributes::single(message.key, message.intended_ns);
-        attributes.add(message, &self.clock);
-        let mut is_inline = true;
-        self.push(
-            &attributes,
+        let failures_seen = message.sequence.map_or(0, |sequence| {
+            self.handle.note_id(sequence);
+            self.handle.signal().failures_seen()
+        });
+        let mut is_inline = !message.has_extras();
+        self.handle.prefetch();
+        self.handle.push(
+            self.arrival_ns(message.intended_ns),
             #[inline(always)]
-            |_, body| match body.inline(message.framed_bytes()) {
-                Some(body) if !message.frame().has_attributes() => {
-                    frame_in_place(body, message.key).copy_from_slice(message.payload)
+            |slot| {
+                match slot.body.inline(message.framed_bytes()) {
+                    Some(body) if !message.frame().has_attributes() => {
+                        frame_in_place(body, message.key).copy_from_slice(message.payload)
+                    }
+                    _ => {
+                        is_inline = false;
+                        let buffer = slot.body.empty_buffer();
+                        buffer.reserve(message.framed_bytes());
+                        frame(buffer, message);
+                    }
                 }
-                _ => {
-                    is_inline = false;
-                    let buffer = body.empty_buffer();
-                    buffer.reserve(message.framed_bytes());
-                    frame(buffer, message);
+                (slot.messages, slot.key_hash) = (1, message.key.map_or(0, stored_hash));
+                if message.has_extras() {
+                    write_single(slot.extras_mut(), message, failures_seen, &self.clock);
                 }
             },
         );
@@ -670,10 +679,7 @@ impl Producer {
     /// slot's body.
     #[inline(always)]
     fn push(&mut self, attributes: &EntryAttributes, fill: impl FnOnce(&mut Vec<u8>, &mut Body)) {
-        let arrived_ns = match attributes.intended_ns {
-            0 => self.clock.now_ns(),
-            intended_ns => intended_ns,
-        };
+        let arrived_ns = self.arrival_ns(attributes.intended_ns);
         let extras = attributes.extras(self.handle.signal());
         if let Some(numbered) = extras.and_then(|it| it.numbered) {
             self.handle.note_id(numbered.last);
@@ -691,6 +697,14 @@ impl Producer {
                 }
             },
         );
+    }
+
+    #[inline(always)]
+    fn arrival_ns(&self, intended_ns: u64) -> u64 {
+        match intended_ns {
+            0 => self.clock.now_ns(),
+            _ => intended_ns,
+        }
     }
 
     /// The receipt of the entry pushed last.

@@ -321,19 +321,13 @@ impl ReceiptTracker {
 }
 
 /// Returns the states of those `sequences` that are on `page`.
-fn states(
-    page: &ReceiptPage,
-    sequences: Range<u64>,
-) -> impl DoubleEndedIterator<Item = ReceiptState> {
+fn states(page: &ReceiptPage, sequences: Range<u64>) -> impl Iterator<Item = ReceiptState> {
     let index = |sequence: u64| sequence.saturating_sub(page.first_sequence).min(PAGE);
     (index(sequences.start)..index(sequences.end)).map(|index| page.get(index as u8))
 }
 
 pub(super) fn is_complete(page: &ReceiptPage, end: u64) -> bool {
-    // Newest first, because it is the most likely to be pending.
-    states(page, 0..end)
-        .rev()
-        .all(|state| state != ReceiptState::Pending)
+    page.is_complete(end.saturating_sub(page.first_sequence).min(PAGE) as usize)
 }
 
 pub(super) fn first_failure(page: &ReceiptPage, sequences: Range<u64>) -> Option<ReceiptError> {

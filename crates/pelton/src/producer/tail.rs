@@ -23,7 +23,8 @@ impl Producer {
     /// Appends a message to the tail, if it can take it now.
     #[inline(always)]
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
-        if !self.handle.can_append() {
+        // This comes first because `can_append` reads a cache line that the shard writes.
+        if message.id.is_some() || !self.handle.can_append() {
             return None;
         }
         if message.frame().has_attributes() {

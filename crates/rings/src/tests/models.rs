@@ -164,6 +164,7 @@ fn slots_are_used_by_one_side_at_a_time() {
         });
         let mut expected = 0;
         let mut pop = |receiver: &mut SlotReceiver<Vec<u32>>| {
+            receiver.peek(1, |slot| assert_eq!(*slot, [expected + 1]));
             let has_value = !receiver.is_empty();
             let seen = receiver.pop_with(|slot| {
                 assert_eq!(*slot, [expected]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 use pelton_broker::{Handled, ProducerId, Publish as Entry, Receipts};
-use pelton_rings::SlotReceiver;
+use pelton_rings::{SlotReceiver, prefetch_for_read};
 
 use crate::endpoint::receipts::ReceiptPages;
 use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
@@ -222,6 +222,8 @@ impl ProducerPort {
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
     ) -> Popped {
+        self.ring
+            .peek(PREFETCH_AHEAD / 2, |it| it.prefetch_heap(prefetch_for_read));
         let (sequence, refuse) = (self.next_sequence, self.remaining == Some(0));
         let Some(publish) = self.ring.front() else {
             return Popped::Empty;

@@ -33,6 +33,7 @@ impl Page {
 
 impl ReceiptPages {
     /// Takes the page that `publish` carries, if any.
+    #[inline]
     pub(super) fn take_page(&mut self, publish: &mut Publish, sequence: u64) {
         if let Some(page) = publish.take_page() {
             // A quiet producer has one page at a time, but a first push would allocate for four.

@@ -19,10 +19,13 @@ impl SentId {
     /// The size of a section with one id.
     pub(crate) const LONE_BYTES: usize = Self::HEAD_BYTES + Self::BYTES;
 
+    #[inline]
     pub(crate) fn push_section(out: &mut Vec<u8>, topic: TopicKey, ids: &[SentId]) {
-        out.extend(section::IDS.to_le_bytes());
-        out.extend(((8 + ids.len() * Self::BYTES) as u32).to_le_bytes());
-        out.extend(topic.0.to_le_bytes());
+        let mut head = [0; Self::HEAD_BYTES];
+        head[..4].copy_from_slice(&section::IDS.to_le_bytes());
+        head[4..8].copy_from_slice(&((8 + ids.len() * Self::BYTES) as u32).to_le_bytes());
+        head[8..].copy_from_slice(&topic.0.to_le_bytes());
+        out.extend_from_slice(&head);
         for sent in ids {
             let (IdHash([low, high]), at) = (sent.id, sent.position);
             let words = [low, high, at.ledger, at.entry, sent.publish_ms];

@@ -23,6 +23,7 @@ impl Log {
     ///
     /// # Errors
     /// Returns why the write was refused. Nothing has changed then.
+    #[inline]
     pub fn append_all<'a>(
         &mut self,
         entries: impl Iterator<Item = AtomicEntry<'a>> + Clone,

@@ -19,6 +19,7 @@ impl Log {
     }
 
     /// Returns whether attempts and ids can be stored.
+    #[inline]
     pub fn writes_format_5(&mut self) -> bool {
         self.format_gate.take_if(|gate| gate.0());
         self.format_gate.is_none()

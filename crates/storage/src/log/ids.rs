@@ -77,16 +77,14 @@ impl Log {
         self.ids(slot).map_or(0, SentIds::len)
     }
 
-    /// Returns the publish time of the oldest id.
-    #[must_use]
-    #[inline]
-    pub fn oldest_id_ms(&self, slot: TopicSlot) -> Option<u64> {
-        Some(self.ids(slot)?.oldest()?.publish_ms)
-    }
-
-    /// Forgets the oldest id. A restart may bring it back.
-    pub fn forget_oldest_id(&mut self, slot: TopicSlot) {
-        self.topics.ids_mut(slot).forget_oldest();
+    /// Forgets the oldest ids until at most `count_max` are left. A restart may bring them back.
+    /// Returns the number that is left and the publish time of the oldest, unless there is none.
+    #[inline(always)]
+    pub fn truncate_ids(&mut self, slot: TopicSlot, count_max: u64) -> Option<(u64, u64)> {
+        self.ids(slot)?;
+        let ids = self.topics.ids_mut(slot);
+        ids.truncate(count_max);
+        Some((ids.len(), ids.oldest()?.publish_ms))
     }
 
     /// Adds ids of another log, oldest first. The next checkpoint stores them.

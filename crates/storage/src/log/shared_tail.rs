@@ -111,6 +111,7 @@ impl Log {
 
     /// Returns the state of a topic's tail, if that is open.
     #[must_use]
+    #[inline(always)]
     pub fn tail_view(&self, slot: TopicSlot) -> Option<TailView> {
         self.topics.get(slot)?.tail_buffers().tail_view()
     }

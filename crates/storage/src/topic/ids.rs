@@ -57,6 +57,7 @@ pub(crate) struct SentIds {
 }
 
 impl SentIds {
+    #[cold]
     fn new(seed: IdSeed) -> SentIds {
         SentIds {
             ring: VecDeque::new(),
@@ -67,14 +68,17 @@ impl SentIds {
         }
     }
 
+    #[inline]
     pub(crate) fn len(&self) -> u64 {
         self.ring.len() as u64
     }
 
+    #[inline]
     fn capacity(&self) -> usize {
         self.heads.len() / BUCKETS_PER_ID
     }
 
+    #[inline]
     fn bucket(&self, IdHash([low, high]): IdHash) -> usize {
         let IdSeed([a, b]) = self.seed;
         let hash = low.wrapping_mul(a).wrapping_add(high.wrapping_mul(b));
@@ -109,6 +113,7 @@ impl SentIds {
     }
 
     /// Makes the id at `index` the newest of its bucket. Returns the number of the one that was.
+    #[inline]
     fn replace_head(&mut self, id: IdHash, index: usize) -> u32 {
         let bucket = self.bucket(id);
         std::mem::replace(
@@ -143,7 +148,7 @@ impl SentIds {
     }
 
     #[inline]
-    pub(crate) fn forget_oldest(&mut self) {
+    fn forget_oldest(&mut self) {
         if self.ring.pop_front().is_some() {
             self.start = self.start.wrapping_add(1);
         }
@@ -153,6 +158,15 @@ impl SentIds {
         }
     }
 
+    /// Forgets the oldest ids until at most `count_max` are left.
+    #[inline]
+    pub(crate) fn truncate(&mut self, count_max: u64) {
+        while self.len() > count_max {
+            self.forget_oldest();
+        }
+    }
+
+    #[inline]
     pub(crate) fn oldest(&self) -> Option<&SentId> {
         Some(&self.ring.front()?.sent)
     }
@@ -171,6 +185,7 @@ impl SentIds {
 }
 
 impl TopicState {
+    #[inline]
     pub(crate) fn ids(&self) -> Option<&SentIds> {
         self.ids.as_deref()
     }

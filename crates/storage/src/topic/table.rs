@@ -110,7 +110,7 @@ impl Topics {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn ids_mut(&mut self, slot: TopicSlot) -> &mut SentIds {
         let seed = self.id_seed;
         self.get_or_default(slot).ids_mut(seed)

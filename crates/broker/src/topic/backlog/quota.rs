@@ -42,6 +42,7 @@ struct Evicted {
 }
 
 impl Topic {
+    #[inline(always)]
     fn has_quota(&self) -> bool {
         self.policy.backlog_quota.is_limited() && self.info.durability != Durability::NonPersistent
     }
@@ -119,14 +120,15 @@ impl Topic {
     }
 
     /// Returns the action to take if the quota does not allow another entry.
+    #[inline(always)]
     pub(in crate::topic) fn check_quota(
         &mut self,
         subs: &Subscriptions,
         cx: &Ctx,
     ) -> Option<BacklogPolicy> {
-        if self.is_stored() && cx.is_poisoned() {
+        // An append to a poisoned log fails with a more useful error.
+        if !self.has_quota() || self.is_stored() && cx.is_poisoned() {
             self.quota.unfinished_at = None;
-            // The append fails with a more useful error.
             return None;
         }
         let known = &self.quota;

@@ -50,6 +50,7 @@ impl Topic {
 
     /// Returns the position of the entry that has this id, or `None` if the id is new and can be
     /// remembered.
+    #[inline]
     pub(in crate::topic) fn check_id(
         &mut self,
         id: IdHash,
@@ -78,22 +79,20 @@ impl Topic {
     /// Forgets the ids that have left the window. It follows any change of the ids or of the window.
     pub(in crate::topic) fn apply_id_window(&mut self, cx: &mut Ctx) {
         let (slot, window) = (self.info.slot, self.policy.id_window);
-        for _ in window.ids.into()..cx.log.id_count(slot) {
-            cx.log.forget_oldest_id(slot);
-        }
-        let expires_ms = |cx: &Ctx| {
-            let oldest_ms = cx.log.oldest_id_ms(slot);
-            oldest_ms.map_or(u64::MAX, |it| it.saturating_add(window.millis))
-        };
-        for _ in 0..EXPIRED_MAX {
-            if expires_ms(cx) > cx.now.wall_ms {
-                break;
+        let (mut count_max, mut expired) = (window.ids.into(), 0);
+        let (count, expires_ms) = loop {
+            let Some((count, oldest_ms)) = cx.log.truncate_ids(slot, count_max) else {
+                break (0, u64::MAX);
+            };
+            let expires_ms = oldest_ms.saturating_add(window.millis);
+            if expires_ms > cx.now.wall_ms || expired == EXPIRED_MAX {
+                break (count, expires_ms);
             }
-            cx.log.forget_oldest_id(slot);
-        }
-        let at_ms = expires_ms(cx).checked_next_multiple_of(EXPIRY_STEP_MS);
+            (count_max, expired) = (count - 1, expired + 1);
+        };
+        let at_ms = expires_ms.checked_next_multiple_of(EXPIRY_STEP_MS);
         let at_ms = at_ms.unwrap_or(u64::MAX).max(cx.now.wall_ms + 1);
-        self.charge_ids(cx.log.id_count(slot), at_ms, cx);
+        self.charge_ids(count, at_ms, cx);
         if self.ids.window != window.ids
             && (self.ids.window > 0 || self.ids.charged > 0 || window != IdWindow::default())
         {

@@ -23,6 +23,7 @@ impl Topic {
     }
 
     /// Returns what earlier producers wait for, if this one has to wait behind them.
+    #[inline(always)]
     pub(in crate::topic) fn wait_for_turn(
         &mut self,
         producer: &mut Producer,

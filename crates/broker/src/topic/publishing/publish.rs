@@ -169,6 +169,7 @@ impl Producers {
     }
 
     /// Appends an entry to the topic's tail. Returns `false` if that is closed, or now has been.
+    #[inline(always)]
     fn append_to_tail(
         &mut self,
         producer: ProducerId,
@@ -178,6 +179,9 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> bool {
+        if !topic.has_open_tail() {
+            return false;
+        }
         let Some(position) = topic.append_to_tail(new, subs, cx) else {
             return false;
         };
@@ -501,6 +505,7 @@ impl Producers {
 
 impl Topic {
     /// Runs the admission checks. Returns how to store the entry if it is a chunk.
+    #[inline(always)]
     pub(super) fn check_publish(
         &mut self,
         producer: &mut Producer,

@@ -176,14 +176,16 @@ impl Topic {
             }),
         };
         let (mut position, mut cause) = (None, SendFallback::Entry);
-        if is_plain(new) {
+        let mut has_refilled = false;
+        while is_plain(new) {
+            position = self.try_append(&entry, new.body, cx);
+            if position.is_some() || std::mem::replace(&mut has_refilled, true) {
+                break;
+            }
             // Producers often fall back to their ring because the spare blocks have run out.
             // Replace those and try once more, before giving up on the tail.
-            position = self.try_append(&entry, new.body, cx).or_else(|| {
-                self.reconcile_appends(subs, cx);
-                cause = self.refill_tail(subs, cx).err().unwrap_or(cause);
-                self.try_append(&entry, new.body, cx)
-            });
+            self.reconcile_appends(subs, cx);
+            cause = self.refill_tail(subs, cx).err().unwrap_or(cause);
         }
         if position.is_none() {
             self.close_tail_for(cause, subs, cx);
@@ -191,6 +193,7 @@ impl Topic {
         position
     }
 
+    #[inline(always)]
     fn try_append(&mut self, entry: &PlainEntry, body: &[u8], cx: &mut Ctx) -> Option<Position> {
         let tail = self.tail.as_mut()?;
         let position = tail.appender.append(entry, |to| to.copy_from_slice(body));

@@ -7,7 +7,7 @@ use std::task::{Wake, Waker};
 
 use pelton_broker::storage::Position;
 use pelton_broker::{ProducerId, Request};
-use pelton_rings::{SlotSender, Urgency, slots};
+use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
 
 use super::slot_memory::SlotMemory;
@@ -356,11 +356,12 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.ring.prefetch(PREFETCH_AHEAD);
     }
 
-    /// Like [`ProducerHandle::prefetch`], for the buffer of a body that is not inline.
+    /// Like [`ProducerHandle::prefetch`], for attributes and a body that is not inline.
     #[inline]
     pub fn prefetch_buffer(&mut self) {
-        self.ring
-            .peek_free(PREFETCH_AHEAD / 2, |slot| slot.body.prefetch());
+        self.ring.peek_free(PREFETCH_AHEAD / 2, |slot| {
+            slot.prefetch_heap(prefetch_for_write)
+        });
     }
 
     /// Returns the slot of the next push, so that it can be filled in advance.

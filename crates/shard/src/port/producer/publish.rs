@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use pelton_broker::storage::IdHash;
 use pelton_broker::{Chunk, Numbered, OutputId, Publish as Entry};
-use pelton_rings::prefetch_for_write;
 
 use crate::port::ReceiptPage;
 use crate::port::memory::{Reservation, SlotAccount, SlotCharge};
@@ -15,6 +14,9 @@ pub const BODY_KEPT_MAX: usize = 64 * 1024;
 
 /// The largest body that is stored in its slot.
 const INLINE_BYTES: usize = 94;
+
+/// The start of a larger body that is prefetched. The hardware follows a copy of the rest.
+const PREFETCHED_BYTES: usize = 192;
 
 /// A slot of a producer's ring. It is filled in place, so that its allocations are reused.
 #[derive(Debug, Default)]
@@ -46,7 +48,27 @@ struct Rare {
 impl Publish {
     /// Sets the entry's optional attributes.
     pub fn set_extras(&mut self, extras: PublishExtras) {
-        self.rare.get_or_insert_default().extras = extras;
+        *self.extras_mut() = extras;
+    }
+
+    /// Returns the entry's optional attributes, to set them in place.
+    #[inline(always)]
+    pub fn extras_mut(&mut self) -> &mut PublishExtras {
+        &mut self.rare.get_or_insert_default().extras
+    }
+
+    /// Calls `prefetch` on the cache lines outside the slot: the attributes, and the start of a body.
+    #[inline(always)]
+    pub(crate) fn prefetch_heap(&self, prefetch: impl Fn(*const u8)) {
+        let lines = |start: *const u8, bytes: usize| {
+            (0..bytes.div_ceil(64)).for_each(|line| prefetch(start.wrapping_add(64 * line)));
+        };
+        if let Storage::Heap(_, buffer, ..) = &self.body.0 {
+            lines(buffer.as_ptr(), PREFETCHED_BYTES);
+        }
+        if let Some(rare) = self.rare.as_deref() {
+            lines(std::ptr::from_ref(rare).cast(), size_of::<Rare>());
+        }
     }
 
     /// Removes the attributes of the slot's previous entry.
@@ -62,6 +84,7 @@ impl Publish {
         self.rare.get_or_insert_default().page = Some(page);
     }
 
+    #[inline]
     pub(crate) fn take_page(&mut self) -> Option<Arc<ReceiptPage>> {
         // `Option::take` would write to every slot and steal its cache line from the producer.
         self.rare.as_mut()?.page.take_if(|_| true)
@@ -74,6 +97,7 @@ impl Publish {
 
     /// Returns whether the entry has to wait for a request. If so, `shard` gets a turn when that may
     /// have changed. `slot` is that of the producer.
+    #[inline]
     pub(crate) fn awaits_request(&mut self, shard: u32, slot: u32) -> bool {
         let Some(rare) = self.rare.as_mut().filter(|it| it.mark.is_some()) else {
             return false;
@@ -97,7 +121,7 @@ impl Publish {
     /// Returns the entry for the broker, as number `sequence` of those in the ring.
     #[inline(always)]
     pub(crate) fn entry(&self, sequence: u64, appended: u64) -> Entry<'_> {
-        let extras = self.rare.as_ref().map(|it| it.extras).unwrap_or_default();
+        let extras = self.rare.as_ref().map_or(&NO_EXTRAS, |it| &it.extras);
         Entry {
             body: self.body.as_slice(),
             messages: self.messages,
@@ -110,7 +134,7 @@ impl Publish {
             deadline_ms: extras.deadline_ms,
             chunk: extras.chunk,
             output: extras.output,
-            id: self.rare.as_ref().and_then(|it| it.extras.id.as_ref()),
+            id: extras.id.as_ref(),
             needs_sync: extras.needs_sync,
         }
     }
@@ -269,6 +293,7 @@ impl Body {
     }
 
     /// Returns the size of a buffer that the budget does not count, or 0.
+    #[inline]
     pub(crate) fn uncounted_bytes(&self) -> usize {
         match &self.0 {
             Storage::Heap(_, buffer, None, None) => buffer.capacity(),
@@ -307,15 +332,6 @@ impl Body {
             }
         }
     }
-
-    /// Prefetches the start of the buffer for writing.
-    #[inline]
-    pub(crate) fn prefetch(&self) {
-        if let Storage::Heap(_, buffer, ..) = &self.0 {
-            prefetch_for_write(buffer.as_ptr());
-            prefetch_for_write(buffer.as_ptr().wrapping_add(64));
-        }
-    }
 }
 
 /// Optional attributes of an entry.
@@ -336,6 +352,16 @@ pub struct PublishExtras {
     /// Whether the receipt waits for a sync, although the topic is `Written`.
     pub needs_sync: bool,
 }
+
+const NO_EXTRAS: PublishExtras = PublishExtras {
+    deliver_at_ms: 0,
+    deadline_ms: 0,
+    numbered: None,
+    chunk: None,
+    output: None,
+    id: None,
+    needs_sync: false,
+};
 
 #[cfg(test)]
 mod tests {

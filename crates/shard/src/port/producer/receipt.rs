@@ -189,6 +189,18 @@ impl ReceiptPage {
         }
     }
 
+    /// Returns whether none of the first `count` receipts is pending.
+    #[must_use]
+    pub fn is_complete(&self, count: usize) -> bool {
+        let has_outcome = |slot: &AtomicU64| {
+            let code = (slot.load(Ordering::Acquire) ^ self.generation) >> CODE_SHIFT;
+            (STORED..=REFUSED_LAST).contains(&code)
+        };
+        // Newest first, because it is the most likely to be pending.
+        self.slots[..count].iter().rev().all(has_outcome)
+            || self.producer.state() == ProducerState::Closed
+    }
+
     /// Returns whether the receipt at `index` is that of an entry which was stored before.
     #[must_use]
     pub fn is_duplicate(&self, index: u8) -> bool {

@@ -452,6 +452,7 @@ impl Buffers {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn tail_view(&self) -> Option<TailView> {
         let (tail, current) = self.tail.as_ref().zip(self.frozen.back())?;
         Some(TailView {

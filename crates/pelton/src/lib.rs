@@ -102,7 +102,6 @@ mod atomic;
 mod consumer;
 mod context;
 mod coop;
-mod crowd;
 mod eager;
 mod engine;
 mod job_sends;

@@ -272,12 +272,12 @@ pub enum Effect {
         /// Whether they needed no read.
         was_cached: bool,
     },
-    /// A pool has new offers. Wake one waiting worker for each entry.
+    /// A pool has new offers. Wake waiting workers for them.
     Offered {
         /// The pool.
         consumer: ConsumerId,
-        /// The number of entries.
-        entries: u32,
+        /// The most workers to wake.
+        wake_ups: u32,
     },
     /// Like [`Effect::Reset`], for a pool. Wake all of its workers.
     PoolReset {

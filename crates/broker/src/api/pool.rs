@@ -121,6 +121,10 @@ pub trait PoolWorkers: Debug + Send + Sync {
     /// Returns the number of workers that wait for an entry.
     fn waiting(&self) -> u32;
 
+    /// Returns the most workers to wake for new offers. Each wakes another if entries are left. Only
+    /// a pool of threads has such a limit, because waking a task is cheap.
+    fn wake_ups_max(&self) -> Option<u32>;
+
     /// Returns whether the wake-up for a new offer may be lost, while another worker waits.
     fn may_lose_wake_up(&self) -> bool;
 

@@ -77,6 +77,7 @@ use crate::selector::Selector;
 pub(crate) use continuous::Growth;
 pub(crate) use dispatch::Pass;
 pub(crate) use dispatch::lease::TokenSource;
+pub(crate) use dispatch::lease::on_queued_burst;
 pub(crate) use info::{SubInfo, TopicInfo};
 pub(crate) use observe::running;
 pub(crate) use observe::stages::Picked;

@@ -39,6 +39,9 @@ impl PoolWorkers for Workers {
     fn waiting(&self) -> u32 {
         0
     }
+    fn wake_ups_max(&self) -> Option<u32> {
+        None
+    }
     fn may_lose_wake_up(&self) -> bool {
         false
     }

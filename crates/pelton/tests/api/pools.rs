@@ -449,6 +449,51 @@ fn under_a_lease_each_send_wakes_one_worker_without_the_shard() {
     }
 }
 
+/// Futures stand in for threads that are woken and then preempted.
+#[test]
+fn a_burst_wakes_a_thread_for_each_cpu_and_the_others_if_those_stall() {
+    let (mut f, mut pool) = leased(|it| it);
+    // One blocking receive makes it a pool of threads.
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(
+                pool.recv_timeout(Duration::from_millis(1))
+                    .unwrap()
+                    .is_none()
+            )
+        });
+    });
+    let mut ids = (0..u32::MAX).map(u32::to_le_bytes);
+    let mut send_burst = |f: &mut Fixture| {
+        for id in ids.by_ref().take(40) {
+            f.producer.send_message(Message::from("a").id(&id)).unwrap();
+        }
+        f.driver.run_for(Duration::from_micros(200));
+    };
+    // These end the lease, under which each job would wake a worker.
+    for _ in 0..3 {
+        send_burst(&mut f);
+        take(&mut f, &mut pool).into_iter().for_each(Delivery::ack);
+    }
+    f.driver.run_for(Duration::from_millis(3));
+
+    let (mut clones, wakes) = (vec![pool; 40], Arc::new(Wakes::default()));
+    let waker = Waker::from(Arc::clone(&wakes));
+    let mut futures = Vec::from_iter(clones.iter_mut().map(|it| Box::pin(it.recv_async())));
+    for future in &mut futures {
+        // The first poll may only yield.
+        for _ in 0..2 {
+            assert!((future.as_mut().poll(&mut Context::from_waker(&waker))).is_pending());
+        }
+    }
+    wakes.take();
+    send_burst(&mut f);
+    let first = wakes.take();
+    assert_eq!(first, pelton_shard::parallelism().clamp(2, 40));
+    f.driver.run_for(Duration::from_millis(2));
+    assert_eq!(first + wakes.take(), 40);
+}
+
 #[test]
 fn a_job_of_an_idle_lease_times_out_on_time() {
     let (mut f, mut pool) = leased(|it| it.ack_timeout(SECOND));

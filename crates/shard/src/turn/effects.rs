@@ -144,7 +144,7 @@ impl Shard {
                 messages,
                 was_cached,
             } => self.observer.record_delivery(entries, messages, was_cached),
-            Effect::Offered { consumer, entries } => self.consumers.on_offered(consumer, entries),
+            Effect::Offered { consumer, wake_ups } => self.consumers.on_offered(consumer, wake_ups),
             Effect::PoolReset { consumer, becomes } => self.consumers.reset_pool(consumer, becomes),
             Effect::Wake { consumer } => self.consumers.wake(consumer),
             Effect::Answered { consumer } => self.consumers.wake_askers(consumer),

@@ -334,12 +334,15 @@ impl Pool {
         if entries == 0 {
             return;
         }
-        if self.workers.may_lose_wake_up() {
+        // The workers that are to wake further ones may all be preempted first.
+        let wake_ups = entries.min(self.workers.wake_ups_max().unwrap_or(entries));
+        let relies_on_workers = || wake_ups < entries && self.workers.waiting() > wake_ups;
+        if self.workers.may_lose_wake_up() || relies_on_workers() {
             (self.reminder).set(consumer.account().delivered(), cx.now.mono_ns);
         }
         cx.effects.push_back(Effect::Offered {
             consumer: consumer.id(),
-            entries,
+            wake_ups,
         });
         // Each offer keeps a block in memory. While that is short, more follow only when these are gone.
         if cx.log.exceeds_lent_limit() {

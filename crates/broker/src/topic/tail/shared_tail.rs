@@ -35,9 +35,12 @@ use crate::api::{ReceiveFallback, SEND_FALLBACK_COUNTERS, SendFallback, producer
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::{Deadline, Timer};
-use crate::subscription::{Subscriptions, TokenSource};
+use crate::subscription::{Subscriptions, TokenSource, on_queued_burst};
 use crate::topic::Topic;
 use crate::topic::publishing::appends::Added;
+
+/// This many entries from the rings between two reconciliations are a [burst](on_queued_burst).
+const BURST_ENTRIES: u64 = 16;
 
 /// How often one turn tries to renew a tail.
 const RENEWAL_ROUNDS_MAX: u32 = 3;
@@ -492,7 +495,13 @@ impl Topic {
         }
         // If the shard has not appended all of them itself, a producer is appending directly again.
         open.detour = open.detour.filter(|_| new.entries <= open.own.entries);
+        let is_burst = open.detour.is_some() && open.own.entries >= BURST_ENTRIES;
         (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
+        if is_burst {
+            self.subs
+                .iter()
+                .for_each(|&id| on_queued_burst(&mut subs[id]));
+        }
         self.on_added(first, Added::Reconciled(&new), subs, cx);
         self.set_tail_awake(cx);
     }

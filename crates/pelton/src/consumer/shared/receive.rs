@@ -203,6 +203,9 @@ impl SharedConsumer {
             if self.claimers.len() <= 1 {
                 self.has_woken_others |= self.parts.first().port.arm();
             }
+        } else {
+            // Only a blocking receive waits without a waker.
+            self.parts.workers.expect_threads();
         }
     }
 

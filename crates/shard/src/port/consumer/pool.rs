@@ -14,6 +14,7 @@ use pelton_rings::{AtomicArc, IdleSet, Seat, WorkBits};
 use pelton_sys::Clock;
 
 use super::timing::JobStart;
+use crate::crowd;
 use crate::partition::PARTITIONS_MAX;
 use crate::port::waker_set::WakerSet;
 use crate::port::{ProducerSignal, UserWaker, WakerSeat};
@@ -85,6 +86,8 @@ pub struct WorkerSet {
     questions: AtomicU8,
     /// See [`WorkerSet::expect_unpolled`].
     may_be_unpolled: AtomicBool,
+    /// See [`WorkerSet::expect_threads`].
+    has_threads: AtomicBool,
     is_stopped: AtomicBool,
     on_stop: UserWaker,
     /// The last producer that was holding up a job when that timed out.
@@ -101,6 +104,7 @@ impl Default for WorkerSet {
             askers: WakerSet::default(),
             questions: AtomicU8::new(Questions::Unexpected as u8),
             may_be_unpolled: AtomicBool::new(false),
+            has_threads: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             on_stop: UserWaker::default(),
             timed_out_in: AtomicArc::default(),
@@ -176,6 +180,14 @@ impl WorkerSet {
     pub fn expect_unpolled(&self) {
         if !self.may_be_unpolled.load(Ordering::Relaxed) {
             self.may_be_unpolled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Announces that workers wait by blocking their threads. See [`PoolWorkers::wake_ups_max`].
+    #[inline]
+    pub fn expect_threads(&self) {
+        if !self.has_threads.load(Ordering::Relaxed) {
+            self.has_threads.store(true, Ordering::Relaxed);
         }
     }
 
@@ -543,6 +555,13 @@ impl PoolWorkers for PoolPort {
 
     fn waiting(&self) -> u32 {
         self.workers.idle.waiting()
+    }
+
+    fn wake_ups_max(&self) -> Option<u32> {
+        // More threads than CPUs would not start sooner. With two, one that is preempted holds up
+        // only its own entry.
+        let has_threads = self.workers.has_threads.load(Ordering::Relaxed);
+        has_threads.then(|| crowd::cpus().max(2))
     }
 
     fn may_lose_wake_up(&self) -> bool {

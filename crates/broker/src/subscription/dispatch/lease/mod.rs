@@ -36,6 +36,23 @@ use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::members::Members;
 
+/// The passes that precede the next lease of a pool, after a [burst](on_queued_burst).
+const PASSES_AFTER_BURST: u16 = 16;
+
+/// Lets passes serve a pool of threads, after the shard has itself appended many entries in a turn.
+///
+/// Under a lease it would wake a worker for each entry, which takes longer than a short job. A lease
+/// also saves such entries no turn.
+pub(crate) fn on_queued_burst(sub: &mut Subscription) {
+    if sub.deliveries.pools().have_threads() {
+        let state = &mut sub.lease_state;
+        state.passes_left = state.passes_left.max(PASSES_AFTER_BURST);
+        for lessee in state.each() {
+            lessee.lease.terms().report(Need::Pass);
+        }
+    }
+}
+
 /// The rate limits, as far as leases need them.
 pub(crate) trait TokenSource {
     /// Debits what a subscription's leases have `spent`, reserves more tokens, and returns what they

@@ -96,6 +96,18 @@ impl WaitPolicy {
         (!on_shard_thread() && !DRIVES.try_with(drives).unwrap_or(false)) || self.is_forked()
     }
 
+    /// Returns the policy for a receipt that needs a sync. A sync outlasts a spin of the default
+    /// length, which would only take the CPU from the threads that the sync waits for.
+    pub(crate) fn for_sync(self) -> WaitPolicy {
+        let idle = match self.idle {
+            Idle::Adaptive {
+                ceiling_ns: ..=SPIN_NS_DEFAULT,
+            } => Idle::Park,
+            idle => idle,
+        };
+        WaitPolicy { idle, ..self }
+    }
+
     pub(crate) fn engine_id(self) -> u32 {
         self.engine_id
     }

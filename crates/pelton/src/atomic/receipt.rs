@@ -121,9 +121,8 @@ impl WriteReceipt {
     fn wait_at_most(&self, timeout: Option<Duration>) -> Option<Result<StoredWrite, WriteError>> {
         self.try_get()
             .or_else(|| match self.origin.wait.may_block() {
-                true => {
-                    Waiter::new(self.origin.wait).wait(timeout, |waker| self.poll_result(waker))
-                }
+                true => Waiter::new(self.origin.wait.for_sync())
+                    .wait(timeout, |waker| self.poll_result(waker)),
                 false => Some(Err(WriteError::WouldBlock)),
             })
     }

@@ -711,9 +711,11 @@ impl Producer {
     #[inline(always)]
     fn receipt(&mut self) -> Receipt {
         let sequence = self.handle.sent().wrapping_sub(1);
-        self.handle
-            .pages()
-            .receipt(sequence, self.topic.shards().wait_policy())
+        let wait = match self.topic.durability {
+            Durability::Synced => self.topic.wait_policy().for_sync(),
+            _ => self.topic.wait_policy(),
+        };
+        self.handle.pages().receipt(sequence, wait)
     }
 
     fn try_flush(&mut self, waker: Option<&Waker>) -> Option<Result<(), ReceiptError>> {

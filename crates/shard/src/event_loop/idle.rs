@@ -34,9 +34,6 @@ const PROBE_EVERY: u32 = 64;
 
 /// Spin limit with reads but no sync in flight: about the duration of a read.
 const READ_SPIN_NS: u64 = 60_000;
-/// Spin limit with an io_uring commit in flight. Sleeping would add the wake-up of a halted CPU to
-/// a commit of a fast disk.
-const COMMIT_SPIN_NS: u64 = 400_000;
 /// Consecutive unsuccessful spins after which spinning is suspended for [`NO_SPIN_NS`].
 const MISSES_MAX: u32 = 8;
 const NO_SPIN_NS: u64 = 10_000_000;
@@ -233,8 +230,11 @@ impl Parker {
             max_ns => max_ns,
         };
         let ceiling_ns = match in_flight {
-            InFlight { commit: true, .. } => ceiling_ns.max(COMMIT_SPIN_NS),
-            InFlight { reads: true, .. } => ceiling_ns.max(READ_SPIN_NS),
+            InFlight {
+                reads: true,
+                commit: false,
+                ..
+            } => ceiling_ns.max(READ_SPIN_NS),
             _ => ceiling_ns,
         };
         let ceiling_ns = spin_max_ns.map_or(ceiling_ns, |max_ns| ceiling_ns.min(max_ns));
@@ -260,8 +260,8 @@ impl Parker {
         self.policy == Idle::Busy
     }
 
-    /// Drops the earned spin. Threads that use a shared tail seldom wait for the shard, and may need
-    /// its CPU.
+    /// Drops the earned spin, because other threads may need the CPU. Those that use a shared tail,
+    /// for example, seldom wait for the shard.
     pub(crate) fn forfeit_credit(&mut self) {
         self.credit = SpinCredit::new(self.policy);
     }
@@ -292,7 +292,7 @@ mod tests {
             commit: true,
             ..pause
         };
-        for (commit_ns, spin_ns) in [(150_000, COMMIT_SPIN_NS), (900_000, 0)] {
+        for (commit_ns, spin_ns) in [(15_000, 20_000), (150_000, 0)] {
             let mut parker = Parker::new(Idle::default(), SpinVerdict::On, Poller::new().unwrap());
             for _ in 0..20 {
                 for (in_flight, gap_ns) in [(commit, commit_ns), (pause, 10_000_000)] {

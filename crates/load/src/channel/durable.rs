@@ -29,11 +29,11 @@ const fn unpaced(jobs: u64) -> Measure {
     }
 }
 
-const fn random_for_a_second(per_s: u64) -> Measure {
+const fn random_for_3_seconds(per_s: u64) -> Measure {
     Measure::Paced {
         arrivals: Arrivals::Random,
         per_s,
-        messages: per_s,
+        messages: 3 * per_s,
         work: JOB,
     }
 }
@@ -47,20 +47,20 @@ pub(super) fn scenes() -> [Scene; 7] {
         )
     };
     [
-        stores("durable.store_1", 1, 4_000),
-        stores("durable.store_16", 16, 32_000),
+        stores("durable.store_1", 1, 16_000),
+        stores("durable.store_16", 16, 128_000),
         Scene::new(
             "durable.store_busy",
-            |it| half_busy(|| store_in_topic(it, 16, 16_000)),
-            |it| half_busy(|| store_in_peer(it, 16, 16_000)),
+            |it| half_busy(|| store_in_topic(it, 16, 64_000)),
+            |it| half_busy(|| store_in_peer(it, 16, 64_000)),
         ),
         job_recipe(
             "durable.paced",
-            random_for_a_second(2_000),
+            random_for_3_seconds(2_000),
             Durability::Synced,
         ),
-        job_recipe("durable.send", unpaced(200_000), Durability::Synced),
-        written("durable.written", random_for_a_second(20_000)),
+        job_recipe("durable.send", unpaced(500_000), Durability::Synced),
+        written("durable.written", random_for_3_seconds(20_000)),
         Scene::new(
             "durable.workers_32",
             |it| empty_jobs(it, 32),

@@ -10,7 +10,7 @@ const LIMITS: [(&str, &str, usize); 5] = [
     ("broker", "Subscription", 350),
     ("broker", "Topic", 231),
     ("broker", "Broker", 194),
-    ("storage", "Log", 200),
+    ("storage", "Log", 199),
     ("shard", "Shard", 97),
 ];
 

@@ -55,6 +55,8 @@ pub struct Options {
     pub commit_bytes: u32,
     /// Maximum buffered write per turn. With `Written` topics it also limits the block size.
     pub slice_bytes: u32,
+    /// Whether small batches of `Written` topics share a block, which is written again for each.
+    pub extends_blocks: bool,
     /// Spare segments to keep: one for the next roll, and the rest for acks on a full disk. With two
     /// for acks, each can replace the other indefinitely.
     pub spares_min: u32,
@@ -110,6 +112,7 @@ impl Default for Options {
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,
             slice_bytes: 64 << 10,
+            extends_blocks: true,
             spares_min: 3,
             spares_max: 4,
             memory_backlog_bytes: 256 << 20,

@@ -3,9 +3,9 @@
 /// Counters (rising) and gauges of one log, taken by [`crate::Log::stats`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
-    /// Blocks written, including footers and barriers.
+    /// Blocks written, including footers, barriers and extensions.
     pub blocks_written: u64,
-    /// Bytes written, padding included.
+    /// Bytes written, padding included. The page of an extended block counts once.
     pub bytes_written: u64,
     /// Successful syncs and commits.
     pub syncs: u64,

@@ -327,8 +327,9 @@ impl Store {
         self.admission.tail_bytes = self.admission.tail_bytes - old + new;
     }
 
-    pub(crate) fn suspend_tails(&mut self, is_suspended: bool) {
-        self.admission.are_tails_suspended = is_suspended;
+    pub(crate) fn set_freezing(&mut self, is_freezing: bool) {
+        self.admission.are_tails_suspended = is_freezing;
+        self.writer.suspend_extensions(is_freezing);
     }
 
     pub(crate) fn grow_for_tails(&mut self) {

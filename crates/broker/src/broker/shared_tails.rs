@@ -26,12 +26,12 @@ impl Broker {
         self.catch_up_all(Needs::Closed);
     }
 
-    /// Closes the mapped tails and keeps them closed, or ends that. Once the log has no
+    /// Prepares the log to be frozen for a backup, or ends that. Once it has no
     /// [unwritten appends](pelton_storage::Log::has_unwritten_appends), it has every entry with a receipt.
-    pub fn suspend_mapped_tails(&mut self, is_suspended: bool, now: Now) {
+    pub fn set_freezing(&mut self, is_freezing: bool, now: Now) {
         self.cx.now = now;
-        self.cx.log.suspend_mapped_tails(is_suspended);
-        if is_suspended {
+        self.cx.log.set_freezing(is_freezing);
+        if is_freezing {
             self.for_each_mapped_tail(Topic::close_tail);
         }
     }

@@ -242,6 +242,12 @@ impl Volume for ReplicatedVolume {
                 })
                 .await
             }
+            // A cluster extends no block, and its writes are never cut short.
+            Repair::Header {
+                segment, offset, ..
+            } => Err(crate::Error::Damaged(format!(
+                "the block at {offset} of {segment} has a bad header"
+            ))),
             Repair::Sync(_) => Ok(()),
             Repair::Unlink(file) => it.remove(file.0).await,
         })

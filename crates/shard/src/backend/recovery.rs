@@ -85,7 +85,10 @@ pub(crate) fn recover(dir: &AnchoredPath, options: LogOptions) -> Result<Recover
 }
 
 fn apply_repair(dir: &AnchoredPath, repair: &Repair) -> Result<(), OpenError> {
-    let (Repair::Zero { segment, .. } | Repair::Sync(segment) | Repair::Unlink(segment)) = *repair;
+    let (Repair::Zero { segment, .. }
+    | Repair::Header { segment, .. }
+    | Repair::Sync(segment)
+    | Repair::Unlink(segment)) = *repair;
     let path = dir.join(segment.to_string());
     let open = || SegmentFile::open(&path, Access::ReadWrite, false);
     let context = |action: &str, error: io::Error| {
@@ -98,6 +101,15 @@ fn apply_repair(dir: &AnchoredPath, repair: &Repair) -> Result<(), OpenError> {
         Repair::Zero { offset, bytes, .. } => {
             open().and_then(|file| zero_range(&file, offset, bytes))
         }
+        Repair::Header { offset, header, .. } => open().and_then(|file| {
+            let mut done = 0;
+            while done < header.len() {
+                done += file
+                    .write_at(offset + done as u64, &header[done..])
+                    .map_err(|error| context("write to", error))?;
+            }
+            file.sync_data().map_err(|error| context("sync", error))
+        }),
         Repair::Sync(_) => {
             open().and_then(|file| file.sync_data().map_err(|error| context("sync", error)))
         }

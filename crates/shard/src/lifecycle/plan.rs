@@ -66,6 +66,8 @@ impl Plan {
             raise_open_files();
             // Each write to a pack becomes an object of its own, and delays no commit.
             options.log.collect_write_bytes = 1 << 31;
+            // Its stream keeps every write, so writing a page again would save nothing.
+            options.log.extends_blocks = false;
         }
         options.log.publish_time = options.format.publish_time;
         if options.log.log_id == 0 {

@@ -13,7 +13,8 @@ impl Shard {
     #[cold]
     pub(super) fn advance_backup(&mut self, step: BackupStep, now: Now) {
         let is_freeze = matches!(step, BackupStep::Freeze(_));
-        self.broker.suspend_mapped_tails(is_freeze, now);
+        // Writes to the page cache complete within their turn, so no extension of a block is under way.
+        self.broker.set_freezing(is_freeze, now);
         match step {
             BackupStep::Freeze(drained) => {
                 self.pending_freeze = Some(drained);

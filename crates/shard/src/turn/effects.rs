@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{Ordering, fence};
 
+use pelton_broker::storage::PAGE_BYTES;
 use pelton_broker::{ConsumerId, Effect, Event, LogState, Now, Outcome, Receipts, Refusal, Run};
 use pelton_metrics::Counter;
 
@@ -61,6 +62,11 @@ impl Shard {
     pub(super) fn flush_effects(&mut self, now: Now, work: &mut TurnWork) {
         if self.backend.has_completions() {
             self.apply_completions(now, work);
+            // The sender and the consumers of a small `Written` batch sleep between messages. A long
+            // spin would often keep one of them off this CPU until the next scheduler tick.
+            if work.written_bytes == PAGE_BYTES as u64 {
+                self.parker.forfeit_credit();
+            }
         }
         if self.broker.log().exceeds_lent_limit() || self.consumers.any_spilled() {
             self.pause_slow_consumers(now);

@@ -110,10 +110,9 @@ impl Shard {
             return self.parker.record_gap(start_ns, false, in_flight);
         }
         let end_ns = self.parker.spin_until_ns(start_ns, in_flight);
-        // In two cases another thread is likely to be waiting for this very CPU, so the spin yields
-        // it. A commit in flight needs a kernel worker to complete it. And while the log gathers
-        // entries for its next write, the consumers of the previous write have just been woken.
-        let yields = in_flight.commit || self.broker.log().is_lingering();
+        // A commit in flight needs a kernel worker to complete it, which may be waiting for this very
+        // CPU. So the spin yields it.
+        let yields = in_flight.commit;
         // On a shared CPU, a yield would give away a whole time slice.
         let spun = end_ns > start_ns
             && !(yields && is_shared)

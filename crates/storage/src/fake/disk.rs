@@ -226,6 +226,15 @@ impl Disk {
                 file.write(offset as usize, &vec![0; bytes as usize]);
                 file.sync_all();
             }
+            Repair::Header {
+                segment,
+                offset,
+                header,
+            } => {
+                let file = self.files.get_mut(&segment).expect("the segment exists");
+                file.write(offset as usize, &header);
+                file.sync_all();
+            }
             Repair::Sync(segment) => {
                 self.files
                     .get_mut(&segment)

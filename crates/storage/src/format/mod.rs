@@ -34,11 +34,12 @@
 //! 12 u32 bytes used, header included        76 u32 page it starts at
 //! 16 u32 length in pages                    80 u32 number of sections
 //! 20 u32 epoch: count of opens              84 u32 zero
-//! 24 u128 identity of the log               88 ..  sections, then zeros to the page boundary
+//! 24 u128 identity of the log               88 ..  sections, then padding to the page boundary
 //! 40 u64 segment number
 //! ```
 //! Segment number, page and epoch distinguish a stale block from a live one: a recycled segment has
-//! another number, and every open writes with a higher epoch than any block it saw.
+//! another number, and every open writes with a higher epoch than any block it saw. Padding is written as
+//! zeros, except for a [copy of the header](HEADER_COPY_AT).
 //!
 //! Section: `u32 kind, u32 bytes of payload, payload`. Payloads:
 //! ```text
@@ -146,6 +147,10 @@ pub(crate) enum BlockKind {
     Footer = 2,
 }
 
+/// Where a block that may still be extended has a copy of its header: at the end of its only page.
+/// The checksum does not cover it, and only the recovery of an incomplete extension reads it.
+pub(crate) const HEADER_COPY_AT: usize = PAGE_BYTES - BLOCK_HEADER_BYTES;
+
 /// Header of a block, as laid out above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlockHeader {
@@ -229,6 +234,21 @@ impl BlockHeader {
         r.u32()?;
         let used = header.used as usize;
         (used >= BLOCK_HEADER_BYTES && header.pages as usize == pages(used)).then_some(header)
+    }
+
+    /// Returns the [copy of the header](HEADER_COPY_AT) in the first page of `bytes`, and that page
+    /// with the copy as its header, if that is an intact block.
+    pub(crate) fn from_copy(bytes: &[u8]) -> Option<(BlockHeader, Vec<u8>)> {
+        let mut page = bytes.get(..PAGE_BYTES)?.to_vec();
+        page.copy_within(HEADER_COPY_AT.., 0);
+        let header = BlockHeader::peek(&page).filter(|it| it.is_intact(&page))?;
+        Some((header, page))
+    }
+
+    /// Returns whether `next` continues a later version of this block, which the disk has lost.
+    pub(crate) fn was_extended_before(&self, next: &BlockHeader) -> bool {
+        (next.epoch, next.seq) == (self.epoch, self.seq.wrapping_add(1))
+            && next.prev_crc != self.crc
     }
 
     /// Verifies the checksum of the whole block.

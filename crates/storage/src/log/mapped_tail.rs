@@ -58,10 +58,12 @@ impl Log {
         }
     }
 
-    /// Stops or resumes offering mapped blocks. The caller has to close the open tails.
-    pub fn suspend_mapped_tails(&mut self, is_suspended: bool) {
+    /// Sets whether a backup is about to fix the end of the log. Meanwhile no mapped block is offered,
+    /// and no block is extended, since the backup omits every page that is written after that point.
+    /// The caller has to close the open tails.
+    pub fn set_freezing(&mut self, is_freezing: bool) {
         if let Some(store) = &mut self.store {
-            store.suspend_tails(is_suspended);
+            store.set_freezing(is_freezing);
         }
     }
 

@@ -295,18 +295,12 @@ impl Log {
         self.topics.trim(slot, before, segments, &mut self.events);
     }
 
-    /// Lets the entries of a steady stream on `Written` topics wait for some microseconds, so that they
-    /// share a page. The caller's time must reach [`Log::next_deadline`] by itself.
+    /// Lets commits and the parts of a checkpoint wait a moment for entries that can share their write.
+    /// The caller's time must reach [`Log::next_deadline`] by itself.
     pub fn enable_lingering(&mut self) {
         if let Some(store) = &mut self.store {
             store.writer_mut().enable_lingering();
         }
-    }
-
-    /// Returns whether entries are waiting because of [`Log::enable_lingering`].
-    #[must_use]
-    pub fn is_lingering(&self) -> bool {
-        (self.store.as_ref()).is_some_and(|store| store.writer().is_lingering())
     }
 
     /// Lets the next [`Log::flush_turn`] keep a small block open, if appends are filling it quickly.

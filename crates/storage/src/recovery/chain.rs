@@ -237,7 +237,7 @@ impl ScannedFiles {
             // segment, or one of its blocks is bad. In both cases no later file can continue it.
             if file.scan.sealed.is_none() {
                 let end = file.scan.last.map_or(0, |last| last.seq);
-                if synced > end {
+                if synced > end || synced == end && file.scan.lacks_extension() {
                     return Err(file
                         .damaged("a synced block is corrupt or missing; later blocks are intact"));
                 }

@@ -30,6 +30,15 @@ pub enum Repair {
         /// Bytes, a multiple of 4 KiB.
         bytes: u64,
     },
+    /// Write the header of a block whose extension was cut short, and sync the file.
+    Header {
+        /// Segment to write to.
+        segment: SegmentId,
+        /// Byte offset, a multiple of 4 KiB.
+        offset: u64,
+        /// The bytes to write.
+        header: [u8; crate::format::BLOCK_HEADER_BYTES],
+    },
     /// Sync the file, because accepted blocks may only be in the page cache.
     Sync(SegmentId),
     /// Remove the file and sync the directory: it holds nothing and cannot be used.

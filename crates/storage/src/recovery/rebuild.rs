@@ -6,7 +6,7 @@ use crate::entry::TopicKey;
 use crate::format::pack::PackRef;
 use crate::op::SegmentId;
 use crate::options::Options;
-use crate::page::PAGE_BYTES;
+use crate::page::{PAGE_BYTES, offset_of};
 use crate::position::Position;
 use crate::recovery::chain::{ChainEnd, ReplayPlan, ScannedFile, ScannedFiles};
 use crate::recovery::index::{Found, IndexBuilder};
@@ -210,6 +210,12 @@ impl Rebuilder {
                 .insert(id, header.bytes, SegmentState::Freed(1));
             return Ok(());
         }
+        self.repairs
+            .extend(scan.restored.map(|header| Repair::Header {
+                segment: id,
+                offset: offset_of(last.page as usize),
+                header,
+            }));
         let state = if scan.sealed.is_some() {
             SegmentState::Sealed
         } else {

@@ -129,6 +129,8 @@ pub(crate) struct SegmentScan {
     pub(crate) end_page: u32,
     /// Length of the invalid block of this segment that ends the chain, if any.
     pub(crate) torn_pages: Option<u32>,
+    /// The header that the last block needs, because an incomplete extension has overwritten it.
+    pub(crate) restored: Option<[u8; BLOCK_HEADER_BYTES]>,
     pub(crate) orphans: Vec<Orphan>,
 }
 
@@ -143,6 +145,12 @@ impl SegmentScan {
             .chain(self.last.map(|last| last.synced_through))
             .max()
             .unwrap_or(0)
+    }
+
+    /// Returns whether the last block of the chain is not the version of it that was written last.
+    pub(crate) fn lacks_extension(&self) -> bool {
+        let pair = self.last.zip(self.orphans.first().map(|it| it.header));
+        self.restored.is_some() || pair.is_some_and(|(last, next)| last.was_extended_before(&next))
     }
 
     /// Returns whether the file has blocks with its current id.
@@ -247,17 +255,17 @@ pub(crate) fn scan_blocks(
             u64::from(page) * page_bytes,
             block.pages as usize * PAGE_BYTES,
         )?;
-        let follows = scan.last.is_none_or(|last| {
-            block.seq == last.seq.wrapping_add(1)
-                && block.prev_crc == last.crc
-                && block.epoch >= last.epoch
-        });
-        if !follows || !block.is_intact(bytes) || scan.accept(&block, bytes, header.bytes).is_none()
-        {
+        if scan.accept_next(&block, bytes, header.bytes).is_none() {
             scan.torn_pages = Some(block.pages);
             break;
         }
         page += block.pages;
+    }
+    if page < pages && scan.sealed.is_none() {
+        let bytes = window.get(u64::from(page) * page_bytes, 2 * PAGE_BYTES)?;
+        if scan.undo_extension(bytes, header, page).is_some() {
+            (page, scan.torn_pages) = (page + 1, None);
+        }
     }
     scan.end_page = page;
     let last_page = header.bytes / page_bytes - 1;
@@ -306,15 +314,15 @@ fn peek_block(
     pages: u32,
 ) -> Result<Option<BlockHeader>, RecoverError> {
     let bytes = window.get(u64::from(page) * PAGE_BYTES as u64, PAGE_BYTES)?;
-    let Some(block) = BlockHeader::peek(bytes) else {
-        return Ok(None);
-    };
-    let belongs = block.log_id == header.log_id
+    Ok(BlockHeader::peek(bytes).filter(|block| belongs(block, header, page, pages)))
+}
+
+fn belongs(block: &BlockHeader, header: &SegmentHeader, page: u32, pages: u32) -> bool {
+    block.log_id == header.log_id
         && block.segment == header.segment
         && block.page == page
         && block.pages <= pages - page
-        && (block.kind == BlockKind::Footer || u64::from(block.used) <= header.block_bytes_max);
-    Ok(belongs.then_some(block))
+        && (block.kind == BlockKind::Footer || u64::from(block.used) <= header.block_bytes_max)
 }
 
 fn ledgers_of(block: &BlockHeader, bytes: &[u8]) -> Vec<u64> {
@@ -332,6 +340,35 @@ fn ledgers_of(block: &BlockHeader, bytes: &[u8]) -> Vec<u64> {
 }
 
 impl SegmentScan {
+    /// Adds a block if it is intact and continues the chain.
+    fn accept_next(&mut self, block: &BlockHeader, bytes: &[u8], segment_bytes: u64) -> Option<()> {
+        let follows = self.last.is_none_or(|last| {
+            block.seq == last.seq.wrapping_add(1)
+                && block.prev_crc == last.crc
+                && block.epoch >= last.epoch
+        });
+        if !follows || !block.is_intact(bytes) {
+            return None;
+        }
+        self.accept(block, bytes, segment_bytes)
+    }
+
+    /// Adds the block that the invalid `page` held before a write that extended it was cut short.
+    /// Its entries have receipts, and only its header has been lost.
+    fn undo_extension(&mut self, bytes: &[u8], segment: &SegmentHeader, page: u32) -> Option<()> {
+        let (block, restored) =
+            BlockHeader::from_copy(bytes).filter(|(it, _)| belongs(it, segment, page, page + 1))?;
+        // If the next block continues this version, its write was complete, and it was damaged later.
+        let next = BlockHeader::peek(bytes.get(PAGE_BYTES..)?);
+        if next.is_some_and(|it| it.prev_crc == block.crc) {
+            return None;
+        }
+
+        self.accept_next(&block, &restored, segment.bytes)?;
+        self.restored = restored.first_chunk().copied();
+        Some(())
+    }
+
     /// Adds an intact block to the chain. Returns `None` and adds nothing if it is malformed.
     fn accept(&mut self, block: &BlockHeader, bytes: &[u8], segment_bytes: u64) -> Option<()> {
         let (footer, records) = (self.footer.save(), self.records.len());

@@ -22,6 +22,8 @@ pub(super) enum Check {
     Intact,
     /// A flipped bit at this byte was corrected.
     Corrected(usize),
+    /// The header was taken from its copy.
+    Restored,
     /// All damage is within entries that fail their own checksum.
     BadEntries,
 }
@@ -43,6 +45,13 @@ pub(super) fn mend(bytes: &mut [u8]) -> Option<(BlockHeader, Check)> {
         }
     };
     Some((BlockHeader::peek(bytes)?, check))
+}
+
+/// Replaces the header of the block at the start of `bytes` by its copy, if the block is then intact.
+pub(super) fn restore_header(bytes: &mut [u8]) -> Option<(BlockHeader, Check)> {
+    let (header, page) = BlockHeader::from_copy(bytes)?;
+    bytes[..page.len()].copy_from_slice(&page);
+    Some((header, Check::Restored))
 }
 
 /// Returns the bits in which the block's checksum differs from the stored one.

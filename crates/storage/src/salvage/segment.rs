@@ -11,7 +11,7 @@ use crate::recovery::scan::ReadAt;
 use crate::recovery::{RecoverError, RecoverReport, SegmentInfo};
 use crate::salvage::carve::{Head, Owners, carve};
 use crate::salvage::contents::{Contents, Run, load, u32_at, u64_at};
-use crate::salvage::mend::{BLOCK_MAGIC, Check, flipped_bit, mend};
+use crate::salvage::mend::{BLOCK_MAGIC, Check, flipped_bit, mend, restore_header};
 
 /// Offsets of a block's segment number and page in its header.
 const SEGMENT_AT: usize = 40;
@@ -55,6 +55,10 @@ impl Segment {
         let mut at = PAGE_BYTES;
         while at < segment.bytes.len() {
             let block = segment.block_at(at);
+            // An early version of a block lacks entries and records, so it counts as damaged.
+            segment
+                .blocks
+                .pop_if(|last| block.is_some_and(|it| last.header.was_extended_before(&it.header)));
             segment.blocks.extend(block);
             at = block.map_or(at + PAGE_BYTES, |block| block.bytes().end);
         }
@@ -65,7 +69,8 @@ impl Segment {
         if !self.bytes()[at..].starts_with(BLOCK_MAGIC) && !self.has_own_header(at) {
             return None;
         }
-        let (header, check) = mend(&mut self.bytes.as_mut_slice()[at..])?;
+        let bytes = &mut self.bytes.as_mut_slice()[at..];
+        let (header, check) = mend(bytes).or_else(|| restore_header(bytes))?;
         let follows = (self.blocks.last()).is_none_or(|last| last.header.seq < header.seq);
         let block = Block { header, check };
         (follows && header.segment == self.id.0 && block.bytes().start == at).then_some(block)
@@ -166,6 +171,7 @@ impl Segment {
         let start = block.bytes().start;
         contents.damage.extend(match block.check {
             Check::Intact => None,
+            Check::Restored => Some((start, "a block's header was restored from its copy")),
             Check::Corrected(at) => Some((start + at, "a flipped bit was corrected")),
             Check::BadEntries => Some((start, "a block has damaged entries")),
         });

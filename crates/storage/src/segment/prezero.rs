@@ -16,15 +16,16 @@ use crate::queue::OpId;
 use crate::segment::Io;
 use crate::segment::table::{SegmentSlot, Segments};
 
-/// Size of a chunk, which bounds the wait of a block. A segment no larger than this is zeroed on
-/// creation.
+/// Size of a chunk. A commit that queues behind one takes about twice as long as usual.
+const CHUNK_BYTES: u64 = 32 << 10;
+/// A segment no larger than this is zeroed on creation.
 pub(super) const PREZERO_BYTES: u64 = 256 << 10;
 /// Zeroed space to keep ahead of the writer.
-const LEAD_BYTES: u64 = 4 * PREZERO_BYTES;
+const LEAD_BYTES: u64 = 1 << 20;
 /// The least distance between the writer and a chunk, so that the next small commits do not wait.
 const GAP_BYTES: u64 = 64 << 10;
-/// The least time between two chunks, which limits zeroing to 50 MB/s.
-const INTERVAL_NS: u64 = 5_000_000;
+/// The least time between two chunks, which limits zeroing to 55 MB/s.
+const INTERVAL_NS: u64 = 600_000;
 
 /// The writer's state, as far as zeroing depends on it.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +77,7 @@ impl Prezero {
         let written = total - std::mem::replace(&mut self.written, total);
         self.due_ns = io.now_ns.saturating_add(INTERVAL_NS);
         // The writer uses up space faster than it can be zeroed.
-        if written / PREZERO_BYTES > late_ns / INTERVAL_NS {
+        if written / CHUNK_BYTES > late_ns / INTERVAL_NS {
             return None;
         }
         io.segments.set_zeroed(slot, offset + bytes);
@@ -120,7 +121,7 @@ fn next_chunk(position: WritePosition, segments: &Segments) -> Option<(SegmentSl
         let left = end.saturating_sub(from);
         let offset = segments.zeroed(slot).max(from + GAP_BYTES);
         if offset < from + left.min(lead) {
-            return Some((slot, offset, PREZERO_BYTES.min(end - offset)));
+            return Some((slot, offset, CHUNK_BYTES.min(end - offset)));
         }
         (lead, from) = (lead.checked_sub(left)?, PAGE_BYTES as u64);
     }

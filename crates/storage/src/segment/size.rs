@@ -8,6 +8,9 @@ use crate::segment::table::Segments;
 
 /// Segments grow if more than a few are filled in this time, so that rolls stay rare.
 const PERIOD_NS: u64 = 60_000_000_000;
+/// A segment that lasts for this many commits is large enough, however soon it is full. Its roll
+/// delays few of them, while larger segments would have to be zeroed before any is reused.
+const COMMITS_MIN: u64 = 200;
 /// Delay after the disk had no room for larger segments.
 const RETRY_NS: u64 = 1_000_000_000;
 /// The header, footer and trailer of a segment with one block.
@@ -16,6 +19,14 @@ const OVERHEAD_BYTES: usize = 4 * PAGE_BYTES;
 /// Returns the largest block that fits an empty segment.
 pub(crate) fn block_bytes_max(segment_bytes: u64) -> usize {
     segment_bytes as usize - OVERHEAD_BYTES
+}
+
+/// The log's totals at its last roll.
+#[derive(Clone, Copy, Debug, Default)]
+struct Roll {
+    count: u64,
+    record_bytes: u64,
+    syncs: u64,
 }
 
 /// The size of new segments.
@@ -30,8 +41,7 @@ pub(crate) struct SegmentSize {
     retry_ns: u64,
     /// The start of the period, and the bytes written before it.
     period: (u64, u64),
-    /// The number of rolls, and the bytes of records written before the last.
-    roll: (u64, u64),
+    roll: Roll,
     /// The size that the log's use last called for.
     wanted: u64,
 }
@@ -47,7 +57,7 @@ impl SegmentSize {
             max: *sizes.end(),
             retry_ns: 0,
             period: (0, 0),
-            roll: (0, 0),
+            roll: Roll::default(),
             wanted: 0,
         }
     }
@@ -81,16 +91,25 @@ impl SegmentSize {
     pub(super) fn follow_use(&mut self, io: &Io) {
         let stats = &io.stats;
         let mut used = io.segments.live_bytes();
-        if stats.segments_sealed != self.roll.0 {
+        if stats.segments_sealed != self.roll.count {
             if io.now_ns.saturating_sub(self.period.0) > PERIOD_NS {
                 self.period = (io.now_ns, stats.bytes_written);
             }
-            (self.roll, self.wanted) = ((stats.segments_sealed, stats.cursor_bytes_written), 0);
-            used = used.max(stats.bytes_written - self.period.1);
+            let roll = Roll {
+                count: stats.segments_sealed,
+                record_bytes: stats.cursor_bytes_written,
+                syncs: stats.syncs,
+            };
+            let commits = roll.syncs - std::mem::replace(&mut self.roll, roll).syncs;
+            // Blocks in the page cache need no zeros, and larger spares outlast a longer stall of the disk.
+            if commits < COMMITS_MIN || io.uses_page_cache {
+                used = used.max(stats.bytes_written - self.period.1);
+            }
+            self.wanted = 0;
             used = used.max(io.segments.sealed_bytes_kept());
         }
         // On a full disk, a spare has to hold a checkpoint and still have room for acks.
-        let records = stats.cursor_bytes_written - self.roll.1;
+        let records = stats.cursor_bytes_written - self.roll.record_bytes;
         let wanted = (used / 4).max(3 * records).next_power_of_two();
         if wanted > self.wanted && self.request(wanted, io.now_ns) {
             self.wanted = wanted;

@@ -192,7 +192,7 @@ fn the_first_receipt_of_a_log_waits_for_no_zeros() {
     assert_eq!(prewritten(&world), 0);
     assert!(world.disk.pending().any(is_prewrite), "they follow");
     world.run_until_idle();
-    assert_eq!(prewritten(&world), 256 << 10);
+    assert_eq!(prewritten(&world), 32 << 10);
     assert_eq!(world.log.stats().spares_ready, 2);
     assert_eq!(world.log.next_deadline(), None);
 }
@@ -220,7 +220,7 @@ fn a_block_waits_for_at_most_one_chunk_of_zeros() {
         }
     }
     assert_eq!(waits, 1);
-    assert_eq!(prewritten(&world), 256 << 10, "the tail was faster");
+    assert_eq!(prewritten(&world), 32 << 10, "the tail was faster");
     world.run_until_idle();
     let options = world.options.clone();
     let (mut world, _) = World::open(world.kill(), options).unwrap();
@@ -310,11 +310,11 @@ fn chunks_between_and_during_commits(pauses: bool) -> [u32; 2] {
 
 #[test]
 fn zeros_start_during_a_commit_only_if_commits_never_pause() {
-    // 900 pages are 14 chunks.
+    // 900 pages are 112 chunks.
     let [between, during] = chunks_between_and_during_commits(true);
-    assert!(between >= 14 && during == 0, "{between} and {during}");
+    assert!(between >= 112 && during == 0, "{between} and {during}");
     let [between, during] = chunks_between_and_during_commits(false);
-    assert!(between == 0 && during >= 14, "{between} and {during}");
+    assert!(between == 0 && during >= 112, "{between} and {during}");
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn large_commits_are_not_preceded_by_zeros() {
     let mut world = with_long_segments();
     world.run_until_idle();
     commit_steadily(&mut world, &[7; 200_000], 2);
-    assert_eq!(prewritten(&world), 256 << 10, "only the chunk at open");
+    assert_eq!(prewritten(&world), 32 << 10, "only the chunk at open");
 }
 
 #[test]

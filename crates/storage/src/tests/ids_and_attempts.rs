@@ -237,8 +237,11 @@ impl Queue {
 
 #[test]
 fn an_id_survives_with_its_entry_and_attempts_last_until_an_ack_or_a_reset() {
-    for seed in 0..3 {
+    for seed in 0..4 {
         let mut queue = Queue::new(seed);
+        if seed == 3 {
+            queue.world.log.enable_lingering();
+        }
         for round in 1..200 {
             (0..queue.rng.below(24)).for_each(|_| queue.act());
             if round % (70 + seed) == 0 {

@@ -8,6 +8,7 @@ mod copy;
 mod crash;
 mod disk_space;
 mod dump;
+mod extensions;
 mod hints;
 mod holes;
 mod ids_and_attempts;

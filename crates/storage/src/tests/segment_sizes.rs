@@ -1,7 +1,7 @@
 //! Segments that grow with the use of the log.
 use super::World;
 use crate::fake::Rng;
-use crate::{Durability, Options, Refused, TopicKey, TopicSlot};
+use crate::{Durability, IdHash, NewEntry, Options, Refused, TopicKey, TopicSlot};
 
 const FIRST: usize = 64 << 10;
 const MAX: usize = 1 << 20;
@@ -54,6 +54,52 @@ fn without_a_backlog_only_a_fast_writer_gets_large_segments() {
         }
         assert_eq!(sizes(&world).last(), Some(&expected));
     }
+}
+
+/// Commits small entries one at a time until a segment is sealed, and trims them. The first 2,000
+/// have an id. Returns their number.
+fn fill_segment(world: &mut World, slot: TopicSlot) -> u64 {
+    let (sealed, first) = (world.log.stats().segments_sealed, world.log.end(slot));
+    while world.log.stats().segments_sealed == sealed {
+        world.now_ns += 200_000;
+        let entry = NewEntry {
+            messages: 1,
+            ..NewEntry::default()
+        };
+        match world.log.end(slot) {
+            id @ ..2_000 => {
+                (world.log).append_with_id(slot, &entry, IdHash([id, id]), world.now_ns)
+            }
+            _ => world.append(slot, b"job"),
+        }
+        .unwrap();
+        world.run_until_idle();
+        world.log.trim(slot, world.log.end(slot));
+    }
+    world.log.end(slot) - first
+}
+
+#[test]
+fn small_commits_reuse_small_segments_and_carry_the_checkpoint_in_their_padding() {
+    let (mut world, slot) = started(Options::default());
+    world.log.enable_lingering();
+    (0..20).for_each(|_| _ = fill_segment(&mut world, slot));
+    let before = world.log.stats();
+    let entries = fill_segment(&mut world, slot);
+    let after = world.log.stats();
+    assert!(after.disk_bytes <= 10 << 20, "{after:?}");
+    assert_eq!(after.segments_created, before.segments_created);
+    assert_eq!(after.checkpoints, before.checkpoints + 1);
+    // All pages but those of the header, the footer and the trailer have an entry.
+    assert!(
+        entries >= sizes(&world)[0] as u64 / 4_096 * 97 / 100,
+        "{entries}"
+    );
+
+    // The roll has started another checkpoint, which must not wait for entries that never come.
+    world.now_ns = world.log.next_deadline().unwrap();
+    world.run_until_idle();
+    assert_eq!(world.log.stats().checkpoints, after.checkpoints + 1);
 }
 
 #[test]

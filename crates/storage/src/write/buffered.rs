@@ -143,7 +143,9 @@ impl BufferedWriter {
         if let Some(buffer) = done.buffer {
             self.recycle(buffer);
         }
-        io.stats.bytes_written += len as u64;
+        if self.block.as_ref().is_some_and(|it| !it.is_extension) {
+            io.stats.bytes_written += len as u64;
+        }
         Ok(self.block.take_if(|_| self.extents.is_empty()))
     }
 

@@ -16,6 +16,7 @@ use crate::topic::TopicState;
 use crate::topic::table::Topics;
 use crate::write::batch::{Batch, Group};
 use crate::write::footer_plan::{FooterPlan, Fullness};
+use crate::write::last_block::LastBlock;
 use crate::write::snapshot::Part;
 
 /// Space in the active segment that is reserved for records while there is no spare.
@@ -49,10 +50,19 @@ pub(super) struct PendingBlock {
     pub(super) segment: SegmentSlot,
     pub(super) offset: u64,
     pub(super) bytes: usize,
+    /// It replaces the previous block, whose contents it includes; see [`LastBlock`].
+    pub(super) is_extension: bool,
     /// When its sync has to start, in monotonic nanoseconds: 0 for at once, and [`NO_SYNC`] if it
     /// can wait for that of a later block.
     pub(super) sync_by_ns: u64,
     pub(super) content: Content,
+}
+
+impl PendingBlock {
+    /// Returns by how many bytes the log grows.
+    pub(super) fn added_bytes(&self) -> usize {
+        if self.is_extension { 0 } else { self.bytes }
+    }
 }
 
 #[derive(Debug)]
@@ -84,6 +94,7 @@ pub(crate) struct Chain {
     footer: FooterBuilder,
     /// No block extends beyond the place that it gives the footer.
     plan: Option<Box<FooterPlan>>,
+    last: LastBlock,
 }
 
 impl Chain {
@@ -99,6 +110,7 @@ impl Chain {
             page: 1,
             footer: FooterBuilder::default(),
             plan: None,
+            last: LastBlock::default(),
         }
     }
 
@@ -109,6 +121,10 @@ impl Chain {
 
     pub(crate) fn page(&self) -> u32 {
         self.page
+    }
+
+    pub(super) fn last_block(&mut self) -> &mut LastBlock {
+        &mut self.last
     }
 
     pub(super) fn synced_seq(&self) -> u64 {
@@ -141,7 +157,13 @@ impl Chain {
         io: &mut Io,
     ) -> PendingBlock {
         let segment = io.segments.active().expect("the block fits a segment");
-        let mut out = BlockBuilder::new(buffer);
+        let (mut out, extended) = self.last.begin(&batch, buffer);
+        match extended {
+            Some(last) => {
+                (self.next_seq, self.prev_crc, self.page) = (last.seq, last.prev_crc, last.page)
+            }
+            None => self.footer.note_block(self.next_seq, self.prev_crc),
+        }
         batch.encode_records(&mut out, &io.segments);
         part.encode(&mut out, &mut self.footer);
         let (mut entries, mut payload_bytes) = (0, 0);
@@ -156,11 +178,14 @@ impl Chain {
                 }
             }
         }
-        self.footer.note_block(self.next_seq, self.prev_crc);
         let id = io.segments.id(segment);
         let header = self.link(BlockKind::Commit, id, topics.next_ledger(), |it| {
             out.finish(it)
         });
+        let needs_sync = batch.needs_sync() || part.len() > 0;
+        if !needs_sync && io.uses_page_cache {
+            self.last.keep(header, buffer);
+        }
         io.segments.extend(segment, header.seq, entries > 0);
         io.segments
             .acquire(segment, Live::new(entries, payload_bytes));
@@ -173,7 +198,8 @@ impl Chain {
             segment,
             offset: u64::from(header.page) * PAGE_BYTES as u64,
             bytes: header.pages as usize * PAGE_BYTES,
-            sync_by_ns: match batch.needs_sync() || part.len() > 0 {
+            is_extension: extended.is_some(),
+            sync_by_ns: match needs_sync {
                 true => 0,
                 false if batch.has_records() => acks_due_ns,
                 false => NO_SYNC,
@@ -271,6 +297,7 @@ impl Chain {
             segment,
             offset: offset_of(page),
             bytes: piece.len(),
+            is_extension: false,
             sync_by_ns: NO_SYNC,
             content: Content::FooterPiece,
         };
@@ -344,12 +371,14 @@ impl Chain {
         io.stats.segments_sealed += 1;
         self.page = 1;
         self.footer.clear();
+        self.last.close();
         let offset = offset_of(now.page);
         let block = PendingBlock {
             seq: header.seq,
             segment,
             offset,
             bytes: (gap + header.pages as usize + 1) * PAGE_BYTES,
+            is_extension: false,
             // Blocks of the next segment only count as synced once this one is.
             sync_by_ns: 0,
             content: Content::Footer,

@@ -24,6 +24,8 @@ pub(crate) struct Checkpoint {
     unsynced: Option<(u64, u64)>,
     /// The log rolled during the checkpoint, so another one follows.
     roll_pending: bool,
+    /// Something waits for the checkpoint, such as a full disk for the segments that it frees.
+    is_awaited: bool,
     /// Size of the latest checkpoint.
     bytes: u64,
     log_bytes_since_start: u64,
@@ -46,7 +48,13 @@ impl Checkpoint {
         self.floor_seq
     }
 
+    /// Returns whether the checkpoint may take until the next roll, and so leave the disk to entries.
+    pub(super) fn has_time(&self) -> bool {
+        !self.is_awaited && !self.roll_pending
+    }
+
     pub(super) fn start(&mut self) {
+        self.is_awaited = true;
         self.number += 1;
         self.roll_pending = false;
         self.bytes = 0;
@@ -60,11 +68,13 @@ impl Checkpoint {
             self.roll_pending = true;
         } else if self.log_bytes_since_start >= 2 * self.bytes {
             self.start();
+            self.is_awaited = false;
         }
     }
 
     /// Starts a checkpoint if one is needed to free the blocks up to `seq`.
     pub(super) fn start_after(&mut self, seq: u64) {
+        self.is_awaited = true;
         if !self.is_active() && self.unsynced.is_none() && self.start_seq <= seq {
             self.start();
         }

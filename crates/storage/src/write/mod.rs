@@ -17,6 +17,7 @@ pub(crate) mod chain;
 pub(crate) mod checkpoint;
 mod direct;
 mod footer_plan;
+mod last_block;
 mod linger;
 mod roll;
 mod snapshot;
@@ -60,6 +61,11 @@ const PART_BYTES_MIN: usize = 1024;
 const PART_BYTES_BESIDE_ENTRIES: usize = 16 << 10;
 /// Likewise for other blocks, behind which an entry can arrive.
 const PART_BYTES_MAX: usize = 48 << 10;
+/// A checkpoint that has time gets blocks of its own only once entries have paused for this long.
+const CHECKPOINT_PAUSE_NS: u64 = 10_000_000;
+/// A block is not extended after a longer pause. The kernel may have written it back since, and a
+/// power cut should cost only recent entries.
+const EXTENSION_PAUSE_NS: u64 = 100_000_000;
 /// Enough for the footer of 64 MiB of small entries.
 const PREPARED_FOOTER_BYTES: usize = 2 << 20;
 
@@ -84,6 +90,8 @@ struct Schedule {
     /// Since when the next block waits for a spare segment.
     segment_wait_ns: Option<u64>,
     last_block_ns: u64,
+    /// Until when a checkpoint that has time waits for the next block with entries.
+    entries_expected_ns: u64,
     ack_delay_ns: u64,
     /// Unsynced bytes above which a sync starts although no block requires one.
     sync_bytes: u64,
@@ -114,6 +122,8 @@ pub(crate) struct Writer {
     syncs: SyncTracker,
     schedule: Schedule,
     linger: Linger,
+    /// Whether the caller's clock advances by itself. Otherwise nothing waits for entries to arrive.
+    may_linger: bool,
     /// The memory for the index of the segments, and the length of the log that it has to cover.
     index_budget: (u64, u64),
     /// The least length of a piece of a footer.
@@ -136,16 +146,21 @@ impl Writer {
             buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
             syncs: SyncTracker::new(options),
             linger: Linger::default(),
+            may_linger: false,
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
                 barrier: false,
                 stalled: false,
                 segment_wait_ns: None,
                 last_block_ns: 0,
+                entries_expected_ns: 0,
                 ack_delay_ns: options.ack_delay_ns,
                 sync_bytes: 0,
             },
         };
+        if options.extends_blocks {
+            writer.chain.last_block().enable();
+        }
         if options.prepare {
             writer.direct.prepare();
             writer.buffered.prepare();
@@ -195,15 +210,15 @@ impl Writer {
     }
 
     pub(crate) fn enable_lingering(&mut self) {
-        self.linger.enable();
+        self.may_linger = true;
     }
 
-    pub(crate) fn is_lingering(&self) -> bool {
-        self.linger.is_waiting()
+    pub(crate) fn suspend_extensions(&mut self, is_suspended: bool) {
+        self.chain.last_block().suspend(is_suspended);
     }
 
     pub(crate) fn expect_more_appends(&mut self) {
-        self.linger.set_expects_more(true);
+        self.linger.expect_more();
     }
 
     pub(crate) fn begin_close(&mut self) {
@@ -377,8 +392,8 @@ impl Writer {
     /// them durable with a single write, a *commit*. The buffered writer takes one block at a time,
     /// writes it to the page cache in *slices*, and leaves it to a later sync. Only one sync or
     /// commit is in flight, and whatever arrives meanwhile shares the next. So the groups grow with
-    /// the load, and a lone entry waits for no timer. Under a backlog of input or a steady stream of
-    /// small `Written` entries, [`Linger`] keeps the batch open a little longer.
+    /// the load, and a lone entry waits for no timer. [`Linger`] can keep the batch open until the
+    /// next turn.
     ///
     /// Nothing here blocks. When a block cannot be written yet, the reason is kept in `schedule`,
     /// so that [`Writer::next_deadline`] does not ask for turns that could do nothing.
@@ -390,9 +405,8 @@ impl Writer {
         events: &mut Events,
     ) -> bool {
         self.close_if_due(io);
-        // Both flags hold for one turn. The broker sets the first again if it still has a backlog,
-        // and the loop below sets the second if the block is still stalled.
-        self.linger.set_expects_more(false);
+        self.linger.end_turn();
+        // The loop below sets this again if the block is still stalled.
         self.schedule.stalled = false;
         let mut disk_full = false;
         if self.chain.footer_page().is_some() {
@@ -490,15 +504,26 @@ impl Writer {
         if !self.buffered.is_idle()
             || self.batches.has_closed()
             || self.needs_empty_block(io)
+            || self.is_batch_due()
             || awaits_sync && !self.syncs.is_in_flight()
         {
             return Some(io.now_ns);
         }
-        if self.is_batch_due() {
-            return Some(io.now_ns.max(self.linger.due_ns()));
-        }
+
         let open = self.batches.open();
-        (open.has_records() && !open.has_entries()).then(|| schedule.acks_due_ns())
+        let acks_ns = (open.has_records() && !open.has_entries()).then(|| schedule.acks_due_ns());
+        let part_ns = self.lone_part_ns().filter(|&ns| ns > io.now_ns);
+        acks_ns.into_iter().chain(part_ns).min()
+    }
+
+    /// Returns from when a checkpoint part is written without waiting for a batch.
+    fn lone_part_ns(&self) -> Option<u64> {
+        self.checkpoint
+            .is_active()
+            .then(|| match self.checkpoint.has_time() && self.is_open() {
+                true => self.schedule.entries_expected_ns,
+                false => 0,
+            })
     }
 
     /// Returns whether the next block should follow at once, without another turn. A checkpoint part
@@ -558,6 +583,9 @@ impl Writer {
         done.result?;
         if let Some(buffer) = done.buffer {
             self.direct.recycle(buffer);
+            if self.may_linger {
+                self.linger.on_commit();
+            }
         }
         while let Some(block) = self.direct.pop_completed() {
             io.stats.bytes_written += block.bytes as u64;
@@ -585,7 +613,7 @@ impl Writer {
 
     /// Returns whether a checkpoint part or barrier should be written without waiting for a batch.
     fn needs_empty_block(&self, io: &Io) -> bool {
-        (self.checkpoint.is_active() || self.schedule.barrier)
+        (self.lone_part_ns().is_some_and(|ns| ns <= io.now_ns) || self.schedule.barrier)
             && (io.uses_page_cache || !self.syncs.is_in_flight())
     }
 
@@ -600,22 +628,20 @@ impl Writer {
     }
 
     /// Returns whether the open batch waits for more entries although it is due.
-    fn lingers(&mut self, now_ns: u64) -> bool {
+    fn lingers(&mut self) -> bool {
         let open = self.batches.open();
         self.is_open()
             && !self.batches.is_urgent()
-            && (self.linger).holds(open.entry_bytes(), !open.needs_sync(), now_ns)
+            && self.linger.holds(open.ticket(), open.entry_bytes())
     }
 
     fn close_if_due(&mut self, io: &Io) {
         if self.batches.has_closed() || !self.buffered.is_idle() {
             return;
         }
-        self.linger.follow(self.batches.open().ticket());
-        if self.is_batch_due() && !self.lingers(io.now_ns)
+        if self.is_batch_due() && !self.lingers()
             || self.batches.open().has_records() && self.schedule.ack_delay_elapsed(io.now_ns)
         {
-            self.linger.release(io.now_ns);
             self.batches.close();
         }
         if self.schedule.lifecycle == Lifecycle::Draining
@@ -720,14 +746,22 @@ impl Writer {
         // kept, so it counts from the previous block: they arrived after that, or else are late
         // already.
         let acks_due_ns = self.schedule.acks_due_ns();
+        let has_paused = io.now_ns.saturating_sub(self.schedule.last_block_ns) > EXTENSION_PAUSE_NS;
         (self.schedule.segment_wait_ns, self.schedule.last_block_ns) = (None, io.now_ns);
+        if size.entries > 0 && self.may_linger && !io.uses_page_cache {
+            self.schedule.entries_expected_ns = io.now_ns.saturating_add(CHECKPOINT_PAUSE_NS);
+        }
         let force_sync =
             std::mem::take(&mut self.schedule.barrier) || !self.syncs.is_epoch_synced();
+        if force_sync || has_paused || self.part.len() > 0 || self.syncs.covers_last_block() {
+            self.chain.last_block().close();
+        }
         let len = pages(bytes + self.part.len()) * PAGE_BYTES;
         let uses_page_cache = io.uses_page_cache;
         let encode = |buffer: &mut [u8]| {
             let mut block = (self.chain).append(buffer, batch, &self.part, acks_due_ns, topics, io);
-            self.checkpoint.on_block(block.seq, block.bytes, &self.part);
+            self.checkpoint
+                .on_block(block.seq, block.added_bytes(), &self.part);
             if force_sync {
                 block.sync_by_ns = 0;
             }
@@ -754,6 +788,12 @@ impl Writer {
         let writable = allocator.writable_pages(self.position(), io);
         let part_bytes = match size.entries {
             0 => PART_BYTES_MAX,
+            // A small block is mostly padding, which a part can fill for free. A checkpoint takes at
+            // most a third of a segment, so a third of each block completes it before the next roll.
+            _ if self.checkpoint.has_time() => {
+                let least = (bytes / 2).max(PART_BYTES_MIN);
+                (least + PAGE_BYTES - 1).min(PART_BYTES_BESIDE_ENTRIES)
+            }
             _ => PART_BYTES_BESIDE_ENTRIES,
         };
         size.pages = ((bytes + part_bytes) / PAGE_BYTES)

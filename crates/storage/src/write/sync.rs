@@ -138,6 +138,11 @@ impl SyncTracker {
         }
     }
 
+    /// Returns whether a sync of the last written block has started or completed.
+    pub(super) fn covers_last_block(&self) -> bool {
+        (self.spans.back()).is_none_or(|last| self.in_flight == Some(last.seq))
+    }
+
     pub(super) fn is_all_synced(&self) -> bool {
         self.in_flight.is_none() && self.spans.is_empty()
     }
@@ -201,7 +206,7 @@ impl SyncTracker {
             sync_by_ns,
             ..
         } = *block;
-        let bytes = block.bytes as u64;
+        let bytes = block.added_bytes() as u64;
         self.bytes += bytes;
         self.add_deadline(sync_by_ns);
         match self.spans.back_mut() {
@@ -304,6 +309,7 @@ mod tests {
                 segment,
                 offset: 0,
                 bytes: 4096,
+                is_extension: false,
                 sync_by_ns: if seq == 3 { 0 } else { NO_SYNC },
                 content: Content::Batch(Batch::default()),
             };

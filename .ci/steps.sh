@@ -113,7 +113,7 @@ simulations() {
 api_seeds() { PELTON_SIM_SEEDS=100 PELTON_TEST_LIMIT=25m workspace_test --test api _random; }
 
 # `tests` pauses a thread at a sample of places in each call. This pauses it at every instruction.
-pauses() { PELTON_PAUSES=all PELTON_TEST_LIMIT=55m cargo test --release --locked -p pelton --test paused; }
+pauses() { PELTON_PAUSES=all PELTON_TEST_LIMIT=55m cargo test --release --locked -p pelton --test paused -- --show-output; }
 
 # `tests` has run these on io_uring. The slowest modules use only memory or a simulated disk, where the driver
 # plays no part. They are left out for as long as they create no directory.

@@ -137,13 +137,6 @@ pub(crate) fn cpus() -> u32 {
     CPUS.load(Ordering::Relaxed)
 }
 
-/// Returns what [`join`] would, without counting the current thread.
-pub(crate) fn is_crowded(now_ns: u64) -> bool {
-    let census = Census::unpack(CENSUS.load(Ordering::Relaxed));
-    let is_recent = ((now_ns >> PERIOD_BITS) as u32).wrapping_sub(census.period) <= 1;
-    is_recent && u32::from(census.threads()) >= cpus()
-}
-
 /// Counts the current thread as a waiter. Returns whether the waiters of the last 8 to 16 ms would
 /// leave no CPU to their senders if all of them spun.
 pub fn join(now_ns: u64) -> bool {

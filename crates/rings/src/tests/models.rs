@@ -164,7 +164,6 @@ fn slots_are_used_by_one_side_at_a_time() {
         });
         let mut expected = 0;
         let mut pop = |receiver: &mut SlotReceiver<Vec<u32>>| {
-            receiver.peek(1, |slot| assert_eq!(*slot, [expected + 1]));
             let has_value = !receiver.is_empty();
             let seen = receiver.pop_with(|slot| {
                 assert_eq!(*slot, [expected]);
@@ -172,6 +171,11 @@ fn slots_are_used_by_one_side_at_a_time() {
                 expected += 1;
             });
             assert!(seen.is_some() || !has_value);
+            // Only after a pop, so that the first one has to find its value by itself.
+            if seen.is_some() {
+                receiver.peek(0, |slot| assert_eq!(*slot, [expected]));
+                receiver.peek(1, |slot| assert_eq!(*slot, [expected + 1]));
+            }
             seen.is_some()
         };
         for _ in 0..2 {

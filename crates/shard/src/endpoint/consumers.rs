@@ -45,8 +45,6 @@ pub(crate) struct Consumers {
     to_notify: Vec<u32>,
     /// Slots with spilled deliveries.
     spilled: Vec<u32>,
-    /// The slot of the pool that was offered entries last.
-    last_pool: Option<u32>,
 }
 
 /// The shard's side of one consumer.
@@ -96,7 +94,6 @@ impl Consumers {
             ports: SlotTable::new(slots),
             to_notify: Vec::new(),
             spilled: Vec::new(),
-            last_pool: None,
         }
     }
 
@@ -253,19 +250,11 @@ impl Consumers {
         if let Some(port) = find(&mut self.ports, id)
             && let Sink::Pool { wakes, .. } = &mut port.sink
         {
-            self.last_pool = Some(id.slot);
             *wakes = wakes.saturating_add(wake_ups);
             if !mem::replace(&mut port.notify_scheduled, true) {
                 self.to_notify.push(id.slot);
             }
         }
-    }
-
-    /// Returns whether a pool was offered entries since the last call, and still has unclaimed ones.
-    pub(crate) fn take_unclaimed_offer(&mut self) -> bool {
-        let slot = self.last_pool.take();
-        let sink = slot.and_then(|it| self.ports.get(it)).map(|it| &it.sink);
-        matches!(sink, Some(Sink::Pool { port, .. }) if !port.offers.is_empty())
     }
 
     pub(crate) fn wake(&mut self, id: ConsumerId) {

@@ -7,7 +7,6 @@ use pelton_metrics::Counter;
 use pelton_rings::Urgency;
 use pelton_sys::Poller;
 
-use crate::crowd;
 use crate::turn::Shard;
 
 /// Polls between two clock reads while spinning.
@@ -154,15 +153,6 @@ impl Shard {
     fn spin(&mut self, start_ns: u64, end_ns: u64, deadline_ns: Option<u64>, yields: bool) -> bool {
         let until_ns = deadline_ns.map_or(end_ns, |deadline_ns| end_ns.min(deadline_ns));
         let polls = if yields { 1 } else { POLLS_PER_CLOCK_READ };
-        // A worker that was just woken may be waiting for this very CPU. In a keyed pool, the next
-        // work is that worker's ack, so the spin would delay what it waits for.
-        if self.consumers.take_unclaimed_offer()
-            && crowd::is_crowded(start_ns)
-            && !self.parker.never_sleeps()
-            && !self.sharing.is_shared(start_ns)
-        {
-            crowd::try_yield(&self.clock, start_ns);
-        }
         loop {
             for _ in 0..polls {
                 if self.has_urgent_work()

@@ -334,10 +334,13 @@ impl Pool {
         if entries == 0 {
             return;
         }
-        // The workers that are to wake further ones may all be preempted first.
-        let wake_ups = entries.min(self.workers.wake_ups_max().unwrap_or(entries));
-        let relies_on_workers = || wake_ups < entries && self.workers.waiting() > wake_ups;
-        if self.workers.may_lose_wake_up() || relies_on_workers() {
+        let may_lose = self.workers.may_lose_wake_up();
+        // The workers that are to wake further ones may all be preempted first. So the limit applies
+        // only together with a reminder.
+        let limit =
+            (self.workers.wake_ups_max()).filter(|&it| it < entries && it < self.workers.waiting());
+        let wake_ups = limit.unwrap_or(entries);
+        if may_lose || limit.is_some() {
             (self.reminder).set(consumer.account().delivered(), cx.now.mono_ns);
         }
         cx.effects.push_back(Effect::Offered {

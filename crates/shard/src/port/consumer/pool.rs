@@ -183,7 +183,8 @@ impl WorkerSet {
         }
     }
 
-    /// Announces that workers wait by blocking their threads. See [`PoolWorkers::wake_ups_max`].
+    /// Announces that workers wait by blocking their threads. From then on,
+    /// [`PoolWorkers::wake_ups_max`] applies to the whole pool, also to any tasks in it.
     #[inline]
     pub fn expect_threads(&self) {
         if !self.has_threads.load(Ordering::Relaxed) {

@@ -39,10 +39,10 @@ use crate::subscription::members::Members;
 /// The passes that precede the next lease of a pool, after a [burst](on_queued_burst).
 const PASSES_AFTER_BURST: u16 = 16;
 
-/// Lets passes serve a pool of threads, after the shard has itself appended many entries in a turn.
+/// Ends the lease of a pool of threads, after the shard has itself appended many entries in a turn.
 ///
-/// Under a lease it would wake a worker for each entry, which takes longer than a short job. A lease
-/// also saves such entries no turn.
+/// These entries go through the shard anyway, so a lease gains nothing. It would wake a worker for
+/// each, which takes longer than a short job.
 pub(crate) fn on_queued_burst(sub: &mut Subscription) {
     if sub.deliveries.pools().have_threads() {
         let state = &mut sub.lease_state;

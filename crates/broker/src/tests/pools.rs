@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use pelton_flow::{AckSender, Counted, DispatchRate, Granter};
@@ -20,9 +21,10 @@ use crate::{
 const TIMEOUT_NS: u64 = 1_000_000_000;
 const KEY: u32 = 77;
 
-/// Workers that poll, and so need no notices.
+/// Workers that poll, and so need no notices. The last field counts further threads, which sleep
+/// until all are woken.
 #[derive(Debug)]
-struct Workers(Offers, OnceLock<AckSender>);
+struct Workers(Offers, OnceLock<AckSender>, AtomicU32);
 
 impl PoolWorkers for Workers {
     fn attach(&self, _: ConsumerId, acks: AckSender) {
@@ -37,10 +39,10 @@ impl PoolWorkers for Workers {
         false
     }
     fn waiting(&self) -> u32 {
-        0
+        self.2.load(Relaxed)
     }
     fn wake_ups_max(&self) -> Option<u32> {
-        None
+        (self.waiting() > 0).then_some(2)
     }
     fn may_lose_wake_up(&self) -> bool {
         false
@@ -49,7 +51,9 @@ impl PoolWorkers for Workers {
         false
     }
     fn begin_check(&self) {}
-    fn wake_all(&self) {}
+    fn wake_all(&self) {
+        self.2.store(0, Relaxed);
+    }
     fn for_each_job(&self, _: &mut dyn FnMut(u64, u64)) {}
     fn interrupted(&self) -> crate::Interrupted {
         crate::Interrupted::default()
@@ -83,8 +87,9 @@ impl Pool {
     fn within(mut world: World, kind: SubscriptionKind, window: u32) -> Pool {
         let (granter, account) = Granter::pair();
         world.config.capped = true;
-        let (pool, workers) =
-            NewPool::new(window, granter, None, |it| Workers(it, OnceLock::new()));
+        let (pool, workers) = NewPool::new(window, granter, None, |it| {
+            Workers(it, OnceLock::new(), AtomicU32::new(0))
+        });
         let id = world.subscribe("s", 0, |it| {
             (it.kind, it.account, it.pool) = (kind, account, Some(pool));
             it.delays.ack_timeout_ms = (TIMEOUT_NS / 1_000_000) as u32;
@@ -465,4 +470,15 @@ fn the_quick_acks_of_a_busy_pool_wait_for_a_timer_or_a_request() {
     assert!(run(&mut pool) <= 2);
     pool.world.policy_of("{}");
     assert_eq!(unacked(&pool), 960);
+}
+
+#[test]
+fn all_threads_are_woken_if_the_first_ones_leave_a_burst_unclaimed() {
+    let mut pool = Pool::open(Shared, 1_000);
+    pool.workers.2.store(40, Relaxed);
+    (0..40).for_each(|_| pool.world.publish_with(|_| ()));
+    pool.world.run_until_idle();
+    assert_eq!(pool.workers.waiting(), 40);
+    pool.world.pass_ns(2_000_000);
+    assert_eq!(pool.workers.waiting(), 0);
 }

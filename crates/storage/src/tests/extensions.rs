@@ -1,5 +1,6 @@
 //! Small batches of `Written` topics that share a block.
 
+use super::salvage::salvage;
 use super::{World, small};
 use crate::fake::{Disk, Fault, Rng};
 use crate::page::PAGE_BYTES;
@@ -64,6 +65,13 @@ fn an_extension_that_fails_at_any_byte_loses_no_receipt() {
         world.disk.fault(Fault::Write, cut);
         send(&mut world, slot);
         assert_eq!(world.log.ready_end(slot), 3);
+        if cut == 200 {
+            let (salvaged, _) = salvage(&world.disk, 0, usize::MAX).unwrap();
+            assert_eq!(
+                (salvaged.topics[0].entries, salvaged.has_lost_records),
+                (3, false)
+            );
+        }
         assert!(recovered(world.kill()) >= 3, "cut at {cut}");
     }
 }
@@ -140,6 +148,9 @@ fn a_synced_block_with_a_bad_header_or_without_its_extension_is_damage() {
             true => page.copy_from_slice(&early),
             false => page[4] ^= 1,
         }
+        let (salvaged, _) = salvage(&disk, 0, usize::MAX).unwrap();
+        assert_eq!(salvaged.topics[0].lost.len(), usize::from(loses_extension));
+        assert_eq!(salvaged.has_lost_records, loses_extension);
         let error = World::open(disk, small()).err();
         assert!(
             matches!(error, Some(RecoverError::Damaged { .. })),

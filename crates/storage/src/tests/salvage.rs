@@ -257,7 +257,7 @@ fn survey(disk: &Disk, reached: u64) -> Result<Salvage, RecoverError> {
 }
 
 /// Copies the log to a new disk, which is full after `operations`, and cuts that disk's power.
-fn salvage(
+pub(super) fn salvage(
     disk: &Disk,
     reached: u64,
     mut operations: usize,

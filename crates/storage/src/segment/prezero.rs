@@ -26,6 +26,9 @@ const LEAD_BYTES: u64 = 1 << 20;
 const GAP_BYTES: u64 = 64 << 10;
 /// The least time between two chunks, which limits zeroing to 55 MB/s.
 const INTERVAL_NS: u64 = 600_000;
+/// The time before a fast writer is judged again. It spans several of its large commits, so that a
+/// pause between two of them does not make it seem slow.
+const FAST_WRITER_NS: u64 = 5_000_000;
 
 /// The writer's state, as far as zeroing depends on it.
 #[derive(Clone, Copy, Debug)]
@@ -51,8 +54,8 @@ pub(super) struct Prezero {
     due_ns: u64,
     /// Since when the next chunk has waited for a pause between commits.
     wanted_ns: Option<u64>,
-    /// The bytes that the log had written when the last chunk was considered.
-    written: u64,
+    /// When the last chunk was considered, and the bytes that the log had written by then.
+    considered: (u64, u64),
 }
 
 impl Prezero {
@@ -61,8 +64,7 @@ impl Prezero {
         if io.uses_page_cache {
             return None;
         }
-        let late_ns = io.now_ns.checked_sub(self.due_ns)?;
-        if self.in_flight.is_some() {
+        if io.now_ns < self.due_ns || self.in_flight.is_some() {
             return None;
         }
         let wanted_ns = self.wanted_ns.take().unwrap_or(io.now_ns);
@@ -74,12 +76,13 @@ impl Prezero {
             return None;
         }
         let total = io.stats.bytes_written;
-        let written = total - std::mem::replace(&mut self.written, total);
-        self.due_ns = io.now_ns.saturating_add(INTERVAL_NS);
+        let (since_ns, before) = std::mem::replace(&mut self.considered, (io.now_ns, total));
         // The writer uses up space faster than it can be zeroed.
-        if written / CHUNK_BYTES > late_ns / INTERVAL_NS {
+        if (total - before) / CHUNK_BYTES > (io.now_ns - since_ns) / INTERVAL_NS {
+            self.due_ns = io.now_ns.saturating_add(FAST_WRITER_NS);
             return None;
         }
+        self.due_ns = io.now_ns.saturating_add(INTERVAL_NS);
         io.segments.set_zeroed(slot, offset + bytes);
         self.in_flight = Some(Chunk { slot, offset });
         Some(io.ops.push(DiskOpKind::Prewrite {

@@ -22,7 +22,9 @@ fn a_flood_holds_up_a_quiet_key_for_one_job_and_takes_few_bytes() {
     scene.send("b1");
     let mut scene = after_restart(scene);
     scene.f.driver.run_for(10 * SECOND);
-    assert_eq!(scene.run(3), "0 b1 1");
+    // The first job of each key is on disk, and the two reads may complete in either order.
+    let started = scene.run(3);
+    assert!(["0 b1 1", "b1 0 1"].contains(&&*started), "{started}");
 
     let _stuck = scene.next();
     scene.send("b2 b3");

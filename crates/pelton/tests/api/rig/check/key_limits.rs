@@ -14,8 +14,9 @@ use crate::rig::plan::BATCH_MAX;
 pub(super) struct KeyLimits {
     /// The attempts that may still run, by subscription, partition and key.
     running: BTreeMap<(usize, usize, u32), Vec<usize>>,
-    /// The time until which the rate pays for the starts so far, by pool, partition and key.
-    paid: BTreeMap<(usize, usize, u32), Duration>,
+    /// The time until which the rate pays for the starts so far, by pool, partition and key. Workers
+    /// with several topics are one member, with a pool for each subscription.
+    paid: BTreeMap<((usize, usize), usize, u32), Duration>,
 }
 
 impl Checker for KeyLimits {
@@ -53,7 +54,7 @@ impl Checker for KeyLimits {
         if let Some(rate) = plan.key_rate {
             let paid = self
                 .paid
-                .entry((by.member, sent.partition, key))
+                .entry(((by.member, by.sub), sent.partition, key))
                 .or_default();
             *paid = history.now.max(*paid) + rate.time_of(seen.messages.len() as u32);
             let excess = plan.key_concurrency as u32 * BATCH_MAX + BATCH_MAX - 1;

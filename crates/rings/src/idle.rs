@@ -5,8 +5,8 @@
 //! sleeping beside an item:
 //!
 //! 1. A worker [begins its wait](Seat::begin_wait), and then looks at the queue once more.
-//! 2. Whoever adds items then [wakes](IdleSet::wake) one worker for each. If it wakes fewer, the other
-//!    items wait until one of those runs, so it has to check on them later.
+//! 2. A producer that adds items then [wakes](IdleSet::wake) one worker for each. If it wakes fewer,
+//!    the other items wait until one of those runs, so it has to check on them later.
 //! 3. A worker that [ends its wait](Seat::end_wait) wakes another if items are left, because it may have
 //!    been woken for one of those.
 

@@ -647,7 +647,7 @@ impl Producer {
             self.handle.note_id(sequence);
             self.handle.signal().failures_seen()
         });
-        let mut is_inline = !message.has_extras();
+        let mut fits_slot = !message.has_extras();
         self.handle.prefetch();
         self.handle.push(
             self.arrival_ns(message.intended_ns),
@@ -658,7 +658,7 @@ impl Producer {
                         frame_in_place(body, message.key).copy_from_slice(message.payload)
                     }
                     _ => {
-                        is_inline = false;
+                        fits_slot = false;
                         let buffer = slot.body.empty_buffer();
                         buffer.reserve(message.framed_bytes());
                         frame(buffer, message);
@@ -670,7 +670,7 @@ impl Producer {
                 }
             },
         );
-        if !is_inline {
+        if !fits_slot {
             self.handle.prefetch_buffer();
         }
     }

@@ -148,7 +148,7 @@ pub(crate) enum BlockKind {
 }
 
 /// Where a block that may still be extended has a copy of its header: at the end of its only page.
-/// The checksum does not cover it, and only the recovery of an incomplete extension reads it.
+/// The checksum does not cover it, and recovery and salvage read it only if the block is invalid.
 pub(crate) const HEADER_COPY_AT: usize = PAGE_BYTES - BLOCK_HEADER_BYTES;
 
 /// Header of a block, as laid out above.

@@ -4,7 +4,7 @@
 //! worker seems to wait, and takes a wake-up that it never acts on. Waking every worker for each entry
 //! would cost a large pool most of its time. So one is woken, and the shard looks a moment later.
 //!
-//! It also looks after waking only some threads for many entries, in case those are all preempted.
+//! The same check follows a burst that wakes only some threads, in case those are all preempted.
 
 use std::ops::Range;
 

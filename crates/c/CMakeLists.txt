@@ -1,4 +1,4 @@
-# Builds libpelton with Cargo, and installs it for CMake and pkg-config. See docs/C.md.
+# Builds libpelton with Cargo, and installs it for CMake and pkg-config. See docs/embedding/C.md.
 cmake_minimum_required(VERSION 3.19)
 
 find_program(CARGO cargo HINTS "$ENV{CARGO_HOME}/bin" "$ENV{HOME}/.cargo/bin" REQUIRED)

@@ -19,7 +19,7 @@ static void policies_merge(queue q) {
     CHECK(policy_has(q, "\"messageTTL\":0") && !policy_has(q, "deadLetter"));
 }
 
-// docs/C.md lists the names that differ from those of the admin API.
+// docs/embedding/C.md lists the names that differ from those of the admin API.
 static void policies_have_the_names_of_the_guide(queue q) {
     CHECK(policy_has(q, "\"delayedDeliveryEnabled\""));
     CHECK(policy_has(q, "\"delayedDeliveryMaxDelayInMillis\""));

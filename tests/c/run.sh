@@ -30,7 +30,7 @@ header() {
     fail "pelton.h is out of date; run crates/c/header.sh >crates/c/include/pelton.h"
   local option
   sed -nE 's/^    \("([a-z_]+)", [|a-z].*/\1/p' crates/c/src/{options,server/enabled}.rs | while read -r option; do
-    grep -qF "\`$option\`" docs/C.md || fail "docs/C.md lacks the option $option"
+    grep -qF "\`$option\`" docs/embedding/C.md || fail "docs/embedding/C.md lacks the option $option"
   done
 }
 
@@ -103,7 +103,7 @@ cpp_tests() {
 outside() (
   cp -r "$here/outside" "$work"
   cd "$work/outside"
-  first_block c "$root/docs/C.md" >guide.c
+  first_block c "$root/docs/embedding/C.md" >guide.c
   CFLAGS=${c_flags[*]} cmake -S . -B . >/dev/null
   cmake --build . >/dev/null
   pkg-config --cflags --libs pelton | xargs cc "${c_flags[@]}" guide.c -o pc_shared
@@ -112,7 +112,7 @@ outside() (
   for program in cmake_shared cmake_static pc_static; do
     LD_LIBRARY_PATH='' prints 'got espresso' "$PWD/$program"
   done
-  for page in README.md docs/C.md; do
+  for page in README.md docs/embedding/C.md; do
     printf '#include <iostream>\n#include <pelton.hpp>\nint main() {\n%s\n}\n' "$(first_block cpp "$root/$page")" >page.cpp
     c++ -std=c++17 -Wall -Wextra -Werror page.cpp "${link[@]}" -o page
     prints 'got one espresso' "$PWD/page"
@@ -122,7 +122,7 @@ outside() (
 # The same project with Pelton's source as a part of it.
 subproject() {
   cp -r "$here/outside" "$work/parent"
-  first_block c docs/C.md >"$work/parent/guide.c"
+  first_block c docs/embedding/C.md >"$work/parent/guide.c"
   cmake -S "$work/parent" -B "$work/parent" -DPELTON_CHECKOUT="$root" -DCMAKE_BUILD_TYPE="$build_type" \
     -DPELTON_CARGO_TARGET_DIR="$target" -DPELTON_SERVER="${SERVER:-OFF}" >/dev/null
   for program in cmake_shared cmake_static; do
@@ -138,7 +138,7 @@ aarch64() {
   cmake --build "$out/aarch64"
   cmake --install "$out/aarch64" --prefix "$work/prefix"
   cp -r "$here/outside" "$work/cross"
-  first_block c docs/C.md >"$work/cross/guide.c"
+  first_block c docs/embedding/C.md >"$work/cross/guide.c"
   CMAKE_PREFIX_PATH=$work/prefix cmake -S "$work/cross" -B "$work/cross" "$toolchain" >/dev/null
   cmake --build "$work/cross" >/dev/null
   for program in cmake_shared cmake_static; do

@@ -9,15 +9,18 @@ use crate::{Source, expect_none, read, root};
 const BLOCKS: &str = "crates/pelton/tests/manual/blocks.rs";
 
 /// Its blocks form one program, which is compiled as an example instead.
-const TUTORIAL: &str = "docs/TUTORIAL.md";
+const TUTORIAL: &str = "docs/embedding/TUTORIAL.md";
 
 /// Returns the Markdown files of the root and of the manual, sorted by path.
 fn pages() -> Vec<Source> {
-    let mut pages: Vec<_> = ["", "docs", "docs/internals"]
-        .map(|it| root().join(it))
-        .into_iter()
-        .flat_map(|folder| fs::read_dir(folder).expect("the folder is readable"))
-        .map(|entry| entry.expect("the folder is readable").path())
+    let list = |folder: &Path| {
+        let entries = fs::read_dir(folder).expect("the folder is readable");
+        Vec::from_iter(entries.map(|it| it.expect("the folder is readable").path()))
+    };
+    let manual = list(&root().join("docs")).into_iter();
+    let mut pages: Vec<_> = manual
+        .flat_map(|it| if it.is_dir() { list(&it) } else { vec![it] })
+        .chain(list(root()))
         .filter(|path| path.extension().is_some_and(|it| it == "md"))
         .map(read)
         .collect();
@@ -127,7 +130,7 @@ fn every_rust_block_is_compiled() {
 #[test]
 fn the_benchmark_of_the_job_recipe_runs_its_code() {
     const SCENE: &str = "crates/load/src/channel/recipe.rs";
-    let recipe = rust_blocks(&read(root().join("docs/RECIPES.md")).text)[..3].concat();
+    let recipe = rust_blocks(&read(root().join("docs/embedding/RECIPES.md")).text)[..3].concat();
     let scene = read(root().join(SCENE)).text;
     let marked = scene.lines().filter_map(|it| it.strip_suffix("// recipe"));
     assert_eq!(
@@ -148,7 +151,7 @@ fn every_block_of_the_recipes_is_run() {
     const TEST: &str = "crates/pelton/tests/manual/recipes.rs";
     let unindent = |code: &str| Vec::from_iter(code.lines().map(str::trim)).join("\n");
     let test = unindent(&read(root().join(TEST)).text);
-    let mut missing = rust_blocks(&read(root().join("docs/RECIPES.md")).text);
+    let mut missing = rust_blocks(&read(root().join("docs/embedding/RECIPES.md")).text);
     missing.retain(|block| !test.contains(&unindent(block)));
     expect_none(&missing, &format!("copy to {TEST}:"));
 }

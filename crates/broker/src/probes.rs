@@ -1,4 +1,4 @@
-//! USDT probes of the provider `pelton`. docs/PROFILING.md lists them and their arguments.
+//! USDT probes of the provider `pelton`. docs/measuring/PROFILING.md lists them and their arguments.
 
 #[cfg(feature = "usdt")]
 #[doc(hidden)]

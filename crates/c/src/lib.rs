@@ -1,5 +1,5 @@
 //! The C API of Pelton. `header.sh` generates `include/pelton.h` from these sources, so the comments
-//! of exported items are written for C programmers. docs/C.md is the guide.
+//! of exported items are written for C programmers. docs/embedding/C.md is the guide.
 //!
 //! # Safety
 //!

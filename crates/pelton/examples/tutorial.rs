@@ -1,4 +1,4 @@
-//! The service of `docs/TUTORIAL.md`: bills the orders on standard input, with retries and dead
+//! The service of `docs/embedding/TUTORIAL.md`: bills the orders on standard input, with retries and dead
 //! letters.
 //!
 //! `echo espresso | cargo run -p pelton --example tutorial`

@@ -2,7 +2,7 @@
 //!
 //! Each process joins the pair under the same name. One of them is active, and a receipt from its engine
 //! means that a quorum of NATS servers has synced the message. When it leaves or dies, another opens an
-//! engine with its topics, cursors and policies. `docs/CLUSTER.md` has the setup and the guarantees.
+//! engine with its topics, cursors and policies. `docs/serving/CLUSTER.md` has the setup and the guarantees.
 //!
 //! ```no_run
 //! use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A market-data feed with four subscribers. The screen is that of `docs/RECIPES.md`: it stalls, and then
+//! A market-data feed with four subscribers. The screen is that of `docs/embedding/RECIPES.md`: it stalls, and then
 //! starts again from the latest prices. The recorder needs every quote, the ticker shows only the
 //! newest ones, and the trader joins late.
 //!

@@ -1,4 +1,4 @@
-# run.sh copies this project out of the checkout, and adds the C program of docs/C.md.
+# run.sh copies this project out of the checkout, and adds the C program of docs/embedding/C.md.
 cmake_minimum_required(VERSION 3.19)
 project(Outside LANGUAGES C)
 

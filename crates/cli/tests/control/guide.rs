@@ -11,7 +11,7 @@ use pelton_testkit::{binary, wait_until};
 
 use crate::fixture::{Cli, assert_has, output_of};
 
-const GUIDE: &str = include_str!("../../../../docs/TROUBLESHOOTING.md");
+const GUIDE: &str = include_str!("../../../../docs/reference/TROUBLESHOOTING.md");
 
 /// The expected output of each command, in the guide's order.
 const EXPECTED: [&[&str]; 8] = [

@@ -16,7 +16,7 @@ use pelton_testkit::{binary, wait_until};
 
 use crate::fixture::{Cli, assert_has, backlog, output_of, small};
 
-const GUIDE: &str = include_str!("../../../../docs/PROFILING.md");
+const GUIDE: &str = include_str!("../../../../docs/measuring/PROFILING.md");
 
 /// How long each cause lasts. Nothing else in these tests should take nearly as long.
 const INCIDENT: Duration = Duration::from_secs(2);

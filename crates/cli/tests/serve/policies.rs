@@ -183,7 +183,7 @@ fn a_dead_letter_topic_neither_feeds_itself_nor_has_partitions() {
 
 /// Returns the defaults in the manual's policy tables, in the form of `policies?applied=true`.
 fn documented_defaults() -> Value {
-    let page = include_str!("../../../../docs/POLICIES.md");
+    let page = include_str!("../../../../docs/reference/POLICIES.md");
     let tables = page.split("| Policy | Default | Meaning |\n").skip(1);
     let rows = tables.flat_map(|table| table.lines().skip(1).take_while(|row| !row.is_empty()));
     let mut defaults = json!({});
@@ -213,7 +213,7 @@ fn the_manual_has_every_policy_with_its_default() {
             assert_eq!(
                 documented.get(name),
                 actual.get(name),
-                "{name} in docs/POLICIES.md"
+                "{name} in docs/reference/POLICIES.md"
             );
         }
     }

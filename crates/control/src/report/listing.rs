@@ -16,7 +16,10 @@ const SUBSCRIPTIONS_MAX: usize = 2_000;
 /// Sums over one topic or many.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[expect(missing_docs, reason = "docs/METRICS.md describes the fields")]
+#[expect(
+    missing_docs,
+    reason = "docs/reference/METRICS.md describes the fields"
+)]
 pub struct Totals {
     pub rate_in: f64,
     pub rate_out: f64,

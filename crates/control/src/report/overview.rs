@@ -1,5 +1,8 @@
 //! The data of `pelton top` and of the status page.
-#![expect(missing_docs, reason = "docs/METRICS.md describes the fields")]
+#![expect(
+    missing_docs,
+    reason = "docs/reference/METRICS.md describes the fields"
+)]
 
 use std::collections::BTreeMap;
 

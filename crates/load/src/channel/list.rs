@@ -1,4 +1,4 @@
-//! The scenes and their names. `docs/LOAD.md` and `docs/internals/SPEED.md` describe them.
+//! The scenes and their names. `docs/measuring/LOAD.md` and `docs/internals/SPEED.md` describe them.
 
 use pelton::Engine;
 

@@ -1,4 +1,4 @@
-//! The job queue of `docs/RECIPES.md`, as a queue for the measures.
+//! The job queue of `docs/embedding/RECIPES.md`, as a queue for the measures.
 //!
 //! The marked lines are the recipe's. `tests/tidy/manual.rs` fails if the two differ.
 

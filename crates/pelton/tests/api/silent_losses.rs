@@ -268,7 +268,7 @@ fn a_subscription_that_old_metadata_lacks_is_counted() {
 
 #[test]
 fn the_manual_describes_every_kind() {
-    let page = include_str!("../../../../docs/METRICS.md");
+    let page = include_str!("../../../../docs/reference/METRICS.md");
     for kind in Warning::ALL {
         assert!(page.contains(&format!("`{}`", kind.name())), "{kind:?}");
     }

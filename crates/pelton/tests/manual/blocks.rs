@@ -24,14 +24,14 @@ let server = pelton::server::Server::builder()
 println!("serving at {:?}", server.pulsar_url());
 }
 
-("docs/ADVANCED.md", 1) => {
+("docs/embedding/ADVANCED.md", 1) => {
 let mut claim = producer.claim(64)?;
 let written = encode(&order, claim.payload_mut());
 claim.truncate(written);
 claim.commit();
 }
 
-("docs/ADVANCED.md", 2) => {
+("docs/embedding/ADVANCED.md", 2) => {
 let mut claim = producer.claim(size_of::<Order>())?;
 *Order::mut_from_bytes(claim.payload_mut()).unwrap() = Order { id: 7, cents: 1999 };
 claim.commit();
@@ -40,7 +40,7 @@ let message = consumer.recv_message()?;
 let order = Order::ref_from_bytes(message.payload()); // checks the size and the alignment
 }
 
-("docs/ADVANCED.md", 3) => {
+("docs/embedding/ADVANCED.md", 3) => {
 let reply = producer.request("item 7", Duration::from_secs(1))?;
 println!("{:?}", reply.payload());
 
@@ -50,19 +50,19 @@ request.reply(price_of(request.payload()));
 request.ack();
 }
 
-("docs/ADVANCED.md", 4) => {
+("docs/embedding/ADVANCED.md", 4) => {
 let engine = Engine::builder(dir).memory_limit(256 << 20).open()?;
 for shard in engine.memory()? {
     println!("{} of {} bytes, {} in the backlog", shard.total(), shard.limit, shard.backlog);
 }
 }
 
-("docs/ADVANCED.md", 5) => {
+("docs/embedding/ADVANCED.md", 5) => {
 let engine = Engine::builder("orders.data").mapped_tail(true).open()?;
 let topic = engine.topic("orders").durability(Durability::Written).open()?;
 }
 
-("docs/ADVANCED.md", 6) => {
+("docs/embedding/ADVANCED.md", 6) => {
 poll.registry().register(&mut SourceFd(&driver.as_raw_fd()), ENGINE, Interest::READABLE)?;
 loop {
     poll.poll(&mut ready, None)?;
@@ -73,45 +73,20 @@ loop {
 }
 }
 
-("docs/CLUSTER.md", 1) => {
-use pelton::cluster::Pair;
-
-let pair = Pair::builder("orders", ["nats://a:4222", "nats://b:4222"], "s3://bucket/pelton").join()?;
-if let Some(engine) = pair.wait_until_active(Duration::from_secs(60)) {
-    let topic = engine.topic("orders").open()?;
-}
-}
-
-("docs/COMPACTION.md", 1) => {
-prices.set_compaction(true)?;     // once; a durable topic stores it
-let consumer = prices.subscribe("screen").read_compacted().open()?;
-let reader = prices.reader(InitialPosition::Earliest).read_compacted().open()?;
-}
-
-("docs/DELIVERY.md", 1) => {
-let mut writer = engine.atomic_writer().source(&transfers).destination(&debits).destination(&credits).open()?;
-let transfer = consumer.recv()?;
-let mut write = writer.write()?;
-write.send(&debits, "a -7")?;
-write.send(&credits, "b +7")?;
-write.ack(transfer)?;
-let receipt = write.commit(); // wait for it, await it, or drop it and flush later
-}
-
-("docs/EMBEDDING.md", 1) => {
+("docs/embedding/EMBEDDING.md", 1) => {
 let topic = engine.topic("orders").open()?;
 topic.create_subscription("billing", InitialPosition::Earliest)?;
 topic.update_policy(|policy| policy.dispatch_rate = DispatchRate::messages_per_second(10_000))?;
 }
 
-("docs/EMBEDDING.md", 2) => {
+("docs/embedding/EMBEDDING.md", 2) => {
 let sender = topic.sender().open()?;
 let position = sender.store("order 1")?;
 sender.send(Message::new(b"order 2").key(b"ann"))?;
 sender.flush()?;
 }
 
-("docs/EMBEDDING.md", 3) => {
+("docs/embedding/EMBEDDING.md", 3) => {
 let mut consumer = topic
     .subscribe("billing")
     .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60))
@@ -125,7 +100,7 @@ for message in consumer.messages() {
 }
 }
 
-("docs/EMBEDDING.md", 4) => {
+("docs/embedding/EMBEDDING.md", 4) => {
 let position = sender.store_async("order 1").await?;
 
 let mut messages = consumer.into_message_stream();
@@ -134,14 +109,14 @@ while let Some(message) = messages.next().await {
 }
 }
 
-("docs/EMBEDDING.md", 5) => {
+("docs/embedding/EMBEDDING.md", 5) => {
 let metrics = engine.metrics()?;
 let page = metrics.to_prometheus(); // serve it as pelton::stats::PROMETHEUS_CONTENT_TYPE
 let interval = metrics.merged().since(&earlier);
 let p99_ns = interval.stages.end_to_end().as_hdr().value_at_quantile(0.99);
 }
 
-("docs/LATENCY.md", 1) => {
+("docs/embedding/LATENCY.md", 1) => {
 let engine = Engine::in_memory().prepare(true).waiting(Idle::Busy).open()?;
 let ticks = engine.topic("ticks").open()?;
 ticks.reserve(16 << 20)?;
@@ -156,28 +131,7 @@ for (cause, times) in engine.metrics()?.send_fallbacks() {
 }
 }
 
-("docs/MESSAGES.md", 1) => {
-let order = Message::from("one espresso")
-    .key(b"customer-7")
-    .properties(&[("size", "double")])
-    .event_time_ms(ordered_at_ms);
-producer.send_message(order)?;
-
-let received = consumer.recv_message()?;
-assert_eq!(received.property("size"), Some("double"));
-received.ack();
-}
-
-("docs/MESSAGES.md", 2) => {
-match consumer.recv_message() {
-    Ok(message) => process(message),
-    // To the dead-letter topic. `ack_position` discards it instead.
-    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position),
-    Err(error) => return Err(error.into()),
-}
-}
-
-("docs/PIPELINES.md", 1) => {
+("docs/embedding/PIPELINES.md", 1) => {
 let mut to = checked.forwarder()?;
 let guard = orders.subscribe("risk").exactly_once().handler(move |entry| {
     match entry.forward_entry(&mut to) {
@@ -187,7 +141,7 @@ let guard = orders.subscribe("risk").exactly_once().handler(move |entry| {
 })?;
 }
 
-("docs/PIPELINES.md", 2) => {
+("docs/embedding/PIPELINES.md", 2) => {
 let mut stage = checked.subscribe("price").exactly_once().open()?;
 let mut to = priced.forwarder()?;
 loop {
@@ -199,32 +153,28 @@ loop {
 }
 }
 
-("docs/POLICIES.md", 1) => {
-topic.update_policy(|policy| policy.message_ttl_seconds = 3600)?;
-}
-
-("docs/RECIPES.md", 1) => {
+("docs/embedding/RECIPES.md", 1) => {
 let jobs = engine.topic("jobs").open()?;
 jobs.create_subscription("workers", InitialPosition::Earliest)?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/RECIPES.md", 2) => {
+("docs/embedding/RECIPES.md", 2) => {
 let receipt = sender.send(Message::new(payload).id(id))?;
 }
 
-("docs/RECIPES.md", 3) => {
+("docs/embedding/RECIPES.md", 3) => {
 let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).spare_threads(100).open()?;
 workers.run(stop, move |job| run(job.payload()))?;
 }
 
-("docs/RECIPES.md", 4) => {
+("docs/embedding/RECIPES.md", 4) => {
 let job = Message::new(b"remind customer 7").id(b"reminder-7").deliver_after(Duration::from_secs(3_600));
 let position = sender.store(job)?;
 jobs.cancel("workers", position)?;
 }
 
-("docs/RECIPES.md", 5) => {
+("docs/embedding/RECIPES.md", 5) => {
 let dead = engine.topic("jobs-workers-DLQ").open()?;
 dead.create_subscription("dlq", InitialPosition::Earliest)?;
 let mut reader = dead.reader(InitialPosition::Earliest).open()?;
@@ -235,18 +185,18 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/RECIPES.md", 6) => {
+("docs/embedding/RECIPES.md", 6) => {
 let returned = dead.return_dead_letters("dlq", Letters::All)?;
 }
 
-("docs/RECIPES.md", 7) => {
+("docs/embedding/RECIPES.md", 7) => {
 dead.update_policy(|policy| {
     policy.backlog_quota.limit_size = 4 << 20;
     policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;
 })?;
 }
 
-("docs/RECIPES.md", 8) => {
+("docs/embedding/RECIPES.md", 8) => {
 use pelton::workers::JobError;
 
 let (urgent, hooks) = (engine.topic("urgent").open()?, engine.topic("hooks").open()?);
@@ -266,14 +216,14 @@ workers.run(stop, move |job| match post(job.payload()) { // the status, and the 
 })?;
 }
 
-("docs/RECIPES.md", 9) => {
+("docs/embedding/RECIPES.md", 9) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
 let sender = quotes.sender().open()?;
 sender.send(Message::new(b"101.5").key(b"ACME"))?;
 }
 
-("docs/RECIPES.md", 10) => {
+("docs/embedding/RECIPES.md", 10) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
     for quote in consumer.messages() {
@@ -296,12 +246,12 @@ loop {
 }
 }
 
-("docs/RECIPES.md", 11) => {
+("docs/embedding/RECIPES.md", 11) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/RECIPES.md", 12) => {
+("docs/embedding/RECIPES.md", 12) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).fail_on_gap().open()?;
@@ -314,14 +264,14 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/RECIPES.md", 13) => {
+("docs/embedding/RECIPES.md", 13) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
 }
 
-("docs/RECIPES.md", 14) => {
+("docs/embedding/RECIPES.md", 14) => {
 let topic = engine.topic("work").durability(Durability::Memory).open()?;
 topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
 let mut consumer = topic.subscribe("main").open()?;
@@ -342,36 +292,28 @@ for message in consumer.messages() {
 }
 }
 
-("docs/RECIPES.md", 15) => {
+("docs/embedding/RECIPES.md", 15) => {
 let jobs = engine.topic("jobs").open_partitioned(1)?;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/RECIPES.md", 16) => {
+("docs/embedding/RECIPES.md", 16) => {
 let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 
-("docs/SERVING.md", 1) => {
-let engine = pelton::Engine::builder("orders.data").open()?;
-let server = pelton::server::Server::builder()
-    .pulsar("127.0.0.1:6650")
-    .admin("127.0.0.1:8080") // the admin API, /metrics and the status page
-    .start(&engine)?;
-}
-
-("docs/WORKERS.md", 1) => {
+("docs/embedding/WORKERS.md", 1) => {
 let workers = jobs.workers("mail").concurrency(8).attempts(5).begin().await?;
 workers.run_async(sigterm, |job| async move { deliver(job.payload()).await }).await?;
 }
 
-("docs/WORKERS.md", 2) => {
+("docs/embedding/WORKERS.md", 2) => {
 let bulk = engine.topic("bulk").open_partitioned(4)?;
 let workers = jobs.workers("mail").then(&bulk).concurrency(8).open()?;
 workers.run(stop, move |job| run(job.payload()))?;
 }
 
-("docs/WORKERS.md", 3) => {
+("docs/embedding/WORKERS.md", 3) => {
 use pelton::workers::JobError;
 
 let workers = jobs.workers("hooks").attempts(5).open()?;
@@ -383,7 +325,7 @@ workers.run(stop, move |job| match post(job.payload()) {
 })?;
 }
 
-("docs/WORKERS.md", 4) => {
+("docs/embedding/WORKERS.md", 4) => {
 use pelton::workers::JobError;
 
 let workers = jobs.workers("workers").concurrency(4).open()?;
@@ -395,7 +337,7 @@ workers.run(stop, move |job| {
 })?;
 }
 
-("docs/WORKERS.md", 5) => {
+("docs/embedding/WORKERS.md", 5) => {
 let pool = jobs.subscribe("workers").open_shared()?;
 std::thread::scope(|scope| {
     for mut worker in vec![pool.clone(); 4] {
@@ -407,6 +349,64 @@ std::thread::scope(|scope| {
     }
 });
 pool.close()?;
+}
+
+("docs/reference/COMPACTION.md", 1) => {
+prices.set_compaction(true)?;     // once; a durable topic stores it
+let consumer = prices.subscribe("screen").read_compacted().open()?;
+let reader = prices.reader(InitialPosition::Earliest).read_compacted().open()?;
+}
+
+("docs/reference/DELIVERY.md", 1) => {
+let mut writer = engine.atomic_writer().source(&transfers).destination(&debits).destination(&credits).open()?;
+let transfer = consumer.recv()?;
+let mut write = writer.write()?;
+write.send(&debits, "a -7")?;
+write.send(&credits, "b +7")?;
+write.ack(transfer)?;
+let receipt = write.commit(); // wait for it, await it, or drop it and flush later
+}
+
+("docs/reference/MESSAGES.md", 1) => {
+let order = Message::from("one espresso")
+    .key(b"customer-7")
+    .properties(&[("size", "double")])
+    .event_time_ms(ordered_at_ms);
+producer.send_message(order)?;
+
+let received = consumer.recv_message()?;
+assert_eq!(received.property("size"), Some("double"));
+received.ack();
+}
+
+("docs/reference/MESSAGES.md", 2) => {
+match consumer.recv_message() {
+    Ok(message) => process(message),
+    // To the dead-letter topic. `ack_position` discards it instead.
+    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position),
+    Err(error) => return Err(error.into()),
+}
+}
+
+("docs/reference/POLICIES.md", 1) => {
+topic.update_policy(|policy| policy.message_ttl_seconds = 3600)?;
+}
+
+("docs/serving/CLUSTER.md", 1) => {
+use pelton::cluster::Pair;
+
+let pair = Pair::builder("orders", ["nats://a:4222", "nats://b:4222"], "s3://bucket/pelton").join()?;
+if let Some(engine) = pair.wait_until_active(Duration::from_secs(60)) {
+    let topic = engine.topic("orders").open()?;
+}
+}
+
+("docs/serving/SERVING.md", 1) => {
+let engine = pelton::Engine::builder("orders.data").open()?;
+let server = pelton::server::Server::builder()
+    .pulsar("127.0.0.1:6650")
+    .admin("127.0.0.1:8080") // the admin API, /metrics and the status page
+    .start(&engine)?;
 }
 
 _ => {}

@@ -1,4 +1,4 @@
-//! Runs the blocks of `docs/RECIPES.md`, and checks their results and their warnings.
+//! Runs the blocks of `docs/embedding/RECIPES.md`, and checks their results and their warnings.
 //!
 //! `tests/tidy/manual.rs` fails unless each block is here line for line, so rustfmt skips them.
 

@@ -367,6 +367,41 @@ write.ack(transfer)?;
 let receipt = write.commit(); // wait for it, await it, or drop it and flush later
 }
 
+("docs/reference/DISPATCH.md", 1) => {
+let mut consumer = topic.subscribe("billing").manual_permits().open()?;
+consumer.grant(1_000)?;
+}
+
+("docs/reference/DISPATCH.md", 2) => {
+let rate = DispatchRate::messages_per_second(100);
+topic.set_subscription_dispatch_rate("billing", Some(rate))?;
+topic.update_policy(|policy| policy.dispatch_rate = DispatchRate::bytes_per_second(100_000))?;
+engine.set_dispatch_rate(DispatchRate::bytes_per_second(1_000_000))?;
+}
+
+("docs/reference/DISPATCH.md", 3) => {
+if let Some(billing) = engine.stats()?.subscription("orders", "billing") {
+    println!("{:?}", billing.throttled);
+}
+}
+
+("docs/reference/DISPATCH.md", 4) => {
+sender.send("the last order")?;
+sender.flush()?;
+topic.terminate()?;
+}
+
+("docs/reference/DISPATCH.md", 5) => {
+let engine = Engine::builder(dir).shards(4).open()?;
+engine.balance().act()?;
+}
+
+("docs/reference/DISPATCH.md", 6) => {
+let workers = jobs.workers("callers").concurrency(16)
+    .key_concurrency(4)
+    .key_rate(DispatchRate::messages_per_second(10));
+}
+
 ("docs/reference/MESSAGES.md", 1) => {
 let order = Message::from("one espresso")
     .key(b"customer-7")

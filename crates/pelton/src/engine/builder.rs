@@ -66,7 +66,8 @@ impl Builder {
     /// Uses one shard for each CPU in [`Builder::cpus`], or else for each that the process may use.
     ///
     /// CPUs that another engine in this process is pinned to, or that exceed the cgroup's CPU
-    /// quota, do not count. There is at least one shard, and a directory keeps those it has. A
+    /// quota, do not count. There are no more shards than the [memory](Builder::memory_limit) has
+    /// room for, but at least one, and a directory keeps those it has. A
     /// [driven](Builder::open_driven) engine has one.
     pub fn auto_shards(mut self) -> Builder {
         self.options.shards = 1;
@@ -93,7 +94,8 @@ impl Builder {
     ///
     /// By default they spin adaptively for up to 20 µs if there are more CPUs than shards, and
     /// otherwise park immediately. While as many threads wait as there are CPUs, they yield between
-    /// polls. [`Idle::Busy`] occupies one CPU per waiting thread.
+    /// polls. They do not spin for a receipt that needs a sync, because a sync outlasts the spin.
+    /// [`Idle::Busy`] occupies one CPU per waiting thread.
     pub fn waiting(mut self, idle: Idle) -> Builder {
         self.waiting = Some(idle);
         self
@@ -104,6 +106,7 @@ impl Builder {
     /// Shards take the lowest CPUs that no other engine in this process holds, until the engine
     /// has shut down. If too few are free, no shard is pinned, and this is reported as
     /// [`FailureKind::PinFailed`](crate::FailureKind::PinFailed) and in [`Engine::notes`].
+    /// [`Engine::cpus`] lists the CPUs of the pinned shards.
     pub fn pin(mut self, pin: bool) -> Builder {
         self.options.pin = pin;
         self
@@ -188,7 +191,8 @@ impl Builder {
     /// [`Builder::tail_bytes`], [`Builder::memory_backlog_bytes`] and
     /// [`Builder::reads_in_flight_bytes`] fix their parts, and the others share what is left.
     /// Opening fails if that is too little: a shard needs 16 MiB plus nine times
-    /// [`Builder::entry_bytes_max`], which is 62 MiB by default.
+    /// [`Builder::entry_bytes_max`], which is 62 MiB by default. If you fix a part without setting
+    /// a limit, the other parts keep their sizes and the total changes.
     ///
     /// # Examples
     /// ```
@@ -247,8 +251,8 @@ impl Builder {
         self
     }
 
-    /// Gives [`Written`](crate::Durability::Written) topics the latency of memory topics. Disabled by
-    /// default.
+    /// Gives [`Written`](crate::Durability::Written) topics nearly the latency of memory topics.
+    /// Disabled by default.
     ///
     /// Producers then append to a file of 16 MiB that each shard maps into memory, and consumers read
     /// it in place. The shard copies the entries to its log afterwards. An entry with a receipt

@@ -314,6 +314,9 @@ impl Producer {
     ///
     /// The shard may see no message before the call returns, so the iterator should not block.
     ///
+    /// The call checks the memory limit before it knows the size of the first message. That message
+    /// is therefore accepted even if it is larger than the room that is left.
+    ///
     /// # Errors
     /// Stops at the first message that cannot be sent. Earlier messages stay queued, and
     /// [`Producer::sent`] counts them.
@@ -373,6 +376,9 @@ impl Producer {
 
     /// Waits until the queue has room, so that the next [`try_send`](Producer::try_send) does not
     /// return `Full`. A loop of such waits [yields](crate::threading#cooperative-yielding) to other tasks.
+    ///
+    /// This call cannot know the size of the next message. That message is therefore accepted even
+    /// if it is larger than the room that is left within the memory limit.
     ///
     /// # Errors
     /// Fails if the producer is closed or the topic does not accept entries.

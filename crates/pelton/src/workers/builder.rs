@@ -51,6 +51,9 @@ impl WorkersBuilder {
     /// name, and keeps its own keys, rate limit and dead letters. They must differ, and belong to one
     /// engine. [`Job::topic`](super::Job::topic) tells their jobs apart.
     ///
+    /// One [`Report`](super::Report) covers all topics. If a receive from one fails, the workers
+    /// stop for all of them.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
@@ -65,7 +68,8 @@ impl WorkersBuilder {
         self
     }
 
-    /// Sets the number of workers, from 1 to 10,000. Each runs one job at a time. The default is 1.
+    /// Sets the number of workers, from 1 to 10,000. The default is 1. Each runs one job at a time,
+    /// and serves all topics and partitions.
     pub fn concurrency(mut self, workers: usize) -> WorkersBuilder {
         self.options.concurrency = workers;
         self
@@ -122,6 +126,7 @@ impl WorkersBuilder {
     /// which must not be zero. It names the job's topic, position and attempt. By default there is none.
     ///
     /// The job goes on. It is reported once: when it ends, or within about a second if it still runs.
+    /// Every such attempt is counted, but a flood of log lines is thinned out.
     /// This option costs each job two reads of the clock.
     pub fn warn_after(mut self, time: Duration) -> WorkersBuilder {
         self.options.warn_after = Some(time);
@@ -140,6 +145,10 @@ impl WorkersBuilder {
     ///
     /// A batch counts under the key of its first message. If one of its jobs has to be retried, the
     /// later ones wait for it, and become a dead letter together with it.
+    ///
+    /// The jobs of a key can run on different threads. So to keep their order in another topic,
+    /// they must forward with [`Sender::store`](crate::Sender::store), or pass the receipt of each
+    /// send to [`Job::ack_after`](super::Job::ack_after).
     pub fn by_key(self) -> WorkersBuilder {
         self.key_concurrency(1)
     }

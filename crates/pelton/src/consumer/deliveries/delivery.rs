@@ -18,7 +18,8 @@ use crate::shards::Shards;
 /// by default; see [`OnDrop`](crate::OnDrop).
 ///
 /// A delivery may keep a shared block of memory alive, typically 64 KiB, or 256 KiB if it was read
-/// from disk. Copy the payload if you need it for long.
+/// from disk. Once such blocks take much of the engine's memory, small entries are copied as they
+/// are received, so holding a delivery for long holds up no others.
 #[must_use = "a delivery that is dropped without an ack is redelivered by default"]
 pub struct Delivery {
     /// `None` only within a method that consumes the delivery.
@@ -158,8 +159,9 @@ impl Delivery {
     /// and it cannot become a dead letter by this.
     ///
     /// The entry keeps its position, so it needs no room in a backlog quota. In a
-    /// [keyed pool](crate::SharedConsumer#keyed-pools), the later messages of its key wait for it. It is not
-    /// delivered early, also after a restart once the delay is stored, but a TTL or a deadline still ends it.
+    /// [keyed pool](crate::SharedConsumer#keyed-pools) that runs one message of a key at a time,
+    /// the later messages of its key wait for it. It is not delivered early, also after a restart
+    /// once the delay is stored, but a TTL or a deadline still ends it.
     ///
     /// # Examples
     /// ```

@@ -168,6 +168,10 @@ impl Sender {
 
     /// Sends a message without waiting for storage. Blocks while this thread's queue is full.
     ///
+    /// A later send of another thread can overtake the message. So jobs that run
+    /// [in order by key](crate::workers::WorkersBuilder::by_key) need [`Sender::store`] to keep
+    /// that order in what they forward.
+    ///
     /// # Errors
     /// Fails like [`Producer::send_message`](crate::Producer::send_message), if the message has a
     /// [sequence id](Message::sequence), or if this thread's queue cannot be opened. The message is then not

@@ -4,35 +4,57 @@ use crate::lex::{code_only, words};
 use crate::source::without_tests;
 use crate::{expect_none, sources};
 
-/// A crate, one of its types, and the most methods that it may have. Lower a limit when the count
-/// falls, and never raise it.
-const LIMITS: [(&str, &str, usize); 5] = [
-    ("broker", "Subscription", 350),
-    ("broker", "Topic", 231),
-    ("broker", "Broker", 194),
-    ("storage", "Log", 199),
-    ("shard", "Shard", 97),
+/// A crate, one of its types, the most methods that it may have, and the most other functions that
+/// may take it. Lower a limit when the count falls, and never raise it.
+const LIMITS: [(&str, &str, usize, usize); 5] = [
+    ("broker", "Subscription", 350, 26),
+    ("broker", "Topic", 221, 43),
+    ("broker", "Broker", 194, 4),
+    ("storage", "Log", 198, 3),
+    ("shard", "Shard", 97, 1),
 ];
 
 #[test]
 fn the_largest_types_get_no_further_methods() {
     let (sources, mut findings) = (sources(), Vec::new());
-    for (krate, name, limit) in LIMITS {
-        let is_product = |path: &str| !path.contains("/tests");
+    for (krate, name, methods_max, takers_max) in LIMITS {
+        let (mut own, mut others) = (0, 0);
         let of_crate = sources.iter().filter(|it| it.crate_name() == Some(krate));
-        let count: usize = of_crate
-            .filter(|it| is_product(&it.path))
-            .map(|it| methods(without_tests(&code_only(&it.text)), name))
-            .sum();
-        println!("{name} of {krate} has {count} methods");
-        assert!(count > limit / 2, "only {count} methods of {name} found");
-        if count > limit {
+        for source in of_crate.filter(|it| !it.path.contains("/tests")) {
+            let code = code_only(&source.text);
+            own += methods(without_tests(&code), name);
+            others += takers(without_tests(&code), name);
+        }
+        let counts = format!("{name} of {krate} has {own} methods, and {others} functions take it");
+        println!("{counts}");
+        assert!(own > methods_max / 2, "too few were found: {counts}");
+        if own > methods_max || others > takers_max {
             findings.push(format!(
-                "{name} of {krate} has {count}, and may have {limit}"
+                "{counts}; the limits are {methods_max} and {takers_max}"
             ));
         }
     }
-    expect_none(&findings, "move methods to the part whose state they use:");
+    expect_none(
+        &findings,
+        "move functions to the part whose state they use:",
+    );
+}
+
+/// Counts the functions that name a type in their parameters or in the bounds before those. Such a
+/// function depends on the whole type as much as a method does.
+fn takers(code: &str, name: &str) -> usize {
+    let takes_it = |rest: &str| {
+        let mut depth = 0;
+        // The parameters end at the first `)` that closes everything. An arrow is no bracket.
+        let end = rest.char_indices().find(|&(at, c)| {
+            depth += i32::from(matches!(c, '(' | '<'));
+            depth -= i32::from(c == ')' || (c == '>' && !rest[..at].ends_with('-')));
+            c == ')' && depth == 0
+        });
+        end.is_some_and(|(end, _)| words(&rest[..end]).any(|(word, _)| word == name))
+    };
+    let functions = words(code).filter(|&(word, end)| word == "fn" && code[end..].starts_with(' '));
+    functions.filter(|&(_, end)| takes_it(&code[end..])).count()
 }
 
 /// Counts the functions in the inherent `impl` blocks of a type. It relies on rustfmt, which puts
@@ -72,4 +94,18 @@ impl<T> super::Log<T> {
     fn d() {}
 }";
     assert_eq!(methods(code, "Log"), 3);
+}
+
+#[test]
+fn only_the_functions_that_take_the_type_are_counted() {
+    for (code, count) in [
+        ("fn a(at: (u8, u8),\n    log: &mut Log) {}", 1),
+        ("impl Scan { fn a(&self, old: &Log, new: &Log) {} }", 1),
+        ("fn a<F: Fn() -> u8>(f: F, logs: Vec<Log>) {}", 1),
+        ("fn a<I: Iterator<Item = Log>>(logs: I) {}", 1),
+        ("fn a(stats: LogStats) -> Log { Log::new() }", 0),
+        ("type Visit = fn(&Log);", 0),
+    ] {
+        assert_eq!(takers(code, "Log"), count, "{code}");
+    }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::overrides::fields;
-use super::{BacklogQuota, Policy};
+use super::{BacklogQuota, DeadLetter, Policy};
 
 /// A topic's [`Policy`], and the settings that came after it.
 ///
@@ -97,6 +97,25 @@ impl Settings {
     /// Reads what [`Settings::stored`] returned. The policy is the default one.
     pub(crate) fn from_stored(stored: &StoredSettings) -> serde_json::Result<Settings> {
         Settings::deserialize(stored)
+    }
+
+    /// Returns the rule for an entry that became a dead letter under `original`. It prefers the
+    /// current policy, which may correct the topic name.
+    pub(crate) fn dead_letter_policy<'a>(&'a self, original: &'a Policy) -> &'a DeadLetter {
+        let (current, original) = (&self.dead_letter, &original.dead_letter);
+        current
+            .as_ref()
+            .or(original.as_ref())
+            .expect("dead-lettered under a policy")
+    }
+
+    /// Returns whether the TTL would remove a new entry that is to be delivered after `delay_ms`.
+    pub(crate) fn expires_within(&self, delay_ms: u64) -> bool {
+        /// The time that the TTL must leave for delivery. An entry that is due in its last
+        /// millisecond usually expires before the shard's timer has fired.
+        const DELIVERY_MS: u64 = 100;
+        let ttl_ms = self.message_ttl_seconds.saturating_mul(1_000);
+        self.delayed_delivery_enabled && (1..delay_ms.saturating_add(DELIVERY_MS)).contains(&ttl_ms)
     }
 }
 

@@ -76,7 +76,7 @@ impl Broker {
             }
             TopicOp::SetIdWindow(window) => self.set_id_window(id, topic, window),
             TopicOp::AddWriter(writer) => {
-                self.topics.find_mut(topic)?.add_writer(writer);
+                self.topics.find_mut(topic)?.access_mut().add_writer(writer);
                 Ok(Some(Reply::Shard(self.options.shard)))
             }
             TopicOp::Reserve(bytes, blocks) => {
@@ -89,7 +89,7 @@ impl Broker {
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {
                 let topic = self.topics.find_mut(topic)?;
-                topic.cancel_waiting(|it| it.name == name, cx);
+                topic.access_mut().cancel_waiting(|it| it.name == name, cx);
                 Ok(Some(Reply::Done))
             }
             TopicOp::CancelOpen(token) => self.cancel_open(topic, token),

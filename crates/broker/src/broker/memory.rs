@@ -55,7 +55,7 @@ impl Broker {
     #[must_use]
     pub fn memory_page(&self, after: &str) -> Paged<TopicMemory> {
         let Paged { content, next } =
-            self.page(after, |topic| super::observe::objects_in(topic, &self.subs));
+            self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
         for topic in content {
             let slot = topic.info().slot;

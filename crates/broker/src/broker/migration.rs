@@ -126,14 +126,11 @@ impl DetachedTopic {
     /// Returns the delivered but unacked messages of all subscriptions.
     #[must_use]
     pub fn unacked_messages(&self) -> u64 {
-        self.subs.iter().map(delivered_unacked).sum()
+        self.subs
+            .iter()
+            .map(|it| it.deliveries().pools().without_offers(it.unacked()))
+            .sum()
     }
-}
-
-/// Returns the unacked messages of a subscription, without those that are only on offer to a pool.
-/// No worker has seen those, so recalling them causes no redelivery.
-fn delivered_unacked(sub: &Subscription) -> u64 {
-    (sub.unacked()).saturating_sub(sub.deliveries().pools().unclaimed())
 }
 
 /// Returns whether an effect is addressed to one of these consumers or producers.
@@ -171,7 +168,10 @@ impl Broker {
     #[must_use]
     pub fn unacked_messages(&self, topic: TopicId) -> u64 {
         self.topics.find(topic).map_or(0, |topic| {
-            topic.subs_in(&self.subs).map(delivered_unacked).sum()
+            topic
+                .subs_in(&self.subs)
+                .map(|it| it.deliveries().pools().without_offers(it.unacked()))
+                .sum()
         })
     }
 
@@ -211,7 +211,7 @@ impl Broker {
             .subs()
             .iter()
             .flat_map(|&id| self.cx.dead_letters.pending(id));
-        if topic.has_waiting_producer() {
+        if topic.access().has_waiting_producer() {
             Some(PRODUCER_WAITING)
         } else if topic.has_reserve(&self.cx.log) {
             Some(HAS_RESERVE)
@@ -228,7 +228,7 @@ impl Broker {
     fn unfinished_work(&self, topic: &Topic, producers: &[u32]) -> Option<&'static str> {
         let (info, cx, receipts) = (topic.info(), &self.cx, self.producers.receipts());
         let has_letters = |&id| cx.dead_letters.pending(id).next().is_some();
-        if topic.has_waiting_producer() {
+        if topic.access().has_waiting_producer() {
             Some(PRODUCER_WAITING)
         } else if topic.has_reserve(&self.cx.log) {
             Some(HAS_RESERVE)

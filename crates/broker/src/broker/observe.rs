@@ -10,7 +10,6 @@ use crate::api::{
 };
 use crate::ids::Port;
 use crate::sampling::Slowest;
-use crate::subscription::Subscriptions;
 use crate::topic::{HotTopic, Room, Topic, TopicLoad};
 use crate::watchdog::{Faults, Watchdog};
 
@@ -18,19 +17,14 @@ use crate::watchdog::{Faults, Watchdog};
 /// figures are those of one instant.
 const PAGE_OBJECTS: usize = 128;
 
-/// Returns what a topic counts towards [`PAGE_OBJECTS`].
-pub(super) fn objects_in(topic: &Topic, subs: &Subscriptions) -> usize {
-    let subs = topic.subs_in(subs);
-    1 + subs.map(|sub| 1 + sub.ports().len()).sum::<usize>()
-}
-
 impl Broker {
     pub(crate) fn stats(&self) -> BrokerStats {
         self.stats_of(&Vec::from_iter(self.topics.iter()), true)
     }
 
     pub(super) fn stats_page(&self, after: &str) -> Paged<(BrokerStats, Vec<TopicTotals>)> {
-        let Paged { content, next } = self.page(after, |topic| objects_in(topic, &self.subs));
+        let Paged { content, next } =
+            self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
         let totals = content
             .iter()
             .map(|it| it.totals(&self.subs, &self.cx))
@@ -41,7 +35,7 @@ impl Broker {
 
     /// Returns the topics of a page of statistics or explanations.
     pub(super) fn page_ids(&self, after: &str) -> Vec<TopicId> {
-        let page = self.page(after, |topic| objects_in(topic, &self.subs));
+        let page = self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
         page.content.iter().map(|it| it.info().id).collect()
     }
 
@@ -136,7 +130,8 @@ impl Broker {
         self.cx.now = now;
         self.catch_up_page(after, Needs::Deliveries);
         self.rate_limits.apply_pending(&mut self.cx);
-        let Paged { content, next } = self.page(after, |topic| objects_in(topic, &self.subs));
+        let Paged { content, next } =
+            self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
         let content = self.explain_topics(content, add_reasons);
         Paged { content, next }
     }

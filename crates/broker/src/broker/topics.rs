@@ -279,7 +279,7 @@ impl Broker {
             Admit::Shared => self.attach_or_wait(id, request),
             Admit::Exclusive => self.open_exclusive(id, request),
             Admit::Queued => {
-                topic.queue_producer(id, request);
+                topic.access_mut().queue_producer(id, request);
                 Ok(None)
             }
         }
@@ -288,7 +288,7 @@ impl Broker {
     /// Attaches an exclusive producer once its epoch is stored.
     fn open_exclusive(&mut self, id: RequestId, request: OpenProducer) -> Response {
         let topic = &self.topics[request.topic];
-        let (epoch, is_new) = topic.epoch_for(&request);
+        let (epoch, is_new) = topic.access().epoch_for(&request);
         let is_stored = topic.is_stored() && is_new;
         let change = Change::ExclusiveProducer(Box::new(request), epoch);
         self.change(id, topic.info().id, is_stored, change, |record| {
@@ -351,7 +351,9 @@ impl Broker {
 
     pub(super) fn cancel_open(&mut self, topic: TopicId, token: u64) -> Response {
         let topic = self.topics.find_mut(topic)?;
-        topic.cancel_waiting(|it| it.token == token, &mut self.cx);
+        topic
+            .access_mut()
+            .cancel_waiting(|it| it.token == token, &mut self.cx);
         let Some(id) = self.producers.with_token(token) else {
             return Ok(Some(Reply::Done));
         };
@@ -412,7 +414,7 @@ impl Broker {
 
     pub(super) fn admit_waiting_producer(&mut self, topic: TopicId) {
         if !self.metadata.is_busy(&self.topics[topic].info().name)
-            && let Some((id, request)) = self.topics[topic].pop_waiting_producer()
+            && let Some((id, request)) = self.topics[topic].access_mut().pop_waiting_producer()
         {
             let response = self.open_exclusive(id, request);
             self.cx.respond(id, response);

@@ -7,7 +7,7 @@ use crate::api::{Effect, LogState, Now, Receipts, ReceiveFallback, Reply, Reques
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::Timer;
-use crate::subscription::{Pass, Subscription, running};
+use crate::subscription::{Pass, Subscription};
 
 /// The most passes that a request waits for. By default, ten fill a consumer's window.
 const CATCH_UP_PASSES_MAX: u32 = 32;
@@ -229,7 +229,7 @@ impl Broker {
                 if subs.get_mut(id)?.is_leased() {
                     self.topics[subs[id].info().topic.id].reconcile_tail(subs, cx);
                 }
-                running::look(subs.get_mut(id)?, cx);
+                subs.get_mut(id)?.look_for_slow_entries(cx);
             }
             Timer::SharedRate(id) => self.rate_limits.on_timer(id, cx),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),

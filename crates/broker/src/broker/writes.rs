@@ -157,7 +157,9 @@ impl Broker {
     /// Returns the number of atomic writers that keep a topic on this shard.
     #[must_use]
     pub fn writers_of(&self, topic: &str) -> usize {
-        self.topics.named(topic).map_or(0, |it| it.writers())
+        self.topics
+            .named(topic)
+            .map_or(0, |it| it.access().writers())
     }
 
     /// Returns whether an atomic write waits only for the log, so that a shutdown should wait for it.

@@ -2,7 +2,8 @@
 
 use super::RateLimits;
 use crate::context::Ctx;
-use crate::subscription::Subscription;
+use crate::ids::SubId;
+use crate::subscription::Pools;
 
 impl RateLimits {
     /// Applies a subscription's refunds, and keeps its buckets ready for further ones. The caller
@@ -10,16 +11,16 @@ impl RateLimits {
     ///
     /// Taking an entry back schedules a pass, and so no refund waits longer than a turn for this.
     #[inline(always)]
-    pub(super) fn apply_refunds(&mut self, sub: &mut Subscription, cx: &mut Ctx) {
-        if sub.deliveries().pools().may_refund() {
-            self.refund_pools(sub, cx);
+    pub(super) fn apply_refunds(&mut self, id: SubId, pools: &mut Pools, cx: &mut Ctx) {
+        if pools.may_refund() {
+            self.refund_pools(id, pools, cx);
         }
     }
 
     #[inline(never)]
-    fn refund_pools(&mut self, sub: &mut Subscription, cx: &mut Ctx) {
-        let (id, now_ns) = (sub.info().id, cx.now.mono_ns);
-        let refunds = sub.deliveries_mut().pools_mut().take_refunds();
+    fn refund_pools(&mut self, id: SubId, pools: &mut Pools, cx: &mut Ctx) {
+        let now_ns = cx.now.mono_ns;
+        let refunds = pools.take_refunds();
         let Some(limit) = self.subs.get_mut(id) else {
             return;
         };

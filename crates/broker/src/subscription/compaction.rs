@@ -170,6 +170,21 @@ impl Subscription {
         }
         Ok(())
     }
+
+    /// Returns whether it keeps its unacked entries in the topic, which a reader does not.
+    pub(crate) fn is_keeper(&self) -> bool {
+        self.info.durable || self.is_lossy()
+    }
+
+    /// Returns the first entry that it uses although every keeper may have acked it.
+    pub(crate) fn in_use_from(&self, cx: &Ctx) -> u64 {
+        match self.is_keeper() {
+            _ if self.is_seeking() => 0,
+            // A lessee has to pass the entries that other consumers have taken.
+            true => self.first_leased(),
+            false => self.superseded_kept_from(cx).unwrap_or(u64::MAX),
+        }
+    }
 }
 
 /// A subscription that reads the view.

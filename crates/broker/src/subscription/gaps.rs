@@ -10,6 +10,7 @@ use pelton_storage::Durability;
 
 use super::Subscription;
 use super::cursor::window::State;
+use super::info::SubInfo;
 use super::redelivery::timing::Lifetime;
 use crate::api::{Effect, InitialPosition, OnGap, RequestError, SeekTo};
 use crate::context::Ctx;
@@ -69,6 +70,13 @@ impl Gaps {
             warner.warn(kind, count, names, cx);
         }
     }
+
+    /// Reports that trimming has removed messages that a reader had not been given.
+    pub(super) fn warn_overtaken(&mut self, messages: u64, info: &SubInfo, cx: &mut Ctx) {
+        if messages > 0 && info.topic.durability != Durability::NonPersistent {
+            self.warn(Warning::ReaderOvertaken, messages, info.names(), cx);
+        }
+    }
 }
 
 impl Subscription {
@@ -103,14 +111,6 @@ impl Subscription {
     pub(crate) fn warn_out_of_range(&mut self, cx: &mut Ctx) {
         let names = self.info.names();
         self.gaps.warn(Warning::SeekOutOfRange, 1, names, cx);
-    }
-
-    /// Reports that trimming has removed messages that a reader had not been given.
-    pub(super) fn warn_overtaken(&mut self, messages: u64, cx: &mut Ctx) {
-        if messages > 0 && self.info.topic.durability != Durability::NonPersistent {
-            let names = self.info.names();
-            (self.gaps).warn(Warning::ReaderOvertaken, messages, names, cx);
-        }
     }
 
     /// Records the gap, if the subscription must not skip entries and has yet to deliver one of these.

@@ -77,11 +77,10 @@ use crate::selector::Selector;
 pub(crate) use continuous::Growth;
 pub(crate) use dispatch::Pass;
 pub(crate) use dispatch::lease::TokenSource;
-pub(crate) use dispatch::lease::on_queued_burst;
 pub(crate) use info::{SubInfo, TopicInfo};
-pub(crate) use observe::running;
 pub(crate) use observe::stages::Picked;
 pub(crate) use observe::stats::Removal;
+pub(crate) use pool::Pools;
 pub(crate) use redelivery::Return;
 pub(crate) use redelivery::expiry::SWEEP_ENTRIES_MAX;
 pub(crate) use redelivery::timing::Lifetime;
@@ -285,6 +284,7 @@ impl Subscription {
         &self.rate
     }
 
+    #[inline(always)]
     pub(crate) fn deliveries_mut(&mut self) -> &mut Deliveries {
         &mut self.deliveries
     }

@@ -344,6 +344,11 @@ impl Subscriptions {
             }
         }
     }
+
+    /// Returns the number of these subscriptions plus that of their consumers.
+    pub(crate) fn count_with_consumers(&self, ids: &[SubId]) -> usize {
+        ids.iter().map(|&id| 1 + self[id].ports().len()).sum()
+    }
 }
 
 impl Index<SubId> for Subscriptions {

@@ -226,7 +226,7 @@ impl Topic {
         (self.overridden, self.is_partition) = (record.overridden_fields(), record.is_partition);
         self.amendments = record.amendments;
         self.set_created(record.created_ms);
-        self.restore_names(record, &mut cx.log);
+        self.names.restore(record, self.info.slot, &mut cx.log);
         self.access = Access::with_epoch(record.topic_epoch);
         self.update_gate();
         for stored in &record.subscriptions {

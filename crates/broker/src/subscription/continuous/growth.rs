@@ -34,7 +34,7 @@ impl Subscription {
         };
         let (mut updates, mut tombstones, mut replaced) = (0, 0, BTreeSet::new());
         read_keys(&EntryBuf::of_entry(entry), 0, &mut |it: KeyUpdate<'_>| {
-            let last = (compactor.keys.last(it.key)).filter(|&at| self.has_message(at));
+            let last = (compactor.keys.last(it.key)).filter(|&at| self.cursor.has_message(at));
             // A tombstone that stays in the view is like a value.
             tombstones += u32::from(
                 it.is_tombstone && (last.is_some() || !compactor.keys.keeps_tombstones()),

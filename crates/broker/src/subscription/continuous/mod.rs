@@ -12,6 +12,7 @@ use pelton_storage::{Place, Ticket};
 
 use self::keys::{KeyTable, MessageAt};
 use self::sweeps::Sweeps;
+use super::cursor::Cursor;
 use super::cursor::window::State;
 use super::{Lifetime, Removal, Subscription};
 use crate::api::{AckSet, CONTINUOUS_PROPERTY, KeyUpdate};
@@ -69,6 +70,13 @@ impl Compactor {
     /// Must be called when the topic moves to another log.
     pub(super) fn forget_ticket(&mut self) {
         self.committing = None;
+    }
+}
+
+impl Cursor {
+    fn has_message(&self, at: MessageAt) -> bool {
+        self.state(at.ordinal) != State::Acked
+            && (self.partial(at.ordinal)).is_none_or(|set| set.contains(at.index))
     }
 }
 
@@ -185,7 +193,7 @@ impl Subscription {
         self.remove_applied_late(&mut it, cx);
         // No delivery ever reports what has expired from the view.
         self.missed.take_before(u64::MAX);
-        it.keys.prune(|at| !self.has_message(at));
+        it.keys.prune(|at| !self.cursor.has_message(at));
         if it.read_end > start {
             self.note_progress(&mut it);
         }
@@ -319,11 +327,6 @@ impl Subscription {
         self.remove_message(at, cx)
     }
 
-    fn has_message(&self, at: MessageAt) -> bool {
-        self.cursor.state(at.ordinal) != State::Acked
-            && (self.cursor.partial(at.ordinal)).is_none_or(|set| set.contains(at.index))
-    }
-
     /// Acks a message, even if the policy ignores acks within a batch. Returns `false` if the index page
     /// of its batch has to be loaded first.
     pub(crate) fn remove_message(&mut self, at: MessageAt, cx: &mut Ctx) -> bool {
@@ -332,7 +335,7 @@ impl Subscription {
             index,
             messages,
         } = at;
-        if !self.has_message(at) {
+        if !self.cursor.has_message(at) {
             return true;
         }
         let left = self.cursor.partial(ordinal).map_or(messages, AckSet::left);

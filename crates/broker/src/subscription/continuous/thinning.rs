@@ -83,7 +83,7 @@ impl Subscription {
         } else if missed > 0 {
             self.stop_before(ordinal..ordinal + 1, cx);
             self.stats.count_removed(Removal::Trimmed, missed.into());
-            self.warn_overtaken(missed.into(), cx);
+            self.gaps.warn_overtaken(missed.into(), &self.info, cx);
             (self.missed).add_at(ordinal..ordinal, missed.into(), self.floor());
             // The rest of the batch may become a hole later, which must not count these again.
             let unacked = (self.cursor.partial(ordinal)).map_or(block.messages(at), AckSet::left);

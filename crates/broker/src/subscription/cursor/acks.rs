@@ -430,7 +430,7 @@ impl Subscription {
             self.chunks.forget(ordinal);
             rest.start = end;
         }
-        self.warn_overtaken(missed, cx);
+        self.gaps.warn_overtaken(missed, &self.info, cx);
         self.cursor.forget(ordinals.clone());
         // Ranges with only holes between them share a count, or a stalled reader would collect them.
         let next = self.cursor.window().next_unacked(ordinals.end);

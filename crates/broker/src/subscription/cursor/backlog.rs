@@ -335,6 +335,23 @@ impl Cursor {
         self.backlog
             .oldest(&self.window, (is_old, now_ms), slot, log)
     }
+
+    /// Returns whether most entries after the floor are acked.
+    pub(crate) fn is_sparse(&self, slot: TopicSlot, log: &Log) -> bool {
+        self.window.acked_entries() > self.backlog_entries(log.end(slot), u64::MAX)
+    }
+
+    /// Returns an upper bound of the backlog's size. Keeping the exact size up to date slows acks
+    /// down, so that is used only where it is much lower.
+    pub(crate) fn bytes_at_most(&self, slot: TopicSlot, log: &Log) -> u64 {
+        match self
+            .is_sparse(slot, log)
+            .then(|| self.backlog_bytes(slot, log))
+        {
+            Some((exact, None)) => exact,
+            _ => log.bytes_from(slot, self.window.floor()),
+        }
+    }
 }
 
 impl Subscription {

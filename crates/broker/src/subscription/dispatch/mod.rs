@@ -302,7 +302,9 @@ impl Subscription {
                     if outcome == OfferOutcome::OnDisk {
                         self.fetch(candidate, port, pass.allowance.as_ref(), cx);
                     }
-                    if !reads::is_retry_being_read(self, candidate, port, pass, cx) {
+                    let (history, slot) = (&self.redeliveries, self.slot());
+                    if !history.is_retry_being_read(slot, candidate, port, &self.members, pass, cx)
+                    {
                         break;
                     }
                     pass.overtaken_ns = Some(self.reads.begin_wait(cx.now.mono_ns));

@@ -17,7 +17,9 @@ use crate::keys::Wait;
 use crate::scheduler::Scheduler;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::members::Members;
 use crate::subscription::observe::stats::Removal;
+use crate::subscription::redelivery::history::Redeliveries;
 
 /// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
 /// waits.
@@ -204,26 +206,32 @@ pub(crate) fn read_failed(ordinal: u64, slot: TopicSlot, cx: &Ctx) -> Option<Rea
     Some(cx.now.reason(failure.since_ns, why))
 }
 
-/// Returns whether a candidate that could not be delivered is the retry of a pool's job, and waits for a read.
-///
-/// A job that has waited for its backoff has usually left the cache, and on a busy disk its read takes as long
-/// as thousands of other jobs. So unread entries go first meanwhile. Under a rate limit they do not, because
-/// the tokens keep, and are then spent on the entry that was read for them.
-#[cold]
-#[inline(never)]
-pub(super) fn is_retry_being_read(
-    sub: &Subscription,
-    Candidate { ordinal, state, .. }: Candidate,
-    port: Port,
-    pass: &Pass,
-    cx: &mut Ctx,
-) -> bool {
-    state == State::Replay
-        && pass.allowance.is_none()
-        && cx.consumers[port].is_pool()
-        && !sub.members.kind().is_single()
-        && sub.redeliveries.has_any_in(&(ordinal..ordinal + 1))
-        && matches!(cx.log.locate(sub.slot(), ordinal), Place::Reading)
+impl Redeliveries {
+    /// Returns whether a candidate that could not be delivered is the retry of a pool's job, and
+    /// waits for a read.
+    ///
+    /// A job that has waited for its backoff has usually left the cache, and on a busy disk its
+    /// read takes as long as thousands of other jobs. So unread entries go first meanwhile. Under a
+    /// rate limit they do not, because the tokens keep, and are then spent on the entry that was
+    /// read for them.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn is_retry_being_read(
+        &self,
+        slot: TopicSlot,
+        Candidate { ordinal, state, .. }: Candidate,
+        port: Port,
+        members: &Members,
+        pass: &Pass,
+        cx: &mut Ctx,
+    ) -> bool {
+        state == State::Replay
+            && pass.allowance.is_none()
+            && cx.consumers[port].is_pool()
+            && !members.kind().is_single()
+            && self.has_any_in(&(ordinal..ordinal + 1))
+            && matches!(cx.log.locate(slot, ordinal), Place::Reading)
+    }
 }
 
 impl Subscription {

@@ -6,7 +6,7 @@
 use pelton_metrics::Warning;
 use pelton_storage::{INDEX_RECORD_BYTES, Log};
 
-use crate::api::SubscriptionKind;
+use crate::api::{Policy, SubscriptionKind};
 use crate::context::Ctx;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
@@ -60,6 +60,13 @@ impl Tracked {
 
     pub(super) fn charge(&self) -> Charge {
         self.charge
+    }
+
+    /// Returns how many delivery times may be kept in memory.
+    pub(in crate::subscription) fn listed_max(&self, policy: &Policy, cx: &Ctx) -> u64 {
+        let entries = cx.tracking.listed_max(self.charge) / LISTED_BYTES;
+        let limit = policy.delayed_delivery_max_entries_per_subscription;
+        entries.max(cx.tracking.free_entries()).min(limit)
     }
 }
 
@@ -182,12 +189,5 @@ impl Subscription {
             Selector::KeyShared(order) => order.table_bytes(),
             _ => 0,
         }
-    }
-
-    /// Returns how many delivery times may be kept in memory.
-    pub(in crate::subscription) fn listed_max(&self, cx: &Ctx) -> u64 {
-        let entries = cx.tracking.listed_max(self.tracked.charge) / LISTED_BYTES;
-        let limit = self.policy.delayed_delivery_max_entries_per_subscription;
-        entries.max(cx.tracking.free_entries()).min(limit)
     }
 }

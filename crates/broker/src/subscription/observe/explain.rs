@@ -3,16 +3,17 @@
 //! Reasons are derived on request from the state that dispatch uses, without changing it.
 
 use super::keys::{self, KEYS_LISTED_MAX};
+use super::running::Jobs;
 use crate::api::{Explanation, MemoryPart, Reason, SubscriptionKind, Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::selector::Selector;
-use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::key_shared::hash_of;
 use crate::subscription::dispatch::reads::read_failed;
+use crate::subscription::{SubInfo, Subscription};
 
 /// The order in which reasons are listed.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +37,23 @@ fn rank(reason: &Reason) -> Rank {
         | Why::Damaged { .. } => Rank::Specific,
         Why::KeyQueued { .. } => Rank::Consequence,
         _ => Rank::General,
+    }
+}
+
+impl Selector {
+    fn failover_wait(&self, info: &SubInfo, cx: &Ctx) -> Option<Reason> {
+        let Selector::Failover(election) = self else {
+            return None;
+        };
+        let wait = election.takeover()?;
+        let old = info.consumer_at(Port(wait.old), cx);
+        let why = Why::FailoverWait {
+            old: old.map(|consumer| consumer.name().to_owned()),
+            new: info.consumer_at(Port(wait.new), cx)?.name().to_owned(),
+            until_unix_ms: cx.now.wall_ms_at(wait.until_ns),
+            old_unacked: old.map_or(0, |consumer| consumer.unacked()),
+        };
+        Some(cx.now.reason(wait.since_ns, why))
     }
 }
 
@@ -77,7 +95,8 @@ impl Subscription {
             reasons.push(held);
         }
         self.deliveries.pools().explain(&mut reasons, cx);
-        super::running::explain(self, &mut reasons, cx);
+        let jobs = Jobs::new(&self.cursor, self.deliveries.pools());
+        jobs.explain(self.slot(), self.stats.sent_ns(), &mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons.sort_by_key(rank);
@@ -161,7 +180,7 @@ impl Subscription {
                 .reasons(engine_cap, ranges, memory, sent_ns, cx.now),
         );
         reasons.extend(rate_limits);
-        reasons.extend(self.failover_wait(cx));
+        reasons.extend(self.selector.failover_wait(&self.info, cx));
         reasons.extend(self.probation_reason(cx));
         let unreadable = self.reads.unreadable().first();
         reasons.extend(unreadable.and_then(|&ordinal| read_failed(ordinal, self.slot(), cx)));
@@ -232,21 +251,6 @@ impl Subscription {
             cx.now.reason(self.stats.stalled_ns(), why)
         });
         redelivery.into_iter().chain(delayed)
-    }
-
-    fn failover_wait(&self, cx: &Ctx) -> Option<Reason> {
-        let Selector::Failover(election) = &self.selector else {
-            return None;
-        };
-        let wait = election.takeover()?;
-        let old = self.info.consumer_at(Port(wait.old), cx);
-        let why = Why::FailoverWait {
-            old: old.map(|consumer| consumer.name().to_owned()),
-            new: self.info.consumer_at(Port(wait.new), cx)?.name().to_owned(),
-            until_unix_ms: cx.now.wall_ms_at(wait.until_ns),
-            old_unacked: old.map_or(0, |consumer| consumer.unacked()),
-        };
-        Some(cx.now.reason(wait.since_ns, why))
     }
 
     fn key_reasons(&self, order: &KeyOrder, cx: &Ctx) -> Vec<Reason> {

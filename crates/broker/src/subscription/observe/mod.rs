@@ -2,7 +2,7 @@
 
 pub(super) mod explain;
 mod keys;
-pub(crate) mod running;
+pub(super) mod running;
 pub(super) mod stages;
 pub(super) mod stats;
 pub(super) mod waits;

@@ -20,7 +20,7 @@ use crate::subscription::cursor::window::State;
 use crate::subscription::redelivery::Redeliveries;
 use crate::subscription::{SubInfo, Subscription};
 
-/// The time between two [looks](super::running::look) for slow entries.
+/// The time between two [looks for slow entries](Subscription::look_for_slow_entries).
 const LOOK_INTERVAL_NS: u64 = 50_000_000;
 /// The entries that looks can have found at a time.
 const FOUND_MAX: usize = 256;

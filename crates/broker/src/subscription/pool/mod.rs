@@ -86,7 +86,7 @@ impl Pools {
     }
 
     /// Returns whether any has workers that are threads, for which a wake-up is a system call.
-    pub(super) fn have_threads(&self) -> bool {
+    pub(crate) fn have_threads(&self) -> bool {
         self.all
             .iter()
             .any(|it| it.workers().wake_ups_max().is_some())
@@ -267,6 +267,12 @@ impl Pools {
         self.all
             .iter()
             .for_each(|it| it.explain(&cx.consumers[it.port()], reasons, cx.now));
+    }
+
+    /// Returns how many of a subscription's `unacked` messages are not merely on offer. No worker
+    /// has seen the offers, so recalling them causes no redelivery.
+    pub(crate) fn without_offers(&self, unacked: u64) -> u64 {
+        unacked.saturating_sub(self.unclaimed())
     }
 }
 

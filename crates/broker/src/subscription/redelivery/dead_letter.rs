@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use crate::api::{
-    ATTEMPTS_PROPERTY, AckSet, Chunk, ConsumerId, DeadLetter, DeliveryId, ERROR_PROPERTY, Effect,
-    Letter, NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
+    ATTEMPTS_PROPERTY, AckSet, Chunk, ConsumerId, DeliveryId, ERROR_PROPERTY, Effect, Letter,
+    NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
@@ -175,7 +175,7 @@ impl Subscription {
     fn letter(&self, entry: &DeadEntry, block: &EntryBuf, at: u32) -> Letter {
         let (ordinal, reason) = (entry.ordinal, entry.reason);
         let (origin_topic, meta) = (&self.info.topic, block.meta(at));
-        let policy = self.dead_letter_policy(&entry.policy);
+        let policy = self.policy.dead_letter_policy(&entry.policy);
         let mut properties = Vec::new();
         if let Some((chunk, copy)) = Chunk::at(block, at).zip(entry.chunk) {
             let message = copy.name;
@@ -254,18 +254,9 @@ impl Subscription {
         true
     }
 
-    /// Prefers the current policy, which may correct the topic name.
-    fn dead_letter_policy<'a>(&'a self, original: &'a Policy) -> &'a DeadLetter {
-        let (current, original) = (&self.policy.dead_letter, &original.dead_letter);
-        current
-            .as_ref()
-            .or(original.as_ref())
-            .expect("dead-lettered under a policy")
-    }
-
     /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
     fn dead_letter_topic(&self, original: &Policy) -> String {
-        if let Some(name) = &self.dead_letter_policy(original).topic {
+        if let Some(name) = &self.policy.dead_letter_policy(original).topic {
             return name.clone();
         }
         let origin = &self.info.topic;

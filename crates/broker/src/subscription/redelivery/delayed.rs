@@ -46,7 +46,11 @@ impl Subscription {
         is_early: impl Fn(&Self, u64, &Ctx) -> bool,
         cx: &Ctx,
     ) -> u64 {
-        let (first, slot, listed_max) = (candidate.ordinal, self.slot(), self.listed_max(cx));
+        let (first, slot, listed_max) = (
+            candidate.ordinal,
+            self.slot(),
+            self.tracked.listed_max(&self.policy, cx),
+        );
         let (group, mut end) = (group_of(first), first + 1);
         if candidate.state == State::Replay {
             self.cancel_replay(&cx.log, first);
@@ -213,8 +217,12 @@ impl Subscription {
         }
         let mut delays = delays.ok()?;
         let examined = delays.len();
-        self.delayed
-            .release(start, until_ms, &mut delays, self.listed_max(cx));
+        self.delayed.release(
+            start,
+            until_ms,
+            &mut delays,
+            self.tracked.listed_max(&self.policy, cx),
+        );
         for delay in &delays {
             if let Some(late_ms) = cx.now.wall_ms.checked_sub(delay.due_ms) {
                 cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);

@@ -5,13 +5,14 @@ use pelton_storage::Position;
 
 use crate::api::{Entries, EntryStatus};
 use crate::context::Ctx;
+use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
-use crate::subscription::{Subscription, running};
+use crate::subscription::observe::running::Jobs;
 
 impl Subscription {
     pub(crate) fn read_backlog(&self, from: Option<Position>, most: u32, cx: &mut Ctx) -> Entries {
         let mut entries = self.as_view().read_kept(from, most, &mut cx.log);
-        let jobs = running::all_jobs(self);
+        let jobs = Jobs::new(&self.cursor, self.deliveries.pools()).all();
         for run in &entries.runs {
             let ordinals = run.first_ordinal..run.first_ordinal + u64::from(run.count);
             entries

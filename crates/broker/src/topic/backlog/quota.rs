@@ -112,8 +112,10 @@ impl Topic {
         self.quota.bytes = self.quota.bytes.min(unacked);
         // An entry that waits holds its floor back, so that bound grows although the later entries are
         // acked. The tail would close each time that it reaches the limit.
-        if self.quota.bytes > limit / 2 && self.backlogs(subs, cx).any(|it| is_sparse(it, cx)) {
-            let sizes = self.backlogs(subs, cx).map(|it| bytes_at_most(it, cx));
+        let (slot, log) = (self.info.slot, &cx.log);
+        let cursors = || self.backlogs(subs, cx).map(Subscription::cursor);
+        if self.quota.bytes > limit / 2 && cursors().any(|it| it.is_sparse(slot, log)) {
+            let sizes = cursors().map(|it| it.bytes_at_most(slot, log));
             self.quota.bytes = sizes.fold(0, u64::max);
         }
         limit.saturating_sub(self.quota.bytes)
@@ -323,22 +325,6 @@ impl Topic {
         if again {
             self.schedule_eviction(cx);
         }
-    }
-}
-
-/// Returns whether most entries after the floor are acked.
-fn is_sparse(sub: &Subscription, cx: &Ctx) -> bool {
-    let (cursor, end) = (sub.cursor(), cx.log.end(sub.info().topic.slot));
-    cursor.window().acked_entries() > cursor.backlog_entries(end, u64::MAX)
-}
-
-/// Returns an upper bound of a backlog's size. Keeping the exact size up to date slows acks down, so that is
-/// used only where it is much lower.
-fn bytes_at_most(sub: &Subscription, cx: &Ctx) -> u64 {
-    let slot = sub.info().topic.slot;
-    match is_sparse(sub, cx).then(|| sub.cursor().backlog_bytes(slot, &cx.log)) {
-        Some((exact, None)) => exact,
-        _ => cx.log.bytes_from(slot, sub.floor()),
     }
 }
 

@@ -165,8 +165,8 @@ impl Sweeper {
             return;
         }
         let end = Passed::find(topic.subs_in(subs), &cx.log).map_or(0, |it| it.end);
-        let in_use = topic.subs_in(subs).map(|it| in_use_from(it, cx));
-        let keepers = topic.subs_in(subs).filter(|it| is_keeper(it));
+        let in_use = topic.subs_in(subs).map(|it| it.in_use_from(cx));
+        let keepers = topic.subs_in(subs).filter(|it| it.is_keeper());
         let sweep = Sweep {
             keepers: &Vec::from_iter(keepers.map(|it| it.info().id)),
             thinning: None,
@@ -198,21 +198,6 @@ impl Sweeper {
         if let Some(mut schedule) = self.schedules.remove(&id) {
             (cx.scheduler.timers).cancel(Timer::Sweep(id), &mut schedule.timer);
         }
-    }
-}
-
-/// Returns whether a subscription keeps its unacked entries in the topic, which a reader does not.
-fn is_keeper(sub: &Subscription) -> bool {
-    sub.info().durable || sub.is_lossy()
-}
-
-/// Returns the first entry that a subscription uses although every keeper may have acked it.
-fn in_use_from(sub: &Subscription, cx: &Ctx) -> u64 {
-    match is_keeper(sub) {
-        _ if sub.is_seeking() => 0,
-        // A lessee has to pass the entries that other consumers have taken.
-        true => sub.first_leased(),
-        false => sub.superseded_kept_from(cx).unwrap_or(u64::MAX),
     }
 }
 

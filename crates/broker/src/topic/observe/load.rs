@@ -138,7 +138,7 @@ impl Topic {
             bytes_out: totals.bytes_out - reported.bytes_out,
             handled_ns: std::mem::take(&mut self.load.handled_ns),
             move_bytes: log.copy_bytes(self.info.slot),
-            is_pinned: self.writers() > 0 || self.has_reserve(log),
+            is_pinned: self.access.writers() > 0 || self.has_reserve(log),
         }
     }
 

@@ -7,7 +7,7 @@ use pelton_storage::{Durability, Log};
 
 use crate::api::{SeekTo, TopicTimes, TopicTotals, WriteCounts};
 use crate::context::Ctx;
-use crate::subscription::{Start, Subscriptions, running};
+use crate::subscription::{Start, Subscriptions};
 use crate::topic::Topic;
 
 /// Removes the pattern that a coarse clock has in its lowest digits.
@@ -78,7 +78,7 @@ impl Topic {
             writes: self.write_stats.counts.clone(),
             backlog_bytes_max: u64::try_from(self.policy.backlog_quota.limit_size).ok(),
             fast_path: self.fast_path(subs, cx),
-            subscriptions: (self.subs_in(subs).map(|it| running::totals(it, cx))).collect(),
+            subscriptions: (self.subs_in(subs).map(|it| it.totals(cx))).collect(),
         }
     }
 

@@ -3,7 +3,7 @@
 use pelton_metrics::Warning;
 use pelton_storage::{Durability, IdHash, Position};
 
-use crate::api::{IdWindow, Refusal, RequestError};
+use crate::api::{IdWindow, Refusal, RequestError, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 use crate::topic::Topic;
@@ -31,6 +31,18 @@ impl Ids {
         let old = std::mem::replace(&mut self.window, ids);
         if cx.tracking.replace_window(old, ids) {
             cx.warn(Warning::IdWindowsTooLarge, 1, (topic, None));
+        }
+    }
+
+    fn charge(&mut self, topic: TopicId, count: u64, expires_ms: u64, cx: &mut Ctx) {
+        let old = std::mem::replace(&mut self.charged, count);
+        // With a full window, most sends change neither.
+        if old != count {
+            cx.replace_charge(Charge::of_ids(old), Charge::of_ids(count));
+        }
+        if self.deadline.at() != expires_ms {
+            let timer = WallTimer::Ids(topic);
+            (cx.scheduler.wall_timers).set(timer, &mut self.deadline, expires_ms);
         }
     }
 }
@@ -92,7 +104,7 @@ impl Topic {
         };
         let at_ms = expires_ms.checked_next_multiple_of(EXPIRY_STEP_MS);
         let at_ms = at_ms.unwrap_or(u64::MAX).max(cx.now.wall_ms + 1);
-        self.charge_ids(count, at_ms, cx);
+        self.ids.charge(self.info.id, count, at_ms, cx);
         if self.ids.window != window.ids
             && (self.ids.window > 0 || self.ids.charged > 0 || window != IdWindow::default())
         {
@@ -107,19 +119,7 @@ impl Topic {
 
     /// Returns the memory and the timer to the shard, which the topic is leaving.
     pub(in crate::topic) fn refund_ids(&mut self, cx: &mut Ctx) {
-        self.charge_ids(0, u64::MAX, cx);
+        self.ids.charge(self.info.id, 0, u64::MAX, cx);
         self.ids.set_window(0, &self.info.name, cx);
-    }
-
-    fn charge_ids(&mut self, count: u64, expires_ms: u64, cx: &mut Ctx) {
-        let old = std::mem::replace(&mut self.ids.charged, count);
-        // With a full window, most sends change neither.
-        if old != count {
-            cx.replace_charge(Charge::of_ids(old), Charge::of_ids(count));
-        }
-        if self.ids.deadline.at() != expires_ms {
-            let timer = WallTimer::Ids(self.info.id);
-            (cx.scheduler.wall_timers).set(timer, &mut self.ids.deadline, expires_ms);
-        }
     }
 }

@@ -10,7 +10,7 @@ use pelton_storage::{Log, Ticket, TopicSlot};
 
 use super::dedup::SequenceScope;
 use super::producer::Producer;
-use crate::api::{DeduplicationLimits, RecentChunks, TopicRecord, producer_number};
+use crate::api::{DeduplicationLimits, RecentChunks, TopicId, TopicRecord, producer_number};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 use crate::topic::Topic;
@@ -48,6 +48,32 @@ impl Names {
     /// Returns whether limits were ever set. The log's erasures outlast them.
     pub(in crate::topic) fn had_limits(&self) -> bool {
         self.had_limits
+    }
+
+    pub(in crate::topic) fn open(&mut self, producer: &Producer, slot: TopicSlot, log: &mut Log) {
+        if let SequenceScope::Name(name) = producer.scope() {
+            *self.open.entry(name).or_default() += 1;
+            if let Some(idle) = &mut self.idle {
+                idle.open(name, slot, log);
+            }
+        }
+    }
+
+    pub(in crate::topic) fn restore(
+        &mut self,
+        record: &TopicRecord,
+        slot: TopicSlot,
+        log: &mut Log,
+    ) {
+        self.had_limits = record.forgets_names();
+        if self.had_limits {
+            log.forget_sequences_if_cut(slot);
+        }
+    }
+
+    pub(in crate::topic) fn set_timer(&mut self, topic: TopicId, at_ms: u64, cx: &mut Ctx) {
+        let timer = WallTimer::IdleNames(topic);
+        (cx.scheduler.wall_timers).set(timer, &mut self.deadline, at_ms);
     }
 }
 
@@ -177,15 +203,6 @@ impl Topic {
         is_pending.then(|| log.last_erasure())
     }
 
-    pub(in crate::topic) fn open_name(&mut self, producer: &Producer, log: &mut Log) {
-        if let SequenceScope::Name(name) = producer.scope() {
-            *self.names.open.entry(name).or_default() += 1;
-            if let Some(idle) = &mut self.names.idle {
-                idle.open(name, self.info.slot, log);
-            }
-        }
-    }
-
     pub(crate) fn close_name(&mut self, producer: &Producer, cx: &mut Ctx) {
         let SequenceScope::Name(name) = producer.scope() else {
             return;
@@ -195,13 +212,6 @@ impl Topic {
         } else if let Some(idle) = &mut self.names.idle {
             idle.close(name, self.info.slot, cx);
             self.forget_names(cx);
-        }
-    }
-
-    pub(in crate::topic) fn restore_names(&mut self, record: &TopicRecord, log: &mut Log) {
-        self.names.had_limits = record.forgets_names();
-        if self.names.had_limits {
-            log.forget_sequences_if_cut(self.info.slot);
         }
     }
 
@@ -231,14 +241,10 @@ impl Topic {
             true => Some(STEP_MS),
             false => idle.forget(limits, self.info.slot, cx),
         });
-        self.set_name_timer(
+        self.names.set_timer(
+            self.info.id,
             cx.now.wall_ms.saturating_add(wait_ms.unwrap_or(u64::MAX)),
             cx,
         );
-    }
-
-    pub(in crate::topic) fn set_name_timer(&mut self, at_ms: u64, cx: &mut Ctx) {
-        let timer = WallTimer::IdleNames(self.info.id);
-        (cx.scheduler.wall_timers).set(timer, &mut self.names.deadline, at_ms);
     }
 }

@@ -17,7 +17,7 @@ use crate::topic::producers::producer::Producer;
 
 /// The producers of one topic. The counts match the flags of its [`Producer`]s.
 #[derive(Debug, Default)]
-pub(in crate::topic) struct Access {
+pub(crate) struct Access {
     /// Producers that are not fenced.
     attached: u32,
     fenced: u32,
@@ -85,21 +85,72 @@ impl Access {
             cx.respond(id, Err(error.clone()));
         }
     }
-}
 
-impl Topic {
     pub(crate) fn add_writer(&mut self, writer: Weak<WriterState>) {
-        self.access.writers.retain(|it| it.strong_count() > 0);
-        self.access.writers.push(writer);
+        self.writers.retain(|it| it.strong_count() > 0);
+        self.writers.push(writer);
     }
 
     /// Counts the atomic writers that keep the topic on this shard.
     pub(crate) fn writers(&self) -> usize {
-        self.access
-            .writers
+        self.writers
             .iter()
             .filter(|it| it.strong_count() > 0)
             .count()
+    }
+
+    pub(crate) fn queue_producer(&mut self, id: RequestId, request: OpenProducer) {
+        self.waiting.push_back((id, request));
+    }
+
+    pub(crate) fn has_waiting_producer(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Removes the first waiting producer, if the topic is free.
+    pub(crate) fn pop_waiting_producer(&mut self) -> Option<(RequestId, OpenProducer)> {
+        match self.attached {
+            0 => self.waiting.pop_front(),
+            _ => None,
+        }
+    }
+
+    /// Refuses the waiting producers that are `selected`.
+    pub(crate) fn cancel_waiting(
+        &mut self,
+        selected: impl Fn(&OpenProducer) -> bool,
+        cx: &mut Ctx,
+    ) {
+        self.waiting.retain(|(id, request)| {
+            if selected(request) {
+                let (name, why) = (&request.name, "was closed while it waited for its topic");
+                cx.respond(
+                    *id,
+                    Err(RequestError::not_possible(Resource::Producer, name, why)),
+                );
+            }
+            !selected(request)
+        });
+    }
+
+    /// Returns the epoch for an exclusive producer and whether it is new. The last holder keeps its
+    /// epoch, even if a restore has made the topic forget it. Its predecessors then stay fenced.
+    pub(crate) fn epoch_for(&self, request: &OpenProducer) -> (u64, bool) {
+        let current = self.epoch;
+        match request.topic_epoch {
+            Some(epoch) if Some(epoch) >= current => (epoch, Some(epoch) > current),
+            _ => (current.map_or(0, |epoch| epoch.saturating_add(1)), true),
+        }
+    }
+}
+
+impl Topic {
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
+    pub(crate) fn access_mut(&mut self) -> &mut Access {
+        &mut self.access
     }
 
     pub(crate) fn admit_producer(
@@ -123,57 +174,13 @@ impl Topic {
         }
     }
 
-    pub(crate) fn queue_producer(&mut self, id: RequestId, request: OpenProducer) {
-        self.access.waiting.push_back((id, request));
-    }
-
-    pub(crate) fn has_waiting_producer(&self) -> bool {
-        !self.access.waiting.is_empty()
-    }
-
-    /// Removes the first waiting producer, if the topic is free.
-    pub(crate) fn pop_waiting_producer(&mut self) -> Option<(RequestId, OpenProducer)> {
-        match self.access.attached {
-            0 => self.access.waiting.pop_front(),
-            _ => None,
-        }
-    }
-
     /// Returns whether the reply to `request` depends on the producers that are attached.
     pub(crate) fn depends_on_producers(&self, request: &OpenProducer) -> bool {
         request.access != ProducerAccess::Shared
             || self.access.exclusive
-            || self.has_waiting_producer()
+            || self.access.has_waiting_producer()
             // Follow-ups have no sequence ids, and must not wait for entries that the quota holds.
             || (self.policy.deduplication_enabled && !request.passes_quota)
-    }
-
-    /// Refuses the waiting producers that are `selected`.
-    pub(crate) fn cancel_waiting(
-        &mut self,
-        selected: impl Fn(&OpenProducer) -> bool,
-        cx: &mut Ctx,
-    ) {
-        self.access.waiting.retain(|(id, request)| {
-            if selected(request) {
-                let (name, why) = (&request.name, "was closed while it waited for its topic");
-                cx.respond(
-                    *id,
-                    Err(RequestError::not_possible(Resource::Producer, name, why)),
-                );
-            }
-            !selected(request)
-        });
-    }
-
-    /// Returns the epoch for an exclusive producer and whether it is new. The last holder keeps its
-    /// epoch, even if a restore has made the topic forget it. Its predecessors then stay fenced.
-    pub(crate) fn epoch_for(&self, request: &OpenProducer) -> (u64, bool) {
-        let current = self.access.epoch;
-        match request.topic_epoch {
-            Some(epoch) if Some(epoch) >= current => (epoch, Some(epoch) > current),
-            _ => (current.map_or(0, |epoch| epoch.saturating_add(1)), true),
-        }
     }
 
     /// Reserves the topic for the producer that attaches next, fencing the others if requested.
@@ -218,7 +225,7 @@ impl Topic {
         };
         let producer = Producer::new(id, self.info.id, request);
         let name_hash = producer.name_hash();
-        self.open_name(&producer, log);
+        self.names.open(&producer, self.info.slot, log);
         producers.insert(producer, self.info.id);
         self.access.attached += 1;
         let last_sequence = |key| log.last_sequence(self.info.slot, key);

@@ -301,7 +301,9 @@ impl Producers {
             if may_share {
                 topic.consider_opening_tail(&new, subs, cx);
             } else if entry.deliver_at_ms > cx.now.wall_ms
-                && topic.expires_within(entry.deliver_at_ms - cx.now.wall_ms)
+                && topic
+                    .policy
+                    .expires_within(entry.deliver_at_ms - cx.now.wall_ms)
             {
                 cx.warn(
                     Warning::DelayBeyondTtl,
@@ -604,18 +606,7 @@ impl Topic {
     fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
         let max_ms = self.policy.delayed_delivery_max_delay_in_millis;
         (max_ms == 0 || delay_ms <= max_ms)
-            && (encoding == Encoding::Pulsar || !self.expires_within(delay_ms))
-    }
-
-    /// Returns whether the TTL would remove a new entry that is to be delivered after `delay_ms`.
-    fn expires_within(&self, delay_ms: u64) -> bool {
-        /// The time that the TTL must leave for delivery. An entry that is due in its last millisecond
-        /// usually expires before the shard's timer has fired.
-        const DELIVERY_MS: u64 = 100;
-        let policy = &self.policy;
-        let ttl_ms = policy.message_ttl_seconds.saturating_mul(1_000);
-        policy.delayed_delivery_enabled
-            && (1..delay_ms.saturating_add(DELIVERY_MS)).contains(&ttl_ms)
+            && (encoding == Encoding::Pulsar || !self.policy.expires_within(delay_ms))
     }
 
     fn dedup_sequences(&self, entry: &Publish<'_>) -> Option<Numbered> {

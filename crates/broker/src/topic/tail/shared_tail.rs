@@ -35,11 +35,11 @@ use crate::api::{ReceiveFallback, SEND_FALLBACK_COUNTERS, SendFallback, producer
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::{Deadline, Timer};
-use crate::subscription::{Subscriptions, TokenSource, on_queued_burst};
+use crate::subscription::{Subscriptions, TokenSource};
 use crate::topic::Topic;
 use crate::topic::publishing::appends::Added;
 
-/// This many entries from the rings between two reconciliations are a [burst](on_queued_burst).
+/// This many entries from the rings between two reconciliations are a burst.
 const BURST_ENTRIES: u64 = 16;
 
 /// How often one turn tries to renew a tail.
@@ -498,9 +498,11 @@ impl Topic {
         let is_burst = open.detour.is_some() && open.own.entries >= BURST_ENTRIES;
         (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
         if is_burst {
-            self.subs
-                .iter()
-                .for_each(|&id| on_queued_burst(&mut subs[id]));
+            for &id in &self.subs {
+                if subs[id].deliveries().pools().have_threads() {
+                    subs[id].lease_state_mut().on_queued_burst();
+                }
+            }
         }
         self.on_added(first, Added::Reconciled(&new), subs, cx);
         self.set_tail_awake(cx);

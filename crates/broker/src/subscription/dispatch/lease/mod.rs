@@ -36,22 +36,8 @@ use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::members::Members;
 
-/// The passes that precede the next lease of a pool, after a [burst](on_queued_burst).
+/// The passes that precede the next lease of a pool, after a [burst](LeaseState::on_queued_burst).
 const PASSES_AFTER_BURST: u16 = 16;
-
-/// Ends the lease of a pool of threads, after the shard has itself appended many entries in a turn.
-///
-/// These entries go through the shard anyway, so a lease gains nothing. It would wake a worker for
-/// each, which takes longer than a short job.
-pub(crate) fn on_queued_burst(sub: &mut Subscription) {
-    if sub.deliveries.pools().have_threads() {
-        let state = &mut sub.lease_state;
-        state.passes_left = state.passes_left.max(PASSES_AFTER_BURST);
-        for lessee in state.each() {
-            lessee.lease.terms().report(Need::Pass);
-        }
-    }
-}
 
 /// The rate limits, as far as leases need them.
 pub(crate) trait TokenSource {
@@ -184,6 +170,17 @@ impl LeaseState {
     fn each(&self) -> &[Lessee] {
         self.open.as_ref().map_or(&[], |it| &it.each)
     }
+
+    /// Ends the lease of a pool of threads, after the shard has appended many entries in a turn.
+    ///
+    /// These entries go through the shard anyway, so a lease gains nothing. It would wake a worker
+    /// for each, which takes longer than a short job.
+    pub(crate) fn on_queued_burst(&mut self) {
+        self.passes_left = self.passes_left.max(PASSES_AFTER_BURST);
+        for lessee in self.each() {
+            lessee.lease.terms().report(Need::Pass);
+        }
+    }
 }
 
 /// Has the rate limits take back the tokens that were reserved for a subscription's leases.
@@ -195,11 +192,6 @@ impl Subscription {
     #[inline(always)]
     pub(crate) fn is_leased(&self) -> bool {
         self.lease_state.open.is_some()
-    }
-
-    /// Returns the first ordinal that a lessee has not got past, as of the last reconciliation.
-    pub(crate) fn first_leased(&self) -> u64 {
-        (self.lease_state.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
     }
 
     /// See [`LeaseState::is_interrupted`].
@@ -307,5 +299,14 @@ impl Subscription {
             .each()
             .iter()
             .any(|it| it.waiting.is_some())
+    }
+
+    pub(crate) fn lease_state_mut(&mut self) -> &mut LeaseState {
+        &mut self.lease_state
+    }
+
+    /// Returns the first ordinal that a lessee has not got past, as of the last reconciliation.
+    pub(crate) fn first_leased(&self) -> u64 {
+        (self.lease_state.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
     }
 }

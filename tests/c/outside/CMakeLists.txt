@@ -8,6 +8,7 @@ if(PELTON_CHECKOUT)
   FetchContent_Declare(Pelton SOURCE_DIR "${PELTON_CHECKOUT}")
   FetchContent_MakeAvailable(Pelton)
 else()
+  # A project that asks for the first release of the library must find every later one.
   find_package(Pelton 0.4 REQUIRED)
 endif()
 

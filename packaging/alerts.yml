@@ -24,6 +24,8 @@ groups:
         annotations:
           summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} acks nothing. Run pelton explain.
       - alert: PeltonSubscriptionThrottled
+        # A pool's key_rate is left out, because holding back one busy key is its ordinary work.
+        # PeltonSubscriptionLate reports a key whose jobs wait too long.
         expr: max without (reason, unit) (rate(pelton_subscription_dispatch_throttled_seconds_total[5m])) > 0.5
         for: 15m
         labels: {severity: warning}

@@ -1,4 +1,4 @@
-//! Checks the manual's links and index, and that its Rust blocks are the ones that are compiled.
+//! Checks the manual's links, index and folders, and that its Rust blocks are compiled.
 
 use std::path::Path;
 use std::{env, fs};
@@ -95,6 +95,60 @@ fn the_index_lists_every_page() {
         .map(String::from)
         .collect();
     expect_none(&missing, "add to docs/README.md:");
+}
+
+/// Returns the lines of a page that are about serving, except for one link to `docs/serving`.
+fn lines_about_serving(text: &str) -> Vec<&str> {
+    const LINK: &str = "](../serving/";
+    const WORDS: [&str; 6] = [
+        LINK,
+        "pulsar",
+        "cluster",
+        "connection",
+        "takeover",
+        "admin api",
+    ];
+    let mut lines = Vec::from_iter(text.lines().filter(|line| {
+        // An embedded engine's metrics have this prefix too.
+        let line = line.to_lowercase().replace("pulsar_", "");
+        WORDS.iter().any(|word| line.contains(word))
+    }));
+    if let Some(pointer) = lines.iter().position(|line| line.contains(LINK)) {
+        lines.remove(pointer);
+    }
+    lines
+}
+
+#[test]
+fn a_page_may_point_to_serving_once() {
+    let page = "A Cluster\n`pulsar_in`\n[Pulsar](../serving/A.md)\n[b](../serving/B.md)\n";
+    let expected = ["A Cluster", "[b](../serving/B.md)"];
+    assert_eq!(lines_about_serving(page), expected);
+}
+
+#[test]
+fn embedders_meet_no_rule_about_serving() {
+    let mut findings = Vec::new();
+    for Source { path, text } in pages() {
+        let text = match path.rsplit_once('/') {
+            // These are the example's own TCP connections.
+            Some((_, "GATEWAY.md")) => text.replace("connection", ""),
+            // Its other sections list all formats, and the steps for servers.
+            Some((_, "UPGRADING.md")) => text
+                .split("\n## ")
+                .find(|it| it.starts_with("For every user"))
+                .expect("it has that section")
+                .to_owned(),
+            // Its last section has the options of a server in a C program.
+            Some((_, "C.md")) => text.split("\n## Serving\n").take(1).collect(),
+            Some(("docs/embedding" | "docs/reference", _)) => text,
+            _ => continue,
+        };
+        for line in lines_about_serving(&text) {
+            findings.push(format!("{path}: {line}"));
+        }
+    }
+    expect_none(&findings, "move to docs/serving, and leave one link:");
 }
 
 #[test]

@@ -18,9 +18,10 @@ const EXPECTED: [&[&str]; 8] = [
     &[
         "workers",
         "STUCK: key busy",
+        "LONGEST QUEUES OF KEYS",
         "49 later job(s) with key \"customer 4\"",
     ],
-    &["key_busy", "with key \"customer 4\"", ":504"],
+    &["key_busy", "with key \"customer 4\"", ":504", "job_running"],
     &[
         "2 of 50 unacked",
         ":504",

@@ -268,8 +268,11 @@ fn a_subscription_that_old_metadata_lacks_is_counted() {
 
 #[test]
 fn the_manual_describes_every_kind() {
-    let page = include_str!("../../../../docs/reference/METRICS.md");
+    let pages = concat!(
+        include_str!("../../../../docs/reference/METRICS.md"),
+        include_str!("../../../../docs/serving/MONITORING.md"),
+    );
     for kind in Warning::ALL {
-        assert!(page.contains(&format!("`{}`", kind.name())), "{kind:?}");
+        assert!(pages.contains(&format!("`{}`", kind.name())), "{kind:?}");
     }
 }

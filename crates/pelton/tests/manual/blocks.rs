@@ -351,6 +351,10 @@ std::thread::scope(|scope| {
 pool.close()?;
 }
 
+("docs/reference/BACKUP.md", 1) => {
+engine.backup("/backups/monday")?;
+}
+
 ("docs/reference/COMPACTION.md", 1) => {
 prices.set_compaction(true)?;     // once; a durable topic stores it
 let consumer = prices.subscribe("screen").read_compacted().open()?;
@@ -414,15 +418,6 @@ assert_eq!(received.property("size"), Some("double"));
 received.ack();
 }
 
-("docs/reference/MESSAGES.md", 2) => {
-match consumer.recv_message() {
-    Ok(message) => process(message),
-    // To the dead-letter topic. `ack_position` discards it instead.
-    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position),
-    Err(error) => return Err(error.into()),
-}
-}
-
 ("docs/reference/POLICIES.md", 1) => {
 topic.update_policy(|policy| policy.message_ttl_seconds = 3600)?;
 }
@@ -442,6 +437,15 @@ let server = pelton::server::Server::builder()
     .pulsar("127.0.0.1:6650")
     .admin("127.0.0.1:8080") // the admin API, /metrics and the status page
     .start(&engine)?;
+}
+
+("docs/serving/SHARED_TOPICS.md", 1) => {
+match consumer.recv_message() {
+    Ok(message) => process(message),
+    // To the dead-letter topic. `ack_position` discards it instead.
+    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position),
+    Err(error) => return Err(error.into()),
+}
 }
 
 _ => {}

@@ -27,40 +27,53 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! # Dispatch
+//!
+//! To *dispatch* is to choose which messages go to which consumer, and when. Five mechanisms keep
+//! that predictable under load.
+//!
+//! | Mechanism | What it does | Start at |
+//! |---|---|---|
+//! | [Permits](receiving#flow-control) that become exact reads | The engine knows the size of each batch, and reads only what a consumer has asked for. | [`SubscribeBuilder::window`] |
+//! | Precise [rate limits](policy#rate-limits) | Messages and bytes are charged before delivery, for a subscription, a topic and the engine at once. | [`policy::DispatchRate`] |
+//! | Throttle counters | They tell a backlog that a rate limit has caused from one of a slow consumer. | [`SubscriptionStats::throttled`] |
+//! | [Control before data](threading#control-before-data) | A request, such as a change of a limit, does not wait behind queued messages. | Always on |
+//! | [Multi-hit shedding](balancing#multi-hit-shedding) | Topics move off a busy thread only after several samples in a row show an imbalance. | [`Engine::balance`] |
+//!
+//! A pool of workers adds [fairness by key](workers::WorkersBuilder::key_concurrency), so that one
+//! tenant's flood does not hold up the others.
+//!
 //! # The main types
 //!
-//! Most programs need only these. The [modules](#modules) group the other types by job.
+//! An [`Engine`] owns the threads and the data directory, and opens [`Topic`]s, which are named,
+//! ordered logs of messages. Most programs use a topic through these four handles:
 //!
-//! | Type | Purpose | From |
+//! | To | Use | From |
 //! |---|---|---|
-//! | [`Builder`] | Sets an engine's shards, memory and disk | [`Engine::builder`], [`Engine::in_memory`] |
-//! | [`Engine`] | Owns the threads and the data directory | [`Builder::open`] |
-//! | [`Topic`] | A named, ordered log of messages | [`Engine::topic`] |
-//! | [`Policy`] | A topic's retention, rates, quotas and dead letters | [`Topic::update_policy`] |
-//! | [`Sender`] | Sends to a topic, from any thread or task | [`Topic::sender`] |
-//! | [`Message`] | A payload with a key, properties or a delay | [`Message::new`] |
-//! | [`Receipt`] | Confirms that a send is stored | [`Sender::send`] |
-//! | [`SubscribeBuilder`] | Sets a consumer's [subscription type](SubscriptionKind), permits and backoff | [`Topic::subscribe`] |
-//! | [`Consumer`] | Receives from a subscription | [`SubscribeBuilder::open`] |
-//! | [`SharedConsumer`] | The same for a pool of threads or tasks | [`SubscribeBuilder::open_shared`] |
-//! | [`ReceivedMessage`] | One message, to ack or nack | [`Consumer::messages`] |
-//! | [`Delivery`] | The same for a whole batch, which is faster | [`Consumer::recv`] |
-//! | [`Reader`] | Replays a topic without a durable subscription | [`Topic::reader`] |
+//! | send, from any thread or task | [`Sender`] | [`Topic::sender`] |
+//! | receive and acknowledge, in a loop of your own | [`Consumer`] | [`Topic::subscribe`] |
+//! | replay a topic without a durable subscription | [`Reader`] | [`Topic::reader`] |
+//! | run jobs on threads or tasks, with retries | [`Workers`](workers::Workers) | [`Topic::workers`] |
+//!
+//! You send a payload, or a [`Message`] with a key, properties or a delay, and a [`Receipt`]
+//! confirms that it is stored. A consumer returns a [`ReceivedMessage`] to ack or nack.
+//!
+//! The modules [`producers`], [`consumers`] and [`pipeline`] have the handles for special cases,
+//! and say when to choose each.
 //!
 //! # Common tasks
 //!
 //! | To | Use |
 //! |---|---|
-//! | send batches, or with sequence ids or exclusive access | [`Producer`] |
-//! | run jobs on threads or tasks, with retries | [`Topic::workers`] |
+//! | set an engine's shards, memory and disk | [`Builder`] |
+//! | set a topic's retention, rates, quotas and dead letters | [`Policy`] |
+//! | set a consumer's [subscription type](SubscriptionKind) and backoff | [`SubscribeBuilder`] |
 //! | send and receive in async code | [the async methods](threading#blocking-and-async-calls) |
-//! | wait on several consumers | [`Select`] |
-//! | send a request and wait for its reply | [`Producer::request`], [`ReceivedMessage::reply`] |
-//! | write a message in place | [`Producer::claim`] |
+//! | send batches or requests, or write a message in place | [`producers`] |
+//! | wait on several consumers, or share one between threads | [`consumers`] |
 //! | spread a topic over several threads | [`PartitionedTopic`] |
 //! | list topics and subscriptions | [`Engine::topics`], [`Topic::subscriptions`] |
-//! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
-//! | forward from topic to topic, exactly once | [`SubscribeBuilder::exactly_once`] |
+//! | consume on the engine's own thread, or forward exactly once | [`pipeline`] |
 //! | rewind a subscription | [`Topic::seek`] |
 //! | monitor, or find out why a consumer is idle | [`Engine::metrics`], [`Engine::explain`] |
 //! | back up, check or repair a data directory | [`Engine::backup`], [`inspect`], [`repair`] |
@@ -70,8 +83,8 @@
 //!
 //! # Entries and messages
 //!
-//! An **entry** is the unit of storage and delivery. It holds one message ([`Producer::send`]) or a
-//! batch of up to 100,000 ([`Producer::send_batch`]). Positions, receipts and deliveries refer to
+//! An **entry** is the unit of storage and delivery. It holds one message or a
+//! [batch](Producer::send_batch) of up to 100,000. Positions, receipts and deliveries refer to
 //! entries; permits, windows and rates count **messages**. All costs except copying the bytes are per
 //! entry, so batching raises throughput. [`Messages`] describes the encoding.
 //!
@@ -91,7 +104,7 @@
 //! # Feature flags
 //!
 //! - `stream`: implements `futures_core::Stream` for [`receiving::MessageStream`], [`Consumer`] and
-//!   [`PartitionedConsumer`].
+//!   [partitioned consumers](PartitionedConsumer).
 //! - `server`: the module `server`, which serves the engine to Pulsar clients and over HTTP.
 //! - `cluster`: the module `cluster`, which runs two engines as an active/standby pair.
 //! - `usdt`: probes for bpftrace and perf.
@@ -124,18 +137,17 @@ pub mod server;
 pub mod workers;
 
 pub use api::{
-    balancing, diagnostics, pipeline, policy, receiving, sending, simulation, stats, storage,
-    threading,
+    balancing, consumers, diagnostics, pipeline, policy, producers, receiving, sending, simulation,
+    stats, storage, threading,
 };
 pub use consumer::{
-    Consumer, Delivery, Entry, Reader, ReaderBuilder, ReceivedMessage, Select, SharedConsumer,
-    SubscribeBuilder,
+    Consumer, Delivery, Entry, Reader, ReaderBuilder, ReceivedMessage, SubscribeBuilder,
 };
 pub use engine::{Builder, Engine};
 pub use message::{Message, Messages};
 pub use pending::Pending;
-pub use producer::{Producer, ProducerBuilder, Receipt, Sender, SenderBuilder, SharedProducer};
-pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
+pub use producer::{Receipt, Sender, SenderBuilder};
+pub use topic::{PartitionedTopic, Topic, TopicBuilder};
 
 #[doc(inline)]
 pub use pelton_codec::MessageProperties;
@@ -157,10 +169,12 @@ pub use pelton_shard::limits;
 #[doc(inline)]
 pub use pelton_shard::{inspect, metrics, repair};
 
-// These items were at the root before 0.4.0, and those paths must keep working. They are hidden so
+// These items were released at the root, and those paths must keep working. They are hidden so
 // that each item is documented once, in its module. Do not add new items here.
 #[doc(hidden)]
 pub use balancing::{Balance, HotSpot, MoveRecord, Outlook, TopicMove, TopicMoved};
+#[doc(hidden)]
+pub use consumers::{PartitionedConsumer, Select, SharedConsumer};
 #[doc(hidden)]
 pub use diagnostics::{
     Activity, CapScope, DiskOperation, Explanation, Fact, FactVerdict, FailureKind, FastPath,
@@ -188,6 +202,8 @@ pub use policy::{
     BacklogPolicy, BacklogQuota, Backoff, DeadLetter, DeadlineAction, DeduplicationLimits,
     DispatchRate, Letters, Retention,
 };
+#[doc(hidden)]
+pub use producers::{PartitionedProducer, Producer, ProducerBuilder, SharedProducer};
 #[doc(hidden)]
 pub use receiving::{
     Cancellation, DECODED_BYTES_MAX, IntoMessages, KeyRange, LastPosition, OnDrop, Properties,

@@ -1,6 +1,8 @@
 //! Handlers, exactly-once stages and atomic writes, which carry messages from topic to topic.
 //!
-//! All three acknowledge an input only if its outputs are stored.
+//! All three acknowledge an input only if its outputs are stored. Choose one if outputs must not
+//! repeat, or to save the hop to another thread. Otherwise [`Sender::store`] before the ack is
+//! enough.
 //!
 //! | Kind | Runs on | After a crash | Opened with |
 //! |---|---|---|---|

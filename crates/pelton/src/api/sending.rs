@@ -1,15 +1,7 @@
 //! Claims, requests and replies, and the limits of a message.
 //!
-//! Most programs need only a [`Sender`], which any thread or task can use.
-//!
-//! A [`Producer`] has a method for each thing that it can send, and for each way to wait while its
-//! queue is full:
-//!
-//! | Sends | Blocks | Never blocks | Async |
-//! |---|---|---|---|
-//! | a payload | [`send`](Producer::send) | [`try_send`](Producer::try_send) | [`send_async`](Producer::send_async) |
-//! | a [`Message`] | [`send_message`](Producer::send_message) | [`try_send_message`](Producer::try_send_message) | [`send_message_async`](Producer::send_message_async) |
-//! | a batch | [`send_batch`](Producer::send_batch) | | [`send_batch_async`](Producer::send_batch_async) |
+//! Most programs need only a [`Sender`], which any thread or task can use. Claims and requests
+//! need one of the [`producers`].
 //!
 //! [`Producer::claim`] returns a [`Claim`], which lets you serialize a payload straight into the queue.
 //! [`Producer::request`] sends a message and waits for the [`Reply`] that a consumer gives with

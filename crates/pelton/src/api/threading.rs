@@ -15,6 +15,12 @@
 //!   [`Sender`] and clones of a [`SharedConsumer`].
 //! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
 //!
+//! ## Control before data
+//!
+//! A shard has a separate queue for requests, such as opening a topic or changing a limit, and
+//! serves it first. So a request can overtake queued sends: [flush](Sender::flush) before it if the
+//! order matters.
+//!
 //! ## Forks
 //!
 //! A forked child has none of the engine's threads. Its copies of the engine and of all handles are

@@ -1,0 +1,29 @@
+//! Handles that send, for what a [`Sender`] cannot do.
+//!
+//! Start with a [`Sender`]. Any thread or task can use it, also for a
+//! [partitioned topic](PartitionedTopic::sender). Choose another handle only in these cases:
+//!
+//! | You need | Use | From |
+//! |---|---|---|
+//! | batches, [claims or requests](sending), sequence ids or exclusive access | [`Producer`], one for each thread | [`Topic::producer`] |
+//! | batches, claims or requests from a handle that can be cloned | [`SharedProducer`] | [`ProducerBuilder::open_shared`] |
+//! | a producer's options on every partition of a topic | [`PartitionedProducer`] | [`PartitionedTopic::producer`] |
+//! | to acknowledge an input only if its outputs are stored | [`Forwarder`] or [`AtomicWriter`] | [`pipeline`] |
+//!
+//! # The methods of a producer
+//!
+//! A [`Producer`] has a method for each thing that it can send, and for each way to wait while its
+//! queue is full:
+//!
+//! | Sends | Blocks | Never blocks | Async |
+//! |---|---|---|---|
+//! | a payload | [`send`](Producer::send) | [`try_send`](Producer::try_send) | [`send_async`](Producer::send_async) |
+//! | a [`Message`] | [`send_message`](Producer::send_message) | [`try_send_message`](Producer::try_send_message) | [`send_message_async`](Producer::send_message_async) |
+//! | a batch | [`send_batch`](Producer::send_batch) | | [`send_batch_async`](Producer::send_batch_async) |
+
+// For the links in the documentation above.
+#[cfg(doc)]
+use crate::*;
+
+pub use crate::producer::{Producer, ProducerBuilder, SharedProducer};
+pub use crate::topic::PartitionedProducer;

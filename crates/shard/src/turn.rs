@@ -1,7 +1,8 @@
 //! The event loop of a shard. Start reading here.
 //!
-//! One iteration is a *turn*. Each of its steps is bounded, and none blocks unless a node of a
-//! cluster has lost its ownership lease. When no work is left, the shard spins briefly and then
+//! One iteration is a *turn*, and each of its steps is bounded. A turn can block in three places:
+//! in a write of a `Written` topic to the page cache, in a page fault on a mapped tail, and while a
+//! node of a cluster has no ownership lease. When no work is left, the shard spins briefly and then
 //! parks (`turn/wait.rs`).
 //!
 //! ```text

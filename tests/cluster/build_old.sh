@@ -31,7 +31,7 @@ install_release() { # DIRECTORY COMMIT
     install -D "$work/target/debug/pelton" "$1/pelton"
 }
 
-(($#)) || set -- 61cbf71a 8cc0515f 72dcd2d
+(($#)) || set -- 41099655 61cbf71a 8cc0515f 72dcd2d
 mkdir -p "$target/debug"
 for commit; do
   directory=$(install_once install_release "$commit")

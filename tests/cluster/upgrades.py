@@ -35,6 +35,7 @@ RELEASES = [
     Release("0.2.0", "72dcd2d", cluster_format=2, has_cluster_backup=False),
     Release("0.3.0", "8cc0515f", cluster_format=3),
     Release("0.4.0", "61cbf71a", cluster_format=4),
+    Release("0.5.0", "41099655", cluster_format=4),
 ]
 
 

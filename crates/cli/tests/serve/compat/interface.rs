@@ -120,6 +120,7 @@ fn client_commands(facts: &mut Facts) {
     for command in [
         "subscriptions create t s --json --url ADMIN",
         "produce t hello --key k --property a=b --json --url PULSAR",
+        "peek t s --json --url ADMIN",
         "consume t --count 1 --json --url PULSAR",
         "topics create p --partitions 2 --json --url ADMIN",
         "topics stats t --json --url ADMIN",

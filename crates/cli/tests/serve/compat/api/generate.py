@@ -21,10 +21,12 @@ from typing import Any
 UNNAMED = re.compile(r"«[^»]*»")
 # Unstable traits, and `Drop`, which is an implementation detail.
 IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone", "Drop"}
-# The items of these modules were at the root before 0.4.0, so the earlier checks name them there.
+# The items of these modules were at the root in earlier releases, so the earlier checks name them there.
 MOVED = re.compile(
-    r"(?<=pelton::)(balancing|diagnostics|error|pipeline|policy|receiving|sending|simulation|stats|storage|threading)::"
+    r"(?<=pelton::)(balancing|consumers|diagnostics|error|pipeline|policy|producers"
+    r"|receiving|sending|simulation|stats|storage|threading)::"
 )
+ID_FIELDS = {"id", "items", "impls", "implementations", "fields", "variants", "tuple"}
 PRELUDE = {
     *("Option", "Result", "Vec", "String", "Box", "Send", "Sync", "Unpin", "Clone", "Copy", "Default", "Eq", "Ord"),
     *("PartialEq", "PartialOrd", "From", "Into", "AsRef", "Iterator", "IntoIterator", "Future", "Fn", "FnMut"),
@@ -50,7 +52,7 @@ def load(file: Path) -> None:
             return {name: rewrite(value, name) for name, value in node.items()}
         if isinstance(node, list):
             return [rewrite(value, field) for value in node]
-        is_id = isinstance(node, int) and field in ("id", "items", "impls", "fields", "variants", "tuple")
+        is_id = isinstance(node, int) and field in ID_FIELDS
         return key(node) if is_id else node
 
     items.update({key(n): rewrite(item) for n, item in crate["index"].items() if item["crate_id"] == 0})
@@ -112,10 +114,11 @@ def rust(node: Any) -> str:
         case "resolved_path", it:
             return path(it)
         case "trait_bound", it:
-            return path(it["trait"])
+            return "?" * (it["modifier"] == "maybe") + path(it["trait"])
         case "borrowed_ref", it:
             lifetime = f"{it['lifetime']} " if it["lifetime"] else ""
-            return f"&{lifetime}{'mut ' * it['is_mutable']}{rust(it['type'])}"
+            target = re.sub(r"^dyn .* \+ .*", r"(\g<0>)", rust(it["type"]))
+            return f"&{lifetime}{'mut ' * it['is_mutable']}{target}"
         case "slice", it:
             return f"[{rust(it)}]"
         case "array", it:
@@ -149,7 +152,7 @@ def check(generics: list[Any], arguments: str, body: str, output: str = "", qual
                 clauses += [f"{parameter['name']}: {rust(bound)}" for bound in it.get("bounds", [])]
         for _, it in map(tagged, each["where_predicates"]):
             clauses += [f"{rust(it['type'])}: {rust(bound)}" for bound in it["bounds"]]
-    parameters.sort(key=lambda name: name[0] != "'")
+    parameters = sorted(dict.fromkeys(parameters), key=lambda name: name[0] != "'")
     tail = f" -> {output}" * bool(output) + f" where {', '.join(clauses)}" * bool(clauses)
     rest = UNNAMED.sub("_", f"{angled(parameters)}({arguments}){tail} {{ {body} }}")
     if MOVED.sub("", f"\n{qualifier}fn _{rest}\n") not in earlier_checks:
@@ -228,10 +231,25 @@ def data_type(name: str, item: Any) -> None:
         elif block["trait"]["id"].split("::")[-1] not in IGNORED_TRAITS:
             types = [f"{member} = {rust(inner['type'])}" for member, kind, inner in members if kind == "assoc_type"]
             bound = (path(block["trait"]) + angled(types)).replace("><", ", ")
+            if re.search("&(?!')", bound):
+                bound = "for<'r> " + re.sub("&(?!')", "&'r ", bound)
+            # The implementations of auto traits leave out the bounds of the type itself.
+            lacks_bounds = block["is_synthetic"] and "trait_bound" in json.dumps(it["generics"])
+            scopes = [it["generics"]] * lacks_bounds + [block["generics"]]
             if not UNNAMED.search(bound + owner):
-                traits.setdefault((owner, json.dumps(block["generics"])), []).append(bound)
+                traits.setdefault((owner, json.dumps(scopes)), []).append(bound)
     for (owner, generics), bounds in traits.items():
-        check([json.loads(generics)], f"it: {owner}", "it", "impl " + " + ".join(bounds))
+        check(json.loads(generics), f"it: {owner}", "it", "impl " + " + ".join(bounds))
+
+
+def sealed_trait(name: str, it: Any) -> None:
+    """Checks the implementors of a trait that has no items, and that users cannot implement."""
+    if it["items"]:
+        raise ValueError(f"unsupported: the items of trait {name}")
+    for block in (items[key]["inner"]["impl"] for key in it["implementations"]):
+        # Users cannot name the bound of an implementation for all sealed types.
+        if "::Sealed" not in json.dumps(block["generics"]):
+            check([block["generics"]], f"it: {rust(block['for'])}", "it", f"impl {name}")
 
 
 def main() -> None:
@@ -252,6 +270,8 @@ def main() -> None:
                 data_type(name, items[key])
             case "function", it:
                 function(name, it, [])
+            case "trait", it:
+                sealed_trait(name, it)
             case "constant", it:
                 check([], "", name, rust(it["type"]).replace("&", "&'static "), "const ")
             case "type_alias", it:

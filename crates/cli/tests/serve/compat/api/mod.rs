@@ -12,6 +12,8 @@
 #[rustfmt::skip]
 mod release_19aa724;
 #[rustfmt::skip]
+mod release_41099655;
+#[rustfmt::skip]
 mod release_61cbf71a;
 #[rustfmt::skip]
 mod release_72dcd2d;

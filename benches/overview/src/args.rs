@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use pelton_load::channel::Plan;
 
 pub(crate) const USAGE: &str = "\
-Compares Pelton's topics with crossbeam channels.
+Shows Pelton's dispatch at work, and compares topics with crossbeam channels.
 
 Usage: pelton-overview [SCENE... [OPTIONS]]
 

@@ -31,7 +31,7 @@ fn run_in(dir: &Path, args: &str) -> (Option<i32>, String) {
 fn it_prints_one_screen_and_leaves_no_files() {
     let (code, text) = run("");
     assert_eq!(code, Some(0), "{text}");
-    for topic in ["memory", "written", "synced", "pool", "recipe", "mapped"] {
+    for topic in ["memory", "written", "synced", "recipe"] {
         assert!(text.contains(&format!("\nPelton, {topic}")), "{text}");
     }
     let rows = text
@@ -45,12 +45,40 @@ fn it_prints_one_screen_and_leaves_no_files() {
             >= 3
     };
     let measured = rows.skip(1).filter(has_times).count();
-    let unmapped = text.matches("mapped: not available").count();
-    assert_eq!(measured + 2 * unmapped, 14, "{text}");
+    assert_eq!(measured, 10, "{text}");
     assert!(text.contains("\nHost: "), "{text}");
     assert!(text.lines().all(|it| it.len() <= 80), "{text}");
     assert!(text.lines().count() <= 24, "{text}");
     assert!(text.contains("verdict: nothing lost"), "{text}");
+    check_mechanisms(text.split_once("p50 wait").unwrap().0);
+}
+
+/// Returns the numbers of the line that starts with `label`.
+fn numbers<const N: usize>(text: &str, label: &str) -> [f64; N] {
+    let line = text.lines().find(|it| it.starts_with(label)).expect(text);
+    let numbers = line.split(' ').flat_map(|it| it.replace(',', "").parse());
+    Vec::from_iter(numbers).try_into().expect(text)
+}
+
+fn check_mechanisms(text: &str) {
+    assert_eq!(numbers(text, "Permits"), [1_000.0, 10.0, 500.0, 1_000.0]);
+
+    let [messages, seconds, per_s, burst] = numbers(text, "Rate limit");
+    assert!(messages <= per_s * seconds + burst + 1.0, "{text}");
+
+    let [limited, slow] = numbers(text, "Throttling");
+    assert!(limited > 0.0 && slow == 0.0, "{text}");
+
+    let [overtaken, queued] = numbers(text, "Control");
+    assert!(overtaken > 0.9 * queued, "{text}");
+
+    let [spike_s, for_spike, topics, _, for_overload] = numbers(text, "Shedding");
+    assert!(
+        (1.0..=topics).contains(&(for_spike + for_overload)),
+        "{text}"
+    );
+    // A stall of the host can stretch the spike until it fills 40% of two samples.
+    assert!(for_spike == 0.0 || spike_s >= 0.8, "{text}");
 }
 
 #[test]

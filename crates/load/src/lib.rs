@@ -19,11 +19,13 @@
     not(feature = "scenarios"),
     expect(
         dead_code,
+        unreachable_pub,
         reason = "the overview needs only a part of the shared code"
     )
 )]
 
 pub mod channel;
+#[cfg(feature = "scenarios")]
 pub mod parse;
 pub mod render;
 #[cfg(feature = "scenarios")]
@@ -60,23 +62,30 @@ pub use flow::{
 pub use pelton_sys::text;
 #[cfg(feature = "scenarios")]
 pub use regression::Changes;
+#[cfg(feature = "scenarios")]
 pub use report::compare::{Comparison, Figure, Round};
 #[cfg(feature = "scenarios")]
 pub use report::hgrm::hgrm;
 #[cfg(feature = "scenarios")]
 pub use report::hlog::IntervalLog;
+#[cfg(feature = "scenarios")]
 pub use report::{Cpu, Limits, Moves, Part, Report};
 #[cfg(feature = "scenarios")]
 pub use runs::runner::run;
+#[cfg(feature = "scenarios")]
 pub use scenario::{DiskDriver, Options, Scenario, Server};
 #[cfg(feature = "scenarios")]
 pub use sweep::{Objective, Sweep, sweep};
 pub use timeline::{Interval, Point};
+#[cfg(feature = "scenarios")]
 pub use verify::Verdict;
 #[cfg(feature = "scenarios")]
 pub use workload::events::{Events, InputFormat, TimeUnit};
+#[cfg(feature = "scenarios")]
 pub use workload::faults::Fault;
+#[cfg(feature = "scenarios")]
 pub use workload::schedule::Lag;
+#[cfg(feature = "scenarios")]
 pub use workload::spec::{Arrivals, Workload};
 
 /// Significant digits of the histograms. At 216 KiB each, they are affordable outside the shards.

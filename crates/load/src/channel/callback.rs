@@ -71,8 +71,9 @@ mod tests {
     use pelton::{Engine, Verdict};
 
     use super::super::checks::InOrder;
-    use super::super::measures::{Length, stream};
+    use super::super::measures::{ends, stream};
     use super::super::queue::Queue;
+    use super::super::sending::Length;
     use super::*;
 
     #[test]
@@ -86,7 +87,8 @@ mod tests {
         });
         let mut queue = Queue::from_sender(topic.producer().open().unwrap(), called);
         for count in [100, 7] {
-            let outcome = stream::<64, InOrder<64>>(&mut queue, Length::Messages(count)).unwrap();
+            let outcome =
+                stream(ends::<64, InOrder<64>>(&mut queue), Length::Messages(count)).unwrap();
             assert_eq!(
                 (outcome.checks[0].received, outcome.checks[0].wrong),
                 (count, 0)

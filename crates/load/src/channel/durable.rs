@@ -6,13 +6,14 @@ use pelton::Durability;
 
 use super::checks::{InOrder, OnceEach};
 use super::features::{self, Extra};
-use super::measures::{Length, Measure};
+use super::measures::Measure;
 use super::pace::Arrivals;
 use super::peers::{self, Like, Wait};
 use super::pools::job_recipe;
 use super::recipe::{self, WORKERS};
 use super::row::Round;
 use super::scene::Scene;
+use super::sending::Length;
 use super::setup::Setup;
 use super::topics::Feature;
 use super::work::{Work, compute, sleep};

@@ -8,12 +8,13 @@ use pelton::{Builder, Engine, Idle};
 
 use super::checks::{InOrder, OnceEach};
 use super::features::{self, Extra};
-use super::measures::{Length, Measure};
+use super::measures::Measure;
 use super::pace::Arrivals;
 use super::peers::{self, Like, Wait};
 use super::queue::{Queue, Receivers, Sender};
 use super::row::Round;
 use super::scene::Scene;
+use super::sending::Length;
 use super::setup::Setup;
 use super::topics::Feature;
 use super::{Result, pools, recipe, work};

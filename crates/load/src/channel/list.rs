@@ -3,11 +3,12 @@
 use pelton::Engine;
 
 use super::checks::{Check, InOrder, OnceEach, PerKey, Sum};
-use super::measures::{Length, Measure, requests, round_trips};
+use super::measures::{Measure, requests, round_trips};
 use super::peers::{Like, Peer, Route};
 use super::queue::{CAPACITY, PerThread, Queue, Receiver, Receivers, Sender, in_turn};
 use super::row::Round;
 use super::scene::Scene;
+use super::sending::Length;
 use super::setup::Setup;
 use super::topics::{Feature, QUOTA_BYTES};
 use super::{

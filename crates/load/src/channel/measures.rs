@@ -9,7 +9,7 @@ use pelton_metrics::Histogram;
 
 use super::blame::Blame;
 use super::callback::Called;
-use super::checks::{Check, END, InOrder, Record, due_ns, message, sequence, timed_message};
+use super::checks::{Check, END, InOrder, Record, due_ns, message, sequence};
 use super::pace::{Arrivals, Pace};
 use super::peers::{self, Like, Wait};
 use super::probe::{Probe, Step};
@@ -17,39 +17,11 @@ use super::queue::{
     CAPACITY, Padded, PerThread, Queue, Receiver, Receivers, Sender, Task, beside, per_thread,
 };
 use super::row::{CpuMeter, Reading, Round};
+use super::sending::{self, Length, Sending, send_end_markers};
 use super::setup::Setup;
-use super::work::{NO_WORK, Work, sleep};
+use super::work::{NO_WORK, Work};
 use super::{Result, topics};
 use crate::DIGITS;
-
-/// When a sender that does not follow a schedule stops.
-#[derive(Clone, Copy, Debug)]
-pub enum Length {
-    /// After this many messages.
-    Messages(u64),
-    /// After this many nanoseconds.
-    Ns(u64),
-}
-
-impl Length {
-    /// Scales the length of a round, and returns that of each sender.
-    fn of_each(self, setup: &Setup, senders: usize) -> Length {
-        match self {
-            Length::Messages(all) => Length::Messages(setup.scaled(all) / senders as u64),
-            Length::Ns(ns) => Length::Ns(setup.scaled(ns)),
-        }
-    }
-
-    /// Returns how many messages to send before asking again, or 0 at the end.
-    #[inline]
-    fn next(self, sent: u64, elapsed_ns: u64) -> u64 {
-        match self {
-            Length::Messages(all) => all - sent,
-            Length::Ns(ns) if sent == 0 || elapsed_ns < ns => CAPACITY as u64,
-            Length::Ns(_) => 0,
-        }
-    }
-}
 
 /// What a round has measured, with what its receivers have recorded.
 pub(super) struct Outcome<K> {
@@ -66,41 +38,53 @@ impl<K: Check> Outcome<K> {
     }
 }
 
-fn send_end_markers<const BYTES: usize>(
-    sender: &mut impl Sender<BYTES>,
-    count: usize,
-) -> Result<()> {
-    (END..)
-        .take(count)
-        .try_for_each(|it| sender.send(message(it)))
+/// [`Receivers`] as a trait object, for the two kinds of records.
+trait Receiving<K> {
+    fn count(&self) -> usize;
+    fn checking<'a>(&'a mut self, checks: &'a mut [Padded<K>]) -> Vec<Task<'a>>;
+    fn timing<'a>(&'a mut self, timers: &'a mut [Padded<Timer<K>>]) -> Vec<Task<'a>>;
 }
 
-/// Sends at full speed, and returns how many messages.
-#[inline(never)]
-fn send_stream<const BYTES: usize>(sender: &mut impl Sender<BYTES>, length: Length) -> Result<u64> {
-    let clock = Clock::new();
-    let start_ns = clock.now_ns();
-    let mut sent = 0;
-    while let count @ 1.. = length.next(sent, clock.now_ns() - start_ns) {
-        (sent..sent + count).try_for_each(|it| sender.send(message(it)))?;
-        sent += count;
+impl<K: Check, R: Receivers> Receiving<K> for R {
+    fn count(&self) -> usize {
+        Receivers::count(self)
     }
-    Ok(sent)
+
+    fn checking<'a>(&'a mut self, checks: &'a mut [Padded<K>]) -> Vec<Task<'a>> {
+        self.tasks(checks)
+    }
+
+    fn timing<'a>(&'a mut self, timers: &'a mut [Padded<Timer<K>>]) -> Vec<Task<'a>> {
+        self.tasks(timers)
+    }
 }
 
-/// Lets all senders call [`send_stream`] at once.
-fn send_streams<const BYTES: usize>(
-    senders: &mut PerThread<impl Sender<BYTES>>,
-    length: Length,
-) -> Result<Vec<u64>> {
-    if let [only] = &mut senders[..] {
-        return Ok(vec![send_stream(&mut only.0, length)?]);
+/// A [`Queue`] without the types of its ends.
+///
+/// Compiling every measure for each pair of types would lengthen the overview's build. The loops
+/// over messages are still compiled for their own types, so no message costs a dynamic call.
+pub(super) struct Ends<'a, K> {
+    senders: Vec<Box<dyn Sending + 'a>>,
+    receivers: &'a mut dyn Receiving<K>,
+}
+
+pub(super) fn ends<const BYTES: usize, K: Check>(
+    Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+) -> Ends<'_, K> {
+    let senders = sending::boxed(senders);
+    Ends { senders, receivers }
+}
+
+/// Lets all senders stream at once.
+fn send_streams(senders: &mut [Box<dyn Sending + '_>], length: Length) -> Result<Vec<u64>> {
+    if let [only] = senders {
+        return Ok(vec![only.stream(length)?]);
     }
     let mut sent = vec![0; senders.len()];
     let tasks = senders.iter_mut().zip(&mut sent).map(|(sender, sent)| {
         Box::new(move || {
-            *sent = send_stream(&mut sender.0, length)?;
-            sender.0.flush()
+            *sent = sender.stream(length)?;
+            sender.flush()
         }) as Task<'_>
     });
     beside(tasks.collect(), &mut || Ok(()))?;
@@ -109,8 +93,11 @@ fn send_streams<const BYTES: usize>(
 
 /// Measures the messages per second, until the last is received. One that several receivers get
 /// counts once. `length` is that of each sender.
-pub(super) fn stream<const BYTES: usize, K: Check>(
-    Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+pub(super) fn stream<K: Check>(
+    Ends {
+        mut senders,
+        receivers,
+    }: Ends<'_, K>,
     length: Length,
 ) -> Result<Outcome<K>> {
     let clock = Clock::new();
@@ -119,15 +106,15 @@ pub(super) fn stream<const BYTES: usize, K: Check>(
     let mut start_ns = 0;
     let mut sent = Vec::new();
     let cpu = CpuMeter::start();
-    beside(receivers.tasks(&mut checks), &mut || {
+    beside(receivers.checking(&mut checks), &mut || {
         start_ns = clock.now_ns();
-        let result = send_streams(senders, length).map(|it| sent = it);
-        result.and(send_end_markers(&mut senders[0].0, markers))
+        let result = send_streams(&mut senders, length).map(|it| sent = it);
+        result.and(senders[0].end_markers(markers))
     })?;
     let messages = sent.iter().sum::<u64>();
     let rate = Reading::rate(messages as f64 * 1e9 / (clock.now_ns() - start_ns) as f64);
     let round = Round::new([rate, cpu.each(messages)]);
-    senders[0].0.check_stored()?;
+    senders[0].check_stored()?;
     let checks = checks.into_iter().map(|it| it.0).collect();
     Ok(Outcome {
         round,
@@ -200,48 +187,6 @@ impl<K: Check> Record for Timer<K> {
 
 /// The start of a paced round is not timed, while caches fill.
 const WARM_UP_NS: u64 = 50_000_000;
-
-/// Sends each message when it is due, or as soon after as it can. Returns a meter that has run
-/// since the end of the warm-up.
-fn send_paced<const BYTES: usize>(
-    sender: &mut impl Sender<BYTES>,
-    pace: Pace,
-    probe: &mut Option<Probe>,
-) -> Result<CpuMeter> {
-    let mut cpu = CpuMeter::start();
-    let clock = Clock::new();
-    let start_ns = clock.now_ns();
-    // Oversleeping is the sender's delay, so no message is timed from before it woke.
-    let mut woke_ns = start_ns;
-    for (sequence, offset_ns) in (0..).zip(pace.offsets_ns()) {
-        if sequence == pace.untimed {
-            cpu = CpuMeter::start();
-        }
-        let due_ns = start_ns + offset_ns;
-        let mut now_ns = clock.now_ns();
-        while now_ns < due_ns {
-            if let Some(probe) = probe {
-                probe.idle(now_ns, Step::Own);
-            }
-            if pace.sleeps() {
-                sleep(Duration::from_nanos(due_ns - now_ns));
-                woke_ns = clock.now_ns();
-            } else {
-                hint::spin_loop();
-            }
-            now_ns = clock.now_ns();
-        }
-        sender.send(match sequence < pace.untimed {
-            true => message(sequence),
-            false => timed_message(sequence, due_ns.max(woke_ns)),
-        })?;
-        if let Some(probe) = probe {
-            probe.mark(now_ns, Step::Own);
-            probe.message(sequence, now_ns..clock.now_ns());
-        }
-    }
-    Ok(cpu)
-}
 
 /// A measure of messages that go one way. Lengths and numbers of messages are before scaling.
 #[derive(Clone, Copy, Debug)]
@@ -326,10 +271,14 @@ impl Measure {
         setup: &Setup,
         mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
     ) -> Result<Round> {
+        self.run_on(setup, ends::<BYTES, K>(&mut queue))
+    }
+
+    fn run_on<K: Check>(self, setup: &Setup, ends: Ends<'_, K>) -> Result<Round> {
         match self {
             Measure::Stream(length) => {
-                let each = length.of_each(setup, queue.senders.len());
-                stream::<BYTES, K>(&mut queue, each)?.verified()
+                let each = length.of_each(setup, ends.senders.len());
+                stream(ends, each)?.verified()
             }
             Measure::Paced {
                 arrivals,
@@ -338,15 +287,15 @@ impl Measure {
                 work,
             } => {
                 let pace = Pace::new(arrivals, per_s, WARM_UP_NS, setup.scaled(messages));
-                paced::<BYTES, K>(&mut queue, pace, work, false)
+                paced(ends, pace, work, false)
             }
             Measure::Unpaced { length, work } => {
-                let each = length.of_each(setup, queue.senders.len());
-                unpaced::<BYTES, K>(&mut queue, each, work)
+                let each = length.of_each(setup, ends.senders.len());
+                unpaced(ends, each, work)
             }
             Measure::Backlog { messages, work } => {
                 let messages = setup.scaled(messages).min(CAPACITY as u64);
-                backlog::<BYTES, K>(&mut queue, messages, work)
+                backlog(ends, messages, work)
             }
         }
     }
@@ -376,22 +325,25 @@ impl Measure {
 }
 
 /// Runs and verifies a paced round. Only one with a sole receiver can be traced.
-pub(super) fn paced<const BYTES: usize, K: Check>(
-    Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+pub(super) fn paced<K: Check>(
+    Ends {
+        mut senders,
+        receivers,
+    }: Ends<'_, K>,
     pace: Pace,
     work: Work,
     is_traced: bool,
 ) -> Result<Round> {
-    let sender = &mut senders[0].0;
+    let sender = &mut senders[0];
     let markers = K::end_markers(receivers.count());
     let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
     let new_probe = || is_traced.then(|| Probe::new(pace));
     let mut probe = new_probe();
     timers[0].0.probe = new_probe();
     let mut cpu = CpuMeter::start();
-    beside(receivers.tasks(&mut timers), &mut || {
-        let result = send_paced(sender, pace, &mut probe).map(|it| cpu = it);
-        result.and(send_end_markers(sender, markers))
+    beside(receivers.timing(&mut timers), &mut || {
+        let result = sender.paced(pace, &mut probe).map(|it| cpu = it);
+        result.and(sender.end_markers(markers))
     })?;
     let cpu = cpu.each(pace.timed);
     sender.check_stored()?;
@@ -405,8 +357,11 @@ pub(super) fn paced<const BYTES: usize, K: Check>(
 
 /// Runs and verifies a round in which each sender starts a send as soon as its last has returned.
 /// The senders share one sequence, so that the numbers can serve as ids.
-fn unpaced<const BYTES: usize, K: Check>(
-    Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+fn unpaced<K: Check>(
+    Ends {
+        mut senders,
+        receivers,
+    }: Ends<'_, K>,
     length: Length,
     work: Work,
 ) -> Result<Round> {
@@ -415,50 +370,43 @@ fn unpaced<const BYTES: usize, K: Check>(
     let next = &Padded(AtomicU64::new(0));
     let clock = &Clock::new();
     let (cpu, start_ns) = (CpuMeter::start(), clock.now_ns());
-    beside(receivers.tasks(&mut timers), &mut || {
-        let tasks = senders.iter_mut().map(|Padded(sender)| {
-            Box::new(move || {
-                let mut sent = 0;
-                while let now_ns = clock.now_ns()
-                    && length.next(sent, now_ns.saturating_sub(start_ns)) > 0
-                {
-                    let sequence = next.0.fetch_add(1, Ordering::Relaxed);
-                    sender.send(timed_message(sequence, now_ns))?;
-                    sent += 1;
-                }
-                sender.flush()
-            }) as Task<'_>
+    beside(receivers.timing(&mut timers), &mut || {
+        let tasks = senders.iter_mut().map(|sender| {
+            Box::new(move || sender.unpaced(length, clock, start_ns, &next.0)) as Task<'_>
         });
         // The first sender stays on this thread, so that its end markers follow its messages.
         let mut others = Vec::from_iter(tasks);
         let mut first = Some(others.remove(0));
         let result = beside(others, &mut || first.take().expect("it is called once")());
         drop(first);
-        result.and(send_end_markers(&mut senders[0].0, markers))
+        result.and(senders[0].end_markers(markers))
     })?;
     let sent = next.0.load(Ordering::Relaxed);
     let rate = Reading::rate(sent as f64 * 1e9 / (clock.now_ns() - start_ns) as f64);
     let cpu = cpu.each(sent);
-    senders[0].0.check_stored()?;
+    senders[0].check_stored()?;
     Ok(Round::latency(Timer::finish(timers, sent)?, [rate, cpu]))
 }
 
 /// Measures the time from the start of the receivers until they have all finished.
-fn backlog<const BYTES: usize, K: Check>(
-    Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
+fn backlog<K: Check>(
+    Ends {
+        mut senders,
+        receivers,
+    }: Ends<'_, K>,
     messages: u64,
     work: Work,
 ) -> Result<Round> {
     let cpu = CpuMeter::start();
-    let sender = &mut senders[0].0;
-    send_stream(sender, Length::Messages(messages))?;
+    let sender = &mut senders[0];
+    sender.stream(Length::Messages(messages))?;
     sender.flush()?;
     let markers = K::end_markers(receivers.count());
     let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
     let clock = Clock::new();
     let start_ns = clock.now_ns();
-    beside(receivers.tasks(&mut timers), &mut || {
-        send_end_markers(sender, markers)
+    beside(receivers.timing(&mut timers), &mut || {
+        sender.end_markers(markers)
     })?;
     let time = Reading::time("time", (clock.now_ns() - start_ns) as f64);
     let round = Round::new([time, cpu.each(messages)]);
@@ -564,7 +512,7 @@ mod tests {
             shared.priority_level(level).open().unwrap()
         });
         let mut queue = Queue::new([topic.producer().open().unwrap()], consumers);
-        let round = || stream::<64, OnceEach>(&mut queue, Length::Messages(100));
+        let round = || stream(ends::<64, OnceEach>(&mut queue), Length::Messages(100));
         let outcome = watched(&engine, 0.0, round).unwrap().unwrap();
         assert!(outcome.verified().unwrap().value("rate") > Some(0.0));
     }

@@ -8,8 +8,8 @@
 //! pair two queues under a [`Measure`] and add it to `list`.
 //!
 //! The other modules present rows. `table` prints scenes, `summary` fits the README's on one
-//! screen, `scenario` and `overview` are parts of `pelton bench`, and [`tail`] has the high
-//! percentiles of long rounds.
+//! screen below the lines of `mechanisms`, `scenario` and `overview` are parts of `pelton bench`,
+//! and `tail` has the high percentiles of long rounds.
 
 mod atomic;
 mod blame;
@@ -22,6 +22,7 @@ mod headline;
 mod keyed;
 mod list;
 mod measures;
+mod mechanisms;
 #[cfg(feature = "scenarios")]
 pub(crate) mod overview;
 mod pace;
@@ -38,16 +39,18 @@ mod runner;
 pub(crate) mod scenario;
 mod scene;
 mod senders;
+mod sending;
 mod setup;
 mod summary;
 mod table;
+#[cfg(feature = "tail")]
 pub mod tail;
 mod topics;
 mod work;
 
 pub use callback::{Callback, Called, callback};
 pub use list::scenes;
-pub use measures::{Length, Measure};
+pub use measures::Measure;
 pub use pace::Arrivals;
 pub use peers::BACKLOG_BYTES;
 pub use pelton_metrics::Histogram;
@@ -55,6 +58,7 @@ pub use queue::Sender;
 pub use row::{CPU, CpuMeter, RATE, Reading, Round, Row};
 pub use runner::{Measured, Plan, measure, verdict};
 pub use scene::{Scene, select};
+pub use sending::Length;
 pub use setup::Setup;
 pub use summary::summary;
 pub use table::run;

@@ -5,11 +5,12 @@ use std::cell::RefCell;
 use pelton::{Durability, Engine};
 
 use super::checks::InOrder;
-use super::measures::{Length, Outcome, round_trips, stream};
+use super::measures::{Outcome, ends, round_trips, stream};
 use super::peers::{Like, Wait};
 use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
 use super::row::{RATE, Round, Row, STREAM_CPU};
 use super::runner::{self, Plan};
+use super::sending::Length;
 use super::setup::watched;
 use super::topics::SUBSCRIPTION;
 use super::{peers, topics};
@@ -34,7 +35,7 @@ trait Link {
 
 impl<S: Sender<MESSAGE_BYTES>, R: Receiver> Link for [Queue<S, PerThread<R>>; 2] {
     fn round(&mut self, each: Length, verdict: &mut Verdict) -> super::Result<Round> {
-        let stream = count(stream(&mut self[0], each)?, verdict);
+        let stream = count(stream(ends(&mut self[0]), each)?, verdict);
         Ok(count(round_trips(self, each)?, verdict).with_stream(stream))
     }
 }

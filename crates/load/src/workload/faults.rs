@@ -1,12 +1,14 @@
 //! Faults that a run injects on a schedule.
 
 use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
+#[cfg(feature = "scenarios")]
 use pelton_sys::nanos;
 
-use crate::{parse, units};
+#[cfg(feature = "scenarios")]
+use crate::parse;
+use crate::units;
 
 const DEFAULT_LENGTH: Duration = Duration::from_secs(1);
 
@@ -51,7 +53,8 @@ impl Fault {
     }
 }
 
-impl FromStr for Fault {
+#[cfg(feature = "scenarios")]
+impl std::str::FromStr for Fault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Fault, String> {

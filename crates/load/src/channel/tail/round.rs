@@ -13,11 +13,12 @@ use super::names::{Change, Kind, Name, Receive, reserve_bytes};
 use super::spinning::{BYTES, Batches, ring, spinning};
 use crate::channel::checks::{Check, InOrder, OnceEach};
 use crate::channel::features::{self, Extra};
-use crate::channel::measures::{Length, paced, stream};
+use crate::channel::measures::{ends, paced, stream};
 use crate::channel::pace::{Arrivals, Pace};
 use crate::channel::peers::{Like, Wait};
 use crate::channel::queue::{Queue, Receivers, Sender};
 use crate::channel::row::Round;
+use crate::channel::sending::Length;
 use crate::channel::setup::watched;
 use crate::channel::topics::{Feature, SUBSCRIPTION};
 use crate::channel::work::NO_WORK;
@@ -178,7 +179,7 @@ fn on_queue(
 ) -> Result<Round> {
     let round = latency::<InOrder<BYTES>>(row, load, &mut queue)?;
     with_stream(round, row, load, |length| {
-        stream::<BYTES, InOrder<BYTES>>(&mut queue, length)?.verified()
+        stream(ends::<BYTES, InOrder<BYTES>>(&mut queue), length)?.verified()
     })
 }
 
@@ -190,7 +191,7 @@ fn on_recipe(row: &Name, load: &Load<'_>) -> Result<Round> {
     })?;
     with_stream(round, row, load, |length| {
         with_engine(Engine::in_memory(), load, |engine| {
-            stream::<BYTES, OnceEach>(&mut recipe::open(engine)?, length)?.verified()
+            stream(ends::<BYTES, OnceEach>(&mut recipe::open(engine)?), length)?.verified()
         })
     })
 }
@@ -204,7 +205,7 @@ fn on_job_channel(row: &Name, load: &Load<'_>, like: Like) -> Result<Round> {
     };
     let round = latency::<OnceEach>(row, load, &mut open())?;
     with_stream(round, row, load, |length| {
-        stream::<BYTES, OnceEach>(&mut open(), length)?.verified()
+        stream(ends::<BYTES, OnceEach>(&mut open()), length)?.verified()
     })
 }
 
@@ -219,7 +220,7 @@ fn latency<K: Check>(
     };
     // A trace follows one receiver, which must get every message.
     let traces = load.traces && queue.receivers.count() == 1;
-    let round = paced::<BYTES, K>(queue, pace, NO_WORK, traces)?;
+    let round = paced(ends::<BYTES, K>(queue), pace, NO_WORK, traces)?;
     let waits = round.waits().expect("it was paced").as_hdr();
     let percentiles = [0.5, 0.99, 0.999, 0.9999, 1.0].map(|it| waits.value_at_quantile(it));
     Ok(round.with_percentiles(percentiles))

@@ -117,9 +117,8 @@ let p99_ns = interval.stages.end_to_end().as_hdr().value_at_quantile(0.99);
 }
 
 ("docs/embedding/LATENCY.md", 1) => {
-let engine = Engine::in_memory().prepare(true).waiting(Idle::Busy).open()?;
+let engine = Engine::in_memory().waiting(Idle::Busy).open()?;
 let ticks = engine.topic("ticks").open()?;
-ticks.reserve(16 << 20)?;
 let mut consumer = ticks.subscribe("screen").open()?;
 let sender = ticks.sender().open()?;
 

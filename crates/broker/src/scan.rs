@@ -113,7 +113,7 @@ impl Scans {
         };
         let found = topics.find(topic).ok();
         let view_end = found.and_then(|it| {
-            let end = it.receipted_end(log);
+            let end = it.info().receipted_end(log);
             let view = it
                 .view(subs)
                 .filter(|_| it.is_view_read_by(&request, subs))?;

@@ -2,11 +2,12 @@
 
 use std::ops::{Deref, DerefMut};
 
+use pelton_storage::Encoding;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::overrides::fields;
-use super::{BacklogQuota, DeadLetter, Policy};
+use super::{BacklogPolicy, BacklogQuota, DeadLetter, Policy};
 
 /// A topic's [`Policy`], and the settings that came after it.
 ///
@@ -116,6 +117,40 @@ impl Settings {
         const DELIVERY_MS: u64 = 100;
         let ttl_ms = self.message_ttl_seconds.saturating_mul(1_000);
         self.delayed_delivery_enabled && (1..delay_ms.saturating_add(DELIVERY_MS)).contains(&ttl_ms)
+    }
+
+    pub(crate) fn age_quota(&self) -> BacklogQuota {
+        self.age_quota.unwrap_or(self.backlog_quota)
+    }
+
+    /// Returns the size and age limits whose action is selected. The others are unlimited.
+    fn limits_where(&self, selects: impl Fn(BacklogPolicy) -> bool) -> BacklogQuota {
+        let (size, age) = (self.backlog_quota, self.age_quota());
+        let limit = |action, limit| if selects(action) { limit } else { -1 };
+        BacklogQuota {
+            limit_size: limit(size.policy, size.limit_size),
+            limit_time: limit(age.policy, age.limit_time),
+            ..size
+        }
+    }
+
+    pub(crate) fn evicting_limits(&self) -> BacklogQuota {
+        self.limits_where(|action| action == BacklogPolicy::ConsumerBacklogEviction)
+    }
+
+    pub(crate) fn blocking_limits(&self) -> BacklogQuota {
+        self.limits_where(|action| action != BacklogPolicy::ConsumerBacklogEviction)
+    }
+
+    /// Returns whether the topic accepts an entry that is to be delivered after `delay_ms`.
+    ///
+    /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
+    /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
+    /// clients are accepted here too, with a warning.
+    pub(crate) fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
+        let max_ms = self.delayed_delivery_max_delay_in_millis;
+        (max_ms == 0 || delay_ms <= max_ms)
+            && (encoding == Encoding::Pulsar || !self.expires_within(delay_ms))
     }
 }
 

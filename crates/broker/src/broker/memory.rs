@@ -54,8 +54,7 @@ impl Broker {
     /// Estimates the memory of the next few topics, whose names follow `after`.
     #[must_use]
     pub fn memory_page(&self, after: &str) -> Paged<TopicMemory> {
-        let Paged { content, next } =
-            self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
+        let Paged { content, next } = self.detailed_page(after);
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
         for topic in content {
             let slot = topic.info().slot;

@@ -128,7 +128,7 @@ impl DetachedTopic {
     pub fn unacked_messages(&self) -> u64 {
         self.subs
             .iter()
-            .map(|it| it.deliveries().pools().without_offers(it.unacked()))
+            .map(|it| (it.deliveries().pools()).without_offers(it.backpressure().unacked()))
             .sum()
     }
 }
@@ -170,7 +170,7 @@ impl Broker {
         self.topics.find(topic).map_or(0, |topic| {
             topic
                 .subs_in(&self.subs)
-                .map(|it| it.deliveries().pools().without_offers(it.unacked()))
+                .map(|it| (it.deliveries().pools()).without_offers(it.backpressure().unacked()))
                 .sum()
         })
     }
@@ -236,9 +236,7 @@ impl Broker {
             Some("its dead letters are in flight")
         } else if !cx.effects.is_empty() || receipts.has_ready() {
             Some("its replies are in flight")
-        } else if self.metadata.is_busy(&info.name)
-            || topic.subs_in(&self.subs).any(Subscription::is_seeking)
-        {
+        } else if self.metadata.is_busy(&info.name) || topic.has_pending_seek(&self.subs) {
             Some("a change to it is being stored")
         } else if self.scans.is_scanning(info.id) {
             Some("a seek or subscribe is reading its entries")

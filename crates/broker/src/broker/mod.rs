@@ -271,7 +271,7 @@ impl Broker {
         self.scans.cancel(&mut self.cx);
         for id in self.subs.iter().map(|it| it.info().id).collect::<Vec<_>>() {
             self.subs[id].on_clock_check(&mut self.cx);
-            self.subs[id].refuse_later_acks(&self.cx);
+            self.subs[id].members().refuse_later_acks(&self.cx);
             self.subs.collect_all_acks(id, &mut self.cx);
             let appended = self.topics[self.subs[id].info().topic.id].messages();
             self.subs[id].before_shutdown(appended, &mut self.cx);

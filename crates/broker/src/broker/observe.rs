@@ -13,18 +13,13 @@ use crate::sampling::Slowest;
 use crate::topic::{HotTopic, Room, Topic, TopicLoad};
 use crate::watchdog::{Faults, Watchdog};
 
-/// Topics, subscriptions and consumers after which a page ends. A topic is never split, so that its
-/// figures are those of one instant.
-const PAGE_OBJECTS: usize = 128;
-
 impl Broker {
     pub(crate) fn stats(&self) -> BrokerStats {
         self.stats_of(&Vec::from_iter(self.topics.iter()), true)
     }
 
     pub(super) fn stats_page(&self, after: &str) -> Paged<(BrokerStats, Vec<TopicTotals>)> {
-        let Paged { content, next } =
-            self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
+        let Paged { content, next } = self.detailed_page(after);
         let totals = content
             .iter()
             .map(|it| it.totals(&self.subs, &self.cx))
@@ -35,12 +30,12 @@ impl Broker {
 
     /// Returns the topics of a page of statistics or explanations.
     pub(super) fn page_ids(&self, after: &str) -> Vec<TopicId> {
-        let page = self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
+        let page = self.detailed_page(after);
         page.content.iter().map(|it| it.info().id).collect()
     }
 
     pub(super) fn names_page(&self, after: &str) -> Paged<Vec<String>> {
-        let Paged { content, next } = self.page(after, |_| 1);
+        let Paged { content, next } = self.topics.page(after, |_| 1);
         let content = content
             .iter()
             .map(|it| it.info().name.to_string())
@@ -49,23 +44,14 @@ impl Broker {
     }
 
     pub(super) fn summaries_page(&self, after: &str) -> Paged<Vec<TopicSummary>> {
-        let Paged { content, next } = self.page(after, |_| 1);
+        let Paged { content, next } = self.topics.page(after, |_| 1);
         let content = content.iter().map(|it| it.info().summary()).collect();
         Paged { content, next }
     }
 
-    pub(super) fn page(&self, after: &str, cost: impl Fn(&Topic) -> usize) -> Paged<Vec<&Topic>> {
-        let mut topics = self.topics.after(after);
-        let (mut content, mut spent) = (Vec::new(), 0);
-        while spent < PAGE_OBJECTS
-            && let Some(topic) = topics.next()
-        {
-            spent += cost(topic);
-            content.push(topic);
-        }
-        let last = topics.next().and(content.last());
-        let next = last.map(|topic| topic.info().name.to_string());
-        Paged { content, next }
+    /// Returns a page of topics for a report that also covers their subscriptions and consumers.
+    pub(super) fn detailed_page(&self, after: &str) -> Paged<Vec<&Topic>> {
+        (self.topics).page(after, |it| 1 + self.subs.count_with_consumers(it.subs()))
     }
 
     fn stats_of(&self, topics: &[&Topic], is_first_page: bool) -> BrokerStats {
@@ -130,8 +116,7 @@ impl Broker {
         self.cx.now = now;
         self.catch_up_page(after, Needs::Deliveries);
         self.rate_limits.apply_pending(&mut self.cx);
-        let Paged { content, next } =
-            self.page(after, |it| 1 + self.subs.count_with_consumers(it.subs()));
+        let Paged { content, next } = self.detailed_page(after);
         let content = self.explain_topics(content, add_reasons);
         Paged { content, next }
     }

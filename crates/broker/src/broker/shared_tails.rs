@@ -161,7 +161,7 @@ impl Broker {
             return topic.queue_renewal(cx);
         }
         if revokes || (last.is_none() && how.is_some_and(|it| !it.is_timing())) {
-            subs[id].revoke_leases(ReceiveFallback::Order, cx);
+            subs[id].leases_mut().revoke(ReceiveFallback::Order, cx);
         }
         topic.reconcile_tail(subs, cx);
         let Some(last) = last.filter(|_| subs[id].is_leased()) else {
@@ -169,8 +169,11 @@ impl Broker {
         };
         let first = how.and_then(Settlement::first_acked);
         let first = first.map_or(0, |at| cx.log.ordinal_at_or_after(slot, at));
-        if subs[id].has_unread(first..cx.log.ordinal_after(slot, last)) {
-            subs[id].revoke_leases(ReceiveFallback::Order, cx);
+        if subs[id]
+            .cursor()
+            .has_unread(first..cx.log.ordinal_after(slot, last))
+        {
+            subs[id].leases_mut().revoke(ReceiveFallback::Order, cx);
             topic.reconcile_tail(subs, cx);
         }
     }
@@ -181,7 +184,9 @@ impl Broker {
     pub(super) fn recall_tokens(&mut self, id: SubId) -> bool {
         let holders = self.rate_limits.holders(id);
         for &holder in &holders {
-            self.subs[holder].revoke_leases(ReceiveFallback::Limit, &mut self.cx);
+            self.subs[holder]
+                .leases_mut()
+                .revoke(ReceiveFallback::Limit, &mut self.cx);
             self.reconcile_topic(self.subs[holder].info().topic.id);
         }
         !holders.is_empty()
@@ -222,7 +227,7 @@ impl Broker {
                 true => ReceiveFallback::Pending,
                 false => ReceiveFallback::Request,
             };
-            self.subs[sub].revoke_leases(cause, &mut self.cx);
+            self.subs[sub].leases_mut().revoke(cause, &mut self.cx);
         }
         self.catch_up(topic, needs);
     }

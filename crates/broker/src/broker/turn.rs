@@ -148,7 +148,7 @@ impl Broker {
         if !sub.info().durable || topic.info().durability == Durability::NonPersistent {
             topic.schedule_trim(cx);
         }
-        if sub.is_seeking() {
+        if sub.seeks().is_pending() {
             // The end of the seek schedules it again.
             sub.change_wait(topic.messages(), || limits.wait(id), cx);
             return limits.leave(id, subs, cx);
@@ -264,7 +264,9 @@ impl Broker {
             self.subs[id].update_stall(&self.cx);
         }
         if self.subs[id].deliveries().has_timed_out(now_ns) {
-            self.subs[id].revoke_leases(ReceiveFallback::Order, &mut self.cx);
+            self.subs[id]
+                .leases_mut()
+                .revoke(ReceiveFallback::Order, &mut self.cx);
             self.reconcile_topic(topic);
             self.writes.excuse_waiting(&mut self.cx);
             self.subs[id].nack_timed_out(&mut self.cx);

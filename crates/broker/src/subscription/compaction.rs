@@ -179,9 +179,9 @@ impl Subscription {
     /// Returns the first entry that it uses although every keeper may have acked it.
     pub(crate) fn in_use_from(&self, cx: &Ctx) -> u64 {
         match self.is_keeper() {
-            _ if self.is_seeking() => 0,
+            _ if self.seeks.is_pending() => 0,
             // A lessee has to pass the entries that other consumers have taken.
-            true => self.first_leased(),
+            true => self.lease_state.first_leased(),
             false => self.superseded_kept_from(cx).unwrap_or(u64::MAX),
         }
     }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use pelton_storage::{Durability, SubKey, TopicSlot};
+use pelton_storage::{Durability, Log, SubKey, TopicSlot};
 
 use crate::api::{
-    COMPACTION_SUBSCRIPTION, Policy, RequestError, Resource, Subscribe, TopicId, TopicSummary,
+    COMPACTION_SUBSCRIPTION, NAME_BYTES_MAX, Policy, RequestError, Resource, Settings, Subscribe,
+    TopicId, TopicSummary,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -56,6 +57,15 @@ impl TopicInfo {
     pub(crate) fn new_selector(&self, first: &Subscribe, policy: &Policy) -> Selector {
         let partition = self.partition().map(|(_, number)| number);
         Selector::new(first, &self.name, partition, policy)
+    }
+
+    /// Returns an ordinal after every entry that has its receipt. An entry of a `Written` topic gets that
+    /// before it is ready, until the log's first sync.
+    pub(crate) fn receipted_end(&self, log: &Log) -> u64 {
+        match self.durability {
+            Durability::Written => log.end(self.slot),
+            _ => log.ready_end(self.slot),
+        }
     }
 }
 
@@ -118,5 +128,19 @@ impl SubInfo {
             cx.check_log()?;
         }
         Ok(())
+    }
+
+    /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
+    pub(super) fn dead_letter_topic(&self, policy: &Settings, original: &Policy) -> String {
+        if let Some(name) = &policy.dead_letter_policy(original).topic {
+            return name.clone();
+        }
+        let origin = &self.topic;
+        let parent = origin
+            .partition()
+            .map_or(&*origin.name, |(parent, _)| parent);
+        let name = format!("{parent}-{}", self.name.replace('/', "_"));
+        let fits = name.floor_char_boundary(NAME_BYTES_MAX - "-DLQ".len());
+        format!("{}-DLQ", &name[..fits])
     }
 }

@@ -21,6 +21,12 @@ impl Subscription {
         self.keep_newest.is_some()
     }
 
+    /// Returns whether only its acks free its entries. That includes a view that the server's jobs
+    /// compact.
+    pub(crate) fn is_lossless(&self) -> bool {
+        self.info.durable && !self.is_lossy() && !self.is_continuous()
+    }
+
     /// Returns whether the backlog waits for consumers, and so counts against a quota.
     ///
     /// The compacted view is never consumed, so it would exceed any quota for good. A lossy

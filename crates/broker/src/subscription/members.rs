@@ -85,6 +85,11 @@ impl Members {
             self.ports.remove(at);
         }
     }
+
+    /// Makes the consumers warn of their acks from now on, because the log is about to close.
+    pub(crate) fn refuse_later_acks(&self, cx: &Ctx) {
+        self.attached(cx).for_each(|it| it.account().refuse_acks());
+    }
 }
 
 /// The causes for which later entries overtake an earlier one.

@@ -311,7 +311,7 @@ impl Subscription {
     /// Notifies the consumers of a terminated topic if no backlog remains.
     #[cold]
     pub(crate) fn notify_if_drained(&self, cx: &mut Ctx) {
-        if !self.is_seeking() && self.floor() >= cx.log.end(self.slot()) {
+        if !self.seeks.is_pending() && self.floor() >= cx.log.end(self.slot()) {
             for &port in self.ports() {
                 cx.effects.extend(cx.consumers[port].notify_end());
             }

@@ -147,7 +147,7 @@ impl Seeks {
     }
 
     #[inline]
-    fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.pending > 0
     }
 
@@ -180,11 +180,6 @@ impl Seeks {
 }
 
 impl Subscription {
-    #[inline]
-    pub(crate) fn is_seeking(&self) -> bool {
-        self.seeks.is_pending()
-    }
-
     /// Returns when a non-durable subscription without consumers is to be deleted.
     pub(crate) fn abandoned_at_ns(&self) -> Option<u64> {
         self.seeks

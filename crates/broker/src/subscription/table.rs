@@ -118,7 +118,7 @@ impl Subscriptions {
     ) -> Option<&mut Subscription> {
         if let Some(consumer) = cx.consumers.current(id)
             && let Some(sub) = self.at(consumer.sub().index)
-            && !sub.is_seeking()
+            && !sub.seeks().is_pending()
         {
             if is_ack {
                 consumer.count_ack(cx.now.mono_ns);

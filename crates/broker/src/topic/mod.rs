@@ -528,6 +528,10 @@ impl Topic {
             subscriptions,
         }
     }
+
+    pub(crate) fn has_pending_seek(&self, subs: &Subscriptions) -> bool {
+        self.subs_in(subs).any(|it| it.seeks().is_pending())
+    }
 }
 
 /// A subscription to create.

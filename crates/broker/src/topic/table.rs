@@ -10,11 +10,15 @@ use super::Topic;
 use super::backlog::retention::Trimmer;
 use super::backlog::sweeper::Sweeper;
 use super::shares::Shares;
-use crate::api::{Options, RequestError, Resource, SendFallback, Settings, TopicId};
+use crate::api::{Options, Paged, RequestError, Resource, SendFallback, Settings, TopicId};
 use crate::context::Ctx;
 use crate::ids::IdMap;
 use crate::scheduler::WallTimer;
 use crate::subscription::{Subscription, Subscriptions, TopicInfo};
+
+/// Topics, subscriptions and consumers after which a page ends. A topic is never split, so that its
+/// figures are those of one instant.
+const PAGE_OBJECTS: usize = 128;
 
 /// Topics by id, name and log slot. The three indices always list the same topics.
 ///
@@ -297,6 +301,20 @@ impl Topics {
             WallTimer::Quota(id) => self.get_mut(id)?.on_quota_timer(cx),
         }
         Some(())
+    }
+
+    pub(crate) fn page(&self, after: &str, cost: impl Fn(&Topic) -> usize) -> Paged<Vec<&Topic>> {
+        let mut topics = self.after(after);
+        let (mut content, mut spent) = (Vec::new(), 0);
+        while spent < PAGE_OBJECTS
+            && let Some(topic) = topics.next()
+        {
+            spent += cost(topic);
+            content.push(topic);
+        }
+        let last = topics.next().and(content.last());
+        let next = last.map(|topic| topic.info().name.to_string());
+        Paged { content, next }
     }
 }
 

@@ -14,7 +14,7 @@ use self::keys::{KeyTable, MessageAt};
 use self::sweeps::Sweeps;
 use super::cursor::Cursor;
 use super::cursor::window::State;
-use super::{Lifetime, Removal, Subscription};
+use super::{Lifetime, Removal, SubInfo, Subscription};
 use crate::api::{AckSet, CONTINUOUS_PROPERTY, KeyUpdate};
 use crate::context::Ctx;
 
@@ -41,7 +41,7 @@ enum Stop {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Compactor {
+pub(crate) struct Compactor {
     keys: KeyTable,
     sweeps: Sweeps,
     /// The table covers the entries before this ordinal.
@@ -71,6 +71,27 @@ impl Compactor {
     pub(super) fn forget_ticket(&mut self) {
         self.committing = None;
     }
+
+    pub(crate) fn sweeps(&self) -> &Sweeps {
+        &self.sweeps
+    }
+
+    /// Returns the tombstones in the part of the view that has one message for each key.
+    pub(crate) fn tombstones(&self) -> impl Iterator<Item = MessageAt> {
+        let all = self.keys.tombstones().iter().copied();
+        all.take_while(|it| it.ordinal < self.applied_end)
+    }
+
+    pub(crate) fn has_tombstones(&self) -> bool {
+        self.tombstones().next().is_some()
+    }
+
+    fn note_progress(&mut self, sub: &SubInfo) {
+        self.idle_steps = 0;
+        if !sub.is_stored() {
+            self.sweeps.request();
+        }
+    }
 }
 
 impl Cursor {
@@ -86,9 +107,13 @@ impl Subscription {
         self.compactor.is_some()
     }
 
+    pub(crate) fn compactor(&self) -> Option<&Compactor> {
+        self.compactor.as_deref()
+    }
+
     /// Returns whether this is a view whose continuous compaction has yet to reach `end`.
     pub(crate) fn is_compacting_to(&self, end: u64) -> bool {
-        self.is_continuous() && self.compacted_end() < end
+        self.compactor().is_some_and(|it| it.applied_end < end)
     }
 
     /// Starts continuous compaction if this is the view and its properties ask for it.
@@ -100,36 +125,6 @@ impl Subscription {
             self.register_share(cx);
             self.schedule(cx);
         }
-    }
-
-    /// Returns the ordinal up to which the view has one message for each key.
-    pub(crate) fn compacted_end(&self) -> u64 {
-        self.compactor.as_ref().map_or(0, |it| it.applied_end)
-    }
-
-    pub(crate) fn has_tombstones(&self) -> bool {
-        let first = self
-            .compactor
-            .as_ref()
-            .and_then(|it| it.keys.tombstones().first());
-        first.is_some_and(|it| it.ordinal < self.compacted_end())
-    }
-
-    pub(crate) fn tombstones(&self) -> Vec<MessageAt> {
-        let all = self.compactor.iter().flat_map(|it| it.keys.tombstones());
-        all.copied()
-            .take_while(|it| it.ordinal < self.compacted_end())
-            .collect()
-    }
-
-    /// See [`Sweeps::is_swept`].
-    pub(crate) fn is_swept(&self, end: u64) -> bool {
-        (self.compactor.as_ref()).is_some_and(|it| it.sweeps.is_swept(end))
-    }
-
-    /// Estimates how much of [`Self::value_bytes`] a thorough sweep would free, in a topic that ends at `end`.
-    pub(crate) fn thinnable_bytes(&self, end: u64) -> u64 {
-        (self.compactor.as_ref()).map_or(0, |it| it.sweeps.thinnable_bytes(end))
     }
 
     pub(crate) fn sweeps_mut(&mut self) -> &mut Sweeps {
@@ -195,7 +190,7 @@ impl Subscription {
         self.missed.take_before(u64::MAX);
         it.keys.prune(|at| !self.cursor.has_message(at));
         if it.read_end > start {
-            self.note_progress(&mut it);
+            it.note_progress(&self.info);
         }
         self.compactor.insert(it).stop == Stop::Budget
     }
@@ -220,13 +215,6 @@ impl Subscription {
         }
         for ordinal in due {
             self.discard(ordinal..ordinal + 1, Removal::Late, cx);
-        }
-    }
-
-    fn note_progress(&self, it: &mut Compactor) {
-        it.idle_steps = 0;
-        if !self.info.is_stored() {
-            it.sweeps.request();
         }
     }
 
@@ -309,7 +297,7 @@ impl Subscription {
             goes
         });
         if removed > 0 {
-            self.note_progress(&mut it);
+            it.note_progress(&self.info);
         }
         if removed == STEP_MESSAGES {
             it.stop = Stop::Budget;

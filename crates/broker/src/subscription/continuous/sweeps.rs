@@ -50,7 +50,8 @@ impl Sweeps {
         self.thinnable = self.thinnable.saturating_add(bytes);
     }
 
-    pub(super) fn thinnable_bytes(&self, end: u64) -> u64 {
+    /// Estimates the bytes of values that a thorough sweep would free, in a topic that ends at `end`.
+    pub(crate) fn thinnable_bytes(&self, end: u64) -> u64 {
         if self.is_swept(end) {
             0
         } else {
@@ -67,7 +68,7 @@ impl Sweeps {
     }
 
     /// Returns whether a thorough sweep has finished since the topic got its last entry.
-    pub(super) fn is_swept(&self, end: u64) -> bool {
+    pub(crate) fn is_swept(&self, end: u64) -> bool {
         self.swept_end == Some(end)
     }
 

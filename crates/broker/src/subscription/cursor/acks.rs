@@ -19,7 +19,7 @@ impl Subscription {
     /// lease.
     #[inline(always)]
     pub(in crate::subscription) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
-        if !self.is_leased_to(port) {
+        if !self.lease_state.is_leased_to(port) {
             let acked = cx.consumers[port].account().take_acks(&mut cx.ack_ranges);
             self.apply_counted_acks(port, acked, cx);
             if !cx.ack_ranges.is_empty() {
@@ -50,7 +50,7 @@ impl Subscription {
         if acked.is_empty() {
             return;
         }
-        if self.is_seeking() {
+        if self.seeks.is_pending() {
             return cx.metrics.count(Counter::AcksOfNobody);
         }
         cx.consumers[port].count_ack(cx.now.mono_ns);
@@ -354,7 +354,7 @@ impl Subscription {
         }
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
-        if self.info.is_stored() && !self.is_seeking() {
+        if self.info.is_stored() && !self.seeks.is_pending() {
             self.cursor
                 .write_journal(self.info.topic.slot, self.info.key, &mut cx.log);
             if self.probation.as_ref().is_some_and(|it| it.has_trial()) {

@@ -555,6 +555,14 @@ impl Cursor {
                 .is_none_or(|first| position < first),
         }
     }
+
+    /// Returns whether one of these entries is unread, at or after the read position.
+    pub(crate) fn has_unread(&self, ordinals: Range<u64>) -> bool {
+        let ordinals = ordinals.start.max(self.read())..ordinals.end;
+        self.window
+            .find(ordinals, |it| it == State::Unread)
+            .is_some()
+    }
 }
 
 impl Subscription {

@@ -21,11 +21,11 @@ pub(crate) struct Estimates(Vec<(Range<u64>, u64)>);
 
 impl Estimates {
     #[inline(always)]
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn first(&self) -> Option<u64> {
+    pub(crate) fn first(&self) -> Option<u64> {
         self.0.iter().map(|(ordinals, _)| ordinals.start).min()
     }
 
@@ -88,10 +88,10 @@ impl Subscription {
     /// Returns whether the page of these entries must stay in memory.
     pub(crate) fn uses_page(&self, ordinals: Range<u64>) -> bool {
         let is_next = |ordinal| !self.ports().is_empty() && ordinals.contains(&ordinal);
-        self.is_seeking()
+        self.seeks.is_pending()
             || (ordinals.start + 1..ordinals.end).contains(&self.floor())
             || is_next(self.cursor.read())
-            || self.next_replay().is_some_and(is_next)
+            || self.replay.next_for(&self.selector).is_some_and(is_next)
             || self.delayed.uses_page(&ordinals)
             || self.selector.keyed_pool().is_some_and(|it| {
                 is_next(it.scan.next) || it.queues.upcoming(1).take(READING_MAX).any(is_next)
@@ -127,12 +127,8 @@ impl Subscription {
     }
 
     #[inline(always)]
-    pub(crate) fn has_estimates(&self) -> bool {
-        !self.estimates.is_empty()
-    }
-
-    pub(crate) fn first_estimated(&self) -> Option<u64> {
-        self.estimates.first()
+    pub(crate) fn estimates(&self) -> &Estimates {
+        &self.estimates
     }
 
     /// Corrects the backlog for the pages that have been loaded.

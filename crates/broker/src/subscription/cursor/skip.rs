@@ -51,7 +51,7 @@ impl Subscription {
                 .info
                 .not_possible("is on a non-persistent topic: it has no backlog"));
         }
-        if self.is_seeking() {
+        if self.seeks.is_pending() {
             return Err(self
                 .info
                 .not_possible("is seeking: retry when the seek is durable"));

@@ -187,7 +187,7 @@ impl Backpressure {
     }
 
     #[inline]
-    fn unacked(&self) -> u64 {
+    pub(crate) fn unacked(&self) -> u64 {
         self.unacked.wrapping_add(self.uncapped)
     }
 
@@ -293,11 +293,6 @@ impl Backpressure {
 }
 
 impl Subscription {
-    #[inline]
-    pub(crate) fn unacked(&self) -> u64 {
-        self.backpressure.unacked()
-    }
-
     /// Returns the unacked messages that count towards the engine's limit.
     pub(crate) fn capped_unacked(&self) -> u64 {
         if self.members.kind().is_single() {

@@ -139,7 +139,7 @@ impl Subscription {
         let unacked = window.end() - window.floor() - window.acked_entries();
         // Both are upper bounds. The first is too high for batches, since it counts messages. The
         // second is too high if there are unread entries between acked ones.
-        (self.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
+        (self.backpressure.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
             .min(unacked - self.delayed.entries())
     }
 

@@ -206,7 +206,7 @@ impl Subscription {
         if let Some(reason) = self.delayed.awaited().and_then(read_reason) {
             return Some(reason);
         }
-        if let Some(ordinal) = self.next_replay() {
+        if let Some(ordinal) = self.replay.next_for(&self.selector) {
             return read_reason(ordinal);
         }
         let (ready_end, end) = (cx.log.ready_end(self.slot()), cx.log.end(self.slot()));

@@ -161,7 +161,7 @@ impl Subscription {
             _ => {}
         }
         // Workers claim without notice. For other consumers, the next pass or ack plans a look.
-        if before.is_none() || (!pools.is_empty() && self.unacked() > 0) {
+        if before.is_none() || (!pools.is_empty() && self.backpressure.unacked() > 0) {
             self.samples.plan_look(self.info.id, cx);
         }
         self.samples.oldest = Some((oldest, now_ns));

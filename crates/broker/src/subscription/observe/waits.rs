@@ -19,7 +19,9 @@ impl Subscription {
         token_wait: impl FnOnce() -> Wait,
         cx: &Ctx,
     ) {
-        if !self.stats.is_caught_up() || !self.stats.has_sent_all(appended, self.unacked()) {
+        if !self.stats.is_caught_up()
+            || !(self.stats).has_sent_all(appended, self.backpressure.unacked())
+        {
             self.change_wait(appended, token_wait, cx);
         }
     }
@@ -39,11 +41,11 @@ impl Subscription {
     fn current_wait(&self, appended: u64, token_wait: impl FnOnce() -> Wait, cx: &Ctx) -> Wait {
         let takes_over =
             matches!(&self.selector, Selector::Failover(it) if it.takeover().is_some());
-        if self.is_seeking() {
+        if self.seeks.is_pending() {
             Wait::Seeking
         } else if self.ports().is_empty() {
             Wait::NoConsumer
-        } else if self.stats.has_sent_all(appended, self.unacked()) {
+        } else if (self.stats).has_sent_all(appended, self.backpressure.unacked()) {
             Wait::CaughtUp
         } else if self.backpressure.is_paused() {
             Wait::Paused

@@ -158,11 +158,6 @@ impl Subscription {
         }
     }
 
-    /// Makes the consumers warn of their acks from now on, because the log is about to close.
-    pub(crate) fn refuse_later_acks(&self, cx: &Ctx) {
-        (self.members.attached(cx)).for_each(|it| it.account().refuse_acks());
-    }
-
     /// Counts the messages of a memory topic that the consumers will never get, because of a shutdown.
     pub(in crate::subscription) fn warn_of_discarded_backlog(&self, appended: u64, cx: &mut Ctx) {
         if self.keeps_backlog() && self.info.topic.durability == Durability::Memory {

@@ -6,7 +6,7 @@ use pelton_storage::{EntryBuf, Place};
 
 use crate::api::{
     ATTEMPTS_PROPERTY, AckSet, Chunk, ConsumerId, DeliveryId, ERROR_PROPERTY, Effect, Letter,
-    NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
+    Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
@@ -216,7 +216,7 @@ impl Subscription {
             }
         }
         Letter {
-            topic: self.dead_letter_topic(&entry.policy),
+            topic: self.info.dead_letter_topic(&self.policy, &entry.policy),
             durability: origin_topic.durability,
             initial_subscription: policy.initial_subscription.clone(),
             messages: meta.messages,
@@ -254,20 +254,6 @@ impl Subscription {
         true
     }
 
-    /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
-    fn dead_letter_topic(&self, original: &Policy) -> String {
-        if let Some(name) = &self.policy.dead_letter_policy(original).topic {
-            return name.clone();
-        }
-        let origin = &self.info.topic;
-        let parent = origin
-            .partition()
-            .map_or(&*origin.name, |(parent, _)| parent);
-        let name = format!("{parent}-{}", self.info.name.replace('/', "_"));
-        let fits = name.floor_char_boundary(NAME_BYTES_MAX - "-DLQ".len());
-        format!("{}-DLQ", &name[..fits])
-    }
-
     /// Describes the oldest copy that could not be read or appended.
     pub(in crate::subscription) fn dead_letter_reason(&self, cx: &Ctx) -> Option<Reason> {
         cx.dead_letters
@@ -278,7 +264,7 @@ impl Subscription {
                     return read_failed(entry.ordinal, self.slot(), cx);
                 };
                 let why = Why::DeadLetterBlocked {
-                    topic: self.dead_letter_topic(&entry.policy),
+                    topic: self.info.dead_letter_topic(&self.policy, &entry.policy),
                     error: failure.error.clone(),
                     attempt: failure.attempts,
                     retry_in_ms: cx.now.ms_until(failure.retry_ns),
@@ -287,7 +273,7 @@ impl Subscription {
             })
             .or_else(|| {
                 self.chunks
-                    .dead_letter_reason(|it| self.dead_letter_topic(it), cx)
+                    .dead_letter_reason(|it| self.info.dead_letter_topic(&self.policy, it), cx)
             })
     }
 }

@@ -126,8 +126,8 @@ impl Subscription {
             && work < RELEASE_WORK_MAX
             && self.may_release(cx)
         {
-            let may_read =
-                self.replay.entries() < READ_AHEAD_ENTRIES || self.next_replay().is_none();
+            let may_read = self.replay.entries() < READ_AHEAD_ENTRIES
+                || self.replay.next_for(&self.selector).is_none();
             let Some(examined) = self.release_group(start, until_ms, may_read, cx) else {
                 break;
             };

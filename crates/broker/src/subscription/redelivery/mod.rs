@@ -25,7 +25,6 @@ use crate::ids::Port;
 use crate::keys::Wait;
 use crate::subscription::deliveries::{ALL, Exit};
 
-use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 
@@ -211,15 +210,6 @@ impl Subscription {
             self.retry_unreadable(log);
         }
         self.update_key(log, ordinal, None);
-    }
-
-    /// Returns the entry that a pass would redeliver first, or the next job of a keyed pool.
-    pub(in crate::subscription) fn next_replay(&self) -> Option<u64> {
-        match &self.selector {
-            Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
-            Selector::KeyedPool(pool) => pool.queues.first_job(),
-            _ => self.replay.first().map(|(ordinal, _)| ordinal),
-        }
     }
 
     /// Counts the entries in [`State::Replay`], including parked ones.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::selector::Selector;
+
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// Half-open ranges by start. Adjacent ones are merged.
@@ -96,6 +98,15 @@ impl Replay {
             self.ranges.insert(ordinal + 1, end);
         }
         self.entries -= 1;
+    }
+
+    /// Returns the entry that a pass would redeliver first, or the next job of a keyed pool.
+    pub(in crate::subscription) fn next_for(&self, selector: &Selector) -> Option<u64> {
+        match selector {
+            Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
+            Selector::KeyedPool(pool) => pool.queues.first_job(),
+            _ => self.first().map(|(ordinal, _)| ordinal),
+        }
     }
 }
 

@@ -14,7 +14,7 @@ impl Subscription {
     pub(in crate::subscription) fn store_attempts(&mut self, ordinal: u64, cx: &mut Ctx) {
         let has_policy = self.policy.dead_letter.is_some();
         if self.info.is_stored()
-            && !self.is_seeking()
+            && !self.seeks.is_pending()
             && let Some(attempts) = self.redeliveries.attempts_to_store(ordinal, has_policy)
         {
             if !cx.log.can_record_attempts() {

@@ -1,6 +1,6 @@
 //! Tells continuous compaction what the topic's other subscriptions and its retention still need.
 
-use pelton_storage::{Durability, Log, Overhead};
+use pelton_storage::{Log, Overhead};
 
 use super::sweep::{ROOM_BYTES_MIN, Sweep};
 use crate::api::{RequestError, Resource};
@@ -22,15 +22,6 @@ impl Topic {
         let is_fixed = self.is_stored() && log.poisoned().is_some();
         let view = self.view(subs).filter(|it| it.is_continuous() && !is_fixed);
         view.map(|it| it.info().id)
-    }
-
-    /// Returns an ordinal after every entry that has its receipt. An entry of a `Written` topic gets that
-    /// before it is ready, until the log's first sync.
-    pub(crate) fn receipted_end(&self, log: &Log) -> u64 {
-        match self.info.durability {
-            Durability::Written => log.end(self.info.slot),
-            _ => log.ready_end(self.info.slot),
-        }
     }
 
     /// Returns whether continuous compaction is on its way to `end`.
@@ -76,7 +67,8 @@ impl Topic {
     /// Spares a new subscription the tombstones that stay for others. It has no values to delete.
     pub(crate) fn skip_tombstones(&self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
         if let Some(view) = self.continuous_view(subs, &cx.log) {
-            for tombstone in subs[view].tombstones() {
+            let compactor = subs[view].compactor().expect("it is continuous");
+            for tombstone in Vec::from_iter(compactor.tombstones()) {
                 subs[id].remove_message(tombstone, cx);
             }
         }
@@ -92,7 +84,7 @@ impl Topic {
         // A stalled reader would keep every later tombstone, until producers have to wait. Readers
         // retain nothing, so it loses them instead, and from now on counts what it misses.
         let is_short = !self.is_stored() && !cx.log.has_room_for(ROOM_BYTES_MIN);
-        if is_short && subs[view].has_tombstones() {
+        if is_short && subs[view].compactor().is_some_and(|it| it.has_tombstones()) {
             for &id in &self.subs {
                 if !subs[id].info().durable {
                     subs[id].forget_view();

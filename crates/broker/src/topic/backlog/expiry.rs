@@ -11,7 +11,7 @@ use pelton_storage::{Durability, Hints, Log, Position, TopicSlot};
 use crate::api::{Policy, ReceiveFallback, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, DueQueue, WallTimer};
-use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscription, Subscriptions};
+use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscriptions};
 use crate::topic::Topic;
 
 /// The minimum interval between sweeps of a topic.
@@ -268,7 +268,7 @@ impl Topic {
 
     pub(in crate::topic) fn sweep(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let now_ms = cx.now.wall_ms;
-        let is_seeking = self.subs_in(subs).any(Subscription::is_seeking);
+        let is_seeking = self.has_pending_seek(subs);
         let expiry = self.expiry.as_mut().expect("the sweep timer was set");
         expiry.arm(self.info.id, u64::MAX, cx);
         expiry.not_before_ms = now_ms + SWEEP_MS;

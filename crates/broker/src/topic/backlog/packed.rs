@@ -28,7 +28,7 @@ impl Topic {
             && extent.max_ms >= retention.oldest_ms(now_ms)
             && extent.later_bytes < retention.bytes_max();
         // The log's cursor has moved already, but the seek can still fail.
-        !is_retained && !self.subs_in(subs).any(Subscription::is_seeking)
+        !is_retained && !self.has_pending_seek(subs)
     }
 
     /// Updates the backlogs after index pages were loaded.
@@ -48,13 +48,13 @@ impl Topic {
         log: &mut Log,
     ) -> u64 {
         let slot = self.info.slot;
-        if !self.subs_in(subs).any(Subscription::has_estimates) || log.has_read_failure(slot) {
+        if self.subs_in(subs).all(|it| it.estimates().is_empty()) || log.has_read_failure(slot) {
             return before;
         }
         self.correct_estimates(subs, log);
         let first = self
             .subs_in(subs)
-            .filter_map(Subscription::first_estimated)
+            .filter_map(|it| it.estimates().first())
             .min();
         let is_read = |&at: &u64| {
             at < before

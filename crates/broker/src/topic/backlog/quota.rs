@@ -47,31 +47,8 @@ impl Topic {
         self.policy.backlog_quota.is_limited() && self.info.durability != Durability::NonPersistent
     }
 
-    fn age_quota(&self) -> BacklogQuota {
-        self.policy.age_quota.unwrap_or(self.policy.backlog_quota)
-    }
-
-    /// Returns the size and age limits whose action is selected. The others are unlimited.
-    fn limits_where(&self, selects: impl Fn(BacklogPolicy) -> bool) -> BacklogQuota {
-        let (size, age) = (self.policy.backlog_quota, self.age_quota());
-        let limit = |action, limit| if selects(action) { limit } else { -1 };
-        BacklogQuota {
-            limit_size: limit(size.policy, size.limit_size),
-            limit_time: limit(age.policy, age.limit_time),
-            ..size
-        }
-    }
-
-    fn evicting_limits(&self) -> BacklogQuota {
-        self.limits_where(|action| action == BacklogPolicy::ConsumerBacklogEviction)
-    }
-
-    fn blocking_limits(&self) -> BacklogQuota {
-        self.limits_where(|action| action != BacklogPolicy::ConsumerBacklogEviction)
-    }
-
     fn evicts(&self) -> bool {
-        self.has_quota() && self.evicting_limits().is_limited()
+        self.has_quota() && self.policy.evicting_limits().is_limited()
     }
 
     /// Invalidates the bounds after the limits changed, or the backlog grew without an append.
@@ -87,7 +64,7 @@ impl Topic {
     /// Returns the Unix millisecond before which no age limit can refuse an entry, or `None` if the
     /// bounds are not up to date.
     pub(in crate::topic) fn quota_time_ms(&self, cx: &Ctx) -> Option<u64> {
-        let limits = self.blocking_limits();
+        let limits = self.policy.blocking_limits();
         if self.quota.eviction_queued || (limits.is_limited() && !self.quota.verified) {
             return None;
         }
@@ -134,7 +111,7 @@ impl Topic {
             return None;
         }
         let known = &self.quota;
-        let is_small = known.bytes < self.blocking_limits().bytes_max();
+        let is_small = known.bytes < self.policy.blocking_limits().bytes_max();
         if known.verified && is_small && cx.now.wall_ms < known.young_until_ms {
             return None;
         }
@@ -147,7 +124,7 @@ impl Topic {
         subs: &Subscriptions,
         cx: &Ctx,
     ) -> Option<BacklogPolicy> {
-        let limits = self.blocking_limits();
+        let limits = self.policy.blocking_limits();
         self.quota.unfinished_at = None;
         if !self.has_quota() || !limits.is_limited() {
             return None;
@@ -171,7 +148,7 @@ impl Topic {
         } else if self.quota.bytes >= limits.bytes_max() {
             Some(self.policy.backlog_quota.policy)
         } else {
-            (cx.now.wall_ms >= old_at_ms).then_some(self.age_quota().policy)
+            (cx.now.wall_ms >= old_at_ms).then_some(self.policy.age_quota().policy)
         };
         self.quota.verified = action.is_none() && unfinished_at.is_none();
         action
@@ -201,7 +178,7 @@ impl Topic {
         subs: &'a Subscriptions,
         cx: &'a Ctx,
     ) -> impl Iterator<Item = &'a Subscription> {
-        let (limits, slot) = (self.blocking_limits(), self.info.slot);
+        let (limits, slot) = (self.policy.blocking_limits(), self.info.slot);
         self.backlogs(subs, cx).filter(move |sub| {
             let (bytes, _) = bytes_of(sub, limits, cx);
             let freed = (acks.iter())
@@ -233,7 +210,7 @@ impl Topic {
     /// Raises the bounds for appended entries, of which the first was published at `since_ms`.
     pub(in crate::topic) fn add_backlog(&mut self, bytes: u64, since_ms: u64, cx: &mut Ctx) {
         self.quota.bytes = self.quota.bytes.saturating_add(bytes);
-        let old_at_ms = since_ms.saturating_add(self.blocking_limits().age_max_ms());
+        let old_at_ms = since_ms.saturating_add(self.policy.blocking_limits().age_max_ms());
         self.quota.young_until_ms = self.quota.young_until_ms.min(old_at_ms);
         if self.quota.unfinished_at.is_some() {
             return self.schedule_eviction(cx);
@@ -241,7 +218,7 @@ impl Topic {
         if !self.evicts() {
             return;
         }
-        let limits = self.evicting_limits();
+        let limits = self.policy.evicting_limits();
         let old_at_ms = since_ms.saturating_add(limits.age_max_ms());
         if self.quota.bytes > limits.bytes_max() {
             self.schedule_eviction(cx);
@@ -308,13 +285,13 @@ impl Topic {
         for &id in &self.subs {
             let sub = &mut subs[id];
             if sub.keeps_backlog() {
-                let evicted = evict_from(sub, self.evicting_limits(), cx);
+                let evicted = evict_from(sub, self.policy.evicting_limits(), cx);
                 bytes = evicted.bytes.max(bytes);
                 old_at_ms = old_at_ms.min(evicted.old_at_ms);
                 again |= evicted.again;
             }
         }
-        if self.evicting_limits().limit_size >= 0 {
+        if self.policy.evicting_limits().limit_size >= 0 {
             self.quota.bytes = bytes;
         }
         if old_at_ms != u64::MAX {
@@ -351,7 +328,7 @@ fn oldest_of(sub: &Subscription, quota: BacklogQuota, cx: &Ctx) -> Result<(u64, 
 fn evict_from(sub: &mut Subscription, quota: BacklogQuota, cx: &mut Ctx) -> Evicted {
     let slot = sub.info().topic.slot;
     // Removals must not follow the record of a pending seek in the log.
-    let end = match sub.is_seeking() {
+    let end = match sub.seeks().is_pending() {
         false => cx.log.ready_end(slot),
         true => 0,
     };

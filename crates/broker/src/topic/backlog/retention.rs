@@ -105,7 +105,7 @@ impl Trimmer {
             lowest = lowest.min(pinned);
         }
         for sub in topic.subs_in(subs) {
-            has_lagging |= !sub.info().durable || sub.has_estimates();
+            has_lagging |= !sub.info().durable || !sub.estimates().is_empty();
             lowest = lowest.min(sub.kept_from().unwrap_or(written));
         }
         if let Some(retention) = self.retention_of(topic, subs) {

@@ -214,7 +214,7 @@ impl Passed {
     /// Returns `None` if a sweep is not worth it.
     fn find<'a>(subs: impl Iterator<Item = &'a Subscription>, log: &Log) -> Option<Passed> {
         let (mut oldest, mut end, mut waiting) = (None::<&Subscription>, u64::MAX, 0);
-        for sub in subs.filter(|it| is_lossless(it)) {
+        for sub in subs.filter(|it| it.is_lossless()) {
             let window = sub.cursor().window();
             oldest = oldest.filter(|it| it.floor() <= sub.floor()).or(Some(sub));
             end = end.min(window.end());
@@ -250,12 +250,6 @@ impl Passed {
             sub.drop_before(unread.start.midpoint(unread.end), cx);
         }
     }
-}
-
-/// Returns whether only the acks of a subscription free its entries. That includes a view that the server's
-/// jobs compact.
-pub(in crate::topic) fn is_lossless(sub: &Subscription) -> bool {
-    sub.info().durable && !sub.is_lossy() && !sub.is_continuous()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
 use pelton_metrics::{ShardCounter, Warning};
-use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, IdHash, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
 use super::receipts::{Append, ReceiptQueue};
@@ -565,7 +565,7 @@ impl Topic {
             }
         }
         let delay_ms = entry.deliver_at_ms.saturating_sub(cx.now.wall_ms);
-        if delay_ms > 0 && !self.allows_delay(delay_ms, producer.encoding()) {
+        if delay_ms > 0 && !self.policy.allows_delay(delay_ms, producer.encoding()) {
             return refuse(Refusal::DelayTooLong);
         }
         // The quota is checked last: an entry must not wait for room only to be refused for another
@@ -596,17 +596,6 @@ impl Topic {
             }
             Some(_) => refuse(Refusal::BacklogQuota),
         }
-    }
-
-    /// Returns whether the topic accepts an entry that is to be delivered after `delay_ms`.
-    ///
-    /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
-    /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
-    /// clients are accepted here too, with a warning.
-    fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
-        let max_ms = self.policy.delayed_delivery_max_delay_in_millis;
-        (max_ms == 0 || delay_ms <= max_ms)
-            && (encoding == Encoding::Pulsar || !self.policy.expires_within(delay_ms))
     }
 
     fn dedup_sequences(&self, entry: &Publish<'_>) -> Option<Numbered> {

@@ -19,7 +19,6 @@ use pelton_metrics::Warning;
 use pelton_storage::{BacklogLimit, Log, NewEntry};
 
 use self::lossy::LossyBacklog;
-use super::backlog::sweeper::is_lossless;
 use super::{Room, Topic, Topics};
 use crate::api::{Chunk, TopicId};
 use crate::context::Ctx;
@@ -124,7 +123,7 @@ impl Topics {
         let used = census.lossy_bytes() + if is_feed { bytes } else { 0 };
         self.shares.lossy_credit = census.stated.lossy_share().saturating_sub(used);
         let topic = &self[id];
-        let is_lossless = topic.subs_in(subs).any(is_lossless) || !topic.has_share(subs);
+        let is_lossless = topic.subs_in(subs).any(|it| it.is_lossless()) || !topic.has_share(subs);
         let held = topic.lossless_bytes(subs, &cx.log);
         if is_lossless && !census.admits_lossless(entry, held, bytes) {
             Verdict::Waits(Room::Memory)
@@ -188,12 +187,12 @@ impl Topic {
     /// Returns whether only lossy subscriptions keep its entries.
     pub(crate) fn is_feed(&self, subs: &Subscriptions) -> bool {
         self.subs_in(subs).any(Subscription::is_lossy)
-            && !(self.subs_in(subs)).any(|it| is_lossless(it) || it.is_continuous())
+            && !(self.subs_in(subs)).any(|it| it.is_lossless() || it.is_continuous())
     }
 
     /// Returns the first entry that a lossless subscription keeps, or the end.
     fn lossless_start(&self, subs: &Subscriptions, log: &Log) -> u64 {
-        let lossless = self.subs_in(subs).filter(|it| is_lossless(it));
+        let lossless = self.subs_in(subs).filter(|it| it.is_lossless());
         (lossless.filter_map(Subscription::kept_from)).fold(log.end(self.info.slot), u64::min)
     }
 

@@ -89,7 +89,8 @@ impl Topics {
                 true => 0,
                 false => view.value_bytes(&cx.log) / THINNABLE_DIVISOR,
             };
-            if view.thinnable_bytes(cx.log.end(topic.info.slot)) > ignored {
+            let end = cx.log.end(topic.info.slot);
+            if (view.compactor()).is_some_and(|it| it.sweeps().thinnable_bytes(end) > ignored) {
                 topic.start_thorough_sweep(topic.superseded_max(census, subs, cx), subs, cx);
                 is_thinning = true;
             }
@@ -139,7 +140,7 @@ impl Topic {
     fn needs_sweep(&self, census: &Census, subs: &Subscriptions, cx: &Ctx) -> bool {
         let (log, slot, view) = (&cx.log, self.info.slot, &subs[self.view_id(subs)]);
         let needed = self.lossless_bytes(subs, log) + view.value_bytes(log);
-        !view.is_swept(log.end(slot))
+        !(view.compactor()).is_some_and(|it| it.sweeps().is_swept(log.end(slot)))
             && log.memory_bytes_of(slot) > needed + self.superseded_max(census, subs, cx)
     }
 

@@ -436,7 +436,7 @@ impl Topic {
 
     /// The leases end when the tail is next reconciled.
     fn revoke_leases(&self, cause: ReceiveFallback, subs: &mut Subscriptions, cx: &mut Ctx) {
-        (self.leased().iter()).for_each(|&id| subs[id].revoke_leases(cause, cx));
+        (self.leased().iter()).for_each(|&id| subs[id].leases_mut().revoke(cause, cx));
     }
 
     /// Brings the topic up to date with the appends, takes and acks that have bypassed the shard.
@@ -454,7 +454,7 @@ impl Topic {
         };
         let mut has_moved = false;
         // Read the acks and then the takes, without applying them.
-        (open.leased.iter()).for_each(|&id| has_moved |= subs[id].observe_leases(cx));
+        (open.leased.iter()).for_each(|&id| has_moved |= subs[id].leases_mut().observe(cx));
         // Read the appends, and add them to the log.
         let first = cx.log.end(self.info.slot);
         let reconciled = match closes {
@@ -466,7 +466,11 @@ impl Topic {
         // The entries of a mapped tail have just been copied to the log, so its blocks can be
         // reused once those are written. But lessees still read the blocks themselves.
         if self.info.durability != Durability::Memory {
-            let needed = open.leased.iter().map(|&id| subs[id].first_leased()).min();
+            let needed = open
+                .leased
+                .iter()
+                .map(|&id| subs[id].leases().first_leased())
+                .min();
             (cx.log).keep_blocks_from(self.info.slot, needed.unwrap_or(u64::MAX));
         }
         if has_moved {
@@ -500,7 +504,7 @@ impl Topic {
         if is_burst {
             for &id in &self.subs {
                 if subs[id].deliveries().pools().have_threads() {
-                    subs[id].lease_state_mut().on_queued_burst();
+                    subs[id].leases_mut().on_queued_burst();
                 }
             }
         }
@@ -521,11 +525,11 @@ impl Topic {
         self.queue_renewal(cx);
         if !subs[id].is_leased() {
             let is_granted = may_grant && self.grant_leases(id, tokens, subs, cx);
-            subs[id].count_pass_without_lease();
+            subs[id].leases_mut().count_pass();
             return is_granted;
         }
         if let Err(cause) = subs[id].lessees(cx) {
-            subs[id].revoke_leases(cause, cx);
+            subs[id].leases_mut().revoke(cause, cx);
             self.reconcile_tail(subs, cx);
         }
         subs[id].is_leased()
@@ -541,7 +545,7 @@ impl Topic {
     ) -> bool {
         // Once all leases are taken, every pass and renewal would examine the other subscriptions
         // in vain. An interrupted one is still tried, since that ends its claim to a new lease.
-        let may_grant = self.leased().len() < LEASES_MAX || subs[id].is_lease_interrupted();
+        let may_grant = self.leased().len() < LEASES_MAX || subs[id].leases().is_interrupted();
         let open = self.opened_mut().filter(|_| may_grant);
         let Some(open) = open.filter(|_| subs[id].grant_leases(tokens, cx)) else {
             return false;
@@ -613,7 +617,7 @@ impl Topic {
             (cx.log.end(self.info.slot), is_dormant, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
-            if subs[id].is_lease_interrupted() && !subs[id].is_scheduled() {
+            if subs[id].leases().is_interrupted() && !subs[id].is_scheduled() {
                 self.grant_leases(id, tokens, subs, cx);
             }
             let sub = &subs[id];
@@ -636,7 +640,7 @@ impl Topic {
                 // The subscription needs passes again. Revoking only stops the takes. Reconciling
                 // counts the last of them and schedules the pass.
                 let cause = sub.lessees(cx).err().unwrap_or(ReceiveFallback::Limit);
-                sub.revoke_leases(cause, cx);
+                sub.leases_mut().revoke(cause, cx);
                 is_reconciled = false;
             } else if sub.set_quiet_acks(!is_dormant, cx) {
                 // Acks have to notify the shard from now on, but some were counted without notice
@@ -665,8 +669,8 @@ impl Topic {
         for &id in self.leased() {
             // The lessee has left entries waiting for a whole interval. Passes take over: they fill
             // the consumer's window, and record what it then waits for.
-            if subs[id].is_lease_stalled(cx) {
-                subs[id].revoke_leases(ReceiveFallback::Stalled, cx);
+            if subs[id].leases_mut().is_stalled(slot, cx) {
+                subs[id].leases_mut().revoke(ReceiveFallback::Stalled, cx);
                 has_stalled = true;
             }
         }
@@ -680,7 +684,10 @@ impl Topic {
             self.close_tail_for(SendFallback::Pending, subs, cx);
             self.open_tail(needs, subs, cx);
         }
-        let may_stall = self.leased().iter().any(|&id| subs[id].may_lease_stall());
+        let may_stall = self
+            .leased()
+            .iter()
+            .any(|&id| subs[id].leases().may_stall());
         let is_busy = size == TailSize::Grown || may_stall;
         let Some(tail) = &mut self.tail else {
             return false;

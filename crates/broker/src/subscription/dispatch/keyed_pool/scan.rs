@@ -8,9 +8,10 @@
 //! even one that is due by now, and releases them by the publish time of the entry that it has
 //! reached. The order is then the same whenever the scan runs.
 
+use pelton_storage::TopicSlot;
+
 use super::KeyedPass;
 use crate::context::Ctx;
-use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::Candidate;
 use crate::subscription::redelivery::timing::Timing;
@@ -79,7 +80,7 @@ impl KeyedPass<'_> {
                 self.sub.discard_undeliverable(ordinal, why, self.cx);
                 return UPDATE_COST;
             }
-            if is_delayed(self.sub, ordinal, self.cx) {
+            if self.sub.honors_delays() && is_delayed(self.sub.slot(), ordinal, self.cx) {
                 return self.delay(Candidate {
                     ordinal,
                     end,
@@ -102,7 +103,11 @@ impl KeyedPass<'_> {
 
     /// Parks a job with the delayed ones that follow it, and returns their number.
     pub(super) fn delay(&mut self, first: Candidate) -> u64 {
-        self.sub.delay(first, is_delayed, self.cx)
+        self.sub.delay(
+            first,
+            |sub, at, cx| sub.honors_delays() && is_delayed(sub.slot(), at, cx),
+            self.cx,
+        )
     }
 
     /// Returns a group with delayed jobs that precede the entry `next`, and the time at which they
@@ -135,11 +140,8 @@ impl KeyedPass<'_> {
     }
 }
 
-/// Returns whether an entry joins its key at a delivery time, whether or not that has come.
-fn is_delayed(sub: &Subscription, ordinal: u64, cx: &Ctx) -> bool {
-    let hints = cx
-        .log
-        .hints(sub.slot(), ordinal)
-        .filter(|_| sub.honors_delays());
+/// Returns whether an entry has a delivery time, whether or not that has come.
+fn is_delayed(slot: TopicSlot, ordinal: u64, cx: &Ctx) -> bool {
+    let hints = cx.log.hints(slot, ordinal);
     hints.is_some_and(|it| it.deliver_at_ms > it.publish_ms.min(cx.now.wall_ms))
 }

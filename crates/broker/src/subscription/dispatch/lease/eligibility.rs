@@ -97,7 +97,7 @@ impl Subscription {
             properties: _,
         } = self;
         let (ports, pools) = (members.ports(), deliveries.pools());
-        let mut is_in_order = !self.is_seeking()
+        let mut is_in_order = !self.seeks.is_pending()
             && !self.is_on_probation()
             // Only a pass can report or answer these.
             && missed.is_empty()

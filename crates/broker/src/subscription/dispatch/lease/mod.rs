@@ -23,8 +23,8 @@ mod terms;
 use std::ops::Range;
 use std::sync::Arc;
 
-use pelton_flow::{Amounts, Filter, Need, Spent};
-use pelton_storage::{Log, ReadLease};
+use pelton_flow::{Amounts, Filter, Halt, Judgement, Need, Spent};
+use pelton_storage::{Log, ReadLease, TopicSlot};
 
 use super::Candidate;
 use crate::api::{RECEIVE_FALLBACK_COUNTERS, ReceiveFallback};
@@ -181,6 +181,92 @@ impl LeaseState {
             lessee.lease.terms().report(Need::Pass);
         }
     }
+
+    /// Returns whether a request has ended the leases in this turn, and no new ones are open.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.is_interrupted && self.open.is_none()
+    }
+
+    /// Returns whether the consumer at `port` has a lease.
+    #[inline(always)]
+    pub(crate) fn is_leased_to(&self, port: Port) -> bool {
+        self.each().iter().any(|it| it.port == port)
+    }
+
+    /// Stops further takes. The leases end when the topic is next reconciled.
+    pub(crate) fn revoke(&mut self, cause: ReceiveFallback, cx: &mut Ctx) {
+        if (self.each().first()).is_none_or(|it| it.lease.is_revoked()) {
+            return;
+        }
+        (cx.metrics).count_fallback(&RECEIVE_FALLBACK_COUNTERS, cause);
+        self.is_interrupted = cause == ReceiveFallback::Request;
+        for lessee in self.each() {
+            lessee.lease.revoke();
+            cx.consumers[lessee.port].lose_lease(&lessee.lease);
+        }
+    }
+
+    /// Returns whether a lessee had to move at the last check for a stall, so that it needs another.
+    pub(crate) fn may_stall(&self) -> bool {
+        self.each().iter().any(|it| it.waiting.is_some())
+    }
+
+    /// Returns the first ordinal that a lessee has not got past, as of the last reconciliation.
+    pub(crate) fn first_leased(&self) -> u64 {
+        (self.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
+    }
+
+    /// Returns whether a lessee has not moved since the previous call, although it had to: an entry of
+    /// its own was waiting, or it was keeping a block from being freed.
+    pub(crate) fn is_stalled(&mut self, slot: TopicSlot, cx: &Ctx) -> bool {
+        let mut is_stalled = false;
+        let Some(leases) = &mut self.open else {
+            return false;
+        };
+        let block_first = cx.log.tail_view(slot).map_or(0, |it| it.block_first);
+        for lessee in &mut leases.each {
+            let is_due = lessee.reconciled < block_first || lessee.has_untaken(slot, &cx.log);
+            let waiting = is_due.then_some(lessee.reconciled);
+            is_stalled |= std::mem::replace(&mut lessee.waiting, waiting) == waiting && is_due;
+        }
+        is_stalled
+    }
+
+    /// Reads the acks and then the takes. The appends must be read after both, so that acked entries
+    /// are known as taken, and taken ones as appended. Returns whether there are any.
+    pub(crate) fn observe(&mut self, cx: &Ctx) -> bool {
+        let mut has_moved = false;
+        for lessee in self.open.iter_mut().flat_map(|it| &mut it.each) {
+            has_moved |= lessee.observe(cx);
+        }
+        has_moved
+    }
+
+    /// Wakes the consumers that had stopped and can go on. Returns `false` if one needs a pass.
+    fn answer_needs(&mut self, slot: TopicSlot, cx: &Ctx) -> bool {
+        let leases = self.open.as_mut().expect("it is leased");
+        for lessee in &mut leases.each {
+            let next = match lessee.need {
+                Need::Nothing => continue,
+                // Find out whether the widened terms get it past the entry that stopped it.
+                Need::Terms => lessee.judge_next(slot, &cx.log),
+                Need::Pass => return false,
+            };
+            match (next, &lessee.lease.rules().filter) {
+                // At the look-ahead limit of Key_Shared, where a pass would stop too. The need
+                // stays, and is examined again when the slower consumers have moved.
+                (Some(Judgement::Stop(Halt::End)), Filter::Hashes(_)) => {}
+                // The limit really binds. A pass can give the entry to another consumer, overdraw
+                // the limit by one entry, or wait for it with a timer.
+                (Some(Judgement::Stop(_)), _) => return false,
+                _ => {
+                    lessee.need = Need::Nothing;
+                    lessee.lease.terms().announce(|| lessee.lease.wake());
+                }
+            }
+        }
+        true
+    }
 }
 
 /// Has the rate limits take back the tokens that were reserved for a subscription's leases.
@@ -192,17 +278,6 @@ impl Subscription {
     #[inline(always)]
     pub(crate) fn is_leased(&self) -> bool {
         self.lease_state.open.is_some()
-    }
-
-    /// See [`LeaseState::is_interrupted`].
-    pub(crate) fn is_lease_interrupted(&self) -> bool {
-        self.lease_state.is_interrupted && !self.is_leased()
-    }
-
-    /// Returns whether the consumer at `port` has a lease.
-    #[inline(always)]
-    pub(crate) fn is_leased_to(&self, port: Port) -> bool {
-        self.lease_state.each().iter().any(|it| it.port == port)
     }
 
     /// Returns whether Shared consumers of a lower priority level stand by without a lease. They get
@@ -224,13 +299,6 @@ impl Subscription {
             }
     }
 
-    /// Returns whether a lessee could still take one of these entries.
-    pub(crate) fn has_unread(&self, ordinals: Range<u64>) -> bool {
-        let ordinals = ordinals.start.max(self.cursor.read())..ordinals.end;
-        let window = self.cursor.window();
-        window.find(ordinals, |it| it == State::Unread).is_some()
-    }
-
     /// Queues the entries that leases have left behind with those that come back, when the last
     /// consumer leaves. The next consumer may need them in the order of the topic, and a pass delivers
     /// returned entries before unread ones.
@@ -241,23 +309,6 @@ impl Subscription {
         {
             self.queue_replay(log, ordinal);
             rest.start = ordinal + 1;
-        }
-    }
-
-    pub(crate) fn count_pass_without_lease(&mut self) {
-        self.lease_state.count_pass();
-    }
-
-    /// Stops further takes. The leases end when the topic is next reconciled.
-    pub(crate) fn revoke_leases(&mut self, cause: ReceiveFallback, cx: &mut Ctx) {
-        if (self.lease_state.each().first()).is_none_or(|it| it.lease.is_revoked()) {
-            return;
-        }
-        (cx.metrics).count_fallback(&RECEIVE_FALLBACK_COUNTERS, cause);
-        self.lease_state.is_interrupted = cause == ReceiveFallback::Request;
-        for lessee in self.lease_state.each() {
-            lessee.lease.revoke();
-            cx.consumers[lessee.port].lose_lease(&lessee.lease);
         }
     }
 
@@ -277,36 +328,11 @@ impl Subscription {
         has_acks && !is_quiet
     }
 
-    /// Returns whether a lessee has not moved since the previous call, although it had to: an entry of
-    /// its own was waiting, or it was keeping a block from being freed.
-    pub(crate) fn is_lease_stalled(&mut self, cx: &Ctx) -> bool {
-        let (slot, mut is_stalled) = (self.slot(), false);
-        let Some(leases) = &mut self.lease_state.open else {
-            return false;
-        };
-        let block_first = cx.log.tail_view(slot).map_or(0, |it| it.block_first);
-        for lessee in &mut leases.each {
-            let is_due = lessee.reconciled < block_first || lessee.has_untaken(slot, &cx.log);
-            let waiting = is_due.then_some(lessee.reconciled);
-            is_stalled |= std::mem::replace(&mut lessee.waiting, waiting) == waiting && is_due;
-        }
-        is_stalled
+    pub(crate) fn leases(&self) -> &LeaseState {
+        &self.lease_state
     }
 
-    /// Returns whether a lessee had to move at the last check for a stall, so that it needs another.
-    pub(crate) fn may_lease_stall(&self) -> bool {
-        self.lease_state
-            .each()
-            .iter()
-            .any(|it| it.waiting.is_some())
-    }
-
-    pub(crate) fn lease_state_mut(&mut self) -> &mut LeaseState {
+    pub(crate) fn leases_mut(&mut self) -> &mut LeaseState {
         &mut self.lease_state
-    }
-
-    /// Returns the first ordinal that a lessee has not got past, as of the last reconciliation.
-    pub(crate) fn first_leased(&self) -> u64 {
-        (self.lease_state.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
     }
 }

@@ -21,7 +21,7 @@ const LEFT_BEHIND_COST: u64 = 16;
 impl Lessee {
     /// Reads the acks, the need and then the cursor, so that the cursor is no older than the others.
     /// Returns whether the consumer has moved or acked.
-    fn observe(&mut self, cx: &Ctx) -> bool {
+    pub(super) fn observe(&mut self, cx: &Ctx) -> bool {
         let account = cx.consumers[self.port].account();
         self.acked = account.take_acks(&mut self.more_acked);
         self.need = self.need.max(self.lease.terms().take_need());
@@ -61,18 +61,15 @@ fn sum_taken(each: &[Lessee]) -> Amounts {
     each.iter().fold(Amounts::default(), add)
 }
 
-impl Subscription {
-    /// Reads the acks and then the takes. The appends must be read after both, so that acked entries
-    /// are known as taken, and taken ones as appended. Returns whether there are any.
-    pub(crate) fn observe_leases(&mut self, cx: &Ctx) -> bool {
-        let mut has_moved = false;
-        for lessee in self.lease_state.open.iter_mut().flat_map(|it| &mut it.each) {
-            has_moved |= lessee.observe(cx);
-        }
-        has_moved
-    }
+/// Returns the block of the first of some taken entries, its slot, and how many of them it has.
+fn run_of(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> (Arc<EntryBuf>, u32, u32) {
+    let most = u32::try_from(ordinals.end - ordinals.start).unwrap_or(u32::MAX);
+    let run = log.tail_run(slot, ordinals.start, most);
+    run.expect("taken entries are reconciled and not trimmed")
+}
 
-    /// Applies the takes and acks that [`Self::observe_leases`] has read, as if passes had
+impl Subscription {
+    /// Applies the takes and acks that [`super::LeaseState::observe`] has read, as if passes had
     /// delivered the entries and the acks had arrived one by one. Returns `false` if the leases
     /// have ended.
     ///
@@ -165,7 +162,8 @@ impl Subscription {
     /// Accounts for everything before the observed cursor as delivered, a block at a time.
     fn hold_all(&mut self, lessee: &mut Lessee, cx: &mut Ctx) {
         while lessee.reconciled < lessee.observed {
-            let (block, first_slot, count) = self.run_of(lessee.reconciled..lessee.observed, cx);
+            let (block, first_slot, count) =
+                run_of(lessee.reconciled..lessee.observed, self.slot(), &cx.log);
             let taken = Taken::whole(&block, first_slot..first_slot + count);
             taken.hold(
                 &mut self.cursor,
@@ -203,7 +201,8 @@ impl Subscription {
             while !new.is_empty() {
                 block.take_if(|(.., ordinals)| !ordinals.contains(&new.start));
                 let (block, first_slot, ordinals) = block.get_or_insert_with(|| {
-                    let (block, first_slot, count) = self.run_of(new.start..lessee.observed, cx);
+                    let (block, first_slot, count) =
+                        run_of(new.start..lessee.observed, self.slot(), &cx.log);
                     (block, first_slot, new.start..new.start + u64::from(count))
                 });
                 let slot = *first_slot + (new.start - ordinals.start) as u32;
@@ -239,7 +238,7 @@ impl Subscription {
         // A consumer that is behind may have skipped entries that others have acked, and that are gone.
         let mut next = lessee.reconciled.max(self.floor());
         while next < lessee.observed {
-            let (block, first_slot, count) = self.run_of(next..lessee.observed, cx);
+            let (block, first_slot, count) = run_of(next..lessee.observed, self.slot(), &cx.log);
             for entry in block.appended_from(first_slot, next).take(count as usize) {
                 if self.cursor.state(entry.ordinal) == State::Unread
                     && judge.judge(&entry) == Judgement::Take
@@ -259,13 +258,6 @@ impl Subscription {
         if taken.count > 0 {
             self.debit_lease(lessee, &taken, taken.messages, cx);
         }
-    }
-
-    /// Returns the block of the first of some taken entries, its slot, and how many of them it has.
-    fn run_of(&self, ordinals: Range<u64>, cx: &Ctx) -> (Arc<EntryBuf>, u32, u32) {
-        let most = u32::try_from(ordinals.end - ordinals.start).unwrap_or(u32::MAX);
-        let run = cx.log.tail_run(self.slot(), ordinals.start, most);
-        run.expect("taken entries are reconciled and not trimmed")
     }
 
     /// Charges taken entries like a delivery of a pass, of which `unacked` messages are still held.

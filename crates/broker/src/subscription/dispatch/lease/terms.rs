@@ -3,7 +3,7 @@
 //! Every stop leads to wider terms or to a pass. The one exception is a Key_Shared consumer at the
 //! look-ahead limit, which a pass could not help either. It waits until the others have moved.
 
-use pelton_flow::{Amounts, Filter, Halt, Judge, Judgement, LeaseTerms, Need, Spent, Unlimited};
+use pelton_flow::{Amounts, Filter, Judge, Judgement, LeaseTerms, Spent, Unlimited};
 use pelton_storage::{Log, TopicSlot};
 
 use super::{LeaseGroup, Lessee, TokenSource};
@@ -20,7 +20,7 @@ impl Lessee {
     }
 
     /// Judges the entry at the cursor by the present terms.
-    fn judge_next(&self, slot: TopicSlot, log: &Log) -> Option<Judgement> {
+    pub(super) fn judge_next(&self, slot: TopicSlot, log: &Log) -> Option<Judgement> {
         let (block, first_slot, _) = log.tail_run(slot, self.reconciled, 1)?;
         let entry = block.appended_from(first_slot, self.reconciled).next()?;
         let mut judge = Judge::new(Unlimited)
@@ -99,7 +99,7 @@ impl Subscription {
         // a pass would give it to a consumer of a lower priority, which has no lease.
         let overflows = |it: &Lessee| it.lease.terms().load().end < cx.log.end(self.slot());
         let lower_level_is_due = self.has_lower_levels() && overflows(&self.lease_state.each()[0]);
-        !lower_level_is_due && self.answer_needs(cx)
+        !lower_level_is_due && self.lease_state.answer_needs(self.slot(), cx)
     }
 
     /// Gives the leases all that the limits allow. `room` is what their rate tokens still pay for.
@@ -144,32 +144,5 @@ impl Subscription {
             let interval_ns = LESSEE_INTERVAL_NS * tails.max(1) as u64 * lessees;
             lessee.lease.set_sample_interval_ns(interval_ns);
         }
-    }
-
-    /// Wakes the consumers that had stopped and can go on. Returns `false` if one needs a pass.
-    fn answer_needs(&mut self, cx: &Ctx) -> bool {
-        let slot = self.slot();
-        let leases = self.lease_state.open.as_mut().expect("it is leased");
-        for lessee in &mut leases.each {
-            let next = match lessee.need {
-                Need::Nothing => continue,
-                // Find out whether the widened terms get it past the entry that stopped it.
-                Need::Terms => lessee.judge_next(slot, &cx.log),
-                Need::Pass => return false,
-            };
-            match (next, &lessee.lease.rules().filter) {
-                // At the look-ahead limit of Key_Shared, where a pass would stop too. The need
-                // stays, and is examined again when the slower consumers have moved.
-                (Some(Judgement::Stop(Halt::End)), Filter::Hashes(_)) => {}
-                // The limit really binds. A pass can give the entry to another consumer, overdraw
-                // the limit by one entry, or wait for it with a timer.
-                (Some(Judgement::Stop(_)), _) => return false,
-                _ => {
-                    lessee.need = Need::Nothing;
-                    lessee.lease.terms().announce(|| lessee.lease.wake());
-                }
-            }
-        }
-        true
     }
 }

@@ -24,8 +24,8 @@ use crate::api::{Reason, Why};
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
-use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::{SubInfo, Subscription};
 
 #[derive(Debug)]
 pub(crate) struct Probation {
@@ -87,6 +87,21 @@ impl Probation {
     pub(crate) fn on_seek(&mut self) {
         self.search.on_seek();
     }
+
+    /// Returns whether the last record would survive a crash. If not, its commit schedules a pass.
+    ///
+    /// Nothing waits for a log that cannot take records: on a full disk, deliveries are what frees it.
+    fn poll_commit(&mut self, sub: &SubInfo, cx: &mut Ctx) -> bool {
+        let Written::Pending(ticket) = self.written else {
+            return true;
+        };
+        if ticket > cx.log.done_through(sub.topic.durability) && cx.log.can_record_attempts() {
+            cx.scheduler.awaiting_commit.insert(sub.id);
+            return false;
+        }
+        self.on_stored();
+        true
+    }
 }
 
 impl Subscription {
@@ -147,7 +162,7 @@ impl Subscription {
         if let Some(record) = probation.search.update(suspect, cx.now.mono_ns) {
             self.store_record(&mut probation, record, cx);
         }
-        self.poll_commit(&mut probation, cx);
+        probation.poll_commit(&self.info, cx);
         // Consumers that need no clearance have nothing written for them, but their acks do as well.
         let done = cx.log.done_through(self.info.topic.durability);
         if probation.written == Written::Nothing
@@ -186,22 +201,6 @@ impl Subscription {
         cx.log.commit_soon();
     }
 
-    /// Returns whether the last record would survive a crash. If not, its commit schedules a pass.
-    ///
-    /// Nothing waits for a log that cannot take records: on a full disk, deliveries are what frees it.
-    fn poll_commit(&self, probation: &mut Probation, cx: &mut Ctx) -> bool {
-        let Written::Pending(ticket) = probation.written else {
-            return true;
-        };
-        if ticket > cx.log.done_through(self.info.topic.durability) && cx.log.can_record_attempts()
-        {
-            cx.scheduler.awaiting_commit.insert(self.info.id);
-            return false;
-        }
-        probation.on_stored();
-        true
-    }
-
     /// Decides whether the entry that a pass has chosen can be delivered now.
     #[cold]
     pub(in crate::subscription) fn clear_for_delivery(
@@ -214,7 +213,7 @@ impl Subscription {
             return Clearance::Free;
         };
         let clearance = loop {
-            if !self.poll_commit(&mut probation, cx) {
+            if !probation.poll_commit(&self.info, cx) {
                 break Clearance::Wait;
             }
             let entry = (ordinal, self.redeliveries.attempts(ordinal));

@@ -16,6 +16,9 @@ use pelton::{
 /// The jobs that [`World::work`] sends to the shared topic.
 const JOBS: usize = 4;
 
+/// More than the entries after which the engine counts a shared tail or a lease as worthwhile.
+const WORTHWHILE_JOBS: usize = 300;
+
 pub(super) struct World {
     pub(super) topic: Topic,
     pub(super) sender: Sender,
@@ -189,8 +192,21 @@ impl World {
             let sleepers = path.subscription("sleepers").unwrap();
             path.send_fallback.is_none() && sleepers.receive_fallback.is_none()
         };
-        while self.durability == Durability::Memory && !is_fast() {
-            self.sender.store("job").unwrap();
+        if self.durability != Durability::Memory {
+            return;
+        }
+        // Each round ends the fast path, and the engine waits ever longer before it returns to one
+        // that has served few jobs. So this sends enough of them to make that path worthwhile.
+        let done = &self.others.lock().unwrap().done[0];
+        loop {
+            (0..8).for_each(|_| _ = self.sender.store("job").unwrap());
+            (0..WORTHWHILE_JOBS).for_each(|_| _ = self.sender.send("job").unwrap());
+            let id = self.new_id();
+            self.sender.send(&[&id[..], &[0]].concat()).unwrap();
+            done.iter().find(|&it| it == u64::from_le_bytes(id));
+            if is_fast() {
+                return;
+            }
         }
     }
 

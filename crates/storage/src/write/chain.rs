@@ -157,7 +157,8 @@ impl Chain {
         io: &mut Io,
     ) -> PendingBlock {
         let segment = io.segments.active().expect("the block fits a segment");
-        let (mut out, extended) = self.last.begin(&batch, buffer);
+        let needs_sync = batch.needs_sync() || part.len() > 0;
+        let (mut out, extended) = self.last.begin(&batch, needs_sync, buffer);
         match extended {
             Some(last) => {
                 (self.next_seq, self.prev_crc, self.page) = (last.seq, last.prev_crc, last.page)
@@ -182,7 +183,6 @@ impl Chain {
         let header = self.link(BlockKind::Commit, id, topics.next_ledger(), |it| {
             out.finish(it)
         });
-        let needs_sync = batch.needs_sync() || part.len() > 0;
         if !needs_sync && io.uses_page_cache {
             self.last.keep(header, buffer);
         }

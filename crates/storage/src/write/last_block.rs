@@ -52,13 +52,14 @@ impl LastBlock {
     pub(super) fn begin<'a>(
         &mut self,
         batch: &Batch,
+        needs_sync: bool,
         buffer: &'a mut [u8],
     ) -> (BlockBuilder<'a>, Option<BlockHeader>) {
         let mut out = BlockBuilder::new(buffer);
         // Recovery applies some records before all entries of their block. Those need a sync, so
         // they never follow the entries of an earlier batch in the same block.
         let extended = self.header.take().filter(|_| {
-            !batch.needs_sync()
+            !needs_sync
                 && self.bytes.len() + batch.encoded_bytes() - BLOCK_HEADER_BYTES <= HEADER_COPY_AT
         });
         if let Some(header) = extended {

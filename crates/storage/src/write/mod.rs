@@ -753,7 +753,7 @@ impl Writer {
         }
         let force_sync =
             std::mem::take(&mut self.schedule.barrier) || !self.syncs.is_epoch_synced();
-        if force_sync || has_paused || self.part.len() > 0 || self.syncs.covers_last_block() {
+        if force_sync || has_paused || self.syncs.covers_last_block() {
             self.chain.last_block().close();
         }
         let len = pages(bytes + self.part.len()) * PAGE_BYTES;

@@ -115,6 +115,7 @@ mod atomic;
 mod consumer;
 mod context;
 mod coop;
+mod crowd;
 mod eager;
 mod engine;
 mod job_sends;

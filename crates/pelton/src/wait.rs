@@ -13,11 +13,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
-use pelton_shard::crowd;
 use pelton_shard::fork::Process;
 
 use crate::port::{Flag, ProducerSignal, nanos, on_shard_thread};
-use crate::{Clock, Idle, job_sends};
+use crate::{Clock, Idle, crowd, job_sends};
 
 /// The default spin time, roughly the cost of a wake-up.
 const SPIN_NS_DEFAULT: u64 = 20_000;

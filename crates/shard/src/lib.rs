@@ -27,12 +27,10 @@
 //! | [`port`] | the lanes, handles and replies by which other threads reach a shard |
 //! | `health`, `stats` | what a shard reports about itself: failures, turn statistics, spans |
 //! | [`names`], [`partition`] | the spellings of topic names; the rules for partitioned topics |
-//! | [`crowd`] | tells threads that wait whether to yield their CPU |
 //! | `wall_clock`, `error` | a cheap estimate of the wall-clock time; the errors of startup |
 #![forbid(unsafe_code)]
 
 pub mod cluster;
-pub mod crowd;
 pub mod exposition;
 pub mod inspect;
 pub mod limits;

@@ -125,7 +125,7 @@ impl Engine {
     ) -> Engine {
         log.memory_backlog_bytes = runtime.handle(0).memory().budget().backlog_bytes;
         let cpus = pelton_shard::parallelism();
-        pelton_shard::crowd::set_cpus(cpus);
+        crate::crowd::set_cpus(cpus);
         let idle = waiting.unwrap_or_else(|| default_waiting(runtime.shards(), cpus));
         let context = EngineContext {
             shards: Shards::new(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Producer;
+use crate::Durability;
 use crate::ProducerAccess;
 use crate::context::TopicContext;
 use crate::coop::Coop;
@@ -195,6 +196,10 @@ impl ProducerBuilder {
                     handle,
                     clock: topic.engine.clock.clone(),
                     waiter: Waiter::new(topic.shards().wait_policy()),
+                    receipt_wait: match topic.durability {
+                        Durability::Synced => topic.wait_policy().for_sync(),
+                        _ => topic.wait_policy(),
+                    },
                     coop: Coop::new(&topic.engine.clock),
                     batch: Vec::new(),
                     has_waited: false,

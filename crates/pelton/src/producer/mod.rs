@@ -38,7 +38,7 @@ use crate::ownership::Loss;
 use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash};
 use crate::reply::Mailbox;
 use crate::shards::Shards;
-use crate::wait::Waiter;
+use crate::wait::{WaitPolicy, Waiter};
 use crate::{Clock, Durability};
 
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
@@ -102,6 +102,8 @@ pub struct Producer {
     /// The properties of the request being sent.
     properties: Vec<u8>,
     waiter: Waiter,
+    /// How a thread waits for one of its receipts.
+    receipt_wait: WaitPolicy,
     coop: Coop,
 }
 
@@ -717,11 +719,7 @@ impl Producer {
     #[inline(always)]
     fn receipt(&mut self) -> Receipt {
         let sequence = self.handle.sent().wrapping_sub(1);
-        let wait = match self.topic.durability {
-            Durability::Synced => self.topic.wait_policy().for_sync(),
-            _ => self.topic.wait_policy(),
-        };
-        self.handle.pages().receipt(sequence, wait)
+        self.handle.pages().receipt(sequence, self.receipt_wait)
     }
 
     fn try_flush(&mut self, waker: Option<&Waker>) -> Option<Result<(), ReceiptError>> {

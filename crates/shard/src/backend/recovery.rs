@@ -102,12 +102,8 @@ fn apply_repair(dir: &AnchoredPath, repair: &Repair) -> Result<(), OpenError> {
             open().and_then(|file| zero_range(&file, offset, bytes))
         }
         Repair::Header { offset, header, .. } => open().and_then(|file| {
-            let mut done = 0;
-            while done < header.len() {
-                done += file
-                    .write_at(offset + done as u64, &header[done..])
-                    .map_err(|error| context("write to", error))?;
-            }
+            file.write_all_at(offset, &header)
+                .map_err(|error| context("write to", error))?;
             file.sync_data().map_err(|error| context("sync", error))
         }),
         Repair::Sync(_) => {

@@ -307,16 +307,8 @@ fn discard(path: &AnchoredPath) -> io::Result<usize> {
 }
 
 fn write_header(file: &SegmentFile, header: &Memory) -> io::Result<()> {
-    write_all(file, 0, header.as_slice())?;
+    file.write_all_at(0, header.as_slice())?;
     file.sync_data()
-}
-
-fn write_all(file: &SegmentFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut done = 0;
-    while done < bytes.len() {
-        done += file.write_at(offset + done as u64, &bytes[done..])?;
-    }
-    Ok(())
 }
 
 fn write_zeros(file: &SegmentFile, range: Range<u64>, closing: &AtomicBool) -> io::Result<()> {
@@ -361,7 +353,7 @@ fn write_chunk(
         return Err(io::Error::from_raw_os_error(libc::ECANCELED));
     }
     let written = file.write_direct_at(offset, chunk)?;
-    write_all(file, offset + written as u64, &chunk[written..])
+    file.write_all_at(offset + written as u64, &chunk[written..])
 }
 
 /// Removes the file of a failed task. Errors are ignored so as not to mask the original one.

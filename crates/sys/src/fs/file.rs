@@ -149,6 +149,18 @@ impl SegmentFile {
         Ok(written)
     }
 
+    /// Repeats [`SegmentFile::write_at`] until all of `bytes` are written.
+    ///
+    /// # Errors
+    /// The first error of that call.
+    pub fn write_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut done = 0;
+        while done < bytes.len() {
+            done += self.write_at(offset + done as u64, &bytes[done..])?;
+        }
+        Ok(())
+    }
+
     /// Performs one `pwrite` that bypasses the page cache. Returns the bytes written, which is 0 if
     /// the file or the alignment does not allow that.
     pub(crate) fn write_direct_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {

@@ -205,7 +205,7 @@ impl SharedConsumer {
             }
         } else {
             // Only a blocking receive waits without a waker.
-            self.parts.workers.expect_threads();
+            self.parts.workers.expect_threads(crate::crowd::cpus());
         }
     }
 

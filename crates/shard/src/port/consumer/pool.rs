@@ -14,7 +14,6 @@ use pelton_rings::{AtomicArc, IdleSet, Seat, WorkBits};
 use pelton_sys::Clock;
 
 use super::timing::JobStart;
-use crate::crowd;
 use crate::partition::PARTITIONS_MAX;
 use crate::port::waker_set::WakerSet;
 use crate::port::{ProducerSignal, UserWaker, WakerSeat};
@@ -86,8 +85,8 @@ pub struct WorkerSet {
     questions: AtomicU8,
     /// See [`WorkerSet::expect_unpolled`].
     may_be_unpolled: AtomicBool,
-    /// See [`WorkerSet::expect_threads`].
-    has_threads: AtomicBool,
+    /// The CPUs of [`WorkerSet::expect_threads`], or 0 before that call.
+    thread_cpus: AtomicU32,
     is_stopped: AtomicBool,
     on_stop: UserWaker,
     /// The last producer that was holding up a job when that timed out.
@@ -104,7 +103,7 @@ impl Default for WorkerSet {
             askers: WakerSet::default(),
             questions: AtomicU8::new(Questions::Unexpected as u8),
             may_be_unpolled: AtomicBool::new(false),
-            has_threads: AtomicBool::new(false),
+            thread_cpus: AtomicU32::new(0),
             is_stopped: AtomicBool::new(false),
             on_stop: UserWaker::default(),
             timed_out_in: AtomicArc::default(),
@@ -183,12 +182,12 @@ impl WorkerSet {
         }
     }
 
-    /// Announces that workers wait by blocking their threads. From then on,
+    /// Announces that workers wait by blocking their threads, which share `cpus`. From then on,
     /// [`PoolWorkers::wake_ups_max`] applies to the whole pool, also to any tasks in it.
     #[inline]
-    pub fn expect_threads(&self) {
-        if !self.has_threads.load(Ordering::Relaxed) {
-            self.has_threads.store(true, Ordering::Relaxed);
+    pub fn expect_threads(&self, cpus: u32) {
+        if self.thread_cpus.load(Ordering::Relaxed) != cpus {
+            self.thread_cpus.store(cpus, Ordering::Relaxed);
         }
     }
 
@@ -561,8 +560,8 @@ impl PoolWorkers for PoolPort {
     fn wake_ups_max(&self) -> Option<u32> {
         // More threads than CPUs would not start sooner. With two, one that is preempted holds up
         // only its own entry.
-        let has_threads = self.workers.has_threads.load(Ordering::Relaxed);
-        has_threads.then(|| crowd::cpus().max(2))
+        let cpus = self.workers.thread_cpus.load(Ordering::Relaxed);
+        (cpus > 0).then_some(cpus.max(2))
     }
 
     fn may_lose_wake_up(&self) -> bool {

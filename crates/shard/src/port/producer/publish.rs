@@ -335,7 +335,7 @@ impl Body {
 }
 
 /// Optional attributes of an entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublishExtras {
     /// The earliest delivery time in Unix milliseconds, or 0.
     pub deliver_at_ms: u64,
@@ -353,6 +353,13 @@ pub struct PublishExtras {
     pub needs_sync: bool,
 }
 
+impl Default for PublishExtras {
+    fn default() -> PublishExtras {
+        NO_EXTRAS
+    }
+}
+
+/// The default as a constant, which an entry without attributes can borrow.
 const NO_EXTRAS: PublishExtras = PublishExtras {
     deliver_at_ms: 0,
     deadline_ms: 0,

@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use pelton_sys::Clock;
+use crate::Clock;
 
 /// Time is divided into periods of 2 to this power of nanoseconds, about 8 ms.
 const PERIOD_BITS: u32 = 23;
@@ -129,7 +129,7 @@ thread_local! {
 }
 
 /// Sets the number of CPUs that the process may use.
-pub fn set_cpus(cpus: usize) {
+pub(crate) fn set_cpus(cpus: usize) {
     CPUS.store(cpus.try_into().unwrap_or(u32::MAX), Ordering::Relaxed);
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn cpus() -> u32 {
 
 /// Counts the current thread as a waiter. Returns whether the waiters of the last 8 to 16 ms would
 /// leave no CPU to their senders if all of them spun.
-pub fn join(now_ns: u64) -> bool {
+pub(crate) fn join(now_ns: u64) -> bool {
     let period = (now_ns >> PERIOD_BITS) as u32;
     if COUNTED.replace(Some(period)) != Some(period) {
         let count = |word| Some(Census::unpack(word).with_thread(period).pack());
@@ -151,7 +151,7 @@ pub fn join(now_ns: u64) -> bool {
 
 /// Yields the CPU at `now_ns`. Returns `false` without doing so if yields have been slow lately,
 /// and the thread should park instead.
-pub fn try_yield(clock: &Clock, now_ns: u64) -> bool {
+pub(crate) fn try_yield(clock: &Clock, now_ns: u64) -> bool {
     if YIELDS.pause_left_ns(now_ns) > 0 {
         return false;
     }

@@ -142,6 +142,10 @@ pub trait PoolWorkers: Debug + Send + Sync {
     /// The entry may have been settled since.
     fn for_each_job(&self, visit: &mut dyn FnMut(u64, u64));
 
+    /// Returns the entries that were taken from threads which have not received again since, with an
+    /// ordinal for each thread. A pool of tasks has none, because a task can be dropped.
+    fn overruns(&self) -> Vec<u64>;
+
     /// Counts the workers by what has become of their last entry.
     fn interrupted(&self) -> Interrupted;
 }

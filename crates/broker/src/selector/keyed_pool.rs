@@ -34,10 +34,13 @@ impl KeyedPool {
     }
 
     /// Returns whether a pass has anything to do after a job has ended: offer another, use the
-    /// memory that became free, or set the timer of a key that became idle.
+    /// memory that became free, or set the timer of a key that became idle or has a hanging job.
     #[inline]
     pub(crate) fn needs_pass(&self) -> bool {
-        self.queues.has_turns() || self.scan.is_full || self.limits.rate.is_some()
+        self.queues.has_turns()
+            || self.scan.is_full
+            || self.limits.rate.is_some()
+            || self.queues.has_overruns()
     }
 
     pub(crate) fn stats(&self, now_ns: u64) -> KeyedPoolStats {

@@ -408,6 +408,11 @@ impl Subscription {
         self.rate.expire(now_ns);
         if let Some(pool) = self.selector.keyed_pool_mut() {
             pool.queues.advance(now_ns);
+            if pool.queues.has_overruns() {
+                self.deliveries
+                    .pools()
+                    .report_overruns(&mut self.selector, cx);
+            }
         }
         self.deliveries.tick(&self.info, self.cursor.window(), cx);
         if let Selector::Failover(election) = &mut self.selector {

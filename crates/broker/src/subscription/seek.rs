@@ -223,6 +223,9 @@ impl Subscription {
             });
             self.wake_consumer(port, cx);
         }
+        self.deliveries
+            .pools()
+            .report_overruns(&mut self.selector, cx);
         if !self.info.durable {
             self.seeks.begin_grace(&self.policy, now_ns);
         }

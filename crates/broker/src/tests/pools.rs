@@ -55,6 +55,9 @@ impl PoolWorkers for Workers {
         self.2.store(0, Relaxed);
     }
     fn for_each_job(&self, _: &mut dyn FnMut(u64, u64)) {}
+    fn overruns(&self) -> Vec<u64> {
+        Vec::new()
+    }
     fn interrupted(&self) -> crate::Interrupted {
         crate::Interrupted::default()
     }

@@ -11,6 +11,7 @@
 
 mod by_ordinal;
 mod ordinals;
+mod overruns;
 mod rates;
 mod removal;
 mod report;
@@ -24,9 +25,11 @@ use pelton_flow::Limits;
 
 use self::by_ordinal::ByOrdinal;
 use self::ordinals::ORDINAL_BYTES;
+use self::overruns::Overruns;
 use self::rates::{KeyRates, RATE_BYTES};
 use self::table::{KEY_BYTES, KeyTable};
 use self::turns::Turns;
+use crate::api::earlier;
 use crate::keys::hash::narrow_hash;
 use crate::keys::order::Wait;
 use crate::keys::tree::Tree;
@@ -88,6 +91,7 @@ pub(crate) struct KeyQueues {
     active: ByOrdinal<(KeyId, Phase)>,
     /// Those of them that have returned.
     returned: Tree<(KeyId, Wait, u64)>,
+    overruns: Overruns,
     /// The total length of the queues, and how many of those jobs are known to be gone.
     queued: u64,
     stale: u64,
@@ -108,6 +112,7 @@ impl KeyQueues {
             rates: rate.map(|it| Box::new(KeyRates::new(it))),
             active: ByOrdinal::default(),
             returned: Tree::new(),
+            overruns: Overruns::default(),
             long_queues: 0,
             queued: 0,
             stale: 0,
@@ -395,10 +400,11 @@ impl KeyQueues {
         }
     }
 
-    /// Returns when [`KeyQueues::advance`] next has work.
+    /// Returns when [`KeyQueues::advance`] or [`KeyQueues::set_overruns`] next has work.
     #[inline]
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        self.rates.as_ref()?.next_due_ns()
+        let token_ns = self.rates.as_ref().and_then(|it| it.next_due_ns());
+        earlier(token_ns, self.overruns.look_ns())
     }
 
     /// Returns whether a key has a token for its turn. If not, it leaves its line until it has.

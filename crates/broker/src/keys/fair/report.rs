@@ -158,6 +158,6 @@ impl KeyQueues {
             .active
             .iter()
             .filter(|it| matches!(*it.1, (key, Phase::Running(_)) if key == id));
-        own.map(|it| *it.0).min()
+        own.map(|it| *it.0).chain(self.overruns.jobs_of(id)).min()
     }
 }

@@ -45,7 +45,8 @@ enum State {
 }
 
 /// The key, the stored hash and the state of each job, by ordinal. Key 0 stands for no key.
-struct Model(Vec<(u32, u32, State)>);
+/// The second field has the jobs that overrun.
+struct Model(Vec<(u32, u32, State)>, Vec<u64>);
 
 impl Model {
     fn jobs(&self, key: u32, state: State) -> impl Iterator<Item = usize> {
@@ -54,8 +55,13 @@ impl Model {
 
     fn next_of(&self, key: u32, limit: usize) -> Option<usize> {
         let backing_off = self.jobs(key, State::BackingOff).count();
-        let places =
-            self.jobs(key, State::Running).count() + if limit == 1 { backing_off } else { 0 };
+        let overruns = self
+            .1
+            .iter()
+            .filter(|&&it| self.0[it as usize].0 == key)
+            .count();
+        let places = self.jobs(key, State::Running).count()
+            + if limit == 1 { backing_off } else { overruns };
         let mut waiting = self
             .jobs(key, State::Ready)
             .chain(self.jobs(key, State::Queued));
@@ -68,10 +74,10 @@ proptest! {
     fn turns_follow_the_rules(
         limit in 1..4_usize,
         has_narrow_hashes: bool,
-        steps in prop::collection::vec((0..10, 0..1_000_usize), 0..300),
+        steps in prop::collection::vec((0..11, 0..1_000_usize), 0..300),
     ) {
         let has_narrow_hashes = has_narrow_hashes && limit == 1;
-        let (mut queues, mut model) = (open(limit as u32, None), Model(Vec::new()));
+        let (mut queues, mut model) = (open(limit as u32, None), Model(Vec::new(), Vec::new()));
         // The keys that have had a turn since each key could have had one.
         let mut ahead: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
         for (step, random) in steps {
@@ -81,6 +87,9 @@ proptest! {
                 let hash = if has_narrow_hashes && random % 3 == 0 { key } else { key * 0x1_0001 };
                 queues.push(model.0.len() as u64, hash);
                 model.0.push((key, hash, State::Queued));
+            } else if step == 10 {
+                model.1.retain(|&it| (it as usize + random).is_multiple_of(2));
+                queues.set_overruns(model.1.clone(), 0);
             } else if step < 6 {
                 while let Some(turn) = queues.turn(RING, 0)
                     && model.0[turn.ordinal as usize].2 == State::Gone
@@ -109,6 +118,12 @@ proptest! {
                     (State::Running | State::BackingOff, 6 | 7) => (State::Ready, Some(Wait::Replay)),
                     _ => (State::Gone, None),
                 };
+                if before == State::Running && random % 3 == 0 {
+                    model.1.push(ordinal);
+                    queues.set_overruns(model.1.clone(), 0);
+                    // For a moment the job counts twice, which can cost its key its place.
+                    ahead.remove(&key);
+                }
                 let waits = |it: u64| model.0[it as usize].2 == State::Queued;
                 match before {
                     State::Queued => queues.on_removed(ordinal, hash, waits),
@@ -125,6 +140,7 @@ proptest! {
             prop_assert!(has_narrow_hashes || queues.queued() == queued as u64);
         }
         (0..model.0.len()).for_each(|it| queues.set_wait(it as u64, 0, None));
+        queues.set_overruns(Vec::new(), 0);
         queues.clear();
         prop_assert_eq!((queues.keys.len(), queues.bytes(), queues.has_turns()), (0, 0, false));
     }

@@ -79,14 +79,24 @@ impl Subscription {
                     }
                     self.retry(port, first, messages as u32, why, cx);
                 }
-                Exit::Ack => (self.deliveries.pools).interrupt(run, Interruption::Cancelled, cx),
+                Exit::Ack => (self.deliveries.pools).interrupt(
+                    run,
+                    Interruption::Cancelled,
+                    &mut self.selector,
+                    cx,
+                ),
                 Exit::Removal => {
                     // A consumer may still receive an entry that it has prefetched, so only it can
                     // count that as missed.
                     let consumer = &mut cx.consumers[port];
                     each.for_each(|it| consumer.count_discarded(it));
                     consumer.account().report_removed(run.clone(), messages);
-                    (self.deliveries.pools).interrupt(run, Interruption::Cancelled, cx);
+                    (self.deliveries.pools).interrupt(
+                        run,
+                        Interruption::Cancelled,
+                        &mut self.selector,
+                        cx,
+                    );
                 }
                 Exit::DeadLetter => {
                     self.end_delivery(port, first, cx);

@@ -31,6 +31,7 @@ use crate::api::{
 };
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
+use crate::selector::Selector;
 use crate::warning::Warner;
 
 pub(super) use charges::Unstarted;
@@ -129,10 +130,26 @@ impl Pools {
         self.all.iter().any(|it| it.is_on_offer(ordinal))
     }
 
-    pub(super) fn interrupt(&mut self, ordinals: Range<u64>, why: Interruption, cx: &Ctx) {
+    /// Takes entries from the workers that run them. The entries must still be held.
+    pub(super) fn interrupt(
+        &mut self,
+        ordinals: Range<u64>,
+        why: Interruption,
+        selector: &mut Selector,
+        cx: &Ctx,
+    ) {
         for pool in &mut self.all {
             let consumer = &cx.consumers[pool.port()];
             pool.interrupt(ordinals.clone(), why, consumer, cx.now.mono_ns);
+        }
+        self.report_overruns(selector, cx);
+    }
+
+    /// Tells a keyed pool which of its jobs still run, although they were taken from their threads.
+    pub(super) fn report_overruns(&self, selector: &mut Selector, cx: &Ctx) {
+        if let Some(keyed) = selector.keyed_pool_mut() {
+            let jobs = self.all.iter().flat_map(|it| it.workers().overruns());
+            keyed.queues.set_overruns(jobs.collect(), cx.now.mono_ns);
         }
     }
 

@@ -98,6 +98,7 @@ impl Subscription {
                 self.deliveries.pools_mut().interrupt(
                     ordinal..ordinal + 1,
                     Interruption::TimedOut,
+                    &mut self.selector,
                     cx,
                 );
                 if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {

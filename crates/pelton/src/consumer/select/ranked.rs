@@ -84,6 +84,9 @@ impl RankedPools {
 
     #[inline(never)]
     fn wait(&mut self) -> Received {
+        self.pools
+            .iter_mut()
+            .for_each(SharedConsumer::expect_blocking);
         let (waiting, rank) = (Waiting(&mut self.pools), &mut self.rank);
         if let Some(found) = take(waiting.0, rank, None) {
             return found;

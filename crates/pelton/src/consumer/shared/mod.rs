@@ -50,7 +50,8 @@ use crate::wait::{WaitPolicy, Waiter};
 /// With a limit of 1, the default, a key's message first starts only after the previous one is
 /// acknowledged or a dead letter, also across retries. An attempt that has timed out or was cancelled
 /// can overlap the next, and a restart repeats a key's last messages in order. With a higher limit, a
-/// message in backoff gives up its place, and a key with 100 of those starts only retries.
+/// message in backoff gives up its place, and a key with 100 of those starts only retries. A
+/// message that has timed out or was cancelled keeps its place until its thread receives again.
 ///
 /// Messages without a key share one turn, and have no limits. A delayed message joins its key when it
 /// is due. All consumers of the subscription must be pools with the same limits.
@@ -98,6 +99,8 @@ pub struct SharedConsumer {
     is_ranked: bool,
     seat: WorkerSeat,
     is_waiting: bool,
+    /// Whether it has been used for a blocking receive.
+    is_blocking: bool,
     /// Whether that wait has a waker. A clone that sleeps keeps no block in memory.
     will_sleep: bool,
     key_check: KeyCheck,
@@ -121,6 +124,7 @@ impl SharedConsumer {
             is_ranked: false,
             seat: parts.workers.join(),
             is_waiting: false,
+            is_blocking: false,
             will_sleep: false,
             key_check: KeyCheck::new(parts.kind),
             waiter: Waiter::new(topic.wait_policy()),

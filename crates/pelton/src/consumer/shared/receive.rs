@@ -203,8 +203,13 @@ impl SharedConsumer {
             if self.claimers.len() <= 1 {
                 self.has_woken_others |= self.parts.first().port.arm();
             }
-        } else {
-            // Only a blocking receive waits without a waker.
+        }
+    }
+
+    /// Precedes a blocking receive. The first one tells the pool that its workers are threads.
+    #[inline]
+    pub(in crate::consumer) fn expect_blocking(&mut self) {
+        if !std::mem::replace(&mut self.is_blocking, true) && self.waiter.may_block() {
             self.parts.workers.expect_threads(crate::crowd::cpus());
         }
     }
@@ -276,6 +281,7 @@ impl SharedConsumer {
         timeout: Option<Duration>,
         take: Take<T>,
     ) -> Option<Result<T, RecvError>> {
+        self.expect_blocking();
         if let Some(found) = take(self) {
             return Some(found);
         }

@@ -201,3 +201,35 @@ fn async_workers_that_drop_their_jobs_cause_no_warning() {
     });
     assert_eq!(f.warnings(Warning::WorkersHung), 0);
 }
+
+#[test]
+fn a_key_whose_jobs_hang_takes_no_more_threads_than_its_limit() {
+    for is_cancelled in [false, true] {
+        let gate = Arc::<Gate>::default();
+        let closed = gate.write().unwrap();
+        let running = Running::start(&gate, |it| {
+            let timeout = if is_cancelled { LONG } else { TIMEOUT };
+            it.concurrency(3)
+                .key_concurrency(2)
+                .timeout(timeout)
+                .attempts(2)
+        });
+        let jobs = send(&running.topic, "hhhhhh");
+        running.wait_for_hanging(2);
+        for &job in jobs[..2].iter().filter(|_| is_cancelled) {
+            running.topic.cancel("s", job).unwrap();
+        }
+        until("the jobs are taken back", || {
+            running.hung_workers() >= Some(2)
+        });
+        (0..3).for_each(|_| running.run_a_sound_job());
+        assert_eq!(running.counts.hanging.load(SeqCst), 2);
+
+        drop(closed);
+        until("the key goes on", || {
+            stats_of(&running.engine, "t", "s").backlog_messages == 0
+        });
+        running.stop.stop();
+        running.run.join().unwrap();
+    }
+}

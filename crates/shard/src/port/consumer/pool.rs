@@ -183,12 +183,10 @@ impl WorkerSet {
     }
 
     /// Announces that workers wait by blocking their threads, which share `cpus`. From then on,
-    /// [`PoolWorkers::wake_ups_max`] applies to the whole pool, also to any tasks in it.
-    #[inline]
+    /// [`PoolWorkers::wake_ups_max`] and [`PoolWorkers::overruns`] apply to the whole pool, also to
+    /// any tasks in it.
     pub fn expect_threads(&self, cpus: u32) {
-        if self.thread_cpus.load(Ordering::Relaxed) != cpus {
-            self.thread_cpus.store(cpus, Ordering::Relaxed);
-        }
+        self.thread_cpus.store(cpus, Ordering::Relaxed);
     }
 
     /// Returns whether a wake-up may be lost while another worker could take its entry.
@@ -585,6 +583,15 @@ impl PoolWorkers for PoolPort {
 
     fn wake_all(&self) {
         self.wake(u32::MAX);
+    }
+
+    fn overruns(&self) -> Vec<u64> {
+        if self.workers.thread_cpus.load(Ordering::Relaxed) == 0 {
+            return Vec::new();
+        }
+        let jobs = self.jobs(TIMED_OUT).chain(self.jobs(CANCELLED));
+        jobs.map(|(_, job)| job >> STATE_BITS & ORDINAL_MASK)
+            .collect()
     }
 
     fn interrupted(&self) -> Interrupted {

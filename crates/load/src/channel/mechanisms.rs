@@ -3,6 +3,7 @@
 //! `pelton bench flow`, `control` and `balance` examine the same mechanisms in depth. Their code
 //! would lengthen the overview's build, so these lines make only a few calls of the library.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use pelton::{Clock, DispatchRate, Driver, Durability, Engine, Topic, Verdict};
@@ -11,12 +12,14 @@ use super::setup::Setup;
 use super::{Result, work};
 use crate::units::count;
 
-/// Each function returns whole lines of at most 80 columns.
-pub(super) const ALL: [fn(&Setup) -> Result<String>; 4] = [
-    permits,
-    |setup| setup.in_memory(&rate_limit),
-    |_| control(),
-    |setup| setup.with(Engine::in_memory().shards(2), &shedding),
+/// Returns whole lines of at most 80 columns. The flag asks it to end early.
+type Show = fn(&Setup, &AtomicBool) -> Result<String>;
+
+pub(super) const ALL: [Show; 4] = [
+    |setup, _| permits(setup),
+    |setup, _| setup.in_memory(&rate_limit),
+    |_, _| control(),
+    |setup, stop| setup.with(Engine::in_memory().shards(2), &|it| shedding(it, stop)),
 ];
 
 const PAYLOAD: &[u8] = &[0; 8];
@@ -134,7 +137,7 @@ fn control() -> Result<String> {
 }
 
 /// Saturates one of two shards, first for less than a sample of the balancer, and then for good.
-fn shedding(engine: &Engine) -> Result<String> {
+fn shedding(engine: &Engine, stop: &AtomicBool) -> Result<String> {
     const TOPICS: usize = 8;
     const SPIKE_S: f64 = 0.6;
     /// With the spike, this covers two samples.
@@ -144,7 +147,9 @@ fn shedding(engine: &Engine) -> Result<String> {
     for index in 0..TOPICS {
         let topic = engine.topic(format!("t{index}")).open()?;
         if topic.shard() != 0 {
-            engine.move_topic(topic.name(), 0, "to overload a shard")?;
+            // A move is called off if the host stalls the other shard for seconds.
+            let attempt = || engine.move_topic(topic.name(), 0, "to overload a shard");
+            attempt().or_else(|_| attempt())?;
         }
         let (finish, finished) = crossbeam_channel::bounded(1);
         let guard = topic.subscribe("s").handler(move |_| {
@@ -168,7 +173,8 @@ fn shedding(engine: &Engine) -> Result<String> {
     // Ends early if a topic moves, and returns the seconds that it took.
     let mut overload = |seconds| {
         let (before, start_ns) = (moves()?, clock.now_ns());
-        while moves()? == before && seconds_since(&clock, start_ns) < seconds {
+        while moves()? == before && seconds_since(&clock, start_ns) < seconds && !stop.load(Relaxed)
+        {
             for (producer, ..) in &mut topics {
                 producer.send(PAYLOAD)?;
             }

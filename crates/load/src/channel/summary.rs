@@ -41,7 +41,7 @@ pub fn summary(watch: &Watch<'_>) -> Result<String, LoadError> {
     let mut lines = String::new();
     for show in mechanisms::ALL {
         if !watch.stop.load(Ordering::Relaxed) {
-            lines += &show(&Setup::new(None, 1.0)).map_err(LoadError::engine)?;
+            lines += &show(&Setup::new(None, 1.0), &watch.stop).map_err(LoadError::engine)?;
         }
     }
     let mut table = screen::table([">p50 wait ", ">p99 wait ", ">CPU for a job ", ">msg/s "]);

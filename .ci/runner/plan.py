@@ -104,7 +104,7 @@ CAMPAIGNS = tuple(
         Step("prometheus", BUILD, (*CLIENTS, *PACKAGING)),
         Step("full_disk", BUILD, CLIENTS, programs=("mkfs.ext4", "mkfs.btrfs", "mkfs.xfs")),
         Step("cluster", ("cluster_tools",), CLUSTER, limit_s=6 * HOUR_S),
-        Step("mutants", reads=MUTANTS),
+        Step("mutants", reads=MUTANTS, limit_s=3 * HOUR_S),
         Step("fuzz", programs=("c++", "cargo-fuzz")),
         Step("sanitizer"),
         Step("seeds", BUILD, limit_s=6 * HOUR_S),

@@ -63,11 +63,11 @@ impl ReaderBuilder {
     ///   from that position on were removed. See [`SubscribeBuilder::require_start`] for start times.
     /// - If an entry is removed, expires or is damaged before the reader gets it, reads return the entries
     ///   before it and then [`RecvError::Gap`], until the next seek.
+    /// - Opening fails on a non-persistent topic, which drops entries at any time.
     ///
     /// To go on after a gap, [seek](Reader::seek) to [`Earliest`](InitialPosition::Earliest). That seek
     /// is never refused, and accepts the losses up to then. The reader gets every entry that is left,
     /// including those that it has read before, and fails again only at a new loss.
-    /// - Opening fails on a non-persistent topic, which drops entries at any time.
     ///
     /// # Examples
     /// ```

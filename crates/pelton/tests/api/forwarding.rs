@@ -439,6 +439,24 @@ fn a_postponed_entry_keeps_its_place_on_every_kind_of_subscription_and_across_a_
 }
 
 #[test]
+fn a_postponement_that_ends_in_the_turn_of_the_close_calls_the_handler_no_more() {
+    let (engine, mut driver) = Engine::simulated(5).open().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let (seen, all) = mpsc::channel();
+    let handler = topic.subscribe("s").begin_handler(move |entry| {
+        seen.send(()).unwrap();
+        entry.postpone(Duration::ZERO)
+    });
+    let guard = driver.run_until(handler).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    driver.run_until(producer.send("a").unwrap()).unwrap();
+    driver.run_for(Duration::from_millis(1));
+    assert!(all.try_iter().count() > 0);
+    driver.run_until(guard.close());
+    assert_eq!(all.try_iter().count(), 0);
+}
+
+#[test]
 fn its_waker_ends_a_postponement() {
     let engine = memory();
     let (topic, _other) = subscribed(&engine, "t", "other");

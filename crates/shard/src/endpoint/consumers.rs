@@ -331,12 +331,12 @@ impl Consumers {
         self.ports.get(id.slot).is_some_and(|port| port.has_had(id))
     }
 
-    /// Sets the final counts of a handler that the broker is about to close. A handle sets its own.
+    /// Stops a handler that the broker is about to close. A handle sets its own final counts.
     pub(crate) fn prepare_close(&mut self, id: ConsumerId) {
         if self.is_attached(id)
             && let Some(handler) = self.handler(id.slot)
         {
-            handler.set_final_counts();
+            handler.prepare_close();
         }
     }
 

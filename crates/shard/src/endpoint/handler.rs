@@ -184,8 +184,15 @@ impl HandlerPort {
         })
     }
 
-    /// Passes on the missed messages that the handler has not reported. It must precede the broker's close.
-    pub(crate) fn set_final_counts(&mut self) {
+    /// Ends the calls of the handler, and passes on the missed messages that it has not reported. It
+    /// must precede the broker's close.
+    pub(crate) fn prepare_close(&mut self) {
+        // The port stays until the broker's reply, and a timer can resume it before that. Its
+        // verdicts would then be ignored, and its entries handled a second time.
+        self.closing.get_or_insert(Closing {
+            deadline_ns: u64::MAX,
+            is_due: true,
+        });
         let has_started = self.has_panicked || self.postponed_until_ns.is_some();
         mem::take(&mut self.skipped).close(&self.runs, has_started, &self.granter);
     }

@@ -1,11 +1,16 @@
 //! No job waits beside a free worker of its pool, unless `explain` gives a cause that is true.
 
-use pelton::{MemoryPart, Why};
+use std::time::Duration;
+
+use pelton::{Explanation, MemoryPart, Why};
 
 use super::Checker;
 use crate::rig::event::Moment;
 use crate::rig::history::History;
 use crate::rig::process::Process;
+
+/// A subscription that waits for memory has a pass within this time after some is freed.
+const MEMORY_RETRY: Duration = Duration::from_millis(5);
 
 pub(super) struct FreeWorkers;
 
@@ -47,24 +52,29 @@ impl Checker for FreeWorkers {
                 }
             }
         }
-        if let Moment::Rested { .. } | Moment::Paused { .. } = moment {
-            for explanation in process.explain() {
-                for reason in &explanation.reasons {
-                    // Subscriptions wait only while half of that part is in use.
-                    if let Why::MemoryFull {
-                        part: MemoryPart::Tracking,
-                        used_bytes,
-                        limit,
-                        ..
-                    } = reason.why
-                    {
-                        assert!(
-                            2 * used_bytes >= limit,
-                            "jobs wait for memory that is free: {explanation:?}"
-                        );
-                    }
-                }
-            }
+        if let Moment::Rested { .. } | Moment::Paused { .. } = moment
+            && process.explain().iter().any(waits_for_free_memory)
+        {
+            // The memory may have been freed just now.
+            process.run_for(MEMORY_RETRY);
+            let waiting = process.explain().into_iter().find(waits_for_free_memory);
+            assert!(
+                waiting.is_none(),
+                "jobs wait for memory that is free: {waiting:?}"
+            );
         }
     }
+}
+
+/// Subscriptions wait for the memory of tracking only while half of it is in use.
+fn waits_for_free_memory(explanation: &Explanation) -> bool {
+    explanation.reasons.iter().any(|it| match it.why {
+        Why::MemoryFull {
+            part: MemoryPart::Tracking,
+            used_bytes,
+            limit,
+            ..
+        } => 2 * used_bytes < limit,
+        _ => false,
+    })
 }

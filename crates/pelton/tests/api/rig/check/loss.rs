@@ -76,8 +76,22 @@ impl Loss {
                     .clone()
                     .any(|it| it.1.may_be_lost || matches!(it.1.outcome, Outcome::Hidden(_)));
             if let Some((newest, _)) = stored.max_by_key(|it| it.1.position).filter(|_| is_known) {
+                // A seek resets the starts, but does not bring back an entry that an ack has removed.
+                let job = history.job(sub, newest);
+                let was_acked = |index| {
+                    self.finished.contains(&(
+                        sub,
+                        Label {
+                            serial: newest,
+                            index,
+                            part: 0,
+                        },
+                    ))
+                };
+                let is_removed =
+                    job.is_optional && (0..history.entries[newest].messages as u8).all(was_acked);
                 let has_arrived =
-                    history.job(sub, newest).starts > 0 || self.is_excused(sub, newest, history);
+                    job.starts > 0 || is_removed || self.is_excused(sub, newest, history);
                 assert!(has_arrived, "s{sub} never got its newest entry, {newest}");
             }
             return;

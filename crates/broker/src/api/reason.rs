@@ -413,7 +413,8 @@ pub enum Why {
         position: Option<Position>,
         /// The number of entries that are known to wait for it.
         waiting: u32,
-        /// The key's entries that are running or wait for a worker.
+        /// The key's entries that are running or wait for a worker. With a limit above 1, each
+        /// thread that is still in a job which has timed out or was cancelled counts too.
         running: u32,
         /// The key's entries that wait for their retry.
         backing_off: u32,
@@ -830,7 +831,7 @@ impl fmt::Display for Why {
                         f,
                         "entry {at} ({running} running or ready, {backing_off} in backoff)"
                     ),
-                    None => f.write_str("an earlier one"),
+                    None => write!(f, "an earlier one ({running} running or ready)"),
                 }
             }
             Why::KeyRateLimited {

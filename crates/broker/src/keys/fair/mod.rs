@@ -29,7 +29,6 @@ use self::overruns::Overruns;
 use self::rates::{KeyRates, RATE_BYTES};
 use self::table::{KEY_BYTES, KeyTable};
 use self::turns::Turns;
-use crate::api::earlier;
 use crate::keys::hash::narrow_hash;
 use crate::keys::order::Wait;
 use crate::keys::tree::Tree;
@@ -404,7 +403,10 @@ impl KeyQueues {
     #[inline]
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
         let token_ns = self.rates.as_ref().and_then(|it| it.next_due_ns());
-        earlier(token_ns, self.overruns.look_ns())
+        match self.overruns.look_ns() {
+            None => token_ns,
+            Some(look_ns) => Some(token_ns.map_or(look_ns, |it| it.min(look_ns))),
+        }
     }
 
     /// Returns whether a key has a token for its turn. If not, it leaves its line until it has.

@@ -4,7 +4,7 @@
 //! Until that thread returns, the job *overruns*. If it gave up its place, a key whose jobs all
 //! hang would take further threads at every timeout, until no other key had one.
 //!
-//! With a limit of 1 it does give up its place, because a single hang would stop its key for good.
+//! With a limit of 1 it does give up its place, because not even its retry could start otherwise.
 
 use super::{KeyId, KeyQueues};
 

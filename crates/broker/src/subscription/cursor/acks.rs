@@ -113,12 +113,9 @@ impl Subscription {
         if !self.deliveries.pools().is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
             // The ack may be that of an attempt that has timed out, and the retry need not run.
             self.take_back(ordinals.clone(), None, Exit::Stay, cx);
-            self.deliveries.pools_mut().interrupt(
-                ordinals.clone(),
-                Interruption::Cancelled,
-                &mut self.selector,
-                cx,
-            );
+            self.deliveries
+                .pools_mut()
+                .interrupt(ordinals.clone(), Interruption::Cancelled, cx);
         }
         // Competing consumers ack runs, but not in the order of the topic.
         if ordinals.end - ordinals.start > 1

@@ -79,7 +79,7 @@ impl Subscription {
                     }
                     self.retry(port, first, messages as u32, why, cx);
                 }
-                Exit::Ack => (self.deliveries.pools).interrupt(
+                Exit::Ack => (self.deliveries.pools).abort(
                     run,
                     Interruption::Cancelled,
                     &mut self.selector,
@@ -91,7 +91,7 @@ impl Subscription {
                     let consumer = &mut cx.consumers[port];
                     each.for_each(|it| consumer.count_discarded(it));
                     consumer.account().report_removed(run.clone(), messages);
-                    (self.deliveries.pools).interrupt(
+                    (self.deliveries.pools).abort(
                         run,
                         Interruption::Cancelled,
                         &mut self.selector,

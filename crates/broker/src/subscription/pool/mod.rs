@@ -130,19 +130,27 @@ impl Pools {
         self.all.iter().any(|it| it.is_on_offer(ordinal))
     }
 
-    /// Takes entries from the workers that run them. The entries must still be held.
-    pub(super) fn interrupt(
+    /// See [`PoolWorkers::interrupt`].
+    pub(super) fn interrupt(&mut self, ordinals: Range<u64>, why: Interruption, cx: &Ctx) -> bool {
+        let mut has_any = false;
+        for pool in &mut self.all {
+            let consumer = &cx.consumers[pool.port()];
+            has_any |= pool.interrupt(ordinals.clone(), why, consumer, cx.now.mono_ns);
+        }
+        has_any
+    }
+
+    /// Interrupts jobs that have not ended, and so may hang. Their entries must still be held.
+    pub(super) fn abort(
         &mut self,
         ordinals: Range<u64>,
         why: Interruption,
         selector: &mut Selector,
         cx: &Ctx,
     ) {
-        for pool in &mut self.all {
-            let consumer = &cx.consumers[pool.port()];
-            pool.interrupt(ordinals.clone(), why, consumer, cx.now.mono_ns);
+        if self.interrupt(ordinals, why, cx) {
+            self.report_overruns(selector, cx);
         }
-        self.report_overruns(selector, cx);
     }
 
     /// Tells a keyed pool which of its jobs still run, although they were taken from their threads.

@@ -96,11 +96,13 @@ impl Pool {
         why: Interruption,
         consumer: &Consumer,
         now_ns: u64,
-    ) {
-        if self.workers.interrupt(ordinals, why) {
+    ) -> bool {
+        let has_any = self.workers.interrupt(ordinals, why);
+        if has_any {
             let (workers, timeout_ns) = (self.workers.interrupted(), consumer.ack_timeout_ns());
             self.hang.on_interrupted(why, workers, timeout_ns, now_ns);
         }
+        has_any
     }
 
     /// Returns whether it has [`JobRules`].

@@ -95,7 +95,7 @@ impl Subscription {
                     hung.push(port);
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
-                self.deliveries.pools_mut().interrupt(
+                self.deliveries.pools_mut().abort(
                     ordinal..ordinal + 1,
                     Interruption::TimedOut,
                     &mut self.selector,

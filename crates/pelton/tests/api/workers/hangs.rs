@@ -233,3 +233,26 @@ fn a_key_whose_jobs_hang_takes_no_more_threads_than_its_limit() {
         running.run.join().unwrap();
     }
 }
+
+#[test]
+fn a_thread_that_has_acked_a_retry_keeps_no_place_of_its_key() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    let pool = topic
+        .subscribe("s")
+        .key_concurrency(2)
+        .open_shared()
+        .unwrap();
+    for clone in &mut vec![pool; 3] {
+        send(&topic, "a");
+        let mut receive = || {
+            clone
+                .recv_message_timeout(LONG)
+                .unwrap()
+                .expect("the key has a place")
+        };
+        receive().nack_after(Duration::ZERO);
+        receive().ack();
+        clone.flush_acks().unwrap();
+    }
+}

@@ -57,7 +57,7 @@ impl Subscription {
             selector,
             backpressure,
             rate,
-            seeks: _, // See `is_seeking`.
+            seeks: _, // See `Seeks::is_pending`.
             replay,
             delayed,
             drains,

@@ -121,7 +121,7 @@ const JOBS: &[Row] = &[
     row("bad_jobs_synced", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Synced, bad_jobs::NO_QUOTA)]),
     row("bad_jobs_memory_quota", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Memory, bad_jobs::QUOTA_BYTES)]),
     row("bad_jobs_synced_quota", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Synced, bad_jobs::QUOTA_BYTES)]),
-    row("tenants", &[500_000], &[tenants::compare]),
+    row("tenants", &[500_000], tenants::STEPS),
 ];
 
 const LONG_ROWS: &[Row] = &[

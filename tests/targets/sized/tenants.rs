@@ -1,6 +1,8 @@
 //! The recipe for calling other people's servers, while one tenant floods its topic and all jobs of ten others
 //! fail. The steady tenants must wait little longer than they do alone.
 
+use std::fs::File;
+use std::io::Write;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +13,6 @@ use pelton::{DispatchRate, Message, Sender};
 use super::run::{LONG, Run, cpu_seconds, percentile, shrunk};
 use crate::bound::Bound::Timing;
 
-const ROUNDS: usize = 5;
 const TENANTS: u64 = 1_000;
 const BROKEN_TENANTS: u64 = 10;
 /// Each tenant sends two jobs a second, for five seconds.
@@ -100,13 +101,35 @@ fn p99_us(run: &Run, name: &str, is_keyed: bool, has_trouble: bool) -> f64 {
     p99
 }
 
-/// Alternates rounds without and with the eleven tenants, and reports the median of their ratios.
-pub(super) fn compare(run: &Run) {
-    let ratio = |pool: &str, is_keyed| {
-        let alone = p99_us(run, &format!("{pool}_alone"), is_keyed, false);
-        p99_us(run, &format!("{pool}_beside"), is_keyed, true) / alone
-    };
-    let ratios = Vec::from_iter((0..ROUNDS).map(|_| ratio("keyed", true)));
+/// Runs without and then with the eleven tenants, and returns the ratio of the p99s.
+fn ratio(run: &Run, pool: &str, is_keyed: bool) -> f64 {
+    let alone = p99_us(run, &format!("{pool}_alone"), is_keyed, false);
+    p99_us(run, &format!("{pool}_beside"), is_keyed, true) / alone
+}
+
+/// Each ratio has a process of its own. glibc gives the shard of each new engine another arena, and
+/// all that an arena has ever mapped counts towards the cap on memory.
+pub(super) const STEPS: &[fn(&Run)] = &[
+    keyed, keyed, keyed, keyed, keyed, report, plain, plain, plain,
+];
+
+/// The file that collects the ratios of the keyed pool, one on each line.
+const RATIOS: &str = "ratios";
+
+fn keyed(run: &Run) {
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .open(run.dir.join(RATIOS));
+    writeln!(file.unwrap(), "{}", ratio(run, "keyed", true)).unwrap();
+}
+
+fn report(run: &Run) {
+    let text = std::fs::read_to_string(run.dir.join(RATIOS)).unwrap();
+    let ratios = Vec::from_iter(text.lines().map(|it| it.parse().unwrap()));
     run.target("keyed_p99_ratio", percentile(50, ratios), Timing(2.0));
-    run.note("plain_p99_ratio", ratio("plain", false));
+}
+
+fn plain(run: &Run) {
+    run.note("plain_p99_ratio", ratio(run, "plain", false));
 }

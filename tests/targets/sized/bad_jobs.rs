@@ -19,7 +19,6 @@ const LIMIT_MIB: f64 = 400.0;
 pub(super) const NO_QUOTA: i64 = -1;
 /// Keeps the backlog within both.
 pub(super) const QUOTA_BYTES: i64 = 16 << 20;
-const ROUNDS: usize = 3;
 const RESTARTS: u64 = 10;
 const JOB_TIME: Duration = Duration::from_micros(5);
 /// The timeout and the first backoff. With those of the recipe, few retries would fall within a round.
@@ -189,7 +188,14 @@ fn backlog(jobs: &Topic) -> u64 {
     jobs.subscriptions().unwrap()[0].backlog_messages
 }
 
-/// Alternates rounds without and with bad jobs, and reports the median of their ratios.
+/// Returns the steps of a row: three rounds, and the median of their slowdowns.
+pub(super) const fn steps(round: fn(&Run)) -> [fn(&Run); 4] {
+    [round, round, round, |run| {
+        run.target("slowdown", run.median_of_rounds(), Timing(1.25))
+    }]
+}
+
+/// Runs without and then with bad jobs, and saves the ratio of the rates.
 pub(super) fn compare(run: &Run, durability: Durability, quota_bytes: i64) {
     let rate = |has_bad_jobs| {
         let engine = run.builder().shards(1).open().unwrap();
@@ -199,13 +205,10 @@ pub(super) fn compare(run: &Run, durability: Durability, quota_bytes: i64) {
         std::fs::remove_dir_all(run.dir.join("data")).unwrap();
         rate
     };
-    let mut slowdowns = [(); ROUNDS].map(|()| {
-        let (alone, beside) = (rate(false), rate(true));
-        run.note("jobs_per_second_alone", alone);
-        run.note("jobs_per_second_beside_bad_jobs", beside);
-        alone / beside
-    });
-    slowdowns.sort_by(f64::total_cmp);
-    run.target("slowdown", slowdowns[ROUNDS / 2], Timing(1.25));
+
+    let (alone, beside) = (rate(false), rate(true));
+    run.note("jobs_per_second_alone", alone);
+    run.note("jobs_per_second_beside_bad_jobs", beside);
+    run.save_round(alone / beside);
     run.target("peak_mib", memory_mib("VmHWM"), Resource(LIMIT_MIB));
 }

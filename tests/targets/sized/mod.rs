@@ -117,10 +117,10 @@ const GROWTH: &[Row] = &[
 
 #[rustfmt::skip]
 const JOBS: &[Row] = &[
-    row("bad_jobs_memory", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Memory, bad_jobs::NO_QUOTA)]),
-    row("bad_jobs_synced", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Synced, bad_jobs::NO_QUOTA)]),
-    row("bad_jobs_memory_quota", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Memory, bad_jobs::QUOTA_BYTES)]),
-    row("bad_jobs_synced_quota", &[1_000_000], &[|run| bad_jobs::compare(run, Durability::Synced, bad_jobs::QUOTA_BYTES)]),
+    row("bad_jobs_memory", &[1_000_000], &bad_jobs::steps(|run| bad_jobs::compare(run, Durability::Memory, bad_jobs::NO_QUOTA))),
+    row("bad_jobs_synced", &[1_000_000], &bad_jobs::steps(|run| bad_jobs::compare(run, Durability::Synced, bad_jobs::NO_QUOTA))),
+    row("bad_jobs_memory_quota", &[1_000_000], &bad_jobs::steps(|run| bad_jobs::compare(run, Durability::Memory, bad_jobs::QUOTA_BYTES))),
+    row("bad_jobs_synced_quota", &[1_000_000], &bad_jobs::steps(|run| bad_jobs::compare(run, Durability::Synced, bad_jobs::QUOTA_BYTES))),
     row("tenants", &[500_000], tenants::STEPS),
 ];
 

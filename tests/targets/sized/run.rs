@@ -207,6 +207,21 @@ impl Run {
         println!("{:<56} {value:>10.2}", self.label(figure));
     }
 
+    /// Records the result of a round, for [`Run::median_of_rounds`] in a later step.
+    ///
+    /// Each round needs a step, and so a process, of its own. glibc gives the shard of each new
+    /// engine another arena, and all that an arena has ever mapped counts towards the cap on memory.
+    pub(super) fn save_round(&self, value: f64) {
+        let path = self.dir.join("rounds");
+        let earlier = std::fs::read_to_string(&path).unwrap_or_default();
+        std::fs::write(path, format!("{earlier}{value}\n")).unwrap();
+    }
+
+    pub(super) fn median_of_rounds(&self) -> f64 {
+        let text = std::fs::read_to_string(self.dir.join("rounds")).unwrap();
+        percentile(50, text.lines().map(|it| it.parse().unwrap()).collect())
+    }
+
     /// Passes a figure to the next step.
     pub(super) fn save(&self, value: f64) {
         std::fs::write(self.dir.join("figure"), value.to_string()).unwrap();

@@ -1,8 +1,6 @@
 //! The recipe for calling other people's servers, while one tenant floods its topic and all jobs of ten others
 //! fail. The steady tenants must wait little longer than they do alone.
 
-use std::fs::File;
-use std::io::Write;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -107,27 +105,16 @@ fn ratio(run: &Run, pool: &str, is_keyed: bool) -> f64 {
     p99_us(run, &format!("{pool}_beside"), is_keyed, true) / alone
 }
 
-/// Each ratio has a process of its own. glibc gives the shard of each new engine another arena, and
-/// all that an arena has ever mapped counts towards the cap on memory.
 pub(super) const STEPS: &[fn(&Run)] = &[
     keyed, keyed, keyed, keyed, keyed, report, plain, plain, plain,
 ];
 
-/// The file that collects the ratios of the keyed pool, one on each line.
-const RATIOS: &str = "ratios";
-
 fn keyed(run: &Run) {
-    let file = File::options()
-        .append(true)
-        .create(true)
-        .open(run.dir.join(RATIOS));
-    writeln!(file.unwrap(), "{}", ratio(run, "keyed", true)).unwrap();
+    run.save_round(ratio(run, "keyed", true));
 }
 
 fn report(run: &Run) {
-    let text = std::fs::read_to_string(run.dir.join(RATIOS)).unwrap();
-    let ratios = Vec::from_iter(text.lines().map(|it| it.parse().unwrap()));
-    run.target("keyed_p99_ratio", percentile(50, ratios), Timing(2.0));
+    run.target("keyed_p99_ratio", run.median_of_rounds(), Timing(2.0));
 }
 
 fn plain(run: &Run) {

@@ -42,10 +42,11 @@ impl KeyQueues {
 
     /// Sets the jobs that overrun, with an ordinal for each thread. A new one must still be active,
     /// because its key is not known afterwards.
-    pub(crate) fn set_overruns(&mut self, mut ordinals: Vec<u64>, now_ns: u64) {
+    pub(crate) fn set_overruns(&mut self, ordinals: impl IntoIterator<Item = u64>, now_ns: u64) {
         if self.concurrency == 1 {
             return;
         }
+        let mut ordinals = Vec::from_iter(ordinals);
         ordinals.sort_unstable();
         for (ordinal, id) in std::mem::take(&mut self.overruns.jobs) {
             if let Ok(index) = ordinals.binary_search(&ordinal) {

@@ -157,7 +157,7 @@ impl Pools {
     pub(super) fn report_overruns(&self, selector: &mut Selector, cx: &Ctx) {
         if let Some(keyed) = selector.keyed_pool_mut() {
             let jobs = self.all.iter().flat_map(|it| it.workers().overruns());
-            keyed.queues.set_overruns(jobs.collect(), cx.now.mono_ns);
+            keyed.queues.set_overruns(jobs, cx.now.mono_ns);
         }
     }
 

@@ -29,6 +29,14 @@ pub(super) struct Loss {
     handed: BTreeMap<(usize, Label), Vec<Option<usize>>>,
 }
 
+fn labels_of(serial: usize, history: &History<'_>) -> impl Iterator<Item = Label> {
+    (0..history.entries[serial].messages as u8).map(move |index| Label {
+        serial,
+        index,
+        part: 0,
+    })
+}
+
 impl Loss {
     fn is_excused(&self, sub: usize, serial: usize, history: &History<'_>) -> bool {
         let is_skipped = self.skipped.get(&sub).is_some_and(|&end| serial < end);
@@ -78,18 +86,8 @@ impl Loss {
             if let Some((newest, _)) = stored.max_by_key(|it| it.1.position).filter(|_| is_known) {
                 // A seek resets the starts, but does not bring back an entry that an ack has removed.
                 let job = history.job(sub, newest);
-                let was_acked = |index| {
-                    self.finished.contains(&(
-                        sub,
-                        Label {
-                            serial: newest,
-                            index,
-                            part: 0,
-                        },
-                    ))
-                };
-                let is_removed =
-                    job.is_optional && (0..history.entries[newest].messages as u8).all(was_acked);
+                let was_acked = |label| self.finished.contains(&(sub, label));
+                let is_removed = job.is_optional && labels_of(newest, history).all(was_acked);
                 let has_arrived =
                     job.starts > 0 || is_removed || self.is_excused(sub, newest, history);
                 assert!(has_arrived, "s{sub} never got its newest entry, {newest}");
@@ -100,11 +98,7 @@ impl Loss {
             let job = history.job(sub, serial);
             let is_waiting =
                 matches!(job.state, State::Waiting { .. }) && history.is_owed(sub, serial);
-            let mut labels = (0..entry.messages as u8).map(|index| Label {
-                serial,
-                index,
-                part: 0,
-            });
+            let mut labels = labels_of(serial, history);
             assert!(
                 !is_waiting && labels.all(|it| self.is_accounted_for(sub, it, history)),
                 "s{sub} has lost entry {serial}: {entry:?}, {job:?}"

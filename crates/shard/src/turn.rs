@@ -210,7 +210,7 @@ impl Shard {
         }
     }
 
-    /// Runs one turn. Blocks only in a cluster, while the shard has no ownership lease.
+    /// Runs one turn. The top of this file says where it can block.
     ///
     /// A turn takes a bounded amount of input, and then does the work that follows from all of it
     /// at once. So one pass, one commit and one wake-up of each handle serve many messages under

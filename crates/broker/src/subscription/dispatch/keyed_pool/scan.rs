@@ -103,11 +103,8 @@ impl KeyedPass<'_> {
 
     /// Parks a job with the delayed ones that follow it, and returns their number.
     pub(super) fn delay(&mut self, first: Candidate) -> u64 {
-        self.sub.delay(
-            first,
-            |sub, at, cx| sub.honors_delays() && is_delayed(sub.slot(), at, cx),
-            self.cx,
-        )
+        self.sub
+            .delay(first, |sub, at, cx| is_delayed(sub.slot(), at, cx), self.cx)
     }
 
     /// Returns a group with delayed jobs that precede the entry `next`, and the time at which they

@@ -61,5 +61,6 @@ pub use api::*;
 pub use broker::{Broker, DetachedTopic, QueueWait};
 pub use isolation::Isolation;
 pub use rebuild::RebuiltMetadata;
+pub use sampling::Sampler;
 pub use topic::{HotTopic, TopicLoad};
 pub use watchdog::Faults;

@@ -342,7 +342,7 @@ impl Shard {
     /// Ends the current latency stage of the sampled entries. Most turns have none.
     #[inline]
     fn end_stage(&mut self) {
-        if self.broker.is_timing_stage() {
+        if self.broker.sampler_mut().needs_clock() {
             self.broker.record_stage_end(self.clock.now_ns());
         }
     }

@@ -9,7 +9,7 @@ use crate::api::{
     Response, SlowMessage, Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
 };
 use crate::ids::Port;
-use crate::sampling::Slowest;
+use crate::sampling::{Sampler, Slowest};
 use crate::topic::{HotTopic, Room, Topic, TopicLoad};
 use crate::watchdog::{Faults, Watchdog};
 
@@ -285,11 +285,10 @@ impl Broker {
         ))
     }
 
-    /// Returns whether a latency sample needs a clock reading through [`Broker::record_stage_end`].
+    /// Returns the sampler of latencies.
     #[inline]
-    #[must_use]
-    pub fn is_timing_stage(&self) -> bool {
-        self.cx.sampler.needs_clock()
+    pub fn sampler_mut(&mut self) -> &mut Sampler {
+        &mut self.cx.sampler
     }
 
     /// Records the monotonic time at which this turn's appends, or its deliveries, finished.

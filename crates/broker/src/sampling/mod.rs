@@ -3,6 +3,7 @@
 mod sample;
 mod slowest;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::Picker;
@@ -26,8 +27,9 @@ const LONG_LISTS_MAX: usize = 64;
 /// Counts a long list towards its shard's limit until it is dropped, on whichever shard that is.
 pub(crate) type ListPermit = Arc<()>;
 
+/// Picks the entries whose latency is measured, and holds the times that only the shard can know.
 #[derive(Debug, Default)]
-pub(crate) struct Sampler {
+pub struct Sampler {
     /// Picks among the entries of all topics.
     pub(crate) picker: Picker,
     /// Memory for the ordinals and weights that it picks. It is empty between calls.
@@ -37,6 +39,8 @@ pub(crate) struct Sampler {
     turn_ns: u64,
     /// Subscriptions with a sample that passed through a stage in the turn at `turn_ns`.
     untimed: Vec<SubId>,
+    /// The shard's last sleep during a sync, in monotonic nanoseconds.
+    sync_wait_ns: Range<u64>,
     spare_lists: Vec<(Vec<Sample>, ListPermit)>,
     permits: ListPermit,
 }
@@ -67,9 +71,26 @@ impl Sampler {
         }
     }
 
+    /// Returns whether a sample needs a clock reading through
+    /// [`Broker::record_stage_end`](crate::Broker::record_stage_end).
     #[inline]
-    pub(crate) fn needs_clock(&self) -> bool {
+    #[must_use]
+    pub fn needs_clock(&self) -> bool {
         !self.untimed.is_empty()
+    }
+
+    /// Records that the shard has slept while a sync or commit was in flight.
+    ///
+    /// New entries of `Synced` topics do not end such a sleep, and stay in their rings. They wait
+    /// for the disk, not for the shard, so their samples count that time towards the commit.
+    pub fn record_sync_wait(&mut self, slept_ns: Range<u64>) {
+        self.sync_wait_ns = slept_ns;
+    }
+
+    /// Returns how much of that sleep came after `arrived_ns`.
+    pub(crate) fn sync_wait_since(&self, arrived_ns: u64) -> u64 {
+        let Range { start, end } = self.sync_wait_ns;
+        end.saturating_sub(start.max(arrived_ns))
     }
 
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = SubId> {

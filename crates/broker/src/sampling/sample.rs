@@ -114,6 +114,13 @@ impl Sample {
         (self.stage, self.since_ns) = (stage, now_ns.max(self.since_ns));
     }
 
+    /// Counts `ns` of the current stage towards another.
+    #[inline]
+    pub(crate) fn spend(&mut self, stage: Stage, ns: u64) {
+        self.spent_ns[stage as usize] += ns;
+        self.since_ns += ns;
+    }
+
     /// Records that the consumer at `port` has taken a new entry itself.
     #[inline]
     pub(crate) fn take(&mut self, port: Port, taken_ns: u64) {

@@ -57,6 +57,27 @@ fn stage_latencies_add_up_exactly() {
 }
 
 #[test]
+fn a_sleep_during_a_sync_counts_towards_the_commit_of_a_synced_entry() {
+    for (durability, arrived_ms, expected_ms) in [
+        (Durability::Synced, 1, [4, 0, 6]),
+        (Durability::Synced, 5, [2, 0, 4]),
+        (Durability::Synced, 10, [1, 0, 0]),
+        (Durability::Written, 5, [6, 0, 0]),
+    ] {
+        let mut world = World::with(durability);
+        let consumer = world.attach(0);
+        world.flow(consumer, 1);
+        world.broker.sampler_mut().record_sync_wait(3 * MS..9 * MS);
+        world.at_ms(11);
+        world.publish_with(|entry| entry.arrived_ns = arrived_ms * MS);
+        world.run_until_idle();
+        world.ack_all();
+        let spent_ms = world.stages[0].0.map(|ns| (ns + MS / 2) / MS);
+        assert_eq!(spent_ms[..3], expected_ms, "{durability:?}, {arrived_ms}");
+    }
+}
+
+#[test]
 fn append_and_handover_time_is_excluded_from_later_stages() {
     let mut world = World::new();
     let consumer = world.attach(0);
@@ -65,7 +86,7 @@ fn append_and_handover_time_is_excluded_from_later_stages() {
     world.publish_with(|entry| entry.arrived_ns = MS);
     world.broker.record_stage_end(4 * MS);
     world.run_until_idle();
-    assert!(world.broker.is_timing_stage());
+    assert!(world.broker.sampler_mut().needs_clock());
     world.broker.record_stage_end(7 * MS);
     world.now.mono_ns = 11 * MS - 1;
     world.ack_all();
@@ -73,7 +94,7 @@ fn append_and_handover_time_is_excluded_from_later_stages() {
         world.stages[0].0,
         [1, 2, 0, 0, 0, 0, 0, 3, 4].map(|ms| ms * MS)
     );
-    assert!(!world.broker.is_timing_stage());
+    assert!(!world.broker.sampler_mut().needs_clock());
 }
 
 #[test]

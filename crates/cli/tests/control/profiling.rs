@@ -29,6 +29,15 @@ fn send(topic: &Topic, jobs: usize, ms: u16) -> String {
     positions[jobs - 1].to_string()
 }
 
+/// Sends a job that the engine is sure to sample. The last sample of a burst can be far from its
+/// end, but a stream is sampled in full once its messages are milliseconds apart.
+fn send_sampled(topic: &Topic) {
+    for _ in 0..2 {
+        thread::sleep(Duration::from_millis(5));
+        send(topic, 1, 0);
+    }
+}
+
 /// Runs a service with two workers through an incident, and returns the first row of the guide's
 /// command. The guide must give the `remedy` for the cause in that row.
 fn diagnose(
@@ -96,6 +105,7 @@ fn a_slow_job_is_named() {
 fn too_few_workers_are_named() {
     diagnose(Durability::Written, "Add workers", |topic, _| {
         send(topic, 200, INCIDENT.as_millis() as u16 / 100);
+        send_sampled(topic);
     });
 }
 
@@ -106,11 +116,12 @@ fn a_rate_limit_is_named() {
         topic.update_policy(|it| it.dispatch_rate = rate).unwrap();
         // The burst lets a second's worth pass at once.
         send(topic, 100 * (1 + INCIDENT.as_secs() as usize), 0);
+        send_sampled(topic);
     });
 }
 
-#[test]
-fn a_held_sync_is_named() {
+/// Sends a job `delay` after a sync has begun that the disk does not complete.
+fn diagnose_held_sync(delay: Duration) {
     diagnose(
         Durability::Synced,
         "Check the disk",
@@ -118,15 +129,30 @@ fn a_held_sync_is_named() {
             let mut producer = topic.producer().open().unwrap();
             let other = engine.topic("other").durability(Durability::Written);
             let mut buffered = other.open().unwrap().producer().open().unwrap();
+            let unread = engine.topic("unread").open().unwrap();
+            let mut synced = unread.producer().open().unwrap();
             let held = HeldSyncs::new(data);
             // After a buffered write, a commit needs the `fdatasync` that is held.
             buffered.send("x").unwrap();
+            synced.send("x").unwrap();
+            thread::sleep(delay);
             let receipt = producer.send([0; 2]).unwrap();
             thread::sleep(INCIDENT);
             assert!(receipt.try_get().is_none());
             drop(held);
         },
     );
+}
+
+#[test]
+fn a_held_sync_is_named() {
+    diagnose_held_sync(Duration::ZERO);
+}
+
+/// The shard sleeps until the sync is over, and takes this job from its ring only then.
+#[test]
+fn a_held_sync_is_named_for_a_job_that_is_sent_during_it() {
+    diagnose_held_sync(INCIDENT / 4);
 }
 
 #[test]

@@ -125,6 +125,10 @@ impl Shard {
                 false => Urgency::Deferrable,
             };
             self.park_for(least, deadline_ns, None);
+            if least == Urgency::Immediate {
+                let slept_ns = start_ns..self.clock.now_ns();
+                self.broker.sampler_mut().record_sync_wait(slept_ns);
+            }
         }
         self.parker.record_gap(start_ns, spun, in_flight);
     }

@@ -35,6 +35,8 @@ pub(crate) struct Picked {
     pub(crate) arrived_ns: u64,
     /// `None` if it was appended in this turn.
     pub(crate) appended_ns: Option<u64>,
+    /// The part of the time before its append in which it waited for an earlier commit.
+    pub(crate) sync_wait_ns: u64,
     pub(crate) deliver_at_ms: u64,
 }
 
@@ -121,6 +123,7 @@ impl Samples {
     /// Starts tracking a new entry.
     pub(crate) fn start(&mut self, id: SubId, picked: Picked, cx: &mut Ctx) {
         let mut sample = Sample::new(picked.ordinal, picked.weight, picked.arrived_ns);
+        sample.spend(Stage::Durable, picked.sync_wait_ns);
         match picked.appended_ns {
             Some(_) if picked.ordinal < self.untaken_end => return,
             Some(appended_ns) => sample.enter(Stage::Planned, appended_ns),

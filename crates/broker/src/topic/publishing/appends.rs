@@ -158,12 +158,17 @@ impl Topic {
             } else {
                 continue;
             };
+            let sync_wait_ns = match self.info.durability {
+                Durability::Synced => cx.sampler.sync_wait_since(arrived_ns),
+                _ => 0,
+            };
             self.sample(
                 Picked {
                     ordinal,
                     weight,
                     arrived_ns,
                     appended_ns,
+                    sync_wait_ns,
                     deliver_at_ms,
                 },
                 subs,

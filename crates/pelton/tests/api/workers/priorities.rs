@@ -231,13 +231,15 @@ fn threads_that_hang_in_different_topics_are_replaced_and_then_reported() {
     until("the engine warns", || {
         (engine.metrics().unwrap().merged().counters).warnings(Warning::WorkersHung) > 0
     });
-    let whys = engine
-        .explain()
-        .unwrap()
-        .into_iter()
-        .flat_map(|it| it.reasons);
-    let hung = whys.filter(|it| it.why.to_string().starts_with(r#"1 worker(s) of pool "s""#));
-    assert_eq!(hung.count(), 2);
+    until("a worker hangs in each topic", || {
+        let whys = engine
+            .explain()
+            .unwrap()
+            .into_iter()
+            .flat_map(|it| it.reasons);
+        let hung = whys.filter(|it| it.why.to_string().starts_with(r#"1 worker(s) of pool "s""#));
+        hung.count() == 2
+    });
     stop.stop();
     assert_eq!(counts(&running.join().unwrap().unwrap()), (0, 2, 0));
     drop(closed);

@@ -40,7 +40,7 @@ choose_tests() { # NAME
     atomic-*) target=(-p pelton --test api) filters=(atomic_random) ;;
     shard-* | library-*)
       [[ $1 =~ ^[a-z]+-([a-z_]+)- ]]
-      target=(-p pelton --test api) filters=("${BASH_REMATCH[1]}::") evidence='^test .* FAILED$'
+      target=(-p pelton --test api) filters=("${BASH_REMATCH[1]}::") evidence='^(seed [0-9]+ has failed|test .* FAILED)$'
       ;;
     *) target=(-p pelton-sim --test seeds) filters=() lane=simulator ;;
   esac

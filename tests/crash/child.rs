@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use pelton::{Consumer, Durability, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
 
@@ -143,9 +144,13 @@ pub(crate) const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// Returns a verifiable payload. Sizes range from 8 to 3,007 bytes to vary the block boundaries.
 pub(crate) fn payload(number: u64) -> Vec<u8> {
+    // The whole backlog is checked after each kill. In a debug build, computing each byte would take
+    // most of the time of a long campaign, so the bytes are copied.
+    static RAMP: LazyLock<Vec<u8>> =
+        LazyLock::new(|| (0..=255).cycle().take(256 + 3_000).collect());
     let bytes = usize::try_from(number.wrapping_mul(2_654_435_761) % 3_000).expect("small");
     let mut payload = number.to_le_bytes().to_vec();
-    payload.extend((0..bytes).map(|at| (number as usize + at) as u8));
+    payload.extend_from_slice(&RAMP[(number % 256) as usize..][..bytes]);
     payload
 }
 

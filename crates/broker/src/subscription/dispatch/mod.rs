@@ -25,7 +25,7 @@ pub(super) mod tracking;
 use std::ops::Range;
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Judge, Judgement, Messages, Withheld};
-use pelton_storage::{Durability, EntryAt, EntryBuf, Place};
+use pelton_storage::{Durability, EntryAt, EntryBuf};
 
 use crate::api::{AckSet, Chunk, Effect, Policy, Run};
 use crate::consumer::Consumer;
@@ -302,12 +302,9 @@ impl Subscription {
                     if outcome == OfferOutcome::OnDisk {
                         self.fetch(candidate, port, pass.allowance.as_ref(), cx);
                     }
-                    let Candidate { ordinal, state, .. } = candidate;
-                    let is_overtaken = state == State::Replay
-                        && pass.overtakes_retries(&cx.consumers[port], &self.members)
-                        && self.redeliveries.has_any_in(&(ordinal..ordinal + 1))
-                        && matches!(cx.log.locate(self.slot(), ordinal), Place::Reading);
-                    if !is_overtaken {
+                    let (history, slot) = (&self.redeliveries, self.slot());
+                    if !history.is_retry_being_read(slot, candidate, port, &self.members, pass, cx)
+                    {
                         break;
                     }
                     pass.overtaken_ns = Some(self.reads.begin_wait(cx.now.mono_ns));

@@ -11,15 +11,15 @@ use pelton_storage::{Log, Place, Position, TopicSlot};
 
 use super::{Candidate, OfferOutcome, Pass};
 use crate::api::{Reason, Why};
-use crate::consumer::Consumer;
 use crate::context::Ctx;
-use crate::ids::SubId;
+use crate::ids::{Port, SubId};
 use crate::keys::Wait;
 use crate::scheduler::Scheduler;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::members::Members;
 use crate::subscription::observe::stats::Removal;
+use crate::subscription::redelivery::history::Redeliveries;
 
 /// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
 /// waits.
@@ -206,8 +206,9 @@ pub(crate) fn read_failed(ordinal: u64, slot: TopicSlot, cx: &Ctx) -> Option<Rea
     Some(cx.now.reason(failure.since_ns, why))
 }
 
-impl Pass {
-    /// Returns whether this pass goes on to other entries while a retry for `consumer` is read.
+impl Redeliveries {
+    /// Returns whether a candidate that could not be delivered is the retry of a pool's job, and
+    /// waits for a read.
     ///
     /// A job that has waited for its backoff has usually left the cache, and on a busy disk its
     /// read takes as long as thousands of other jobs. So unread entries go first meanwhile. Under a
@@ -215,8 +216,21 @@ impl Pass {
     /// read for them.
     #[cold]
     #[inline(never)]
-    pub(super) fn overtakes_retries(&self, consumer: &Consumer, members: &Members) -> bool {
-        self.allowance.is_none() && consumer.is_pool() && !members.kind().is_single()
+    pub(super) fn is_retry_being_read(
+        &self,
+        slot: TopicSlot,
+        Candidate { ordinal, state, .. }: Candidate,
+        port: Port,
+        members: &Members,
+        pass: &Pass,
+        cx: &mut Ctx,
+    ) -> bool {
+        state == State::Replay
+            && pass.allowance.is_none()
+            && cx.consumers[port].is_pool()
+            && !members.kind().is_single()
+            && self.has_any_in(&(ordinal..ordinal + 1))
+            && matches!(cx.log.locate(slot, ordinal), Place::Reading)
     }
 }
 

@@ -265,6 +265,10 @@ pub(crate) fn scan_blocks(
         let bytes = window.get(u64::from(page) * page_bytes, 2 * PAGE_BYTES)?;
         if scan.undo_extension(bytes, header, page).is_some() {
             (page, scan.torn_pages) = (page + 1, None);
+            // The same power cut may have torn the next block, which now ends the chain.
+            if page < pages {
+                scan.torn_pages = peek_block(window, header, page, pages)?.map(|it| it.pages);
+            }
         }
     }
     scan.end_page = page;

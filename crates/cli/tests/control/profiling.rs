@@ -120,8 +120,9 @@ fn a_rate_limit_is_named() {
     });
 }
 
-/// Sends a job `delay` after a sync has begun that the disk does not complete.
-fn diagnose_held_sync(delay: Duration) {
+/// Sends a job while the disk completes no sync. With `is_behind`, another topic has asked for one
+/// well before.
+fn diagnose_held_sync(is_behind: bool) {
     diagnose(
         Durability::Synced,
         "Check the disk",
@@ -134,8 +135,10 @@ fn diagnose_held_sync(delay: Duration) {
             let held = HeldSyncs::new(data);
             // After a buffered write, a commit needs the `fdatasync` that is held.
             buffered.send("x").unwrap();
-            synced.send("x").unwrap();
-            thread::sleep(delay);
+            if is_behind {
+                synced.send("x").unwrap();
+                thread::sleep(INCIDENT / 4);
+            }
             let receipt = producer.send([0; 2]).unwrap();
             thread::sleep(INCIDENT);
             assert!(receipt.try_get().is_none());
@@ -146,13 +149,13 @@ fn diagnose_held_sync(delay: Duration) {
 
 #[test]
 fn a_held_sync_is_named() {
-    diagnose_held_sync(Duration::ZERO);
+    diagnose_held_sync(false);
 }
 
 /// The shard sleeps until the sync is over, and takes this job from its ring only then.
 #[test]
 fn a_held_sync_is_named_for_a_job_that_is_sent_during_it() {
-    diagnose_held_sync(INCIDENT / 4);
+    diagnose_held_sync(true);
 }
 
 #[test]

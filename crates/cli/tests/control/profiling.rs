@@ -18,7 +18,7 @@ use crate::fixture::{Cli, assert_has, backlog, output_of, small};
 
 const GUIDE: &str = include_str!("../../../../docs/measuring/PROFILING.md");
 
-/// How long each cause lasts. Nothing else in these tests should take nearly as long.
+/// How long each cause lasts.
 const INCIDENT: Duration = Duration::from_secs(2);
 
 /// Sends jobs that sleep for `ms`, and returns the position of the last.
@@ -38,8 +38,8 @@ fn send_sampled(topic: &Topic) {
     }
 }
 
-/// Runs a service with two workers through an incident, and returns the first row of the guide's
-/// command. The guide must give the `remedy` for the cause in that row.
+/// Runs a service with two workers through an incident, and returns its row in the output of the
+/// guide's command. The guide must give the `remedy` for the cause in that row.
 fn diagnose(
     durability: Durability,
     remedy: &str,
@@ -80,12 +80,17 @@ fn diagnose(
     )
     .unwrap();
     println!("$ pelton {line}\n{text}");
-    let row = text.lines().nth(1).unwrap().trim();
-    let cause = format!("| `{}` |", row.split("  ").nth(1).unwrap());
-    assert_has(
-        GUIDE.lines().find(|it| it.starts_with(&cause)).unwrap(),
-        &[remedy],
-    );
+    // The incident has the first row, unless the host has held up another message for seconds too.
+    let table = text.lines().skip(1).take_while(|it| !it.is_empty());
+    let rows = table.map(|it| (it, Vec::from_iter(it.trim().split("  "))));
+    let mut slowest = rows
+        .enumerate()
+        .take_while(|(at, (_, cells))| *at == 0 || cells[0].ends_with(" s"));
+    let advice = GUIDE.lines().find(|it| it.contains(remedy)).unwrap();
+    let causes = advice.split('|').nth(1).unwrap();
+    let (_, (row, _)) = slowest
+        .find(|(_, (_, cells))| causes.contains(&format!("`{}`", cells[1])))
+        .unwrap_or_else(|| panic!("none of the slowest rows has the cause{causes}"));
     assert_has(row, &["jobs", "workers"]);
     engine.abort();
     workers.into_iter().for_each(|it| it.join().unwrap());
@@ -120,7 +125,7 @@ fn a_rate_limit_is_named() {
     });
 }
 
-/// Sends a job while the disk completes no sync. With `is_behind`, another topic has asked for one
+/// Sends jobs while the disk completes no sync. With `is_behind`, another topic has asked for one
 /// well before.
 fn diagnose_held_sync(is_behind: bool) {
     diagnose(
@@ -133,15 +138,17 @@ fn diagnose_held_sync(is_behind: bool) {
             let unread = engine.topic("unread").open().unwrap();
             let mut synced = unread.producer().open().unwrap();
             let held = HeldSyncs::new(data);
-            // After a buffered write, a commit needs the `fdatasync` that is held.
-            buffered.send("x").unwrap();
+            // After a buffered write, a commit needs the `fdatasync` that is held. The write
+            // itself may be behind a held sync already, which does as well.
+            let _ = buffered.send("x").unwrap().wait_timeout(INCIDENT);
             if is_behind {
                 synced.send("x").unwrap();
                 thread::sleep(INCIDENT / 4);
             }
-            let receipt = producer.send([0; 2]).unwrap();
+            // A single job may not be sampled. After so few messages, one in every 32 or fewer is.
+            let receipts = [(); 64].map(|()| producer.send([0; 2]).unwrap());
             thread::sleep(INCIDENT);
-            assert!(receipt.try_get().is_none());
+            assert!(receipts.iter().all(|it| it.try_get().is_none()));
             drop(held);
         },
     );
@@ -152,7 +159,7 @@ fn a_held_sync_is_named() {
     diagnose_held_sync(false);
 }
 
-/// The shard sleeps until the sync is over, and takes this job from its ring only then.
+/// The shard sleeps until the sync is over, and takes these jobs from their ring only then.
 #[test]
 fn a_held_sync_is_named_for_a_job_that_is_sent_during_it() {
     diagnose_held_sync(true);

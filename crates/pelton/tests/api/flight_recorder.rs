@@ -60,7 +60,10 @@ fn a_handler_that_computes_is_own_work() {
 #[test]
 fn a_handler_that_sleeps_is_not_own_work() {
     let [own_ns, blocked_ns, lost_ns] = causes(&recording(), || {
-        thread::sleep(Duration::from_millis(200));
+        // A late wake-up before this turn makes as much of the sleep look like lost time.
+        thread::sleep(Duration::from_nanos(
+            200 * MS + pelton_sys::thread_runnable_ns(),
+        ));
     });
     assert!(blocked_ns > own_ns, "{own_ns} {blocked_ns} {lost_ns}");
 }

@@ -133,7 +133,8 @@ impl Driver {
             disk.repair(repair);
         }
         let again = recover(options, disk)?;
-        if again.cursors != first.cursors || again.report.entries != first.report.entries {
+        let extent = |it: &Recovered| (it.report.entries, it.report.end);
+        if again.cursors != first.cursors || extent(&again) != extent(&first) {
             return Err("second recovery gave a different result".to_owned());
         }
         if let Some(torn) = again.report.torn {

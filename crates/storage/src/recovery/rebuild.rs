@@ -270,13 +270,7 @@ impl Rebuilder {
         let segment = file.info.id;
         // A file outside the chain loses all its blocks.
         let from = if in_chain { scan.end_page } else { 1 };
-        let orphans = scan
-            .orphans
-            .iter()
-            .map(|orphan| orphan.page + orphan.header.pages);
-        let torn = scan.torn_pages.map(|pages| scan.end_page + pages);
-        let chained = (!in_chain).then_some(scan.end_page);
-        let to = orphans.chain(torn).chain(chained).max().unwrap_or(from);
+        let to = scan.remains_end.unwrap_or(scan.end_page);
         if to > from {
             let (offset, bytes) = (u64::from(from) * page, u64::from(to - from) * page);
             self.repairs.push(Repair::Zero {

@@ -99,7 +99,6 @@ pub(crate) struct Record {
 /// An intact block after the end of the chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Orphan {
-    pub(crate) page: u32,
     pub(crate) header: BlockHeader,
     pub(crate) ledgers: Vec<u64>,
 }
@@ -127,8 +126,8 @@ pub(crate) struct SegmentScan {
     pub(crate) has_trailer: bool,
     /// Page the chain ends at.
     pub(crate) end_page: u32,
-    /// Length of the invalid block of this segment that ends the chain, if any.
-    pub(crate) torn_pages: Option<u32>,
+    /// The page after the last block beyond the chain, whether that is torn or intact.
+    pub(crate) remains_end: Option<u32>,
     /// The header that the last block needs, because an incomplete extension has overwritten it.
     pub(crate) restored: Option<[u8; BLOCK_HEADER_BYTES]>,
     pub(crate) orphans: Vec<Orphan>,
@@ -256,7 +255,6 @@ pub(crate) fn scan_blocks(
             block.pages as usize * PAGE_BYTES,
         )?;
         if scan.accept_next(&block, bytes, header.bytes).is_none() {
-            scan.torn_pages = Some(block.pages);
             break;
         }
         page += block.pages;
@@ -264,11 +262,7 @@ pub(crate) fn scan_blocks(
     if page < pages && scan.sealed.is_none() {
         let bytes = window.get(u64::from(page) * page_bytes, 2 * PAGE_BYTES)?;
         if scan.undo_extension(bytes, header, page).is_some() {
-            (page, scan.torn_pages) = (page + 1, None);
-            // The same power cut may have torn the next block, which now ends the chain.
-            if page < pages {
-                scan.torn_pages = peek_block(window, header, page, pages)?.map(|it| it.pages);
-            }
+            page += 1;
         }
     }
     scan.end_page = page;
@@ -293,13 +287,13 @@ fn find_orphans(
     while page < pages {
         let mut step = 1;
         if let Some(block) = peek_block(window, header, page, pages)? {
+            scan.remains_end = scan.remains_end.max(Some(page + block.pages));
             let offset = u64::from(page) * PAGE_BYTES as u64;
             let bytes = window.get(offset, block.pages as usize * PAGE_BYTES)?;
             if block.is_intact(bytes) {
                 step = block.pages;
                 let ledgers = ledgers_of(&block, bytes);
                 scan.orphans.push(Orphan {
-                    page,
                     header: block,
                     ledgers,
                 });

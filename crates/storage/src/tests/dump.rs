@@ -59,7 +59,7 @@ pub(crate) fn dump(
             }
             page += block.pages;
         }
-        if scan.torn_pages.is_some() || !scan.orphans.is_empty() {
+        if scan.remains_end.is_some() {
             show(DumpItem::Bad {
                 offset: u64::from(scan.end_page) * PAGE_BYTES as u64,
                 orphan_blocks: scan.orphans.len() as u32,

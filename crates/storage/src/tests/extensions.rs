@@ -2,7 +2,8 @@
 
 use super::salvage::salvage;
 use super::{World, small};
-use crate::fake::{Disk, Fault, Rng};
+use crate::fake::{Disk, Fault, Rng, SECTOR};
+use crate::format::BLOCK_HEADER_BYTES;
 use crate::page::PAGE_BYTES;
 use crate::{AckDelta, Durability, Options, RecoverError, SubKey, TopicKey, TopicSlot};
 
@@ -89,6 +90,51 @@ fn a_power_cut_may_leave_an_old_version_of_a_block_before_newer_blocks() {
         }
         assert!(recovered(world.crash(&mut Rng(seed))) >= 1);
     }
+}
+
+#[test]
+fn one_recovery_zeroes_every_torn_block() {
+    for is_restored in [false, true] {
+        let (mut world, slot) = written(small());
+        send(&mut world, slot);
+        let (id, first) = (world.active_segment(), pages(&world));
+        let at = first as usize * PAGE_BYTES;
+        let early = world.disk.files[&id].cached[at..][..PAGE_BYTES].to_vec();
+        while pages(&world) < first + 2 {
+            send(&mut world, slot);
+        }
+
+        // Of the last three pages, only the headers have reached the disk.
+        let mut disk = world.kill();
+        let tail = &mut disk.files.get_mut(&id).unwrap().cached[at..][..3 * PAGE_BYTES];
+        for page in tail.chunks_mut(PAGE_BYTES) {
+            page[BLOCK_HEADER_BYTES..].fill(0);
+        }
+        if is_restored {
+            tail[BLOCK_HEADER_BYTES..PAGE_BYTES].copy_from_slice(&early[BLOCK_HEADER_BYTES..]);
+        }
+
+        let (world, found) = World::open(disk, small()).unwrap();
+        let end = at + usize::from(is_restored) * PAGE_BYTES;
+        assert_eq!(found.report.torn, Some((id, end as u64)));
+        let rest = &world.disk.files[&id].cached[end..];
+        assert_eq!(rest.iter().position(|&it| it != 0), None);
+        assert_eq!(recovered(world.kill()), 1 + u64::from(is_restored));
+    }
+}
+
+#[test]
+fn a_barrier_without_its_first_sector_is_not_recovered() {
+    let (mut world, _) = written(small());
+    world.log.begin_close();
+    world.run_until_idle();
+    let (id, at) = (world.active_segment(), pages(&world) as usize * PAGE_BYTES);
+    let mut disk = world.kill();
+    let whole = disk.recover(&small()).unwrap().report;
+    assert!(whole.clean);
+
+    disk.files.get_mut(&id).unwrap().cached[at..][..SECTOR].fill(0);
+    assert_eq!(disk.recover(&small()).unwrap().report.end, whole.end - 1);
 }
 
 #[test]

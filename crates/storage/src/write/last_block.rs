@@ -38,9 +38,12 @@ impl LastBlock {
     }
 
     /// Keeps a block that has just been encoded, if it leaves room in its page.
+    ///
+    /// A block without sections is not kept. The copy of its header would be a whole block, which
+    /// recovery could find in a page whose start never reached the disk.
     pub(super) fn keep(&mut self, header: BlockHeader, block: &mut [u8]) {
         let used = header.used as usize;
-        if self.is_enabled && !self.is_suspended && used <= HEADER_COPY_AT {
+        if self.is_enabled && !self.is_suspended && used <= HEADER_COPY_AT && header.sections > 0 {
             block.copy_within(..BLOCK_HEADER_BYTES, HEADER_COPY_AT);
             block[..used].clone_into(&mut self.bytes);
             self.header = Some(header);

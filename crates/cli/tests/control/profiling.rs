@@ -146,7 +146,8 @@ fn diagnose_held_sync(is_behind: bool) {
                 thread::sleep(INCIDENT / 4);
             }
             // A single job may not be sampled. After so few messages, one in every 32 or fewer is.
-            let receipts = [(); 64].map(|()| producer.send([0; 2]).unwrap());
+            // The 64th send would wake the shard.
+            let receipts = [(); 60].map(|()| producer.send([0; 2]).unwrap());
             thread::sleep(INCIDENT);
             assert!(receipts.iter().all(|it| it.try_get().is_none()));
             drop(held);

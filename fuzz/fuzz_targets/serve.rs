@@ -124,7 +124,11 @@ impl Fixture {
         let mut received = Vec::new();
         loop {
             let mut piece = [0; 1 << 10];
-            let read = self.witness.read(&mut piece).expect("the server replies");
+            let read = match self.witness.read(&mut piece) {
+                // libFuzzer looks for hangs with a periodic signal, which ends a read that has a timeout.
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+                read => read.expect("the server replies"),
+            };
             assert!(read > 0, "the witness was closed");
             received.extend_from_slice(&piece[..read]);
             // The first PONG is preceded by CONNECTED.

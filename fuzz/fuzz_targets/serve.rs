@@ -121,20 +121,13 @@ impl Fixture {
         self.witness
             .write_all(&ping)
             .expect("the witness is connected");
-        let mut received = Vec::new();
-        loop {
-            let mut piece = [0; 1 << 10];
-            let read = match self.witness.read(&mut piece) {
-                // libFuzzer looks for hangs with a periodic signal, which ends a read that has a timeout.
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                read => read.expect("the server replies"),
-            };
-            assert!(read > 0, "the witness was closed");
-            received.extend_from_slice(&piece[..read]);
-            // The first PONG is preceded by CONNECTED.
-            if received.ends_with(&pong()) {
-                return;
-            }
+        let (pong, mut received) = (pong(), Vec::new());
+        // The first PONG is preceded by CONNECTED. libFuzzer looks for hangs with a periodic signal,
+        // and `read_exact` repeats a read that it interrupts.
+        while !received.ends_with(&pong) {
+            let mut byte = [0];
+            (self.witness.read_exact(&mut byte)).expect("the server replies to the witness");
+            received.extend(byte);
         }
     }
 }

@@ -67,8 +67,8 @@ pub struct CopyEnd {
 /// The next step of a copy.
 #[derive(Debug)]
 pub enum CopyStep {
-    /// Consecutive entries: their block, first slot and count.
-    Run(Arc<EntryBuf>, u32, u32),
+    /// Consecutive entries: their block, first slot and count. Last is the end of the topic's durable entries.
+    Run(Arc<EntryBuf>, u32, u32, u64),
     /// The entries are being read. Retry in a later turn.
     Later,
     /// All durable entries have been copied.

@@ -120,6 +120,8 @@ pub(crate) enum AbortReason {
     StillArriving,
     #[error("the target shard is not accepting the topic's entries")]
     CopyStalled,
+    #[error("the topic gets new entries faster than they can be copied")]
+    Outpaced,
     #[error("an entry of the topic cannot be read")]
     Damaged,
     /// The message of an error from either shard's broker.

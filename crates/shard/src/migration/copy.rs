@@ -21,6 +21,7 @@ use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, CopyStep, Request, ShardO
 use crate::event_loop::requests::Pending;
 use crate::mesh::Outbox;
 use crate::mesh::message::{AbortReason, CopyBatch, MoveMessage, MovePeer};
+use crate::migration::catch_up::CatchUp;
 use crate::migration::transfer::MoveCtx;
 
 const BATCHES_IN_FLIGHT_MAX: u32 = 2;
@@ -31,6 +32,7 @@ pub(super) struct Export {
     next_ordinal: u64,
     batches_in_flight: u32,
     bytes_sent: u64,
+    catch_up: CatchUp,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +40,10 @@ pub(super) enum ExportProgress {
     Pending,
     /// Every committed entry has been sent.
     CaughtUp,
+    /// The producers are at least as fast as the copy, which would need this long for the rest.
+    Outpaced {
+        rest_ns: u64,
+    },
     /// An entry cannot be read.
     Damaged,
 }
@@ -48,6 +54,7 @@ impl Export {
             next_ordinal: head.first(),
             batches_in_flight: 0,
             bytes_sent: 0,
+            catch_up: CatchUp::default(),
         }
     }
 
@@ -66,10 +73,12 @@ impl Export {
         outbox: &mut Outbox,
         topic: &str,
         target: MovePeer,
+        now_ns: u64,
     ) -> ExportProgress {
         while self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
             match broker.next_copy_step(topic, self.next_ordinal) {
-                CopyStep::Run(block, first, count) => {
+                CopyStep::Run(block, first, count, end) => {
+                    let outpaced = self.catch_up.advance(self.next_ordinal, end, now_ns);
                     block.visit_sizes(first..first + count, |size| {
                         self.bytes_sent += u64::from(size.bytes);
                         true
@@ -82,6 +91,9 @@ impl Export {
                         count,
                     };
                     outbox.send_move(target, MoveMessage::Batch(batch));
+                    if let Some(rest_ns) = outpaced {
+                        return ExportProgress::Outpaced { rest_ns };
+                    }
                 }
                 CopyStep::Later => return ExportProgress::Pending,
                 CopyStep::Nothing => return ExportProgress::CaughtUp,

@@ -19,6 +19,7 @@
 //! lane, so nothing overtakes the transfer. Each sender's order is thus preserved without sequence
 //! numbers, and acks are delayed by one round trip at most.
 
+mod catch_up;
 mod copy;
 mod incoming;
 pub(crate) mod locations;

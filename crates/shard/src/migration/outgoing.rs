@@ -393,16 +393,24 @@ impl Migration {
         }
         let paused_ns = self.paused_ns.unwrap_or_else(|| cx.clock.now_ns());
         if let Some(export) = &mut self.export {
-            match export.send_batches(cx.broker, cx.outbox, topic, self.target) {
+            match export.send_batches(cx.broker, cx.outbox, topic, self.target, now.mono_ns) {
                 ExportProgress::Damaged => return Err(self.error(&AbortReason::Damaged)),
-                ExportProgress::Pending => {
-                    return self.retry(deadline_ns, now, &AbortReason::CopyStalled);
+                // The rest would not be copied within a pause, so the producers are spared that.
+                ExportProgress::Outpaced {
+                    rest_ns: TIMEOUT_NS..,
+                } if self.paused_ns.is_none() => {
+                    return Err(self.error(&AbortReason::Outpaced));
                 }
-                ExportProgress::CaughtUp if self.paused_ns.is_none() => {
-                    // Pause publishes, then copy the entries that are still being committed.
+                ExportProgress::CaughtUp | ExportProgress::Outpaced { .. }
+                    if self.paused_ns.is_none() =>
+                {
+                    // Pause publishes, then copy the rest, with the entries that are still being committed.
                     self.paused_ns = Some(paused_ns);
                     cx.broker.hold(topic);
                     return self.retry(now.mono_ns + TIMEOUT_NS, now, &AbortReason::CopyStalled);
+                }
+                ExportProgress::Pending | ExportProgress::Outpaced { .. } => {
+                    return self.retry(deadline_ns, now, &AbortReason::CopyStalled);
                 }
                 ExportProgress::CaughtUp => {}
             }

@@ -7,7 +7,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::overrides::fields;
-use super::{BacklogPolicy, BacklogQuota, DeadLetter, Policy};
+use super::{BacklogPolicy, BacklogQuota, DeadLetter, Now, Policy, Publish};
+
+/// How long after the start of a turn an entry can plausibly have been sent. A sender can state any
+/// time, which must not lift the limit on delays.
+const TURN_NS_MAX: u64 = 10_000_000_000;
 
 /// A topic's [`Policy`], and the settings that came after it.
 ///
@@ -142,14 +146,20 @@ impl Settings {
         self.limits_where(|action| action != BacklogPolicy::ConsumerBacklogEviction)
     }
 
-    /// Returns whether the topic accepts an entry that is to be delivered after `delay_ms`.
+    /// Returns whether the topic accepts an entry whose delivery time is in the future.
     ///
     /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
     /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
     /// clients are accepted here too, with a warning.
-    pub(crate) fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
+    ///
+    /// `now` is the start of the turn, and the entry may have been sent since. The maximum then counts
+    /// from the send, so that a slow turn does not make the delay longer.
+    pub(crate) fn allows_delay(&self, entry: &Publish<'_>, now: Now, encoding: Encoding) -> bool {
         let max_ms = self.delayed_delivery_max_delay_in_millis;
-        (max_ms == 0 || delay_ms <= max_ms)
+        let latest_ns = now.mono_ns.saturating_add(TURN_NS_MAX);
+        let sent_ms = now.wall_ms_at(entry.arrived_ns.clamp(now.mono_ns, latest_ns));
+        let delay_ms = entry.deliver_at_ms.saturating_sub(now.wall_ms);
+        (max_ms == 0 || entry.deliver_at_ms.saturating_sub(sent_ms) <= max_ms)
             && (encoding == Encoding::Pulsar || !self.expires_within(delay_ms))
     }
 }

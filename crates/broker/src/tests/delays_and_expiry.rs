@@ -190,6 +190,29 @@ fn delay_above_the_policy_maximum_is_rejected() {
 }
 
 #[test]
+fn the_maximum_delay_counts_from_a_send_during_the_turn() {
+    let mut world = shared();
+    world.policy(Policy {
+        delayed_delivery_max_delay_in_millis: 1_000,
+        ..Policy::default()
+    });
+    let turn = world.now;
+    for (sent_s, delay_ms, is_stored) in [(3, 1_000, true), (3, 1_001, false), (3_600, 0, false)] {
+        world.publish_with(|entry| {
+            entry.arrived_ns = turn.mono_ns + sent_s * SECOND_NS;
+            entry.deliver_at_ms = turn.wall_ms + sent_s * 1_000 + delay_ms;
+        });
+        world.run_until_idle();
+        let outcome = world.receipts.pop().unwrap().outcome;
+        assert_eq!(
+            matches!(outcome, Outcome::Stored(_)),
+            is_stored,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
 fn restart_restores_delayed_entries_without_reading_them() {
     let mut world = world(SubscriptionKind::Shared, Durability::Synced);
     world.attach(0);

@@ -33,7 +33,9 @@ use self::receipt::{ReceiptTracker, blame_fork};
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
-use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes};
+use crate::message::{
+    ID_BYTES_MAX, KEY_BYTES_MAX, Message, Timestamp, frame, frame_in_place, framed_bytes,
+};
 use crate::ownership::Loss;
 use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash};
 use crate::reply::Mailbox;
@@ -675,6 +677,11 @@ impl Producer {
                 (slot.messages, slot.key_hash) = (1, message.key.map_or(0, stored_hash));
                 if message.has_extras() {
                     write_single(slot.extras_mut(), message, failures_seen, &self.clock);
+                    // The shard measures a delay from the arrival, so that must not be earlier than
+                    // the reading of the clock from which the delivery time was computed.
+                    if matches!(message.deliver, Timestamp::After(_)) && message.intended_ns == 0 {
+                        slot.arrived_ns = self.clock.now_ns();
+                    }
                 }
             },
         );

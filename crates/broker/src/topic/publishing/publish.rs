@@ -564,8 +564,9 @@ impl Topic {
                 return refuse(Refusal::PartlyDuplicate);
             }
         }
-        let delay_ms = entry.deliver_at_ms.saturating_sub(cx.now.wall_ms);
-        if delay_ms > 0 && !self.policy.allows_delay(delay_ms, producer.encoding()) {
+        if entry.deliver_at_ms > cx.now.wall_ms
+            && !self.policy.allows_delay(entry, cx.now, producer.encoding())
+        {
             return refuse(Refusal::DelayTooLong);
         }
         // The quota is checked last: an entry must not wait for room only to be refused for another

@@ -214,7 +214,7 @@ fn an_ack_does_not_wait_for_the_job_that_its_thread_runs_next() {
 fn a_thread_fails_the_job_whose_plain_send_is_refused() {
     let engine = memory();
     let [jobs, output] = ["t", "out"].map(|it| engine.topic(it).open().unwrap());
-    (output.update_policy(|it| it.delayed_delivery_max_delay_in_millis = 60_000)).unwrap();
+    (output.update_policy(|it| it.delayed_delivery_max_delay_in_millis = 1)).unwrap();
     let (workers, sender) = (
         jobs.workers("s").attempts(1),
         output.sender().open().unwrap(),

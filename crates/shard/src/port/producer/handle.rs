@@ -393,8 +393,8 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
             #[inline(always)]
             |slot| {
                 slot.clear_extras();
-                fill(slot);
                 slot.arrived_ns = arrived_ns;
+                fill(slot);
                 if sequence.is_multiple_of(RECEIPTS_PER_PAGE as u64) {
                     slot.set_page(self.pages.start_page(&self.signal, sequence));
                 }

@@ -309,7 +309,7 @@ impl Broker {
                     if matches!(event, LogEvent::Fetched(_)) {
                         topic.correct_estimates(subs, &cx.log);
                     } else {
-                        topic.sample_commit(cx);
+                        topic.sample_commit(subs, cx);
                     }
                     topic.on_entries_ready(subs, cx);
                 }

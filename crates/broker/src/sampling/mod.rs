@@ -23,6 +23,8 @@ pub(crate) const SHORT_LIST: usize = 8;
 pub(crate) const LONG_LIST: usize = 128;
 /// This bounds the memory of a shard with thousands of backlogs.
 const LONG_LISTS_MAX: usize = 64;
+/// The time between two looks of a subscription for slow entries that have no sample.
+pub(crate) const LOOK_INTERVAL_NS: u64 = 50_000_000;
 
 /// Counts a long list towards its shard's limit until it is dropped, on whichever shard that is.
 pub(crate) type ListPermit = Arc<()>;

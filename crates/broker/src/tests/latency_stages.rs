@@ -1,5 +1,6 @@
 //! Per-stage latency of an entry.
 
+use pelton_metrics::Stage;
 use pelton_storage::Durability;
 
 use super::dispatch_rate::PER_S;
@@ -54,6 +55,34 @@ fn stage_latencies_add_up_exactly() {
         (spent_ns.iter().sum::<u64>(), samples),
         (acked_ns - arrived_ns, 1)
     );
+}
+
+#[test]
+fn the_flight_recorder_names_an_unsampled_entry_whose_commit_was_slow() {
+    let mut world = World::with(Durability::Synced);
+    world.config.capped = true;
+    let consumer = world.attach(0);
+    world.flow(consumer, 10_000);
+    // After a burst, few entries are sampled.
+    world.publish(1_000, 1);
+    world.run_until_idle();
+    world.ack_all();
+    world.stages.clear();
+    world.broker.watch_slow_messages(world.now.mono_ns);
+
+    world.disk.holds_syncs = true;
+    publish_now(&mut world);
+    world.pass_ns(2_000 * MS);
+    world.disk.let_go(true);
+    world.run_until_idle();
+    world.ack_all();
+    assert_eq!(world.stages, [], "it has no sample");
+    let slow = world.broker.watch_slow_messages(world.now.mono_ns);
+    let slow = Vec::from_iter(
+        slow.iter()
+            .map(|it| (it.position.entry, it.stage, it.took_ns / MS)),
+    );
+    assert_eq!(slow, [(1_000, Stage::Durable, 2_000)]);
 }
 
 #[test]

@@ -38,6 +38,20 @@ fn send_sampled(topic: &Topic) {
     }
 }
 
+/// Returns the row of the first table in `output` that has one of the `causes`. It must be the first
+/// row, unless the host has held up another message for seconds too.
+fn find_incident<'a>(output: &'a str, causes: &str) -> Option<&'a str> {
+    let rows = output.lines().skip(1).take_while(|it| !it.is_empty());
+    for (index, row) in rows.enumerate() {
+        let mut cells = row.trim().split("  ");
+        let (took, cause) = (cells.next()?, cells.next()?);
+        if (index == 0 || took.ends_with(" s")) && causes.contains(&format!("`{cause}`")) {
+            return Some(row);
+        }
+    }
+    None
+}
+
 /// Runs a service with two workers through an incident, and returns its row in the output of the
 /// guide's command. The guide must give the `remedy` for the cause in that row.
 fn diagnose(
@@ -80,16 +94,9 @@ fn diagnose(
     )
     .unwrap();
     println!("$ pelton {line}\n{text}");
-    // The incident has the first row, unless the host has held up another message for seconds too.
-    let table = text.lines().skip(1).take_while(|it| !it.is_empty());
-    let rows = table.map(|it| (it, Vec::from_iter(it.trim().split("  "))));
-    let mut slowest = rows
-        .enumerate()
-        .take_while(|(at, (_, cells))| *at == 0 || cells[0].ends_with(" s"));
     let advice = GUIDE.lines().find(|it| it.contains(remedy)).unwrap();
     let causes = advice.split('|').nth(1).unwrap();
-    let (_, (row, _)) = slowest
-        .find(|(_, (_, cells))| causes.contains(&format!("`{}`", cells[1])))
+    let row = find_incident(&text, causes)
         .unwrap_or_else(|| panic!("none of the slowest rows has the cause{causes}"));
     assert_has(row, &["jobs", "workers"]);
     engine.abort();
@@ -125,7 +132,7 @@ fn a_rate_limit_is_named() {
     });
 }
 
-/// Sends jobs while the disk completes no sync. With `is_behind`, another topic has asked for one
+/// Sends a job while the disk completes no sync. With `is_behind`, another topic has asked for one
 /// well before.
 fn diagnose_held_sync(is_behind: bool) {
     diagnose(
@@ -145,11 +152,9 @@ fn diagnose_held_sync(is_behind: bool) {
                 synced.send("x").unwrap();
                 thread::sleep(INCIDENT / 4);
             }
-            // A single job may not be sampled. After so few messages, one in every 32 or fewer is.
-            // The 64th send would wake the shard.
-            let receipts = [(); 60].map(|()| producer.send([0; 2]).unwrap());
+            let receipt = producer.send([0; 2]).unwrap();
             thread::sleep(INCIDENT);
-            assert!(receipts.iter().all(|it| it.try_get().is_none()));
+            assert!(receipt.try_get().is_none());
             drop(held);
         },
     );
@@ -160,7 +165,7 @@ fn a_held_sync_is_named() {
     diagnose_held_sync(false);
 }
 
-/// The shard sleeps until the sync is over, and takes these jobs from their ring only then.
+/// The shard sleeps until the sync is over, and takes this job from its ring only then.
 #[test]
 fn a_held_sync_is_named_for_a_job_that_is_sent_during_it() {
     diagnose_held_sync(true);

@@ -13,15 +13,15 @@ use pelton_storage::TopicSlot;
 use crate::api::{Effect, NS_PER_MS, Now, SlowMessage};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
-use crate::sampling::{LONG_LIST, ListPermit, Phase, QueueClock, SHORT_LIST, Sample, Slowest};
+use crate::sampling::{
+    LONG_LIST, LOOK_INTERVAL_NS, ListPermit, Phase, QueueClock, SHORT_LIST, Sample, Slowest,
+};
 use crate::scheduler::Timer;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::redelivery::Redeliveries;
 use crate::subscription::{SubInfo, Subscription};
 
-/// The time between two [looks for slow entries](Subscription::look_for_slow_entries).
-const LOOK_INTERVAL_NS: u64 = 50_000_000;
 /// The entries that looks can have found at a time.
 const FOUND_MAX: usize = 256;
 /// See [`Samples::limit_work`].
@@ -188,6 +188,14 @@ impl Samples {
             self.found.push(sample);
             self.is_active = true;
         }
+    }
+
+    /// Follows an entry that has waited for its commit from `appended_ns` until now.
+    #[cold]
+    pub(crate) fn add_slow_commit(&mut self, ordinal: u64, appended_ns: u64) {
+        let mut sample = Sample::new(ordinal, 0, appended_ns);
+        sample.enter(Stage::Durable, appended_ns);
+        self.add_found(sample);
     }
 
     /// A pool has only a few stopwatches, so its workers time only some claims. For the other

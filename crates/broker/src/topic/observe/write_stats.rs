@@ -7,6 +7,7 @@ use pelton_storage::{Durability, Log};
 
 use crate::api::{SeekTo, TopicTimes, TopicTotals, WriteCounts};
 use crate::context::Ctx;
+use crate::sampling::LOOK_INTERVAL_NS;
 use crate::subscription::{Start, Subscriptions};
 use crate::topic::Topic;
 
@@ -43,7 +44,7 @@ impl Topic {
     }
 
     /// Samples the entries that have just become durable.
-    pub(crate) fn sample_commit(&mut self, cx: &Ctx) {
+    pub(crate) fn sample_commit(&mut self, subs: &mut Subscriptions, cx: &Ctx) {
         let (slot, now) = (self.info.slot, cx.now);
         let ready = cx.log.ready_end(slot);
         let written = (self.load.entries_in()).saturating_sub(cx.log.end(slot) - ready);
@@ -59,6 +60,17 @@ impl Topic {
         if let Some(entry) = chosen.filter(|it| it.appended_ns > 0) {
             let latency_ns = now.mono_ns.saturating_sub(entry.appended_ns);
             counts.raise_to(written, entry.payload_bytes(), latency_ns);
+        }
+        // A subscription gets no pass, and so plans no look, while its only entries are not durable.
+        if cx.sampler.slowest.is_some()
+            && let Some(first) = meta(new - 1).filter(|it| it.appended_ns > 0)
+            && now.mono_ns.saturating_sub(first.appended_ns) >= LOOK_INTERVAL_NS
+        {
+            for &id in &self.subs {
+                if subs[id].floor() == ready - new && !subs[id].is_leased() {
+                    (subs[id].samples_mut()).add_slow_commit(ready - new, first.appended_ns);
+                }
+            }
         }
     }
 

@@ -441,7 +441,7 @@ fn ack_flush_completes_after_disk_space_returns() {
         let mut quick = topic.subscribe("quick").open().expect("it attaches");
         let mut producer = topic.producer().open().expect("it attaches");
         let (mut balloon, mut kept) = (None, VecDeque::new());
-        let (mut kept_bytes, mut refusals, mut owed) = (0, 0, VecDeque::new());
+        let (mut kept_bytes, mut refusals) = (0, 0);
         for next in 0..30_000 {
             match next {
                 1_000 => balloon = Some(fill(&root)),
@@ -449,19 +449,9 @@ fn ack_flush_completes_after_disk_space_returns() {
                 _ => {}
             }
             match producer.send(payload(next)) {
-                Ok(receipt) => owed.push_back(receipt),
+                Ok(_receipt) => {}
                 Err(SendError::DiskFull { .. }) => refusals += 1,
                 Err(error) => panic!("{error}"),
-            }
-            // The log accepts 8 MiB ahead of its commits. Nothing consumes during the flush below, so
-            // that much would fill this disk again. Two receipts for each send use up such a lead.
-            for _ in 0..2 {
-                if balloon.is_none()
-                    && owed.len() > 500
-                    && let Some(Err(error)) = owed.pop_front().map(|it| it.wait())
-                {
-                    assert_eq!(error, ReceiptError::DiskFull);
-                }
             }
             while let Some(delivery) = quick.try_recv().expect("the consumer is open") {
                 delivery.ack();

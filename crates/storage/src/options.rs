@@ -29,6 +29,10 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Length of the first segments, unless `segment_bytes` is less. A power of two from 64 KiB on.
     pub first_segment_bytes: u64,
+    /// Segments of their final length count as large from this one on. Appends then skip the check for space
+    /// while the next is created, which would slow down a fast stream. With 0, tests can reach the states
+    /// of large segments with little data.
+    pub large_segment_bytes: u64,
     /// Whether the files and the memory of a steady load are allocated and touched in advance.
     /// The caller has the files written by [`crate::Log::prepare_files`].
     pub prepare: bool,
@@ -47,7 +51,7 @@ pub struct Options {
     /// Bytes in flight at which no further read starts.
     pub reads_in_flight_bytes: u64,
     /// Limit on the bytes of entries that wait for the write or sync that their topic needs. Up to three
-    /// times as many bytes of `Written` topics may be unsynced besides.
+    /// times as many bytes of `Written` topics may be unsynced besides. Small segments lower both limits.
     pub gather_bytes_max: u64,
     /// Size at which a commit block is cut.
     pub block_bytes: u32,
@@ -101,6 +105,7 @@ impl Default for Options {
         Options {
             segment_bytes: 64 << 20,
             first_segment_bytes: 1 << 20,
+            large_segment_bytes: 16 << 20,
             prepare: false,
             lock_memory: false,
             log_bytes: 128 << 20,

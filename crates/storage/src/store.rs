@@ -38,6 +38,7 @@ struct Admission {
     block_bytes_max: usize,
     waiting_bytes_max: u64,
     gather_bytes_max: u64,
+    large_segment_bytes: u64,
     /// An append was refused with `NoMemory`, and when that first happened.
     starved: bool,
     starved_ns: u64,
@@ -48,6 +49,12 @@ struct Admission {
     /// The log space that is reserved for what producers can append to mapped tails.
     tail_bytes: u64,
     are_tails_suspended: bool,
+    /// The size of the last append that was refused with `NoMemory`.
+    starved_bytes: u64,
+    /// The room that [`Store::claim_room`] has asked for, or 0.
+    claimed_bytes: u64,
+    /// Whether appends wait until there is that much room.
+    is_draining: bool,
 }
 
 impl Admission {
@@ -55,12 +62,14 @@ impl Admission {
     /// the next is known, and the entries beyond them would get no receipt while the disk is full.
     fn fit(&mut self, allocator: &Allocator, segments: &Segments) {
         let size = allocator.size();
-        self.waiting_bytes_max = match size.can_grow() {
+        let is_small = size.can_grow() || size.current() < self.large_segment_bytes;
+        self.waiting_bytes_max = match is_small {
             true => self.gather_bytes_max.min(size.current() / 2),
             false => self.gather_bytes_max,
         };
-        let is_tight = allocator.is_full()
-            || size.can_grow()
+        let is_tight = self.is_draining
+            || allocator.is_full()
+            || is_small
                 && segments.active().is_some()
                 && !allocator.has_spare_for_entries(segments);
         self.block_bytes_max = match is_tight {
@@ -70,7 +79,8 @@ impl Admission {
     }
 
     #[cold]
-    fn starve(&mut self, now_ns: u64) -> Refused {
+    fn starve(&mut self, bytes: usize, now_ns: u64) -> Refused {
+        self.starved_bytes = bytes as u64;
         if !std::mem::replace(&mut self.starved, true) {
             self.starved_ns = now_ns;
         }
@@ -87,6 +97,7 @@ impl Admission {
     fn poll_room(&mut self, waiting_bytes: u64) -> bool {
         self.starved
             && waiting_bytes < self.waiting_bytes_max / 2
+            && waiting_bytes <= self.waiting_bytes_max.saturating_sub(self.claimed_bytes)
             && std::mem::take(&mut self.starved)
     }
 }
@@ -118,6 +129,7 @@ impl Store {
         let allocator = Allocator::new(options, log_id, &segments);
         let mut admission = Admission {
             gather_bytes_max: options.gather_bytes_max,
+            large_segment_bytes: options.large_segment_bytes,
             ..Admission::default()
         };
         admission.fit(&allocator, &segments);
@@ -258,9 +270,29 @@ impl Store {
         let waiting = self.writer.waiting_bytes();
         let is_gathered = waiting > 0 && waiting + bytes as u64 > self.admission.waiting_bytes_max;
         if is_gathered || self.holds_appends() {
-            return Err(self.admission.starve(now_ns));
+            return Err(self.admission.starve(bytes, now_ns));
         }
         Ok(())
+    }
+
+    /// Gives the append that has just been refused with `NoMemory` the room that the log reports next.
+    ///
+    /// Producers retry in every turn, so a fast one would keep the log from ever having that room.
+    /// Other appends therefore wait for it too, from the end of the turn on.
+    pub(crate) fn claim_room(&mut self) {
+        let admission = &mut self.admission;
+        admission.claimed_bytes = admission.claimed_bytes.max(admission.starved_bytes);
+    }
+
+    /// Starts or ends the wait of other appends for a claim.
+    #[cold]
+    fn serve_claim(&mut self, has_room: bool) {
+        if has_room {
+            self.admission.claimed_bytes = 0;
+        }
+        // While the claim waits for a spare, entries that fit the open segment can go on.
+        self.admission.is_draining = !has_room && !self.allocator.is_awaited();
+        self.admission.fit(&self.allocator, &self.io.segments);
     }
 
     /// Like [`Store::admit`], for the acks of an atomic write without entries. Acks are what frees a full
@@ -299,10 +331,13 @@ impl Store {
         if allocator.size().holds(bytes)
             && (self.writer).has_room_for(with_tails, allocator, &self.io.segments)
         {
-            return Ok(());
+            return match self.admission.is_draining {
+                true => Err(self.admission.starve(bytes, now_ns)),
+                false => Ok(()),
+            };
         }
         if allocator.request_spare(bytes, now_ns, &self.io.segments) {
-            return Err(self.admission.starve(now_ns));
+            return Err(self.admission.starve(bytes, now_ns));
         }
         self.admission.refused_bytes = self.admission.refused_bytes.max(bytes);
         self.admission.report_disk_full(true, events);
@@ -313,11 +348,17 @@ impl Store {
     /// further entries. An append to a tail cannot be refused, so this stands in for the checks above.
     pub(crate) fn tail_room(&self) -> Option<u64> {
         let (admission, allocator) = (&self.admission, &self.allocator);
-        let limit = admission.waiting_bytes_max.min(allocator.size().current()) / 2;
+        // Topics can reserve a quarter of `segment_bytes`, which takes more than that of the log.
+        let limit = match allocator.size().can_grow() {
+            true => admission.waiting_bytes_max / 2,
+            false => admission.gather_bytes_max.min(allocator.size().current()) / 2,
+        };
+        let is_refusing =
+            admission.are_tails_suspended || admission.disk_full || admission.is_draining;
         // Acks and small commits take whole pages, so on a full disk no reservation would last.
         let has_room = self.is_writable()
             && !allocator.is_full()
-            && !(admission.are_tails_suspended || admission.disk_full || self.holds_appends())
+            && !(is_refusing || self.holds_appends())
             && self.writer.waiting_bytes() < admission.waiting_bytes_max
             && (self.writer).has_room_for(limit as usize, allocator, &self.io.segments);
         has_room.then(|| limit.saturating_sub(admission.tail_bytes))
@@ -502,6 +543,9 @@ impl Store {
             && !self.holds_appends()
             && (!self.allocator.is_awaited() || self.io.ops.is_poisoned())
             && self.admission.poll_room(self.writer.waiting_bytes());
+        if self.admission.claimed_bytes > 0 {
+            self.serve_claim(can_append);
+        }
         let can_read = self.fetcher.poll_room(topics.cache(), self.io.now_ns);
         if can_append || can_read {
             events.push_back(LogEvent::Room);

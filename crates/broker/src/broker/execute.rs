@@ -179,7 +179,12 @@ impl Broker {
                 Ok(Some(self.subs[sub].count_backlog(from, &self.cx.log)))
             }
             SubscriptionOp::Cancel(position) => self.cancel_entry(id, sub?, position),
-            SubscriptionOp::ReadBacklog { from, most } => self.read_backlog(sub?, from, most),
+            SubscriptionOp::ReadBacklog { from, most } => {
+                let sub = sub?;
+                self.subs.collect_all_acks(sub, &mut self.cx);
+                let entries = self.subs[sub].read_backlog(from, most, &mut self.cx);
+                Ok(Some(Reply::Entries(Box::new(entries))))
+            }
             SubscriptionOp::TakeBack(letters) => self.take_back(id, sub?, letters),
             SubscriptionOp::AckReturned(positions) => self.ack_returned(id, sub?, &positions),
             SubscriptionOp::Ack(acks) => self.apply_acks(id, sub.ok(), &acks),

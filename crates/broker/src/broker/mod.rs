@@ -13,12 +13,14 @@ mod subscriptions;
 mod topics;
 mod turn;
 mod upkeep;
+mod waiting_letters;
 mod writes;
 
 use pelton_flow::{DispatchRate, Received};
 use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
+use self::waiting_letters::WaitingLetters;
 use self::writes::Writes;
 use crate::api::{
     ConsumerId, DeliveryId, Effect, Event, Handled, LimitMessage, Needs, Now, Options,
@@ -54,6 +56,7 @@ pub struct Broker {
     commits: CommitWaiters,
     writes: Writes,
     scans: Scans,
+    waiting_letters: WaitingLetters,
     watchdog: Watchdog,
     deferred_acks: DeferredAcks,
     shrinker: Shrinker,
@@ -76,6 +79,7 @@ impl Broker {
             commits: CommitWaiters::default(),
             writes: Writes::default(),
             scans: Scans::new(options.format),
+            waiting_letters: WaitingLetters::default(),
             deferred_acks: DeferredAcks::default(),
             watchdog: Watchdog::default(),
             shrinker: Shrinker::default(),
@@ -269,6 +273,7 @@ impl Broker {
         self.disable_tails();
         self.producers.close();
         self.scans.cancel(&mut self.cx);
+        self.release_letters();
         for id in self.subs.iter().map(|it| it.info().id).collect::<Vec<_>>() {
             self.subs[id].on_clock_check(&mut self.cx);
             self.subs[id].members().refuse_later_acks(&self.cx);

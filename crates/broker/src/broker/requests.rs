@@ -45,6 +45,14 @@ impl Broker {
         }
     }
 
+    /// Executes the requests whose letters have waited for the log, now that it takes or refuses them.
+    #[cold]
+    pub(super) fn release_letters(&mut self) {
+        for (id, request) in self.waiting_letters.release(&self.topics, &mut self.cx) {
+            self.submit(id, request);
+        }
+    }
+
     /// Executes a request, or queues it behind the metadata write that it depends on.
     fn submit(&mut self, id: RequestId, request: Request) {
         if !self.metadata.is_idle()
@@ -293,7 +301,7 @@ impl Broker {
                     topic,
                     &NewSub::earliest(&letter.initial_subscription, subscription),
                 );
-                return self.append_letter(id, topic, &letter);
+                return self.append_letter(id, topic, letter);
             }
         }
         Ok(Some(Reply::Done))

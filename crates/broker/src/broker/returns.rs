@@ -1,23 +1,12 @@
-//! The three steps that return dead letters: read them, append them to their source, and ack them.
+//! The steps that return dead letters once they are read: append them to their source, and ack them.
 
 use pelton_storage::{Durability, Position};
 
 use super::Broker;
-use crate::api::{Letter, Reply, RequestError, RequestId, Response};
+use crate::api::{Letter, Reply, Request, RequestError, RequestId, Response, SubscriptionOp};
 use crate::ids::SubId;
 
 impl Broker {
-    pub(super) fn read_backlog(
-        &mut self,
-        sub: SubId,
-        from: Option<Position>,
-        most: u32,
-    ) -> Response {
-        self.subs.collect_all_acks(sub, &mut self.cx);
-        let entries = self.subs[sub].read_backlog(from, most, &mut self.cx);
-        Ok(Some(Reply::Entries(Box::new(entries))))
-    }
-
     pub(super) fn take_back(
         &mut self,
         id: RequestId,
@@ -47,7 +36,7 @@ impl Broker {
         let stored = Vec::from_iter(stored.filter(|it| it.is_stored()).map(|it| it.key));
         let (topic, slot) = (topic.info().id, topic.info().slot);
         let (first, mut count) = (cx.log.end(slot), 0);
-        for mut letter in letters {
+        for mut letter in letters.iter().cloned() {
             if let Some(remove_acked) = self.options.format.remove_acked {
                 remove_acked(&mut letter);
             }
@@ -55,9 +44,17 @@ impl Broker {
                 .topics
                 .append_letter(topic, (&letter, &stored), subs, cx)
             {
-                Ok(_) => count += 1,
+                Ok(Some(_)) => count += 1,
+                Ok(None) if count == 0 => {
+                    let name = subs[sub].info().name.to_string();
+                    let request =
+                        Request::Subscription(topic, name, SubscriptionOp::TakeBack(letters));
+                    self.waiting_letters
+                        .push(id, self.topics[topic].info(), request);
+                    return Ok(None);
+                }
                 Err(error) if count == 0 => return Err(error),
-                Err(_) => break,
+                Ok(None) | Err(_) => break,
             }
         }
         // No pass runs before these acks.

@@ -10,8 +10,8 @@ use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
     Author, ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, IdWindow, InheritedPolicy,
     Letter, NamedOp, Needs, OpenProducer, Policy, ProducerId, Reply, Request, RequestError,
-    RequestId, Resource, Response, Settings, SubscriptionRecord, SubscriptionSettings, TopicId,
-    TopicOp, TopicRecord, check_name,
+    RequestId, Resource, Response, Settings, ShardOp, SubscriptionRecord, SubscriptionSettings,
+    TopicId, TopicOp, TopicRecord, check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -443,7 +443,7 @@ impl Broker {
         }
         let (topic, mut record) = match existing {
             Some(topic) if topic.find_sub(initial, &self.subs).is_some() => {
-                return self.append_letter(id, topic.info().id, &letter);
+                return self.append_letter(id, topic.info().id, letter);
             }
             Some(topic) => (None, topic.record(self.options.shard, &self.subs)),
             None => {
@@ -468,12 +468,19 @@ impl Broker {
         &mut self,
         id: RequestId,
         topic: TopicId,
-        letter: &Letter,
+        letter: Box<Letter>,
     ) -> Response {
         let (durability, cx) = (self.topics[topic].info().durability, &mut self.cx);
-        let ticket = self
-            .topics
-            .append_letter(topic, (letter, &[]), &mut self.subs, cx)?;
+        let ticket = match self.waiting_letters.has_earlier(topic) {
+            true => None,
+            false => (self.topics).append_letter(topic, (&letter, &[]), &mut self.subs, cx)?,
+        };
+        let Some(ticket) = ticket else {
+            let request = Request::Shard(ShardOp::DeadLetter(letter));
+            self.waiting_letters
+                .push(id, self.topics[topic].info(), request);
+            return Ok(None);
+        };
         match letter.durability.is_stored() {
             true => (self.commits).sync_letters(id, self.topics[topic].info(), Reply::Done, cx),
             // No crash keeps the original, so a sync would protect nothing.

@@ -330,6 +330,7 @@ impl Broker {
                 cx.effects.push_back(Effect::LogState(LogState::DiskFull));
                 subs.wake_after_commit(cx);
                 self.close_mapped_tails();
+                self.release_letters();
             }
             LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),
             LogEvent::Room => {
@@ -338,6 +339,7 @@ impl Broker {
                 // A dead letter may also wait for a read buffer. `commit` has already tried it, and
                 // there may be no next turn.
                 subs.send_dead_letters(cx);
+                self.release_letters();
             }
             // The log counts these itself.
             LogEvent::SegmentAllocated(_) | LogEvent::Quarantined(_) => {}
@@ -358,6 +360,7 @@ impl Broker {
         self.producers.receipts_mut().fail(&mut cx.effects);
         let error = RequestError::Poisoned { error };
         self.commits.fail(&error, &mut self.topics, subs, cx);
+        self.release_letters();
     }
 }
 

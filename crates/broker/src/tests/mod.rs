@@ -45,6 +45,7 @@ mod subscription_types;
 mod terminated_and_non_persistent;
 mod tracking;
 mod unreadable;
+mod waiting_letters;
 mod world;
 
 use world::World;

@@ -278,6 +278,34 @@ fn new_entries_evict_entries_retained_in_memory() {
 }
 
 #[test]
+fn a_send_that_waits_for_the_disk_evicts_nothing_from_memory_topics() {
+    let mut world = World::with(Durability::Synced);
+    let durable = world.producer;
+    let Ok(Reply::Topic(topic)) =
+        world.ask(Request::open_topic("m".to_owned(), Durability::Memory))
+    else {
+        panic!("no topic")
+    };
+    let open = OpenProducer {
+        slot: 1,
+        ..OpenProducer::shared(topic, "p")
+    };
+    let Ok(Reply::Producer(opened)) = world.ask(Request::from(open)) else {
+        panic!("no producer")
+    };
+    (world.topic, world.producer) = (topic, opened.id);
+    world.policy(keeps(-1, -1));
+    world.publish(5, 1);
+    world.run_until_idle();
+
+    (world.producer, world.sequence) = (durable, 0);
+    super::waiting_letters::flood(&mut world);
+    world.run_until_idle();
+    let late = world.attach(0);
+    assert_eq!(world.flow(late, 10), 5);
+}
+
+#[test]
 fn incomplete_retention_policy_is_rejected() {
     let mut world = World::new();
     for (minutes, mb) in [(0, 1), (1, 0), (-2, 1), (1, -2)] {

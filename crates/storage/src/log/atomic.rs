@@ -57,6 +57,9 @@ impl Log {
     /// Like [`Log::append`], for an entry that the cursors of `subs` must not get, whatever a crash keeps.
     /// The caller acks it on them as usual.
     ///
+    /// If a durable topic has no room for the entry, all appends are held until it fits. The caller
+    /// should therefore retry at once after each [`LogEvent::Room`](crate::LogEvent::Room).
+    ///
     /// # Errors
     /// Same as [`Log::append`].
     pub fn append_except(
@@ -66,15 +69,26 @@ impl Log {
         subs: &[SubKey],
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        if subs.is_empty() || !self.topics.durability(slot).is_stored() {
-            return self.append(slot, entry, now_ns);
+        let is_stored = self.topics.durability(slot).is_stored();
+        let result = if subs.is_empty() || !is_stored {
+            self.append(slot, entry, now_ns)
+        } else {
+            let (ordinal, mut appended) = (self.end(slot), None);
+            let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));
+            let (entry, id) = (*entry, None);
+            let entries = std::iter::once(AtomicEntry { slot, entry, id });
+            let ticket = self.append_all(entries, &acks, now_ns, |it| appended = Some(it));
+            ticket.map(|ticket| Appended {
+                ticket,
+                ..appended.expect("there was an entry")
+            })
+        };
+        if is_stored
+            && result == Err(Refused::NoMemory)
+            && let Some(store) = &mut self.store
+        {
+            store.claim_room();
         }
-        let (ordinal, mut appended) = (self.end(slot), None);
-        let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));
-        let (entry, id) = (*entry, None);
-        let entries = std::iter::once(AtomicEntry { slot, entry, id });
-        let ticket = self.append_all(entries, &acks, now_ns, |it| appended = Some(it))?;
-        let appended = appended.expect("there was an entry");
-        Ok(Appended { ticket, ..appended })
+        result
     }
 }

@@ -137,7 +137,18 @@ fn a_large_entry_waits_for_larger_spares_or_is_refused_without_losing_the_small_
 
 #[test]
 fn a_fast_writer_gets_a_receipt_for_all_that_a_full_disk_has_admitted() {
-    let (mut world, slot) = started(growing());
+    fill_the_disk(growing());
+    for segment_bytes in [64 << 10, 256 << 10, 1 << 20, 8 << 20] {
+        fill_the_disk(Options {
+            segment_bytes,
+            first_segment_bytes: segment_bytes,
+            ..growing()
+        });
+    }
+}
+
+fn fill_the_disk(options: Options) {
+    let (mut world, slot) = started(options);
     world.disk.files_max = Some(4);
     loop {
         match world.append(slot, &[1; 1_000]) {
@@ -183,6 +194,7 @@ fn an_empty_segment_that_is_too_small_for_the_next_entry_is_sealed() {
     }
     let larger = Options {
         first_segment_bytes: MAX as u64,
+        large_segment_bytes: 0,
         ..growing()
     };
     world = World::open(world.kill(), larger).unwrap().0;

@@ -1,7 +1,7 @@
 //! What a log keeps in the page cache, before and after a sync.
 
 use super::{World, small};
-use crate::{DiskOpKind, Durability, LogEvent, Options, Refused, TopicKey};
+use crate::{DiskOpKind, Durability, LogEvent, NewEntry, Options, Refused, TopicKey};
 
 #[test]
 fn written_entries_pass_a_held_sync_up_to_four_times_the_limit_of_synced_ones() {
@@ -111,4 +111,42 @@ fn entries_that_wait_for_a_full_disk_are_no_wait_for_a_slow_one() {
     assert!(world.log.ready_end(slot) < world.log.end(slot));
     assert_eq!(world.append(slot, b"next"), Err(Refused::DiskFull));
     assert_eq!(world.log.disk_wait(), None);
+}
+
+#[test]
+fn a_producer_that_outruns_the_disk_leaves_room_for_a_letter() {
+    for bytes in [10_000, 200_000, 400_000] {
+        let mut world = World::new(Options {
+            segment_bytes: 1 << 20,
+            gather_bytes_max: 256 << 10,
+            block_bytes: 32 << 10,
+            commit_bytes: 64 << 10,
+            ..small()
+        });
+        let slot = world.topic(1);
+        world.publish(slot, b"first");
+        let flood = |world: &mut World| while world.append(slot, &[7; 3_000]).is_ok() {};
+        let letter = NewEntry {
+            body: &vec![1; bytes],
+            messages: 1,
+            ..NewEntry::default()
+        };
+        flood(&mut world);
+        assert_eq!(
+            world.log.append_except(slot, &letter, &[], 1),
+            Err(Refused::NoMemory)
+        );
+        let has_room = (0..100).any(|_| {
+            if world.disk.in_flight() > 0 {
+                world.complete(0);
+            }
+            flood(&mut world);
+            world.turn();
+            world.events.contains(&LogEvent::Room)
+        });
+        assert!(has_room, "{bytes} bytes");
+        world.log.append_except(slot, &letter, &[], 1).unwrap();
+        world.run_until_idle();
+        world.publish(slot, b"last");
+    }
 }

@@ -12,14 +12,14 @@ use crate::topic::shares::Verdict;
 
 impl Topics {
     /// Appends a letter from another topic to the topic `id`. Returns the commit that will contain it, and
-    /// its acks by the subscriptions in `skipping`.
+    /// its acks by the subscriptions in `skipping`. Returns `None` if it has to wait until the log reports room.
     pub(crate) fn append_letter(
         &mut self,
         id: TopicId,
         (letter, skipping): (&Letter, &[SubKey]),
         subs: &mut Subscriptions,
         cx: &mut Ctx,
-    ) -> Result<Ticket, RequestError> {
+    ) -> Result<Option<Ticket>, RequestError> {
         let refuse = |why| {
             Err(RequestError::not_possible(
                 Resource::Topic,
@@ -82,6 +82,7 @@ impl Topics {
                 });
             }
             Err(Refused::TooLarge) => return refuse("cannot hold an entry of that size"),
+            Err(Refused::NoMemory) if self[id].is_stored() => return Ok(None),
             Err(Refused::NoMemory | Refused::DiskFull | Refused::NoDisk) => {
                 return refuse("has no room now: the append will be retried");
             }
@@ -106,7 +107,7 @@ impl Topics {
         {
             self.warn_of_unread_letters(id, entry.payload_bytes(), subs, cx);
         }
-        Ok(appended.ticket)
+        Ok(Some(appended.ticket))
     }
 
     /// Follows the append of a dead letter of `bytes` to the memory topic `id`.

@@ -419,10 +419,8 @@ impl Producers {
                     .push_unstored(id, entry.sequence, Outcome::Unstored, &mut cx.effects);
                 return Handled::Taken;
             }
-            Refused::NoMemory => {
-                topics.reclaim_memory(subs, cx);
-                return Handled::Held;
-            }
+            // A durable topic waits for the disk, so freeing the memory of other topics would not help.
+            Refused::NoMemory => return Handled::Held,
             // `NoDisk` cannot occur: a durable topic is never opened without a directory.
             Refused::TooLarge | Refused::NoDisk => Refusal::Invalid,
             // A refusal would stop a forwarder for good, and a full disk can pass.

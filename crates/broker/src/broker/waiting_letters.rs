@@ -1,0 +1,60 @@
+//! Holds the requests that append letters while the log is behind.
+//!
+//! A fast producer keeps the log at its limit, and takes all new room at once. A letter that was refused
+//! and sent again later would seldom find any. So its request waits here, while the log makes room for it.
+
+use crate::api::{Request, RequestError, RequestId, Resource, TopicId};
+use crate::context::Ctx;
+use crate::subscription::TopicInfo;
+use crate::topic::Topics;
+
+/// The held requests, oldest first. Their senders limit how many are in flight.
+#[derive(Debug, Default)]
+pub(super) struct WaitingLetters(Vec<Held>);
+
+#[derive(Debug)]
+struct Held {
+    id: RequestId,
+    topic: TopicId,
+    name: String,
+    request: Request,
+}
+
+impl WaitingLetters {
+    /// Returns whether a new dead letter for `topic` has to wait, so that it does not overtake others.
+    pub(super) fn has_earlier(&self, topic: TopicId) -> bool {
+        self.0.iter().any(|it| it.topic == topic)
+    }
+
+    /// Holds a request that has appended nothing to `topic`.
+    pub(super) fn push(&mut self, id: RequestId, topic: &TopicInfo, request: Request) {
+        self.0.push(Held {
+            id,
+            topic: topic.id,
+            name: topic.name.to_string(),
+            request,
+        });
+    }
+
+    /// Removes all requests, and returns those to execute again.
+    ///
+    /// They are not routed again, so they fail if their topic is gone. Otherwise a dead letter
+    /// would recreate it here.
+    pub(super) fn release(&mut self, topics: &Topics, cx: &mut Ctx) -> Vec<(RequestId, Request)> {
+        let mut released = Vec::new();
+        for held in self.0.drain(..) {
+            // A topic that moves here can get the id of one that has left.
+            if topics
+                .named(&held.name)
+                .is_some_and(|it| it.info().id == held.topic)
+            {
+                released.push((held.id, held.request));
+            } else {
+                let why = "has moved or was deleted while the letter waited for the disk";
+                let error = RequestError::not_possible(Resource::Topic, &held.name, why);
+                cx.respond(held.id, Err(error));
+            }
+        }
+        released
+    }
+}

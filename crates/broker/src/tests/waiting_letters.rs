@@ -1,0 +1,116 @@
+//! Letters that arrive while a producer keeps the log at its limit.
+
+use pelton_storage::{Durability, Encoding};
+
+use super::world::World;
+use crate::{
+    Event, Handled, Letter, NamedOp, Publish, Reply, Request, ShardOp, SubscriptionOp,
+    push_property,
+};
+
+/// Returns a letter for the subscription "s" of a topic, whose body has `bytes`.
+fn letter(topic: &str, bytes: usize) -> Letter {
+    let mut properties = Vec::new();
+    push_property(&mut properties, "name", "value");
+    Letter {
+        topic: topic.to_owned(),
+        durability: Durability::Synced,
+        initial_subscription: "s".to_owned(),
+        messages: 1,
+        key_hash: 0,
+        properties,
+        body: vec![1; bytes],
+        encoding: Encoding::default(),
+    }
+}
+
+fn dead_letter(topic: &str, bytes: usize) -> Request {
+    Request::Shard(ShardOp::DeadLetter(Box::new(letter(topic, bytes))))
+}
+
+/// Holds the disk's syncs, and publishes until the log has no room for another 10,000 bytes.
+pub(super) fn flood(world: &mut World) {
+    world.disk.holds_syncs = true;
+    loop {
+        let entry = &Publish {
+            body: &[0; 10_000],
+            messages: 1,
+            sequence: world.sequence,
+            ..Publish::default()
+        };
+        let (producer, now) = (world.producer, world.now);
+        if world.broker.handle(Event::Publish { producer, entry }, now) == Handled::Held {
+            return;
+        }
+        world.sequence += 1;
+    }
+}
+
+/// Returns a world in which a returned letter and a dead letter wait for the log.
+fn with_waiting_letters() -> World {
+    let mut world = World::with(Durability::Synced);
+    world.config.capped = true;
+    world.attach(0);
+    flood(&mut world);
+    let take_back = SubscriptionOp::TakeBack(vec![letter("t", 20_000)]);
+    world.begin(Request::Subscription(
+        world.topic,
+        "s".to_owned(),
+        take_back,
+    ));
+    // This one is small enough to overtake the first.
+    world.begin(dead_letter("t", 1));
+    world.run_until_idle();
+    assert!(world.replies.is_empty(), "{:?}", world.replies);
+    world
+}
+
+#[test]
+fn letters_are_stored_in_order_once_the_log_has_room() {
+    let mut world = with_waiting_letters();
+    world.disk.let_go(true);
+    world.pass_ns(1_000_000);
+    let replies = std::mem::take(&mut world.replies);
+    assert!(
+        matches!(replies[..], [Ok(Reply::Returned(1)), Ok(Reply::Done)]),
+        "{replies:?}"
+    );
+    let consumer = world.attach(1);
+    world.flow(consumer, 1_000);
+    world.pass_ns(1_000_000);
+    assert_eq!(
+        Vec::from_iter(world.read.iter().map(|it| it.1.len())),
+        [20_000, 1]
+    );
+}
+
+#[test]
+fn waiting_letters_fail_with_the_log_and_at_a_shutdown() {
+    let ends: [fn(&mut World); 2] = [|it| it.disk.let_go(false), |it| it.broker.close()];
+    for end in ends {
+        let mut world = with_waiting_letters();
+        end(&mut world);
+        world.run_until_idle();
+        assert!(
+            matches!(world.replies[..], [Err(_), Err(_)]),
+            "{:?}",
+            world.replies
+        );
+    }
+}
+
+#[test]
+fn a_held_letter_does_not_create_a_topic_that_is_gone() {
+    let mut world = World::with(Durability::Synced);
+    world.ask(dead_letter("dead", 1)).unwrap();
+    flood(&mut world);
+    world.begin(dead_letter("dead", 20_000));
+    world
+        .ask(Request::Named("dead".to_owned(), NamedOp::Delete))
+        .unwrap();
+    world.disk.let_go(true);
+    world.pass_ns(1_000_000);
+    let error = world.replies.pop().unwrap().unwrap_err();
+    assert!(error.to_string().contains("or was deleted"), "{error}");
+    assert!(!world.broker.has_topic("dead"));
+}

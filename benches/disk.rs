@@ -38,7 +38,7 @@ impl BenchLog {
             log_id: 1,
             segment_bytes: 4 << 20,
             first_segment_bytes: 4 << 20,
-            large_segment_bytes: 0,
+            overcommits: true,
             ..Options::default()
         };
         let recovered = Log::recover(options, &segments, &mut |segment, offset, buffer| {

@@ -95,7 +95,7 @@ impl World {
     fn open(mut files: Files) -> Option<World> {
         let options = Options {
             segment_bytes: 64 << 10,
-            large_segment_bytes: 0,
+            overcommits: true,
             log_bytes: 64 << 10,
             index_bytes: 0,
             collect_bytes: 8 << 10,

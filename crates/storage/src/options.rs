@@ -29,10 +29,9 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Length of the first segments, unless `segment_bytes` is less. A power of two from 64 KiB on.
     pub first_segment_bytes: u64,
-    /// Segments of their final length count as large from this one on. Appends then skip the check for space
-    /// while the next is created, which would slow down a fast stream. With 0, tests can reach the states
-    /// of large segments with little data.
-    pub large_segment_bytes: u64,
+    /// Whether the log accepts more entries than its segments hold, once they have their final length.
+    /// That suits storage in which a segment reserves no space, and tests that need many waiting commits.
+    pub overcommits: bool,
     /// Whether the files and the memory of a steady load are allocated and touched in advance.
     /// The caller has the files written by [`crate::Log::prepare_files`].
     pub prepare: bool,
@@ -105,7 +104,7 @@ impl Default for Options {
         Options {
             segment_bytes: 64 << 20,
             first_segment_bytes: 1 << 20,
-            large_segment_bytes: 16 << 20,
+            overcommits: false,
             prepare: false,
             lock_memory: false,
             log_bytes: 128 << 20,

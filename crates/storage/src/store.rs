@@ -38,7 +38,9 @@ struct Admission {
     block_bytes_max: usize,
     waiting_bytes_max: u64,
     gather_bytes_max: u64,
-    large_segment_bytes: u64,
+    overcommits: bool,
+    /// No spare is ready for entries, so the limits depend on what is left of the open segment.
+    is_on_last_segment: bool,
     /// An append was refused with `NoMemory`, and when that first happened.
     starved: bool,
     starved_ns: u64,
@@ -58,24 +60,37 @@ struct Admission {
 }
 
 impl Admission {
-    /// Admits no more than the existing segments hold. Small ones fill before the failure to create
+    /// Admits no more than the existing segments hold. They can fill before the failure to create
     /// the next is known, and the entries beyond them would get no receipt while the disk is full.
-    fn fit(&mut self, allocator: &Allocator, segments: &Segments) {
+    fn fit(&mut self, writer: &Writer, allocator: &Allocator, segments: &Segments) {
         let size = allocator.size();
-        let is_small = size.can_grow() || size.current() < self.large_segment_bytes;
-        self.waiting_bytes_max = match is_small {
+        let is_limited = size.can_grow() || !self.overcommits;
+        self.waiting_bytes_max = match is_limited {
             true => self.gather_bytes_max.min(size.current() / 2),
             false => self.gather_bytes_max,
         };
-        let is_tight = self.is_draining
-            || allocator.is_full()
-            || is_small
-                && segments.active().is_some()
-                && !allocator.has_spare_for_entries(segments);
-        self.block_bytes_max = match is_tight {
-            true => 0,
+        self.is_on_last_segment =
+            is_limited && segments.active().is_some() && !allocator.has_spare_for_entries(segments);
+        // A check of each append would slow down a fast stream. So there is none while the open
+        // segment holds all that can be accepted before the next flush.
+        let turn_bytes = (self.waiting_bytes_max + self.tail_bytes_max(allocator)) as usize;
+        self.block_bytes_max = match self.is_on_last_segment {
+            _ if self.is_draining || allocator.is_full() => 0,
             false => block_bytes_max(size.current()),
+            true if writer.has_room_for(turn_bytes, allocator, segments) => {
+                self.waiting_bytes_max as usize
+            }
+            true => 0,
         };
+    }
+
+    /// Returns the log space that mapped tails may reserve in all.
+    fn tail_bytes_max(&self, allocator: &Allocator) -> u64 {
+        // Topics can reserve a quarter of `segment_bytes`, which takes more than that of the log.
+        match allocator.size().can_grow() {
+            true => self.waiting_bytes_max / 2,
+            false => self.gather_bytes_max.min(allocator.size().current()) / 2,
+        }
     }
 
     #[cold]
@@ -129,10 +144,10 @@ impl Store {
         let allocator = Allocator::new(options, log_id, &segments);
         let mut admission = Admission {
             gather_bytes_max: options.gather_bytes_max,
-            large_segment_bytes: options.large_segment_bytes,
+            overcommits: options.overcommits,
             ..Admission::default()
         };
-        admission.fit(&allocator, &segments);
+        admission.fit(&writer, &allocator, &segments);
         Store {
             collector: Collector::new(options, &segments),
             evictor: Evictor::new(options.index_bytes),
@@ -155,7 +170,7 @@ impl Store {
         let (allocator, io) = (&mut self.allocator, &mut self.io);
         allocator.reclaim(self.writer.synced_seq(), io);
         let result = allocator.prepare_files(self.writer.position().page, io, execute);
-        self.admission.fit(allocator, &io.segments);
+        self.admission.fit(&self.writer, allocator, &io.segments);
         // The first `Written` entry would otherwise wait for the sync of the epoch.
         result.inspect(|()| self.writer.request_barrier())
     }
@@ -292,7 +307,12 @@ impl Store {
         }
         // While the claim waits for a spare, entries that fit the open segment can go on.
         self.admission.is_draining = !has_room && !self.allocator.is_awaited();
-        self.admission.fit(&self.allocator, &self.io.segments);
+        self.fit_admission();
+    }
+
+    #[inline(never)]
+    fn fit_admission(&mut self) {
+        (self.admission).fit(&self.writer, &self.allocator, &self.io.segments);
     }
 
     /// Like [`Store::admit`], for the acks of an atomic write without entries. Acks are what frees a full
@@ -348,11 +368,7 @@ impl Store {
     /// further entries. An append to a tail cannot be refused, so this stands in for the checks above.
     pub(crate) fn tail_room(&self) -> Option<u64> {
         let (admission, allocator) = (&self.admission, &self.allocator);
-        // Topics can reserve a quarter of `segment_bytes`, which takes more than that of the log.
-        let limit = match allocator.size().can_grow() {
-            true => admission.waiting_bytes_max / 2,
-            false => admission.gather_bytes_max.min(allocator.size().current()) / 2,
-        };
+        let limit = admission.tail_bytes_max(allocator);
         let is_refusing =
             admission.are_tails_suspended || admission.disk_full || admission.is_draining;
         // Acks and small commits take whole pages, so on a full disk no reservation would last.
@@ -526,11 +542,13 @@ impl Store {
         }
         let state = (self.io.stats.segments_sealed, self.allocator.is_full());
         if std::mem::replace(&mut self.observed, state) != state {
-            self.admission.fit(&self.allocator, &self.io.segments);
+            self.fit_admission();
             self.collector.on_roll(&self.io.segments, state.1);
             if state.1 && self.admission.tail_bytes > 0 {
                 events.push_back(LogEvent::NoRoomForTails);
             }
+        } else if self.admission.is_on_last_segment {
+            self.fit_admission();
         }
         if self.io.segments.packs_mut().take_changed() {
             self.collector.on_acks();
@@ -633,7 +651,7 @@ impl Store {
             OpClass::Link => self.links.on_done(done, &mut self.writer, io),
             OpClass::Allocation => {
                 self.allocator.on_done(done, io);
-                self.admission.fit(&self.allocator, &io.segments);
+                self.fit_admission();
             }
             OpClass::Advice => {}
         }

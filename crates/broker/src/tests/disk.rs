@@ -55,7 +55,7 @@ impl FakeDisk {
     pub(super) fn recover(&mut self) -> Recovered {
         let mut options = LogOptions {
             segment_bytes: 256 << 10,
-            large_segment_bytes: 0,
+            overcommits: true,
             spares_min: 2,
             log_id: 7,
             read_buffers: self

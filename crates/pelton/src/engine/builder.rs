@@ -164,7 +164,8 @@ impl Builder {
     /// or at this size if it is smaller.
     ///
     /// It must be a multiple of 4 KiB, at least 64 KiB and less than 4 GiB. An entry must fit in
-    /// one segment. Sends get only half a segment ahead of the disk, so small segments lower their rate.
+    /// one segment. At most half a segment of sends waits for a commit, up to 8 MiB, so a size below
+    /// 16 MiB can lower their rate.
     pub fn segment_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.segment_bytes = bytes;
         self

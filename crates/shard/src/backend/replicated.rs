@@ -49,6 +49,8 @@ pub(crate) struct ReplicatedDisk {
 pub(crate) fn recover(replica: &Replica, mut options: LogOptions) -> Result<Recovered, OpenError> {
     // A volume stores only what is written, so small segments would save nothing.
     options.first_segment_bytes = options.segment_bytes.next_power_of_two();
+    // For the same reason, a new segment is never refused for lack of space, and appends need not wait for it.
+    options.overcommits = true;
     let (volume, dir) = (&replica.volume, || PathBuf::from("the replicated log"));
     let mut read = |file, offset, into: &mut [u8]| volume.read(file, offset, into);
     let recovered = Log::recover(options, &volume.files(), &mut read)

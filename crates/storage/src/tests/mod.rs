@@ -40,7 +40,7 @@ use trace::Trace;
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 64 << 10,
-        large_segment_bytes: 0,
+        overcommits: true,
         tail_bytes: 64 << 10,
         read_buffers: 4,
         spares_min: 2,

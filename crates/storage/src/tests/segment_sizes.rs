@@ -1,7 +1,7 @@
 //! Segments that grow with the use of the log.
 use super::World;
 use crate::fake::Rng;
-use crate::{Durability, IdHash, NewEntry, Options, Refused, TopicKey, TopicSlot};
+use crate::{DiskOpKind, Durability, IdHash, NewEntry, Options, Refused, TopicKey, TopicSlot};
 
 const FIRST: usize = 64 << 10;
 const MAX: usize = 1 << 20;
@@ -138,7 +138,7 @@ fn a_large_entry_waits_for_larger_spares_or_is_refused_without_losing_the_small_
 #[test]
 fn a_fast_writer_gets_a_receipt_for_all_that_a_full_disk_has_admitted() {
     fill_the_disk(growing());
-    for segment_bytes in [64 << 10, 256 << 10, 1 << 20, 8 << 20] {
+    for segment_bytes in [64 << 10, 256 << 10, 1 << 20, 8 << 20, 16 << 20, 64 << 20] {
         fill_the_disk(Options {
             segment_bytes,
             first_segment_bytes: segment_bytes,
@@ -150,13 +150,19 @@ fn a_fast_writer_gets_a_receipt_for_all_that_a_full_disk_has_admitted() {
 fn fill_the_disk(options: Options) {
     let (mut world, slot) = started(options);
     world.disk.files_max = Some(4);
+    let mut refusals = 0;
     loop {
         match world.append(slot, &[1; 1_000]) {
-            Ok(_) => {}
+            Ok(_) => refusals = 0,
             Err(Refused::NoMemory) => {
                 world.turn();
-                // Creations are slower than commits.
-                world.complete(world.find_in_flight(super::is_sync).unwrap_or(0));
+                refusals += 1;
+                // A creation fails only when the writer has long been waiting for it.
+                let is_due =
+                    |op: &DiskOpKind| refusals > 1_000 || !matches!(op, DiskOpKind::Create { .. });
+                if let Some(index) = world.find_in_flight(is_due) {
+                    world.complete(index);
+                }
             }
             Err(refused) => break assert_eq!(refused, Refused::DiskFull),
         }
@@ -194,7 +200,7 @@ fn an_empty_segment_that_is_too_small_for_the_next_entry_is_sealed() {
     }
     let larger = Options {
         first_segment_bytes: MAX as u64,
-        large_segment_bytes: 0,
+        overcommits: true,
         ..growing()
     };
     world = World::open(world.kill(), larger).unwrap().0;

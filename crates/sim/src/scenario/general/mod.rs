@@ -606,8 +606,8 @@ impl World {
 fn log_options(rng: &mut Rng, shard: usize) -> LogOptions {
     LogOptions {
         segment_bytes: 64 << 10,
-        // The first shard admits entries as with large segments, and the others as with small ones.
-        large_segment_bytes: if shard == 0 { 0 } else { u64::MAX },
+        // Only the first shard reaches the long queues of large segments.
+        overcommits: shard == 0,
         tail_bytes: 8 << 10 << rng.below(4),
         read_buffers: 1 + rng.below(6) as u32,
         read_buffer_bytes: 16 << 10 << rng.below(2),

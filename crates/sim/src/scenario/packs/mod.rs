@@ -65,7 +65,7 @@ struct Topic {
 fn log_options(rng: &mut Rng) -> LogOptions {
     LogOptions {
         segment_bytes: 64 << 10,
-        large_segment_bytes: 0,
+        overcommits: true,
         log_bytes: 64 << 10 << rng.below(2),
         index_bytes: [0, 0, 4 << 10, 1 << 20][rng.below(4) as usize],
         collect_bytes: 8 << 10 << rng.below(4),

@@ -234,6 +234,8 @@ impl Broker {
             Some(HAS_RESERVE)
         } else if topic.subs().iter().any(has_letters) {
             Some("its dead letters are in flight")
+        } else if self.waiting_letters.has_any_for(info.id) {
+            Some("letters for it are waiting for the disk")
         } else if !cx.effects.is_empty() || receipts.has_ready() {
             Some("its replies are in flight")
         } else if self.metadata.is_busy(&info.name) || topic.has_pending_seek(&self.subs) {

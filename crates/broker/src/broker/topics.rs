@@ -471,7 +471,7 @@ impl Broker {
         letter: Box<Letter>,
     ) -> Response {
         let (durability, cx) = (self.topics[topic].info().durability, &mut self.cx);
-        let ticket = match self.waiting_letters.has_earlier(topic) {
+        let ticket = match self.waiting_letters.has_any_for(topic) {
             true => None,
             false => (self.topics).append_letter(topic, (&letter, &[]), &mut self.subs, cx)?,
         };

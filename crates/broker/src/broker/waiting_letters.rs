@@ -21,8 +21,9 @@ struct Held {
 }
 
 impl WaitingLetters {
-    /// Returns whether a new dead letter for `topic` has to wait, so that it does not overtake others.
-    pub(super) fn has_earlier(&self, topic: TopicId) -> bool {
+    /// Returns whether letters wait for `topic`. A new dead letter then queues behind them, and the
+    /// topic cannot move.
+    pub(super) fn has_any_for(&self, topic: TopicId) -> bool {
         self.0.iter().any(|it| it.topic == topic)
     }
 
@@ -38,19 +39,19 @@ impl WaitingLetters {
 
     /// Removes all requests, and returns those to execute again.
     ///
-    /// They are not routed again, so they fail if their topic is gone. Otherwise a dead letter
+    /// They are not routed again, so they fail if their topic was deleted. Otherwise a dead letter
     /// would recreate it here.
     pub(super) fn release(&mut self, topics: &Topics, cx: &mut Ctx) -> Vec<(RequestId, Request)> {
         let mut released = Vec::new();
         for held in self.0.drain(..) {
-            // A topic that moves here can get the id of one that has left.
+            // A topic that moves here can get the id of one that is gone.
             if topics
                 .named(&held.name)
                 .is_some_and(|it| it.info().id == held.topic)
             {
                 released.push((held.id, held.request));
             } else {
-                let why = "has moved or was deleted while the letter waited for the disk";
+                let why = "was deleted while the letter waited for the disk";
                 let error = RequestError::not_possible(Resource::Topic, &held.name, why);
                 cx.respond(held.id, Err(error));
             }

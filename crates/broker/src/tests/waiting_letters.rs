@@ -111,6 +111,21 @@ fn a_held_letter_does_not_create_a_topic_that_is_gone() {
     world.disk.let_go(true);
     world.pass_ns(1_000_000);
     let error = world.replies.pop().unwrap().unwrap_err();
-    assert!(error.to_string().contains("or was deleted"), "{error}");
+    assert!(error.to_string().contains("was deleted"), "{error}");
     assert!(!world.broker.has_topic("dead"));
+}
+
+#[test]
+fn a_topic_does_not_move_away_from_its_held_letters() {
+    let mut world = World::with(Durability::Synced);
+    world.ask(dead_letter("dead", 1)).unwrap();
+    flood(&mut world);
+    world.begin(dead_letter("dead", 20_000));
+    world.run_until_idle();
+    let error = world.broker.release_topic("dead").unwrap_err();
+    assert!(error.to_string().contains("letters for it"), "{error}");
+    world.disk.let_go(true);
+    world.pass_ns(1_000_000);
+    assert!(matches!(world.replies[..], [Ok(Reply::Done)]));
+    world.broker.release_topic("dead").unwrap();
 }

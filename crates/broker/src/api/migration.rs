@@ -67,8 +67,17 @@ pub struct CopyEnd {
 /// The next step of a copy.
 #[derive(Debug)]
 pub enum CopyStep {
-    /// Consecutive entries: their block, first slot and count. Last is the end of the topic's durable entries.
-    Run(Arc<EntryBuf>, u32, u32, u64),
+    /// Consecutive entries.
+    Run {
+        /// The block that has the entries.
+        block: Arc<EntryBuf>,
+        /// The slot of the first entry in the block.
+        first: u32,
+        /// The number of entries.
+        count: u32,
+        /// The ordinal after the topic's last durable entry.
+        topic_end: u64,
+    },
     /// The entries are being read. Retry in a later turn.
     Later,
     /// All durable entries have been copied.

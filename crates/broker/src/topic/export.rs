@@ -52,7 +52,12 @@ impl Topic {
             return CopyStep::Nothing;
         }
         if let Some((block, first, count)) = log.run(slot, next, READ_ENTRIES) {
-            return CopyStep::Run(block, first, count, log.ready_end(slot));
+            return CopyStep::Run {
+                block,
+                first,
+                count,
+                topic_end: log.ready_end(slot),
+            };
         }
         match log.locate(slot, next) {
             Place::Damaged | Place::Backoff | Place::Absent => CopyStep::Damaged,

@@ -21,7 +21,7 @@ use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, CopyStep, Request, ShardO
 use crate::event_loop::requests::Pending;
 use crate::mesh::Outbox;
 use crate::mesh::message::{AbortReason, CopyBatch, MoveMessage, MovePeer};
-use crate::migration::catch_up::CatchUp;
+use crate::migration::catch_up::{CatchUp, Verdict};
 use crate::migration::transfer::MoveCtx;
 
 const BATCHES_IN_FLIGHT_MAX: u32 = 2;
@@ -40,10 +40,8 @@ pub(super) enum ExportProgress {
     Pending,
     /// Every committed entry has been sent.
     CaughtUp,
-    /// The producers are at least as fast as the copy, which would need this long for the rest.
-    Outpaced {
-        rest_ns: u64,
-    },
+    /// The producers are about as fast as the copy, or faster.
+    Outpaced(Verdict),
     /// An entry cannot be read.
     Damaged,
 }
@@ -77,8 +75,13 @@ impl Export {
     ) -> ExportProgress {
         while self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
             match broker.next_copy_step(topic, self.next_ordinal) {
-                CopyStep::Run(block, first, count, end) => {
-                    let outpaced = self.catch_up.advance(self.next_ordinal, end, now_ns);
+                CopyStep::Run {
+                    block,
+                    first,
+                    count,
+                    topic_end,
+                } => {
+                    let verdict = self.catch_up.advance(self.next_ordinal, topic_end, now_ns);
                     block.visit_sizes(first..first + count, |size| {
                         self.bytes_sent += u64::from(size.bytes);
                         true
@@ -91,8 +94,8 @@ impl Export {
                         count,
                     };
                     outbox.send_move(target, MoveMessage::Batch(batch));
-                    if let Some(rest_ns) = outpaced {
-                        return ExportProgress::Outpaced { rest_ns };
+                    if let Some(verdict) = verdict {
+                        return ExportProgress::Outpaced(verdict);
                     }
                 }
                 CopyStep::Later => return ExportProgress::Pending,

@@ -8,6 +8,7 @@ use pelton_metrics::Counter;
 use crate::mesh::message::{
     AbortReason, Adoption, MoveId, MoveMessage, MovePeer, Redirected, TopicTransfer,
 };
+use crate::migration::catch_up::Verdict;
 use crate::migration::copy::{Export, ExportProgress};
 use crate::migration::locations::{Location, Locations};
 use crate::migration::transfer::MoveCtx;
@@ -395,13 +396,10 @@ impl Migration {
         if let Some(export) = &mut self.export {
             match export.send_batches(cx.broker, cx.outbox, topic, self.target, now.mono_ns) {
                 ExportProgress::Damaged => return Err(self.error(&AbortReason::Damaged)),
-                // The rest would not be copied within a pause, so the producers are spared that.
-                ExportProgress::Outpaced {
-                    rest_ns: TIMEOUT_NS..,
-                } if self.paused_ns.is_none() => {
+                ExportProgress::Outpaced(Verdict::GiveUp) if self.paused_ns.is_none() => {
                     return Err(self.error(&AbortReason::Outpaced));
                 }
-                ExportProgress::CaughtUp | ExportProgress::Outpaced { .. }
+                ExportProgress::CaughtUp | ExportProgress::Outpaced(Verdict::Pause)
                     if self.paused_ns.is_none() =>
                 {
                     // Pause publishes, then copy the rest, with the entries that are still being committed.
@@ -409,7 +407,7 @@ impl Migration {
                     cx.broker.hold(topic);
                     return self.retry(now.mono_ns + TIMEOUT_NS, now, &AbortReason::CopyStalled);
                 }
-                ExportProgress::Pending | ExportProgress::Outpaced { .. } => {
+                ExportProgress::Pending | ExportProgress::Outpaced(_) => {
                     return self.retry(deadline_ns, now, &AbortReason::CopyStalled);
                 }
                 ExportProgress::CaughtUp => {}

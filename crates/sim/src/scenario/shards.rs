@@ -286,7 +286,12 @@ impl Shards {
             return Err(copying(next, held));
         }
         match self.cores[from].broker().next_copy_step(topic, next) {
-            CopyStep::Run(block, first, count, _) => {
+            CopyStep::Run {
+                block,
+                first,
+                count,
+                ..
+            } => {
                 let copied = self.cores[to].broker().copy(copy, &block, (first, count));
                 let copied = copied.map_err(|_| copying(next, held))?;
                 Ok(copying(next + u64::from(copied), held))

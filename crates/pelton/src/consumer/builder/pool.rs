@@ -49,7 +49,9 @@ impl SubscribeBuilder {
             (None, None) => None,
             _ if !self.is_pool => Some("key_concurrency and key_rate apply only to a pool"),
             (Some(_), _) if !is_keyed => Some("key_concurrency needs the kind KeyShared"),
-            _ if !is_keyed => Some("key_rate needs a keyed pool; set key_concurrency too"),
+            _ if !is_keyed => {
+                Some("key_rate needs a keyed pool; set key_concurrency, or by_key for workers")
+            }
             _ => self.key_limits().fault(),
         }
     }

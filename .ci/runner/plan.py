@@ -57,7 +57,7 @@ DEFAULT = (
     Step("javascript", programs=("node",)),
     Step("deny"),
     Step("runner"),
-    Step("lint_c", reads=(*C_TESTS, "docs/embedding/C.md"), programs=("clang-format", "clang-tidy", "cbindgen")),
+    Step("lint_c", reads=(*C_TESTS, *MANUAL), programs=("clang-format", "clang-tidy", "cbindgen")),
     Step("cluster_tools", prepares=True),
     Step("tests", BUILD, EVERYTHING),
     Step("lint", reads=EVERYTHING, holds=COMPILER),

@@ -30,7 +30,7 @@ header() {
     fail "pelton.h is out of date; run crates/c/header.sh >crates/c/include/pelton.h"
   local option
   sed -nE 's/^    \("([a-z_]+)", [|a-z].*/\1/p' crates/c/src/{options,server/enabled}.rs | while read -r option; do
-    grep -qF "\`$option\`" docs/embedding/C.md || fail "docs/embedding/C.md lacks the option $option"
+    grep -qF "\`$option\`" docs/embedding/C.md docs/serving/SERVING.md || fail "the manual lacks the option $option"
   done
 }
 

@@ -139,8 +139,6 @@ fn embedders_meet_no_rule_about_serving() {
                 .find(|it| it.starts_with("For every user"))
                 .expect("it has that section")
                 .to_owned(),
-            // Its last section has the options of a server in a C program.
-            Some((_, "C.md")) => text.split("\n## Serving\n").take(1).collect(),
             Some(("docs/embedding" | "docs/reference", _)) => text,
             _ => continue,
         };

@@ -1,5 +1,6 @@
 //! The options of engines, topics, senders, producers and consumers. Each is a row that calls the
-//! builder's method of the same name. List a new one in docs/embedding/C.md too.
+//! builder's method of the same name. List a new one in docs/embedding/C.md too, or one of a server
+//! in docs/serving/SERVING.md.
 
 use pelton::diagnostics::ControlSocket;
 use pelton::{

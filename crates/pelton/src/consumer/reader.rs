@@ -77,7 +77,7 @@ impl ReaderBuilder {
     /// use pelton::error::SubscribeError;
     ///
     /// // Without a subscription or a retention, the topic keeps nothing.
-    /// let position = topic.producer().open()?.send("order 1")?.wait()?;
+    /// let position = topic.sender().open()?.store("order 1")?;
     /// # engine.stats()?;
     /// let reader = topic.reader(InitialPosition::At(position)).fail_on_gap().open();
     /// assert!(matches!(reader, Err(SubscribeError::Gap { .. })));

@@ -262,7 +262,7 @@ impl Engine {
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let topic = engine.topic("orders").open()?;
     /// topic.subscribe("billing").open()?.close()?;
-    /// topic.producer().open()?.send("order 1")?.wait()?;
+    /// topic.sender().open()?.store("order 1")?;
     ///
     /// // The subscription has a backlog, but no consumer.
     /// let stalled = engine.explain()?;

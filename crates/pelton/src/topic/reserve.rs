@@ -34,7 +34,7 @@ impl Topic {
     ///
     /// # Examples
     /// ```
-    /// let engine = pelton::Engine::in_memory().prepare(true).open()?;
+    /// let engine = pelton::Engine::in_memory().open()?;
     /// let ticks = engine.topic("ticks").open()?;
     /// ticks.reserve(16 << 20)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())

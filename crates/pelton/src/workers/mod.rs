@@ -10,7 +10,7 @@
 //!
 //! let jobs = engine.topic("jobs").open()?;
 //! let workers = jobs.workers("mail").concurrency(8).attempts(5).open()?;
-//! jobs.producer().open()?.send("welcome, Ann")?.wait()?;
+//! jobs.sender().open()?.store("welcome, Ann")?;
 //! jobs.terminate()?;
 //!
 //! // This returns at the end of the topic, or after `Stop::stop`.

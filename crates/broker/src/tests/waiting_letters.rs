@@ -125,7 +125,9 @@ fn a_topic_does_not_move_away_from_its_held_letters() {
     let error = world.broker.release_topic("dead").unwrap_err();
     assert!(error.to_string().contains("letters for it"), "{error}");
     world.disk.let_go(true);
-    world.pass_ns(1_000_000);
-    assert!(matches!(world.replies[..], [Ok(Reply::Done)]));
+    world.run_until_idle();
+    world.pass_ns(1_000);
+    let replies = &world.replies;
+    assert!(matches!(replies[..], [Ok(Reply::Done)]), "{replies:?}");
     world.broker.release_topic("dead").unwrap();
 }

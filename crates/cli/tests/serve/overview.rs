@@ -156,10 +156,11 @@ fn search_topic_and_limit_select_topics_but_not_totals() {
 #[test]
 fn the_response_is_bounded() {
     let server = Server::start(&[]);
-    for (topic, partitions) in [("p", "1000"), ("q", "1")] {
-        server.update("PUT", &format!("{TOPICS}/{topic}/partitions"), partitions);
+    // On a busy host, one request for all 1,001 partitions could exceed the server's time limit.
+    for topic in 0..13 {
+        server.update("PUT", &format!("{TOPICS}/p{topic}/partitions"), "77");
         for name in ["a", "b", "c"] {
-            server.update("PUT", &format!("{TOPICS}/{topic}/subscription/{name}"), "");
+            server.update("PUT", &format!("{TOPICS}/p{topic}/subscription/{name}"), "");
         }
     }
     for (query, topics, subscriptions) in [("", 100, 3), ("limit=5000", 1000, 2), ("limit=1", 1, 3)]

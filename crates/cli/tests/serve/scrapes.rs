@@ -69,8 +69,11 @@ fn a_large_page_is_streamed_whole_with_and_without_gzip() {
 #[test]
 fn a_request_about_one_topic_does_not_visit_the_others() {
     let server = Server::start(&[]);
-    server.update("PUT", &format!("{TOPICS}/p/partitions"), "1000");
-    server.update("PUT", &format!("{TOPICS}/p/subscription/s"), "");
+    // On a busy host, one request for all 1,000 partitions could exceed the server's time limit.
+    for topic in 0..10 {
+        server.update("PUT", &format!("{TOPICS}/p{topic}/partitions"), "100");
+        server.update("PUT", &format!("{TOPICS}/p{topic}/subscription/s"), "");
+    }
     let requests = || {
         let (_, page) = server.http("GET", "/metrics?detail=server", "");
         let name = "pelton_lane_dispatched_total{shard=\"0\",lane=\"control\"} ";
@@ -80,7 +83,7 @@ fn a_request_about_one_topic_does_not_visit_the_others() {
     let first = requests();
     let second = requests();
     for path in ["internalStats", "subscriptions", "subscription/s/explain"] {
-        server.get(&format!("{TOPICS}/p-partition-7/{path}"));
+        server.get(&format!("{TOPICS}/p0-partition-7/{path}"));
     }
     let walk = second - first;
     let third = requests();

@@ -71,6 +71,13 @@ func TestSubscriptionTypes(t *testing.T) {
 				options.Name = "b"
 				second, err := client.Subscribe(options)
 				equal(t, err != nil, kind == pulsar.Exclusive)
+				if kind == pulsar.Failover && partitions > 0 {
+					// The second consumer takes over the odd partition after a delay, and its keys with it.
+					odd := must(topic.GetPartition(1))(t)
+					eventually(t, func() bool {
+						return must(admin.Topics().GetStats(*odd))(t).Subscriptions["s"].ActiveConsumerName == "b"
+					})
+				}
 
 				sendKeyed(t, topic.String(), 0, count)
 				active := map[string]bool{}

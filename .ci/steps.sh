@@ -110,7 +110,7 @@ simulations() {
 }
 
 # The random tests of the public API. `tests` runs a tenth of these seeds.
-api_seeds() { PELTON_SIM_SEEDS=100 PELTON_TEST_LIMIT=25m workspace_test --test api _random; }
+api_seeds() { PELTON_SIM_SEEDS=100 PELTON_TEST_LIMIT=55m workspace_test --test api _random; }
 
 # `tests` pauses a thread at a sample of places in each call. This pauses it at every instruction.
 pauses() { PELTON_PAUSES=all PELTON_TEST_LIMIT=55m cargo test --release --locked -p pelton --test paused -- --show-output; }

@@ -1,7 +1,7 @@
 //! A destination stores an output no more often than a handler has forwarded it. An exactly-once
 //! stage between synced topics stores it once. Both keep the order of each producer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pelton::{Durability, Position};
 
@@ -18,6 +18,9 @@ pub(super) struct Pipeline {
     acks: BTreeMap<(usize, Label), usize>,
     /// The positions of each output, by its destination and the producer of its original.
     outputs: BTreeMap<(usize, usize, Label), Vec<Position>>,
+    /// The entries that later ones may overtake in a subscription, because they wait for a delay
+    /// or for the backoff after a nack. They join the order when they are due.
+    late: BTreeSet<(usize, usize)>,
 }
 
 impl Checker for Pipeline {
@@ -31,6 +34,16 @@ impl Checker for Pipeline {
                 let attempt = &history.attempts[attempt];
                 for &label in &attempt.labels {
                     *self.acks.entry((attempt.by.sub, label)).or_default() += 1;
+                }
+            }
+            Event::Settled {
+                attempt,
+                how: How::Nack,
+            } => {
+                let attempt = &history.attempts[attempt];
+                let sub = &plan.subs[attempt.by.sub];
+                if sub.forwards() && sub.is_shared() && sub.backoff.is_some() {
+                    self.late.insert((attempt.by.sub, attempt.entry));
                 }
             }
             Event::Started {
@@ -58,6 +71,9 @@ impl Checker for Pipeline {
                     .all(|&it| plan.topics[it].durability == Durability::Synced);
                 let is_exact =
                     plan.subs[sub].style != Style::Handler && (is_synced || history.restarts == 0);
+                if original.due.is_some() && plan.subs[sub].is_shared() {
+                    self.late.insert((sub, seen.serial()));
+                }
                 for label in seen.labels() {
                     let name = |label| (to, original.producer.unwrap(), label);
                     let positions = self.outputs.entry(name(label)).or_default();
@@ -75,15 +91,15 @@ impl Checker for Pipeline {
                         positions.len() <= if is_exact { acks.min(1) } else { acks },
                         "t{to} has {label:?} at {positions:?}"
                     );
-                    // A delayed entry joins the order when it is due.
-                    if original.due.is_some() && plan.subs[sub].is_shared() {
+                    let is_late = |it: Label| self.late.contains(&(sub, it.serial));
+                    if is_late(label) {
                         continue;
                     }
                     if is_exact || (original.run == history.restarts && !plan.has(Step::Reopen)) {
                         let before = self
                             .outputs
                             .range(name(Label::default())..name(label))
-                            .next_back();
+                            .rfind(|it| !is_late(it.0.2));
                         assert!(
                             before.is_none_or(|it| it.1[0] <= seen.position),
                             "t{to} has {label:?} before {before:?}"

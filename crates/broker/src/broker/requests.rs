@@ -46,9 +46,14 @@ impl Broker {
     }
 
     /// Executes the requests whose letters have waited for the log, now that it takes or refuses them.
+    ///
+    /// While a topic's requests are queued, as during a write of its metadata, its letters stay held
+    /// until [`Self::resume`]. The write may delete the topic, and the queue may have newer letters.
     #[cold]
     pub(super) fn release_letters(&mut self) {
-        for (id, request) in self.waiting_letters.release(&self.topics, &mut self.cx) {
+        let is_ready = |name: &str| !self.metadata.is_busy(name);
+        let letters = (self.waiting_letters).release(is_ready, &self.topics, &mut self.cx);
+        for (id, request) in letters {
             self.submit(id, request);
         }
     }
@@ -144,7 +149,12 @@ impl Broker {
 
     /// Executes the requests that waited for a topic, until one starts another write.
     pub(super) fn resume(&mut self, name: &str, mut queue: RequestQueue) {
-        // A producer that waits for exclusive access arrived before all of them.
+        // Held letters are older than the queued requests. They wait again if the log has no room.
+        let letters = (self.waiting_letters).release(|it| it == name, &self.topics, &mut self.cx);
+        for letter in letters.into_iter().rev() {
+            queue.push_front(letter);
+        }
+        // A producer that waits for exclusive access arrived before the queued requests.
         if let Some(topic) = self.topics.named(name) {
             self.admit_waiting_producer(topic.info().id);
         }

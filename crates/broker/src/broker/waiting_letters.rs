@@ -37,13 +37,18 @@ impl WaitingLetters {
         });
     }
 
-    /// Removes all requests, and returns those to execute again.
+    /// Removes the requests for the topics that are ready, and returns those to execute again.
     ///
     /// They are not routed again, so they fail if their topic was deleted. Otherwise a dead letter
     /// would recreate it here.
-    pub(super) fn release(&mut self, topics: &Topics, cx: &mut Ctx) -> Vec<(RequestId, Request)> {
+    pub(super) fn release(
+        &mut self,
+        is_ready: impl Fn(&str) -> bool,
+        topics: &Topics,
+        cx: &mut Ctx,
+    ) -> Vec<(RequestId, Request)> {
         let mut released = Vec::new();
-        for held in self.0.drain(..) {
+        for held in self.0.extract_if(.., |it| is_ready(&it.name)) {
             // A topic that moves here can get the id of one that is gone.
             if topics
                 .named(&held.name)

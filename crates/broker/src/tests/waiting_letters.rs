@@ -65,6 +65,34 @@ fn with_waiting_letters() -> World {
     world
 }
 
+/// Returns a world in which the second letter for the topic "dead" waits for the log.
+fn with_a_held_dead_letter() -> World {
+    let mut world = World::with(Durability::Synced);
+    world.ask(dead_letter("dead", 1)).unwrap();
+    flood(&mut world);
+    world.begin(dead_letter("dead", 20_000));
+    world
+}
+
+/// Lets the log catch up, and only then completes the metadata write that `requests` begin.
+fn finish_a_write_late(world: &mut World, requests: Vec<Request>) {
+    world.disk.holds_meta = true;
+    requests.into_iter().for_each(|it| world.begin(it));
+    world.disk.let_go(true);
+    world.pass_ns(1_000_000);
+    world.disk.holds_meta = false;
+    world.disk.end_meta(true);
+    world.pass_ns(1_000_000);
+}
+
+/// Returns the length of each letter in the topic "t", in order.
+fn stored_letter_bytes(world: &mut World) -> Vec<usize> {
+    let consumer = world.attach(1);
+    world.flow(consumer, 1_000);
+    world.pass_ns(1_000_000);
+    Vec::from_iter(world.read.iter().map(|it| it.1.len()))
+}
+
 #[test]
 fn letters_are_stored_in_order_once_the_log_has_room() {
     let mut world = with_waiting_letters();
@@ -75,13 +103,7 @@ fn letters_are_stored_in_order_once_the_log_has_room() {
         matches!(replies[..], [Ok(Reply::Returned(1)), Ok(Reply::Done)]),
         "{replies:?}"
     );
-    let consumer = world.attach(1);
-    world.flow(consumer, 1_000);
-    world.pass_ns(1_000_000);
-    assert_eq!(
-        Vec::from_iter(world.read.iter().map(|it| it.1.len())),
-        [20_000, 1]
-    );
+    assert_eq!(stored_letter_bytes(&mut world), [20_000, 1]);
 }
 
 #[test]
@@ -101,13 +123,9 @@ fn waiting_letters_fail_with_the_log_and_at_a_shutdown() {
 
 #[test]
 fn a_held_letter_does_not_create_a_topic_that_is_gone() {
-    let mut world = World::with(Durability::Synced);
-    world.ask(dead_letter("dead", 1)).unwrap();
-    flood(&mut world);
-    world.begin(dead_letter("dead", 20_000));
-    world
-        .ask(Request::Named("dead".to_owned(), NamedOp::Delete))
-        .unwrap();
+    let mut world = with_a_held_dead_letter();
+    world.begin(Request::Named("dead".to_owned(), NamedOp::Delete));
+    world.run_until_idle();
     world.disk.let_go(true);
     world.pass_ns(1_000_000);
     let error = world.replies.pop().unwrap().unwrap_err();
@@ -116,11 +134,37 @@ fn a_held_letter_does_not_create_a_topic_that_is_gone() {
 }
 
 #[test]
-fn a_topic_does_not_move_away_from_its_held_letters() {
+fn a_held_letter_does_not_create_a_topic_that_is_being_deleted() {
+    let mut world = with_a_held_dead_letter();
+    let delete = Request::Named("dead".to_owned(), NamedOp::Delete);
+    finish_a_write_late(&mut world, vec![delete]);
+    let replies = &world.replies;
+    assert!(matches!(replies[..], [Ok(_), Err(_)]), "{replies:?}");
+    assert!(!world.broker.has_topic("dead"));
+}
+
+#[test]
+fn a_held_letter_is_not_overtaken_during_a_metadata_write() {
     let mut world = World::with(Durability::Synced);
-    world.ask(dead_letter("dead", 1)).unwrap();
+    world.config.capped = true;
+    world.attach(0);
     flood(&mut world);
-    world.begin(dead_letter("dead", 20_000));
+    world.begin(dead_letter("t", 20_000));
+    // This one first creates its subscription, and the last one queues behind that write.
+    let second = Letter {
+        initial_subscription: "other".to_owned(),
+        ..letter("t", 2)
+    };
+    let second = Request::Shard(ShardOp::DeadLetter(Box::new(second)));
+    finish_a_write_late(&mut world, vec![second, dead_letter("t", 1)]);
+    let replies = std::mem::take(&mut world.replies);
+    assert!(matches!(replies[..], [Ok(_), Ok(_), Ok(_)]), "{replies:?}");
+    assert_eq!(stored_letter_bytes(&mut world), [20_000, 2, 1]);
+}
+
+#[test]
+fn a_topic_does_not_move_away_from_its_held_letters() {
+    let mut world = with_a_held_dead_letter();
     world.run_until_idle();
     let error = world.broker.release_topic("dead").unwrap_err();
     assert!(error.to_string().contains("letters for it"), "{error}");

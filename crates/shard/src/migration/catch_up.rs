@@ -5,11 +5,13 @@
 
 /// A single round without a gain may be due to a burst or a slow sync, so a verdict takes this many.
 const LOST_ROUNDS_MAX: u32 = 3;
-/// The longest rest of a copy for which producers are paused. It is half the time that a move may
-/// pause them, because it is only an estimate.
-const REST_NS_MAX: u64 = 1_000_000_000;
+/// How long the rest of a copy may take once the producers are paused. After that, the move fails.
+pub(super) const PAUSE_NS_MAX: u64 = 2_000_000_000;
+/// The longest rest of a copy for which producers are paused. It is only an estimate, so it
+/// gets half of that time.
+const REST_NS_MAX: u64 = PAUSE_NS_MAX / 2;
 
-/// What to do about a copy that has stopped gaining on the producers.
+/// How a move continues once its copy has stopped gaining on the producers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Pause the producers, and copy the rest.

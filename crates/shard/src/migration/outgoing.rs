@@ -8,7 +8,7 @@ use pelton_metrics::Counter;
 use crate::mesh::message::{
     AbortReason, Adoption, MoveId, MoveMessage, MovePeer, Redirected, TopicTransfer,
 };
-use crate::migration::catch_up::Verdict;
+use crate::migration::catch_up::{PAUSE_NS_MAX, Verdict};
 use crate::migration::copy::{Export, ExportProgress};
 use crate::migration::locations::{Location, Locations};
 use crate::migration::transfer::MoveCtx;
@@ -405,7 +405,7 @@ impl Migration {
                     // Pause publishes, then copy the rest, with the entries that are still being committed.
                     self.paused_ns = Some(paused_ns);
                     cx.broker.hold(topic);
-                    return self.retry(now.mono_ns + TIMEOUT_NS, now, &AbortReason::CopyStalled);
+                    return self.retry(now.mono_ns + PAUSE_NS_MAX, now, &AbortReason::CopyStalled);
                 }
                 ExportProgress::Pending | ExportProgress::Outpaced(_) => {
                     return self.retry(deadline_ns, now, &AbortReason::CopyStalled);

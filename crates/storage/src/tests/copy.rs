@@ -50,7 +50,7 @@ fn without_topic(state: Option<CursorState>) -> Option<CursorState> {
 fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
     for seed in 0..60 {
         let mut rng = Rng(seed + 1);
-        let mut from = World::new(small());
+        let mut from = World::new(overcommitting());
         let slot = from.topic(1);
         from.log.open_sub(slot, SUB, None);
         let before = rng.below(600);

@@ -40,13 +40,20 @@ use trace::Trace;
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 64 << 10,
-        overcommits: true,
         tail_bytes: 64 << 10,
         read_buffers: 4,
         spares_min: 2,
         spares_max: 3,
         log_id: 77,
         ..Options::default()
+    }
+}
+
+/// The same sizes for a test that needs more waiting entries than the segments hold.
+fn overcommitting() -> Options {
+    Options {
+        overcommits: true,
+        ..small()
     }
 }
 

@@ -50,7 +50,7 @@ fn without_topic(state: Option<CursorState>) -> Option<CursorState> {
 fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
     for seed in 0..60 {
         let mut rng = Rng(seed + 1);
-        let mut from = World::new(overcommitting());
+        let mut from = World::new(small());
         let slot = from.topic(1);
         from.log.open_sub(slot, SUB, None);
         let before = rng.below(600);
@@ -66,7 +66,7 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
             from.log.ack_record(slot, SUB, AckDelta::MarkDelete(at));
             from.log.trim(slot, trimmed);
         }
-        let mut to = World::new(small());
+        let mut to = World::new(overcommitting());
         // Another topic shares the destination's blocks.
         let other = to.topic(2);
         let copied = to.log.open_copy(

@@ -1,7 +1,7 @@
 //! Group commit: the conditions for a receipt, and the order of writes and syncs.
 use super::dump::{DumpItem, dump};
 use super::trace::Trace;
-use super::{World, overcommitting, small};
+use super::{World, small};
 use crate::fake::{Fault, Rng};
 use crate::{
     AckDelta, DiskOpKind, Durability, LogEvent, Options, Refused, SubKey, Ticket, TopicKey,
@@ -613,7 +613,7 @@ fn opening_a_durable_topic_creates_spares_and_appends_wait_for_the_first() {
 fn a_first_block_without_room_for_a_checkpoint_is_still_synced() {
     let options = Options {
         slice_bytes: 24 << 10,
-        ..overcommitting()
+        ..small()
     };
     let mut world = World::new(options);
     world.disk.files_max = Some(1);

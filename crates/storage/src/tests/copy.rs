@@ -66,7 +66,7 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
             from.log.ack_record(slot, SUB, AckDelta::MarkDelete(at));
             from.log.trim(slot, trimmed);
         }
-        let mut to = World::new(overcommitting());
+        let mut to = World::new(small());
         // Another topic shares the destination's blocks.
         let other = to.topic(2);
         let copied = to.log.open_copy(

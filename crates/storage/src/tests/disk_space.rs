@@ -1,6 +1,6 @@
 //! Consumed segments, full disks, cursors and their checkpoints.
 use super::trace::Trace;
-use super::{World, overcommitting, small};
+use super::{World, small};
 use crate::fake::Rng;
 use crate::{
     AckDelta, DiskOpKind, Durability, LogEvent, Options, Position, RecoverError, Refused,
@@ -374,7 +374,7 @@ fn a_full_disk_commits_waiting_records_together() {
         let mut world = World::new(Options {
             segment_bytes: 256 << 10,
             block_bytes: 32 << 10,
-            ..overcommitting()
+            ..small()
         });
         let slot = world.topic(1);
         world.log.open_sub(slot, SUB, None);

@@ -1,6 +1,6 @@
 //! Hints, properties, sums and seek by time: in memory, stored, and recovered either way.
 use super::dump::{DumpItem, dump};
-use super::{World, overcommitting, small};
+use super::{World, small};
 use crate::fake::Rng;
 use crate::format::VERSION;
 use crate::{
@@ -236,7 +236,7 @@ fn a_directory_of_an_older_format_is_refused_by_name_and_number() {
 
 #[test]
 fn times_and_properties_are_stored_unchanged() {
-    let mut world = World::new(overcommitting());
+    let mut world = World::new(small());
     let slot = world.topic(1);
     let mut rng = Rng(3);
     let entries: Vec<Entry> = (0..400).map(|_| Entry::random(&mut rng)).collect();

@@ -40,20 +40,15 @@ use trace::Trace;
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 64 << 10,
+        // Tests of a full disk need entries that were accepted and then wait for space. Without
+        // this there are none, and most of those tests still pass, but no longer reach that case.
+        overcommits: true,
         tail_bytes: 64 << 10,
         read_buffers: 4,
         spares_min: 2,
         spares_max: 3,
         log_id: 77,
         ..Options::default()
-    }
-}
-
-/// The same sizes for a test that needs more waiting entries than the segments hold.
-fn overcommitting() -> Options {
-    Options {
-        overcommits: true,
-        ..small()
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a log keeps in the page cache, before and after a sync.
 
-use super::{World, overcommitting, small};
+use super::{World, small};
 use crate::{DiskOpKind, Durability, LogEvent, NewEntry, Options, Refused, TopicKey};
 
 #[test]
@@ -82,7 +82,7 @@ fn synced_pages_leave_the_cache_in_steps_unless_they_will_be_used() {
 
 #[test]
 fn a_lone_entry_that_waits_for_a_segment_is_a_wait_for_the_disk() {
-    let mut world = World::new(overcommitting());
+    let mut world = World::new(small());
     let slot = world.log.open_topic(TopicKey(1), Durability::Written);
     world.publish(slot, b"first");
     let mut appended_ns = 0;
@@ -100,7 +100,7 @@ fn a_lone_entry_that_waits_for_a_segment_is_a_wait_for_the_disk() {
 
 #[test]
 fn entries_that_wait_for_a_full_disk_are_no_wait_for_a_slow_one() {
-    let mut world = World::new(overcommitting());
+    let mut world = World::new(small());
     let slot = world.topic(1);
     world.publish(slot, b"first");
     world.disk.files_max = Some(0);

@@ -118,7 +118,7 @@ pub(crate) enum AbortReason {
     NoMemory,
     #[error("the topic's previous move has not finished")]
     StillArriving,
-    #[error("the target shard is not accepting the topic's entries")]
+    #[error("the topic's entries were not copied to the target shard in time")]
     CopyStalled,
     #[error("the topic gets new entries faster than they can be copied")]
     Outpaced,

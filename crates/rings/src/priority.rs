@@ -75,7 +75,14 @@ impl<C, D> PriorityRing<C, D> {
     /// [`Full`] with the item if the lane is full, or [closed](PriorityRing::is_closed).
     #[inline]
     pub fn push_control(&self, item: C) -> Result<Wake, Full<C>> {
-        self.inbox.control.push(item, || ()).map_err(Full)?;
+        self.push_control_pausing(item, || ())
+    }
+
+    /// Like [`PriorityRing::push_data_pausing`], for the control lane.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn push_control_pausing(&self, item: C, pause: impl FnMut()) -> Result<Wake, Full<C>> {
+        self.inbox.control.push(item, pause).map_err(Full)?;
         Ok(self.inbox.doorbell.ring())
     }
 
@@ -271,8 +278,20 @@ impl<C, D> PriorityReceiver<C, D> {
     ///
     /// It reads cache lines that every push writes, so call it only before a sleep and now and then.
     pub fn pass_stalled(&mut self) -> usize {
-        self.inbox.control.pass_stalled(&mut self.control_head);
-        self.inbox.data.pass_stalled(&mut self.data_head)
+        self.pass_stalled_in(Lane::Control);
+        self.pass_stalled_in(Lane::Data)
+    }
+
+    /// Like [`PriorityReceiver::pass_stalled`], for one lane. Returns the number of slots skipped.
+    ///
+    /// If the next pop from that lane finds nothing, then every push that had returned before this
+    /// call has been popped.
+    #[inline]
+    pub fn pass_stalled_in(&mut self, lane: Lane) -> usize {
+        match lane {
+            Lane::Control => self.inbox.control.pass_stalled(&mut self.control_head),
+            Lane::Data => self.inbox.data.pass_stalled(&mut self.data_head),
+        }
     }
 
     /// Refuses every later push, like [`PriorityRing::close`].

@@ -11,6 +11,11 @@ use pelton_rings::{Lane, PriorityReceiver};
 use crate::port::{Data, Lanes, OverflowReceiver, Stamped};
 
 /// The receiving end of both lanes. Each is FIFO across its ring and its overflow queue.
+///
+/// An overflow queue is served only when its ring is empty, because a sender may have earlier items
+/// there. But the ring's head can be a slot without an item: its sender is preempted, or was in an
+/// earlier lap. The inbox retries for as long as a lane reports an item, so a pop must not wait for
+/// such a slot. While a lane has overflowed, its pops therefore pass over those slots at once.
 #[derive(Debug)]
 pub(super) struct FencedLanes {
     ring: PriorityReceiver<Stamped, Data>,
@@ -92,28 +97,31 @@ impl FencedLanes {
         }
     }
 
+    /// Pops the next data item. The caller handles it, and then opens the fences.
     #[inline]
     pub(super) fn pop_data(&mut self) -> Option<Data> {
-        if let Some(data) = self.ring.pop_data() {
-            self.data_popped += 1;
-            return Some(data);
+        let has_overflowed = self.overflow.has_data;
+        if has_overflowed {
+            self.data_popped += self.ring.pass_stalled_in(Lane::Data) as u64;
         }
-        // An unfinished push may be hiding earlier items from the sender that overflowed.
-        let next = self.overflow.has_data && self.ring.data_len() == 0;
-        if next { self.overflow.pop_data() } else { None }
+        match self.ring.pop_data() {
+            Some(data) => {
+                self.data_popped += 1;
+                Some(data)
+            }
+            None if has_overflowed => self.overflow.pop_data(),
+            None => None,
+        }
     }
 
     pub(super) fn pop_control(&mut self) -> Option<Stamped> {
-        if let Some(item) = self.ring.pop_control() {
-            return Some(item);
+        if !self.overflow.has_control {
+            return self.ring.pop_control();
         }
-        // As in `pop_data`.
-        let next = self.overflow.has_control && self.ring.control_len() == 0;
-        if next {
-            self.overflow.pop_control()
-        } else {
-            None
-        }
+        // Passing over data slots too could open a fence, and this item would then overtake the
+        // request that has waited there.
+        self.ring.pass_stalled_in(Lane::Control);
+        (self.ring.pop_control()).or_else(|| self.overflow.pop_control())
     }
 
     pub(super) fn pop_unfenced(&mut self) -> Option<Stamped> {

@@ -1,5 +1,7 @@
 //! Lane scheduling and fences, tested on an inbox without a shard.
 
+mod preempted;
+
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,9 +31,13 @@ struct Fixture {
 }
 
 fn fixture() -> Fixture {
+    fixture_with_slots((256, 1_024))
+}
+
+fn fixture_with_slots(lane_slots: (usize, usize)) -> Fixture {
     let clock = Clock::new();
-    let (shared, lanes) = Shared::new(0, 2, (256, 1_024), Budget::unlimited());
-    let (other, _) = Shared::new(1, 2, (256, 1_024), Budget::unlimited());
+    let (shared, lanes) = Shared::new(0, 2, lane_slots, Budget::unlimited());
+    let (other, _) = Shared::new(1, 2, lane_slots, Budget::unlimited());
     let mut ends = connect(&[Arc::clone(&shared), other]);
     let (peer, _) = ends.pop().unwrap();
     let (_, peers) = ends.pop().unwrap();

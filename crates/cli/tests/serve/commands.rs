@@ -1,10 +1,11 @@
 //! The commands that use a running server: produce, consume, topics, subscriptions and trace.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _};
 use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
-use pelton_testkit::{Server, binary};
+use pelton_shard::has_lost_reader;
+use pelton_testkit::{Server, binary, wait_until};
 use pelton_wire::commands::SubType;
 use serde_json::{Value, json};
 
@@ -13,6 +14,10 @@ const HOSTILE: &str = "a\x1b[2J\x1b]0;b\x07\u{9b}c";
 
 /// Starts the binary with the server's addresses in its environment.
 pub(crate) fn start(server: &Server, args: &[&str]) -> Child {
+    start_with_stdout(server, args, Stdio::piped())
+}
+
+fn start_with_stdout(server: &Server, args: &[&str], stdout: Stdio) -> Child {
     let mut command = Command::new(binary());
     command.env("PELTON_URL", format!("pulsar://{}", server.address));
     command.env(
@@ -22,7 +27,7 @@ pub(crate) fn start(server: &Server, args: &[&str]) -> Child {
     command
         .args(args)
         .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
+        .stdout(stdout)
         .stderr(Stdio::piped());
     command.spawn().expect("run the binary")
 }
@@ -122,11 +127,28 @@ fn a_reader_at_the_end_misses_nothing_while_it_is_detached() {
     assert_eq!(reader.wait_with_output().unwrap().stdout, b"missed\nlast\n");
 }
 
+/// Starts a consumer of `topic`, and returns it with both ends of the pipe that it prints to.
+fn consume_into_pipe(server: &Server, topic: &str) -> (Child, PipeReader, PipeWriter) {
+    let (reader, writer) = std::io::pipe().unwrap();
+    let stdout = writer.try_clone().unwrap().into();
+    let consumer = start_with_stdout(server, &["consume", topic, "-s", "s"], stdout);
+    (consumer, reader, writer)
+}
+
+/// Closes a pipe, and waits until writers can see that.
+///
+/// A process that another test is starting has a copy of every descriptor until it calls `exec`, so
+/// the pipe can stay open for a while after its reader is dropped here.
+fn close_pipe(reader: PipeReader, writer: &PipeWriter) {
+    drop(reader);
+    wait_until(|| has_lost_reader(writer));
+}
+
 #[test]
 fn a_closed_pipe_leaves_messages_unacked() {
     let server = Server::start(&[]);
-    let mut consumer = start(&server, &["consume", "t", "-s", "s"]);
-    drop(consumer.stdout.take());
+    let (mut consumer, reader, writer) = consume_into_pipe(&server, "t");
+    close_pipe(reader, &writer);
     ok(&server, "produce t one");
     assert!(consumer.wait().unwrap().success());
     assert_eq!(backlog(&server, "t"), 1);
@@ -137,10 +159,13 @@ fn a_pipe_that_closes_after_acks_is_reported() {
     let server = Server::start(&[]);
     for (name, is_closed) in [("a", true), ("b", false)] {
         ok(&server, &format!("produce {name} one two"));
-        let mut consumer = start(&server, &["consume", name, "-s", "s"]);
-        let mut output = BufReader::new(consumer.stdout.take().unwrap());
-        output.read_line(&mut String::new()).unwrap();
-        let _open = (!is_closed).then_some(output);
+        let (consumer, reader, writer) = consume_into_pipe(&server, name);
+        BufReader::new(&reader)
+            .read_line(&mut String::new())
+            .unwrap();
+        if is_closed {
+            close_pipe(reader, &writer);
+        }
         Command::new("kill")
             .arg(consumer.id().to_string())
             .status()

@@ -195,7 +195,8 @@ impl<T> Mpsc<T> {
         sequence == head.next | PUBLISHED
     }
 
-    /// Returns the head position if an interrupted producer has claimed but not published it.
+    /// Returns the head position if its slot is claimed but not published, or is skipped in this lap.
+    #[inline]
     pub(crate) fn stalled(&self, head: &Head) -> Option<usize> {
         (!self.is_drained(head) && !self.waits(head)).then_some(head.next)
     }

@@ -235,8 +235,8 @@ impl<C, D> PriorityReceiver<C, D> {
         self.inbox.data.waits(&self.data_head)
     }
 
-    /// Returns whether either lane has something to pop. Suitable for the recheck before sleeping.
-    /// A claimed slot at the head does not count; its producer rings once it is published.
+    /// Returns whether either lane has something to pop. Items behind a [stalled](Self::stalled) slot
+    /// do not count, so the recheck before sleeping must [pass over](Self::pass_stalled) it first.
     #[inline]
     pub fn has_published(&self) -> bool {
         self.control_waits() || self.data_waits()
@@ -266,6 +266,10 @@ impl<C, D> PriorityReceiver<C, D> {
     /// Returns the lane and position of a head slot that an interrupted producer has claimed but
     /// not published. Only that lane is blocked. Equal results from two calls mean that it was
     /// blocked throughout.
+    ///
+    /// A slot that was passed over is also stalled in each later lap that skips it. Nobody will
+    /// publish it then, so the lane stays blocked until the receiver passes over it again.
+    #[inline]
     pub fn stalled(&self) -> Option<(Lane, usize)> {
         let control = self.inbox.control.stalled(&self.control_head);
         let data = || self.inbox.data.stalled(&self.data_head);

@@ -11,4 +11,5 @@ mod inspect;
 mod lanes;
 mod open;
 mod repair;
+mod stalls;
 mod stop;

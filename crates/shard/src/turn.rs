@@ -401,6 +401,8 @@ impl Shard {
         let shutdown = self.shutdown.get_or_insert_with(|| {
             Shutdown::new(request, now.mono_ns, self.observer.entries_total())
         });
+        // The drain relies on every turn taking an item, which a blocked lane would prevent.
+        self.inbox.pass_stalled();
         let (control, data) = self.inbox.depths();
         let awaits_letters = shutdown.may_await_letters(now.mono_ns);
         let has_forwarded_all = shutdown.has_drained_lanes(control + data)
@@ -436,10 +438,9 @@ impl Shard {
     #[inline(always)]
     fn end_turn(&mut self, now: Now, credit: u32, work: TurnWork) -> Work {
         self.observer.record_turn(now.mono_ns, credit, work);
+        let mut has_unblocked_lane = false;
         if self.observer.is_sample_due(now.mono_ns) {
-            if (self.observer).sample_stall(now.mono_ns, self.inbox.stalled()) {
-                self.inbox.pass_stalled();
-            }
+            has_unblocked_lane = self.inbox.sample_stall(&mut self.observer, now.mono_ns);
             self.observer
                 .sample_load(now.mono_ns, self.inbox.data_depth());
         }
@@ -448,6 +449,7 @@ impl Shard {
         // publish may fit after this turn's trims.
         let has_follow_up = work.to_itself > 0 || work.written_bytes > 0 || work.completions > 0;
         let more = has_follow_up
+            || has_unblocked_lane
             || self.broker.has_work()
             || self.shutdown.as_ref().is_some_and(Shutdown::wants_turn)
             || (items > 0 && self.inbox.producers().any_blocked());

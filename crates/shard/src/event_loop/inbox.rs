@@ -21,6 +21,7 @@ use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::lanes::FencedLanes;
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{CONTROL, DATA, PeerReceiver};
+use crate::observe::Observer;
 use crate::port::{Control, Data, Lanes, ReadyBits, Shared, Stamped, for_each_bit};
 use crate::stats::LaneLevels;
 
@@ -218,7 +219,9 @@ impl Inbox {
                     }
                 };
                 if taken.0 == 0 {
-                    // All control was fenced or all data blocked, so the credit is refunded.
+                    // All control was fenced or all data blocked, so the credit is refunded. This
+                    // spends no budget. The loop ends only because a pop that yields nothing has
+                    // removed the item or source that was reported as waiting.
                     self.credit = before;
                     continue;
                 }
@@ -368,6 +371,7 @@ impl Inbox {
     }
 
     /// Returns the slot that blocks a lane, if a sender was preempted in the middle of a push.
+    #[inline]
     pub(crate) fn stalled(&self) -> Option<(Lane, usize)> {
         self.lanes.stalled()
     }
@@ -375,6 +379,18 @@ impl Inbox {
     /// Lets the items behind such slots go ahead. The senders of those slots push again when they run.
     pub(crate) fn pass_stalled(&mut self) {
         self.lanes.pass_stalled();
+    }
+
+    /// Looks for a slot that blocks a lane, and passes over it if it has done so for long. Each
+    /// sample postpones the periodic one, so each has to act on what it finds. Returns true if that
+    /// may have uncovered items.
+    #[inline]
+    pub(crate) fn sample_stall(&mut self, observer: &mut Observer, now_ns: u64) -> bool {
+        let is_lasting = observer.sample_stall(now_ns, self.stalled());
+        if is_lasting {
+            self.pass_stalled();
+        }
+        is_lasting
     }
 
     /// Sets how many grant and ack bits are scanned.

@@ -13,9 +13,12 @@ use crate::port::{Data, Lanes, OverflowReceiver, Stamped};
 /// The receiving end of both lanes. Each is FIFO across its ring and its overflow queue.
 ///
 /// An overflow queue is served only when its ring is empty, because a sender may have earlier items
-/// there. But the ring's head can be a slot without an item: its sender is preempted, or was in an
-/// earlier lap. The inbox retries for as long as a lane reports an item, so a pop must not wait for
-/// such a slot. While a lane has overflowed, its pops therefore pass over those slots at once.
+/// there. But the ring's head can be a slot without an item: its sender is preempted, or was
+/// preempted in an earlier lap. The inbox retries for as long as a lane reports an item, so a pop
+/// must not wait for such a slot. While a lane has overflowed, its pops pass over them at once.
+///
+/// A pop must learn of the overflow before it finds the ring empty. Otherwise a sender could fill
+/// the ring and overflow in between, and its last item would come first.
 #[derive(Debug)]
 pub(super) struct FencedLanes {
     ring: PriorityReceiver<Stamped, Data>,
@@ -85,6 +88,7 @@ impl FencedLanes {
         )
     }
 
+    #[inline]
     pub(super) fn stalled(&self) -> Option<(Lane, usize)> {
         self.ring.stalled()
     }
@@ -118,8 +122,8 @@ impl FencedLanes {
         if !self.overflow.has_control {
             return self.ring.pop_control();
         }
-        // Passing over data slots too could open a fence, and this item would then overtake the
-        // request that has waited there.
+        // Not `self.pass_stalled()`: that also passes over data slots, which can open a fence. This
+        // item would then overtake the request that has waited there.
         self.ring.pass_stalled_in(Lane::Control);
         (self.ring.pop_control()).or_else(|| self.overflow.pop_control())
     }

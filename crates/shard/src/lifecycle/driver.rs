@@ -305,7 +305,7 @@ impl DrivenShard {
         let before = ON_SHARD_THREAD.replace(true);
         let mut work = shard.turn();
         ON_SHARD_THREAD.set(before);
-        if shard.may_await_space() {
+        if shard.may_need_retry(work.items) {
             work.next_deadline_ns = shard.with_retry(work.next_deadline_ns);
         }
         shard.shared().suspend_heartbeat();

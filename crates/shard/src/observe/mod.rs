@@ -126,8 +126,7 @@ impl Observer {
     }
 
     #[inline]
-    pub(crate) fn begin_idle(&mut self, now_ns: u64, stalled: Option<(Lane, usize)>) {
-        self.sample_stall(now_ns, stalled);
+    pub(crate) fn begin_idle(&mut self, now_ns: u64) {
         self.load.idle(now_ns, self.turns.busy_ns());
         if let Some(recorder) = &mut self.recorder {
             recorder.begin_idle(now_ns);
@@ -147,7 +146,8 @@ impl Observer {
         self.stalls.is_due(now_ns)
     }
 
-    /// Returns `true` if the last sample has found the same slot.
+    /// Returns `true` if it is time to pass over the `stalled` slot.
+    #[must_use]
     pub(crate) fn sample_stall(&mut self, now_ns: u64, stalled: Option<(Lane, usize)>) -> bool {
         (self.stalls).sample(now_ns, stalled, &mut self.metrics.counters)
     }

@@ -1,8 +1,8 @@
 //! Detects a lane that is blocked by an unfinished push.
 //!
 //! A sender preempted between claiming and publishing a slot blocks everything behind it. The other
-//! lane keeps running, so a busy shard would not notice without sampling. It passes over a slot that two
-//! samples have found, and over any before it sleeps.
+//! lane keeps running, so a busy shard would not notice without sampling. It passes over a slot that its
+//! samples have found for a millisecond. A younger one usually belongs to a sender that is running.
 
 use pelton_metrics::{Counter, Counters};
 use pelton_rings::Lane;
@@ -30,7 +30,7 @@ impl StallDetector {
     }
 
     /// Records the slot that blocks a lane now. If the last sample saw the same slot, the time since then counts
-    /// as stalled, and this returns `true`.
+    /// as stalled. Returns `true` once the slot has blocked its lane for a whole sampling interval.
     pub(super) fn sample(
         &mut self,
         now_ns: u64,
@@ -45,7 +45,7 @@ impl StallDetector {
         let since_ns = same.map_or(now_ns, |stall| stall.since_ns);
         self.stall = slot.map(|slot| Stall { slot, since_ns });
         self.sampled_ns = now_ns;
-        same.is_some()
+        self.stalled_ns(now_ns) >= SAMPLE_INTERVAL_NS
     }
 
     /// Returns the age of the stall seen by the last sample, or 0.
@@ -77,7 +77,8 @@ mod tests {
         assert_eq!(detector.stalled_ns(6_000), 4_000);
         assert_eq!(sample(&mut detector, 9_000, None), 3_000);
         assert_eq!(detector.stalled_ns(9_000), 0);
-        let is_lasting = [10_000, 11_000].map(|at_ns| detector.sample(at_ns, first, &mut counters));
-        assert_eq!(is_lasting, [false, true]);
+        let is_lasting = [10_000, 11_000, 1_009_999, 1_010_000]
+            .map(|at_ns| detector.sample(at_ns, first, &mut counters));
+        assert_eq!(is_lasting, [false, false, false, true]);
     }
 }

@@ -13,9 +13,9 @@ use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
 use crate::port::memory::Budget;
 use crate::port::{Control, Data, Settlement, Shared, Stamped, reply};
-use crate::{EngineOptions, Idle, LONG_TURN_NS, open};
+use crate::{LONG_TURN_NS, open};
 
-fn ack(entry: u64) -> Data {
+pub(super) fn ack(entry: u64) -> Data {
     Data::new(
         ConsumerId { slot: 0, serial: 1 },
         Settlement::Ack(Position { ledger: 1, entry }),
@@ -26,38 +26,6 @@ fn control() -> Stamped {
     let (reply, _nobody_waits) = reply();
     let spare = Box::default();
     Stamped::new(Control::Stats { spare, reply }, 0)
-}
-
-#[test]
-fn an_unfinished_push_holds_up_neither_lane() {
-    for idle in [Idle::Park, Idle::Busy] {
-        let runtime = open(EngineOptions { idle, ..options() }).unwrap();
-        let (handle, mut claims) = (runtime.handle(0), 0);
-        let pushed = handle.shared.inbox.push_data_pausing(ack(0), || {
-            claims += 1;
-            if claims > 1 {
-                return;
-            }
-            // These go round the lane several times. Nothing but their own pushes wakes the shard.
-            for entry in 1..3 * handle.shared.inbox.capacity().1 as u64 {
-                wait_until(|| handle.data(ack(entry)).is_ok());
-            }
-            wait_until(|| handle.shared.inbox.data_len() == 0);
-            assert_eq!(stats(handle).lanes.data, 0);
-        });
-        handle.shared.wake(pushed.unwrap());
-        assert!(claims > 1, "the sender pushes again");
-        wait_until(|| stats(handle).lanes.data == 0);
-    }
-}
-
-fn wait_until(mut is_done: impl FnMut() -> bool) {
-    let clock = pelton_sys::Clock::new();
-    let end_ns = clock.now_ns() + pelton_sys::nanos(TIMEOUT);
-    while !is_done() {
-        assert!(clock.now_ns() < end_ns, "the lane is blocked");
-        std::thread::yield_now();
-    }
 }
 
 #[test]

@@ -311,8 +311,7 @@ impl Shard {
         counters.add(Counter::ForcedData, self.inbox.take_forced());
         self.shared.refusals.take(counters);
         self.shared.warnings.take(counters);
-        self.observer
-            .sample_stall(now.mono_ns, self.inbox.stalled());
+        self.inbox.sample_stall(&mut self.observer, now.mono_ns);
         let lanes = self.inbox.levels(now.mono_ns);
         self.observer
             .take_stats(self.shared.index, broker, lanes, spare, now.mono_ns)

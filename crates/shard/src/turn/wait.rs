@@ -20,6 +20,8 @@ impl Shard {
     /// Returns true if a turn would find work. This is the last check before parking, so it must
     /// cover every source.
     pub(crate) fn has_work(&mut self) -> bool {
+        // An unfinished push hides the items behind it, and their senders have rung already.
+        self.inbox.pass_stalled();
         self.has_urgent_work() || self.inbox.has_acks()
     }
 
@@ -55,17 +57,21 @@ impl Shard {
         }
     }
 
+    /// Returns true if the deadline of a driven turn that has handled `items` must go through
+    /// [`Shard::with_retry`]. The caller waits only after a turn without items.
     #[inline(always)]
-    pub(crate) fn may_await_space(&self) -> bool {
-        self.may_await_space
+    pub(crate) fn may_need_retry(&self, items: u32) -> bool {
+        self.may_await_space || (items == 0 && self.inbox.stalled().is_some())
     }
 
-    /// Brings a deadline forward to the next look at the handles that wait for space, if there are any.
+    /// Brings a deadline forward if handles wait for space or a lane is blocked. No input announces
+    /// the end of either, so a turn has to look again.
     #[cold]
     #[inline(never)]
     pub(crate) fn with_retry(&mut self, deadline_ns: Option<u64>) -> Option<u64> {
         self.may_await_space = self.any_awaits_space();
-        let retry_ns = (self.may_await_space).then(|| self.clock.now_ns().saturating_add(RETRY_NS));
+        let needs_retry = self.may_await_space || self.inbox.stalled().is_some();
+        let retry_ns = needs_retry.then(|| self.clock.now_ns().saturating_add(RETRY_NS));
         earlier(deadline_ns, retry_ns)
     }
 
@@ -103,7 +109,8 @@ impl Shard {
             return;
         }
         let in_flight = self.backend.in_flight();
-        self.observer.begin_idle(start_ns, self.inbox.stalled());
+        self.inbox.sample_stall(&mut self.observer, start_ns);
+        self.observer.begin_idle(start_ns);
         let is_shared = self.sharing.is_shared(start_ns);
         if is_shared && self.rest(start_ns) {
             return self.parker.record_gap(start_ns, false, in_flight);
@@ -247,8 +254,6 @@ impl Shard {
     ) -> Option<u64> {
         self.shared.doorbell().announce_for(least);
         self.backend.arm_sleep();
-        // The senders of the items behind an unfinished push have rung already.
-        self.inbox.pass_stalled();
         match self.timeout_ns(deadline_ns, max_ns) {
             timeout_ns if timeout_ns != Some(0) && !self.has_work() => timeout_ns,
             _ => Some(0),
@@ -293,7 +298,7 @@ impl Shard {
         }
         if woken {
             self.observer.counters().increment(Counter::Wakes);
-            if !self.has_work() {
+            if !self.has_urgent_work() && !self.inbox.has_acks() {
                 self.observer.counters().increment(Counter::WakesUseless);
             }
         }

@@ -174,6 +174,15 @@ fn random_preemptions_and_overflows_keep_every_item_and_its_order() {
         println!("seed {seed}");
         assert_ends(move |model| {
             model.play(&mut Rng(seed), SLOTS);
+            // More items would open a fence that was forgotten, so half of the seeds first drain
+            // the lanes as a shard does before it sleeps.
+            if seed % 2 == 0 {
+                for _ in 0..=2 * SLOTS {
+                    model.fixture.inbox.pass_stalled();
+                    model.take(u64::MAX);
+                }
+                model.assert_all_delivered();
+            }
             model.overflow_and_drain();
         });
     }

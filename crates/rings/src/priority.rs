@@ -271,10 +271,18 @@ impl<C, D> PriorityReceiver<C, D> {
     /// publish it then, so the lane stays blocked until the receiver passes over it again.
     #[inline]
     pub fn stalled(&self) -> Option<(Lane, usize)> {
-        let control = self.inbox.control.stalled(&self.control_head);
-        let data = || self.inbox.data.stalled(&self.data_head);
+        let [control, data] = self.stalled_slots();
         let control = control.map(|place| (Lane::Control, place));
-        control.or_else(|| data().map(|place| (Lane::Data, place)))
+        control.or(data.map(|place| (Lane::Data, place)))
+    }
+
+    /// Returns the [stalled](Self::stalled) positions of the control lane and of the data lane.
+    #[inline]
+    pub fn stalled_slots(&self) -> [Option<usize>; 2] {
+        [
+            self.inbox.control.stalled(&self.control_head),
+            self.inbox.data.stalled(&self.data_head),
+        ]
     }
 
     /// Passes over the pushes that [block a lane](PriorityReceiver::stalled), which then start again. Returns

@@ -370,23 +370,23 @@ impl Inbox {
         std::mem::take(&mut self.forced)
     }
 
-    /// Returns the slot that blocks a lane, if a sender was preempted in the middle of a push.
+    /// Returns true if a lane's ring has an item, or a slot that may be hiding one.
     #[inline]
-    pub(crate) fn stalled(&self) -> Option<(Lane, usize)> {
-        self.lanes.stalled()
+    pub(crate) fn has_claimed_slots(&self) -> bool {
+        self.lanes.has_claimed_slots()
     }
 
-    /// Lets the items behind such slots go ahead. The senders of those slots push again when they run.
+    /// Passes over the slots that block a lane: unfinished pushes, whose senders then push again, and
+    /// the gaps that those leave in later laps.
     pub(crate) fn pass_stalled(&mut self) {
         self.lanes.pass_stalled();
     }
 
-    /// Looks for a slot that blocks a lane, and passes over it if it has done so for long. Each
-    /// sample postpones the periodic one, so each has to act on what it finds. Returns true if that
-    /// may have uncovered items.
+    /// Passes over a slot that has blocked its lane for a millisecond, and returns true if there was
+    /// one. Every sample postpones the periodic one, so no caller may sample without passing over.
     #[inline]
     pub(crate) fn sample_stall(&mut self, observer: &mut Observer, now_ns: u64) -> bool {
-        let is_lasting = observer.sample_stall(now_ns, self.stalled());
+        let is_lasting = observer.sample_stall(now_ns, self.lanes.stalled_slots());
         if is_lasting {
             self.pass_stalled();
         }

@@ -15,7 +15,7 @@ use crate::port::{Data, Lanes, OverflowReceiver, Stamped};
 /// An overflow queue is served only when its ring is empty, because a sender may have earlier items
 /// there. But the ring's head can be a slot without an item: its sender is preempted, or was
 /// preempted in an earlier lap. The inbox retries for as long as a lane reports an item, so a pop
-/// must not wait for such a slot. While a lane has overflowed, its pops pass over them at once.
+/// must not wait for such a slot. While a lane has overflowed, its pops pass over it at once.
 ///
 /// A pop must learn of the overflow before it finds the ring empty. Otherwise a sender could fill
 /// the ring and overflow in between, and its last item would come first.
@@ -83,14 +83,19 @@ impl FencedLanes {
     pub(super) fn depths(&self) -> (usize, usize) {
         let (control, data) = self.overflow.lens();
         (
-            self.ring.control_len() + control + self.fenced.len(),
+            self.ring.control_len() + control + self.fenced.len() + self.unfenced.len(),
             self.ring.data_len() + data,
         )
     }
 
     #[inline]
-    pub(super) fn stalled(&self) -> Option<(Lane, usize)> {
-        self.ring.stalled()
+    pub(super) fn has_claimed_slots(&self) -> bool {
+        !self.ring.is_drained()
+    }
+
+    #[inline]
+    pub(super) fn stalled_slots(&self) -> [Option<usize>; 2] {
+        self.ring.stalled_slots()
     }
 
     /// See [`PriorityReceiver::pass_stalled`].

@@ -12,7 +12,6 @@ use pelton_balance::Round;
 use pelton_broker::storage::LogStats;
 use pelton_broker::{Broker, BrokerStats, Outcome, Receipts, Refusal, TopicLoad};
 use pelton_metrics::{Counter, Counters, Recorder, ShardMetrics, StageRecorder, StageTimes};
-use pelton_rings::Lane;
 
 use crate::observe::recorder::FlightRecorder;
 use crate::observe::stalls::StallDetector;
@@ -146,9 +145,9 @@ impl Observer {
         self.stalls.is_due(now_ns)
     }
 
-    /// Returns `true` if it is time to pass over the `stalled` slot.
+    /// Returns `true` if it is time to pass over the `stalled` slots.
     #[must_use]
-    pub(crate) fn sample_stall(&mut self, now_ns: u64, stalled: Option<(Lane, usize)>) -> bool {
+    pub(crate) fn sample_stall(&mut self, now_ns: u64, stalled: [Option<usize>; 2]) -> bool {
         (self.stalls).sample(now_ns, stalled, &mut self.metrics.counters)
     }
 

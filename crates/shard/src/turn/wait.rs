@@ -12,13 +12,14 @@ use crate::turn::Shard;
 /// Polls between two clock reads while spinning.
 const POLLS_PER_CLOCK_READ: u32 = 16;
 /// Retry interval while waiting for space in a ring, the log or the memory budget, which nothing signals.
+/// A blocked lane is checked at the same interval.
 const RETRY_NS: u64 = 1_000_000;
 /// How long to wait for a delayed wake-up after a timeout that found work.
 const LATE_WAKE_NS: u64 = 10_000_000;
 
 impl Shard {
     /// Returns true if a turn would find work. This is the last check before parking, so it must
-    /// cover every source.
+    /// cover every source. It first passes over the slots that block a lane.
     pub(crate) fn has_work(&mut self) -> bool {
         // An unfinished push hides the items behind it, and their senders have rung already.
         self.inbox.pass_stalled();
@@ -31,8 +32,8 @@ impl Shard {
         std::mem::take(&mut self.has_deferred_passes) || self.inbox.has_appends()
     }
 
-    /// Like [`Shard::has_work`], except for counted acks. A publish often follows an ack closely,
-    /// and should not have to wait for a turn that only collects it.
+    /// Like [`Shard::has_work`], but passes over no slot and ignores counted acks. A publish often
+    /// follows an ack closely, and should not have to wait for a turn that only collects it.
     #[inline(always)]
     pub(super) fn has_urgent_work(&mut self) -> bool {
         self.inbox.has_work()
@@ -61,7 +62,7 @@ impl Shard {
     /// [`Shard::with_retry`]. The caller waits only after a turn without items.
     #[inline(always)]
     pub(crate) fn may_need_retry(&self, items: u32) -> bool {
-        self.may_await_space || (items == 0 && self.inbox.stalled().is_some())
+        self.may_await_space || (items == 0 && self.inbox.has_claimed_slots())
     }
 
     /// Brings a deadline forward if handles wait for space or a lane is blocked. No input announces
@@ -70,7 +71,7 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn with_retry(&mut self, deadline_ns: Option<u64>) -> Option<u64> {
         self.may_await_space = self.any_awaits_space();
-        let needs_retry = self.may_await_space || self.inbox.stalled().is_some();
+        let needs_retry = self.may_await_space || self.inbox.has_claimed_slots();
         let retry_ns = needs_retry.then(|| self.clock.now_ns().saturating_add(RETRY_NS));
         earlier(deadline_ns, retry_ns)
     }
@@ -192,7 +193,7 @@ impl Shard {
             // it. A parked shard has a timeout for that. One that spins without end needs this.
             // The same holds for a lane that a preempted sender blocks.
             if now_ns >= start_ns + RETRY_NS
-                && (self.reservations.has_waiters() || self.inbox.stalled().is_some())
+                && (self.reservations.has_waiters() || self.inbox.has_claimed_slots())
             {
                 self.inbox.pass_stalled();
                 return true;
@@ -298,6 +299,7 @@ impl Shard {
         }
         if woken {
             self.observer.counters().increment(Counter::Wakes);
+            // Not `has_work`, which would make the senders that are running push again.
             if !self.has_urgent_work() && !self.inbox.has_acks() {
                 self.observer.counters().increment(Counter::WakesUseless);
             }

@@ -168,6 +168,17 @@ fn overflowed_items_do_not_wait_for_the_gap_that_a_sender_has_left() {
     }
 }
 
+/// A shutdown closes the broker as soon as the depths are 0.
+#[test]
+fn a_request_counts_as_queued_after_its_fence_has_opened() {
+    Model::new().preempt(Lane::Data, |model| {
+        model.send_barrier();
+        model.take(1);
+        model.fixture.inbox.pass_stalled();
+        assert_eq!(model.fixture.inbox.depths(), (1, 0));
+    });
+}
+
 #[test]
 fn random_preemptions_and_overflows_keep_every_item_and_its_order() {
     for seed in 0..1_000 {

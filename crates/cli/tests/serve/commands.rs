@@ -160,9 +160,7 @@ fn a_pipe_that_closes_after_acks_is_reported() {
     for (name, is_closed) in [("a", true), ("b", false)] {
         ok(&server, &format!("produce {name} one two"));
         let (consumer, reader, writer) = consume_into_pipe(&server, name);
-        BufReader::new(&reader)
-            .read_line(&mut String::new())
-            .unwrap();
+        wait_until(|| backlog(&server, name) == 0);
         if is_closed {
             close_pipe(reader, &writer);
         }

@@ -382,8 +382,9 @@ impl Inbox {
         self.lanes.pass_stalled();
     }
 
-    /// Passes over a slot that has blocked its lane for a millisecond, and returns true if there was
-    /// one. Every sample postpones the periodic one, so no caller may sample without passing over.
+    /// Once a slot has blocked its lane for a millisecond, passes over the stalled slots of both
+    /// lanes and returns true. Every sample postpones the periodic one, so no caller may sample
+    /// without passing over.
     #[inline]
     pub(crate) fn sample_stall(&mut self, observer: &mut Observer, now_ns: u64) -> bool {
         let is_lasting = observer.sample_stall(now_ns, self.lanes.stalled_slots());

@@ -10,7 +10,7 @@ use pelton_rings::Lane;
 use super::{Fixture, Next, ack, fixture_with_slots};
 use crate::event_loop::inbox::Item;
 use crate::port::{Barrier, Control, Ports, Stamped};
-use crate::tests::harness::TIMEOUT;
+use crate::tests::harness::{TIMEOUT, spawn};
 
 const SLOTS: usize = 4;
 
@@ -136,7 +136,7 @@ impl Model {
 /// Runs `test` on a thread of its own, so that an inbox that loops for ever fails it.
 fn assert_ends(test: impl FnOnce(&mut Model) + Send + 'static) {
     let (done, is_done) = crossbeam_channel::bounded(1);
-    std::thread::spawn(move || {
+    spawn(move || {
         test(&mut Model::new());
         done.send(())
     });

@@ -3,7 +3,7 @@
     load.py HISTORY URL NAME ROLES TOPIC...
 
 ROLES is a comma-separated list of `fill` (begin with a backlog), `produce` (as NAME, until SIGTERM), `consume` and `read`.
-With `slow`, it produces one message a second.
+With `slow`, it produces one message a second. Every other topic gets batches, or with `batched`, every topic.
 """
 
 import contextlib
@@ -125,8 +125,9 @@ def main(path, url, name, roles, *topics):
     signal.signal(signal.SIGTERM, lambda *_: load.stopping.set())
     interval_s = 1 if "slow" in roles else INTERVAL_S
     for index, topic in enumerate(topics):
+        is_batched = "batched" in roles or index % 2 == 1
         jobs = {
-            "produce": (load.produce, topic, name, FILL_MESSAGES if "fill" in roles else 0, interval_s, index % 2 == 1),
+            "produce": (load.produce, topic, name, FILL_MESSAGES if "fill" in roles else 0, interval_s, is_batched),
             "consume": (load.consume, topic),
             "read": (load.read, topic, name),
         }

@@ -56,9 +56,20 @@ class SlowTrial(PartitionedTrial):
         super().start_load(name, f"{roles},slow", nodes, topics)
 
 
+class EvenTrial(PartitionedTrial):
+    """Every partition gets the same load.
+
+    On a busy host, the client's I/O thread makes only a few writes a second for each producer. One that batches then
+    sends larger batches, but one that does not falls behind. So here they all batch.
+    """
+
+    def start_load(self, name, roles, nodes, topics):
+        super().start_load(name, f"{roles},batched", nodes, topics)
+
+
 def spread_balance(cluster):
     cluster.shard_count = 12
-    trial = PartitionedTrial(cluster)
+    trial = EvenTrial(cluster)
     same(sorted(shards_of(cluster, trial.topics)), list(range(12)))
     check_shares(trial)
     before = cluster.shards()

@@ -3,7 +3,7 @@
     load.py HISTORY URL NAME ROLES TOPIC...
 
 ROLES is a comma-separated list of `fill` (begin with a backlog), `produce` (as NAME, until SIGTERM), `consume` and `read`.
-With `slow`, it produces one message a second. Every other topic gets batches, or with `batched`, every topic.
+With `slow`, it produces one message a second. Every second topic gets batches, or with `batched`, every topic.
 """
 
 import contextlib

@@ -51,9 +51,7 @@ class SlowTrial(PartitionedTrial):
     """Its backlog stays small enough to be read back after many faults."""
 
     partitions = SHARDS
-
-    def start_load(self, name, roles, nodes, topics):
-        super().start_load(name, f"{roles},slow", nodes, topics)
+    extra_roles = ("slow",)
 
 
 class EvenTrial(PartitionedTrial):
@@ -63,8 +61,7 @@ class EvenTrial(PartitionedTrial):
     sends larger batches, but one that does not falls behind. So here they all batch.
     """
 
-    def start_load(self, name, roles, nodes, topics):
-        super().start_load(name, f"{roles},batched", nodes, topics)
+    extra_roles = ("batched",)
 
 
 def spread_balance(cluster):

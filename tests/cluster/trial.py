@@ -20,6 +20,9 @@ ACK_MARGIN_S = 0.5
 
 
 class Trial:
+    # Roles of load.py that every load of this trial has, in addition to its own.
+    extra_roles: tuple[str, ...] = ()
+
     def __init__(self, cluster, **options):
         """Starts the cluster and the load. Returns once a backlog is in object storage and some acks are durable."""
         self.cluster = cluster
@@ -58,7 +61,7 @@ class Trial:
             self.history.path,
             service_url(nodes),
             name,
-            roles,
+            ",".join((roles, *self.extra_roles)),
         ]
         load = self.cluster.adopt(Process(self.cluster.work / f"{name}.log", [*command, *topics]))
         load.start()

@@ -5,8 +5,19 @@
 # `timeout` moves the command to a new process group so that it can end all of it. The terminal's signals do not reach
 # that group, so this script passes them on. With `--foreground` they would, but a timeout would then spare the children.
 
-# A signal interrupts the last `wait`, so the handler has its own.
-trap 'kill $!; wait $!; exit' INT TERM HUP
+end_command() {
+  kill $!
+  # The signal has interrupted the script's last `wait`, so the handler has its own.
+  wait $!
+  local status=$?
+  # If the signal reaches `timeout` just after its fork, before it has stored the command's process
+  # id, it exits and leaves the command running (seen with coreutils 9.1). So the group is signalled
+  # here too. SIGKILL would keep a nested copy of this script from ending its own group.
+  kill -- -$! 2>/dev/null
+  exit $status
+}
+
+trap end_command INT TERM HUP
 # Bash starts a background command without input and with SIGINT ignored, unless it is told otherwise.
 (trap - INT QUIT; exec timeout --verbose --kill-after=10 "$@") <&0 &
 wait $!

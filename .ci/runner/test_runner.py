@@ -237,24 +237,32 @@ class TestLimitTest(Sandbox):
     """tests/limit.sh, through which Cargo starts each test binary."""
 
     def start_hanging_test(self, limit):
-        """Returns the process and the id of the test's child."""
-        binary = self.write("api-0123456789abcdef", "#!/bin/sh\nsleep 600 &\necho $!\nwait")
+        """Returns the process once the test has started a child."""
+        binary = self.write("api-0123456789abcdef", "#!/bin/sh\nsleep 600 &\necho started\nwait")
         binary.chmod(0o755)
         env = self.env | {"PELTON_TEST_LIMIT": limit}
         process = subprocess.Popen([ROOT / "tests/limit.sh", binary], env=env, stdout=subprocess.PIPE, text=True)
-        self.addCleanup(process.stdout.close)
-        return process, process.stdout.readline().strip()
+        process.stdout.readline()
+        return process
+
+    def assert_ends_with_its_children(self, process, status):
+        # The children inherit the pipe, so the output ends only when all of them have exited.
+        process.communicate(timeout=PATIENCE_S)
+        self.assertEqual(process.returncode, status)
 
     def test_a_test_that_hangs_is_ended_with_its_children(self):
-        process, child = self.start_hanging_test("1")
-        self.assertEqual(process.wait(PATIENCE_S), 124)
-        until(lambda: not is_running(child))
+        self.assert_ends_with_its_children(self.start_hanging_test("1"), 124)
 
     def test_ctrl_c_ends_a_test_with_its_children(self):
-        process, child = self.start_hanging_test("0")
+        process = self.start_hanging_test("0")
         process.send_signal(signal.SIGINT)
-        self.assertNotEqual(process.wait(PATIENCE_S), 0)
-        until(lambda: not is_running(child))
+        self.assert_ends_with_its_children(process, 128 + signal.SIGTERM)
+
+    def test_ctrl_c_ends_the_children_even_if_timeout_does_not_pass_it_on(self):
+        # This stand-in skips the options and the duration, and starts a process group. It never
+        # passes a signal on, which is how the real program behaves just after its fork.
+        self.write("../bin/timeout", '#!/bin/sh\nshift 3\nexec setsid "$@"').chmod(0o755)
+        self.test_ctrl_c_ends_a_test_with_its_children()
 
     def test_other_programs_have_no_limit(self):
         env = self.env | {"PELTON_TEST_LIMIT": "0.001"}

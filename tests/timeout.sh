@@ -12,7 +12,8 @@ end_command() {
   local status=$?
   # If the signal reaches `timeout` just after its fork, before it has stored the command's process
   # id, it exits and leaves the command running (seen with coreutils 9.1). So the group is signalled
-  # here too. SIGKILL would keep a nested copy of this script from ending its own group.
+  # here too, which is a second signal for any child that is still cleaning up. It is SIGTERM, not
+  # SIGKILL, so that a nested copy of this script can still end its own group.
   kill -- -$! 2>/dev/null
   exit $status
 }

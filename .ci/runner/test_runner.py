@@ -237,7 +237,7 @@ class TestLimitTest(Sandbox):
     """tests/limit.sh, through which Cargo starts each test binary."""
 
     def start_hanging_test(self, limit):
-        """Returns the process once the test has started a child."""
+        """Returns the process once the test has started a child, or has reached its limit."""
         binary = self.write("api-0123456789abcdef", "#!/bin/sh\nsleep 600 &\necho started\nwait")
         binary.chmod(0o755)
         env = self.env | {"PELTON_TEST_LIMIT": limit}
@@ -259,8 +259,8 @@ class TestLimitTest(Sandbox):
         self.assert_ends_with_its_children(process, 128 + signal.SIGTERM)
 
     def test_ctrl_c_ends_the_children_even_if_timeout_does_not_pass_it_on(self):
-        # This stand-in skips the options and the duration, and starts a process group. It never
-        # passes a signal on, which is how the real program behaves just after its fork.
+        # This stand-in drops the options and the duration, and becomes the test in a new process
+        # group. So a signal to it reaches no child, as with the real program just after its fork.
         self.write("../bin/timeout", '#!/bin/sh\nshift 3\nexec setsid "$@"').chmod(0o755)
         self.test_ctrl_c_ends_a_test_with_its_children()
 

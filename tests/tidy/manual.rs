@@ -133,7 +133,7 @@ fn embedders_meet_no_rule_about_serving() {
         let text = match path.rsplit_once('/') {
             // These are the example's own TCP connections.
             Some((_, "GATEWAY.md")) => text.replace("connection", ""),
-            // Its other sections list all formats, and the steps for servers.
+            // Its other sections list all formats, and point to the steps for servers.
             Some((_, "UPGRADING.md")) => text
                 .split("\n## ")
                 .find(|it| it.starts_with("For every user"))

@@ -20,13 +20,21 @@ pub(crate) fn burst(name: &str) -> Option<f64> {
     Some(calls.total() as f64 / 1_000.0)
 }
 
+/// Returns the mean of many runs. The tracer holds the sender in each call that wakes the shard,
+/// which meanwhile runs out of messages and parks again. So one park can lead to thousands of
+/// calls, and single runs differ a thousandfold.
 pub(crate) fn in_memory(name: &str) -> Option<f64> {
-    let calls = traced(name, || {
-        let engine = memory(Idle::default());
-        let (mut producer, _guard) = attach_handler(&engine);
-        measure(|| stream(&mut producer, 100_000));
-    })?;
-    Some(calls.total() as f64 / 100.0)
+    const RUNS: u32 = 30;
+    let mut total = 0;
+    for _ in 0..RUNS {
+        let calls = traced(name, || {
+            let engine = memory(Idle::default());
+            let (mut producer, _guard) = attach_handler(&engine);
+            measure(|| stream(&mut producer, 100_000));
+        })?;
+        total += calls.total();
+    }
+    Some(total as f64 / 100.0 / f64::from(RUNS))
 }
 
 pub(crate) fn durable(name: &str) -> Option<f64> {

@@ -24,10 +24,14 @@ mod served;
 mod storage;
 mod tenants;
 
+use std::cell::LazyCell;
+use std::io::Write;
+use std::path::Path;
 use std::process::Command;
 
 use nix::sys::resource::{Resource, setrlimit};
 use pelton::Durability;
+use tempfile::{NamedTempFile, TempPath};
 
 use self::report::Outcome;
 use self::run::{MIB, Run, option};
@@ -151,11 +155,13 @@ pub(crate) fn measure(names: &[String]) -> Vec<&'static str> {
         (JOBS, names.is_empty() || is_named("jobs")),
         (LONG_ROWS, false),
     ];
+    let program = LazyCell::new(copy_executable);
     let mut table = Vec::new();
     let mut failed = Vec::new();
     for (rows, all) in groups {
         for row in rows.iter().filter(|row| all || is_named(row.name)) {
-            let outcomes = Vec::from_iter(row.sizes.iter().map(|size| run_steps(row, *size)));
+            let outcomes =
+                Vec::from_iter(row.sizes.iter().map(|size| run_steps(&program, row, *size)));
             table.extend(report::line(row.name, &outcomes));
             if report::verdict(&outcomes).fails_run() {
                 failed.push(row.name);
@@ -168,13 +174,30 @@ pub(crate) fn measure(names: &[String]) -> Vec<&'static str> {
     failed
 }
 
-fn run_steps(row: &Row, size: u64) -> Outcome {
+/// Returns a copy of this program for the children to run.
+///
+/// Resident memory includes the executable's mapped pages, and how many Linux maps depends on how
+/// the file entered the page cache. After the linker has written it, or another program has read
+/// it, that can be over 4 MiB more. A copy that is written page by page starts alike in every run.
+fn copy_executable() -> TempPath {
+    let original = std::env::current_exe().unwrap();
+    let mut copy = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for page in std::fs::read(&original).unwrap().chunks(4_096) {
+        copy.write_all(page).unwrap();
+    }
+    std::fs::set_permissions(&copy, original.metadata().unwrap().permissions()).unwrap();
+    // Otherwise its writeback would compete with a row for the disk.
+    copy.as_file().sync_all().unwrap();
+    copy.into_temp_path()
+}
+
+fn run_steps(program: &Path, row: &Row, size: u64) -> Outcome {
     let size = (size as f64 * option("scale", 1.0))
         .round()
         .max(size.min(1) as f64) as u64;
     let dir = crate::data_dir();
     let is_complete = (0..row.steps.len()).all(|step| {
-        let mut child = Command::new(std::env::current_exe().unwrap());
+        let mut child = Command::new(program);
         let task = format!("{} {step} {size} {}", row.name, dir.path().display());
         child.args(std::env::args().skip(1)).env(CHILD, task);
         let status = child.status().unwrap();

@@ -20,9 +20,11 @@ pub(crate) fn burst(name: &str) -> Option<f64> {
     Some(calls.total() as f64 / 1_000.0)
 }
 
-/// Returns the mean of many runs. The tracer holds the sender in each call that wakes the shard,
-/// which meanwhile runs out of messages and parks again. So one park can lead to thousands of
-/// calls, and single runs differ a thousandfold.
+/// Returns the calls per 1,000 messages, as the mean of many children that each stream once.
+///
+/// The tracer holds the sender in each call that wakes the shard, which meanwhile runs out of
+/// messages and parks again. So one park can lead to thousands of calls, and single runs differ a
+/// thousandfold.
 pub(crate) fn in_memory(name: &str) -> Option<f64> {
     const RUNS: u32 = 30;
     let mut total = 0;

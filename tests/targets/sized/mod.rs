@@ -177,11 +177,12 @@ pub(crate) fn measure(names: &[String]) -> Vec<&'static str> {
 /// Returns a copy of this program for the children to run.
 ///
 /// Resident memory includes the executable's mapped pages, and how many Linux maps depends on how
-/// the file entered the page cache. After the linker has written it, or another program has read
-/// it, that can be over 4 MiB more. A copy that is written page by page starts alike in every run.
+/// the file entered the page cache. A file that was written through a mapping, or read as a whole,
+/// can add over 4 MiB more than one that was written a page at a time. So the copy is always written
+/// that way, and not by `fs::copy`.
 fn copy_executable() -> TempPath {
     let original = std::env::current_exe().unwrap();
-    let mut copy = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut copy = NamedTempFile::with_prefix_in("targets-", env!("CARGO_TARGET_TMPDIR")).unwrap();
     for page in std::fs::read(&original).unwrap().chunks(4_096) {
         copy.write_all(page).unwrap();
     }

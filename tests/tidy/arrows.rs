@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 22] = [
+const ALLOWED: [(&str, &[&str]); 23] = [
     ("pelton-c", &["pelton"]),
     ("pelton-cli", &["pelton-commands"]),
     (
@@ -49,6 +49,7 @@ const ALLOWED: [(&str, &[&str]); 22] = [
             "pelton-shard",
             "pelton-codec",
             "pelton-control",
+            "pelton-ordered",
         ],
     ),
     ("pelton-cluster", &["pelton-shard", "pelton-tls"]),
@@ -65,7 +66,13 @@ const ALLOWED: [(&str, &[&str]); 22] = [
     ),
     (
         "pelton-control",
-        &["pelton-shard", "pelton-codec", "pelton-sys", "pelton-wire"],
+        &[
+            "pelton-shard",
+            "pelton-codec",
+            "pelton-ordered",
+            "pelton-sys",
+            "pelton-wire",
+        ],
     ),
     ("pelton-tls", &["pelton-sys"]),
     ("pelton-codec", &["pelton-broker", "pelton-wire"]),
@@ -77,6 +84,7 @@ const ALLOWED: [(&str, &[&str]); 22] = [
             "pelton-rings",
             "pelton-balance",
             "pelton-metrics",
+            "pelton-ordered",
             "pelton-wire",
         ],
     ),
@@ -87,14 +95,19 @@ const ALLOWED: [(&str, &[&str]); 22] = [
             "pelton-storage",
             "pelton-flow",
             "pelton-metrics",
+            "pelton-ordered",
             "pelton-rings",
         ],
     ),
     ("pelton-testkit", &["pelton-wire"]),
+    ("pelton-ordered", &[]),
     ("pelton-rings", &[]),
-    ("pelton-sys", &["pelton-rings"]),
+    ("pelton-sys", &["pelton-ordered", "pelton-rings"]),
     ("pelton-flow", &["pelton-rings"]),
-    ("pelton-storage", &["pelton-rings", "pelton-flow"]),
+    (
+        "pelton-storage",
+        &["pelton-rings", "pelton-flow", "pelton-ordered"],
+    ),
     ("pelton-wire", &[]),
     ("pelton-balance", &[]),
     ("pelton-metrics", &[]),
@@ -144,8 +157,8 @@ const NOT_IN_CORE: [&str; 10] = [
 ];
 
 /// The sans-I/O crates.
-pub(crate) const CORE: [&str; 7] = [
-    "broker", "storage", "flow", "wire", "codec", "balance", "metrics",
+pub(crate) const CORE: [&str; 8] = [
+    "broker", "storage", "flow", "wire", "codec", "balance", "metrics", "ordered",
 ];
 
 fn metadata() -> Metadata {

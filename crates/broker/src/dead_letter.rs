@@ -4,10 +4,11 @@
 //! an event. The original is acked only once the copy is durable: a crash can duplicate a dead
 //! letter but cannot lose it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_metrics::Counter;
+use pelton_ordered::OrderedMap;
 pub(crate) use pelton_storage::DeadReason;
 use pelton_storage::{Log, TopicSlot};
 
@@ -90,11 +91,11 @@ pub(crate) enum SendOutcome {
 /// Tokens are never reused, so late results for cancelled jobs are ignored.
 #[derive(Debug, Default)]
 pub(crate) struct DeadLetters {
-    jobs: BTreeMap<u64, Job>,
+    jobs: OrderedMap<u64, Job>,
     next_token: u64,
     unsent: VecDeque<u64>,
     /// Bytes in flight, by token.
-    sent: BTreeMap<u64, u64>,
+    sent: OrderedMap<u64, u64>,
     retries: DueQueue,
 }
 

@@ -1,6 +1,8 @@
 //! An in-memory metadata store with atomic transactions that can be delayed or failed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use pelton_ordered::OrderedMap;
 
 use crate::api::{MetaDone, MetaOp, join_amendments};
 
@@ -9,7 +11,7 @@ pub use pelton_storage::fake::{Disk, Fault, Rng};
 /// The store shared by all shards. Each shard has at most one transaction in flight.
 #[derive(Debug, Default)]
 pub struct Meta {
-    store: BTreeMap<String, Vec<u8>>,
+    store: OrderedMap<String, Vec<u8>>,
     queues: Vec<VecDeque<MetaOp>>,
     /// Whether each shard's next transaction fails.
     fail: Vec<bool>,
@@ -20,7 +22,7 @@ impl Meta {
     #[must_use]
     pub fn new(shards: usize) -> Meta {
         Meta {
-            store: BTreeMap::new(),
+            store: OrderedMap::new(),
             queues: vec![VecDeque::new(); shards],
             fail: vec![false; shards],
         }

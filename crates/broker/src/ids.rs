@@ -1,9 +1,9 @@
 //! Typed indices, and a map for indices that are assigned elsewhere.
 
-use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut, Range};
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::TopicSlot;
 
 use crate::api::{ProducerId, TopicId};
@@ -143,10 +143,9 @@ impl<K: DenseId, V> IndexMut<K> for IdMap<K, V> {
     }
 }
 
-/// Returns whether a map has any of these ordinals. Unlike `BTreeMap::range`, it accepts a range that ends
-/// before its start.
+/// Returns whether a map has any of these ordinals.
 #[inline(never)]
-pub(crate) fn has_key_in<T>(map: &BTreeMap<u64, T>, ordinals: &Range<u64>) -> bool {
+pub(crate) fn has_key_in<T>(map: &OrderedMap<u64, T>, ordinals: &Range<u64>) -> bool {
     // Most runs are newer than every key, which is much cheaper to see than a search.
     let reaches = map
         .last_key_value()

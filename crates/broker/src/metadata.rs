@@ -4,11 +4,13 @@
 //! acks and closes continue meanwhile. Requests that depend on the outcome queue behind the write
 //! in order of arrival.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_flow::DispatchRate;
 use pelton_metrics::Warning;
+use pelton_ordered::OrderedMap;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
@@ -101,9 +103,9 @@ pub(crate) struct Metadata {
     shard: u32,
     next_key: u64,
     last_token: u64,
-    in_flight: BTreeMap<u64, Transaction>,
+    in_flight: OrderedMap<u64, Transaction>,
     /// The waiting requests of each topic that is held or has a write in flight.
-    busy: BTreeMap<String, RequestQueue>,
+    busy: OrderedMap<String, RequestQueue>,
 }
 
 /// A recovered record that the rest of the core acts on.

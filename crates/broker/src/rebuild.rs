@@ -1,9 +1,9 @@
 //! Works out the metadata that matches the logs of a directory, for repair.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 use pelton_flow::DispatchRate;
+use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 use pelton_storage::{Durability, FoundTopic, KeptTopic, SubKey, TopicKey};
 
 use crate::api::{
@@ -21,8 +21,8 @@ const PLACEHOLDER: &str = "recovered";
 #[derive(Clone, Debug, Default)]
 pub struct RebuiltMetadata {
     /// The records other than those of topics.
-    others: BTreeMap<String, Vec<u8>>,
-    topics: BTreeMap<String, TopicRecord>,
+    others: OrderedMap<String, Vec<u8>>,
+    topics: OrderedMap<String, TopicRecord>,
     placeholders: Vec<String>,
     is_from_logs: bool,
 }
@@ -63,7 +63,7 @@ impl RebuiltMetadata {
                 .collect(),
         };
         // A linked pack also has entries of the topics that stayed behind.
-        let named = BTreeSet::from_iter(metadata.topics.values().map(|it| it.key));
+        let named = OrderedSet::from_iter(metadata.topics.values().map(|it| it.key));
         nameless.retain(|(_, it)| it.has_entries && !named.contains(&it.key.0));
         if metadata.is_from_logs || !nameless.is_empty() {
             metadata.add_placeholders(&nameless, &found, logs.len(), prefix);
@@ -98,7 +98,7 @@ impl RebuiltMetadata {
         found: &[(u32, &'a FoundTopic)],
     ) -> Vec<(u32, &'a FoundTopic)> {
         let (mut described, mut nameless) = (Vec::new(), Vec::new());
-        let mut outdated = BTreeSet::new();
+        let mut outdated = OrderedSet::new();
         for &(shard, topic) in found {
             let text = topic.description.as_deref();
             outdated.extend(text.map(|_| (shard, topic.key.0)));
@@ -111,8 +111,8 @@ impl RebuiltMetadata {
         self.topics
             .retain(|_, it| !outdated.contains(&(it.shard, it.key)));
         // After a crash during a move, two logs describe the topic. The one in use has got further.
-        described.sort_by_key(|(_, _, it)| Reverse((it.last, it.last_acked)));
-        let mut ends = BTreeMap::new();
+        described.compact_sort_by_key(|(_, _, it)| Reverse((it.last, it.last_acked)));
+        let mut ends = OrderedMap::new();
         for (record, shard, topic) in described {
             match ends.get(&record.name) {
                 Some(&last) if last == topic.last => {}
@@ -181,7 +181,7 @@ impl RebuiltMetadata {
         let issuers = keys
             .iter()
             .filter_map(|key| u8::try_from(key >> KEY_BITS).ok());
-        for shard in BTreeSet::from_iter(issuers.map(u32::from).chain(0..shards as u32)) {
+        for shard in OrderedSet::from_iter(issuers.map(u32::from).chain(0..shards as u32)) {
             let value = next.max(self.next_key(shard)).to_string().into_bytes();
             self.others
                 .insert(format!("{NEXT_KEY_PREFIX}{shard}"), value);

@@ -1,7 +1,6 @@
 //! The memory with which a shard's subscriptions track single entries.
 
-use std::collections::BTreeSet;
-
+use pelton_ordered::OrderedSet;
 use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
 
 /// The most that the tracking of one entry is taken to cost.
@@ -42,7 +41,7 @@ pub(crate) struct Tracking {
     /// The ids that the windows of the topics allow together.
     windows: u64,
     /// Topics with a subscription that waits for room.
-    waiting: BTreeSet<TopicSlot>,
+    waiting: OrderedSet<TopicSlot>,
 }
 
 impl Tracking {
@@ -51,7 +50,7 @@ impl Tracking {
             limit,
             used: Charge::default(),
             windows: 0,
-            waiting: BTreeSet::new(),
+            waiting: OrderedSet::new(),
         }
     }
 
@@ -133,13 +132,13 @@ impl Tracking {
 
     /// Replaces a charge. Returns the topics that may have room now.
     #[must_use = "their subscriptions wait until they are scheduled"]
-    pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> BTreeSet<TopicSlot> {
+    pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> OrderedSet<TopicSlot> {
         self.used.active = self.used.active + new.active - old.active;
         self.used.listed = self.used.listed + new.listed - old.listed;
         self.used.ids = self.used.ids + new.ids - old.ids;
         match new.total() < old.total() {
             true => std::mem::take(&mut self.waiting),
-            false => BTreeSet::new(),
+            false => OrderedSet::new(),
         }
     }
 

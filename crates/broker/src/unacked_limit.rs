@@ -2,7 +2,7 @@
 //!
 //! Shards count periodically and exchange their totals, so the limit costs nothing per message.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::api::{CapScope, Effect, LimitMessage, Options, Why};
 use crate::context::Ctx;
@@ -22,7 +22,7 @@ pub(crate) struct UnackedLimit {
     shards: u32,
     /// 0 means unlimited.
     limit: u64,
-    by_shard: BTreeMap<u32, i64>,
+    by_shard: OrderedMap<u32, i64>,
     /// Unacked messages that migrated away, minus those that arrived. They stay in their original
     /// shard's total: shards count at different times, and would otherwise miss or double them.
     migrated: i64,

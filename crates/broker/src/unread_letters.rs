@@ -3,8 +3,9 @@
 //! A dead letter stays until someone acks it, and many programs never read theirs. In memory, the
 //! letters slowly take the room of the queues that they came from, until the sends to those wait.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+
+use pelton_ordered::OrderedSet;
 
 /// The letters of a shard are too many once they take more than this part of the backlog's limit.
 const EXCESS_DIVISOR: u64 = 4;
@@ -15,7 +16,7 @@ const STEP_DIVISOR: u64 = 64;
 #[derive(Debug, Default)]
 pub(crate) struct UnreadLetters {
     /// May include topics that have been deleted or moved since the last count.
-    topics: BTreeSet<Arc<str>>,
+    topics: OrderedSet<Arc<str>>,
     /// The memory of the letters that have arrived since the last count.
     uncounted_bytes: u64,
 }

@@ -100,8 +100,8 @@ impl Options {
 /// Returns whether a test has turned off a safeguard, `lease` or `fence`, to show that its checker
 /// notices.
 ///
-/// Only the debug binary that `tests/cluster/build_unsafe.sh` builds can do that. The script names the
-/// variable at compile time, so any other build has none to read.
+/// Only the binary with debug assertions that `tests/cluster/build_unsafe.sh` builds can do
+/// that. The script names the variable at compile time, so no other build has one to read.
 pub(crate) fn is_disabled(safeguard: &str) -> bool {
     let variable = option_env!("PELTON_BUILD_UNSAFE_SWITCH").filter(|_| cfg!(debug_assertions));
     let list = variable.and_then(|name| std::env::var(name).ok());

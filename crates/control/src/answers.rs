@@ -1,9 +1,9 @@
 //! The response to each request.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pelton_ordered::OrderedMap;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{FoundTopic, InitialPosition, TopicTotals};
 use pelton_shard::returns::{Caller as _, return_letters};
@@ -79,7 +79,9 @@ impl<'a> Answers<'a> {
                 topic,
                 subscription,
             } => to_json(self.explain(topic, subscription).await?),
-            Request::Topics { namespace } => to_json(target.topics(&namespace).await?),
+            Request::Topics { namespace } => {
+                to_json(Vec::from_iter(target.topics(&namespace).await?))
+            }
             Request::Members { topic } => to_json(target.members(&topic)),
             Request::Stats { topic } => to_json(self.stats(&topic).await?),
             Request::Peek {
@@ -163,8 +165,10 @@ impl<'a> Answers<'a> {
     }
 
     /// Returns the statistics of each shard, and by name those of each topic with its shard.
-    async fn totals(&self) -> Result<(Vec<ShardStats>, BTreeMap<String, (u32, Reported)>), String> {
-        let (mut shards, mut topics) = (Vec::new(), BTreeMap::new());
+    async fn totals(
+        &self,
+    ) -> Result<(Vec<ShardStats>, OrderedMap<String, (u32, Reported)>), String> {
+        let (mut shards, mut topics) = (Vec::new(), OrderedMap::new());
         for shard in self.target.shards() {
             let spare = self.spares.borrow_mut().pop().map(|it| it.metrics);
             let mut totals = shard

@@ -1,10 +1,10 @@
 //! Requests to the shards of the engine that a socket serves. Topics are reported by their full names, as
 //! in the admin API.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
+use pelton_ordered::OrderedSet;
 use pelton_shard::broker::{Explanation, FoundTopic};
 use pelton_shard::returns::Caller;
 use pelton_shard::{
@@ -75,10 +75,10 @@ impl Target {
     }
 
     /// Lists a namespace's topics, with a partitioned one in place of its partitions.
-    pub(crate) async fn topics(&self, namespace: &str) -> Result<BTreeSet<String>, String> {
+    pub(crate) async fn topics(&self, namespace: &str) -> Result<OrderedSet<String>, String> {
         let walk = self.router.walk(
             Retry::Briefly,
-            |earlier: Option<BTreeSet<String>>| async move {
+            |earlier: Option<OrderedSet<String>>| async move {
                 let mut names = earlier.unwrap_or_default();
                 for shard in &self.shards {
                     let add =
@@ -97,7 +97,7 @@ impl Target {
         let parents = names
             .iter()
             .filter_map(|it| Some(partition::parse(it)?.0.to_owned()));
-        for parent in BTreeSet::from_iter(parents) {
+        for parent in OrderedSet::from_iter(parents) {
             if let Some(partitions) = self.partitions(&parent) {
                 partitions.iter().for_each(|it| _ = names.remove(it));
                 names.insert(parent);

@@ -68,11 +68,26 @@ impl<T> Pending<T> {
     pub(crate) fn of_future(
         wait: WaitPolicy,
         future: impl Future<Output = T> + Send + 'static,
-    ) -> Pending<T> {
+    ) -> Pending<T>
+    where
+        T: 'static,
+    {
+        Pending::of_boxed_future(wait, Box::pin(future))
+    }
+
+    /// The future is a trait object, so that this is compiled once for each type of result.
+    #[inline(never)]
+    fn of_boxed_future(
+        wait: WaitPolicy,
+        mut future: Pin<Box<dyn Future<Output = T> + Send>>,
+    ) -> Pending<T>
+    where
+        T: 'static,
+    {
         // `try_take` and a spinning wait poll without a waker. Such a poll may make the future send
         // its next request, and the reply to that must still wake a task that polled earlier. So
         // every poll uses the latest waker that was given.
-        let (mut future, mut latest) = (Box::pin(future), Waker::noop().clone());
+        let mut latest = Waker::noop().clone();
         Pending::new(wait, move |waker| {
             if let Some(waker) = waker {
                 latest.clone_from(waker);

@@ -18,8 +18,8 @@ pub(crate) use pelton_shard::broker::{
     WriteSend, WriterState, earlier, producer_number,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason,
-    ConsumerHandle, ConsumerSignal, Control, Data, Forwarding, Handle, Handler,
+    AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,
+    CloseReason, ConsumerHandle, ConsumerSignal, Control, Data, Forwarding, Handle, Handler,
     HandlerDelivery as ShardDelivery, JobWatch, LeasedPool, MoveTopic, NoReply, Outline, PoolPort,
     Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState,
     PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,

@@ -1,15 +1,15 @@
 //! Sends requests and acks to shards, and handles full lanes.
 
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::error::Failure;
 use crate::ownership::{Loss, Ownership};
 use crate::pending::{Pending, is_blocking_call};
 use crate::port::{
-    Address, CallError, Control, Data, NamedOp, Owners, Ports, Precedence, Precedences, PushError,
-    Request, Route, ShardCall, ShardHandle, TopicId,
+    Address, CallError, CallReply, Control, Data, NamedOp, Owners, Ports, Precedence, Precedences,
+    PushError, Request, Route, ShardCall, ShardHandle, TopicId,
 };
 use crate::wait::WaitPolicy;
 
@@ -87,7 +87,20 @@ impl Shards {
         call: impl Into<ShardCall<R>>,
         finish: impl FnOnce(Result<R, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
-        let call = call.into();
+        let (shards, reply) = (self.clone(), self.send(shard, call.into()));
+        let mut finish = Some(finish);
+        Pending::new(self.wait, move |waker| {
+            let result = shards.poll(reply.as_ref(), waker)?;
+            finish.take().map(|finish| finish(result))
+        })
+    }
+
+    /// Sends a request, unless this engine is a standby that refuses it.
+    ///
+    /// This and [`Shards::poll`] are separate from [`Shards::request`], so that they are compiled once
+    /// for each type of reply, and not for each caller.
+    #[inline(never)]
+    fn send<R>(&self, shard: &ShardHandle, call: ShardCall<R>) -> Option<CallReply<R>> {
         // The standby of a pair refuses requests with `NotOwner`, except those that open a topic or
         // a producer. A program can thus set up its handles, and gets the error where it sends or
         // subscribes.
@@ -95,27 +108,32 @@ impl Shards {
             call.request(),
             Request::Named(_, NamedOp::Find | NamedOp::Create { .. }) | Request::OpenProducer(_)
         );
-        let is_refused = self.ownership.is_standby() && !opens;
-        let shards = self.clone();
-        let reply = (!is_refused).then(|| {
-            let precedence = self.precede(call.request(), None);
-            let (mut control, reply) = call.into_control();
-            control.set_precedence(precedence);
-            shard.send_control(control);
-            reply
-        });
-        let mut finish = Some(finish);
-        Pending::new(self.wait, move |waker| {
-            let result = match (&reply, waker) {
-                (None, _) => Err(Failure::Lost(Loss::NotOwner)),
-                (Some(reply), None) => reply.try_take()?.map_err(|it| shards.failure(it)),
-                (Some(reply), Some(waker)) => match reply.poll(waker) {
-                    Poll::Ready(result) => result.map_err(|it| shards.failure(it)),
-                    Poll::Pending => return None,
-                },
-            };
-            finish.take().map(|finish| finish(result))
-        })
+        if self.ownership.is_standby() && !opens {
+            return None;
+        }
+        let precedence = self.precede(call.request(), None);
+        let (mut control, reply) = call.into_control();
+        control.set_precedence(precedence);
+        shard.send_control(control);
+        Some(reply)
+    }
+
+    /// Takes the result of [`Shards::send`], or registers `waker` if one is given.
+    #[inline(never)]
+    fn poll<R>(
+        &self,
+        reply: Option<&CallReply<R>>,
+        waker: Option<&Waker>,
+    ) -> Option<Result<R, Failure>> {
+        let result = match (reply, waker) {
+            (None, _) => return Some(Err(Failure::Lost(Loss::NotOwner))),
+            (Some(reply), None) => reply.try_take()?,
+            (Some(reply), Some(waker)) => match reply.poll(waker) {
+                Poll::Ready(result) => result,
+                Poll::Pending => return None,
+            },
+        };
+        Some(result.map_err(|it| self.failure(it)))
     }
 
     /// Returns the cause of a failed request.

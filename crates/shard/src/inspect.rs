@@ -4,7 +4,6 @@
 //! read from its segment or pack and its checksum verified. Entries and index pages are released as
 //! they are passed. Stop the engine first: a commit in progress looks like a torn write.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::io::Write as _;
@@ -18,6 +17,7 @@ use pelton_broker::storage::{
     TopicKey, TopicSlot, flipped_tail,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
+use pelton_ordered::OrderedMap;
 use pelton_sys::{AnchoredPath, DirLock, Kv, LockError, private_file};
 
 use crate::SHARDS_MAX;
@@ -251,7 +251,7 @@ fn inspect_dir(
 /// Topic records by shard and durable id, and the logs' high-water marks.
 #[derive(Default)]
 pub(crate) struct Metadata {
-    topics: BTreeMap<(u32, u64), TopicRecord>,
+    topics: OrderedMap<(u32, u64), TopicRecord>,
     /// High-water marks by shard, without trailing zeros.
     reached: Vec<u64>,
 }

@@ -7,6 +7,7 @@ use std::hint::{black_box, spin_loop};
 use std::io;
 use std::thread::JoinHandle;
 
+use pelton_ordered::CompactSort;
 use pelton_rings::{PriorityReceiver, Receiver, priority_ring, spsc};
 use pelton_sys::{Clock, CpuSet, spawn_named};
 
@@ -99,7 +100,7 @@ pub fn ring_round_trips(for_ns: u64) -> io::Result<RoundTrips> {
     join(echo)?;
     let warm_up = samples.len() / 10;
     let measured = &mut samples[warm_up..];
-    measured.sort_unstable();
+    measured.compact_sort();
     Ok(RoundTrips {
         p50_ns: measured[measured.len() / 2].0,
         count: measured.len(),
@@ -197,7 +198,7 @@ pub fn lane_cost(for_ns: u64) -> LaneCost {
         one_ring.push(round(|receiver| black_box(receiver.pop_data()).is_some()));
     }
     let median = |mut ns: Vec<f64>| {
-        ns.sort_by(f64::total_cmp);
+        ns.compact_sort_by(f64::total_cmp);
         ns[ns.len() / 2]
     };
     LaneCost {

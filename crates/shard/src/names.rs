@@ -6,8 +6,8 @@
 //! name that is invalid in Pulsar has no other spelling.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
+use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_wire::{Domain, Namespace, TopicName};
 
 /// Returns the shortest spelling of `name`.
@@ -56,14 +56,14 @@ fn family(name: &str) -> (&str, bool) {
 #[derive(Debug, Default)]
 pub(crate) struct AmbiguousNames {
     /// The prefixes in use, by family: for plain topics, and for partitions.
-    prefixes: [BTreeMap<Box<str>, Vec<Box<str>>>; 2],
+    prefixes: [OrderedMap<Box<str>, Vec<Box<str>>>; 2],
 }
 
 impl AmbiguousNames {
     /// Finds the ambiguous ones among the names of all stored topics.
     pub(crate) fn among<'a>(stored: impl IntoIterator<Item = &'a str>) -> AmbiguousNames {
         let mut stored = Vec::from_iter(stored.into_iter().map(|name| (short(name), name)));
-        stored.sort_unstable();
+        stored.compact_sort();
         let mut ambiguous = AmbiguousNames::default();
         let groups = stored.chunk_by(|a, b| a.0 == b.0);
         for &(_, name) in groups.filter(|group| group.len() > 1).flatten() {
@@ -71,7 +71,7 @@ impl AmbiguousNames {
             let prefixes = ambiguous.prefixes[usize::from(is_partition)].entry(family.into());
             let prefixes = prefixes.or_default();
             prefixes.push(prefix(name).into());
-            prefixes.sort_unstable_by_key(|it| it.len());
+            prefixes.compact_sort_by_key(|it| it.len());
             prefixes.dedup();
         }
         ambiguous
@@ -79,7 +79,7 @@ impl AmbiguousNames {
 
     /// Returns a string that is equal for two names if and only if they mean the same topic.
     pub(crate) fn key<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        if self.prefixes.iter().all(BTreeMap::is_empty) {
+        if self.prefixes.iter().all(OrderedMap::is_empty) {
             return short(name).into();
         }
         let (family, is_partition) = family(name);

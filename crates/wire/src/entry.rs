@@ -7,8 +7,7 @@
 //! ```
 
 use crate::{
-    BrokerEntryMetadata, MessageMetadata, ProtocolError, frame::length, message::Message,
-    protobuf::Reader,
+    BrokerEntryMetadata, MessageMetadata, ProtocolError, message::Message, protobuf::Reader,
 };
 
 /// The magic number before a checksum.
@@ -105,6 +104,12 @@ fn checksum_part(content: &[u8]) -> Result<(Option<u32>, &[u8]), ProtocolError> 
     };
     let (checksum, covered) = length(rest).ok_or(ProtocolError::Truncated("a checksum"))?;
     Ok((Some(checksum), covered))
+}
+
+/// Splits off a big-endian `u32`.
+pub(crate) fn length(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    Some((u32::from_be_bytes(*length), rest))
 }
 
 /// Splits off a length-prefixed part.

@@ -6,7 +6,7 @@
 //! ```
 //! Only SEND and MESSAGE have content: see [`crate::Entry`].
 
-use crate::{Command, ProtocolError};
+use crate::{Command, ProtocolError, entry::length};
 
 /// Size of a length prefix.
 const LENGTH_BYTES: usize = 4;
@@ -105,12 +105,6 @@ pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, Protoco
 pub fn peek_command(received: &[u8]) -> Option<Command<'_>> {
     let (command_bytes, rest) = length(length(received)?.1)?;
     Command::decode(rest.get(..command_bytes as usize)?).ok()
-}
-
-/// Splits off a big-endian `u32`.
-pub(crate) fn length(bytes: &[u8]) -> Option<(u32, &[u8])> {
-    let (length, rest) = bytes.split_first_chunk()?;
-    Some((u32::from_be_bytes(*length), rest))
 }
 
 /// Appends the frame of a command without content.

@@ -6,12 +6,16 @@
 //!
 //! The codec is stateless and does no I/O. Decoding never allocates or panics. Field numbers follow
 //! Pulsar's `PulsarApi.proto`.
+//!
+//! Commands and frames need the feature `commands`.
 #![forbid(unsafe_code)]
 
 mod batch;
+#[cfg(feature = "commands")]
 pub mod commands;
 mod entry;
 mod error;
+#[cfg(feature = "commands")]
 mod frame;
 mod message;
 mod metadata;
@@ -21,9 +25,11 @@ mod types;
 mod values;
 
 pub use batch::{Batch, Single, push_single};
+#[cfg(feature = "commands")]
 pub use commands::Command;
 pub use entry::{Entry, checksum_of, encode_entry, encode_entry_before, encode_server_part};
 pub use error::{Malformed, ProtocolError};
+#[cfg(feature = "commands")]
 pub use frame::{
     Frame, MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, Split, encode, encode_before,
     frame_bytes_max, peek_command, split,

@@ -1,8 +1,9 @@
 //! The stored metadata of topics and subscriptions. Entries and cursors are stored in the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pelton_flow::DispatchRate;
+use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +91,7 @@ impl Amendment {
 /// [`TopicRecord::decode`] then reads as one.
 #[must_use]
 pub fn join_amendments(mut records: Vec<(String, Vec<u8>)>) -> Vec<(String, Vec<u8>)> {
-    records.sort();
+    records.compact_sort();
     records.dedup_by(|(key, amendment), (topic, value)| {
         let amends = key
             .split_once('\n')
@@ -188,7 +189,7 @@ impl TopicRecord {
             return Ok(record);
         }
         let names = record.subscriptions.iter().map(|it| it.name.clone());
-        let mut places = BTreeMap::from_iter(names.zip(0_usize..));
+        let mut places = OrderedMap::from_iter(names.zip(0_usize..));
         let mut all = Vec::from_iter(record.subscriptions.into_iter().map(Some));
         for amendment in amendments {
             let amendment = amendment?;

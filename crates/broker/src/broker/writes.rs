@@ -3,10 +3,11 @@
 //! Writes arrive in the data lane, so they keep their order with nacks and a consumer's close follows
 //! them. One that has to wait leaves the lane, because the acks that make room are behind it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_metrics::{ShardCounter, Warning};
+use pelton_ordered::OrderedSet;
 use pelton_storage::{AtomicAck, Durability, Ticket};
 
 use super::Broker;
@@ -69,9 +70,9 @@ impl Blocked {
     }
 
     /// Returns the subscriptions of all inputs.
-    fn sources(&self, cx: &mut Ctx) -> BTreeSet<SubId> {
+    fn sources(&self, cx: &mut Ctx) -> OrderedSet<SubId> {
         let inputs = self.writes.iter().flat_map(|it| &it.inputs);
-        BTreeSet::from_iter(inputs.filter_map(|it| Some(cx.consumers.current(it.0)?.sub())))
+        OrderedSet::from_iter(inputs.filter_map(|it| Some(cx.consumers.current(it.0)?.sub())))
     }
 }
 

@@ -17,7 +17,7 @@
 //! the first in its list. Each eligible owner is listed by that entry, so finding the next one of all
 //! never scans the blocked ones.
 
-use std::collections::BTreeSet;
+use pelton_ordered::OrderedSet;
 
 use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::queues::OwnerQueues;
@@ -45,7 +45,7 @@ pub struct KeyOrder {
     /// at most one per hash.
     ready: Tree<(u32, u64, u16)>,
     /// The lowest ready ordinal of each eligible owner.
-    fronts: BTreeSet<(u64, u32)>,
+    fronts: OrderedSet<(u64, u32)>,
     eligible: Slots,
     in_replay: u64,
     in_delay: u64,
@@ -165,7 +165,7 @@ impl KeyOrder {
             queues: OwnerQueues::default(),
             tree: Tree::new(),
             ready: Tree::new(),
-            fronts: BTreeSet::new(),
+            fronts: OrderedSet::new(),
             eligible: Slots::default(),
             in_replay: 0,
             in_delay: 0,

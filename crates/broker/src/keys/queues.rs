@@ -1,10 +1,12 @@
 //! A queue for each owner, of the entries that were read while it could not take them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use pelton_ordered::OrderedMap;
 
 /// The ordinals and hashes of entries, by owner and in ascending order.
 #[derive(Debug, Default)]
-pub(super) struct OwnerQueues(BTreeMap<u32, VecDeque<(u64, u16)>>);
+pub(super) struct OwnerQueues(OrderedMap<u32, VecDeque<(u64, u16)>>);
 
 impl OwnerQueues {
     #[inline]

@@ -4,7 +4,7 @@
 //! next point at or above it, wrapping around. If points collide, the earliest consumer owns the
 //! place and the others queue for it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::keys::hash::{Murmur3, fold};
 use crate::keys::points::{Point, Points};
@@ -15,16 +15,16 @@ use crate::keys::{Change, Changes, KeyRange};
 pub struct Ring {
     points_per_consumer: u32,
     points: Points,
-    members: BTreeMap<u32, Member>,
+    members: OrderedMap<u32, Member>,
     /// Indexes in use among consumers of equal name.
-    names: BTreeMap<Box<str>, Indexes>,
+    names: OrderedMap<Box<str>, Indexes>,
 }
 
 /// The indexes below `used + free.len()` that are not in `free`.
 #[derive(Debug, Default)]
 struct Indexes {
     used: u32,
-    free: BTreeSet<u32>,
+    free: OrderedSet<u32>,
 }
 
 #[derive(Debug)]
@@ -42,8 +42,8 @@ impl Ring {
         Self {
             points_per_consumer: points_per_consumer.max(1),
             points: Points::new(),
-            members: BTreeMap::new(),
-            names: BTreeMap::new(),
+            members: OrderedMap::new(),
+            names: OrderedMap::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Hash ranges chosen by the clients.
 
-use std::collections::BTreeMap;
+use pelton_ordered::{CompactSort, OrderedMap};
 
 use crate::keys::{AssignError, Change, Changes, KeyRange};
 
@@ -11,7 +11,7 @@ pub struct Sticky {
     ranges: Vec<(KeyRange, u32)>,
     has_empty: bool,
     /// The same, by owner.
-    owned: BTreeMap<u32, Vec<(KeyRange, u32)>>,
+    owned: OrderedMap<u32, Vec<(KeyRange, u32)>>,
 }
 
 impl Sticky {
@@ -27,7 +27,7 @@ impl Sticky {
             self.ranges.retain(is_owned);
         }
         let mut wanted = ranges.to_vec();
-        wanted.sort_unstable();
+        wanted.compact_sort();
         for (at, &range) in wanted.iter().enumerate() {
             if range.first > range.last {
                 let (first, last) = (range.first.into(), range.last.into());

@@ -10,12 +10,12 @@ mod refunds;
 mod shared;
 mod stats;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pelton_flow::{
     Allowance, DispatchRate, LeaseTokens, Limiter, Limits, PublishRate, Scope, Throttle, Unit, Wake,
 };
+use pelton_ordered::OrderedMap;
 use pelton_storage::Durability;
 
 use self::shared::SharedRates;
@@ -39,7 +39,7 @@ pub(crate) struct RateLimits {
     topics: IdMap<TopicId, Box<TopicLimit>>,
     subs: IdMap<SubId, Box<SubLimit>>,
     /// The tokens of the subscriptions that have read leases.
-    reserved: BTreeMap<SubId, LeaseTokens>,
+    reserved: OrderedMap<SubId, LeaseTokens>,
 }
 
 /// The buckets of one topic or subscription.
@@ -85,7 +85,7 @@ impl RateLimits {
             shared: SharedRates::new(options),
             topics: IdMap::default(),
             subs: IdMap::default(),
-            reserved: BTreeMap::new(),
+            reserved: OrderedMap::new(),
         }
     }
 

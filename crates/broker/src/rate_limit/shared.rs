@@ -8,10 +8,11 @@
 //! Each partition stores the rate as its own. While they differ, the strictest applies, which is
 //! independent of the order of restarts and migrations.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_flow::{Coordinator, Limits, Refund, Requester, Scope, ScopeKind, Unit, Wake};
+use pelton_ordered::{OrderedMap, OrderedSet};
 use slab::Slab;
 
 use crate::api::{Effect, LimitKey, LimitMessage, Options, TopicId};
@@ -31,7 +32,7 @@ pub(super) struct SharedRates {
     shard: u32,
     shards: u32,
     all: Slab<SharedRate>,
-    by_name: BTreeMap<Arc<LimitKey>, LimitId>,
+    by_name: OrderedMap<Arc<LimitKey>, LimitId>,
     /// Limits whose allotments are renewed at the end of the turn. The others cost nothing.
     dirty: WorkList<LimitId>,
     /// Subscriptions to wake because a rate changed or an allotment arrived.
@@ -46,11 +47,11 @@ struct SharedRate {
     scope: Scope,
     allotments: Option<Box<Allotments>>,
     /// The rate of each partition on this shard.
-    partitions: BTreeMap<TopicId, Limits>,
+    partitions: OrderedMap<TopicId, Limits>,
     /// On shard 0, the strictest rate of each shard.
-    shards: BTreeMap<u32, Limits>,
+    shards: OrderedMap<u32, Limits>,
     /// Their entries cannot wait for an allotment, so one is kept in reserve.
-    non_persistent: BTreeSet<TopicId>,
+    non_persistent: OrderedSet<TopicId>,
     is_dirty: bool,
     deadline: Deadline,
 }
@@ -121,7 +122,7 @@ impl SharedRates {
             shard: options.shard,
             shards: options.shards,
             all: Slab::from_iter([(LimitId::ENGINE.0, SharedRate::default())]),
-            by_name: BTreeMap::new(),
+            by_name: OrderedMap::new(),
             dirty: WorkList::default(),
             wakes: VecDeque::new(),
         }

@@ -1,13 +1,13 @@
 //! A priority queue of entries, for delivery times, redelivery delays and deadlines.
 
-use std::collections::BTreeSet;
+use pelton_ordered::OrderedSet;
 
-/// Ordinals ordered by exact due time, then by value. Uses 16 bytes per entry plus B-tree slack,
+/// Ordinals ordered by exact due time, then by value. Uses 16 bytes per entry plus the set's unused capacity,
 /// which is minimal when collected from an iterator.
 #[derive(Debug, Default)]
 pub(crate) struct DueQueue {
     /// Due time and ordinal.
-    queue: BTreeSet<(u64, u64)>,
+    queue: OrderedSet<(u64, u64)>,
 }
 
 impl DueQueue {

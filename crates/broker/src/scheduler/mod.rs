@@ -4,9 +4,10 @@ mod due_queue;
 mod tails;
 mod timers;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use pelton_flow::Spent;
+use pelton_ordered::OrderedSet;
 
 use self::tails::{SWEEP_NS, Tails};
 use crate::api::{NS_PER_MS, Now, TopicId};
@@ -35,7 +36,7 @@ pub(crate) struct Scheduler {
     /// Subscriptions that wait for a read buffer.
     pub(crate) starved: Vec<SubId>,
     /// Subscriptions that need a pass after the next disk operation, which may have stored their attempts.
-    pub(crate) awaiting_commit: BTreeSet<SubId>,
+    pub(crate) awaiting_commit: OrderedSet<SubId>,
     /// Subscriptions with acks to write to the log.
     pub(crate) acked: WorkList<SubId>,
     /// In-memory topics that were published to in this turn.
@@ -43,11 +44,11 @@ pub(crate) struct Scheduler {
     pub(crate) to_trim: WorkList<TopicId>,
     pub(crate) to_evict: WorkList<TopicId>,
     /// Topics with load to report. Without a balancer this is every topic, so removal must not scan.
-    pub(crate) active: BTreeSet<TopicId>,
+    pub(crate) active: OrderedSet<TopicId>,
     /// Topics that have had a lossy subscription or a continuous view since memory was last short.
-    pub(crate) share_holders: BTreeSet<TopicId>,
+    pub(crate) share_holders: OrderedSet<TopicId>,
     /// Topics whose sends have had to wait for room since the last search for cycles.
-    pub(crate) full_topics: BTreeSet<TopicId>,
+    pub(crate) full_topics: OrderedSet<TopicId>,
     pub(crate) tails: Tails,
     pub(crate) timers: TimerSet<Timer>,
     pub(crate) wall_timers: TimerSet<WallTimer>,

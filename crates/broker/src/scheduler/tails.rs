@@ -1,6 +1,8 @@
 //! The topics whose shared tail is open, and when they are reconciled.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use pelton_ordered::OrderedSet;
 
 use super::WorkList;
 use crate::api::TopicId;
@@ -33,7 +35,7 @@ pub(crate) fn next_backoff(previous: u16, entries: u64, lasted_ns: u64) -> u16 {
 
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
-    pub(crate) open: BTreeSet<TopicId>,
+    pub(crate) open: OrderedSet<TopicId>,
     /// Topics that were reconciled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
     /// Topics to sweep. The present sweep has yet to visit the first `unswept` of them.

@@ -1,7 +1,6 @@
 //! Timers on the monotonic clock and on the wall clock.
 
-use std::collections::BTreeSet;
-
+use pelton_ordered::OrderedSet;
 use pelton_storage::{TopicKey, TopicSlot};
 
 use crate::api::{RequestId, TopicId};
@@ -69,11 +68,11 @@ impl Deadline {
 
 /// The timers of one clock, ordered by deadline.
 #[derive(Debug)]
-pub(crate) struct TimerSet<T>(BTreeSet<(u64, T)>);
+pub(crate) struct TimerSet<T>(OrderedSet<(u64, T)>);
 
 impl<T> Default for TimerSet<T> {
     fn default() -> Self {
-        Self(BTreeSet::new())
+        Self(OrderedSet::new())
     }
 }
 

@@ -3,7 +3,9 @@
 //! The caller reports joins, leaves, the time, and the previous active consumer's unacked messages.
 //! The election returns the active consumer, the notifications to send, and its next deadline.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use pelton_ordered::OrderedMap;
 
 use crate::keys::murmur3_32;
 
@@ -328,7 +330,7 @@ fn pick<'a>(k: u64, mut members: impl Iterator<Item = &'a Member> + Clone) -> Op
 /// The names that recently disconnected while active, used to damp flapping.
 #[derive(Debug, Default)]
 struct Departures {
-    by_name: BTreeMap<Box<str>, Departure>,
+    by_name: OrderedMap<Box<str>, Departure>,
     /// The eviction order.
     order: VecDeque<Box<str>>,
 }

@@ -1,5 +1,7 @@
 //! Attaches and detaches consumers, and applies Failover elections.
 
+use pelton_ordered::CompactSort;
+
 use super::Subscription;
 use super::compaction::Compacted;
 use super::deliveries::{ALL, Exit};
@@ -260,7 +262,7 @@ impl Subscription {
         };
         let mut notices: Vec<(u32, bool)> = election.notices(step).collect();
         // Deactivate first, so that two consumers never appear active at once.
-        notices.sort_by_key(|&(_, active)| active);
+        notices.compact_sort_by_key(|&(_, active)| active);
         if let Step::Changed { old, new } = step {
             self.stats
                 .on_active_changed(old.and(new).is_some(), cx.now.mono_ns);

@@ -1,7 +1,8 @@
 //! Counts the messages that were removed without a delivery, until a later entry reports them.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use pelton_ordered::OrderedMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct Missed {
@@ -9,7 +10,7 @@ pub(crate) struct Missed {
     /// The part of `total` that lies behind unacked entries, by the end of each removed range. A
     /// deadline can remove an entry from the middle of the backlog, and the earlier ones must not
     /// report it.
-    later: BTreeMap<u64, u64>,
+    later: OrderedMap<u64, u64>,
     later_total: u64,
 }
 

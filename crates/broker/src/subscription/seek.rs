@@ -289,7 +289,7 @@ impl Subscription {
                 None => cx.log.live_before(slot, ordinal)?,
             };
             let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
-            let is_discarded = is_expired || self.reads.damaged().contains(&ordinal);
+            let is_discarded = is_expired || self.reads.is_damaged(ordinal);
             if is_discarded && passed >= LOOK_BACK_ENTRIES_MAX && ordinal < self.cursor.read() {
                 // Dispatch has delivered whatever comes before.
                 break;

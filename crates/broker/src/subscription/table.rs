@@ -1,10 +1,10 @@
 //! The subscriptions of a shard.
 
-use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
 use pelton_flow::Received;
 use pelton_metrics::Counter;
+use pelton_ordered::OrderedSet;
 use pelton_storage::Position;
 use slab::Slab;
 
@@ -20,7 +20,7 @@ use crate::ids::{Port, SubId};
 pub(crate) struct Subscriptions {
     slab: Slab<Subscription>,
     /// The topic, the hash of the name, and the index of each.
-    by_name: BTreeSet<(TopicId, u64, u32)>,
+    by_name: OrderedSet<(TopicId, u64, u32)>,
     /// The generation of the next id.
     inserted: u32,
 }

@@ -14,9 +14,10 @@ mod table;
 mod tail;
 mod time_index;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use self::backlog::expiry::Expiry;
@@ -211,7 +212,7 @@ impl Topic {
     pub(crate) fn restore(
         &mut self,
         record: &TopicRecord,
-        cursors: &BTreeMap<(TopicKey, SubKey), &CursorState>,
+        cursors: &OrderedMap<(TopicKey, SubKey), &CursorState>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {

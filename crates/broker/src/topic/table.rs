@@ -1,9 +1,9 @@
 //! The topics of a shard, and the maintenance that runs across them.
 
-use std::collections::BTreeMap;
 use std::ops::{Bound, Index, IndexMut};
 use std::sync::Arc;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
 
 use super::Topic;
@@ -27,7 +27,7 @@ const PAGE_OBJECTS: usize = 128;
 pub(crate) struct Topics {
     /// Boxed, so that each id that was ever used costs a pointer and not a topic.
     by_id: IdMap<TopicId, Box<Topic>>,
-    by_name: BTreeMap<Arc<str>, TopicId>,
+    by_name: OrderedMap<Arc<str>, TopicId>,
     by_slot: IdMap<TopicSlot, TopicId>,
     /// The ids of topics that migrated away. Only arriving topics reuse them.
     vacated: Vec<TopicId>,
@@ -43,7 +43,7 @@ impl Topics {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             by_id: IdMap::default(),
-            by_name: BTreeMap::new(),
+            by_name: OrderedMap::new(),
             by_slot: IdMap::default(),
             vacated: Vec::new(),
             default_policy: Arc::default(),

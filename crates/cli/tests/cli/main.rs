@@ -4,11 +4,14 @@
     reason = "tests wait for processes of their own"
 )]
 
+mod control;
 mod fixture;
 mod flow;
 mod repair;
 mod shrink;
 mod simulate;
+#[path = "../../../../tests/skip.rs"]
+mod skip;
 mod workloads;
 
 use std::{

@@ -2,9 +2,9 @@
 //!
 //! Scrapes and Pulsar's statistics average over 10 to 20 s, which is too slow for a live view.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats};
 use pelton_shard::metrics::Counter;
@@ -20,8 +20,8 @@ const SNAPSHOT_AGE_NS_MAX: u64 = 3_000_000_000;
 struct Snapshot {
     at_ns: u64,
     /// By shard.
-    busy_ns: BTreeMap<u32, u64>,
-    topics: BTreeMap<String, TopicCounts>,
+    busy_ns: OrderedMap<u32, u64>,
+    topics: OrderedMap<String, TopicCounts>,
 }
 
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Snapshots {
                 messages: topic.messages,
                 subscriptions: subscriptions.collect(),
             };
-            (counts.subscriptions).sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            (counts.subscriptions).compact_sort_by(|a, b| a.name.cmp(&b.name));
             (topic.name.clone(), counts)
         });
         let busy_ns = |it: &ShardStats| (it.shard, it.metrics.counters.get(Counter::BusyNs));

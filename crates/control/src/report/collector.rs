@@ -3,8 +3,7 @@
 //! Samples are taken on request and not on a timer, so an unobserved engine pays nothing. Each topic
 //! has its own, so that a request for one topic need not visit the others.
 
-use std::collections::BTreeMap;
-
+use pelton_ordered::OrderedMap;
 use pelton_shard::ShardStats;
 use pelton_shard::broker::{TopicStats, TopicTotals};
 use pelton_shard::metrics::{Histogram, ShardMetrics};
@@ -48,8 +47,8 @@ impl Timing {
 /// The two newest samples of each shard and topic.
 #[derive(Debug, Default)]
 pub struct Collector {
-    shards: BTreeMap<u32, ShardHistory>,
-    topics: BTreeMap<String, History>,
+    shards: OrderedMap<u32, ShardHistory>,
+    topics: OrderedMap<String, History>,
     /// When all topics were last recorded. A topic without a history was created since.
     scanned_ns: Option<u64>,
     pruned_ns: u64,

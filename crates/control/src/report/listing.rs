@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use pelton_ordered::CompactSort;
 use pelton_shard::broker::{SubscriptionStats, TopicStats};
 use serde::{Deserialize, Serialize};
 
@@ -110,7 +111,7 @@ impl Selection {
             }
         });
         let matched = rows.len();
-        rows.sort_unstable_by_key(|row| {
+        rows.compact_sort_by_key(|row| {
             let totals = &row.totals;
             let urgency = (totals.stuck_subscriptions > 0, totals.backlog_messages);
             // Among thousands of topics without a backlog, those in use are of more interest.
@@ -119,7 +120,7 @@ impl Selection {
         rows.truncate(self.limit);
         let share = SUBSCRIPTIONS_MAX / rows.len().max(1);
         for Row { subscriptions, .. } in rows {
-            subscriptions.sort_unstable_by_key(|&(sub, flow)| {
+            subscriptions.compact_sort_by_key(|&(sub, flow)| {
                 (Reverse((flow.is_stuck, sub.backlog_messages)), &sub.name)
             });
             subscriptions.truncate(share);

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use pelton_ordered::CompactSort;
 use pelton_shard::broker::{
     ConsumerStats, Delivered, FastPath, SubscriptionStats, SubscriptionTotals, TopicStats,
     TopicTotals, WriteCounts,
@@ -23,9 +24,9 @@ impl Sample {
     pub(super) fn new(at_ns: u64, (mut stats, totals): (TopicStats, TopicTotals)) -> Sample {
         stats
             .subscriptions
-            .sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            .compact_sort_by(|a, b| a.name.cmp(&b.name));
         for sub in &mut stats.subscriptions {
-            sub.consumers.sort_unstable_by_key(|consumer| consumer.id);
+            sub.consumers.compact_sort_by_key(|consumer| consumer.id);
         }
         Sample {
             at_ns,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_shard::ShardStats;
 use pelton_shard::broker::{Explanation, Reason, TopicStats, Why};
 use serde::{Deserialize, Serialize};
@@ -168,7 +169,7 @@ impl Overview {
         let by_name = explanations
             .iter()
             .map(|it| ((&*it.topic, &*it.subscription), &it.reasons));
-        let by_name = BTreeMap::from_iter(by_name);
+        let by_name = OrderedMap::from_iter(by_name);
         for topic in &mut self.topics {
             for sub in &mut topic.subscriptions {
                 if let Some(reasons) = by_name.get(&(&*topic.name, &*sub.name)) {
@@ -184,7 +185,7 @@ impl Overview {
             }
         }
         self.key_queues
-            .sort_by_key(|it| std::cmp::Reverse(it.waiting));
+            .compact_sort_by_key(|it| std::cmp::Reverse(it.waiting));
         self.key_queues.truncate(KEY_QUEUES_MAX);
     }
 

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pelton_codec::native::Frame;
 use pelton_codec::{Decoder, Stored};
+use pelton_ordered::OrderedMap;
 use pelton_shard::ShardCall;
 
 use pelton_shard::broker::storage::Position;
@@ -162,9 +163,11 @@ pub async fn backlogs<C: Caller>(
         .subscriptions
         .into_iter()
         .map(|it| (it.name, it.backlog_messages));
-    let mut sizes = BTreeMap::from_iter(sizes);
+    let mut sizes = OrderedMap::from_iter(sizes);
     match only {
-        Some(name) => sizes = [(name.to_owned(), sizes.remove(name).unwrap_or(0))].into(),
+        Some(name) => {
+            sizes = OrderedMap::from_iter([(name.to_owned(), sizes.remove(name).unwrap_or(0))])
+        }
         None => sizes
             .retain(|it, _| it != COMPACTION_SUBSCRIPTION && !it.starts_with(ADMIN_READER_PREFIX)),
     }

@@ -1,7 +1,6 @@
 //! Topic statistics with Pulsar's field names. Additional fields are under `pelton`.
 
-use std::collections::BTreeMap;
-
+use pelton_ordered::OrderedMap;
 use pelton_shard::broker::keys::Draining;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
@@ -165,12 +164,12 @@ struct ConsumerDetails<'a> {
 fn by_consumer<'a>(
     sub: &SubscriptionStats,
     reasons: &'a [Reason],
-) -> BTreeMap<u32, ConsumerDetails<'a>> {
+) -> OrderedMap<u32, ConsumerDetails<'a>> {
     let all = sub
         .consumers
         .iter()
         .map(|it| (it.id.slot, ConsumerDetails::default()));
-    let mut all: BTreeMap<_, _> = all.collect();
+    let mut all: OrderedMap<_, _> = all.collect();
     if let Some(keys) = &sub.keys {
         for &(range, owner) in &keys.ranges {
             all.entry(owner)

@@ -1,7 +1,6 @@
 //! Combines the statistics of partitions, which may come from other nodes and so are JSON.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 use serde_json::{Map, Value, json};
 
 use super::stats::as_i32;
@@ -14,7 +13,7 @@ const OMITTED: [&str; 4] = ["markDeletePosition", "ownerBroker", "shard", "topic
 pub fn of(count: u32, partitions: Map<String, Value>) -> Value {
     let mut sorted = Vec::from_iter(&partitions);
     // The names differ only in their numbers, so this is numeric order.
-    sorted.sort_by_key(|&(name, _)| (name.len(), name));
+    sorted.compact_sort_by_key(|&(name, _)| (name.len(), name));
     let empty = json!({ "publishers": [], "subscriptions": {} });
     let parts = sorted.into_iter().map(|(_, part)| part).chain([&empty]);
     let mut total = combine("", Vec::from_iter(parts));
@@ -32,7 +31,7 @@ fn combine(name: &str, mut parts: Vec<&Value>) -> Value {
         (Some(Value::Array(_)), "publishers" | "consumers") => clients(&parts),
         (Some(Value::Array(_)), "keyHashRangeArrays") => {
             let ranges = items().map(|it| [it[0].as_u64(), it[1].as_u64()]);
-            json!(BTreeSet::from_iter(ranges))
+            json!(Vec::from_iter(OrderedSet::from_iter(ranges)))
         }
         (Some(Value::Array(_)), _) => items().cloned().collect(),
         (Some(Value::Bool(_)), "writable") => (!parts.contains(&&Value::Bool(false))).into(),
@@ -43,7 +42,7 @@ fn combine(name: &str, mut parts: Vec<&Value>) -> Value {
 }
 
 fn fields(name: &str, parts: &[&Value]) -> Value {
-    let mut all = BTreeMap::<&str, Vec<&Value>>::new();
+    let mut all = OrderedMap::<&str, Vec<&Value>>::new();
     for (key, field) in parts.iter().filter_map(|it| it.as_object()).flatten() {
         all.entry(key).or_default().push(field);
     }
@@ -80,10 +79,10 @@ fn numbers(name: &str, parts: &[&Value]) -> Value {
 /// Lists a client of several partitions once. It may have a connection for each, so it is known only
 /// by what it says of itself. Clients that say the same are matched in their order.
 fn clients(parts: &[&Value]) -> Value {
-    let mut places = BTreeMap::<(String, usize), usize>::new();
+    let mut places = OrderedMap::<(String, usize), usize>::new();
     let mut all = Vec::<Vec<&Value>>::new();
     for clients in parts.iter().filter_map(|it| it.as_array()) {
-        let mut seen = BTreeMap::<String, usize>::new();
+        let mut seen = OrderedMap::<String, usize>::new();
         for client in clients {
             let identity = identity(client);
             let nth = seen.entry(identity.clone()).or_default();

@@ -22,11 +22,19 @@ const STREAM: Measure = Measure::stream(1_000_000);
 const WAKE: Measure = Measure::paced(1_000, 400);
 const ROUND_TRIPS: u64 = 10_000;
 
-/// Returns all scenes, in the order of the table.
+/// Returns the scenes, in the order of the table. Without the feature `all-scenes`, these are only
+/// the groups `parked` and `spinning`.
 #[must_use]
 pub fn scenes() -> Vec<Scene> {
     let mut scenes = Vec::from(headline::scenes());
-    scenes.extend(with_features());
+    if cfg!(feature = "all-scenes") {
+        scenes.extend(others());
+    }
+    scenes
+}
+
+fn others() -> Vec<Scene> {
+    let mut scenes = with_features();
     scenes.extend([
         many_topics(),
         plain::<64, InOrder<64>>("wake_64", WAKE, 1, 1),

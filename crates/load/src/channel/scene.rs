@@ -80,7 +80,12 @@ pub fn select(mut scenes: Vec<Scene>, names: &[String]) -> Result<Vec<Scene>, Lo
             let known = Vec::from_iter(scenes.iter().map(|scene| scene.name.as_str()));
             return Err(LoadError::Options {
                 why: format!("no scene is named {name:?}; there are {}", known.join(", ")),
-                remedy: "give one of these, its beginning, or all",
+                remedy: match cfg!(feature = "all-scenes") {
+                    true => "give one of these, its beginning, or all",
+                    false => {
+                        "give one of these, or build with `--features all-scenes` for the others"
+                    }
+                },
             });
         }
         selected.extend(found.into_iter().map(|scene| scene.name.clone()));

@@ -1,7 +1,6 @@
 //! Lists the topics of all shards.
 
-use std::collections::BTreeMap;
-
+use pelton_ordered::OrderedMap;
 use pelton_shard::Retry;
 
 use super::Engine;
@@ -39,7 +38,7 @@ impl Engine {
         let (handles, router) = (self.runtime.handles().to_vec(), self.runtime.router());
         ask_shards(self.wait_policy(), async move {
             // A walk can miss a topic that moves, so the results of several are combined.
-            let walk = router.walk(Retry::Briefly, |earlier: Option<BTreeMap<_, _>>| {
+            let walk = router.walk(Retry::Briefly, |earlier: Option<OrderedMap<_, _>>| {
                 let shards = join_all(handles.iter().map(ShardHandle::topics).collect());
                 async move {
                     let mut all = earlier.unwrap_or_default();

@@ -1,7 +1,6 @@
 //! Metrics that reading does not reset, and their Prometheus text.
 
-use std::collections::BTreeMap;
-
+use pelton_ordered::OrderedMap;
 use pelton_shard::broker::{KeyedPoolStats, TopicTotals};
 use pelton_shard::exposition::{
     self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, SUBSCRIPTION_COUNTERS,
@@ -27,7 +26,7 @@ pub const PROMETHEUS_CONTENT_TYPE: &str = exposition::CONTENT_TYPE;
 pub struct EngineMetrics {
     /// By index, without their topics.
     shards: Vec<ShardStats>,
-    topics: BTreeMap<String, (TopicStats, TopicTotals)>,
+    topics: OrderedMap<String, (TopicStats, TopicTotals)>,
     health: Vec<ShardHealth>,
     storage: Vec<StorageStats>,
     memory: Vec<MemoryStats>,

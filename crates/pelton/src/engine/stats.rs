@@ -118,7 +118,7 @@ pub(super) async fn join_all<T>(
 }
 
 /// Like [`Pending::of_future`], and names a fork as the cause of a failure.
-pub(super) fn ask_shards<T>(
+pub(super) fn ask_shards<T: 'static>(
     wait: WaitPolicy,
     future: impl Future<Output = Result<T, StatsError>> + Send + 'static,
 ) -> Pending<Result<T, StatsError>> {

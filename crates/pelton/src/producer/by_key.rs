@@ -1,6 +1,6 @@
 //! Batches that keep the order of each key.
 
-use std::collections::BTreeMap;
+use pelton_ordered::{CompactSort, OrderedMap};
 
 use super::{Producer, Receipt};
 use crate::MESSAGES_PER_ENTRY_MAX;
@@ -85,12 +85,12 @@ impl Producer {
         mut messages: Vec<Message<'m>>,
     ) -> Result<Vec<Message<'m>>, SendError> {
         if messages.iter().all(|it| it.sequence.is_none()) {
-            let mut ranks = BTreeMap::new();
+            let mut ranks = OrderedMap::new();
             for message in &messages {
                 let rank = ranks.len();
                 ranks.entry(message.key).or_insert(rank);
             }
-            messages.sort_by_cached_key(|message| ranks[&message.key]);
+            messages.compact_sort_by_key(|message| ranks[&message.key]);
         }
         if messages.is_empty() {
             self.check_batch(&[])?;

@@ -1,5 +1,7 @@
 //! Creating and listing subscriptions.
 
+use pelton_ordered::CompactSort;
+
 use super::Topic;
 use crate::error::{Failure, LookupError, SubscribeError};
 use crate::pending::Pending;
@@ -72,7 +74,7 @@ impl Topic {
         self.inner.request(ShardCall::topic_stats(topic), |result| {
             let report = result.map_err(|failure| LookupError::new(name, failure))?;
             let mut all = report.stats.subscriptions;
-            all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            all.compact_sort_by(|a, b| a.name.cmp(&b.name));
             Ok(all)
         })
     }

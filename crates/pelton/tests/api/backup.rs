@@ -16,6 +16,7 @@ use pelton::{
 use tempfile::TempDir;
 
 use crate::common::{LONG, memory, receive, shared, small, stats_of};
+use crate::volume::volume;
 
 /// Every message whose number is a multiple of this is rejected.
 const REJECTED_EVERY: u64 = 200;
@@ -147,7 +148,6 @@ fn a_backup_under_load_keeps_what_was_receipted_and_not_what_was_acked() {
 }
 
 fn backups_under_load(durability: Durability, is_mapped: bool, dir: tempfile::TempDir) {
-    const ROUNDS: u64 = 6;
     let builder = small(&dir.path().join("data")).shards(2);
     let engine = builder.mapped_tail(is_mapped).open().unwrap();
     let open =
@@ -171,7 +171,7 @@ fn backups_under_load(durability: Durability, is_mapped: bool, dir: tempfile::Te
                 moves.fetch_add(moved.is_ok().into(), SeqCst);
             }
         });
-        for round in 0..ROUNDS {
+        for round in 0..volume(2, 6) {
             let (from, moved) = (read(|it| &it.durably_acked), moves.load(SeqCst));
             wait_until(|| {
                 steps.iter().for_each(Steps::refill);

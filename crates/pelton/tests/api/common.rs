@@ -14,6 +14,8 @@ use pelton::{
     SubscriptionStats, Topic,
 };
 
+use crate::volume::volume;
+
 /// A timeout that only a failing test reaches, even on a loaded machine.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
@@ -139,15 +141,18 @@ pub(crate) fn some_turns(engine: &Engine) {
     }
 }
 
-/// The number of seeds unless `PELTON_SIM_SEEDS` sets another.
-pub(crate) const SEEDS_DEFAULT: u64 = 10;
+/// The number of seeds at the full [`volume`], unless `PELTON_SIM_SEEDS` sets another.
+pub(crate) const SEEDS_FULL: u64 = 10;
 
-/// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`.
+/// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`. They start at `factor`
+/// times `PELTON_SIM_FIRST`, so that consecutive rounds of a campaign share none.
 pub(crate) fn seeds(factor: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
+    let first = number("PELTON_SIM_FIRST").unwrap_or(0);
+    let count = number("PELTON_SIM_SEEDS").unwrap_or(volume(2, SEEDS_FULL));
     match number("PELTON_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..factor * number("PELTON_SIM_SEEDS").unwrap_or(SEEDS_DEFAULT),
+        None => factor * first..factor * (first + count),
     }
 }
 

@@ -19,6 +19,8 @@ mod message_ids;
 mod message_loops;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
+#[path = "../../../../tests/volume.rs"]
+mod volume;
 
 mod async_sends;
 mod asynchronous;

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use pelton::{Builder, Clock, Engine, Fault, InitialPosition, OpenError};
 
+use crate::volume::volume;
+
 const TOPICS: usize = 6;
 
 #[test]
 fn no_number_of_shards_loses_a_message_or_an_ack() {
-    for seed in 0..20 {
+    for seed in 0..volume(4, 20) {
         let world = Engine::simulated(seed);
         // For each topic, the numbers of its messages that are receipted and not acked.
         let (mut backlogs, mut shards) = (vec![0..0_u32; TOPICS], 4);

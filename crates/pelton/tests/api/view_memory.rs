@@ -10,6 +10,7 @@ use pelton::{
 };
 
 use crate::common::Random;
+use crate::volume::volume;
 
 /// What a value counts beside its framed size.
 const ENTRY_BYTES: usize = 32;
@@ -131,11 +132,12 @@ impl Table {
 
 #[test]
 fn random_updates_of_keys_that_take_a_quarter_of_the_memory_go_on() {
-    const KEYS: usize = 41_943;
-    let mut table = Table::new(16 << 20);
-    assert_eq!(table.set((0..KEYS as u32).map(|key| (key, 100))), 0);
-    table.update_randomly(KEYS, 4 * KEYS, 100);
-    assert!(table.backlog_memory() <= 16 << 20);
+    let limit = volume(4 << 20, 16 << 20);
+    let keys = limit / 4 / 100;
+    let mut table = Table::new(limit);
+    assert_eq!(table.set((0..keys as u32).map(|key| (key, 100))), 0);
+    table.update_randomly(keys, 4 * keys, 100);
+    assert!(table.backlog_memory() <= limit);
     table.check();
 }
 
@@ -157,7 +159,7 @@ fn a_full_view_refuses_new_keys_and_takes_updates_and_tombstones() {
             .warnings(pelton::Warning::ViewFull);
         assert_eq!(warnings as usize, 10 - keys % 10);
 
-        for _ in 0..3 {
+        for _ in 0..volume(1, 3) {
             table.update_randomly(keys, keys, bytes);
             assert_eq!(table.set([(u32::MAX, bytes)]), 1);
             assert!(table.backlog_memory() <= LIMIT / 8 * 9, "{bytes}");
@@ -177,7 +179,7 @@ fn random_updates_in_batches_go_on_even_in_a_full_view() {
         let keys = if is_full { table.fill(100) } else { 2_400 };
         let stalled = table.topic.reader(InitialPosition::Earliest).window(1);
         let _stalled = table.driver.run_until(stalled.begin()).unwrap();
-        for round in 0..12 * keys / batch {
+        for round in 0..volume(4, 12) * keys / batch {
             let updates = (0..batch).map(|_| (random.below(keys) as u32, 100));
             assert_eq!(
                 table.set_batch(updates, round as u8),

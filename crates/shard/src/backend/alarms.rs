@@ -3,10 +3,11 @@
 //! They belong to the simulated world and not to an engine, so they outlast crashes and are not delayed by
 //! a shard that stalls.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
+
+use pelton_ordered::OrderedMap;
 
 /// The pending sleeps. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +24,7 @@ type Key = (u64, u64);
 
 #[derive(Debug, Default)]
 struct State {
-    pending: BTreeMap<Key, Waker>,
+    pending: OrderedMap<Key, Waker>,
     created: u64,
 }
 

@@ -1,9 +1,9 @@
 //! Keeps a shard's [`FileWatch`] up to date, and stops its writes once a file is lost.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pelton_broker::storage::{DiskDone, DiskError, DiskOp, DiskOpKind, SegmentId};
+use pelton_ordered::OrderedMap;
 
 use crate::health::FileWatch;
 
@@ -16,7 +16,7 @@ pub(super) struct FileGuard {
     watch: Arc<FileWatch>,
     next_check_ns: u64,
     /// The files that are being created, each with the id of its operation.
-    creating: BTreeMap<SegmentId, u64>,
+    creating: OrderedMap<SegmentId, u64>,
 }
 
 impl FileGuard {
@@ -24,7 +24,7 @@ impl FileGuard {
         FileGuard {
             watch,
             next_check_ns: 0,
-            creating: BTreeMap::new(),
+            creating: OrderedMap::new(),
         }
     }
 
@@ -56,11 +56,12 @@ impl FileGuard {
 
     /// Starts to watch the files that a task has created, or looks for the cause of its failure.
     pub(super) fn complete_task(&mut self, id: u64, has_succeeded: bool) {
-        for (file, _) in self.creating.extract_if(.., |_, op| *op == id) {
-            if has_succeeded {
+        self.creating.retain(|&file, &mut op| {
+            if op == id && has_succeeded {
                 self.watch.add(file);
             }
-        }
+            op != id
+        });
         // A log that cannot create a segment in its deleted folder may never write again.
         if !has_succeeded {
             self.watch.request_check();

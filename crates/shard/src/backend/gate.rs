@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(resubmit(&mut gate, held), [4, 5]);
         assert!(gate.admit(commit(6, 12_288)).is_some());
         let (held, overwritten) = gate.release().unwrap();
-        assert_eq!(overwritten, Overwritten::from([(SEGMENT, 8_192)]));
+        assert_eq!(overwritten, Overwritten::from_iter([(SEGMENT, 8_192)]));
         assert_eq!(resubmit(&mut gate, held), [3]);
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pelton_broker::storage::{SegmentId, SegmentInfo};
+use pelton_ordered::CompactSort;
 use pelton_sys::{AnchoredPath, DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write};
 
 use crate::SHARDS_MAX;
@@ -216,7 +217,7 @@ pub(crate) fn list_segments(dir: &AnchoredPath) -> Result<Vec<SegmentInfo>, Open
         let bytes = entry.status().map_err(failed(&entry))?.bytes;
         segments.push(SegmentInfo { id, bytes });
     }
-    segments.sort_by_key(|segment| segment.id);
+    segments.compact_sort_by_key(|segment| segment.id);
     Ok(segments)
 }
 

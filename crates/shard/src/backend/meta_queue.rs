@@ -1,9 +1,10 @@
 //! Group commit of a shard's metadata transactions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 
 use pelton_broker::{MetaDone, MetaOp};
+use pelton_ordered::OrderedMap;
 use pelton_sys::KvWrite;
 
 /// Bounds the work of the turn that applies a commit's changes.
@@ -35,7 +36,7 @@ impl MetaQueue {
             _ => 1,
         };
         // After an error, the store compares each write with what it has, so keys must be unique.
-        let mut last = BTreeMap::new();
+        let mut last = OrderedMap::new();
         for op in self.ops.range(..self.in_flight) {
             last.extend(op.writes.iter().cloned());
         }

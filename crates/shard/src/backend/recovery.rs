@@ -1,13 +1,12 @@
 //! Recovers a shard's log from its segments and packs at startup.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io;
 use std::path::Path;
 
 use pelton_broker::storage::{
     DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
+use pelton_ordered::{Entry, OrderedMap};
 use pelton_sys::{Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, zero_range};
 
 use crate::backend::disk_error::to_disk_error;
@@ -19,14 +18,14 @@ use crate::health::{FailureKind, FileWatch, Monitor};
 /// latest pack stays open.
 pub(crate) struct SegmentReader<'a> {
     dir: &'a AnchoredPath,
-    files: BTreeMap<SegmentId, SegmentFile>,
+    files: OrderedMap<SegmentId, SegmentFile>,
 }
 
 impl SegmentReader<'_> {
     pub(crate) fn new(dir: &AnchoredPath) -> SegmentReader<'_> {
         SegmentReader {
             dir,
-            files: BTreeMap::new(),
+            files: OrderedMap::new(),
         }
     }
 
@@ -43,7 +42,7 @@ impl SegmentReader<'_> {
 
     fn open(&mut self, segment: SegmentId) -> io::Result<&SegmentFile> {
         if segment.is_pack() && !self.files.contains_key(&segment) {
-            self.files.split_off(&SegmentId::pack(0));
+            drop(self.files.split_off(&SegmentId::pack(0)));
         }
         Ok(match self.files.entry(segment) {
             Entry::Occupied(entry) => entry.into_mut(),

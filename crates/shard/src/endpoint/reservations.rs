@@ -1,10 +1,11 @@
 //! The shard's side of the reservations that its clients take.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
 use pelton_broker::{Broker, Explanation, QueueWait};
+use pelton_ordered::OrderedMap;
 use pelton_rings::QueueReceiver;
 
 use crate::port::Shared;
@@ -18,7 +19,7 @@ pub(crate) struct Reservations {
     memory: Arc<ClientMemory>,
     lender: Lender,
     /// By topic, and by whether they are for follow-ups.
-    queues: BTreeMap<(Box<str>, bool), Weak<WaitQueue>>,
+    queues: OrderedMap<(Box<str>, bool), Weak<WaitQueue>>,
     /// The size of `queues` at which those without producers are removed.
     sweep_at: usize,
     arrivals: QueueReceiver<Arc<Waiter>>,
@@ -47,7 +48,7 @@ impl Reservations {
         Reservations {
             memory: Arc::clone(&shared.memory),
             lender,
-            queues: BTreeMap::new(),
+            queues: OrderedMap::new(),
             sweep_at: 0,
             arrivals,
             waiters: VecDeque::new(),
@@ -105,7 +106,7 @@ impl Reservations {
     pub(crate) fn explain(&self, broker: &Broker, explanations: &mut [Explanation]) {
         // In reverse, so that the oldest waiter of a topic remains.
         let waiters = self.waiters.iter().rev();
-        let since: BTreeMap<_, _> = waiters.map(|(it, ns)| (it.queue().topic(), *ns)).collect();
+        let since: OrderedMap<_, _> = waiters.map(|(it, ns)| (it.queue().topic(), *ns)).collect();
         let queues = self.queues.values().take_while(|_| !since.is_empty());
         let largest = queues.filter_map(Weak::upgrade).max_by_key(|it| it.held());
         broker.explain_sends(explanations, |topic| {

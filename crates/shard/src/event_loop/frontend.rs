@@ -1,10 +1,10 @@
 //! Runs the [`Frontend`] of a shard and isolates its panics.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use pelton_broker::storage::Encoding;
 use pelton_broker::{Letter, Now, Properties};
+use pelton_ordered::OrderedMap;
 use pelton_wire::{Entry, MessageMetadata, encode_entry};
 
 use crate::event_loop::idle::Parker;
@@ -16,7 +16,7 @@ pub(crate) struct FrontendHost {
     /// True for the engine of a server, which starts before its frontends and stops after them.
     is_expected: bool,
     /// The dead letters whose schemas it is importing, by token.
-    letters: BTreeMap<u64, Box<Letter>>,
+    letters: OrderedMap<u64, Box<Letter>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ impl FrontendHost {
         FrontendHost {
             frontend: None,
             is_expected,
-            letters: BTreeMap::new(),
+            letters: OrderedMap::new(),
         }
     }
 

@@ -9,12 +9,12 @@
     reason = "the lock is held only to read or change the lists, and never for a message"
 )]
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use pelton_broker::storage::SegmentId;
+use pelton_ordered::OrderedMap;
 use pelton_sys::{AnchoredPath, Inode, IoCalls, Kv};
 
 use super::{FailureKind, Monitor};
@@ -47,7 +47,7 @@ struct Expected {
     stores: Vec<(Weak<Kv>, AnchoredPath, Inode)>,
     tail: Option<(AnchoredPath, Option<Inode>)>,
     /// Packs have no inode here. They are not kept open, and some file systems then renumber them.
-    files: BTreeMap<SegmentId, Option<Inode>>,
+    files: OrderedMap<SegmentId, Option<Inode>>,
     /// Where the next partial check continues.
     checked_through: Option<SegmentId>,
     /// The segment that the shard writes, which every requested check includes.

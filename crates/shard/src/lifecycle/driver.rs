@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
@@ -54,7 +55,9 @@ enum Watch {
 
 /// One shard of a driver.
 pub(super) struct DrivenShard {
-    shard: Option<Shard>,
+    /// `Drop` takes the shard out. Without `ManuallyDrop`, every crate that holds a driver would still
+    /// compile the code that drops a whole broker.
+    shard: ManuallyDrop<Option<Shard>>,
     guard: ExitGuard,
     /// When its simulated sleep times out, in monotonic nanoseconds.
     wake_ns: Option<u64>,
@@ -67,7 +70,7 @@ impl Driver {
         has_disk: bool,
     ) -> io::Result<Driver> {
         let descriptor = Poller::new()?;
-        for shard in shards.iter().flat_map(|it| &it.shard) {
+        for shard in shards.iter().flat_map(|it| &*it.shard) {
             descriptor.nest(shard.poller())?;
         }
         let process = Process::default();
@@ -160,7 +163,7 @@ impl Driver {
     }
 
     fn running(&mut self) -> impl Iterator<Item = &mut Shard> {
-        self.shards.iter_mut().flat_map(|it| &mut it.shard)
+        self.shards.iter_mut().flat_map(|it| &mut *it.shard)
     }
 
     /// Runs the turns that dispatch what producers have appended to shared tails, if a pass waits for
@@ -223,7 +226,7 @@ impl Driver {
             world.advance(sleep_ns.unwrap_or(0));
             return sleep_ns.is_some();
         }
-        let Some(shard) = &mut self.shards[0].shard else {
+        let Some(shard) = &mut *self.shards[0].shard else {
             return false;
         };
         shard.park(shard.next_deadline(), Some(nanos(at_most)))
@@ -269,7 +272,7 @@ impl Driver {
     /// Drives an orderly shutdown for at most `wait`, plus up to 1 s for the disk.
     pub fn shutdown(&mut self, wait: Duration) -> Option<ShardReport> {
         self.take_over();
-        for shard in self.shards.iter().flat_map(|it| &it.shard) {
+        for shard in self.shards.iter().flat_map(|it| &*it.shard) {
             shard.request_shutdown(wait);
         }
         while !self.is_done() {
@@ -291,7 +294,7 @@ impl Drop for Driver {
 impl DrivenShard {
     pub(super) fn new(shard: Shard, guard: ExitGuard) -> DrivenShard {
         DrivenShard {
-            shard: Some(shard),
+            shard: ManuallyDrop::new(Some(shard)),
             guard,
             wake_ns: Some(0),
         }
@@ -299,7 +302,7 @@ impl DrivenShard {
 
     #[inline(always)]
     fn turn(&mut self) -> Work {
-        let Some(shard) = &mut self.shard else {
+        let Some(shard) = &mut *self.shard else {
             return Work::default();
         };
         let before = ON_SHARD_THREAD.replace(true);
@@ -318,7 +321,7 @@ impl DrivenShard {
     /// Runs a turn and then sleeps as a thread would, so that the simulation exposes lost wake-ups.
     fn simulated_turn(&mut self) -> u32 {
         let work = self.turn();
-        if let Some(shard) = &mut self.shard {
+        if let Some(shard) = &mut *self.shard {
             let sleep_ns = shard.timeout_ns(work.next_deadline_ns, work.more.then_some(0));
             if let Some(world) = shard.world() {
                 self.wake_ns = sleep_ns.map(|ns| world.now_ns().saturating_add(ns));

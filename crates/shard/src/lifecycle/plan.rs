@@ -1,11 +1,11 @@
 //! Engine-wide setup before any shard starts: the directory lock, disk driver and routing table.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::mem;
 use std::sync::Arc;
 
 use pelton_broker::{Isolation, TOPIC_PREFIX, TopicRecord, join_amendments};
+use pelton_ordered::OrderedMap;
 use pelton_sys::{
     Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, ThreadPolicy, cpus_allowed,
     format_cpu_list, log, logging, quota, raise_open_files, raise_open_files_on_demand,
@@ -261,7 +261,7 @@ fn partition_records(
     all_records: Records,
     shards: usize,
 ) -> Result<(Routes, Vec<Records>), OpenError> {
-    let (mut owners, mut partitions) = (BTreeMap::new(), Vec::new());
+    let (mut owners, mut partitions) = (OrderedMap::new(), Vec::new());
     let mut records = vec![Vec::new(); shards];
     for (key, value) in join_amendments(all_records) {
         if !key.starts_with(TOPIC_PREFIX) {

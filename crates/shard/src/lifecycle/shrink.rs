@@ -3,10 +3,10 @@
 //! An engine with the old number moves the topics of the surplus shards, and those are then removed.
 //! Each move is atomic and the shards go last, so after a crash the directory opens with any number.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
+use pelton_ordered::OrderedMap;
 use pelton_sys::log;
 
 use crate::backend::layout::Records;
@@ -66,7 +66,7 @@ pub(super) fn shrink(
         let (runtime, mut driver) = open(wide.clone())?;
         has_opened = true;
         // The shard that would own the topic if it were new.
-        let routes = Routes::new(asked as u32, BTreeMap::new());
+        let routes = Routes::new(asked as u32, OrderedMap::new());
         let (home, reason) = (
             |topic: &str| routes.shard_of(topic),
             "its shard is being removed",

@@ -1,7 +1,6 @@
 //! Builds a shard. This runs on the shard's own thread, because an io_uring is bound to the thread
 //! that created it.
 
-use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -13,6 +12,7 @@ use pelton_broker::{
     Broker, Isolation, Now, Options as BrokerOptions, Retention, TOPIC_PREFIX, TopicRecord,
     join_amendments,
 };
+use pelton_ordered::OrderedSet;
 use pelton_sys::{
     AnchoredPath, CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin,
     pool_threads,
@@ -192,13 +192,16 @@ fn lost_shards(
     dir: &AnchoredPath,
     shards: usize,
     records: &Records,
-) -> Result<BTreeSet<u32>, OpenError> {
+) -> Result<OrderedSet<u32>, OpenError> {
     let is_absent = |&shard: &u32| matches!(shard_dir(dir, shard).try_exists(), Ok(false));
-    let absent = BTreeSet::from_iter((0..shards as u32).filter(is_absent));
-    let mut lost = BTreeSet::new();
+    let absent = OrderedSet::from_iter((0..shards as u32).filter(is_absent));
+    let mut lost = OrderedSet::new();
     for (key, value) in records {
         if !absent.is_empty() && key.starts_with(TOPIC_PREFIX) {
-            lost.extend(absent.get(&TopicRecord::decode(key, value)?.shard));
+            let shard = TopicRecord::decode(key, value)?.shard;
+            if absent.contains(&shard) {
+                lost.insert(shard);
+            }
         }
     }
     Ok(lost)

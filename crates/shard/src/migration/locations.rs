@@ -3,9 +3,8 @@
 //! Items can be in flight when a topic moves, and some handles never look up the new owner, so a
 //! shard remembers what has left it. An entry is overwritten when its topic or slot returns.
 
-use std::collections::BTreeMap;
-
 use pelton_broker::{Address, Request, TopicId};
+use pelton_ordered::OrderedMap;
 
 use crate::mesh::message::{Redirected, TopicTransfer};
 use crate::port::Control;
@@ -242,8 +241,8 @@ impl PortLocations {
 struct TopicLocations {
     shard: u32,
     /// The location and latest local id of each topic that has moved from or to this shard.
-    moved: BTreeMap<TopicId, (Location, TopicId)>,
-    ids: BTreeMap<Box<str>, TopicId>,
+    moved: OrderedMap<TopicId, (Location, TopicId)>,
+    ids: OrderedMap<Box<str>, TopicId>,
 }
 
 /// A local id that no broker ever assigns.
@@ -257,8 +256,8 @@ impl TopicLocations {
     fn new(shard: u32) -> TopicLocations {
         TopicLocations {
             shard,
-            moved: BTreeMap::new(),
-            ids: BTreeMap::new(),
+            moved: OrderedMap::new(),
+            ids: OrderedMap::new(),
         }
     }
 

@@ -3,11 +3,12 @@
 //! The topics of a cycle can be on different shards. So each shard publishes what the consumers of its full
 //! topics wait for, and follows those of all shards from its own.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use pelton_broker::{ConsumerId, Forward};
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 /// A send or a backlog that makes no progress for this long is taken to be stuck, and not just slow.
 pub const STUCK_NS: u64 = 5_000_000_000;
@@ -21,7 +22,7 @@ pub(crate) struct Cycles {
     /// What each shard has published last.
     forwards: Arc<[ArcSwap<Vec<Forward>>]>,
     /// The consumers of this shard that are in a cycle, with its topics from their destination on.
-    found: BTreeMap<ConsumerId, Vec<String>>,
+    found: OrderedMap<ConsumerId, Vec<String>>,
     next_search_ns: u64,
 }
 
@@ -32,7 +33,7 @@ impl Cycles {
         (0..shards).map(move |shard| Cycles {
             shard,
             forwards: Arc::clone(&forwards),
-            found: BTreeMap::new(),
+            found: OrderedMap::new(),
             next_search_ns: 0,
         })
     }
@@ -60,7 +61,7 @@ impl Cycles {
         }
         self.forwards[self.shard].store(Arc::new(own));
         let all = Vec::from_iter(self.forwards.iter().map(ArcSwap::load_full));
-        let mut destinations: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        let mut destinations: OrderedMap<&str, OrderedSet<&str>> = OrderedMap::new();
         for forward in all.iter().flat_map(|it| it.iter()) {
             (destinations.entry(&forward.source).or_default()).insert(&forward.destination);
         }
@@ -76,8 +77,11 @@ impl Cycles {
 }
 
 /// Returns the topics on a shortest way between two, including both.
-fn path(from: &str, to: &str, next: &BTreeMap<&str, BTreeSet<&str>>) -> Option<Vec<String>> {
-    let (mut previous, mut queue) = (BTreeMap::from([(from, None)]), VecDeque::from([from]));
+fn path(from: &str, to: &str, next: &OrderedMap<&str, OrderedSet<&str>>) -> Option<Vec<String>> {
+    let (mut previous, mut queue) = (
+        OrderedMap::from_iter([(from, None)]),
+        VecDeque::from([from]),
+    );
     while let Some(topic) = queue.pop_front() {
         if topic == to {
             let backwards = std::iter::successors(Some(topic), |it| previous[it]);

@@ -3,13 +3,12 @@
 //! A letter is acked only once its copy is synced, or is in a memory topic. So the work can stop anywhere:
 //! that can leave a letter in both topics, but never in neither.
 
-use std::collections::BTreeSet;
-
 use pelton_broker::storage::{Encoding, Position};
 use pelton_broker::{
     ACK_SET_PROPERTY, ATTEMPTS_PROPERTY, CHUNK_PROPERTY, ERROR_PROPERTY, FoundTopic, Letter,
     Properties, Request, Run, SubscriptionOp, push_property,
 };
+use pelton_ordered::{CompactSort, OrderedSet};
 use pelton_wire::Entry;
 
 use crate::port::ShardCall;
@@ -85,7 +84,7 @@ pub async fn return_letters<C: Caller>(
     caller: &C,
     topic: &str,
     subscription: &str,
-    mut only: Option<BTreeSet<Position>>,
+    mut only: Option<OrderedSet<Position>>,
 ) -> Result<Outcome, C::Error> {
     // A job that fails again is soon a new letter, so the end is fixed first.
     let FoundTopic { id, last, .. } = *find(caller, topic).await?;
@@ -107,7 +106,7 @@ pub async fn return_letters<C: Caller>(
             }
         }
         // Partitions share a dead-letter topic. Grouping their letters saves a commit for each.
-        letters.sort_by(|a, b| source_of(&a.1).cmp(&source_of(&b.1)));
+        letters.compact_sort_by(|a, b| source_of(&a.1).cmp(&source_of(&b.1)));
         let groups = Vec::from_iter(letters.chunk_by(|a, b| source_of(&a.1) == source_of(&b.1)));
         for group in groups {
             let returned = send_back(caller, group, &mut outcome).await;

@@ -3,7 +3,7 @@
 //!
 //! It starts on first use, owns all its state, and reaches shards through their control lanes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use pelton_balance::{
     HotUnit, Outcome, Plan, Policy, Reason, Report, Round, ShardId, State, UnitId, plan,
 };
 use pelton_broker::HotTopic;
+use pelton_ordered::{OrderedMap, OrderedSet};
 use pelton_sys::{Clock, nanos, spawn_named};
 
 use crate::names;
@@ -111,7 +112,7 @@ impl Balancer {
             clock,
             policy: Policy::default(),
             state: State::default(),
-            pinned: BTreeSet::new(),
+            pinned: OrderedSet::new(),
             round: 0,
             rounds: Rounds::Off,
             next_ns: 0,
@@ -165,7 +166,7 @@ struct Coordinator {
     policy: Policy,
     state: State,
     /// Topics that must not move.
-    pinned: BTreeSet<String>,
+    pinned: OrderedSet<String>,
     /// The last sample of each shard.
     loads: Vec<Option<ShardLoad>>,
     round: Round,
@@ -401,7 +402,7 @@ fn moved_between(before: &[Report], now: &[Report]) -> Vec<UnitId> {
         let owners = reports
             .iter()
             .flat_map(|of| of.units.iter().map(|it| (it.unit, of.shard)));
-        owners.collect::<BTreeMap<_, _>>()
+        owners.collect::<OrderedMap<_, _>>()
     });
     now.retain(|unit, shard| before.get(unit).is_some_and(|old| old != shard));
     now.into_keys().collect()
@@ -438,6 +439,8 @@ fn plan_damped(reports: &[Report], round: Round, policy: &Policy, state: &mut St
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use pelton_balance::UnitLoad;
     use pelton_broker::fake::Rng;
 

@@ -1,11 +1,11 @@
 //! Maps topic names to their owning shards.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use pelton_broker::storage::Durability;
 use pelton_broker::{Request, RequestError, TopicId};
+use pelton_ordered::OrderedMap;
 
 use super::followers::Followers;
 use super::taken::TakenNames;
@@ -145,7 +145,7 @@ impl Owners {
 pub(crate) struct Routes {
     shards: u32,
     ambiguous: AmbiguousNames,
-    initial: BTreeMap<Box<str>, u32>,
+    initial: OrderedMap<Box<str>, u32>,
     moved: MovedTopics,
     taken: TakenNames,
     followers: Followers,
@@ -155,10 +155,10 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    pub(crate) fn new(shards: u32, initial: BTreeMap<Box<str>, u32>) -> Routes {
+    pub(crate) fn new(shards: u32, initial: OrderedMap<Box<str>, u32>) -> Routes {
         let ambiguous = AmbiguousNames::among(initial.keys().map(|name| &**name));
         let by_key = |(name, shard): (Box<str>, u32)| (ambiguous.key(&name).into(), shard);
-        let initial = BTreeMap::from_iter(initial.into_iter().map(by_key));
+        let initial = OrderedMap::from_iter(initial.into_iter().map(by_key));
         Routes {
             shards,
             taken: TakenNames::new(initial.keys().cloned()),
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn existing_topics_keep_their_shard_and_new_ones_spread() {
-        let routes = Routes::new(4, BTreeMap::from([("orders".into(), 3)]));
+        let routes = Routes::new(4, OrderedMap::from_iter([("orders".into(), 3)]));
         assert_eq!(routes.shard_of("orders"), 3);
         routes.record_arrival("orders", 1);
         assert_eq!(routes.shard_of("orders"), 1);

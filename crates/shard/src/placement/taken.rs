@@ -3,11 +3,11 @@
 //! The subscribers of one kind would miss what is sent to the other. A topic and the partitions of
 //! the same name belong to different shards, so all shards check one set.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{MutexGuard, PoisonError};
 
 use pelton_broker::{NamedOp, Request, RequestError, Resource, ShardOp};
+use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_wire::TopicName;
 
 use super::changes::{Changes, Deletions};
@@ -17,9 +17,9 @@ use crate::partition;
 #[derive(Debug, Default)]
 struct Names {
     /// Whether a topic is a partition that the library has created, by its [key](AmbiguousNames::key).
-    marks: BTreeMap<Box<str>, bool>,
+    marks: OrderedMap<Box<str>, bool>,
     /// The number of topics in each namespace that has any.
-    counts: BTreeMap<String, u64>,
+    counts: OrderedMap<String, u64>,
     changes: Changes,
 }
 
@@ -121,7 +121,7 @@ impl TakenNames {
             return Vec::new();
         }
         let mut all = Vec::from_iter(named_like_partitions(&taken, first));
-        all.sort_unstable();
+        all.compact_sort();
         let last_marked = all.iter().rfind(|(_, is_marked)| *is_marked);
         let mut last = last_marked.map_or(0, |(index, _)| *index);
         let is_partition = |&index: &u32| {

@@ -3,9 +3,8 @@
 //! Shards are asked at different times, so a topic that moves during a pass may be missed or seen
 //! twice.
 
-use std::collections::BTreeSet;
-
 use pelton_broker::{Explanation, Reason, Why};
+use pelton_ordered::OrderedSet;
 use pelton_sys::Clock;
 
 use super::routes::Router;
@@ -102,5 +101,5 @@ fn count_storing(all: &[Explanation]) -> u64 {
         )
     };
     let storing = all.iter().filter(|one| one.reasons.iter().any(is_storing));
-    BTreeSet::from_iter(storing.map(|one| &one.topic)).len() as u64
+    OrderedSet::from_iter(storing.map(|one| &one.topic)).len() as u64
 }

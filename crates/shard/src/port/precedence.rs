@@ -8,11 +8,11 @@
 //! number. The shard leaves the entry in the ring until the requests up to that number are answered.
 //! Later requests and those of other topics do not delay it.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError, Weak};
 
 use pelton_broker::{EarlierRequests, TopicId};
+use pelton_ordered::OrderedMap;
 
 use super::ShardHandle;
 
@@ -32,7 +32,7 @@ pub struct Precedences {
 
 #[derive(Debug, Default)]
 struct Table {
-    topics: BTreeMap<TopicId, Row>,
+    topics: OrderedMap<TopicId, Row>,
     /// The number of rows at which the unused ones are removed.
     prune_at: usize,
 }

@@ -8,13 +8,13 @@ mod executor;
 mod report;
 mod staging;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
 use pelton_broker::RebuiltMetadata;
 use pelton_broker::storage::{Execute, FoundTopic, Options, Salvage};
+use pelton_ordered::OrderedMap;
 use pelton_sys::{AnchoredPath, DirLock, Kv, KvWrite};
 
 use self::executor::Executor;
@@ -126,7 +126,7 @@ pub fn server_store_fault(dir: &Path) -> Result<Option<&'static str>, OpenError>
 
 /// Returns the topics that have partitions, each with the count that includes the last of them.
 fn partitioned(metadata: &RebuiltMetadata, shards: usize) -> Vec<(String, u32)> {
-    let mut counts = BTreeMap::new();
+    let mut counts = OrderedMap::new();
     let topics = (0..shards as u32).flat_map(|shard| metadata.topics_of(shard));
     for (parent, index) in topics.filter_map(|(record, _)| partition::parse(&record.name)) {
         let count = counts.entry(parent.to_owned()).or_insert(0);

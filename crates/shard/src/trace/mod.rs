@@ -6,6 +6,7 @@ mod stalls;
 use std::cmp::Reverse;
 
 use pelton_broker::SlowMessage;
+use pelton_ordered::CompactSort;
 
 pub use stalls::StallTraces;
 pub(crate) use stalls::{StallAlarm, StallWriter};
@@ -51,7 +52,7 @@ impl Trace {
                     None => return Ok(None),
                 }
             }
-            slow_messages.sort_by_key(|it| Reverse(it.took_ns));
+            slow_messages.compact_sort_by_key(|it| Reverse(it.took_ns));
             Ok(Some(Trace {
                 shards,
                 slow_messages,
@@ -82,7 +83,7 @@ impl Trace {
 }
 
 fn in_order(mut spans: Vec<Span>) -> Vec<Span> {
-    spans.sort_by_key(|it| {
+    spans.compact_sort_by_key(|it| {
         let is_disk = matches!(it.activity, Activity::Disk { .. });
         let nesting = (Reverse(it.took_ns), it.activity.is_delay());
         (it.started_ns, is_disk, nesting)

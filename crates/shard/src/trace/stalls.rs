@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use pelton_ordered::CompactSort;
 use pelton_sys::{AnchoredPath, create_dir_tree, log, nanos, spawn_named};
 
 use super::Trace;
@@ -148,7 +149,7 @@ fn write(dir: &AnchoredPath, trace: &Trace) -> io::Result<PathBuf> {
     };
     let others = dir.list()?.into_iter().filter(|other| *other != *name);
     let mut others = Vec::from_iter(others.filter_map(|it| Some((time_of(it.to_str()?)?, it))));
-    others.sort_unstable();
+    others.compact_sort();
     for (_, old) in others.iter().rev().skip(FILES_KEPT - 1) {
         dir.join(old).remove_file()?;
     }

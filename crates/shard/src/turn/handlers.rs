@@ -1,8 +1,7 @@
 //! Runs handlers, and resumes those that wait.
 
-use std::collections::BTreeSet;
-
 use pelton_broker::{ConsumerId, ConsumerOp, Now, Obstacle, Request, Stall};
+use pelton_ordered::OrderedSet;
 
 use crate::endpoint::producers::Stopped;
 use crate::endpoint::verdicts::{HandlerPanicked, Verdicts};
@@ -19,7 +18,7 @@ pub(super) struct Handlers {
     verdicts: Verdicts,
     /// The times at which to resume handlers, with their slots. A timer is not removed when its
     /// handler leaves, so a slot may have no handler any more.
-    timers: BTreeSet<(u64, u32)>,
+    timers: OrderedSet<(u64, u32)>,
     /// The first of those times.
     next_due_ns: Option<u64>,
 }

@@ -7,9 +7,10 @@
 //! count towards no limit, and the rules by which topics share the rest need not know of them. The
 //! reserve of a mapped tail is only a size, because its blocks lie in the tail file.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use pelton_ordered::OrderedMap;
 use pelton_rings::{LentMemory, lent_words};
 
 use super::buffer::EntryBuf;
@@ -73,7 +74,7 @@ struct Reserve {
 /// The reserves of a log's topics.
 #[derive(Debug, Default)]
 pub(crate) struct Reserves {
-    by_slot: BTreeMap<u32, Reserve>,
+    by_slot: OrderedMap<u32, Reserve>,
     /// The sum of their sizes, for each [`Home`].
     total_bytes: [u64; 2],
 }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use pelton_ordered::CompactSort;
+
 use crate::collect::{Readers, STEP_WORK, Walk};
 use crate::segment::Io;
 use crate::segment::table::Segments;
@@ -114,7 +116,7 @@ impl Evictor {
 
 /// Sorts ranges and joins those that overlap.
 fn join(ranges: &mut Vec<Range<u64>>) {
-    ranges.sort_by_key(|it| it.start);
+    ranges.compact_sort_by_key(|it| it.start);
     ranges.dedup_by(|next, last| {
         let overlaps = next.start <= last.end;
         if overlaps {

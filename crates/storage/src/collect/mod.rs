@@ -17,6 +17,8 @@ pub(crate) mod sweep;
 
 use std::ops::Range;
 
+use pelton_ordered::CompactSort;
+
 use crate::collect::gather::Gather;
 use crate::collect::pack::PackWriter;
 use crate::collect::sweep::{AckedExtent, Removal, Sweep};
@@ -355,7 +357,7 @@ impl Collector {
             }
             return;
         }
-        self.sources.sort();
+        self.sources.compact_sort();
         for &source in &self.sources {
             segments.begin_read(source);
         }

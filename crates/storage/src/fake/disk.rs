@@ -5,7 +5,7 @@
 //! sync may discard dirty pages, so that the next one succeeds without writing them (Rebello et
 //! al., USENIX ATC 2020).
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use super::file::{File, Page, SECTOR};
 use super::rng::Rng;
@@ -54,11 +54,11 @@ pub enum Fault {
 #[derive(Debug, Default)]
 pub struct Disk {
     /// The segments and packs, which a test may corrupt.
-    pub files: BTreeMap<SegmentId, File>,
+    pub files: OrderedMap<SegmentId, File>,
     in_flight: Vec<InFlight>,
     next: Vec<(Fault, u64)>,
     /// Packs of other disks that a `Link` in flight will find.
-    linkable: BTreeMap<SegmentId, File>,
+    linkable: OrderedMap<SegmentId, File>,
     /// Capacity in segments. Packs use reserved space.
     pub files_max: Option<usize>,
     /// Reads fail if they touch one of these sectors, each given by its file and number.
@@ -68,7 +68,7 @@ pub struct Disk {
     /// This many reads in a row return half of their bytes.
     pub short_reads: u32,
     /// Failed reads per range since the last restart.
-    failures: BTreeMap<(SegmentId, u64), u8>,
+    failures: OrderedMap<(SegmentId, u64), u8>,
     /// Remaining reads of the current outage.
     outage: u64,
     /// A write or sync failed since the last restart, so the log may be poisoned.

@@ -1,7 +1,8 @@
 //! The contents of a file in the page cache and on the device.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use super::rng::Rng;
 use crate::format::{BlockHeader, BlockKind};
@@ -17,9 +18,9 @@ pub struct File {
     /// The bytes that a read returns. Changing a page that is synced corrupts the device too.
     pub cached: Vec<u8>,
     /// The device's contents of the pages where they may differ from `cached`.
-    device: BTreeMap<usize, Vec<u8>>,
+    device: OrderedMap<usize, Vec<u8>>,
     /// Pages that the kernel considers dirty.
-    dirty: BTreeSet<usize>,
+    dirty: OrderedSet<usize>,
 }
 
 /// A copy of a cached page, with its number.

@@ -4,6 +4,8 @@
 //! entries and its cursors are copied. That happens under a new key, so that after a crash at any
 //! point the metadata selects one of the two and the other is discarded.
 
+use pelton_ordered::CompactSort;
+
 use crate::cache::buffer::EntryBuf;
 use crate::entry::{Durability, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Refused};
@@ -155,7 +157,7 @@ impl Log {
         start.ledgers = topic.ledgers().below(start.first);
         let file_of = |extent: &Extent| *store.segments().packs().file(extent.file());
         start.packs = topic.index().extents_from(0).map(file_of).collect();
-        start.packs.sort_by_key(|file| file.reference.id);
+        start.packs.compact_sort_by_key(|file| file.reference.id);
         start.packs.dedup_by_key(|file| file.reference.id);
         for extent in topic.index().extents_from(0) {
             let id = file_of(extent).reference.id;

@@ -4,7 +4,7 @@
 //! sequence number up to S is damage. Above S it is the torn tail of an unsynced commit, and is
 //! discarded with everything after it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 
 use crate::format::pack::PackRef;
 use crate::format::{BlockHeader, Reader, SegmentHeader, VERSION, VERSIONS, section};
@@ -53,7 +53,7 @@ pub(crate) struct ReplayPlan {
     /// The packs that must exist.
     pub(crate) packs: Vec<PackRef>,
     /// Segments and packs that were freed but may still exist.
-    pub(crate) freed: BTreeSet<u64>,
+    pub(crate) freed: OrderedSet<u64>,
     /// Missing segments and packs that were accepted as lost.
     pub(crate) lost: Vec<SegmentId>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct ReplayPlan {
 impl ScannedFiles {
     fn scan(infos: &[SegmentInfo], read: &mut ReadAt<'_>) -> Result<ScannedFiles, RecoverError> {
         let mut infos = infos.to_vec();
-        infos.sort_by_key(|info| info.id);
+        infos.compact_sort_by_key(|info| info.id);
         let mut files = ScannedFiles {
             list: Vec::new(),
             log_id: None,
@@ -125,7 +125,7 @@ impl ScannedFiles {
         files.order();
         let end = files.find_end(synced)?;
         let mut plan = files.find_records(read, end)?;
-        let here = BTreeSet::from_iter(packs.iter().map(|info: &SegmentInfo| info.id));
+        let here = OrderedSet::from_iter(packs.iter().map(|info: &SegmentInfo| info.id));
         let missing = plan.packs.extract_if(.., |pack| !here.contains(&pack.id));
         plan.lost.extend(missing.map(|pack| pack.id));
         if !plan.lost.is_empty() && !accept_loss {
@@ -138,7 +138,7 @@ impl ScannedFiles {
 
     fn order(&mut self) {
         self.list
-            .sort_by_key(|file| (file.scan.order(), file.info.id));
+            .compact_sort_by_key(|file| (file.scan.order(), file.info.id));
     }
 
     /// Returns the last block known to be synced. Footers after it cannot be trusted.
@@ -293,7 +293,7 @@ impl ScannedFiles {
         if plan.checkpoint != 0 {
             plan.floor_seq = chain[from].start_of(plan.checkpoint).unwrap_or(0);
         }
-        let mut missing = BTreeSet::new();
+        let mut missing = OrderedSet::new();
         for pair in chain[from.min(chain.len())..].windows(2) {
             if let Some(sealed) = &pair[0].scan.sealed
                 && sealed.next_segment != pair[1].info.id.0
@@ -312,8 +312,12 @@ impl ScannedFiles {
         let (live, freed) = segment_records(&chain[from.min(chain.len())..], plan.floor_seq);
         plan.packs = pack_records(&chain[from.min(chain.len())..], plan.floor_seq);
         plan.packs.retain(|pack| !freed.contains(&pack.id.0));
-        let here: BTreeSet<u64> = chain.iter().map(|file| file.info.id.0).collect();
-        missing.extend(live.difference(&freed).filter(|id| !here.contains(id)));
+        let here: OrderedSet<u64> = chain.iter().map(|file| file.info.id.0).collect();
+        missing.extend(
+            live.difference(&freed)
+                .filter(|id| !here.contains(id))
+                .copied(),
+        );
         plan.freed = chain[..from]
             .iter()
             .map(|file| file.info.id.0)
@@ -326,7 +330,7 @@ impl ScannedFiles {
 
     /// Checks for the successor of a sealed last segment. Its header was synced before the seal, so
     /// its absence means data loss.
-    fn find_next_missing(&self, end: ChainEnd, missing: &mut BTreeSet<u64>) {
+    fn find_next_missing(&self, end: ChainEnd, missing: &mut OrderedSet<u64>) {
         if let Some(last) = self.list[..end.files].last()
             && let Some(sealed) = &last.scan.sealed
         {
@@ -421,8 +425,8 @@ impl ScannedFile {
 }
 
 /// Returns the segments that are live in the checkpoint at `floor_seq`, and those freed since.
-fn segment_records(chain: &[ScannedFile], floor_seq: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
-    let (mut live, mut freed) = (BTreeSet::new(), BTreeSet::new());
+fn segment_records(chain: &[ScannedFile], floor_seq: u64) -> (OrderedSet<u64>, OrderedSet<u64>) {
+    let (mut live, mut freed) = (OrderedSet::new(), OrderedSet::new());
     let mut listing = false;
     let records = chain.iter().flat_map(|file| &file.scan.records);
     for record in records.filter(|record| record.seq >= floor_seq) {
@@ -450,5 +454,5 @@ fn pack_records(chain: &[ScannedFile], floor_seq: u64) -> Vec<PackRef> {
     let records = records.filter(|it| it.seq >= floor_seq && it.kind == section::PACKS);
     let packs = records.flat_map(|it| it.payload.chunks(PackRef::PAYLOAD_BYTES));
     let packs = packs.filter_map(PackRef::decode).map(|it| (it.id, it));
-    BTreeMap::from_iter(packs).into_values().collect()
+    OrderedMap::from_iter(packs).into_values().collect()
 }

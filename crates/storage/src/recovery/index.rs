@@ -5,6 +5,8 @@
 //! The entries that this hides keep their ordinals, as holes. Checkpoints therefore keep their acks,
 //! which matter again if the newer pack is freed first.
 
+use pelton_ordered::CompactSort;
+
 use crate::entry::Hints;
 use crate::format::pack::Summary;
 use crate::op::SegmentId;
@@ -45,7 +47,7 @@ pub(super) struct IndexBuilder {
 impl IndexBuilder {
     pub(super) fn new(trimmed: Option<Position>, mut found: Vec<Found>) -> IndexBuilder {
         let covered = trimmed.map(|last| last.nth(1)).unwrap_or_default();
-        found.sort_by_key(|it| it.summary.positions().start);
+        found.compact_sort_by_key(|it| it.summary.positions().start);
         let mut hidden = vec![false; found.len()];
         for (at, earlier) in found.iter().enumerate() {
             let end = earlier.summary.positions().end;

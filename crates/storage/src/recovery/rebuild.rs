@@ -1,6 +1,6 @@
 //! Builds the segment table, indexes and cursors from the scanned files, and lists the repairs.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::entry::TopicKey;
 use crate::format::pack::PackRef;
@@ -65,7 +65,7 @@ pub(crate) fn rebuild(
         segments: Segments::default(),
         chain: Chain::new(log_id, epoch, last),
         topics: RecoveredTopics::new(),
-        indexes: BTreeMap::new(),
+        indexes: OrderedMap::new(),
         next_ledger,
         repairs: Vec::new(),
         report: RecoverReport {
@@ -127,7 +127,7 @@ struct Rebuilder {
     segments: Segments,
     chain: Chain,
     topics: RecoveredTopics,
-    indexes: BTreeMap<TopicKey, IndexBuilder>,
+    indexes: OrderedMap<TopicKey, IndexBuilder>,
     next_ledger: u64,
     repairs: Vec<Repair>,
     report: RecoverReport,
@@ -141,7 +141,7 @@ impl Rebuilder {
         listed: &[PackRef],
         read: &mut ReadAt<'_>,
     ) -> Result<Vec<SegmentSlot>, RecoverError> {
-        let (mut slots, mut extents) = (Vec::new(), BTreeMap::<_, Vec<Found>>::new());
+        let (mut slots, mut extents) = (Vec::new(), OrderedMap::<_, Vec<Found>>::new());
         for &info in infos.iter().filter(|info| info.id.is_pack()) {
             let Ok(at) = listed.binary_search_by_key(&info.id, |pack| pack.id) else {
                 self.repairs.push(Repair::Unlink(info.id));

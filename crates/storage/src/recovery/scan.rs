@@ -1,7 +1,8 @@
 //! Reads and validates one segment, from its footer or block by block.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use pelton_ordered::OrderedMap;
 
 use crate::format::ack_set::decode_fragment;
 use crate::format::attempts::Attempts;
@@ -446,7 +447,7 @@ impl SegmentScan {
             epoch,
         };
         self.footer.begin_group(&head);
-        let mut highest = BTreeMap::new();
+        let mut highest = OrderedMap::new();
         for index in 0..u64::from(count) {
             let stored = decode_entry(r.rest)?;
             let position = stored.meta.position;

@@ -1,7 +1,8 @@
 //! Finds intact entries among damaged bytes by their checksums, and works out whose they are.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::entry::TopicKey;
 use crate::format::entry::{StoredEntry, decode_entry};
@@ -118,9 +119,9 @@ fn find_head(skipped: &[u8], entry: &StoredEntry) -> Option<Head> {
 /// The topics and ledgers that intact data shows.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    topics: BTreeSet<TopicKey>,
+    topics: OrderedSet<TopicKey>,
     /// `None` if several topics have the ledger: a topic keeps its ledger ids when it moves here.
-    ledgers: BTreeMap<u64, Option<TopicKey>>,
+    ledgers: OrderedMap<u64, Option<TopicKey>>,
 }
 
 impl Owners {

@@ -1,8 +1,9 @@
 //! Orders the segments of a damaged log, replays its usable records, and works out which files are
 //! in use.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 
 use crate::entry::TopicKey;
 use crate::format::footer::decode_summary;
@@ -48,7 +49,7 @@ struct Outline {
     /// Ranges of the sequence numbers of usable blocks.
     seqs: Vec<Range<u64>>,
     /// By checkpoint number, the blocks in which it starts and ends.
-    checkpoints: BTreeMap<u64, [Option<u64>; 2]>,
+    checkpoints: OrderedMap<u64, [Option<u64>; 2]>,
     owners: Owners,
     next_ledger: u64,
     segment_bytes: Option<u64>,
@@ -129,7 +130,7 @@ impl Outline {
     /// checkpoint, or of the log.
     fn floor(&mut self) -> Option<u64> {
         let mut seqs = std::mem::take(&mut self.seqs);
-        seqs.sort_by_key(|it| it.start);
+        seqs.compact_sort_by_key(|it| it.start);
         seqs.into_iter().for_each(|it| join(&mut self.seqs, it));
         let whole = |&[start, end]: &[Option<u64>; 2]| {
             let (start, end) = (start?, end?);
@@ -156,12 +157,12 @@ pub(super) struct History {
     /// The segments in use, in the order of their blocks.
     segments: Vec<SegmentFile>,
     topics: RecoveredTopics,
-    packs: BTreeMap<SegmentId, PackRef>,
+    packs: OrderedMap<SegmentId, PackRef>,
     /// The files that records say must exist, unless they are freed.
-    required: BTreeSet<SegmentId>,
-    freed: BTreeSet<SegmentId>,
+    required: OrderedSet<SegmentId>,
+    freed: OrderedSet<SegmentId>,
     /// By topic and producer, the last block that erased its sequence.
-    forgotten: BTreeMap<(TopicKey, u64), u64>,
+    forgotten: OrderedMap<(TopicKey, u64), u64>,
     /// See [`Outline::floor`].
     floor: Option<u64>,
     /// Blocks are missing at the end of the log.
@@ -182,7 +183,7 @@ impl History {
         history.floor = history.outline.floor();
         let (floor, end) = (history.floor.unwrap_or(0), history.end());
         let (mut files, blockless): (Vec<_>, _) = files.into_iter().partition(|it| it.seqs.end > 0);
-        files.sort_by_key(|file| file.seqs.start);
+        files.compact_sort_by_key(|file| file.seqs.start);
         for file in files.iter().filter(|file| file.seqs.end > floor) {
             history.replay(&file.load(read)?, floor);
             history.required.extend(file.successor);
@@ -292,7 +293,7 @@ impl History {
     }
 
     pub(super) fn missing(&self, infos: &[SegmentInfo]) -> Vec<SegmentId> {
-        let here = BTreeSet::from_iter(infos.iter().map(|info| info.id));
+        let here = OrderedSet::from_iter(infos.iter().map(|info| info.id));
         let required = self.required.difference(&self.freed);
         required.filter(|id| !here.contains(id)).copied().collect()
     }

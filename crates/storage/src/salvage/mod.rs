@@ -18,7 +18,7 @@ mod pack;
 mod rewrite;
 mod segment;
 
-use std::collections::{BTreeMap, BTreeSet};
+use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 
 use crate::entry::{EntryMeta, SubKey, TopicKey, TopicSlot};
 use crate::log::salvaged::FoundTopic;
@@ -114,7 +114,7 @@ struct Stored {
 #[derive(Debug)]
 pub struct Salvage {
     history: History,
-    stored: BTreeMap<TopicKey, Stored>,
+    stored: OrderedMap<TopicKey, Stored>,
     damage: Vec<Damage>,
     /// Whether segments, and whether packs, have lost entries that nothing lists.
     has_unknown: [bool; 2],
@@ -135,7 +135,7 @@ impl Salvage {
     ) -> Result<Salvage, RecoverError> {
         let mut salvage = Salvage {
             history: History::read(files, reached, known, read)?,
-            stored: BTreeMap::new(),
+            stored: OrderedMap::new(),
             damage: Vec::new(),
             has_unknown: [false; 2],
             entry_bytes_max: 0,
@@ -235,7 +235,7 @@ impl Salvage {
         let log =
             target.map(|(options, execute)| Rewriter::new(self.fit(options), next_ledger, execute));
         let (mut log, empty) = (log.transpose()?, RecoveredTopic::default());
-        let mut copies = BTreeMap::new();
+        let mut copies = OrderedMap::new();
         for topic in kept {
             if topic.forgets_sequences && self.history.has_lost_records() {
                 let stored = self.stored.entry(topic.key).or_default();
@@ -313,7 +313,7 @@ struct TopicCopy<'a> {
     packed: Vec<(SegmentId, Run)>,
     /// Whether a gap before a packed run is a loss. Otherwise it is a hole.
     has_lost_packs: bool,
-    partly_acked: BTreeSet<Position>,
+    partly_acked: OrderedSet<Position>,
     losses: Losses,
     entries: u64,
     last: Option<Position>,
@@ -326,7 +326,7 @@ impl<'a> TopicCopy<'a> {
         slot: Option<TopicSlot>,
         has_lost_packs: bool,
     ) -> TopicCopy<'a> {
-        (stored.packed).sort_by_key(|(_, run)| std::cmp::Reverse(run.first));
+        (stored.packed).compact_sort_by_key(|(_, run)| std::cmp::Reverse(run.first));
         let cursors = state.cursors().values();
         TopicCopy {
             kept,

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use pelton_ordered::CompactSort;
 use slab::Slab;
 
 use crate::format::pack::{PackRef, Summary};
@@ -200,7 +201,7 @@ impl Packs {
         let percent_used = |pack: &Pack| pack.used_bytes() * 100 / pack.file.bytes.max(1);
         if bytes - used > used / 3 + slack_bytes {
             packs.retain(|(_, pack)| percent_used(pack) <= 75 && pack.used_bytes() <= pack_bytes);
-            packs.sort_by_cached_key(|(_, pack)| percent_used(pack));
+            packs.compact_sort_by_key(|(_, pack)| percent_used(pack));
         } else {
             packs.retain(|(_, pack)| {
                 pack.file.bytes <= pack_bytes / 8 && pack.live.entries <= entries_max / 8
@@ -208,7 +209,7 @@ impl Packs {
             if packs.len() < SMALL_PACKS_MAX {
                 return Vec::new();
             }
-            packs.sort_by_key(|(_, pack)| pack.file.bytes);
+            packs.compact_sort_by_key(|(_, pack)| pack.file.bytes);
         }
         let (mut total, mut entries) = (0, 0);
         let fitting = packs.iter().take_while(|(_, pack)| {

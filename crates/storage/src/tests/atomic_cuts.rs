@@ -29,8 +29,7 @@ fn a_write_is_whole_or_absent_beside_a_written_topic() {
 }
 
 fn check_seeds(side: Durability) {
-    let seeds = std::env::var("PELTON_SIM_SEEDS").map_or(3, |it| it.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in super::seeds(3, 1) {
         let mut run = Run::new(seed, side);
         run.steps(300);
         run.fill_disk();

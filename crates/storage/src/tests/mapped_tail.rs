@@ -256,12 +256,13 @@ fn check(seed: u64, is_power_cut: bool, is_deferred: bool) -> u64 {
 
 fn check_seeds(is_power_cut: bool, is_deferred: bool) {
     // Each seed sets up a whole tail file, so it takes longer than one of the broker's simulator.
-    let seeds = std::env::var("PELTON_SIM_SEEDS").map_or(200, |it| it.parse().unwrap()) / 4;
-    let replayed: u64 = (0..seeds)
+    let seeds = super::seeds(16, 4);
+    let replayed: u64 = seeds
+        .clone()
         .map(|seed| check(seed, is_power_cut, is_deferred))
         .sum();
     assert!(
-        replayed >= seeds / 4,
+        replayed >= (seeds.end - seeds.start) / 4,
         "only {replayed} entries were replayed"
     );
 }

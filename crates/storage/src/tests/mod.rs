@@ -52,6 +52,18 @@ pub(crate) fn small() -> Options {
     }
 }
 
+/// Returns the seeds of a test that takes one in `share` of `PELTON_SIM_SEEDS`, or `default` seeds
+/// without that variable. They start at `PELTON_SIM_FIRST`.
+fn seeds(default: u64, share: u64) -> std::ops::Range<u64> {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|it| it.parse::<u64>().unwrap())
+    };
+    let first = number("PELTON_SIM_FIRST").unwrap_or(0);
+    first..first + number("PELTON_SIM_SEEDS").map_or(default, |it| it / share)
+}
+
 /// A caller that needs no page and retains nothing.
 struct NoReaders;
 

@@ -107,7 +107,7 @@ fn run_into_roll(world: &mut World, rng: &mut Rng) -> (u64, bool) {
 
 #[test]
 fn a_crash_at_any_step_of_a_roll_keeps_what_was_promised() {
-    let seeds = std::env::var("PELTON_SIM_SEEDS").map_or(200, |it| it.parse().unwrap()) / 8;
+    let seeds = super::seeds(8, 8);
     let (options, mut with_pieces) = (
         Options {
             slice_bytes: 16 << 10,
@@ -115,7 +115,7 @@ fn a_crash_at_any_step_of_a_roll_keeps_what_was_promised() {
         },
         0,
     );
-    for seed in 0..seeds {
+    for seed in seeds.clone() {
         let (mut rng, durability) = (Rng(seed), DURABILITIES[seed as usize % 2]);
         let mut world = World::new(options.clone());
         let slot = world.log.open_topic(TopicKey(1), durability);
@@ -145,7 +145,10 @@ fn a_crash_at_any_step_of_a_roll_keeps_what_was_promised() {
         let expected = (0..world.log.end(slot)).map(body);
         assert!(expected.eq(world.bodies(slot, 0)), "seed {seed}");
     }
-    assert!(with_pieces >= seeds, "only {with_pieces} rolls had pieces");
+    assert!(
+        with_pieces >= seeds.end - seeds.start,
+        "only {with_pieces} rolls had pieces"
+    );
 }
 
 /// The file has a segment of 256 KiB whose footer follows padding and ends with its summary, and then

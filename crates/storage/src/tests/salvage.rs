@@ -299,8 +299,8 @@ pub(super) fn salvage(
 
 /// Runs `test` on copies of several logs, each time with a file and a byte of it that is in use.
 fn at_random_places(first_seed: u64, test: impl Fn(&Model, &mut Rng, (SegmentId, usize))) {
-    let seeds = std::env::var("PELTON_SIM_SEEDS").map_or(4, |it| it.parse::<u64>().unwrap() / 50);
-    for seed in first_seed..=first_seed + seeds {
+    let seeds = super::seeds(4, 50);
+    for seed in first_seed + seeds.start..=first_seed + seeds.end {
         let rng = &mut Rng(seed);
         let model = Model::new(rng);
         let files = model.disk.infos();
@@ -443,7 +443,7 @@ fn a_file_that_changes_after_the_survey_or_is_of_another_log_is_an_error() {
     let slot = other.topic(1);
     other.publish(slot, b"other");
     let mut disk = model.disk.snapshot();
-    disk.files.append(&mut other.disk.files);
+    disk.files.extend(std::mem::take(&mut other.disk.files));
     assert!(matches!(
         survey(&disk, 0),
         Err(RecoverError::Foreign { .. })

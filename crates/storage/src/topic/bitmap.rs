@@ -1,8 +1,9 @@
 //! A set of ordinals that stores long runs as ranges and the rest as bits.
 
-use std::collections::BTreeMap;
 use std::iter::successors;
 use std::ops::Range;
+
+use pelton_ordered::OrderedMap;
 
 use crate::topic::sparse::SparseArray;
 
@@ -16,7 +17,7 @@ const CHUNK: u64 = 64 * WORDS as u64;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bitmap {
     /// Maps the first of consecutive full chunks to their end. The ranges do not touch.
-    full: BTreeMap<u64, u64>,
+    full: OrderedMap<u64, u64>,
     /// Chunks that are neither full nor empty.
     mixed: SparseArray<[u64; WORDS]>,
 }

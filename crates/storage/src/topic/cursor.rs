@@ -1,7 +1,8 @@
 //! Ack state of subscriptions: mark-delete position and a bitmap of what is acked above it.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use pelton_ordered::OrderedMap;
 
 use crate::entry::{SubKey, Ticket, TopicKey};
 use crate::format::ack_set::{Fragment, RecoveredSet, merged};
@@ -76,8 +77,8 @@ pub(crate) struct Cursor {
     /// Acked ordinals above the mark. Those below it mean nothing.
     acked: Bitmap,
     /// Ack sets of partly acked entries, by ordinal.
-    partial: BTreeMap<u64, Box<[u64]>>,
-    attempts: BTreeMap<u64, Attempts>,
+    partial: OrderedMap<u64, Box<[u64]>>,
+    attempts: OrderedMap<u64, Attempts>,
     /// Its mark-delete record in the open batch.
     batch_slot: BatchSlot,
     /// The commit with its latest change.
@@ -180,8 +181,8 @@ impl Cursor {
             mark_at,
             mark,
             acked: Bitmap::default(),
-            partial: BTreeMap::new(),
-            attempts: BTreeMap::new(),
+            partial: OrderedMap::new(),
+            attempts: OrderedMap::new(),
             batch_slot: BatchSlot::default(),
             ticket: Ticket(0),
             opened: false,
@@ -276,8 +277,9 @@ impl Cursor {
         if kept == Some(&words[..]) {
             return None;
         }
-        let words = words.into_boxed_slice();
-        Some(self.partial.entry(ordinal).insert_entry(words).into_mut())
+        let kept = self.partial.entry(ordinal).or_default();
+        *kept = words.into_boxed_slice();
+        Some(kept)
     }
 
     fn is_acked(&self, ordinal: u64) -> bool {
@@ -355,7 +357,7 @@ impl Cursor {
 }
 
 /// Removes the keys `from..to` of a map that is mostly empty.
-fn remove_range<K: Ord + Copy, V>(map: &mut BTreeMap<K, V>, from: K, to: K) {
+fn remove_range<K: Ord + Copy, V>(map: &mut OrderedMap<K, V>, from: K, to: K) {
     while !map.is_empty()
         && let Some((&key, _)) = map.range(from..to).next()
     {
@@ -369,8 +371,8 @@ pub(crate) struct RecoveredCursor {
     mark: Option<Position>,
     acked: Positions,
     /// Ack sets by `(ledger, entry)`.
-    partial: BTreeMap<(u64, u64), RecoveredSet>,
-    attempts: BTreeMap<(u64, u64), Attempts>,
+    partial: OrderedMap<(u64, u64), RecoveredSet>,
+    attempts: OrderedMap<(u64, u64), Attempts>,
 }
 
 impl RecoveredCursor {

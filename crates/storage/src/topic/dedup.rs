@@ -4,7 +4,7 @@
 //! recovery scans those after it, so a sequence survives a crash exactly if its entry was stored,
 //! even if it has been trimmed since.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::topic::TopicState;
 
@@ -14,7 +14,7 @@ pub(crate) const FORGET: u64 = u64::from_le_bytes(*b"\0forget\0");
 /// The highest sequences of one topic, by producer id.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
-    highest: BTreeMap<u64, Highest>,
+    highest: OrderedMap<u64, Highest>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

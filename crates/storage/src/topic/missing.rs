@@ -1,6 +1,6 @@
 //! Finds the entries that a crash has left in the tail file only.
 
-use std::collections::BTreeMap;
+use pelton_ordered::{CompactSort, OrderedMap};
 
 use crate::cache::record::parse_record;
 use crate::entry::{EntryMeta, SubKey, TopicKey};
@@ -26,7 +26,7 @@ pub struct Replayed {
 
 /// The entries of a tail file that the log lacks, by topic.
 #[derive(Debug, Default)]
-pub(crate) struct MissingEntries(BTreeMap<TopicKey, MissingOfTopic>);
+pub(crate) struct MissingEntries(OrderedMap<TopicKey, MissingOfTopic>);
 
 #[derive(Debug, Default)]
 pub(crate) struct MissingOfTopic {
@@ -34,13 +34,13 @@ pub(crate) struct MissingOfTopic {
     pub(crate) entries: Vec<(EntryMeta, Box<[u8]>)>,
     /// The topic's cursors as they were recovered. A full disk lets acks overtake entries, so they may
     /// refer to the missing ones, and opening the topic without those discards such acks.
-    pub(crate) cursors: BTreeMap<SubKey, RecoveredCursor>,
+    pub(crate) cursors: OrderedMap<SubKey, RecoveredCursor>,
 }
 
 impl MissingEntries {
     pub(crate) fn find(file: &TailFile, topics: &RecoveredTopics) -> (MissingEntries, Replayed) {
         let mut runs = Vec::from_iter(file.runs());
-        runs.sort_by_key(|run| (run.topic, run.first));
+        runs.compact_sort_by_key(|run| (run.topic, run.first));
         let (mut missing, mut loaded) = (MissingEntries::default(), Replayed::default());
         for runs in runs.chunk_by(|a, b| a.topic == b.topic) {
             let topic = topics.get(&runs[0].topic);

@@ -1,6 +1,6 @@
 //! A set of positions that takes at most a few bits for each.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::position::Position;
 use crate::topic::bitmap::Bitmap;
@@ -12,7 +12,7 @@ const ENTRY_END: u64 = 1 << 63;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Positions {
     /// None is empty.
-    ledgers: BTreeMap<u64, Bitmap>,
+    ledgers: OrderedMap<u64, Bitmap>,
 }
 
 impl Positions {

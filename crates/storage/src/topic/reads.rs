@@ -3,9 +3,10 @@
 //! An I/O error says nothing about the stored bytes, so the entry is not considered damaged. It is
 //! read again after a backoff.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::cache::buffer::EntryBuf;
 use crate::entry::TopicSlot;
@@ -53,8 +54,8 @@ pub(crate) struct ReadState {
     in_flight: Vec<Range<u64>>,
     /// Entries requested so far, excluding immediate retries.
     requested: u64,
-    damaged: BTreeSet<u64>,
-    failures: BTreeMap<u64, ReadFailure>,
+    damaged: OrderedSet<u64>,
+    failures: OrderedMap<u64, ReadFailure>,
     /// Entries per fetch: 1 after a failure, doubling with each success.
     fetch_limit: Option<u32>,
 }

@@ -1,7 +1,8 @@
 //! Topics that recovery found and the broker has not opened yet.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+
+use pelton_ordered::OrderedMap;
 
 use crate::entry::{SubKey, TopicKey};
 use crate::format::description::{Description, DescriptionPart, PartialText};
@@ -15,7 +16,7 @@ use crate::topic::ids::IdSeed;
 use crate::topic::index::Index;
 use crate::topic::ledgers::LedgerList;
 
-pub(crate) type RecoveredTopics = BTreeMap<TopicKey, RecoveredTopic>;
+pub(crate) type RecoveredTopics = OrderedMap<TopicKey, RecoveredTopic>;
 
 /// The entries, cursors, producer sequences and description of an unopened topic.
 #[derive(Debug, Default)]
@@ -24,10 +25,10 @@ pub(crate) struct RecoveredTopic {
     first: u64,
     ledgers: LedgerList,
     index: Index,
-    cursors: BTreeMap<SubKey, RecoveredCursor>,
+    cursors: OrderedMap<SubKey, RecoveredCursor>,
     sequences: Sequences,
     /// Checkpoints repeat ids, and their parts lie between the records of newer ones.
-    ids: BTreeMap<Position, SentId>,
+    ids: OrderedMap<Position, SentId>,
     trimmed: Option<Position>,
     description: Option<Description>,
     /// Descriptions of which only a part has been replayed.
@@ -72,7 +73,7 @@ impl RecoveredTopic {
         self.cursors.entry(sub).or_default()
     }
 
-    pub(crate) fn cursors(&self) -> &BTreeMap<SubKey, RecoveredCursor> {
+    pub(crate) fn cursors(&self) -> &OrderedMap<SubKey, RecoveredCursor> {
         &self.cursors
     }
 
@@ -149,14 +150,14 @@ impl RecoveredTopic {
 impl TopicState {
     /// Completes a newly opened topic to which the entries of a tail file have been appended. `cursors`
     /// are those that it was opened with.
-    pub(crate) fn finish_replay(&mut self, cursors: &BTreeMap<SubKey, RecoveredCursor>) {
+    pub(crate) fn finish_replay(&mut self, cursors: &OrderedMap<SubKey, RecoveredCursor>) {
         // The positions that follow may have been given to entries that a power cut has lost.
         self.close_ledger();
         self.set_all_ready();
         self.restore_cursors(cursors);
     }
 
-    fn restore_cursors(&mut self, recovered: &BTreeMap<SubKey, RecoveredCursor>) {
+    fn restore_cursors(&mut self, recovered: &OrderedMap<SubKey, RecoveredCursor>) {
         self.cursors = Cursors::default();
         for (&key, recovered) in recovered {
             self.cursors.insert(self.convert_cursor(key, recovered));

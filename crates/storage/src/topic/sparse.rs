@@ -1,18 +1,17 @@
 //! A map whose values take little more than their own size where keys are close together.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use pelton_ordered::{Entry, OrderedMap};
 
 /// Keys per page.
 const PAGE_KEYS: u64 = 64;
 /// A short range of keys that moves on lies on at most this many pages.
 const SPARES_MAX: usize = 2;
 
-/// A sparse array. A B-tree of the values themselves would leave a third to half of each node empty.
+/// A sparse array. A map of the values themselves would store every key, and leave up to half of each chunk empty.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SparseArray<T> {
     /// None is empty.
-    pages: BTreeMap<u64, Page<T>>,
+    pages: OrderedMap<u64, Page<T>>,
     len: usize,
     /// Emptied pages, so that the steady state does not allocate.
     spares: Vec<Page<T>>,
@@ -113,6 +112,8 @@ impl<T: Eq> Eq for SparseArray<T> {}
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;

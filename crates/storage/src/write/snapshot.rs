@@ -537,7 +537,7 @@ mod tests {
             first.restore_sequence(producer, 1);
         }
         second.restore_sequence(0, NEEDLE);
-        let found = [(TopicKey(1), first), (TopicKey(2), second)].into();
+        let found = RecoveredTopics::from_iter([(TopicKey(1), first), (TopicKey(2), second)]);
         let topics = Topics::new(&Options::default(), found, 1, 1);
         assert!(writes_needle(topics, |topics| {
             topics.open(TopicKey(1), Durability::Synced);

@@ -15,11 +15,13 @@ mod shutdown;
 mod table;
 pub(crate) mod tasks;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
+
+use pelton_ordered::OrderedMap;
 
 pub use shutdown::Shutdown;
 
@@ -50,7 +52,7 @@ pub struct Disk {
     driver: Driver,
     committer: Committer,
     table: OpTable,
-    files: BTreeMap<FileId, Arc<SegmentFile>>,
+    files: OrderedMap<FileId, Arc<SegmentFile>>,
     reserves: Option<Arc<Reserves>>,
     pool: IoPool,
     port: Arc<Port>,
@@ -123,7 +125,7 @@ impl Disk {
             driver,
             committer: helpers.scope(Committer::start)?,
             table: OpTable::new(IN_FLIGHT_MAX),
-            files: BTreeMap::new(),
+            files: OrderedMap::new(),
             reserves: None,
             pool: pool.clone(),
             port,

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use pelton_ordered::CompactSort;
+
 use crate::clock::nanos;
 use crate::cpu::cgroup::quota;
 use crate::cpu::process::cpus_allowed;
@@ -319,7 +321,7 @@ fn read_ns(dir: &Path, time: Duration) -> std::io::Result<u64> {
             file.read_once(file.io_mode(), page * 4096, memory.as_mut_slice())?;
             took.push(before.elapsed().as_nanos());
         }
-        took.sort_unstable();
+        took.compact_sort();
         Ok(u64::try_from(took[took.len() / 2]).unwrap_or(u64::MAX))
     })?
 }

@@ -1,9 +1,10 @@
 //! Finds the CPUs that take a disk's interrupts.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::cpu::list::{format_cpu_list, parse_cpu_list};
 use crate::disk::plan::read_trimmed;
@@ -45,11 +46,11 @@ fn mount_source<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
 }
 
 fn describe(root: &Path, device: &Path) -> String {
-    let mut disks = BTreeMap::new();
+    let mut disks = OrderedMap::new();
     find_disks(root, device, &mut disks);
     let describe = |(name, disk): (String, PathBuf)| {
         let cpus = interrupts(root, &disk).into_iter();
-        let cpus: BTreeSet<_> = cpus.flat_map(|irq| cpus_of(root, &irq)).collect();
+        let cpus: OrderedSet<_> = cpus.flat_map(|irq| cpus_of(root, &irq)).collect();
         match cpus.len() {
             0 => format!("unknown: the kernel shows no interrupt for {name}"),
             1 => format!("CPU {} ({name})", format_cpu_list(cpus)),
@@ -61,7 +62,7 @@ fn describe(root: &Path, device: &Path) -> String {
 
 /// Collects the disks below a partition, a device-mapper, RAID or loop device, or a multipath NVMe
 /// namespace.
-fn find_disks(root: &Path, device: &Path, disks: &mut BTreeMap<String, PathBuf>) {
+fn find_disks(root: &Path, device: &Path, disks: &mut OrderedMap<String, PathBuf>) {
     let mut below = children(&device.join("slaves"));
     if device.join("partition").exists() {
         below.extend(device.parent().map(Path::to_owned));

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use io_uring::types::Fd;
 use io_uring::{IoUring, opcode};
+use pelton_ordered::CompactSort;
 
 use crate::fs::file::is_direct_unsupported;
 use crate::fs::memory::Memory;
@@ -80,7 +81,7 @@ pub fn raw_fdatasync_ns(dir: &Path, rounds: usize) -> io::Result<u64> {
             .map_err(|error| scratch.with_path("sync", &error))?;
         samples.push(start.elapsed().as_nanos());
     }
-    samples.sort_unstable();
+    samples.compact_sort();
     Ok(u64::try_from(samples[samples.len() / 2]).unwrap_or(u64::MAX))
 }
 

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread::yield_now;
 
+use pelton_ordered::CompactSort;
+
 use crate::clock::Clock;
 use crate::cpu::spawn::spawn_named;
 
@@ -44,7 +46,7 @@ pub fn loopback_rtt_ns(bytes: usize, every_ns: u64, for_ns: u64) -> io::Result<u
     drop(client);
     echo.join()
         .map_err(|_| io::Error::other("a measuring thread panicked"))??;
-    samples.sort_unstable();
+    samples.compact_sort();
     Ok(samples[samples.len() / 2])
 }
 

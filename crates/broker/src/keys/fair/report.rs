@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use pelton_ordered::CompactSort;
+
 use super::{KeyId, KeyQueues, Phase};
 use crate::keys::hash::{key_hash, narrow_hash};
 use crate::keys::order::Wait;
@@ -118,7 +120,7 @@ impl KeyQueues {
             all.select_nth_unstable(most);
             all.truncate(most);
         }
-        all.sort_unstable();
+        all.compact_sort();
         all.into_iter().map(|(.., id)| self.report(id)).collect()
     }
 

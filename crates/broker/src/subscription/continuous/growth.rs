@@ -1,7 +1,6 @@
 //! The size of a continuous view, and what a new entry would add to it.
 
-use std::collections::BTreeSet;
-
+use pelton_ordered::OrderedSet;
 use pelton_storage::{EntryBuf, Log, NewEntry, condensed_bytes};
 
 use crate::api::{AckSet, KeyUpdate};
@@ -32,7 +31,7 @@ impl Subscription {
         let (Some(compactor), Some(read_keys)) = (&self.compactor, cx.format.read_keys) else {
             return Growth::Keys;
         };
-        let (mut updates, mut tombstones, mut replaced) = (0, 0, BTreeSet::new());
+        let (mut updates, mut tombstones, mut replaced) = (0, 0, OrderedSet::new());
         read_keys(&EntryBuf::of_entry(entry), 0, &mut |it: KeyUpdate<'_>| {
             let last = (compactor.keys.last(it.key)).filter(|&at| self.cursor.has_message(at));
             // A tombstone that stays in the view is like a value.

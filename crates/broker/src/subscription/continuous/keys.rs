@@ -1,6 +1,8 @@
 //! The last message of each key, and the messages that are due to leave the view.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::api::KeyUpdate;
 
@@ -17,9 +19,9 @@ pub(crate) struct MessageAt {
 #[derive(Debug, Default)]
 pub(super) struct KeyTable {
     /// A tree never pauses to rehash, and no choice of keys slows it down.
-    last: BTreeMap<Box<[u8]>, MessageAt>,
+    last: OrderedMap<Box<[u8]>, MessageAt>,
     superseded: VecDeque<MessageAt>,
-    tombstones: BTreeSet<MessageAt>,
+    tombstones: OrderedSet<MessageAt>,
     /// Whether an entry may set keys that could not be read. Later tombstones then stay like values.
     has_unknown: bool,
     /// The key at which pruning continues, and the number of keys that were added since it last ran.
@@ -67,7 +69,7 @@ impl KeyTable {
         }
     }
 
-    pub(super) fn tombstones(&self) -> &BTreeSet<MessageAt> {
+    pub(super) fn tombstones(&self) -> &OrderedSet<MessageAt> {
         &self.tombstones
     }
 

@@ -4,9 +4,9 @@
 //! entry lists the real messages in its [`ACK_SET_PROPERTY`]. As with a dead letter, every subscription
 //! acks the others before it delivers the entry, even after the view is deleted.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::Thinned;
 
 use crate::api::{ACK_SET_PROPERTY, AckSet, Properties, push_property};
@@ -28,7 +28,7 @@ impl Subscription {
         ordinals: Range<u64>,
         work: &mut u64,
         cx: &mut Ctx,
-    ) -> BTreeMap<u64, Thinned> {
+    ) -> OrderedMap<u64, Thinned> {
         let is_thorough = (self.compactor.as_ref()).is_some_and(|it| it.sweeps.is_thorough());
         // A Pulsar reader waits for the last message of the topic's last entry, so that stays whole.
         let end = ordinals.end.min(cx.log.end(self.slot()) - 1);

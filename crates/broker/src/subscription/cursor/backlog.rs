@@ -4,9 +4,9 @@
 //! for each gap. Acks are tracked only while the backlog has gaps and its size has been asked for.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use pelton_ordered::{OrderedMap, OrderedSet};
 use pelton_storage::{Log, TopicSlot};
 
 use super::Cursor;
@@ -98,7 +98,7 @@ struct Size {
     acked: Vec<Range<u64>>,
     /// Partly acked pages that are not loaded: the start of each and the estimate of its unacked
     /// bytes, by its end. Acks leave an estimate as it is.
-    estimates: BTreeMap<u64, (u64, u64)>,
+    estimates: OrderedMap<u64, (u64, u64)>,
 }
 
 impl Size {
@@ -235,7 +235,7 @@ struct Ages {
     /// Every unacked entry before this ordinal is in `delayed`, or no older than `forgotten`.
     next: u64,
     /// May still list entries that have been acked.
-    delayed: BTreeSet<Aging>,
+    delayed: OrderedSet<Aging>,
     /// The oldest entry that did not fit. Once that may be too old, the search starts again.
     forgotten: Option<Aging>,
     /// The last entry found to have no delay, which spares loading its page again.

@@ -8,10 +8,10 @@ mod runs;
 mod skip;
 pub(super) mod window;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use pelton_flow::{Bytes, Messages};
+use pelton_ordered::OrderedMap;
 use pelton_storage::{AckDelta, Attempts, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
 
 use self::backlog::Backlog;
@@ -30,7 +30,7 @@ pub(crate) struct Cursor {
     window: Window,
     read: u64,
     /// The unacked messages of partially acked batches.
-    partial: BTreeMap<u64, AckSet>,
+    partial: OrderedMap<u64, AckSet>,
     /// Cumulative acks have visited the entries before this ordinal.
     cumulative_end: u64,
     /// The delivery-lag sweep has visited the entries before this ordinal.
@@ -59,7 +59,7 @@ impl Cursor {
         Self {
             window: Window::new(floor),
             read: floor,
-            partial: BTreeMap::new(),
+            partial: OrderedMap::new(),
             cumulative_end: 0,
             swept: floor,
             backlog: Backlog::default(),

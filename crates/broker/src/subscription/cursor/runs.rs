@@ -1,8 +1,8 @@
 //! A sparse map from ordinals to words, stored as runs of equal words.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::Bitmap;
 
 /// Runs do not overlap. The ordinals with the words `A` and `B` are kept as bits, so that any number
@@ -10,7 +10,7 @@ use pelton_storage::Bitmap;
 #[derive(Debug, Default)]
 pub(crate) struct Runs<const A: u64, const B: u64> {
     /// The start and word of each other run, by its end.
-    by_end: BTreeMap<u64, (u64, u64)>,
+    by_end: OrderedMap<u64, (u64, u64)>,
     bits: Option<Box<[Bitmap; 2]>>,
 }
 
@@ -94,7 +94,7 @@ impl<const A: u64, const B: u64> Runs<A, B> {
         self.by_end.len()
     }
 
-    /// Returns the memory used, with the B-tree taken as half full.
+    /// Returns the memory used, with the map taken as half full.
     pub(crate) fn bytes(&self) -> usize {
         2 * self.len() * size_of::<[u64; 3]>() + self.bits().map(|it| it.0.bytes()).sum::<usize>()
     }

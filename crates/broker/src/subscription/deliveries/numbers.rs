@@ -4,15 +4,16 @@
 //! the entry. Most deliveries need none, so a number is kept only for an entry that has been
 //! delivered before or whose timeout runs, and only while it is held.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use pelton_ordered::OrderedMap;
 
 use crate::ids::has_key_in;
 use crate::scheduler::DueQueue;
 
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
-    by_ordinal: BTreeMap<u64, Numbered>,
+    by_ordinal: OrderedMap<u64, Numbered>,
     timeouts: DueQueue,
 }
 

@@ -1,9 +1,8 @@
 //! The dispatch pass of a Key_Shared subscription.
 
-use std::collections::BTreeMap;
-
 use pelton_flow::routing_hash;
 use pelton_metrics::{Counter, Lapse};
+use pelton_ordered::OrderedMap;
 use pelton_storage::{Log, TopicSlot};
 
 use super::{Candidate, OfferOutcome, Pass, Screened};
@@ -252,7 +251,7 @@ pub(crate) fn ready_owner(
 #[derive(Debug, Default)]
 pub(crate) struct Drains {
     /// The start time and the holder's port, by hash.
-    active: BTreeMap<u16, (u64, Port)>,
+    active: OrderedMap<u16, (u64, Port)>,
     /// Drains that have ended and are not yet in `total`.
     finished: Vec<u16>,
     total: u64,

@@ -4,9 +4,9 @@
 //!   subscriptions, entries with other keys overtake it.
 //! - A *damaged* entry failed verification. It is skipped, and reported until it is acked.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
+use pelton_ordered::OrderedSet;
 use pelton_storage::{Log, Place, Position, TopicSlot};
 
 use super::{Candidate, OfferOutcome, Pass};
@@ -43,23 +43,27 @@ pub(crate) struct Reads {
 #[derive(Debug, Default)]
 struct Failed {
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
-    unreadable: BTreeSet<u64>,
+    unreadable: OrderedSet<u64>,
     /// Entries in [`State::Damaged`].
-    damaged: BTreeSet<u64>,
+    damaged: OrderedSet<u64>,
     damaged_ns: u64,
 }
 
-static NO_ENTRIES: BTreeSet<u64> = BTreeSet::new();
-
 impl Reads {
-    pub(crate) fn unreadable(&self) -> &BTreeSet<u64> {
-        self.failed
-            .as_ref()
-            .map_or(&NO_ENTRIES, |it| &it.unreadable)
+    pub(crate) fn unreadable_count(&self) -> usize {
+        self.failed.as_ref().map_or(0, |it| it.unreadable.len())
     }
 
-    pub(crate) fn damaged(&self) -> &BTreeSet<u64> {
-        self.failed.as_ref().map_or(&NO_ENTRIES, |it| &it.damaged)
+    pub(crate) fn first_unreadable(&self) -> Option<u64> {
+        self.failed.as_ref()?.unreadable.first().copied()
+    }
+
+    pub(crate) fn damaged_count(&self) -> usize {
+        self.failed.as_ref().map_or(0, |it| it.damaged.len())
+    }
+
+    pub(crate) fn is_damaged(&self, ordinal: u64) -> bool {
+        (self.failed.as_ref()).is_some_and(|it| it.damaged.contains(&ordinal))
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
@@ -133,7 +137,7 @@ impl Reads {
 
     /// Sets an entry aside until a retry. Returns `false` if there are too many.
     fn park_unreadable(&mut self, ordinal: u64) -> bool {
-        let has_room = self.unreadable().len() < UNREADABLE_MAX;
+        let has_room = self.unreadable_count() < UNREADABLE_MAX;
         if has_room {
             self.failed
                 .get_or_insert_default()
@@ -160,7 +164,8 @@ impl Reads {
     }
 
     pub(crate) fn first_damaged(&self, slot: TopicSlot, cx: &Ctx) -> Option<Position> {
-        cx.log.position(slot, *self.damaged().first()?)
+        cx.log
+            .position(slot, *self.failed.as_ref()?.damaged.first()?)
     }
 
     pub(crate) fn damage_reason(&self, slot: TopicSlot, cx: &Ctx) -> Option<Reason> {

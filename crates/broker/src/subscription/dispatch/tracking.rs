@@ -13,7 +13,7 @@ use crate::subscription::Subscription;
 use crate::subscription::redelivery::delayed_index::LISTED_BYTES;
 use crate::tracking::Charge;
 
-// The sizes allow for deques and B-trees that are half full.
+// The sizes allow for deques and maps that are half full.
 const STATE_BYTES: u64 = 16;
 /// A run of entries between acked ones. An index record that is pinned alone is twice as large.
 const RUN_BYTES: u64 = 48 + INDEX_RECORD_BYTES;

@@ -2,6 +2,8 @@
 //!
 //! Reasons are derived on request from the state that dispatch uses, without changing it.
 
+use pelton_ordered::CompactSort;
+
 use super::keys::{self, KEYS_LISTED_MAX};
 use super::running::Jobs;
 use crate::api::{Explanation, MemoryPart, Reason, SubscriptionKind, Wait, Why};
@@ -99,7 +101,7 @@ impl Subscription {
         jobs.explain(self.slot(), self.stats.sent_ns(), &mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
-        reasons.sort_by_key(rank);
+        reasons.compact_sort_by_key(rank);
         reasons
     }
 
@@ -182,8 +184,8 @@ impl Subscription {
         reasons.extend(rate_limits);
         reasons.extend(self.selector.failover_wait(&self.info, cx));
         reasons.extend(self.probation_reason(cx));
-        let unreadable = self.reads.unreadable().first();
-        reasons.extend(unreadable.and_then(|&ordinal| read_failed(ordinal, self.slot(), cx)));
+        let unreadable = self.reads.first_unreadable();
+        reasons.extend(unreadable.and_then(|ordinal| read_failed(ordinal, self.slot(), cx)));
         reasons.extend(self.next_entry_reason(cx));
         if let Selector::KeyShared(order) = &self.selector {
             reasons.extend(self.key_reasons(order, cx));

@@ -318,7 +318,7 @@ impl Subscription {
             seeking: self.seeks.is_pending(),
             jumped_messages: removed(Removal::Trimmed),
             dropped_messages: removed(Removal::Dropped),
-            damaged_entries: self.reads.damaged().len() as u64,
+            damaged_entries: self.reads.damaged_count() as u64,
             first_damaged: self.reads.first_damaged(self.slot(), cx),
             damaged_skipped_messages: removed(Removal::Damaged),
             expired_messages: removed(Removal::Expired),

@@ -76,14 +76,14 @@ impl Subscription {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
             Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
             Some(Why::ReadMemoryFull { .. } | Why::MemoryFull { .. }) => Wait::ReadMemoryFull,
-            _ if !self.reads.unreadable().is_empty() => Wait::ReadFailed,
+            _ if self.reads.unreadable_count() > 0 => Wait::ReadFailed,
             None => self.wait_for_consumer(cx),
             Some(_) if has_replay => self.wait_for_consumer(cx),
             Some(Why::AwaitDurable { .. }) if cx.is_poisoned() => Wait::LogPoisoned,
             Some(Why::AwaitDurable { .. }) => Wait::AwaitDurable,
             Some(Why::Delayed { .. }) => Wait::Delayed,
             Some(Why::RedeliveryDelay { .. }) => Wait::RedeliveryDelay,
-            Some(_) if self.reads.damaged().is_empty() => Wait::DeadLetterBlocked,
+            Some(_) if self.reads.damaged_count() == 0 => Wait::DeadLetterBlocked,
             Some(_) => Wait::Damaged,
         }
     }

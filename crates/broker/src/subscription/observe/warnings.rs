@@ -1,9 +1,9 @@
 //! Detects the likely mistakes in the use of a subscription.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use pelton_metrics::Warning;
+use pelton_ordered::OrderedMap;
 use pelton_storage::Durability;
 
 use crate::api::{Policy, SubscribeOption, Subscriber, Support};
@@ -37,7 +37,7 @@ struct Warners {
     delay_ignored: Warner,
     reject_discarded: Warner,
     stale_ack: Warner,
-    options: BTreeMap<SubscribeOption, Warner>,
+    options: OrderedMap<SubscribeOption, Warner>,
 }
 
 impl Warnings {

@@ -7,8 +7,9 @@
 //! A *round* releases what was due at its start, in topic order. So the chunks of a message stay in
 //! order, and a subscription that has fallen behind takes many entries from each page that it reads.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::ids::SubId;
 use crate::scheduler::{Deadline, DueQueue, Scheduler, WallTimer};
@@ -19,7 +20,7 @@ const GROUP_ENTRIES: u64 = 1_024;
 const SOON_MS: u64 = 1_000;
 /// The memory of a listed entry.
 pub(crate) const LISTED_BYTES: u64 = size_of::<Listed>() as u64;
-/// The memory of a group, in B-trees that are half full, and the allocator's overhead for its list.
+/// The memory of a group, in maps that are half full, and the allocator's overhead for its list.
 const GROUP_BYTES: u64 = 128;
 
 /// Returns the ordinals of an entry's group.
@@ -73,11 +74,11 @@ struct Group {
 /// in either `queue` or `round`.
 #[derive(Debug, Default)]
 pub(crate) struct DelayedIndex {
-    groups: BTreeMap<u64, Group>,
+    groups: OrderedMap<u64, Group>,
     /// The number of listed entries in all groups.
     listed: u64,
     queue: DueQueue,
-    round: BTreeSet<u64>,
+    round: OrderedSet<u64>,
     round_ms: u64,
     /// The entry whose index page is being read.
     awaited: Option<u64>,

@@ -1,6 +1,6 @@
 //! The last error of each entry that has failed, kept for its dead letter.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::api::ERROR_BYTES_MAX;
 
@@ -17,7 +17,7 @@ const OVERHEAD_BYTES: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct LastErrors {
-    by_ordinal: BTreeMap<u64, Box<str>>,
+    by_ordinal: OrderedMap<u64, Box<str>>,
     bytes: u64,
 }
 

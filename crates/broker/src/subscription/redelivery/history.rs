@@ -1,8 +1,8 @@
 //! The attempts at unacked entries, with their redelivery delays.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::{Attempts, Running};
 
 use super::errors::LastErrors;
@@ -37,7 +37,7 @@ pub(crate) enum Return {
 /// The history of entries that were returned. An entry with a timer always has a history.
 #[derive(Debug, Default)]
 pub(crate) struct Redeliveries {
-    entries: BTreeMap<u64, Redelivery>,
+    entries: OrderedMap<u64, Redelivery>,
     /// Only entries with a history have an error.
     errors: Option<Box<LastErrors>>,
     /// Entries that wait for their redelivery delay.

@@ -214,6 +214,6 @@ impl Subscription {
 
     /// Counts the entries in [`State::Replay`], including parked ones.
     pub(in crate::subscription) fn replay_entries(&self) -> u64 {
-        self.replay.entries() + self.chunks.parked() + self.reads.unreadable().len() as u64
+        self.replay.entries() + self.chunks.parked() + self.reads.unreadable_count() as u64
     }
 }

@@ -1,13 +1,13 @@
 //! The entries queued for redelivery, as disjoint ranges of ordinals.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::selector::Selector;
 
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// Half-open ranges by start. Adjacent ones are merged.
-    ranges: BTreeMap<u64, u64>,
+    ranges: OrderedMap<u64, u64>,
     entries: u64,
 }
 

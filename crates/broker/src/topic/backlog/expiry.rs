@@ -3,9 +3,9 @@
 //! Dispatch never delivers such entries. The sweep covers those that dispatch does not reach:
 //! entries that wait for permits and, for the TTL, entries that consumers hold.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
+use pelton_ordered::OrderedSet;
 use pelton_storage::{Durability, Hints, Log, Position, TopicSlot};
 
 use crate::api::{Policy, ReceiveFallback, TopicId};
@@ -28,7 +28,7 @@ pub(in crate::topic) struct Expiry {
     /// Entries that have a [deadline of their own](Lifetime::own_deadline_ms).
     deadlines: DueQueue,
     /// Ranges of entries that are not in `deadlines` yet: their earliest deadline, start and end.
-    ranges: BTreeSet<(u64, u64, u64)>,
+    ranges: OrderedSet<(u64, u64, u64)>,
     /// The range of the latest entry that did not fit.
     last_range: (u64, u64, u64),
     /// The number of ranges that the last pruning left.

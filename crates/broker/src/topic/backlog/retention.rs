@@ -4,9 +4,8 @@
 //! Topics share segments, and an entry that outlives its segment has to be copied. Acked tails are
 //! therefore limited to the log's recent segments, and together keep at most one sealed segment.
 
-use std::collections::BTreeSet;
-
 use pelton_metrics::Warning;
+use pelton_ordered::OrderedSet;
 use pelton_storage::{Durability, RecentSegments};
 
 use crate::api::{Options, Retention, TopicId};
@@ -65,11 +64,11 @@ pub(in crate::topic) struct Trimmer {
     tail_entries: u64,
     segments: RecentSegments,
     /// Topics to trim again when `segments` changes. A stale id causes a harmless trim.
-    with_tail: BTreeSet<TopicId>,
+    with_tail: OrderedSet<TopicId>,
     /// `with_tail` before that change. Each would otherwise keep room for a whole tail's index.
-    to_shrink: BTreeSet<TopicId>,
+    to_shrink: OrderedSet<TopicId>,
     /// In-memory topics that may be retaining acked entries.
-    in_memory: BTreeSet<TopicId>,
+    in_memory: OrderedSet<TopicId>,
 }
 
 impl Trimmer {
@@ -78,9 +77,9 @@ impl Trimmer {
             unclaimed: options.unclaimed,
             tail_entries: options.acked_tail_entries,
             segments: RecentSegments::default(),
-            with_tail: BTreeSet::new(),
-            to_shrink: BTreeSet::new(),
-            in_memory: BTreeSet::new(),
+            with_tail: OrderedSet::new(),
+            to_shrink: OrderedSet::new(),
+            in_memory: OrderedSet::new(),
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use pelton_ordered::CompactSort;
 use pelton_storage::{AckedExtent, Condensation, Kept, Overhead};
 
 use crate::context::Ctx;
@@ -148,7 +149,7 @@ fn count(runs: &[Range<u64>]) -> u64 {
 ///
 /// Ranges that only touch stay apart, because the log may keep them in different places.
 fn merged(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
-    ranges.sort_by_key(|it| it.start);
+    ranges.compact_sort_by_key(|it| it.start);
     ranges.dedup_by(|later, earlier| {
         let overlaps = later.start < earlier.end;
         if overlaps {

@@ -5,9 +5,9 @@
 //! holes and they free more. So the backlog does not fill up again and stop the producers each time, and
 //! new entries reuse the buffers that were just freed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::{Durability, Log, Overhead};
 
 use super::sweep::Sweep;
@@ -50,7 +50,7 @@ const WORK_DOUBLINGS_MAX: u32 = 2;
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Sweeper {
     /// The topics that have been swept.
-    schedules: BTreeMap<TopicId, Schedule>,
+    schedules: OrderedMap<TopicId, Schedule>,
     /// The name after which the search for such topics continues, and the earliest time for that.
     searched_to: Arc<str>,
     search_ns: u64,

@@ -4,8 +4,7 @@
 //! So a name gets two more sequences, its *stamps*, which say when it was last opened and closed. They
 //! order the names after a restart. Nothing without stamps is ever forgotten.
 
-use std::collections::BTreeMap;
-
+use pelton_ordered::OrderedMap;
 use pelton_storage::{Log, Ticket, TopicSlot};
 
 use super::dedup::SequenceScope;
@@ -27,7 +26,7 @@ const STEP_MS: u64 = 10;
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Names {
     /// The number of producers of each name that has any.
-    open: BTreeMap<u64, u32>,
+    open: OrderedMap<u64, u32>,
     /// Present while limits apply.
     idle: Option<Box<IdleNames>>,
     deadline: Deadline,
@@ -80,9 +79,9 @@ impl Names {
 #[derive(Debug, Default)]
 struct IdleNames {
     /// By closing stamp and name.
-    oldest_first: BTreeMap<(u64, u64), Idle>,
+    oldest_first: OrderedMap<(u64, u64), Idle>,
     /// The closing stamp of each. That in the log is older if the name was closed during a move.
-    stamps: BTreeMap<u64, u64>,
+    stamps: OrderedMap<u64, u64>,
     /// Stamps count events, so no step of a clock reorders them.
     last_stamp: u64,
 }

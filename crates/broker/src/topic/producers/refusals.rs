@@ -4,7 +4,7 @@
 //! one, the resend would look like a duplicate. A [`Barrier`] prevents the overtaking, and
 //! [`RefusedSequences`] recognizes the resend from a producer that moved on regardless.
 
-use std::collections::BTreeMap;
+use pelton_ordered::OrderedMap;
 
 use crate::api::{Numbered, Refusal};
 
@@ -46,7 +46,7 @@ impl Barrier {
 #[derive(Debug, Default)]
 pub(crate) struct RefusedSequences {
     /// Maps producer number and first sequence to the last. Ranges neither overlap nor touch.
-    ranges: BTreeMap<(u64, u64), u64>,
+    ranges: OrderedMap<(u64, u64), u64>,
 }
 
 impl RefusedSequences {

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use pelton_metrics::Warning;
+use pelton_ordered::CompactSort;
 use pelton_storage::{Condensation, Kept, Log, condensed_bytes};
 
 use super::Census;
@@ -90,7 +91,9 @@ impl Topics {
             let has_dropped = match census.lossy.iter().map(|it| it.older_bytes).max() {
                 Some(largest @ 1..) => self.halve_above(largest / 2, &census, subs, cx),
                 _ => {
-                    census.lossy.sort_by_key(|it| Reverse(it.newest_bytes));
+                    census
+                        .lossy
+                        .compact_sort_by_key(|it| Reverse(it.newest_bytes));
                     let mut freed = 0;
                     for backlog in &census.lossy {
                         self.drop_newest(backlog, subs, cx);

@@ -1,10 +1,11 @@
 //! Receiving the entries of Pulsar clients, which are converted on the consumer's thread.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use pelton_codec::{DecodeError, Decoder, Stored};
+use pelton_ordered::OrderedMap;
 
 use crate::consumer::deliveries::converted::Converted;
 use crate::consumer::deliveries::held::Held;
@@ -23,7 +24,7 @@ pub(in crate::consumer) struct Converter {
     /// Results to return before the rest of the current run.
     ready: VecDeque<Ready>,
     /// The entries of the latest chunked messages, by the position that the application knows.
-    chunked: BTreeMap<Position, Box<[Position]>>,
+    chunked: OrderedMap<Position, Box<[Position]>>,
 }
 
 #[derive(Debug)]

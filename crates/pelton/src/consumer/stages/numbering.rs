@@ -4,9 +4,9 @@
 //! the same topic before it. A destination stores only ids above the highest of their stream, so it
 //! must get them in order and without a gap.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use pelton_ordered::OrderedMap;
 use pelton_shard::names;
 
 use crate::port::{OutputId, ProducerId, TopicId, producer_number};
@@ -26,7 +26,7 @@ pub(in crate::consumer) struct Numbering {
     first: OutputId,
     /// Counts the inputs. A position can come again.
     input: u64,
-    topics: BTreeMap<TopicId, Progress>,
+    topics: OrderedMap<TopicId, Progress>,
     /// The durability of the source.
     durability: Durability,
 }
@@ -53,7 +53,7 @@ impl Numbering {
                 sequence: 0,
             },
             input: 0,
-            topics: BTreeMap::new(),
+            topics: OrderedMap::new(),
             durability,
         }
     }

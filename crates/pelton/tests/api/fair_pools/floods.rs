@@ -6,6 +6,7 @@ use pelton::Durability::{Memory, Synced};
 use pelton::metrics::Counter;
 
 use super::{HOUR, SECOND, Scene, words};
+use crate::volume::volume;
 
 fn flood_size() -> usize {
     std::env::var("PELTON_JOBS").map_or(50_000, |it| it.parse().unwrap())
@@ -96,7 +97,7 @@ fn entries_read(jobs: usize, bytes: usize, key_of: fn(usize) -> usize) -> f64 {
 
 #[test]
 fn bursts_on_disk_are_read_a_few_entries_at_a_time() {
-    assert!((1.0..8.0).contains(&entries_read(200 * 200, 2_048, |it| it / 200)));
+    assert!((1.0..8.0).contains(&entries_read(volume(50, 200) * 200, 2_048, |it| it / 200)));
 }
 
 #[test]

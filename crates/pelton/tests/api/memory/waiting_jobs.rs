@@ -1,6 +1,6 @@
 //! A job that waits keeps only its own memory, and counts only for itself against a quota.
 //!
-//! `tests/job_memory.rs` measures the resident memory of the same scenes with real threads.
+//! `isolated/job_memory.rs` measures the resident memory of the same scenes with real threads.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -4,7 +4,7 @@
 //! A *preset* draws a [`Plan`] for each seed. A [`Run`] takes the plan's steps on one [`process`],
 //! until that ends and the next starts on the same disks. What the program does and sees becomes an
 //! [`event`]. The [`check`]ers compare it with the [`history`], and question the engine between
-//! steps. A campaign also fails if it has not reached its [`marks`].
+//! steps. With `PELTON_FULL_LOADS=1`, a campaign also fails if it has not reached its [`marks`].
 //!
 //! | To add | Change |
 //! |---|---|
@@ -14,6 +14,7 @@
 //! | A promise | A file in `check/` |
 //!
 //! `PELTON_SIM_SEEDS=N` runs N seeds, or a few times as many for a preset that is quick.
+//! `PELTON_SIM_FIRST=N` chooses other seeds.
 //! `PELTON_SIM_SEED=N` replays one, and prints its steps and events.
 
 mod callback;
@@ -45,7 +46,7 @@ use self::marks::Marks;
 use self::plan::Plan;
 use self::run::Run;
 use self::step::{Ending, Step};
-use crate::common::{SEEDS_DEFAULT, check_seeds_on, seeds};
+use crate::common::{SEEDS_FULL, check_seeds_on, seeds};
 
 /// The threads of one campaign. Several campaigns run at a time, and each run has its disks in memory.
 const THREADS_MAX: usize = 4;
@@ -65,7 +66,8 @@ fn campaign(preset: Preset, factor: u64, required: &[&str]) {
     });
     let marks = reports.try_iter().fold(Marks::default(), Marks::merge);
     println!("{marks:?}");
-    if seeds(1).count() as u64 >= SEEDS_DEFAULT {
+    // The seeds of `.ci/run loads` are known to reach every mark. Others can miss a rare one by chance.
+    if seeds(1).start == 0 && seeds(1).end >= SEEDS_FULL {
         marks.check(required);
     }
 }

@@ -1,13 +1,12 @@
 //! The steps of a backup on one shard.
 
-use std::collections::BTreeMap;
-
 use pelton_broker::storage::SegmentId;
+use pelton_ordered::OrderedMap;
 
 use crate::port::ReplyTo;
 
 /// The lowest offset that was written in each segment.
-pub type Overwritten = BTreeMap<SegmentId, u64>;
+pub type Overwritten = OrderedMap<SegmentId, u64>;
 
 /// A step of a backup. A shard that is stopping drops the reply, which fails the backup.
 #[derive(Debug)]

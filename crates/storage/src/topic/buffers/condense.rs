@@ -5,8 +5,9 @@
 //! entries that are left out become holes. A batch of which only a part stays is *thinned*: the caller
 //! supplies a smaller payload for its copy.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use pelton_ordered::{CompactSort, OrderedMap};
 
 use super::{Buffers, Frozen};
 use crate::cache::buffer::EntryBuf;
@@ -33,7 +34,7 @@ pub struct Kept {
     /// The entries, in ascending order.
     pub runs: Vec<Range<u64>>,
     /// Those of them that get another payload, by ordinal.
-    pub thinned: BTreeMap<u64, Thinned>,
+    pub thinned: OrderedMap<u64, Thinned>,
 }
 
 /// The buffers of one topic that [`crate::Log::condense`] is to replace.
@@ -42,7 +43,7 @@ pub struct Condensation {
     /// The ordinals from the first entry of each to its end.
     spans: Vec<Range<u64>>,
     holes: Vec<Range<u64>>,
-    thinned: BTreeMap<u64, Thinned>,
+    thinned: OrderedMap<u64, Thinned>,
     overhead: Overhead,
 }
 
@@ -82,7 +83,7 @@ struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    fn add(&mut self, buf: &'a FrozenBuf, run: Range<u64>, thinned: &BTreeMap<u64, Thinned>) {
+    fn add(&mut self, buf: &'a FrozenBuf, run: Range<u64>, thinned: &OrderedMap<u64, Thinned>) {
         self.entries += run.end - run.start;
         self.bytes += totals_of(buf, &run).bytes;
         for (&ordinal, it) in thinned.range(run.clone()) {
@@ -231,7 +232,7 @@ impl Buffers {
                 false => new.push(buf),
             }
         }
-        new.sort_by_key(FrozenBuf::first);
+        new.compact_sort_by_key(FrozenBuf::first);
 
         // Only differences of the running sums matter. They stay as they are from the end of the last
         // replaced buffer on, and the earlier buffers take the change.

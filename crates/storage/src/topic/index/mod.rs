@@ -8,8 +8,10 @@ pub(crate) mod dense;
 pub(crate) mod extent;
 
 use std::cell::Cell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
+
+use pelton_ordered::OrderedSet;
 
 pub(crate) use self::dense::{Location, Totals};
 
@@ -34,7 +36,7 @@ pub(crate) struct Index {
     /// The number of extents that are still in a segment.
     unpacked: u32,
     /// The ends of the extents in packs that have their page.
-    loaded: BTreeSet<u64>,
+    loaded: OrderedSet<u64>,
     /// The live entries in all extents.
     extent_entries: u64,
 }

@@ -1,7 +1,8 @@
 //! The chunked messages of which a subscription has read, but not acked, at least one entry.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::api::{Chunk, Settings};
 use crate::dead_letter::DeadReason;
@@ -17,10 +18,10 @@ pub(crate) type MessageKey = u64;
 /// `parts` and `by_name` list exactly the entries of `messages`.
 #[derive(Debug, Default)]
 pub(crate) struct Messages {
-    messages: BTreeMap<MessageKey, Message>,
-    parts: BTreeMap<u64, Part>,
+    messages: OrderedMap<MessageKey, Message>,
+    parts: OrderedMap<u64, Part>,
     /// Name and ordinal. Several messages can have one name.
-    by_name: BTreeSet<(u64, u64)>,
+    by_name: OrderedSet<(u64, u64)>,
     /// The messages for which [`Message::is_incomplete`] holds.
     incomplete: u64,
     /// The sum of [`Message::unfinished_entries`].
@@ -37,7 +38,7 @@ struct Part {
 
 #[derive(Debug, Default)]
 pub(crate) struct Message {
-    entries: BTreeSet<u64>,
+    entries: OrderedSet<u64>,
     has_last: bool,
     holder: Option<Port>,
     held: u32,
@@ -185,7 +186,9 @@ impl Messages {
             message.is_whole = chunk.is_last() && message.held >= chunk.count.get();
             !message.is_whole && (has_room || !is_first)
         });
-        (self.parts.entry(ordinal)).and_modify(|part| part.is_uncapped = is_uncapped);
+        if let Some(part) = self.parts.get_mut(&ordinal) {
+            part.is_uncapped = is_uncapped;
+        }
         (key, is_uncapped)
     }
 

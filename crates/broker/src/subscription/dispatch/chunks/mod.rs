@@ -12,9 +12,8 @@
 mod dead;
 mod messages;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use pelton_metrics::{Counter, Warning};
+use pelton_ordered::{OrderedMap, OrderedSet};
 use pelton_storage::Log;
 
 use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
@@ -35,8 +34,8 @@ use crate::subscription::redelivery::replay::Replay;
 pub(crate) struct Chunks {
     messages: Messages,
     /// The consumer's port, by ordinal.
-    parked: BTreeMap<u64, Port>,
-    parked_by_owner: BTreeSet<(Port, u64)>,
+    parked: OrderedMap<u64, Port>,
+    parked_by_owner: OrderedSet<(Port, u64)>,
     /// Dead letters that may still wait for chunks.
     rechecks: DueQueue,
 }
@@ -208,7 +207,7 @@ impl Subscription {
             self.wakeup.queue_acks(self.info.id, &mut cx.scheduler);
         }
         // An unreadable entry may be an earlier chunk of the same message.
-        if chunk.id > 0 && self.reads.unreadable().range(..ordinal).next().is_some() {
+        if chunk.id > 0 && self.reads.first_unreadable().is_some_and(|it| it < ordinal) {
             return Some(self.wait_for_retry(&cx.log, ordinal, cx.now.mono_ns));
         }
         let (key, message) = self.chunks.find(chunk, ordinal)?;

@@ -1,9 +1,6 @@
 //! Kills a bank under load, and audits its directory and its backups. `CRASH_RUNS` is the number of kills.
 //!
-//! It is a binary of its own, because a starting child briefly shares the directory locks of other tests.
-
-#[path = "../../../tests/bank.rs"]
-mod bank;
+//! It needs a process of its own, because a starting child briefly shares the directory locks of other tests.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -13,8 +10,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use bank::{Bank, Books, Result, random_below};
 use pelton::{Durability, Engine};
+
+use crate::bank::{Bank, Books, Result, random_below};
+use crate::in_own_process;
 
 const TEST: &str = "atomic_writes_survive_kills_and_backups";
 /// The variable that makes the test the child, and names its directory.
@@ -22,7 +21,11 @@ const CHILD: &str = "PELTON_BANK_DIR";
 const SIGKILL: i32 = 9;
 
 #[test]
-fn atomic_writes_survive_kills_and_backups() -> Result<()> {
+fn atomic_writes_survive_kills_and_backups() {
+    in_own_process(|| kill_and_audit().unwrap());
+}
+
+fn kill_and_audit() -> Result<()> {
     if let Some(dir) = env::var_os(CHILD) {
         return serve(Path::new(&dir));
     }

@@ -8,5 +8,3 @@ mod guide;
 mod peek;
 mod profiling;
 mod reports;
-#[path = "../../../../tests/skip.rs"]
-mod skip;

@@ -10,7 +10,7 @@ use pelton_testkit::{Request, TIMEOUT, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fixture::{Cli, assert_has, backlog, output_of, small, with_backlog};
+use super::fixture::{Cli, assert_has, backlog, output_of, small, with_backlog};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -242,7 +242,7 @@ fn neither_peek_shows_the_placeholders_of_a_compacted_batch() {
 fn its_size_counts_escapes_and_a_cut_is_reported() {
     let (_dir, engine, cli) = open();
     let zeros = "\0".repeat(30_000);
-    crate::fixture::with_backlog(&engine, "zeros", &[&*zeros; 100]);
+    super::fixture::with_backlog(&engine, "zeros", &[&*zeros; 100]);
     assert!(cli.ok("peek zeros --count 100 --json").len() < 9 << 20);
     assert_has(
         &cli.ok("peek zeros --count 100"),

@@ -1,23 +1,22 @@
 //! Publish, dispatch, receive and ack allocate nothing in steady state.
-//!
-//! One test only: the allocator's counters are process-wide.
-
-use std::process::Command;
 
 use pelton::SubscriptionKind::KeyShared;
 use pelton::{Consumer, Durability, Engine, Idle, Message, Producer, SubscribeBuilder, Verdict};
-use pelton_sys::alloc::{Counted, Counting};
+use pelton_sys::alloc::Counted;
 
-#[global_allocator]
-static ALLOCATOR: Counting = Counting::new();
+use crate::volume::volume;
+use crate::{ALLOCATOR, in_own_process};
 
-const MESSAGES: u64 = 1_000_000;
 const JOBS: u64 = 100_000;
 const BODY: [u8; 64] = [0x5a; 64];
 /// Messages sent before any is received.
 const BURST: u64 = 200;
 
-/// Counts allocations for [`MESSAGES`] in entries of `batch` messages. `receive` takes at least one
+fn messages() -> u64 {
+    volume(200_000, 1_000_000)
+}
+
+/// Counts allocations for [`messages`] in entries of `batch` messages. `receive` takes at least one
 /// entry and returns how many. The test drives the shard, so pools reach the same size in every run.
 fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted {
     let (clock, manual_clock) = pelton::Clock::manual();
@@ -27,8 +26,8 @@ fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted 
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     let burst = BURST / batch;
     let mut now_ns = 0;
-    let mut transfer = |messages: u64| {
-        for _ in 0..messages / BURST {
+    let mut transfer = |count: u64| {
+        for _ in 0..count / BURST {
             // Advance the clock so that periodic work is counted too.
             now_ns += 5_000_000;
             manual_clock.set_ns(now_ns);
@@ -42,9 +41,10 @@ fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted 
             }
         }
     };
-    transfer(MESSAGES / 5);
+    let messages = messages();
+    transfer(messages / 5);
     ALLOCATOR.arm();
-    transfer(MESSAGES);
+    transfer(messages);
     ALLOCATOR.disarm()
 }
 
@@ -217,12 +217,14 @@ fn jobs() -> Counted {
     (0..BURST).for_each(|_| send(&mut producer, 1));
     let state = std::cell::RefCell::new((producer, 0, None));
     let stop = tokio::sync::Notify::new();
+    // Reading the volume allocates.
+    let (first_counted, last_counted) = (messages() / 5, messages() / 2);
     let run = workers.run_async(stop.notified(), async |job| {
         let (producer, done, counted) = &mut *state.borrow_mut();
         *done += 1;
-        if *done == MESSAGES / 5 {
+        if *done == first_counted {
             ALLOCATOR.arm();
-        } else if *done == MESSAGES / 2 {
+        } else if *done == last_counted {
             *counted = Some(ALLOCATOR.disarm());
             stop.notify_one();
         }
@@ -256,67 +258,59 @@ fn send(producer: &mut Producer, batch: u64) {
 }
 
 #[test]
-fn a_million_messages_allocate_nothing() {
-    // On a busy host, the harness allocates to report that the test has been running for a minute.
-    // It watches no test when it has only one thread.
-    if std::env::var("RUST_TEST_THREADS").as_deref() != Ok("1") {
-        let mut alone = Command::new(std::env::current_exe().unwrap());
-        let output = alone.env("RUST_TEST_THREADS", "1").output().unwrap();
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(stdout.contains("ok. 1 passed"), "{output:?}");
-        return;
-    }
+fn messages_allocate_nothing() {
+    in_own_process(|| {
+        let pools = [
+            pooled(1, |it| it),
+            pooled(1, |it| {
+                it.window(16).ack_timeout(std::time::Duration::from_secs(1))
+            }),
+            pooled(BURST, |it| it.kind(KeyShared)),
+            // Most jobs wait for an earlier one of their key.
+            pooled(10, |it| it.kind(KeyShared)),
+            pooled(50, |it| it.kind(KeyShared).window(16)),
+        ];
+        assert_eq!(pools, [Counted::default(); 5]);
 
-    let pools = [
-        pooled(1, |it| it),
-        pooled(1, |it| {
-            it.window(16).ack_timeout(std::time::Duration::from_secs(1))
-        }),
-        pooled(BURST, |it| it.kind(KeyShared)),
-        // Most jobs wait for an earlier one of their key.
-        pooled(10, |it| it.kind(KeyShared)),
-        pooled(50, |it| it.kind(KeyShared).window(16)),
-    ];
-    assert_eq!(pools, [Counted::default(); 5]);
-
-    let by_delivery = driven(1, |consumer| {
-        let delivery = consumer.recv().unwrap();
-        assert_eq!(delivery.key(), Some(&b"key"[..]));
-        delivery.ack();
-        1
-    });
-    let in_place = driven(1, |consumer| {
-        consumer.for_each(256, |_| Verdict::Ack).unwrap() as u64
-    });
-    let batches = driven(100, |consumer| {
-        let delivery = consumer.recv().unwrap();
-        assert_eq!(delivery.messages().count(), 100);
-        delivery.ack();
-        1
-    });
-    assert_eq!([by_delivery, in_place, batches], [Counted::default(); 3]);
-
-    // The engine tracks the acks of up to 64 messages without a buffer.
-    for batch in [1, 50] {
-        let by_message = driven(batch, |consumer| {
-            (0..batch).for_each(|_| consumer.recv_message().unwrap().ack());
+        let by_delivery = driven(1, |consumer| {
+            let delivery = consumer.recv().unwrap();
+            assert_eq!(delivery.key(), Some(&b"key"[..]));
+            delivery.ack();
             1
         });
-        assert_eq!(by_message, Counted::default(), "batches of {batch}");
-    }
+        let in_place = driven(1, |consumer| {
+            consumer.for_each(256, |_| Verdict::Ack).unwrap() as u64
+        });
+        let batches = driven(100, |consumer| {
+            let delivery = consumer.recv().unwrap();
+            assert_eq!(delivery.messages().count(), 100);
+            delivery.ack();
+            1
+        });
+        assert_eq!([by_delivery, in_place, batches], [Counted::default(); 3]);
 
-    assert_eq!(sent(Durability::Memory), Counted::default());
-    assert_eq!(sent(Durability::NonPersistent), Counted::default());
-    assert_eq!(leased(), Counted::default());
-    assert_eq!(asynchronous(), Counted::default());
-    assert_eq!(requests(), Counted::default());
-    assert_eq!(jobs(), Counted::default());
+        // The engine tracks the acks of up to 64 messages without a buffer.
+        for batch in [1, 50] {
+            let by_message = driven(batch, |consumer| {
+                (0..batch).for_each(|_| consumer.recv_message().unwrap().ack());
+                1
+            });
+            assert_eq!(by_message, Counted::default(), "batches of {batch}");
+        }
 
-    // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
-    let churn = churned(8_192);
-    assert!(churn.largest <= 8_192 * 8, "{churn:?}");
+        assert_eq!(sent(Durability::Memory), Counted::default());
+        assert_eq!(sent(Durability::NonPersistent), Counted::default());
+        assert_eq!(leased(), Counted::default());
+        assert_eq!(asynchronous(), Counted::default());
+        assert_eq!(requests(), Counted::default());
+        assert_eq!(jobs(), Counted::default());
 
-    // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.
-    let parked = threaded(5_000);
-    assert!(parked.allocations < 50, "{parked:?}");
+        // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
+        let churn = churned(8_192);
+        assert!(churn.largest <= 8_192 * 8, "{churn:?}");
+
+        // Scheduling decides when pools grow, so this bound only rules out allocation per wake-up.
+        let parked = threaded(5_000);
+        assert!(parked.allocations < 50, "{parked:?}");
+    });
 }

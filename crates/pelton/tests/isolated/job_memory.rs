@@ -1,7 +1,7 @@
 //! Jobs that wait or run for a long time keep the resident memory within the limit, and stop no other job.
 //!
 //! `PELTON_JOBS` sets the number of jobs that pass a memory topic. For the full size, run
-//! `PELTON_JOBS=10000000 cargo test --release --workspace --test job_memory -- --nocapture`.
+//! `PELTON_JOBS=10000000 cargo test --release --workspace --test isolated job_memory -- --nocapture`.
 #![expect(
     clippy::disallowed_methods,
     reason = "tests start threads of their own"
@@ -10,11 +10,12 @@
 use std::cell::Cell;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
-use std::process::Command;
 use std::task::Poll;
 use std::time::Duration;
 
 use pelton::{Engine, InitialPosition, Message, Topic};
+
+use crate::in_own_process;
 
 const LIMIT: u64 = 64 << 20;
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -118,22 +119,6 @@ fn resident_bytes() -> u64 {
     let field = status.lines().find_map(|it| it.strip_prefix("RssAnon:"));
     let kib = field.unwrap().trim().trim_end_matches(" kB");
     kib.parse::<u64>().unwrap() << 10
-}
-
-/// Runs the calling test again in a process of its own, whose resident memory is all that test's.
-fn in_own_process(test: impl FnOnce()) {
-    const IS_CHILD: &str = "PELTON_JOB_MEMORY_CHILD";
-    if std::env::var_os(IS_CHILD).is_some() {
-        return test();
-    }
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    let thread = std::thread::current();
-    child.args(["--exact", thread.name().unwrap(), "--nocapture"]);
-    let output = child.env(IS_CHILD, "1").output().unwrap();
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    let report = stdout.lines().find(|it| it.contains("resident"));
-    assert!(output.status.success(), "{stdout}{stderr}");
-    println!("{}", report.expect("the test has run"));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! A prepared sender takes no page fault, and locking memory names its limit.
 //!
-//! This is a program of its own with a single test, because a fork by another test would make every page
-//! fault again.
+//! The test needs a process of its own, because a fork by another test would make every page fault again.
 
 #![expect(
     clippy::disallowed_types,
@@ -12,6 +11,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use pelton::{Engine, ReserveError};
+
+use crate::in_own_process;
 
 /// Returns the minor and major faults in a thread's `stat` file, without allocating.
 fn page_faults(stat: &File) -> u64 {
@@ -51,8 +52,10 @@ fn page_moves() -> u64 {
 
 #[test]
 fn prepared_memory() {
-    a_million_sends_take_no_page_fault();
-    a_reserve_is_locked_or_the_limit_is_named();
+    in_own_process(|| {
+        a_million_sends_take_no_page_fault();
+        a_reserve_is_locked_or_the_limit_is_named();
+    });
 }
 
 /// A thread also faults on a resident page while the kernel moves it, for example to compact memory.

@@ -1,7 +1,7 @@
 //! The engine's threads leave the signals to the program, and do not inherit its pinning.
 //!
 //! Each case runs in a forked child, where it is the main thread and finds only the threads that it
-//! starts. A single test runs them, because another test's thread could hold a lock during the fork.
+//! starts. They need a process of their own, because another test's thread could hold a lock during the fork.
 
 use std::process::{self, Command};
 use std::time::Duration;
@@ -12,8 +12,7 @@ use pelton_sys::fork::run_in_child;
 use pelton_sys::{CpuSet, cpus_allowed, start_threads};
 use tempfile::TempDir;
 
-#[path = "../../../tests/skip.rs"]
-mod skip;
+use crate::{in_own_process, only_this_test, skip};
 
 const SIGSEGV: u32 = 11;
 const SIGTERM: u32 = 15;
@@ -25,24 +24,30 @@ const CONFINED: &str = "PELTON_TEST_CONFINED";
 
 #[test]
 fn threads() {
-    let run = |case: &dyn Fn()| assert!(run_in_child(case)(), "run with --nocapture to see why");
-    if let Ok(cpu) = env::var(CONFINED) {
-        return run(&|| assert_threads_run_on(&open_with_all_threads(), &cpu));
-    }
-    run(&a_signal_that_the_program_blocks_stays_pending);
-    // Not `cpus_allowed`, whose first call must come after the pinning.
-    if CpuSet::of_this_thread().unwrap().len() < 2 {
-        return skip::skip("two CPUs", "pinning changes nothing on one");
-    }
-    run(&a_main_thread_that_the_program_has_pinned_confines_no_engine);
-    run(&a_thread_that_an_engine_has_pinned_confines_no_other);
-    run(&helper_cpus_confine_every_thread_but_the_shards);
-    run(&taskset_on_a_running_process_confines_new_threads);
-    let mut confined = Command::new("taskset");
-    let cpu = last_cpu().to_string();
-    confined.args(["-c", &cpu]).arg(env::current_exe().unwrap());
-    let output = confined.env(CONFINED, cpu).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    in_own_process(|| {
+        let run =
+            |case: &dyn Fn()| assert!(run_in_child(case)(), "run with --nocapture to see why");
+        if let Ok(cpu) = env::var(CONFINED) {
+            return run(&|| assert_threads_run_on(&open_with_all_threads(), &cpu));
+        }
+        run(&a_signal_that_the_program_blocks_stays_pending);
+        // Not `cpus_allowed`, whose first call must come after the pinning.
+        if CpuSet::of_this_thread().unwrap().len() < 2 {
+            return skip::skip("two CPUs", "pinning changes nothing on one");
+        }
+        run(&a_main_thread_that_the_program_has_pinned_confines_no_engine);
+        run(&a_thread_that_an_engine_has_pinned_confines_no_other);
+        run(&helper_cpus_confine_every_thread_but_the_shards);
+        run(&taskset_on_a_running_process_confines_new_threads);
+        let mut confined = Command::new("taskset");
+        let cpu = last_cpu().to_string();
+        confined
+            .args(["-c", &cpu])
+            .arg(env::current_exe().unwrap())
+            .args(only_this_test());
+        let output = confined.env(CONFINED, cpu).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    });
 }
 
 /// Opens an engine that has shards, disk threads, a balancer, a trace writer, a control socket and the

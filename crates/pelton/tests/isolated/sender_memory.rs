@@ -1,16 +1,12 @@
 //! The queues and the memory of a sender depend only on the threads that send.
-//!
-//! One test only: the allocator's counters and the numbers of threads are process-wide.
 
 use std::pin::pin;
 use std::sync::Barrier;
 use std::task::{Context, Waker};
 
 use pelton::{Engine, InitialPosition, Message};
-use pelton_sys::alloc::Counting;
 
-#[global_allocator]
-static ALLOCATOR: Counting = Counting::new();
+use crate::{ALLOCATOR, in_own_process};
 
 const TASKS: u64 = 100_000;
 const THREADS: usize = 4;
@@ -112,7 +108,9 @@ fn cancelled_sends() {
 
 #[test]
 fn tasks_clones_and_past_threads_keep_no_memory() {
-    many_tasks();
-    threads_that_come_and_go();
-    cancelled_sends();
+    in_own_process(|| {
+        many_tasks();
+        threads_that_come_and_go();
+        cancelled_sends();
+    });
 }

@@ -1,11 +1,6 @@
 //! Engines and handles in a forked child. A single test runs the cases one after the other, because
 //! another test's thread could hold a lock of the standard library during the fork.
 
-#[path = "../../../tests/mappable.rs"]
-mod mappable;
-#[path = "../../../tests/skip.rs"]
-mod skip;
-
 use std::fmt::Display;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
@@ -20,6 +15,8 @@ use pelton::{
 };
 use pelton_sys::fork::run_in_child;
 use tempfile::TempDir;
+
+use crate::{in_own_process, mappable};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -43,22 +40,24 @@ fn with_fork<T>(handles: T, child: impl FnOnce(T)) -> T {
 
 #[test]
 fn forks() {
-    for durability in [Durability::Memory, Durability::Synced] {
-        let dir = tempfile::tempdir().unwrap();
-        every_handle_fails_in_the_child_and_works_in_the_parent(durability, dir);
-    }
-    if let Some(dir) = mappable::mappable_dir() {
-        every_handle_fails_in_the_child_and_works_in_the_parent(Durability::Written, dir);
-    }
-    for disk in [Disk::Auto, Disk::Pread] {
-        a_driver_does_nothing_in_the_child(disk);
-    }
-    a_stage_fails_in_the_child();
-    a_pool_fails_in_the_child();
-    a_request_is_answered_only_in_the_parent();
-    a_child_opens_an_engine_of_its_own();
-    a_child_does_not_keep_the_directory_of_a_dead_parent_locked();
-    forks_in_the_middle_of_traffic_do_not_hang();
+    in_own_process(|| {
+        for durability in [Durability::Memory, Durability::Synced] {
+            let dir = tempfile::tempdir().unwrap();
+            every_handle_fails_in_the_child_and_works_in_the_parent(durability, dir);
+        }
+        if let Some(dir) = mappable::mappable_dir() {
+            every_handle_fails_in_the_child_and_works_in_the_parent(Durability::Written, dir);
+        }
+        for disk in [Disk::Auto, Disk::Pread] {
+            a_driver_does_nothing_in_the_child(disk);
+        }
+        a_stage_fails_in_the_child();
+        a_pool_fails_in_the_child();
+        a_request_is_answered_only_in_the_parent();
+        a_child_opens_an_engine_of_its_own();
+        a_child_does_not_keep_the_directory_of_a_dead_parent_locked();
+        forks_in_the_middle_of_traffic_do_not_hang();
+    });
 }
 
 fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durability, dir: TempDir) {

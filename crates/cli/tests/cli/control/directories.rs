@@ -5,7 +5,7 @@ use std::process::Command;
 use pelton::{Engine, InitialPosition, Message};
 use pelton_testkit::{Server, TIMEOUT, binary, serve};
 
-use crate::fixture::{Cli, assert_has, backlog, output_of, small, with_backlog, with_letters};
+use super::fixture::{Cli, assert_has, backlog, output_of, small, with_backlog, with_letters};
 
 const RETURN: &str = "topics return-dead-letters jobs-s-DLQ --all";
 

@@ -7,7 +7,7 @@ use pelton::{Engine, InitialPosition};
 use pelton_testkit::{TIMEOUT, wait_until};
 use serde_json::Value;
 
-use crate::fixture::{Cli, assert_has, backlog, small, with_backlog, with_letters};
+use super::fixture::{Cli, assert_has, backlog, small, with_backlog, with_letters};
 
 /// Returns the path of every field.
 fn fields(value: &Value, path: &str) -> BTreeSet<String> {

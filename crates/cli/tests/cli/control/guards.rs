@@ -18,7 +18,7 @@ use pelton_control::protocol::{REQUEST_BYTES_MAX, Request, read_response};
 use pelton_testkit::{TIMEOUT, binary};
 use tempfile::TempDir;
 
-use crate::fixture::{Cli, assert_has, output_of, small, with_backlog};
+use super::fixture::{Cli, assert_has, output_of, small, with_backlog};
 
 fn socket_path() -> (TempDir, PathBuf) {
     let home = tempfile::tempdir().unwrap();

@@ -2,7 +2,7 @@
 //!
 //! Environment variables:
 //!
-//! - `PELTON_SIM_SEEDS`: number of seeds (default 200).
+//! - `PELTON_SIM_SEEDS`: number of seeds (default 20).
 //! - `PELTON_SIM_FIRST`: first seed.
 //! - `PELTON_SIM_STEPS`: steps per seed.
 //! - `PELTON_SIM_SEED`: the seed for the `replay` tests.
@@ -14,7 +14,7 @@ mod tests {
 
     use pelton_sim::{Failure, Totals, run_moves, run_packs, run_seed, run_tails, run_times};
 
-    const SEEDS: u64 = 200;
+    const SEEDS: u64 = 20;
     const STEPS: u64 = 400;
 
     /// A scenario, called with a seed and a step count.

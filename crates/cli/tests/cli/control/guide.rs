@@ -1,6 +1,6 @@
 //! The commands of the troubleshooting guide, against the example that it names.
 
-#[path = "../../../pelton/examples/async_service.rs"]
+#[path = "../../../../pelton/examples/async_service.rs"]
 #[expect(dead_code, reason = "the test takes the place of its `main`")]
 mod async_service;
 
@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use pelton_testkit::{binary, wait_until};
 
-use crate::fixture::{Cli, assert_has, output_of};
+use super::fixture::{Cli, assert_has, output_of};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/TROUBLESHOOTING.md");
+const GUIDE: &str = include_str!("../../../../../docs/reference/TROUBLESHOOTING.md");
 
 /// The expected output of each command, in the guide's order.
 const EXPECTED: [&[&str]; 8] = [

@@ -14,9 +14,9 @@ use pelton::{DispatchRate, Durability, Engine, Topic};
 use pelton_sys::HeldSyncs;
 use pelton_testkit::{binary, wait_until};
 
-use crate::fixture::{Cli, assert_has, backlog, output_of, small};
+use super::fixture::{Cli, assert_has, backlog, output_of, small};
 
-const GUIDE: &str = include_str!("../../../../docs/measuring/PROFILING.md");
+const GUIDE: &str = include_str!("../../../../../docs/measuring/PROFILING.md");
 
 /// How long each cause lasts.
 const INCIDENT: Duration = Duration::from_secs(2);

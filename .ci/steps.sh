@@ -1,11 +1,16 @@
 #!/usr/bin/env bash
 # The commands of each step of .ci/run, as a function with the step's name. runner/plan.py lists the steps.
+# This file has those of a plain run, full.sh those that `full` adds, and changed.sh those of `changed`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1 PELTON=$target/debug/pelton
 # shellcheck source=install.sh
 source .ci/install.sh
+# shellcheck source=full.sh
+source .ci/full.sh
+# shellcheck source=changed.sh
+source .ci/changed.sh
 
 # Scripts that predate ruff and shellcheck in CI. Do not add to this list.
 unlinted=(
@@ -103,33 +108,10 @@ msrv() {
 
 rustc_is() { [[ $("${RUSTC:-rustc}" --version) == "rustc $1 "* ]]; } # VERSION
 
-# `tests` runs a tenth of these seeds.
-simulations() {
-  PELTON_SIM_SEEDS=2000 workspace_test --test sim
-  PELTON_SIM_SEEDS=2000 workspace_test --lib tests::mapped_tail
-}
+build_simulator() { with_saved_dependencies "$target/campaign" campaign_test --test sim --no-run; }
 
-# The random tests of the public API. `tests` runs a tenth of these seeds.
-api_seeds() { PELTON_SIM_SEEDS=100 PELTON_TEST_LIMIT=55m workspace_test --test api _random; }
-
-# `tests` pauses a thread at a sample of places in each call. This pauses it at every instruction.
-pauses() { PELTON_PAUSES=all PELTON_TEST_LIMIT=55m cargo test --release --locked -p pelton --test paused -- --show-output; }
-
-# `tests` has run these on io_uring. The slowest modules use only memory or a simulated disk, where the driver
-# plays no part. They are left out for as long as they create no directory.
-pread() {
-  local module skips=()
-  for module in rig moves_staged shedding simulated stages_memory; do
-    grep -rq tempfile "crates/pelton/tests/api/$module"* || skips+=(--skip "$module::")
-  done
-  PELTON_DISK=pread workspace_test --test api --test crash --no-fail-fast -- "${skips[@]}"
-}
-
-# The library and the server on full ext4, XFS, btrfs and tmpfs file systems.
-full_disk() {
-  ((EUID != 0)) || need btrfs-progs xfsprogs
-  bash tests/full_disk.sh
-}
+# The simulator's first seeds, on an optimized engine. `tests` runs only a few of them.
+simulations() { PELTON_SIM_SEEDS=2000 campaign_test --test sim; }
 
 # Runs each benchmark once to check its result.
 benches() { workspace_test --bench rings --bench dispatch --bench storage --bench histogram; }
@@ -185,47 +167,6 @@ c() {
   bash tests/c/run.sh abi c_tests hosts cpp_tests outside subproject languages service
 }
 
-# The same tests on a release build, and a debug build with the server.
-c_release() {
-  need cmake g++ make pkg-config openssl
-  need_rust_components
-  BUILD_TYPE=Release bash tests/c/run.sh build abi c_tests hosts cpp_tests outside service
-  cargo clippy -p pelton-c --features server --locked -- -D warnings
-  SERVER=ON bash tests/c/run.sh build abi serving
-}
-
-# C through the shared library against Rust. Fails if C takes over 1.35 times the instructions for a message.
-c_bench() {
-  need cmake make
-  need_program valgrind valgrind
-  BUILD_TYPE=Release bash tests/c/run.sh build bench
-}
-
-# Other platforms: the tests compile for aarch64, and the examples and the C library run there under qemu-user.
-aarch64() {
-  need g++-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user cmake make
-  bash tests/platforms.sh
-}
-
-# The USDT probes with the example scripts. `lint` checks that they compile.
-probes() {
-  need_program bpftrace bpftrace
-  cargo build --locked -p pelton-cli --features usdt --target-dir "$target/usdt"
-  PELTON=$target/usdt/debug/pelton bash tests/clients/probes.sh
-}
-
-# The load generator and the other commands against Apache Pulsar.
-apache_pulsar() {
-  need_java
-  bash tests/clients/apache_pulsar.sh
-}
-
-# The metrics, the dashboard and the alert rules with Debian's Prometheus.
-prometheus() {
-  ((EUID != 0)) || with_apt_lock apt-get update -qq
-  PELTON_SERVICE=$target/debug/examples/scraped_service bash tests/clients/prometheus.sh
-}
-
 # Installs NATS and SeaweedFS.
 cluster_tools() {
   need curl openssl util-linux
@@ -233,18 +174,6 @@ cluster_tools() {
 }
 
 cluster_basics() { bash tests/cluster/run.sh features; }
-
-# Every fault under load, with the history checker. REPEAT=20 repeats them.
-cluster() {
-  bash tests/cluster/build_unsafe.sh
-  bash tests/cluster/build_old.sh
-  bash tests/cluster/run.sh
-}
-
-cluster_bench() {
-  cargo build --release --workspace --locked --bin pelton --example cluster_rates
-  PELTON=$target/release/pelton bash tests/cluster/run.sh bench bench_packs
-}
 
 build_rust_clients() {
   need protobuf-compiler libssl-dev pkg-config
@@ -273,75 +202,10 @@ loom() {
   "${test[@]}"
 }
 
-# Fails if an instruction count is more than 2% above benches/counts/baseline.rs.
-counts() {
-  local version bench=(cargo bench --profile dist --locked -p pelton-benches --no-default-features --features counts --bench counts)
-  need_program valgrind valgrind
-  version=$(cargo pkgid gungraun)
-  use install_crate "gungraun-runner@${version##*@}"
-  with_saved_dependencies "$target/dist" "${bench[@]}" --no-run
-  "${bench[@]}"
-}
-
-# The simulator must catch each one-line fault. `tests` checks that they all still apply.
-mutants() { bash tests/mutants.sh; }
-
-# `tests` runs the same targets on fixed inputs. RUSTC_BOOTSTRAP enables the address sanitizer on stable.
-# LTO and full optimization would take longer to build than the targets run.
-fuzz() {
-  command -v cargo-fuzz >/dev/null || use install_crate cargo-fuzz@0.13.2
-  export CARGO_TARGET_DIR="$target/fuzz" CARGO_PROFILE_RELEASE_LTO=off RUSTC_BOOTSTRAP=1
-  export CARGO_PROFILE_RELEASE_OPT_LEVEL=1
-  cargo fuzz build --codegen-units 16
-  export -f fuzz_one
-  cargo fuzz list | xargs -P "$(nproc)" -I{} bash -ec 'fuzz_one {}'
-}
-
-fuzz_one() { # TARGET
-  local inputs=("fuzz/corpus/$1")
-  mkdir -p "fuzz/corpus/$1"
-  [[ ! -d fuzz/findings/$1 ]] || inputs+=("fuzz/findings/$1")
-  cargo fuzz run --codegen-units 16 "$1" "${inputs[@]}" -- -max_total_time="${FUZZ_SECONDS:-60}" -timeout=20 \
-    -rss_limit_mb=2048 -verbosity=0 -print_final_stats=1
-}
-
-# The stress test of the public API under AddressSanitizer, which RUSTC_BOOTSTRAP enables on stable.
-# With --target, build scripts and procedural macros are built without it.
-sanitizer() {
-  export CARGO_TARGET_DIR="$target/sanitizer" RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address
-  export PELTON_SIM_SEEDS=${PELTON_SIM_SEEDS:-100} PELTON_TEST_LIMIT=25m
-  cargo test --locked -p pelton --test api --target "$(rustc --print host-tuple)" stress_random
-}
-
-seeds() { PELTON_SIM_SEEDS=${PELTON_SIM_SEEDS:-20000} campaign --test sim; }
-
-end_to_end() { PELTON_E2E_SEEDS=${PELTON_E2E_SEEDS:-1000} campaign --test serve end_to_end; }
-
-# Kills and power cuts of the log, and kills of the bank, of the job queue and of a keyed pool.
-soak() {
-  export CRASH_RUNS=${CRASH_RUNS:-200} POWER_CUTS=${POWER_CUTS:-20}
-  campaign --test crash nothing_promised
-  campaign --test atomic_bank
-  PELTON_JOBS_KILLS=$CRASH_RUNS campaign --test jobs only_the_job_that_aborts
-  PELTON_POOL_KILLS=$CRASH_RUNS campaign --test api keyed_jobs_keep_their_order
-}
-
-# Prints speed and memory figures beside their targets. Fails if a step fails, or a bound other than a timing is missed.
-targets() {
-  cargo build --release --workspace --locked --bin pelton --bench targets
-  PELTON=$target/release/pelton cargo bench --workspace --locked --bench targets
-}
-
-# The packaged crates, a git dependency and the systemd unit, from outside the checkout.
-packaging() {
-  need_program systemd-analyze systemd
-  bash tests/packaging.sh
-}
-
 # Selecting fewer packages would change dependency features and rebuild them.
 workspace_test() { cargo test --workspace --locked "$@"; }
 
-campaign() { PELTON_TEST_LIMIT=6h workspace_test "$@" -- --nocapture; }
+campaign_test() { workspace_test --profile campaign "$@"; }
 
 files() { git ls-files -z --cached --others --exclude-standard -- "$@"; }
 

@@ -2,7 +2,8 @@
 # Breaks the code one line at a time and expects a test to notice. Each mutant of tests/mutants/*.txt must fail a
 # simulation within the seeds of `.ci/run simulations`. Those of the shard and the library must fail a test of the API.
 # `bash tests/mutants.sh [NAME...]` runs all or the named ones, in a copy of the workspace; with
-# MUTANTS_EVERY=N every Nth of them.
+# MUTANTS_EVERY=N every Nth of them, and with CRATES="flow rings" those in these crates.
+# PROFILE=dev builds much sooner, but suits only mutants that an early seed catches.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
@@ -13,6 +14,9 @@ builds=$(realpath -m "${CARGO_TARGET_DIR:-target}")/mutants
 # With small incremental units, a mutant recompiles little more than its function.
 export CARGO_INCREMENTAL=1 CARGO_PROFILE_DEV_CODEGEN_UNITS=256 CARGO_PROFILE_DEV_DEBUG=false
 export PELTON_SIM_SEEDS=${PELTON_SIM_SEEDS:-2000} CARGO_TERM_COLOR=never RUST_BACKTRACE=0
+# A mutant of the shard or the library fails within a few seeds, so optimizing those two would only lengthen its build.
+profile=(--profile "${PROFILE:-campaign}")
+for package in pelton pelton-shard; do profile+=(--config "profile.campaign.package.$package.opt-level=0"); done
 
 fail() { # LOG MESSAGE
   cat "$1" >&2
@@ -42,7 +46,7 @@ choose_tests() { # NAME
       [[ $1 =~ ^[a-z]+-([a-z_]+)- ]]
       target=(-p pelton --test api) filters=("${BASH_REMATCH[1]}::") evidence='^(seed [0-9]+ has failed|test .* FAILED)$'
       ;;
-    *) target=(-p pelton-sim --test seeds) filters=() lane=simulator ;;
+    *) target=(-p pelton-sim --test sim) filters=() lane=simulator ;;
   esac
 }
 
@@ -67,7 +71,7 @@ try() { # NAME FILE OLD NEW
   local name=$1 file=$2 began=$SECONDS built
   cp "$file" original
   replace "$file" "$3" "$4" || fail /dev/null "$name does not fit $file"
-  tests/timeout.sh 25m cargo test --locked --no-run "${target[@]}" &>log ||
+  tests/timeout.sh 25m cargo test --locked --no-run "${profile[@]}" "${target[@]}" &>log ||
     fail log "$name does not compile, or its build timed out"
   built=$SECONDS
   run_tests "$name" "$(sed -n 's/^ *Executable .*(\(.*\))$/\1/p' log)"
@@ -77,7 +81,7 @@ try() { # NAME FILE OLD NEW
 }
 
 run_lane() { # LANE [NAME...]
-  local name file old new number=0 survivors=()
+  local name file crate old new number=0 survivors=()
   mkdir "$work/$1"
   git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$work/$1"
   cd "$work/$1"
@@ -86,6 +90,8 @@ run_lane() { # LANE [NAME...]
   while IFS= read -r name; do
     [[ -n $name && $name != \#* ]] || continue
     IFS= read -r file && IFS= read -r old && IFS= read -r new
+    crate=${file#crates/}
+    [[ -z ${CRATES:-} || " $CRATES " == *" ${crate%%/*} "* ]] || continue
     if (($# == 1 && number++ % ${MUTANTS_EVERY:-1} == 0)) || [[ " ${*:2} " == *" $name "* ]]; then
       choose_tests "$name"
       [[ $lane != "$1" ]] || try "$name" "$file" "$old" "$new" </dev/null

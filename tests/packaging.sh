@@ -2,8 +2,9 @@
 # Uses Pelton from outside the checkout: runs the README's programs and `pelton bench` from the packaged crates
 # and from a git URL, and checks the systemd unit. All builds share one target directory.
 #
-# Usage: tests/packaging.sh [crates] [git]     both by default
-# PROFILE is dev (default) or release. VERIFY=false skips the builds of `cargo package` itself.
+# Usage: tests/packaging.sh [crates] [verified] [git]     all by default
+# `crates` compiles the engine once. `verified` lets Cargo build each packaged crate by itself.
+# PROFILE is dev (default) or release.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")/packaging
@@ -17,7 +18,7 @@ readme_block() { # NUMBER: prints that Rust block of the README
 }
 
 # The second program of the README continues the first. It gets free ports here.
-readme_programs() { # DEPENDENCY: creates and runs them in the current directory
+write_readme_programs() { # DEPENDENCY: creates them in the current directory
   mkdir -p src/bin
   cat >>Cargo.toml <<TOML
 [package]
@@ -36,10 +37,11 @@ TOML
   { echo "$main"; readme_block 1; readme_block 2 | sed -E 's/(127.0.0.1):[0-9]+/\1:0/'; echo 'Ok(()) }'; } >src/bin/serve.rs
   # The versions that the checkout is tested with.
   cp "$root/Cargo.lock" .
-  cargo run --profile "$profile" --bin embed | tee out
-  grep -q 'got "one espresso"' out
-  cargo run --profile "$profile" --bin serve --features server | tee out
-  grep -q 'pulsar://127.0.0.1:' out
+}
+
+prints() { # TEXT COMMAND...
+  "${@:2}" | tee out
+  grep -qF "$1" out
 }
 
 check_binary() { # COMMAND...
@@ -47,12 +49,15 @@ check_binary() { # COMMAND...
   grep -Eq '"lost": ?0' report.json
 }
 
-crates() {
-  local flags=(--workspace --locked --allow-dirty) crate name
-  [[ ${VERIFY:-true} == true ]] || flags+=(--no-verify)
+package() { # OPTION...
   # Cargo takes a packaged version to be immutable, and would verify against its builds of an earlier run.
   rm -rf "$CARGO_TARGET_DIR/package" "$CARGO_TARGET_DIR"/*/.fingerprint/pelton-*
-  cargo package --manifest-path "$root/Cargo.toml" "${flags[@]}"
+  cargo package --manifest-path "$root/Cargo.toml" --workspace --locked --allow-dirty "$@"
+}
+
+crates() {
+  local built=$CARGO_TARGET_DIR/${profile/#dev/debug} crate name
+  package --no-verify
   mkdir "$work/crates"
   cd "$work/crates"
   printf '[workspace]\nmembers = ["pelton-cli"]\n\n[patch.crates-io]\n' >Cargo.toml
@@ -63,8 +68,16 @@ crates() {
     test -s "$name/LICENSE"
     [[ $name == pelton-c || $name == pelton-cli || $name == pelton-sim ]] || echo "$name = { path = \"$name\" }" >>Cargo.toml
   done
-  readme_programs 'version = "*"'
-  check_binary cargo run --profile "$profile" --package pelton-cli --
+  write_readme_programs 'version = "*"'
+  cargo build --profile "$profile" --package readme --package pelton-cli --features readme/server
+  prints 'got "one espresso"' "$built/embed"
+  prints 'pulsar://127.0.0.1:' "$built/serve"
+  check_binary "$built/pelton"
+
+  # It reports unknown keys and bad values without failing.
+  sed "s|/usr/local/bin|$built|" "$root/packaging/pelton.service" >pelton.service
+  systemd-analyze verify ./pelton.service 2>&1 | tee out
+  ! grep -q pelton out
 }
 
 from_git() {
@@ -79,23 +92,21 @@ from_git() {
   # The README's first command. Only it runs the load generator without its default features.
   cargo run --locked --profile "$profile" --package pelton-overview
   cd "$work/git"
-  readme_programs "git = \"$url\""
+  write_readme_programs "git = \"$url\""
+  prints 'got "one espresso"' cargo run --profile "$profile" --bin embed
+  prints 'pulsar://127.0.0.1:' cargo run --profile "$profile" --bin serve --features server
   cargo install --git "$url" --locked --profile "$profile" --root "$work" pelton-cli
   check_binary "$work/bin/pelton"
-
-  # It reports unknown keys and bad values without failing.
-  sed "s|/usr/local/bin|$work/bin|" "$root/packaging/pelton.service" >pelton.service
-  systemd-analyze verify ./pelton.service 2>&1 | tee out
-  ! grep -q pelton out
 }
 
-(($#)) || set -- crates git
+(($#)) || set -- crates verified git
 for source; do
-  echo "--- from $source"
+  echo "--- $source"
   case $source in
     crates) crates ;;
+    verified) package ;;
     git) from_git ;;
-    *) echo "unknown source '$source': expected crates or git" >&2; exit 2 ;;
+    *) echo "unknown source '$source': expected crates, verified or git" >&2; exit 2 ;;
   esac
 done
 echo "ok   packaging"

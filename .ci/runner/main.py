@@ -2,17 +2,22 @@
 
 import os
 import re
+import secrets
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 import plan
-from plan import Step
-from records import Records
+from plan import Lane, Step
+from records import Records, changed_since, is_input
 from schedule import Outcome, Queue
 
+# The CPU time that the seeded campaigns share.
+BUDGET_CPU_MINUTES = 30
+NUMBER_MAX = 10**12
 FAILURE_LINES = 30
 # The lines by which Rust's test harness and `timeout` report a failure, and a panic with the first line of its message.
 FAILURE = re.compile(r"^(?:test .* FAILED|timeout: .*|thread .* panicked at .*\n.*)$", re.MULTILINE)
@@ -25,10 +30,14 @@ class UsageError(Exception):
 
 
 def choose(words: Sequence[str], records: Records) -> tuple[list[Step], list[Step]]:
-    """Returns the steps to run, and those that are skipped because they have passed with the same inputs."""
+    """Returns the steps to run, and those that are skipped because their inputs have not changed."""
     if words == ["full"]:
-        wanted = [step for step in (*plan.DEFAULT, *plan.CAMPAIGNS) if not step.prepares]
+        wanted = [step for step in (*plan.DEFAULT, *plan.FULL) if not step.prepares]
         unchanged = [step for step in wanted if records.has_passed(step)]
+    elif words[:1] == ["changed"]:
+        wanted = list(plan.CHANGED)
+        touched = touched_since(words[1:], wanted)
+        unchanged = [step for step in wanted if step not in touched or records.has_passed(step)]
     elif not words:
         wanted = [step for step in plan.DEFAULT if not step.prepares]
         unchanged = [step for step in wanted if step.skips_unchanged and records.has_passed(step)]
@@ -38,15 +47,44 @@ def choose(words: Sequence[str], records: Records) -> tuple[list[Step], list[Ste
         if unknown := names - {step.name for step in wanted}:
             raise UsageError(f"unknown step {min(unknown)!r}; `.ci/run list` names the steps")
     names = {name for step in wanted if step not in unchanged for name in (step.name, *step.needs)}
-    return [step for step in plan.ALL if step.name in names], unchanged
+    return sorted((step for step in plan.ALL if step.name in names), key=lambda step: not step.is_urgent), unchanged
 
 
-def slots() -> int:
-    # Most tests spend much of their time waiting, so there are more steps than CPUs.
-    text = os.environ.get("PELTON_CI_JOBS", "3")
-    if not text.isdecimal() or int(text) < 1:
-        raise UsageError(f"PELTON_CI_JOBS is {text!r}, not a positive number")
+def touched_since(commits: Sequence[str], steps: list[Step]) -> list[Step]:
+    """Returns the steps with an input that differs from a commit's, or all of them if no commit is given."""
+    if not commits:
+        return steps
+    if len(commits) > 1:
+        raise UsageError("`changed` takes at most one commit")
+    try:
+        paths = changed_since(commits[0])
+    except subprocess.CalledProcessError:
+        raise UsageError(f"{commits[0]!r} is not a commit") from None
+    return [step for step in steps if any(is_input(step, path) for path in paths)]
+
+
+def number(variable: str, default: int, least: int) -> int:
+    text = os.environ.get(variable, str(default))
+    if not text.isdecimal() or not least <= int(text) <= NUMBER_MAX:
+        raise UsageError(f"{variable} is {text!r}, not a number from {least} to {NUMBER_MAX:,}")
     return int(text)
+
+
+def slots() -> dict[Lane, int]:
+    # Most tests spend much of their time waiting, so there are more of them than CPUs. A build often ends with one
+    # large crate, which keeps only one CPU busy, so a second runs beside it.
+    jobs = number("PELTON_CI_JOBS", default=3, least=1)
+    return {Lane.MIXED: jobs, Lane.COMPUTING: min(jobs, 2), Lane.WAITING: min(jobs, 2)}
+
+
+def choose_seed() -> str:
+    """Passes the first seed and the budget to the seeded steps, and returns the settings that repeat them."""
+    settings = {
+        "PELTON_CI_SEED": number("PELTON_CI_SEED", default=secrets.randbelow(NUMBER_MAX), least=0),
+        "PELTON_CI_BUDGET": number("PELTON_CI_BUDGET", default=BUDGET_CPU_MINUTES, least=0),
+    }
+    os.environ.update({name: str(value) for name, value in settings.items()})
+    return " ".join(f"{name}={value}" for name, value in settings.items())
 
 
 def print_table(outcomes: dict[str, Outcome], wall_s: float) -> None:
@@ -76,20 +114,24 @@ def main(cache: Path, words: Sequence[str]) -> int:
         print(*(step.name for step in plan.ALL), *plan.GROUPS, sep="\n")
         return 0
     started = time.monotonic()
+    settings = choose_seed()
     records = Records(cache / "passed")
     steps, unchanged = choose(words, records)
     logs = Path(os.environ.get("CARGO_TARGET_DIR", "target"), "ci")
     logs.mkdir(parents=True, exist_ok=True)
     queue = Queue(steps, slots(), logs, records)
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: queue.interrupt())
+    seeds = f"seeded campaigns: {settings}\n" if any(step.is_seeded for step in steps) else ""
+    print(seeds, end="", flush=True)
+    for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(kind, lambda *_: queue.interrupt())
     queue.run()
 
-    outcomes = {step.name: Outcome(True, "skipped: passed with the same inputs") for step in unchanged}
+    outcomes = {step.name: Outcome(True, "skipped: its inputs have not changed") for step in unchanged}
     outcomes |= {step.name: queue.outcomes.get(step.name, Outcome(False, "not run")) for step in steps}
     if not queue.is_interrupted:
         print_ends_of_failures(outcomes, logs)
     print_table(outcomes, time.monotonic() - started)
+    print(seeds, end="")
     if failed := [name for name, outcome in outcomes.items() if not outcome.has_passed]:
         verdict, status = ("interrupted", 130) if queue.is_interrupted else ("FAILED", 1)
         print(f"\n.ci/run: {verdict}; to run what has not passed: .ci/run {' '.join(failed)}")

@@ -1,20 +1,39 @@
-"""The steps of .ci/run, with their order and inputs. Each one runs the function of its name in steps.sh."""
+"""The steps of .ci/run, with their order and inputs. Each one runs the shell function of its name."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from enum import Enum, auto
 
 # Files that only a few steps read. Any other file, such as one in a new folder, is an input of every step that
 # uses the engine. A pattern matches a whole path, and its `*` also matches a slash.
 MANUAL = ("*.md", "docs/*")
+API_TESTS = ("crates/pelton/tests/*",)
+SERVER_TESTS = ("crates/cli/tests/*",)
+SIMULATOR = ("crates/sim/*",)
+CRASH_TESTS = ("tests/crash/*",)
 C_TESTS = ("tests/c/*", "examples/cpp/*")
 CLIENTS = ("tests/clients/*",)
 CLUSTER = ("tests/cluster/*",)
 MUTANTS = ("tests/mutants*",)
 PACKAGING = ("packaging/*", "tests/packaging.sh")
 PEERS = ("benches/peers/*",)
-SPECIAL = (*MANUAL, *C_TESTS, *CLIENTS, *CLUSTER, *MUTANTS, *PACKAGING, *PEERS, ".github/*")
+SPECIAL = (
+    *(*MANUAL, *API_TESTS, *SERVER_TESTS, *SIMULATOR, *CRASH_TESTS, *C_TESTS, *CLIENTS, *CLUSTER, *MUTANTS, *PACKAGING),
+    *(*PEERS, "tests/tidy/*", "tests/syscalls/*", "fuzz/*", ".github/*"),
+)
 
 EVERYTHING = ("*",)
 HOUR_S = 60 * 60
+
+
+class Lane(Enum):
+    """How a step uses the CPUs. Each lane runs a limited number of steps at a time."""
+
+    # Tests that compute and wait in turns.
+    MIXED = auto()
+    # Builds and simulations. They have no timeouts, so they run at a low priority, in the time that others leave idle.
+    COMPUTING = auto()
+    # Long campaigns that mostly wait.
+    WAITING = auto()
 
 
 @dataclass(frozen=True)
@@ -28,21 +47,31 @@ class Step:
     uses_engine: bool = True
     # Programs of the host whose version can change the result. The Rust and C compilers and Python always count.
     programs: tuple[str, ...] = ()
+    lane: Lane = Lane.MIXED
+    # The run cannot end before a chain of long steps does. Such a step starts first, and has the normal priority.
+    is_urgent: bool = False
     # Names of things that only one step at a time may use.
     holds: tuple[str, ...] = ()
     # No other step runs at the same time.
     alone: bool = False
     # The step checks nothing itself, and runs only for the steps that need it.
     prepares: bool = False
+    # The step takes its seeds from PELTON_CI_SEED.
+    is_seeded: bool = False
     # Even a plain `.ci/run` skips the step if it has passed with the same inputs. Only for deterministic steps.
     skips_unchanged: bool = False
-    limit_s: float = HOUR_S
+    limit_s: float = 2 * HOUR_S
 
 
+COMPUTING, WAITING = Lane.COMPUTING, Lane.WAITING
 BUILD = ("build",)
-# Cargo uses every CPU, so only one step at a time compiles. It gets the time that the tests beside it leave idle.
-COMPILER = ("compiler",)
+OPTIMIZED = ("build_campaigns",)
+CLUSTER_NEEDS = (*BUILD, *OPTIMIZED, "cluster_tools", "build_old_releases")
+# Cargo locks the directory that it builds in. A second step would only wait there, and keep its place in a lane.
+LINT_DIR, CAMPAIGN_DIR, RELEASE_DIR, C_DIR = ("target/lint",), ("target/campaign",), ("target/release",), ("target/libpelton",)
 RUST_CLIENTS = ("the workspace of tests/clients/rust.sh",)
+# Tests with timeouts that keep every CPU busy. Two of them at a time would slow each other and the other tests too much.
+BUSY = ("the CPUs at the normal priority",)
 JAVA = ("java", "mvn")
 C_TOOLS = ("c++", "cmake", "go")
 CONFIGURATION = (".ci/*", ".cargo/*", "*Cargo.toml", "Cargo.lock", "tests/limit.sh", "tests/timeout.sh")
@@ -51,72 +80,100 @@ LOOM_INPUTS = (*CONFIGURATION, "crates/rings/*", "crates/flow/*", "tests/loom_mu
 # The queue starts the first step that is ready. Quick checks come first, so that they report early. Long ones
 # follow, so that none of them is left to run alone at the end.
 DEFAULT = (
-    Step("build", holds=COMPILER, prepares=True),
+    Step("build", lane=COMPUTING, is_urgent=True, prepares=True),
     Step("fmt", reads=EVERYTHING),
     Step("scripts", reads=EVERYTHING, programs=("shellcheck",)),
     Step("javascript", programs=("node",)),
     Step("deny"),
-    Step("runner"),
+    Step("runner", reads=EVERYTHING),
     Step("lint_c", reads=(*C_TESTS, *MANUAL), programs=("clang-format", "clang-tidy", "cbindgen")),
     Step("cluster_tools", prepares=True),
-    Step("tests", BUILD, EVERYTHING),
-    Step("lint", reads=EVERYTHING, holds=COMPILER),
-    Step("build_rust_clients", holds=COMPILER, prepares=True),
-    Step("lint_rust_clients", ("build_rust_clients",), CLIENTS, holds=(*COMPILER, *RUST_CLIENTS)),
+    Step("tests", BUILD, EVERYTHING, holds=BUSY),
+    Step("lint", reads=EVERYTHING, lane=COMPUTING, holds=LINT_DIR),
+    Step("build_rust_clients", lane=COMPUTING, prepares=True),
+    Step("build_simulator", lane=COMPUTING, holds=CAMPAIGN_DIR, prepares=True),
+    Step("lint_rust_clients", ("build_rust_clients",), CLIENTS, lane=COMPUTING, holds=RUST_CLIENTS),
     Step("python_client", BUILD, CLIENTS, programs=("chromium",)),
     Step("java_client", BUILD, CLIENTS, programs=JAVA),
     Step("cluster_basics", (*BUILD, "cluster_tools"), CLUSTER),
     Step("rust_clients", (*BUILD, "build_rust_clients"), CLIENTS, holds=RUST_CLIENTS),
-    Step("c", reads=(*C_TESTS, *MANUAL), programs=C_TOOLS),
+    Step("c", reads=(*C_TESTS, *MANUAL), programs=C_TOOLS, holds=C_DIR),
     Step("go_client", BUILD, CLIENTS, programs=("go",)),
     Step("java_admin", BUILD, CLIENTS, programs=JAVA),
     Step("tools", BUILD, CLIENTS, programs=(*JAVA, "tmux")),
     Step("javascript_client", BUILD, CLIENTS, programs=("node",)),
-    Step("simulations", BUILD),
+    Step("simulations", ("build_simulator",), SIMULATOR, lane=COMPUTING),
     Step("benches", BUILD),
     Step("msrv", BUILD, EVERYTHING),
-    Step("loom", reads=LOOM_INPUTS, uses_engine=False, holds=COMPILER, skips_unchanged=True),
-    Step("docs", holds=COMPILER),
+    Step("loom", reads=LOOM_INPUTS, uses_engine=False, lane=COMPUTING, skips_unchanged=True),
+    Step("docs", reads=(*SIMULATOR, "fuzz/*"), lane=COMPUTING, holds=LINT_DIR),
     Step("lint_jvm_peers", reads=PEERS, programs=JAVA),
-    Step("lint_peers", reads=PEERS, holds=COMPILER),
+    Step("lint_peers", reads=PEERS, lane=COMPUTING),
+)
+
+# What `.ci/run full` adds.
+FULL = (
+    Step("build_campaigns", lane=COMPUTING, is_urgent=True, holds=CAMPAIGN_DIR, prepares=True),
+    Step("build_old_releases", (*BUILD, *OPTIMIZED), lane=COMPUTING, is_urgent=True, prepares=True),
+    Step("cluster_1", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
+    Step("cluster_2", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
+    Step("build_release", lane=COMPUTING, holds=RELEASE_DIR, prepares=True),
+    Step("seeds", ("build_simulator",), SIMULATOR, lane=COMPUTING, is_seeded=True),
+    Step("counts", programs=("valgrind",), lane=COMPUTING, holds=RELEASE_DIR),
+    Step("sizes", ("build_release",), lane=COMPUTING, holds=RELEASE_DIR),
+    Step("log_seeds", lane=COMPUTING, is_seeded=True),
+    Step("mutants_sample", reads=(*MUTANTS, *SIMULATOR), lane=COMPUTING),
+    Step("apache_pulsar", BUILD, (*CLIENTS, "docs/internals/SERVER.md"), programs=JAVA),
+    Step("end_to_end", (*BUILD, *OPTIMIZED), SERVER_TESTS, is_seeded=True),
+    Step("loads", OPTIMIZED, API_TESTS, holds=BUSY),
+    Step("soak", OPTIMIZED, (*API_TESTS, *CRASH_TESTS), holds=BUSY, is_seeded=True),
+    Step("pread", OPTIMIZED, (*API_TESTS, *SERVER_TESTS, *CRASH_TESTS), holds=BUSY),
+    Step("api_seeds", OPTIMIZED, API_TESTS, holds=BUSY, is_seeded=True),
+    Step("prometheus", BUILD, (*CLIENTS, *PACKAGING)),
+    Step("full_disk", BUILD, (*CLIENTS, *CRASH_TESTS), programs=("mkfs.ext4", "mkfs.btrfs", "mkfs.xfs")),
+    Step("c_release", reads=(*C_TESTS, *MANUAL), programs=C_TOOLS, holds=(*C_DIR, *BUSY)),
+    Step("c_bench", reads=C_TESTS, programs=("cmake", "valgrind"), holds=C_DIR),
+    Step("packaging", reads=(*PACKAGING, *SIMULATOR, "README.md"), programs=("systemd-analyze",), holds=BUSY),
+    Step("targets", ("build_release",), alone=True),
 )
 
 
-def campaign(step: Step) -> Step:
-    """A campaign runs alone: some measure time, and others replace files of the build that the rest use."""
-    return replace(step, alone=True)
+def crates(*names: str) -> tuple[str, ...]:
+    return tuple(f"crates/{name}/*" for name in names)
 
 
-# The short ones come first, and then those with builds that no other step checks, which are the most likely to fail.
-CAMPAIGNS = tuple(
-    campaign(step)
-    for step in (
-        Step("counts", programs=("valgrind",)),
-        Step("pread", BUILD),
-        Step("api_seeds", BUILD),
-        Step("pauses"),
-        Step("packaging", reads=(*PACKAGING, "README.md"), programs=("systemd-analyze",), limit_s=2 * HOUR_S),
-        Step("c_release", reads=(*C_TESTS, *MANUAL), programs=C_TOOLS),
-        Step("aarch64", reads=(*C_TESTS, "docs/embedding/C.md"), programs=("cmake", "aarch64-linux-gnu-gcc", "qemu-aarch64")),
-        Step("probes", reads=CLIENTS, programs=("bpftrace",)),
-        Step("targets"),
-        Step("apache_pulsar", BUILD, (*CLIENTS, "docs/internals/SERVER.md"), programs=JAVA),
-        Step("prometheus", BUILD, (*CLIENTS, *PACKAGING)),
-        Step("full_disk", BUILD, CLIENTS, programs=("mkfs.ext4", "mkfs.btrfs", "mkfs.xfs")),
-        Step("cluster", ("cluster_tools",), CLUSTER, limit_s=6 * HOUR_S),
-        Step("mutants", reads=MUTANTS, limit_s=3 * HOUR_S),
-        Step("fuzz", programs=("c++", "cargo-fuzz")),
-        Step("sanitizer"),
-        Step("seeds", BUILD, limit_s=6 * HOUR_S),
-        Step("end_to_end", BUILD, limit_s=6 * HOUR_S),
-        Step("soak", BUILD, limit_s=6 * HOUR_S),
-        Step("c_bench", reads=C_TESTS, programs=("cmake", "valgrind")),
-    )
+def subject(name: str, *reads: str, programs: tuple[str, ...] = ()) -> Step:
+    """A campaign of `.ci/run changed`. It has a build of its own, and keeps every CPU busy."""
+    inputs = (".ci/changed.sh", *reads)
+    return Step(name, reads=inputs, uses_engine=False, programs=programs, alone=True, limit_s=3 * HOUR_S)
+
+
+UNSAFE = crates("rings", "sys")
+PROBED = ("crates/broker/src/probes.rs", "examples/bpftrace/*", "tests/clients/probes.sh")
+MUTANTS_JUDGES = (*MUTANTS, *SIMULATOR)
+
+# The short ones come first.
+CHANGED = (
+    subject("probes", *PROBED, *crates("broker", "shard"), programs=("bpftrace",)),
+    subject("c_server", *crates("c"), *C_TESTS, programs=C_TOOLS),
+    subject("sanitizer", *UNSAFE, "crates/pelton/tests/api/stress_random*"),
+    subject("aarch64", *UNSAFE, *crates("c"), *C_TESTS, "tests/platforms.sh", programs=("aarch64-linux-gnu-gcc", "qemu-aarch64")),
+    subject("fuzz", *crates("codec", "control", "rings", "server", "storage", "wire"), "fuzz/*", programs=("c++", "cargo-fuzz")),
+    subject("packaging_sources", "*Cargo.toml", "*/build.rs", "tests/packaging.sh"),
+    subject("mutants_flow", *crates("flow", "rings"), *MUTANTS_JUDGES),
+    subject("mutants_storage", *crates("storage"), *MUTANTS_JUDGES),
+    subject("mutants_library", *crates("pelton", "shard"), *MUTANTS),
+    subject("mutants_broker", *crates("broker"), *MUTANTS_JUDGES),
+    subject("pauses", *UNSAFE, "crates/pelton/tests/paused/*"),
 )
 
 # These run only by name.
-OTHERS = (campaign(Step("cluster_bench", ("cluster_tools",), CLUSTER)),)
+OTHERS = (Step("cluster_bench", ("cluster_tools",), CLUSTER, alone=True),)
 
-ALL = (*DEFAULT, *CAMPAIGNS, *OTHERS)
+ALL = (*DEFAULT, *FULL, *CHANGED, *OTHERS)
 
-GROUPS = {"clients": ("python_client", "java_client", "rust_clients", "go_client", "java_admin", "javascript_client")}
+GROUPS = {
+    "clients": ("python_client", "java_client", "rust_clients", "go_client", "java_admin", "javascript_client"),
+    "cluster": ("cluster_1", "cluster_2"),
+    "mutants": tuple(step.name for step in CHANGED if step.name.startswith("mutants_")),
+}

@@ -11,6 +11,8 @@ from pathlib import Path
 
 # How long a process may take to clean up after SIGTERM.
 GRACE_S = 10
+# A process with this nice value gets a tenth of a CPU that a normal one wants too.
+LOW_PRIORITY = "10"
 
 
 @dataclass(frozen=True)
@@ -24,13 +26,19 @@ class Exit:
 class Job:
     """A command in a session of its own. Unlike a process group, that also holds the commands under `timeout`."""
 
-    def __init__(self, command: Sequence[str], log: Path) -> None:
+    def __init__(self, command: Sequence[str], log: Path, *, has_low_priority: bool) -> None:
+        if has_low_priority:
+            command = ["nice", "-n", LOW_PRIORITY, *command]
         self._started = time.monotonic()
         with log.open("wb") as output:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
             )
         self.session = self._process.pid
+        if has_low_priority:
+            # A kernel with autogroups shares the CPUs among sessions first, and each has a nice value of its own.
+            with contextlib.suppress(OSError):
+                Path(f"/proc/{self.session}/autogroup").write_text(LOW_PRIORITY)
 
     def elapsed_s(self) -> float:
         return time.monotonic() - self._started

@@ -14,11 +14,13 @@ from plan import SPECIAL, Step
 # The variables that configure a compiler or a test. Give a new one the prefix `PELTON_`.
 VARIABLES = re.compile(
     r"(PELTON|CARGO|RUST|PROPTEST|LOOM|CRASH|FUZZ|MUTANTS|GUNGRAUN|ASAN).*|CI|CC|CXX|(C|CXX|LD)FLAGS|TMPDIR|JAVA_HOME"
-    r"|BACKLOG(_MIB)?|BUILD_TYPE|CHROMIUM|KILLS|LONG|NATS_SERVER|POWER_CUTS|PROFILE|PROMETHEUS_BIN|PYTHON|REPEAT|SEED"
-    r"|SERVER|SMALL_PACKS_MIB|TESTS|TIMES|TIME_LIMIT|VERIFY|WEED"
+    r"|BACKLOG(_MIB)?|BUILD_TYPE|CHROMIUM|CRATES|KILLS|LONG|NATS_SERVER|POWER_CUTS|PROFILE|PROMETHEUS_BIN|PYTHON|REPEAT|SEED"
+    r"|SERVER|SMALL_PACKS_MIB|TESTS|TIMES|TIME_LIMIT|WEED"
 )
 # These change where and how fast a step runs, but not what it checks.
 IGNORED_VARIABLES = {"PELTON_CI_CACHE", "PELTON_CI_JOBS", "CARGO_INCREMENTAL", "CARGO_TARGET_DIR", "RUST_BACKTRACE"}
+# Every run has another seed, so a record that depended on it would never be used.
+IGNORED_VARIABLES |= {"PELTON_CI_SEED"}
 
 
 def is_input(step: Step, path: str) -> bool:
@@ -26,6 +28,14 @@ def is_input(step: Step, path: str) -> bool:
         return any(fnmatchcase(path, pattern) for pattern in patterns)
 
     return matches(step.reads) or (step.uses_engine and not matches(SPECIAL))
+
+
+def changed_since(commit: str) -> list[str]:
+    """Lists the files of the checkout that differ from those of a commit, or that only one of them has."""
+    differing = ["git", "diff", "-z", "--name-only", "--no-renames", "--end-of-options", f"{commit}^{{commit}}", "--"]
+    new = ["git", "ls-files", "-z", "--others", "--exclude-standard"]
+    listed = b"".join(subprocess.check_output(command, stderr=subprocess.DEVNULL) for command in (differing, new))
+    return [os.fsdecode(name) for name in listed.split(b"\0") if name]
 
 
 def hash_files() -> dict[str, str]:
@@ -51,7 +61,8 @@ def describe_program(name: str) -> str:
 def describe_host(step: Step) -> list[str]:
     # rustup's `rustc` is the same file for every toolchain, so it has to be asked.
     rust = subprocess.check_output([os.environ.get("RUSTC", "rustc"), "-vV"], text=True)
-    names = (name for name in os.environ if VARIABLES.fullmatch(name) and name not in IGNORED_VARIABLES)
+    ignored = IGNORED_VARIABLES if step.is_seeded else IGNORED_VARIABLES | {"PELTON_CI_BUDGET"}
+    names = (name for name in os.environ if VARIABLES.fullmatch(name) and name not in ignored)
     return [
         f"{platform.release()} {platform.machine()} {platform.python_version()} {os.geteuid()} {rust}",
         *map(describe_program, ("cc", *step.programs)),

@@ -3,11 +3,11 @@
 import os
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from plan import Step
+from plan import Lane, Step
 from processes import Exit, Job, end
 from records import Records
 
@@ -23,7 +23,7 @@ class Outcome:
 class Queue:
     """A failure stops only the steps that need the failed one, so that one run reports every fault."""
 
-    def __init__(self, steps: Sequence[Step], slots: int, logs: Path, records: Records) -> None:
+    def __init__(self, steps: Sequence[Step], slots: Mapping[Lane, int], logs: Path, records: Records) -> None:
         self._waiting = list(steps)
         self._running: dict[Step, Job] = {}
         # Why the queue has ended a step that it has not yet reported.
@@ -59,10 +59,11 @@ class Queue:
                 self._waiting.remove(step)
                 self._records.forget(step)
                 print(f"--- {step.name}: started; its output is in {self._log(step)}", flush=True)
-                self._running[step] = Job(["bash", ".ci/steps.sh", step.name], self._log(step))
+                yields = step.lane is Lane.COMPUTING and not step.is_urgent
+                self._running[step] = Job(["bash", ".ci/steps.sh", step.name], self._log(step), has_low_priority=yields)
 
     def _has_room_for(self, step: Step) -> bool:
-        return len(self._running) < self._slots and not any(
+        return sum(other.lane is step.lane for other in self._running) < self._slots[step.lane] and not any(
             step.alone or other.alone or set(step.holds) & set(other.holds) for other in self._running
         )
 

@@ -1,6 +1,8 @@
 """Runs a copy of .ci/run in a small repository, whose steps only note that they have run."""
 
+import fnmatch
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -11,6 +13,7 @@ from pathlib import Path
 
 import plan
 import records
+import sizes
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 120
@@ -21,8 +24,13 @@ DEFAULT = (
     Step("tests", ("build",), EVERYTHING),
     Step("loom", reads=("rings/*",), uses_engine=False, skips_unchanged=True),
 )
-CAMPAIGNS = (campaign(Step("soak", ("build",), programs=("tool",))), campaign(Step("cluster", reads=CLUSTER)))
-ALL = (*DEFAULT, *CAMPAIGNS, Step("brief", limit_s=0.1))
+FULL = (
+    Step("soak", ("build",), programs=("tool",), lane=COMPUTING, is_seeded=True),
+    Step("cluster", reads=CLUSTER, lane=WAITING),
+)
+CHANGED = (subject("sanitizer", *crates("rings")), subject("fuzz", *crates("wire")))
+ALL = (*DEFAULT, *FULL, *CHANGED, Step("brief", limit_s=0.1))
+GROUPS = {}
 """
 # A test gives a step more to do with a file of its name in the folder `do`, which is outside the repository.
 STEPS = 'echo "$1" >>../ran; [[ ! -e ../do/$1 ]] || source "../do/$1"'
@@ -121,6 +129,30 @@ class RecordsTest(Sandbox):
         failure.unlink()
         self.assertEqual(self.ci("full"), {"build", "soak"})
 
+    def test_changed_runs_the_campaigns_of_the_crates_that_have_changed(self):
+        self.assertEqual(self.ci("changed"), {"sanitizer", "fuzz"})
+        self.write("crates/broker/lib.rs", "new")
+        self.assertEqual(self.ci("changed"), set())
+        self.write("crates/wire/lib.rs", "new")
+        self.assertEqual(self.ci("changed"), {"fuzz"})
+
+    def test_changed_needs_no_records_if_it_is_given_a_commit(self):
+        self.write("crates/wire/lib.rs", "old")
+        for words in (["add", "."], ["-c", "user.name=t", "-c", "user.email=t@localhost", "commit", "-qm", "t"]):
+            subprocess.run(["git", *words], cwd=self.repository, check=True)
+        self.assertEqual(self.ci("changed", "HEAD"), set())
+        self.write("crates/rings/new.rs", "")
+        self.assertEqual(self.ci("changed", "HEAD"), {"sanitizer"})
+        (self.repository / "crates/wire/lib.rs").unlink()
+        self.assertEqual(self.ci("changed", "HEAD"), {"fuzz"})
+        self.assertEqual(self.ci("changed", "no-such-commit", status=2), set())
+
+    def test_a_smaller_budget_does_not_stand_for_the_usual_one(self):
+        self.env["PELTON_CI_BUDGET"] = "0"
+        self.ci("full")
+        del self.env["PELTON_CI_BUDGET"]
+        self.assertEqual(self.ci("full"), {"build", "soak"})
+
     def test_a_failure_erases_an_earlier_pass(self):
         self.ci("loom")
         self.write("../do/loom", "exit 1")
@@ -160,6 +192,29 @@ class QueueTest(Sandbox):
         self.write("../do/tests", f"echo >{fifo}")
         self.write("../do/loom", f"read <{fifo}")
         self.assertEqual(self.ci(), {"build", "tests", "loom"})
+
+    def test_a_waiting_campaign_runs_beside_a_computing_one_of_lower_priority(self):
+        fifo = self.work / "fifo"
+        os.mkfifo(fifo)
+        self.env["PELTON_CI_JOBS"] = "1"
+        self.write("../do/soak", f"nice >{fifo}")
+        self.write("../do/cluster", f"(($(cat {fifo}) > $(nice) || $(nice) == 19))")
+        self.assertEqual(self.ci("soak", "cluster"), {"build", "soak", "cluster"})
+
+    def test_each_run_prints_a_new_seed_that_can_be_given_again(self):
+        def seed():
+            self.ci("soak")
+            (printed,) = set(re.findall(r"PELTON_CI_SEED=(\d+)", self.output))
+            self.assertIn(f"got {printed}\n", self.output)
+            return printed
+
+        self.write("../do/soak", "echo got $PELTON_CI_SEED")
+        first = seed()
+        self.assertNotEqual(seed(), first)
+        self.env["PELTON_CI_SEED"] = first
+        self.assertEqual(seed(), first)
+        self.env["PELTON_CI_SEED"] = "-1"
+        self.assertEqual(self.ci("soak", status=2), set())
 
     def test_ctrl_c_ends_every_descendant_and_records_nothing(self):
         child = "sh -c 'echo $$ >>../pids; exec sleep 600' &\n"
@@ -233,6 +288,36 @@ class CacheTest(Sandbox):
         self.assertEqual(restored(), set())
 
 
+class BudgetTest(Sandbox):
+    def rounds(self, budget, arguments, command="true"):
+        """Returns the status, and the first seed of each round. A round takes 10 s of a pretended clock."""
+        script = f"""target=target; source .ci/full.sh
+            children_cpu_s() {{ echo "$clock"; }}
+            one_round() {{ clock=$((clock + 10)); echo "got $PELTON_SIM_FIRST"; {command}; }}
+            clock=500; in_rounds {arguments} one_round"""
+        env = self.env | {"PELTON_CI_SEED": "7000", "PELTON_CI_BUDGET": str(budget)}
+        result = subprocess.run(["bash", "-euc", script], cwd=self.repository, env=env, capture_output=True, text=True, check=False)
+        return result.returncode, [int(seed) for seed in re.findall(r"got (\d+)", result.stdout)]
+
+    def test_rounds_take_consecutive_seeds_until_another_would_exceed_the_share(self):
+        self.assertEqual(self.rounds(1, "60 1 100"), (0, [7000, 7100, 7200]))
+
+    def test_the_least_number_of_rounds_runs_without_a_budget(self):
+        self.assertEqual(self.rounds(0, "60 2 100"), (0, [7000, 7100]))
+
+    def test_a_failed_round_ends_the_campaign(self):
+        self.assertEqual(self.rounds(1, "60 2 100", command="false"), (1, [7000]))
+
+
+class SizesTest(unittest.TestCase):
+    def test_a_crate_may_grow_by_two_percent(self):
+        self.assertEqual(sizes.check({"a": 1020, "b": 1}, {"a": 1000, "b": 1000}), [])
+        self.assertEqual(sizes.check({"a": 1021}, {"a": 1000}), ["a has 1,021 bytes of code, over 2% more than 1,000"])
+
+    def test_every_crate_needs_a_baseline_and_every_baseline_a_crate(self):
+        self.assertEqual(sizes.check({"a": 1}, {"b": 1}), ["b has a baseline, but was not built", "a has no baseline"])
+
+
 class TestLimitTest(Sandbox):
     """tests/limit.sh, through which Cargo starts each test binary."""
 
@@ -271,13 +356,34 @@ class TestLimitTest(Sandbox):
 
 class PlanTest(unittest.TestCase):
     def test_every_step_has_a_function(self):
-        functions = (ROOT / ".ci/steps.sh").read_text()
-        self.assertEqual([step.name for step in plan.ALL if f"\n{step.name}() {{" not in functions], [])
+        for script, steps in (("steps", plan.DEFAULT), ("full", plan.FULL + plan.OTHERS), ("changed", plan.CHANGED)):
+            functions = (ROOT / f".ci/{script}.sh").read_text()
+            self.assertEqual([step.name for step in steps if f"\n{step.name}() {{" not in functions], [])
 
-    def test_steps_need_only_earlier_steps_that_need_nothing(self):
+    def test_steps_need_only_earlier_steps_and_all_that_those_need(self):
         for index, step in enumerate(plan.ALL):
-            self.assertLessEqual(set(step.needs), {it.name for it in plan.ALL[:index] if not it.needs})
+            self.assertLessEqual(set(step.needs), {it.name for it in plan.ALL[:index] if set(it.needs) <= set(step.needs)})
 
     def test_every_step_runs_again_when_its_commands_change(self):
-        for name in (".ci/steps.sh", "tests/limit.sh"):
-            self.assertEqual([step.name for step in plan.ALL if not records.is_input(step, name)], [])
+        for name in (".ci/steps.sh", ".ci/full.sh", "tests/limit.sh"):
+            self.assertEqual([step.name for step in plan.DEFAULT + plan.FULL if not records.is_input(step, name)], [])
+        self.assertEqual([step.name for step in plan.CHANGED if not records.is_input(step, ".ci/changed.sh")], [])
+
+    def test_every_pattern_of_inputs_matches_a_file(self):
+        files = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
+        patterns = {*plan.SPECIAL, *(pattern for step in plan.ALL for pattern in step.reads)}
+        self.assertEqual([pattern for pattern in patterns if not fnmatch.filter(files, pattern)], [])
+
+    def test_every_mutant_belongs_to_a_step(self):
+        lists = "".join(path.read_text() for path in (ROOT / "tests/mutants").iterdir())
+        chosen = " ".join(re.findall(r'CRATES="?([a-z ]+?)"? bash', (ROOT / ".ci/changed.sh").read_text())).split()
+        self.assertEqual(set(re.findall(r"^crates/(\w+)/", lists, re.MULTILINE)), set(chosen))
+
+    def test_the_seeded_campaigns_share_the_whole_budget(self):
+        shares = re.findall(r"in_rounds (\d+) ", (ROOT / ".ci/full.sh").read_text())
+        self.assertEqual((len(shares), sum(map(int, shares))), (sum(step.is_seeded for step in plan.ALL), 100))
+
+    def test_the_guide_names_every_step_that_checks_something(self):
+        named = set(re.findall(r"`(\w+)`", (ROOT / "CONTRIBUTING.md").read_text()))
+        named |= {name for group in named for name in plan.GROUPS.get(group, ())}
+        self.assertEqual([step.name for step in plan.ALL if not step.prepares and step.name not in named], [])

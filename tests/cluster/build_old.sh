@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Usage: build_old.sh [COMMIT...]
 #
-# Provides target/debug/pelton-COMMIT for the scenarios of upgrades.py, by default for every release that has a cluster.
+# Provides pelton-COMMIT beside $PELTON, or in target/debug, for the scenarios of upgrades.py, by default for every
+# release that has a cluster.
 # Each is built once from the repository's history, without optimization, and then kept in the cache of tests/cache.sh.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -32,9 +33,10 @@ install_release() { # DIRECTORY COMMIT
 }
 
 (($#)) || set -- 41099655 61cbf71a 8cc0515f 72dcd2d
-mkdir -p "$target/debug"
+beside=$(dirname "${PELTON:-$target/debug/pelton}")
+mkdir -p "$beside"
 for commit; do
   directory=$(install_once install_release "$commit")
-  ln -sf "$directory/pelton" "$target/debug/pelton-$commit"
+  ln -sf "$directory/pelton" "$beside/pelton-$commit"
 done
 rm -rf "$work"

@@ -26,6 +26,7 @@ from features import features
 from importing import import_directory
 from infra import Infra
 from old_entries import many_packs, read_s3_away
+from parts import own_part
 from refusals import isolated_nats, refusals
 from security import credentials, secured
 from spread_features import spread_features
@@ -110,7 +111,7 @@ def main(words):
             wait_for_ctrl_c(infra)
         elif words == ["up"]:
             up(infra)
-        elif run(infra, words or list(TESTS), int(repeat)):
+        elif run(infra, words or own_part(list(TESTS)), int(repeat)):
             return 1
         status = 0
     finally:

@@ -8,10 +8,13 @@ import socket
 import subprocess
 from pathlib import Path
 
+from parts import own_part
 from waiting import PATIENCE_S
 
 # Below the ports that the kernel hands out, so that no client takes one while its server is dead.
-_ports = itertools.islice(itertools.cycle(range(20_000, 32_000)), random.randrange(12_000), None)
+# Each of the parts that run at the same time has ports of its own, for the same reason.
+_own_ports = own_part(range(20_000, 26_000)) if os.environ.get("PART") else range(26_000, 32_000)
+_ports = itertools.islice(itertools.cycle(_own_ports), random.randrange(len(_own_ports)), None)
 
 
 def free_port():

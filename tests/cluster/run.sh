@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A Pelton cluster on three NATS servers and SeaweedFS, all on loopback. PELTON names the binary.
 #
-#   run.sh               every scenario; REPEAT=20 runs each 20 times
+#   run.sh               every scenario; REPEAT=20 runs each 20 times, and PART=1/2 the first of two halves
 #   run.sh SCENARIO...   only these; `run.sh list` names them
 #   run.sh bench         speed beside its targets, and `bench_packs` takeovers with many packs; both need a release build
 #   run.sh freeze        writes a fixture for `compat`; see crates/cluster/tests/README.md

@@ -146,4 +146,6 @@ packaging() {
 }
 
 # A few faults that the simulator catches within its first seeds, so that it needs no optimized build.
-mutants_sample() { PROFILE=dev bash tests/mutants.sh SAMPLE; }
+mutants_sample() {
+  PROFILE=dev bash tests/mutants.sh lost-wake-up-on-grant permits-debited-by-batch-size ack-not-recorded receipt-before-sync
+}

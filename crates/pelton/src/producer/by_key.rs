@@ -1,6 +1,6 @@
 //! Batches that keep the order of each key.
 
-use pelton_ordered::{CompactSort, OrderedMap};
+use pelton_ordered::OrderedMap;
 
 use super::{Producer, Receipt};
 use crate::MESSAGES_PER_ENTRY_MAX;
@@ -90,7 +90,7 @@ impl Producer {
                 let rank = ranks.len();
                 ranks.entry(message.key).or_insert(rank);
             }
-            messages.compact_sort_by_key(|message| ranks[&message.key]);
+            messages.sort_by_cached_key(|message| ranks[&message.key]);
         }
         if messages.is_empty() {
             self.check_batch(&[])?;

@@ -14,18 +14,19 @@ compile_campaigns() {
 }
 
 # Cargo compiles the engine again if the features differ, so every use of the release build has the same arguments.
-release() { cargo "$1" --workspace --locked --features pelton-benches/counts --profile release "${@:2}"; } # COMMAND ARGUMENT...
+release() { cargo "$1" --workspace --locked --profile release "${@:2}"; } # COMMAND ARGUMENT...
 
 build_release() { with_saved_dependencies "$target/release" release build --bin pelton --bench targets; }
 
-# Fails if an instruction count is more than 2% above benches/counts/baseline.rs.
+# Fails if an instruction count is more than 2% above benches/counts/baseline.rs. It builds only the library, with
+# link-time optimization, which is also the only check of the profile `dist`.
 counts() {
-  local version
+  local version bench=(cargo bench --profile dist --locked -p pelton-benches --no-default-features --features counts --bench counts)
   need_program valgrind valgrind
   version=$(cargo pkgid gungraun)
   use install_crate "gungraun-runner@${version##*@}"
-  with_saved_dependencies "$target/release" release bench --bench counts --no-run
-  release bench --bench counts
+  with_saved_dependencies "$target/dist" "${bench[@]}" --no-run
+  "${bench[@]}"
 }
 
 # Fails if a crate has more than 2% more machine code than benches/counts/sizes.txt says.
@@ -89,7 +90,7 @@ pread() {
   for module in rig moves_staged shedding simulated stages_memory; do
     grep -rq tempfile "crates/pelton/tests/api/$module"* || skips+=(--skip "$module::")
   done
-  PELTON_DISK=pread campaign_test --test api --test crash --no-fail-fast -- "${skips[@]}"
+  PELTON_DISK=pread PELTON_FULL_LOADS=1 campaign_test --test api --test crash --no-fail-fast -- "${skips[@]}"
 }
 
 # The library and the server on full ext4, XFS, btrfs and tmpfs file systems.

@@ -5,6 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1 PELTON=$target/debug/pelton
+# Steps share the CPUs, and some have a low priority, so a test binary can take many times as long as it does alone.
+export PELTON_TEST_LIMIT=${PELTON_TEST_LIMIT:-1h}
 # shellcheck source=install.sh
 source .ci/install.sh
 # shellcheck source=full.sh
@@ -80,8 +82,7 @@ docs() {
 # The tests, the binary and the examples. Other steps use this build, and compile little or nothing.
 build() { with_saved_dependencies "$target/debug" cargo test --workspace --locked --no-run; }
 
-# Two other steps share the CPUs, so a test binary can take three times as long as it does alone.
-tests() { PELTON_TEST_LIMIT=${PELTON_TEST_LIMIT:-30m} workspace_test --no-fail-fast; }
+tests() { workspace_test --no-fail-fast; }
 
 # Builds the workspace and its tests with the `rust-version` of Cargo.toml. If that is the default compiler,
 # `build` has done that already. Otherwise the step installs that version and builds in another directory.

@@ -71,7 +71,7 @@ try() { # NAME FILE OLD NEW
   local name=$1 file=$2 began=$SECONDS built
   cp "$file" original
   replace "$file" "$3" "$4" || fail /dev/null "$name does not fit $file"
-  tests/timeout.sh 25m cargo test --locked --no-run "${profile[@]}" "${target[@]}" &>log ||
+  tests/timeout.sh 1h cargo test --locked --no-run "${profile[@]}" "${target[@]}" &>log ||
     fail log "$name does not compile, or its build timed out"
   built=$SECONDS
   run_tests "$name" "$(sed -n 's/^ *Executable .*(\(.*\))$/\1/p' log)"
@@ -101,6 +101,7 @@ run_lane() { # LANE [NAME...]
 }
 
 for name; do grep -qxFe "$name" tests/mutants/*.txt || fail /dev/null "no mutant is named $name"; done
+for crate in ${CRATES:-}; do grep -q "^crates/$crate/" tests/mutants/*.txt || fail /dev/null "no mutant is in $crate"; done
 # An incremental build keeps only one CPU busy, so two lanes run at a time, each in its own copy of the workspace.
 # Job control gives each a process group, by which the trap above ends it.
 set -m

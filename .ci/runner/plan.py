@@ -18,7 +18,7 @@ PACKAGING = ("packaging/*", "tests/packaging.sh")
 PEERS = ("benches/peers/*",)
 SPECIAL = (
     *(*MANUAL, *API_TESTS, *SERVER_TESTS, *SIMULATOR, *CRASH_TESTS, *C_TESTS, *CLIENTS, *CLUSTER, *MUTANTS, *PACKAGING),
-    *(*PEERS, "tests/tidy/*", "tests/syscalls/*", "fuzz/*", ".github/*"),
+    *(*PEERS, "tests/tidy/*", "fuzz/*", ".github/*"),
 )
 
 EVERYTHING = ("*",)
@@ -30,7 +30,7 @@ class Lane(Enum):
 
     # Tests that compute and wait in turns.
     MIXED = auto()
-    # Builds and simulations. They have no timeouts, so they run at a low priority, in the time that others leave idle.
+    # Builds and simulations. No delay changes their results, so they run at a low priority, in the time that others leave idle.
     COMPUTING = auto()
     # Long campaigns that mostly wait.
     WAITING = auto()
@@ -84,7 +84,7 @@ DEFAULT = (
     Step("fmt", reads=EVERYTHING),
     Step("scripts", reads=EVERYTHING, programs=("shellcheck",)),
     Step("javascript", programs=("node",)),
-    Step("deny"),
+    Step("deny", reads=("*Cargo.toml",)),
     Step("runner", reads=EVERYTHING),
     Step("lint_c", reads=(*C_TESTS, *MANUAL), programs=("clang-format", "clang-tidy", "cbindgen")),
     Step("cluster_tools", prepares=True),
@@ -119,14 +119,14 @@ FULL = (
     Step("cluster_2", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
     Step("build_release", lane=COMPUTING, holds=RELEASE_DIR, prepares=True),
     Step("seeds", ("build_simulator",), SIMULATOR, lane=COMPUTING, is_seeded=True),
-    Step("counts", programs=("valgrind",), lane=COMPUTING, holds=RELEASE_DIR),
+    Step("counts", programs=("valgrind",), lane=COMPUTING),
     Step("sizes", ("build_release",), lane=COMPUTING, holds=RELEASE_DIR),
     Step("log_seeds", lane=COMPUTING, is_seeded=True),
     Step("mutants_sample", reads=(*MUTANTS, *SIMULATOR), lane=COMPUTING),
     Step("apache_pulsar", BUILD, (*CLIENTS, "docs/internals/SERVER.md"), programs=JAVA),
     Step("end_to_end", (*BUILD, *OPTIMIZED), SERVER_TESTS, is_seeded=True),
     Step("loads", OPTIMIZED, API_TESTS, holds=BUSY),
-    Step("soak", OPTIMIZED, (*API_TESTS, *CRASH_TESTS), holds=BUSY, is_seeded=True),
+    Step("soak", OPTIMIZED, (*API_TESTS, *SERVER_TESTS, *CRASH_TESTS), holds=BUSY, is_seeded=True),
     Step("pread", OPTIMIZED, (*API_TESTS, *SERVER_TESTS, *CRASH_TESTS), holds=BUSY),
     Step("api_seeds", OPTIMIZED, API_TESTS, holds=BUSY, is_seeded=True),
     Step("prometheus", BUILD, (*CLIENTS, *PACKAGING)),
@@ -149,22 +149,23 @@ def subject(name: str, *reads: str, programs: tuple[str, ...] = ()) -> Step:
 
 
 UNSAFE = crates("rings", "sys")
+FUZZED = crates("broker", "codec", "control", "rings", "server", "shard", "sim", "storage", "wire")
 PROBED = ("crates/broker/src/probes.rs", "examples/bpftrace/*", "tests/clients/probes.sh")
-MUTANTS_JUDGES = (*MUTANTS, *SIMULATOR)
+MUTANTS_JUDGES = (*MUTANTS, *SIMULATOR, *API_TESTS)
 
 # The short ones come first.
 CHANGED = (
     subject("probes", *PROBED, *crates("broker", "shard"), programs=("bpftrace",)),
-    subject("c_server", *crates("c"), *C_TESTS, programs=C_TOOLS),
+    subject("c_server", *crates("c", "server"), *C_TESTS, programs=C_TOOLS),
     subject("sanitizer", *UNSAFE, "crates/pelton/tests/api/stress_random*"),
     subject("aarch64", *UNSAFE, *crates("c"), *C_TESTS, "tests/platforms.sh", programs=("aarch64-linux-gnu-gcc", "qemu-aarch64")),
-    subject("fuzz", *crates("codec", "control", "rings", "server", "storage", "wire"), "fuzz/*", programs=("c++", "cargo-fuzz")),
-    subject("packaging_sources", "*Cargo.toml", "*/build.rs", "tests/packaging.sh"),
+    subject("fuzz", *FUZZED, "fuzz/*", programs=("c++", "cargo-fuzz")),
+    subject("packaging_sources", "*Cargo.toml", "*/build.rs", *crates("load"), "benches/overview/*", "README.md", "tests/packaging.sh"),
     subject("mutants_flow", *crates("flow", "rings"), *MUTANTS_JUDGES),
     subject("mutants_storage", *crates("storage"), *MUTANTS_JUDGES),
     subject("mutants_library", *crates("pelton", "shard"), *MUTANTS),
     subject("mutants_broker", *crates("broker"), *MUTANTS_JUDGES),
-    subject("pauses", *UNSAFE, "crates/pelton/tests/paused/*"),
+    subject("pauses", *UNSAFE, *crates("flow", "pelton", "shard")),
 )
 
 # These run only by name.

@@ -73,7 +73,7 @@ ended() { # it drained, and says that all it took is as durable as promised
 # order: the topic knows what is sent again by its sequence.
 survive() { # COMMAND...: gets a URL, a topic and the number of messages; `killed_shards` sets the shards
   local shards=${killed_shards:-2}
-  local topic=killed client said=$work/said port=$((20000 + RANDOM % 10000)) lines
+  local topic=killed client said=$work/said port=$((10000 + RANDOM % 9000)) lines
   # Below the ports that the kernel hands out: nobody is given it while the server is dead.
   while (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do port=$((port + 1)); done
   local listen=127.0.0.1:$port

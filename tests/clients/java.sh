@@ -43,7 +43,7 @@ echo "--- a named listener, as an anonymous client"
 port=$(python3 -c '
 import random, socket
 while True:
-    port = random.randrange(20000, 30000)
+    port = random.randrange(10000, 19000)
     try:
         with socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port + 1)):
             break

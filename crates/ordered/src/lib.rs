@@ -2,8 +2,9 @@
 //!
 //! The standard library's B-trees and sorts are compiled again for every type of key, value and
 //! comparison, and each copy has several kilobytes. The engine has about a hundred such types, so
-//! those copies would take a large part of every user's build. The types here have the same methods
-//! and the same results.
+//! those copies would take a large part of every user's build. The types here have those of their
+//! methods that the engine uses, with the same results, except that a range which ends before it
+//! starts is empty.
 //!
 //! The crate `indexset` has a similar map, but each empty one allocates room for 1,024 entries, and a
 //! topic has many maps that are usually empty. A single sorted vector, as in `litemap`, is too slow

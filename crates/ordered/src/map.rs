@@ -14,9 +14,13 @@ pub(crate) const CHUNK_ENTRIES_MAX: usize = 128;
 /// [`CHUNK_ENTRIES_MAX`] keeps a chunk from being split and joined in turns.
 pub(crate) const JOINED_ENTRIES_MAX: usize = 96;
 
-/// A map that becomes empty keeps an allocation for this many entries, so that one which often
-/// holds a few entries does not allocate each time.
-const KEPT_CAPACITY_MAX: usize = 16;
+/// The entries that move to a new last chunk. With none, a highest key that is inserted and removed
+/// in turns would add and drop that chunk each time.
+pub(crate) const MOVED_TO_LAST: usize = 8;
+
+/// A map that shrinks keeps an allocation for this many entries, so that one which often holds a few
+/// entries does not allocate each time.
+pub(crate) const KEPT_CAPACITY_MAX: usize = 16;
 
 /// A map that is ordered by its keys, like `BTreeMap`.
 ///
@@ -199,9 +203,9 @@ impl<K, V> OrderedMap<K, V> {
     fn add_chunk(&mut self, at: Place) -> Place {
         let (chunk, kept) = match self.chunks.len() {
             0 => (0, 0),
-            // Most keys are counters. An entry that follows all others starts a new chunk, because
-            // splitting would leave every chunk half empty.
-            _ if at == self.end() => (at.chunk + 1, CHUNK_ENTRIES_MAX),
+            // Most keys are counters. For an entry that follows all others, the chunk stays nearly
+            // full, because splitting it in the middle would leave every chunk half empty.
+            _ if at == self.end() => (at.chunk + 1, CHUNK_ENTRIES_MAX - MOVED_TO_LAST),
             _ => (at.chunk + 1, CHUNK_ENTRIES_MAX / 2),
         };
         let rest = match self.chunks.get_mut(at.chunk) {
@@ -220,22 +224,23 @@ impl<K, V> OrderedMap<K, V> {
 
     #[inline(never)]
     pub(crate) fn remove_at(&mut self, at: Place) -> (K, V) {
-        let entry = self.chunks[at.chunk].remove(at.index);
+        let chunk = &mut self.chunks[at.chunk];
+        let entry = chunk.remove(at.index);
         self.len -= 1;
-        if self.chunks.len() > 1 || self.len == 0 {
+        if chunk.capacity() > KEPT_CAPACITY_MAX || self.chunks.len() > 1 {
             self.tidy(at.chunk);
         }
         entry
     }
 
     /// Frees memory after a chunk has lost entries: drops it if it is empty, or joins it with a
-    /// neighbour if both are small.
+    /// neighbour if both are small. The only chunk of a map is made smaller instead.
     #[inline(never)]
     fn tidy(&mut self, chunk: usize) {
         let len = self.chunks[chunk].len();
         if self.chunks.len() == 1 {
-            if len == 0 && self.chunks[0].capacity() > KEPT_CAPACITY_MAX {
-                self.clear();
+            if len < self.chunks[0].capacity() / 4 {
+                self.chunks[0].shrink_to(KEPT_CAPACITY_MAX.max(2 * len));
             }
             return;
         }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use proptest::prelude::*;
 
-use crate::map::{CHUNK_ENTRIES_MAX, JOINED_ENTRIES_MAX};
+use crate::map::{CHUNK_ENTRIES_MAX, JOINED_ENTRIES_MAX, KEPT_CAPACITY_MAX, MOVED_TO_LAST};
 use crate::{CompactSort, Entry, OrderedMap, OrderedSet};
 
 const KEYS: u16 = 1_200;
@@ -177,9 +177,17 @@ fn capacity<K, V>(map: &OrderedMap<K, V>) -> usize {
 }
 
 #[test]
-fn ascending_keys_fill_their_chunks() {
-    let map = OrderedMap::from_iter((0..10 * CHUNK_ENTRIES_MAX).map(|key| (key, ())));
-    assert_eq!(capacity(&map), map.len());
+fn a_highest_key_that_comes_and_goes_adds_one_chunk_for_good() {
+    let mut map = OrderedMap::from_iter((0..=CHUNK_ENTRIES_MAX).map(|key| (key, ())));
+    map.pop_last();
+    assert_eq!(map.chunks.len(), 2);
+}
+
+#[test]
+fn ascending_keys_nearly_fill_their_chunks() {
+    let map =
+        OrderedMap::from_iter((0..10 * (CHUNK_ENTRIES_MAX - MOVED_TO_LAST)).map(|key| (key, ())));
+    assert_eq!(capacity(&map), 10 * CHUNK_ENTRIES_MAX);
 }
 
 #[test]
@@ -192,8 +200,10 @@ fn removals_free_memory() {
     retained.retain(|key, ()| key % 50 == 0);
     for mut map in [removed, retained] {
         assert!(map.chunks.len() <= 2 * map.len() / JOINED_ENTRIES_MAX + 1);
-        while map.pop_first().is_some() {}
-        assert_eq!((capacity(&map), map.chunks.len()), (0, 0));
+        while map.len() > 1 {
+            map.pop_first();
+        }
+        assert!(capacity(&map) <= KEPT_CAPACITY_MAX);
     }
 }
 

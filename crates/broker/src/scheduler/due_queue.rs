@@ -2,8 +2,8 @@
 
 use pelton_ordered::OrderedSet;
 
-/// Ordinals ordered by exact due time, then by value. Uses 16 bytes per entry plus the set's unused capacity,
-/// which is minimal when collected from an iterator.
+/// Ordinals ordered by exact due time, then by value. Uses 16 bytes per entry, plus the set's
+/// unused capacity.
 #[derive(Debug, Default)]
 pub(crate) struct DueQueue {
     /// Due time and ordinal.

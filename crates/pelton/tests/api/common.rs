@@ -147,9 +147,13 @@ pub(crate) const SEEDS_FULL: u64 = 10;
 /// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`. They start at `factor`
 /// times `PELTON_SIM_FIRST`, so that consecutive rounds of a campaign share none.
 pub(crate) fn seeds(factor: u64) -> Range<u64> {
+    seeds_or(volume(2, SEEDS_FULL), factor)
+}
+
+fn seeds_or(default: u64, factor: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
     let first = number("PELTON_SIM_FIRST").unwrap_or(0);
-    let count = number("PELTON_SIM_SEEDS").unwrap_or(volume(2, SEEDS_FULL));
+    let count = number("PELTON_SIM_SEEDS").unwrap_or(default);
     match number("PELTON_SIM_SEED") {
         Some(seed) => seed..seed + 1,
         None => factor * first..factor * (first + count),
@@ -159,6 +163,12 @@ pub(crate) fn seeds(factor: u64) -> Range<u64> {
 /// Runs a simulation for each of the [`seeds`].
 pub(crate) fn check_seeds(run: fn(u64)) {
     check_seeds_on(1, seeds(1), run);
+}
+
+/// Like [`check_seeds`], for a test in which the seed selects a case. It needs all its seeds at any
+/// volume.
+pub(crate) fn check_cases(run: fn(u64)) {
+    check_seeds_on(1, seeds_or(SEEDS_FULL, 1), run);
 }
 
 /// Shares the `seeds` among this many threads.

@@ -8,7 +8,7 @@ use pelton::InitialPosition::{Earliest, Since};
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::{Consumer, Delivery, Engine, Message, Policy, Producer, SubscribeBuilder, Topic};
 
-use crate::common::{LONG, Random, check_seeds, memory, small, until};
+use crate::common::{LONG, Random, check_cases, memory, small, until};
 use crate::fixture::Fixture;
 use crate::shared_tail::take_leased;
 
@@ -287,7 +287,7 @@ fn values_expire_from_among_holes() {
 
 #[test]
 fn random_updates_leave_the_same_table_as_a_map() {
-    check_seeds(|seed| {
+    check_cases(|seed| {
         let (mut random, mut model) = (Random(seed), BTreeMap::new());
         let durability = [Memory, Memory, Synced][seed as usize % 3];
         let mut fixture = compacted(durability);

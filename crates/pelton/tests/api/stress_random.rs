@@ -23,7 +23,7 @@ use pelton::{
     MoveError, Policy, Position, Producer, Receipt, RecvError, Select, StageError, Topic, Verdict,
 };
 
-use crate::common::{LONG, Random, check_seeds, eventually};
+use crate::common::{LONG, Random, check_cases, eventually};
 use crate::mappable::mappable_dir;
 
 const STEPS: usize = 20;
@@ -36,13 +36,13 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 #[test]
 fn every_message_arrives_once_and_in_order_while_tails_open_and_close() {
-    check_seeds(|seed| run(seed, false, tempfile::tempdir().unwrap().path()));
+    check_cases(|seed| run(seed, false, tempfile::tempdir().unwrap().path()));
 }
 
 #[test]
 fn every_message_arrives_once_and_in_order_while_mapped_tails_open_and_close() {
     // A run on a disk takes longer, so there is one for every third seed.
-    check_seeds(|seed| {
+    check_cases(|seed| {
         if seed % 3 == 0
             && let Some(directory) = mappable_dir()
         {

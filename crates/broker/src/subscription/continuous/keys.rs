@@ -18,7 +18,7 @@ pub(crate) struct MessageAt {
 /// The table may still list messages that have left the view, for example by expiry.
 #[derive(Debug, Default)]
 pub(super) struct KeyTable {
-    /// A tree never pauses to rehash, and no choice of keys slows it down.
+    /// Unlike a hash table, it never pauses to rehash, and keys cannot be chosen to collide.
     last: OrderedMap<Box<[u8]>, MessageAt>,
     superseded: VecDeque<MessageAt>,
     tombstones: OrderedSet<MessageAt>,

@@ -4,7 +4,8 @@
 //! A *preset* draws a [`Plan`] for each seed. A [`Run`] takes the plan's steps on one [`process`],
 //! until that ends and the next starts on the same disks. What the program does and sees becomes an
 //! [`event`]. The [`check`]ers compare it with the [`history`], and question the engine between
-//! steps. With `PELTON_FULL_LOADS=1`, a campaign also fails if it has not reached its [`marks`].
+//! steps. A campaign with at least the first ten seeds, as with `PELTON_FULL_LOADS=1`, also fails if
+//! it has not reached its [`marks`].
 //!
 //! | To add | Change |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! Access to one entry of a map after a single lookup.
 
-use crate::map::{OrderedMap, Place};
+use crate::chunks::{Chunks, Place};
 
-/// The result of [`OrderedMap::entry`].
+/// The result of [`OrderedMap::entry`](crate::OrderedMap::entry).
 #[derive(Debug)]
 pub enum Entry<'a, K, V> {
     /// The map lacks the key.
@@ -45,55 +45,55 @@ impl<'a, K, V> Entry<'a, K, V> {
 /// A key that a map lacks, with the place where it belongs.
 #[derive(Debug)]
 pub struct VacantEntry<'a, K, V> {
-    map: &'a mut OrderedMap<K, V>,
+    chunks: &'a mut Chunks<K, V>,
     at: Place,
     key: K,
 }
 
 impl<'a, K, V> VacantEntry<'a, K, V> {
-    pub(crate) fn new(map: &'a mut OrderedMap<K, V>, at: Place, key: K) -> Self {
-        VacantEntry { map, at, key }
+    pub(crate) fn new(chunks: &'a mut Chunks<K, V>, at: Place, key: K) -> Self {
+        VacantEntry { chunks, at, key }
     }
 
     /// Inserts the key with `value`.
     pub fn insert(self, value: V) -> &'a mut V {
-        self.map.insert_at(self.at, (self.key, value))
+        self.chunks.insert_at(self.at, (self.key, value))
     }
 }
 
 /// An entry that a map has.
 #[derive(Debug)]
 pub struct OccupiedEntry<'a, K, V> {
-    map: &'a mut OrderedMap<K, V>,
+    chunks: &'a mut Chunks<K, V>,
     at: Place,
 }
 
 impl<'a, K, V> OccupiedEntry<'a, K, V> {
-    pub(crate) fn new(map: &'a mut OrderedMap<K, V>, at: Place) -> Self {
-        OccupiedEntry { map, at }
+    pub(crate) fn new(chunks: &'a mut Chunks<K, V>, at: Place) -> Self {
+        OccupiedEntry { chunks, at }
     }
 
     /// Returns the key.
     #[must_use]
     pub fn key(&self) -> &K {
-        &self.map.chunks[self.at.chunk][self.at.index].0
+        &self.chunks.list[self.at.chunk][self.at.index].0
     }
 
     /// Returns the value.
     #[must_use]
     pub fn get(&self) -> &V {
-        &self.map.chunks[self.at.chunk][self.at.index].1
+        &self.chunks.list[self.at.chunk][self.at.index].1
     }
 
     /// Returns the value, to be changed.
     pub fn get_mut(&mut self) -> &mut V {
-        &mut self.map.chunks[self.at.chunk][self.at.index].1
+        &mut self.chunks.list[self.at.chunk][self.at.index].1
     }
 
     /// Like [`OccupiedEntry::get_mut`], for as long as the map is borrowed.
     #[must_use]
     pub fn into_mut(self) -> &'a mut V {
-        &mut self.map.chunks[self.at.chunk][self.at.index].1
+        &mut self.chunks.list[self.at.chunk][self.at.index].1
     }
 
     /// Removes the entry, and returns its value.
@@ -103,6 +103,6 @@ impl<'a, K, V> OccupiedEntry<'a, K, V> {
 
     /// Removes the entry, and returns its key and value.
     pub fn remove_entry(self) -> (K, V) {
-        self.map.remove_at(self.at)
+        self.chunks.remove_at(self.at)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{slice, vec};
 
-use crate::map::Place;
+use crate::chunks::Place;
 
 /// Iterates over the rest of one chunk, then over whole chunks, and then over a part of another.
 ///

@@ -13,6 +13,7 @@
 //! Types in the public API keep `BTreeMap` and `BTreeSet`.
 #![forbid(unsafe_code)]
 
+mod chunks;
 mod entry;
 mod iter;
 mod map;

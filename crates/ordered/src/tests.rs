@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use proptest::prelude::*;
 
-use crate::map::{CHUNK_ENTRIES_MAX, JOINED_ENTRIES_MAX, KEPT_CAPACITY_MAX, MOVED_TO_LAST};
+use crate::chunks::{CHUNK_ENTRIES_MAX, JOINED_ENTRIES_MAX, KEPT_CAPACITY_MAX, MOVED_TO_LAST};
 use crate::{CompactSort, Entry, OrderedMap, OrderedSet};
 
 const KEYS: u16 = 1_200;
@@ -71,8 +71,8 @@ fn assert_same(map: &OrderedMap<u16, u32>, model: &BTreeMap<u16, u32>) {
     assert_eq!(from_both_ends(map.iter()), from_both_ends(model.iter()));
     assert_eq!(map.first_key_value(), model.first_key_value());
     assert_eq!(map.last_key_value(), model.last_key_value());
-    assert!(map.chunks.iter().all(|it| it.len() <= CHUNK_ENTRIES_MAX));
-    assert!(map.chunks.len() == 1 || map.chunks.iter().all(|it| !it.is_empty()));
+    assert!(map.0.list.iter().all(|it| it.len() <= CHUNK_ENTRIES_MAX));
+    assert!(map.0.list.len() == 1 || map.0.list.iter().all(|it| !it.is_empty()));
 }
 
 fn apply(step: Step, map: &mut OrderedMap<u16, u32>, model: &mut BTreeMap<u16, u32>, value: u32) {
@@ -173,14 +173,14 @@ proptest! {
 }
 
 fn capacity<K, V>(map: &OrderedMap<K, V>) -> usize {
-    map.chunks.iter().map(Vec::capacity).sum()
+    map.0.list.iter().map(Vec::capacity).sum()
 }
 
 #[test]
 fn a_highest_key_that_comes_and_goes_adds_one_chunk_for_good() {
     let mut map = OrderedMap::from_iter((0..=CHUNK_ENTRIES_MAX).map(|key| (key, ())));
     map.pop_last();
-    assert_eq!(map.chunks.len(), 2);
+    assert_eq!(map.0.list.len(), 2);
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn removals_free_memory() {
     }
     retained.retain(|key, ()| key % 50 == 0);
     for mut map in [removed, retained] {
-        assert!(map.chunks.len() <= 2 * map.len() / JOINED_ENTRIES_MAX + 1);
+        assert!(map.0.list.len() <= 2 * map.len() / JOINED_ENTRIES_MAX + 1);
         while map.len() > 1 {
             map.pop_first();
         }

@@ -15,14 +15,14 @@ pub(crate) const JOINED_ENTRIES_MAX: usize = 96;
 /// in turns would add and drop that chunk each time.
 pub(crate) const MOVED_TO_LAST: usize = 8;
 
-/// A map that shrinks keeps an allocation for this many entries, so that one which often holds a few
-/// entries does not allocate each time.
+/// A map that shrinks keeps an allocation for this many entries, so that one which often holds a
+/// few entries does not allocate each time.
 pub(crate) const KEPT_CAPACITY_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Chunks<K, V> {
-    /// A chunk is empty only if it is the only one. The list has no spare capacity, because most maps
-    /// have at most one chunk, and every topic has many maps.
+    /// A chunk is empty only if it is the only one. The list has no spare capacity, because most
+    /// maps have at most one chunk, and every topic has many maps.
     pub(crate) list: Box<[Vec<(K, V)>]>,
     pub(crate) len: usize,
 }

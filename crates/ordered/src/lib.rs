@@ -6,9 +6,9 @@
 //! methods that the engine uses, with the same results, except that a range which ends before it
 //! starts is empty.
 //!
-//! The crate `indexset` has a similar map, but each empty one allocates room for 1,024 entries, and a
-//! topic has many maps that are usually empty. A single sorted vector, as in `litemap`, is too slow
-//! for a million entries.
+//! The crate `indexset` has a similar map, but each empty one allocates room for 1,024 entries, and
+//! a topic has many maps that are usually empty. A single sorted vector, as in `litemap`, is too
+//! slow for a million entries.
 //!
 //! Types in the public API keep `BTreeMap` and `BTreeSet`.
 #![forbid(unsafe_code)]

@@ -97,8 +97,8 @@ impl Shards {
 
     /// Sends a request, unless this engine is a standby that refuses it.
     ///
-    /// This and [`Shards::poll`] are separate from [`Shards::request`], so that they are compiled once
-    /// for each type of reply, and not for each caller.
+    /// This and [`Shards::poll`] are separate from [`Shards::request`], so that they are compiled
+    /// once for each type of reply, and not for each caller.
     #[inline(never)]
     fn send<R>(&self, shard: &ShardHandle, call: ShardCall<R>) -> Option<CallReply<R>> {
         // The standby of a pair refuses requests with `NotOwner`, except those that open a topic or

@@ -1,7 +1,8 @@
 //! An ordered map that reuses its memory.
 //!
-//! An `OrderedMap` frees each chunk that empties, so it allocates for as long as entries pass through it. This
-//! tree has two levels, a list of sorted leaves, and keeps the empty leaves for later.
+//! An `OrderedMap` frees each chunk that empties, so it allocates for as long as entries pass
+//! through it. This tree has two levels, a list of sorted leaves, and keeps the empty leaves for
+//! later.
 
 const LEAF_ITEMS: usize = if cfg!(test) { 8 } else { 128 };
 

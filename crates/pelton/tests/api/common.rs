@@ -144,8 +144,8 @@ pub(crate) fn some_turns(engine: &Engine) {
 /// The number of seeds at the full [`volume`], unless `PELTON_SIM_SEEDS` sets another.
 pub(crate) const SEEDS_FULL: u64 = 10;
 
-/// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`. They start at `factor`
-/// times `PELTON_SIM_FIRST`, so that consecutive rounds of a campaign share none.
+/// Returns `factor` times `PELTON_SIM_SEEDS` seeds, or only `PELTON_SIM_SEED`. They start at
+/// `factor` times `PELTON_SIM_FIRST`, so that consecutive rounds of a campaign share none.
 pub(crate) fn seeds(factor: u64) -> Range<u64> {
     seeds_or(volume(2, SEEDS_FULL), factor)
 }

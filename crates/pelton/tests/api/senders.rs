@@ -1,4 +1,5 @@
-//! One handle that sends from any thread or task. `isolated/sender_memory.rs` counts its queues and its memory.
+//! One handle that sends from any thread or task. `isolated/sender_memory.rs` counts its queues and
+//! its memory.
 
 use std::pin::pin;
 use std::sync::{Arc, Barrier, OnceLock};

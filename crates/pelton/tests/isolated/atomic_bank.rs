@@ -1,6 +1,7 @@
 //! Kills a bank under load, and audits its directory and its backups. `CRASH_RUNS` is the number of kills.
 //!
-//! It needs a process of its own, because a starting child briefly shares the directory locks of other tests.
+//! It needs a process of its own, because a starting child briefly shares the directory locks of
+//! other tests.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;

@@ -1,7 +1,8 @@
 //! The engine's threads leave the signals to the program, and do not inherit its pinning.
 //!
 //! Each case runs in a forked child, where it is the main thread and finds only the threads that it
-//! starts. They need a process of their own, because another test's thread could hold a lock during the fork.
+//! starts. They need a process of their own, because another test's thread could hold a lock during
+//! the fork.
 
 use std::process::{self, Command};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests that need a process to themselves, because they fork, or measure its memory or its threads.
+//! Tests that need a process to themselves, because they fork, or measure its memory or its
+//! threads.
 //!
 //! Each test starts this program again for itself alone, so they can share one build.
 
@@ -32,7 +33,8 @@ fn only_this_test() -> [String; 4] {
     let thread = std::thread::current();
     let name = thread.name().expect("the harness names a test's thread");
     assert!(name.contains("::"), "{name} is not the name of a test");
-    // With several threads, the harness allocates to report a test that has been running for a minute.
+    // With several threads, the harness allocates to report a test that has been running for a
+    // minute.
     ["--exact", name, "--nocapture", "--test-threads=1"].map(String::from)
 }
 

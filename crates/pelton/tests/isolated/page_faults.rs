@@ -1,6 +1,7 @@
 //! A prepared sender takes no page fault, and locking memory names its limit.
 //!
-//! The test needs a process of its own, because a fork by another test would make every page fault again.
+//! The test needs a process of its own, because a fork by another test would make every page fault
+//! again.
 
 #![expect(
     clippy::disallowed_types,

@@ -305,7 +305,8 @@ fn messages_allocate_nothing() {
         assert_eq!(requests(), Counted::default());
         assert_eq!(jobs(), Counted::default());
 
-        // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
+        // A table by topic id grows with every topic that ever existed, so it may hold only
+        // pointers.
         let churn = churned(8_192);
         assert!(churn.largest <= 8_192 * 8, "{churn:?}");
 

@@ -55,8 +55,8 @@ enum Watch {
 
 /// One shard of a driver.
 pub(super) struct DrivenShard {
-    /// `Drop` takes the shard out. Without `ManuallyDrop`, every crate that holds a driver would still
-    /// compile the code that drops a whole broker.
+    /// `Drop` takes the shard out. Without `ManuallyDrop`, every crate that holds a driver would
+    /// still compile the code that drops a whole broker.
     shard: ManuallyDrop<Option<Shard>>,
     guard: ExitGuard,
     /// When its simulated sleep times out, in monotonic nanoseconds.

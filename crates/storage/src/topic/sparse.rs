@@ -7,7 +7,8 @@ const PAGE_KEYS: u64 = 64;
 /// A short range of keys that moves on lies on at most this many pages.
 const SPARES_MAX: usize = 2;
 
-/// A sparse array. A map of the values themselves would store every key, and leave up to half of each chunk empty.
+/// A sparse array. A map of the values themselves would store every key, and leave up to half of
+/// each chunk empty.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SparseArray<T> {
     /// None is empty.

@@ -4,8 +4,8 @@
 //! A *preset* draws a [`Plan`] for each seed. A [`Run`] takes the plan's steps on one [`process`],
 //! until that ends and the next starts on the same disks. What the program does and sees becomes an
 //! [`event`]. The [`check`]ers compare it with the [`history`], and question the engine between
-//! steps. A campaign with at least the first ten seeds, as with `PELTON_FULL_LOADS=1`, also fails if
-//! it has not reached its [`marks`].
+//! steps. A campaign with at least the first ten seeds, as with `PELTON_FULL_LOADS=1`, also fails
+//! if it has not reached its [`marks`].
 //!
 //! | To add | Change |
 //! |---|---|
@@ -67,7 +67,8 @@ fn campaign(preset: Preset, factor: u64, required: &[&str]) {
     });
     let marks = reports.try_iter().fold(Marks::default(), Marks::merge);
     println!("{marks:?}");
-    // The seeds of `.ci/run loads` are known to reach every mark. Others can miss a rare one by chance.
+    // The seeds of `.ci/run loads` are known to reach every mark. Others can miss a rare one by
+    // chance.
     if seeds(1).start == 0 && seeds(1).end >= SEEDS_FULL {
         marks.check(required);
     }

@@ -50,7 +50,7 @@ class Load:
 
         def answered(number, result, message_id):
             if result == pulsar.Result.Ok:
-                self._history.record("receipted", topic, name, number, _id(message_id))
+                self._history.record("receipted", topic, name, number, id_of(message_id))
             else:
                 print(f"{topic}: send {number} failed: {result}", flush=True)
                 self._history.record("refused", topic, name, number)
@@ -96,9 +96,9 @@ class Load:
         except ValueError:
             is_whole = False
         if is_whole:
-            self._history.record(kind, topic, producer, number, _id(message.message_id()))
+            self._history.record(kind, topic, producer, number, id_of(message.message_id()))
         else:
-            self._history.record("damaged", topic, id=_id(message.message_id()))
+            self._history.record("damaged", topic, id=id_of(message.message_id()))
 
 
 def _receive(consumer):
@@ -108,7 +108,7 @@ def _receive(consumer):
             return consumer.receive(1_000)
 
 
-def _id(message_id):
+def id_of(message_id):
     if message_id.entry_id() < 0:
         return None
     return message_id.ledger_id(), message_id.entry_id(), message_id.batch_index()

@@ -28,6 +28,7 @@ from infra import Infra
 from old_entries import many_packs, read_s3_away
 from parts import own_part
 from refusals import isolated_nats, refusals
+from resends import resent_backlog
 from security import credentials, secured
 from spread_features import spread_features
 
@@ -35,7 +36,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
     s.__name__: s
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
-TESTS |= {s.__name__: s for s in (pair_atomic, *recovery.SCENARIOS)}
+TESTS |= {s.__name__: s for s in (pair_atomic, resent_backlog, *recovery.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS, *steps.SCENARIOS)}
 TESTS |= {"compat_attempts": compat_attempts} | upgrades.SCENARIOS

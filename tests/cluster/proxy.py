@@ -64,9 +64,12 @@ class Link:
     def _requests(self, source):
         return _chunks(source)
 
+    def _responses(self, source):
+        return _chunks(source)
+
     def _forward(self, source, target, is_outbound=False):
         with contextlib.suppress(OSError):
-            for chunk in self._requests(source) if is_outbound else _chunks(source):
+            for chunk in self._requests(source) if is_outbound else self._responses(source):
                 if is_outbound and (on_sent := self.on_sent):
                     on_sent(chunk)
                 self._hold()

@@ -14,13 +14,15 @@ from plan import SPECIAL, Step
 # The variables that configure a compiler or a test. Give a new one the prefix `PELTON_`.
 VARIABLES = re.compile(
     r"(PELTON|CARGO|RUST|PROPTEST|LOOM|CRASH|FUZZ|MUTANTS|GUNGRAUN|ASAN).*|CI|CC|CXX|(C|CXX|LD)FLAGS|TMPDIR|JAVA_HOME"
-    r"|BACKLOG(_MIB)?|BUILD_TYPE|CHROMIUM|CRATES|KILLS|LONG|NATS_SERVER|POWER_CUTS|PROFILE|PROMETHEUS_BIN|PYTHON|REPEAT|SEED"
-    r"|SERVER|SMALL_PACKS_MIB|TESTS|TIMES|TIME_LIMIT|WEED"
+    r"|BACKLOG(_MIB)?|BUILD_TYPE|CHROMIUM|CRATES|KILLS|LONG|NATS_SERVER|PART|POWER_CUTS|PROFILE|PROMETHEUS_BIN|PYTHON|REPEAT"
+    r"|SEED|SERVER|SMALL_PACKS_MIB|TESTS|TIMES|TIME_LIMIT|WEED"
 )
-# These change where and how fast a step runs, but not what it checks.
-IGNORED_VARIABLES = {"PELTON_CI_CACHE", "PELTON_CI_JOBS", "CARGO_INCREMENTAL", "CARGO_TARGET_DIR", "RUST_BACKTRACE"}
-# Every run has another seed, so a record that depended on it would never be used.
-IGNORED_VARIABLES |= {"PELTON_CI_SEED"}
+IGNORED_VARIABLES = {
+    # These change where and how fast a step runs, but not what it checks.
+    *("PELTON_CI_CACHE", "PELTON_CI_JOBS", "CARGO_INCREMENTAL", "CARGO_TARGET_DIR", "RUST_BACKTRACE"),
+    # Every run has another seed, so a record that depended on it would never be used.
+    "PELTON_CI_SEED",
+}
 
 
 def is_input(step: Step, path: str) -> bool:

@@ -118,6 +118,7 @@ mod coop;
 mod crowd;
 mod eager;
 mod engine;
+mod ignored;
 mod job_sends;
 mod link;
 mod message;
@@ -128,6 +129,7 @@ mod producer;
 mod reply;
 mod shards;
 mod topic;
+mod unsynced;
 mod wait;
 
 #[cfg(feature = "cluster")]

@@ -15,7 +15,7 @@ pub(crate) use pelton_shard::broker::{
     OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId,
     Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe,
     SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome,
-    WriteSend, WriterState, earlier, producer_number,
+    WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,

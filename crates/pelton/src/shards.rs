@@ -54,6 +54,11 @@ impl Shards {
         self.owners.of(topic)
     }
 
+    /// See [`Owners::first_of`].
+    pub(crate) fn first_of(&self, topic: TopicId) -> &ShardHandle {
+        self.owners.first_of(topic)
+    }
+
     #[inline]
     pub(crate) fn wait_policy(&self) -> WaitPolicy {
         self.wait

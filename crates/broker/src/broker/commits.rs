@@ -4,6 +4,7 @@ use pelton_storage::{Durability, Log, Ticket};
 
 use crate::api::{
     CopyId, Effect, OpenProducer, Reply, RequestError, RequestId, Resource, Response, TopicRecord,
+    durability_before_ack,
 };
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -95,22 +96,40 @@ impl CommitWaiters {
         Ok(None)
     }
 
-    /// Replies once the letters that were appended to `topic` are safe, so that their originals can be acked.
-    ///
-    /// That takes a sync on a `Written` topic too. The ack can be synced at any time, in this log or
-    /// in another shard's, and a power cut would then lose a message of any age.
-    pub(super) fn sync_letters(
+    /// Replies once the entries of `topic`, the last of which has `ticket`, are [durable
+    /// enough](durability_before_ack) to replace messages of the durability `original`.
+    pub(super) fn await_replacements(
+        &mut self,
+        id: RequestId,
+        original: Durability,
+        (topic, ticket): (&TopicInfo, Ticket),
+        reply: Reply,
+        cx: &mut Ctx,
+    ) -> Response {
+        let durability = durability_before_ack(original, topic.durability);
+        let ticket = match durability {
+            Durability::Synced => cx.log.sync_soon(topic.slot),
+            _ => ticket,
+        };
+        self.flush(id, ticket, durability, reply, cx)
+    }
+
+    /// Replies once the entries of `topic` can replace messages of any durability.
+    pub(super) fn await_entries(
         &mut self,
         id: RequestId,
         topic: &TopicInfo,
         reply: Reply,
         cx: &mut Ctx,
     ) -> Response {
-        if !topic.durability.is_stored() {
-            return Ok(Some(reply));
-        }
-        let ticket = cx.log.sync_soon(topic.slot);
-        self.flush(id, ticket, Durability::Synced, reply, cx)
+        // Only the entries of a memory topic need no sync, and those have no ticket.
+        self.await_replacements(
+            id,
+            Durability::Synced,
+            (topic, Ticket::default()),
+            reply,
+            cx,
+        )
     }
 
     /// Replies once the packs of a copy are linked. Drops the copy if that fails.

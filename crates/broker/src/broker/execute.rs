@@ -131,6 +131,10 @@ impl Broker {
                 let unix_ms = self.topics.find(topic)?.publish_ms(&of, &cx.log);
                 Ok(Some(Reply::Time(unix_ms)))
             }
+            TopicOp::Sync => {
+                let topic = self.topics.find(topic)?.info();
+                self.commits.await_entries(id, topic, Reply::Done, cx)
+            }
             TopicOp::Stats => Ok(Some(Reply::TopicStats {
                 shard: self.options.shard,
                 stats: Box::new(self.topic_stats(self.topics.find(topic)?)),

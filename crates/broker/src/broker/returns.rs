@@ -61,7 +61,7 @@ impl Broker {
         for other in others {
             subs[other].pass_by(first..first + count as u64, cx);
         }
-        (self.commits).sync_letters(id, self.topics[topic].info(), Reply::Returned(count), cx)
+        (self.commits).await_entries(id, self.topics[topic].info(), Reply::Returned(count), cx)
     }
 
     pub(super) fn ack_returned(

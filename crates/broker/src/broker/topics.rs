@@ -470,7 +470,7 @@ impl Broker {
         topic: TopicId,
         letter: Box<Letter>,
     ) -> Response {
-        let (durability, cx) = (self.topics[topic].info().durability, &mut self.cx);
+        let cx = &mut self.cx;
         let ticket = match self.waiting_letters.has_any_for(topic) {
             true => None,
             false => (self.topics).append_letter(topic, (&letter, &[]), &mut self.subs, cx)?,
@@ -481,10 +481,7 @@ impl Broker {
                 .push(id, self.topics[topic].info(), request);
             return Ok(None);
         };
-        match letter.durability.is_stored() {
-            true => (self.commits).sync_letters(id, self.topics[topic].info(), Reply::Done, cx),
-            // No crash keeps the original, so a sync would protect nothing.
-            false => self.commits.flush(id, ticket, durability, Reply::Done, cx),
-        }
+        let appended = (self.topics[topic].info(), ticket);
+        (self.commits).await_replacements(id, letter.durability, appended, Reply::Done, cx)
     }
 }

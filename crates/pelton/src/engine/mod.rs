@@ -35,6 +35,7 @@ use crate::pending::{Pending, poll_reply};
 use crate::port::{Control, LogOptions, MoveTopic, Request, ShardHandle, ShardOp, reply};
 use crate::shards::Shards;
 use crate::topic::TopicBuilder;
+use crate::unsynced::Listing;
 use crate::wait::{WaitPolicy, default_waiting};
 use crate::{
     Clock, DiskReport, DispatchRate, Durability, Explanation, HostReport, Idle, MoveError,
@@ -75,6 +76,7 @@ const ENGINE: &str = "the engine";
 pub struct Engine {
     runtime: Arc<Runtime>,
     context: EngineContext,
+    _listing: Listing,
 }
 
 impl Engine {
@@ -140,7 +142,11 @@ impl Engine {
             link: Link::default(),
         };
         let runtime = Arc::new(runtime);
-        Engine { runtime, context }
+        Engine {
+            runtime,
+            _listing: Listing::new(&context.shards),
+            context,
+        }
     }
 
     /// Returns a builder that opens the topic `name`, creating it if necessary.
@@ -193,6 +199,7 @@ impl Engine {
 
     /// The non-blocking form of [`Engine::set_dispatch_rate`].
     pub fn begin_set_dispatch_rate(&self, rate: DispatchRate) -> Pending<Result<(), RateError>> {
+        crate::ignored::warn_of_engine_rate(self.warnings(), &rate);
         let request = Request::Shard(ShardOp::SetDispatchRate(rate));
         let to_error = |failure| RateError::new(ENGINE.to_owned(), failure);
         // Shard 0 distributes the limit to the others.
@@ -434,6 +441,11 @@ impl Engine {
             };
             Some(result.unwrap_or_else(closed))
         })
+    }
+
+    /// Returns the place to report the warnings about the whole engine.
+    pub(crate) fn warnings(&self) -> &pelton_shard::Warnings {
+        self.runtime.handle(0).warnings()
     }
 
     #[cfg(feature = "server")]

@@ -10,6 +10,7 @@ use crate::coop::Coop;
 use crate::error::ProducerError;
 use crate::pending::Pending;
 use crate::port::{OpenProducer, ShardCall, StopOn, UnattachedProducer};
+use crate::unsynced::WrittenTopic;
 use crate::wait::Waiter;
 
 /// The maximum value of [`ProducerBuilder::queue`].
@@ -84,7 +85,8 @@ impl ProducerBuilder {
 
     /// Sets the epoch that [`Producer::topic_epoch`] returned for an earlier producer.
     ///
-    /// Opening then fails if another producer has had exclusive access in the meantime.
+    /// Opening with an exclusive [access](ProducerBuilder::access) then fails if another producer has had
+    /// that in the meantime. A producer with shared access ignores the epoch, with a warning.
     pub fn topic_epoch(mut self, epoch: u64) -> ProducerBuilder {
         self.topic_epoch = Some(epoch);
         self
@@ -169,6 +171,14 @@ impl ProducerBuilder {
             let max = QUEUE_ENTRIES_MAX;
             return Pending::ready(Err(ProducerError::InvalidQueue { topic, queue, max }));
         }
+        if topic_epoch.is_some() && access == ProducerAccess::Shared {
+            pelton_shard::warning!(
+                topic.warnings(),
+                OptionIgnored,
+                "a producer of {:?} ignores topic_epoch, because its access is Shared; use Exclusive",
+                topic.name
+            );
+        }
         let (unattached, ports) = UnattachedProducer::new(queue);
         let request = OpenProducer {
             access,
@@ -192,7 +202,12 @@ impl ProducerBuilder {
                 if topic.shards().ownership().is_standby() {
                     handle.signal().close();
                 }
+                let written_topic = WrittenTopic::of(&topic);
+                if written_topic != WrittenTopic::NONE {
+                    handle.signal().written_topic.get_or_init(|| topic.id);
+                }
                 Ok(convert(Producer {
+                    written_topic,
                     handle,
                     clock: topic.engine.clock.clone(),
                     waiter: Waiter::new(topic.shards().wait_policy()),

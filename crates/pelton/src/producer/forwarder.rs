@@ -16,7 +16,9 @@ use crate::context::TopicContext;
 use crate::error::ProducerError;
 use crate::message::Message;
 use crate::pending::Pending;
-use crate::port::{Awaited, Outline, OutputId, ProducerId, ProducerState, payload_offset};
+use crate::port::{
+    Awaited, Outline, OutputId, ProducerId, ProducerState, needs_sync_before_ack, payload_offset,
+};
 
 /// The size of a forwarder's queue. It is small because outputs only pass through it on their way
 /// to the shard, and a handler that routes messages may have many forwarders.
@@ -146,10 +148,7 @@ pub(crate) struct Outlet {
     pub(crate) destination: Arc<Destination>,
     /// Kept from the first output to [`Outlet::release`], so that a run takes it only once.
     port: Option<Box<Port>>,
-    /// Whether an output counts as stored only once it is synced, although the destination is `Written`.
-    ///
-    /// The ack of a durable input can be synced at any time, in any shard's log. If that came first, a
-    /// power cut would lose a message that may have been safe for a long time.
+    /// Whether an output counts as stored only [once it is synced](needs_sync_before_ack).
     pub(crate) needs_sync: bool,
 }
 
@@ -159,7 +158,7 @@ impl Outlet {
         Outlet {
             destination: Arc::clone(destination),
             port: None,
-            needs_sync: source.is_stored() && destination.topic.durability == Durability::Written,
+            needs_sync: needs_sync_before_ack(source, destination.topic.durability),
         }
     }
 

@@ -40,6 +40,7 @@ use crate::ownership::Loss;
 use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash};
 use crate::reply::Mailbox;
 use crate::shards::Shards;
+use crate::unsynced::WrittenTopic;
 use crate::wait::{WaitPolicy, Waiter};
 use crate::{Clock, Durability};
 
@@ -106,6 +107,7 @@ pub struct Producer {
     waiter: Waiter,
     /// How a thread waits for one of its receipts.
     receipt_wait: WaitPolicy,
+    written_topic: WrittenTopic,
     coop: Coop,
 }
 

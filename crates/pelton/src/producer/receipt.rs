@@ -16,6 +16,7 @@ use crate::error::{FORKED, ReceiptError};
 use crate::port::{
     ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
 };
+use crate::unsynced::WrittenTopic;
 use crate::wait::{WaitPolicy, Waiter};
 
 /// The future outcome of a send: the entry's position, or the reason it was not stored.
@@ -30,7 +31,7 @@ pub struct Receipt(Outcome);
 
 enum Outcome {
     /// The producer has appended the entry itself.
-    Stored(Position),
+    Stored(Position, WrittenTopic),
     /// The shard writes the outcome to a slot of a page.
     Paged {
         page: Arc<ReceiptPage>,
@@ -41,15 +42,15 @@ enum Outcome {
 
 impl Receipt {
     #[inline(always)]
-    pub(super) fn stored(position: Position) -> Receipt {
-        Receipt(Outcome::Stored(position))
+    pub(super) fn stored(position: Position, topic: WrittenTopic) -> Receipt {
+        Receipt(Outcome::Stored(position, topic))
     }
 
     /// Returns the page of an entry that was queued, and the entry's index there.
     #[inline(always)]
     pub(super) fn place(&self) -> Option<(&Arc<ReceiptPage>, u8)> {
         match &self.0 {
-            Outcome::Stored(_) => None,
+            Outcome::Stored(..) => None,
             Outcome::Paged { page, index, .. } => Some((page, *index)),
         }
     }
@@ -147,6 +148,17 @@ impl Receipt {
         matches!(&self.0, Outcome::Paged { page, .. } if !page.producer.passes_quota())
     }
 
+    /// Returns the entry's topic if that is `Written`.
+    pub(crate) fn written_topic(&self) -> WrittenTopic {
+        match &self.0 {
+            Outcome::Stored(_, topic) => *topic,
+            Outcome::Paged { page, wait, .. } => {
+                let (engine_id, id) = (wait.engine_id(), page.producer.written_topic.get());
+                id.map_or(WrittenTopic::NONE, |&id| WrittenTopic { engine_id, id })
+            }
+        }
+    }
+
     /// Like [`Receipt::poll_result`], for a `waker` that does not belong to the job on this thread.
     pub(crate) fn poll_detached(&self, waker: &Waker) -> Option<Result<Position, ReceiptError>> {
         if let Outcome::Paged { page, index, .. } = &self.0
@@ -162,7 +174,7 @@ impl Receipt {
         waker: Option<&Waker>,
     ) -> Option<Result<Position, ReceiptError>> {
         let (page, index, wait) = match &self.0 {
-            Outcome::Stored(position) => return Some(Ok(*position)),
+            Outcome::Stored(position, _) => return Some(Ok(*position)),
             Outcome::Paged { page, index, wait } => (page, *index, wait),
         };
         let state = match waker {
@@ -192,7 +204,7 @@ impl Future for Receipt {
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match &self.0 {
-            Outcome::Stored(position) => ReceiptState::Stored(*position),
+            Outcome::Stored(position, _) => ReceiptState::Stored(*position),
             Outcome::Paged { page, index, .. } => page.get(*index),
         };
         f.debug_tuple("Receipt").field(&state).finish()

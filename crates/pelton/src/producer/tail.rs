@@ -78,7 +78,7 @@ impl Producer {
             |body| frame_in_place(body, key).copy_from_slice(payload),
         );
         self.handle.wake_readers();
-        position.map(Receipt::stored)
+        position.map(|it| Receipt::stored(it, self.written_topic))
     }
 
     /// [`Producer::append`] after a wait. It is a separate cold function so that a send does not
@@ -108,7 +108,7 @@ impl Producer {
         }
         let fill = |body: &mut [u8]| body.copy_from_slice(&self.batch);
         let position = self.handle.append(&outline, &self.clock, fill);
-        position.map(Receipt::stored)
+        position.map(|it| Receipt::stored(it, self.written_topic))
     }
 
     /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether

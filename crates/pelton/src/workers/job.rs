@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use super::job_topic::includes;
 use super::outstanding::Outstanding;
+use super::replacements::Replacements;
 use crate::error::WriteError;
 use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
-use crate::{Receipt, ReceivedMessage, Write, WriteReceipt};
+use crate::{Durability, ReceivedMessage, Write, WriteReceipt};
 
 /// One attempt at a job. It dereferences to the message, which the worker settles afterwards.
 pub struct Job {
@@ -19,7 +20,7 @@ pub struct Job {
     message: Option<ReceivedMessage>,
     attempt: u32,
     /// The topics of the workers, and this worker's watch on each.
-    topics: Arc<[String]>,
+    topics: Arc<[(String, Durability)]>,
     watches: Box<[JobWatch]>,
     /// The index of the job's topic in those.
     rank: usize,
@@ -27,12 +28,12 @@ pub struct Job {
     is_taken: AtomicBool,
     /// Set if the application keeps the job after its attempt, when its watch follows another one.
     ended_with: OnceLock<Option<Interruption>>,
-    /// The receipts for which its ack waits.
-    receipts: Outstanding<Receipt>,
+    /// The messages for which its ack waits.
+    replacements: Outstanding<Replacements>,
 }
 
 impl Job {
-    pub(super) fn new(topics: Arc<[String]>, watches: Box<[JobWatch]>) -> Job {
+    pub(super) fn new(topics: Arc<[(String, Durability)]>, watches: Box<[JobWatch]>) -> Job {
         Job {
             message: None,
             attempt: 0,
@@ -41,7 +42,7 @@ impl Job {
             rank: 0,
             is_taken: AtomicBool::new(false),
             ended_with: OnceLock::new(),
-            receipts: Outstanding::default(),
+            replacements: Outstanding::default(),
         }
     }
 
@@ -49,7 +50,11 @@ impl Job {
     /// [several](super::WorkersBuilder::then). For a partitioned topic, it is the name of the whole.
     #[must_use]
     pub fn topic(&self) -> &str {
-        &self.topics[self.rank]
+        &self.topics[self.rank].0
+    }
+
+    pub(super) fn durability(&self) -> Durability {
+        self.topics[self.rank].1
     }
 
     /// Returns the number of this attempt, from 1. It counts as the [limit](super::WorkersBuilder::attempts)
@@ -139,7 +144,7 @@ impl Job {
             return Err(error);
         }
         write.ack(delivery)?;
-        Ok(write.commit_job(|to| self.topics.iter().any(|it| includes(it, to))))
+        Ok(write.commit_job(|to| self.topics.iter().any(|it| includes(&it.0, to))))
     }
 
     /// Returns whether the caller is the one to settle the message.
@@ -158,8 +163,8 @@ impl Job {
     }
 
     #[inline]
-    pub(super) fn receipts(&self) -> &Outstanding<Receipt> {
-        &self.receipts
+    pub(super) fn replacements(&self) -> &Outstanding<Replacements> {
+        &self.replacements
     }
 
     #[inline]
@@ -178,18 +183,23 @@ impl Job {
         Some(message)
     }
 
-    /// Like [`Job::end`], and also returns the job's receipts. If the application still refers to the job, as
+    /// Like [`Job::end`], and also returns what the ack waits for. If the application still refers to the job, as
     /// from a task that it has spawned, `this` is replaced. So it is the only reference afterwards.
-    pub(super) fn end_shared(this: &mut Arc<Job>) -> (Option<ReceivedMessage>, Vec<Receipt>) {
+    pub(super) fn end_shared(
+        this: &mut Arc<Job>,
+    ) -> (Option<ReceivedMessage>, Option<Replacements>) {
         if let Some(job) = Arc::get_mut(this) {
-            return (job.end(), job.receipts.take());
+            return (job.end(), job.replacements.take());
         }
         let next = Job::new(Arc::clone(&this.topics), this.watches.clone());
         let kept = std::mem::replace(this, Arc::new(next));
         kept.ended_with.get_or_init(|| kept.watch().interruption());
         // Whoever sees the watch after the next receive must see that too.
         fence(Ordering::Release);
-        (kept.take().then(|| kept.duplicate()), kept.receipts.take())
+        (
+            kept.take().then(|| kept.duplicate()),
+            kept.replacements.take(),
+        )
     }
 }
 

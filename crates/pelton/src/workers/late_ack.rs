@@ -1,7 +1,8 @@
 //! Jobs whose ack waits for receipts, while their worker goes on.
 //!
 //! A [`LateAck`] registers a waker with its receipts, and the thread that calls that waker settles the job.
-//! That is usually the shard's, so the ack does not depend on what the worker runs by then.
+//! That is usually the shard's, so the ack does not depend on what the worker runs by then. If a topic
+//! has to be synced after its receipts, the reply to that request settles the job in the same way.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -10,16 +11,19 @@ use std::task::{Wake, Waker};
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::job::{Job, JobError};
-use super::outstanding::Outstanding;
+use super::outstanding::{Outstanding, push_shedding};
 use super::progress::{Abandon, Outcome, Unfinished};
+use super::replacements::{Replacements, is_outstanding, sync};
 use super::run::Run;
-use crate::{Receipt, ReceivedMessage};
+use crate::unsynced::Unsynced;
+use crate::{Receipt, ReceivedMessage, eager};
 
 impl Job {
     /// Makes the job's ack wait for `receipt`, such as that of a [follow-up](Job::send_follow_up).
     ///
     /// If the function returns `Ok`, the job is acked once all such messages are stored, and the
-    /// attempt fails if one is not. So a crash cannot lose them. The job's
+    /// attempt fails if one is not. Between durable topics it also waits for their sync, so neither a
+    /// crash nor a power cut keeps the ack and loses them. The job's
     /// [timeout](super::WorkersBuilder::timeout), a stop and the later jobs of its key all treat it
     /// as running until then.
     ///
@@ -30,7 +34,10 @@ impl Job {
     /// A job that calls [`Job::commit`] is settled by that write alone, so add its messages there. A
     /// call after the attempt has ended does nothing.
     pub fn ack_after(&self, receipt: Receipt) {
-        self.receipts().push(receipt, is_outstanding);
+        let to_sync = receipt.written_topic().to_sync_for(self.durability());
+        if to_sync.is_some() || is_outstanding(&receipt) {
+            self.replacements().add(|it| it.add(receipt, to_sync));
+        }
     }
 
     /// Returns whether the worker itself has to wait for the receipts of [`Job::ack_after`].
@@ -41,25 +48,26 @@ impl Job {
     #[inline]
     pub(super) fn must_await_receipts(&self, is_keyed: bool) -> bool {
         let is_plain = || {
-            self.receipts()
-                .lock()
-                .iter()
-                .any(Receipt::is_subject_to_quota)
+            let awaited = self.replacements().lock();
+            awaited.receipts.iter().any(Receipt::is_subject_to_quota)
         };
-        self.receipts().has_any() && ((is_keyed && self.is_in_batch()) || is_plain())
+        self.replacements().has_any() && ((is_keyed && self.is_in_batch()) || is_plain())
     }
 
-    /// Waits for the receipts of [`Job::ack_after`], so that the ack no longer has to.
-    pub(super) async fn await_receipts(&self) -> Result<(), JobError> {
-        for receipt in self.receipts().take() {
+    /// Waits for the receipts of [`Job::ack_after`], so that the ack no longer has to. Only within a batch of
+    /// a keyed pool does it also wait for their syncs.
+    pub(super) async fn await_receipts(&self, is_keyed: bool) -> Result<(), JobError> {
+        let Replacements { receipts, unsynced } = self.replacements().take().unwrap_or_default();
+        for receipt in receipts {
             receipt.await?;
+        }
+        if is_keyed && self.is_in_batch() {
+            sync(unsynced).await?;
+        } else if !unsynced.is_empty() {
+            self.replacements().add(|it| it.unsynced.merge(unsynced));
         }
         Ok(())
     }
-}
-
-fn is_outstanding(receipt: &Receipt) -> bool {
-    !matches!(receipt.try_get(), Some(Ok(_)))
 }
 
 /// A job whose function has returned `Ok`.
@@ -70,6 +78,9 @@ pub(super) struct LateAck {
     receipts: Vec<Receipt>,
     /// The receipts before this one have succeeded.
     stored: AtomicCell<usize>,
+    /// Taken by the first thread that finds that all receipts have succeeded.
+    unsynced: AtomicCell<Option<Box<Unsynced>>>,
+    needs_sync: bool,
     job: Unfinished,
     attempt: u32,
     run: Arc<Run>,
@@ -97,10 +108,10 @@ impl LateAck {
     /// Settles `message` once the outcome of its receipts is known, and lists it in `all` until then.
     pub(super) fn begin(
         run: &Arc<Run>,
-        all: &Outstanding<Weak<dyn Abandon>>,
+        all: &Outstanding<Vec<Weak<dyn Abandon>>>,
         message: ReceivedMessage,
         (job, attempt): (Unfinished, u32),
-        receipts: Vec<Receipt>,
+        Replacements { receipts, unsynced }: Replacements,
     ) {
         // A stop waits for it as for a worker.
         run.add_worker();
@@ -109,6 +120,8 @@ impl LateAck {
             is_settled: AtomicBool::new(false),
             receipts,
             stored: AtomicCell::new(0),
+            needs_sync: !unsynced.is_empty(),
+            unsynced: AtomicCell::new((!unsynced.is_empty()).then(|| Box::new(unsynced))),
             job,
             attempt,
             run: Arc::clone(run),
@@ -116,7 +129,7 @@ impl LateAck {
         let _this = Arc::clone(&late);
         (late.unsettled).store(Some(Box::new(Unsettled { message, _this })));
         let listed: Weak<LateAck> = Arc::downgrade(&late);
-        all.push(listed, |it| it.strong_count() > 0);
+        all.add(|all| push_shedding(all, listed, |it| it.strong_count() > 0));
         Arc::new(OnOutcome(Arc::downgrade(&late))).wake();
     }
 
@@ -131,10 +144,26 @@ impl LateAck {
         Some(Ok(()))
     }
 
-    fn poll(&self, waker: &Waker) {
-        if let Some(result) = self.outcome(waker)
-            && let Some(unsettled) = self.unsettled.take()
-        {
+    fn poll(self: &Arc<Self>, waker: &Waker) {
+        match self.outcome(waker) {
+            Some(Ok(())) if self.needs_sync => self.begin_sync(),
+            Some(result) => self.settle(result),
+            None => {}
+        }
+    }
+
+    fn begin_sync(self: &Arc<Self>) {
+        if let Some(topics) = self.unsynced.take() {
+            let late = Arc::downgrade(self);
+            eager::detach(async move {
+                let result = sync(*topics).await.map_err(JobError::from);
+                late.upgrade().inspect(|it| it.settle(result));
+            });
+        }
+    }
+
+    fn settle(&self, result: Result<(), JobError>) {
+        if let Some(unsettled) = self.unsettled.take() {
             let outcome = match result {
                 Ok(()) => {
                     unsettled.message.ack();

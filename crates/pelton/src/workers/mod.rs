@@ -44,6 +44,7 @@ mod late_ack;
 mod options;
 mod outstanding;
 mod progress;
+mod replacements;
 mod run;
 mod slow_jobs;
 mod spares;

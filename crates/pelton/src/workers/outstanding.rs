@@ -3,38 +3,26 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{MutexGuard, PoisonError};
 
-/// A list that belongs to one job or one worker, and sheds the items that no longer matter.
-#[derive(Debug)]
-pub(super) struct Outstanding<T> {
+/// A list that belongs to one job or one worker.
+#[derive(Debug, Default)]
+pub(super) struct Outstanding<L> {
     #[expect(
         clippy::disallowed_types,
         reason = "neither a shard nor another worker locks it"
     )]
-    items: std::sync::Mutex<Vec<T>>,
+    list: std::sync::Mutex<L>,
     /// Spares the jobs that use no list from locking it.
     has_any: AtomicBool,
 }
 
-impl<T> Default for Outstanding<T> {
-    fn default() -> Self {
-        Outstanding {
-            items: Vec::new().into(),
-            has_any: AtomicBool::new(false),
-        }
-    }
-}
-
-impl<T> Outstanding<T> {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Vec<T>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
+impl<L: Default> Outstanding<L> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, L> {
+        self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, item: T, matters: fn(&T) -> bool) {
-        if !matters(&item) {
-            return;
-        }
-        let mut items = self.lock();
-        push_shedding(&mut items, item, matters);
+    pub(super) fn add(&self, add: impl FnOnce(&mut L)) {
+        let mut list = self.lock();
+        add(&mut list);
         self.has_any.store(true, Ordering::Relaxed);
     }
 
@@ -43,14 +31,14 @@ impl<T> Outstanding<T> {
         self.has_any.load(Ordering::Relaxed)
     }
 
+    /// Returns `None` if nothing has been added since the last call.
     #[inline]
-    pub(super) fn take(&self) -> Vec<T> {
-        if !self.has_any() {
-            return Vec::new();
-        }
-        let mut items = self.lock();
-        self.has_any.store(false, Ordering::Relaxed);
-        std::mem::take(&mut *items)
+    pub(super) fn take(&self) -> Option<L> {
+        self.has_any().then(|| {
+            let mut list = self.lock();
+            self.has_any.store(false, Ordering::Relaxed);
+            std::mem::take(&mut *list)
+        })
     }
 }
 
@@ -73,13 +61,12 @@ mod tests {
     fn a_list_keeps_only_what_matters() {
         let (list, kept) = (Outstanding::default(), Arc::new(()));
         let is_alive = |it: &Weak<()>| it.strong_count() > 0;
-        list.push(Weak::new(), is_alive);
-        assert!(!list.has_any());
-        list.push(Arc::downgrade(&kept), is_alive);
+        assert!(list.take().is_none());
+        list.add(|it| push_shedding(it, Arc::downgrade(&kept), is_alive));
         for _ in 0..10_000 {
-            list.push(Arc::downgrade(&Arc::new(())), is_alive);
+            list.add(|it| push_shedding(it, Arc::downgrade(&Arc::new(())), is_alive));
         }
-        let items = list.take();
+        let items = list.take().unwrap();
         assert!(items.len() < 16 && is_alive(&items[0]) && !list.has_any());
     }
 }

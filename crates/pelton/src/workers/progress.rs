@@ -106,7 +106,7 @@ pub(super) struct Progress {
     entry: AtomicU64,
     waker: UserWaker,
     /// Its earlier jobs whose acks may still wait for receipts.
-    late_acks: Outstanding<Weak<dyn Abandon>>,
+    late_acks: Outstanding<Vec<Weak<dyn Abandon>>>,
 }
 
 impl Progress {
@@ -138,7 +138,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn late_acks(&self) -> &Outstanding<Weak<dyn Abandon>> {
+    pub(super) fn late_acks(&self) -> &Outstanding<Vec<Weak<dyn Abandon>>> {
         &self.late_acks
     }
 
@@ -192,7 +192,7 @@ impl Progress {
             running = Some(self.job());
         }
         // A job that is just ending is both running and among the late acks.
-        let late = self.late_acks.take().into_iter();
+        let late = self.late_acks.take().into_iter().flatten();
         let late = late.filter_map(|it| it.upgrade()?.abandon());
         let late = late.filter(|&it| Some(it) != running);
         report.unfinished.extend(late.chain(running));

@@ -9,16 +9,16 @@ use crossbeam_utils::CachePadded;
 use super::Workers;
 use super::progress::{Counts, Progress, Report, Unfinished};
 use super::slow_jobs::{SlowJob, SlowJobs};
-use crate::SharedConsumer;
 use crate::error::WorkersError;
 use crate::pending::Pending;
 use crate::port::UserWaker;
+use crate::{Durability, SharedConsumer};
 
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) workers: Workers,
-    /// The names of their topics.
-    pub(super) topics: Arc<[String]>,
+    /// The name and the durability of each of their topics.
+    pub(super) topics: Arc<[(String, Durability)]>,
     pub(super) progress: Box<[Arc<CachePadded<Progress>>]>,
     slow_jobs: Option<SlowJobs>,
     /// The jobs that were settled after their worker had gone on.
@@ -88,7 +88,7 @@ impl Run {
 
     pub(super) fn lose_worker(&self, cause: String) {
         self.stop(Err(WorkersError::WorkerLost {
-            topic: self.topics[0].clone(),
+            topic: self.topics[0].0.clone(),
             subscription: self.subscription().to_owned(),
             cause,
         }));
@@ -156,7 +156,10 @@ impl RunGuard {
         let progress = (0..most).map(|_| Arc::default());
         let clock = workers.topic.engine.clock.clone();
         let run = Arc::new(Run {
-            topics: pools.iter().map(|it| it.topic().to_owned()).collect(),
+            topics: pools
+                .iter()
+                .map(|it| (it.topic().to_owned(), it.durability()))
+                .collect(),
             progress: progress.collect(),
             slow_jobs: (workers.options.warn_after).map(|it| SlowJobs::new(it, most, clock)),
             late_counts: Counts::default(),

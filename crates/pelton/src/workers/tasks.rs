@@ -163,7 +163,7 @@ where
                     }
                     work(Arc::clone(&job)).await.map_err(Into::into)?;
                     match job.must_await_receipts(worker.is_keyed()) {
-                        true => job.await_receipts().await,
+                        true => job.await_receipts(worker.is_keyed()).await,
                         false => Ok(()),
                     }
                 };
@@ -171,8 +171,8 @@ where
                     return;
                 };
                 match Job::end_shared(&mut job) {
-                    (message, receipts) if receipts.is_empty() => worker.finish(message, result),
-                    (message, receipts) => worker.finish_after(receipts, message, result),
+                    (message, None) => worker.finish(message, result),
+                    (message, awaited) => worker.finish_after(awaited, message, result),
                 };
             }
             Ok(message) => message.give_back(),

@@ -50,11 +50,12 @@ impl Workers {
         let mut threads = Threads {
             spares: Spares::new(run),
             clock: Clock::new(),
-            cpus: cpus_allowed(),
             run,
             work,
         };
-        let _ = (0..run.workers.options.concurrency).all(|index| threads.start(index));
+        // Finding the CPUs of the process can take a look at every thread, so it is done once for all.
+        let cpus = cpus_allowed();
+        let _ = (0..run.workers.options.concurrency).all(|index| threads.start(index, cpus));
         threads.supervise(Duration::MAX, Run::is_stopped);
         threads.supervise(run.workers.options.grace_period, Run::have_all_ended);
         block_on(guard.finish())
@@ -67,8 +68,6 @@ struct Threads<'a, F> {
     work: F,
     spares: Option<Spares>,
     clock: Clock,
-    /// Those of the process. Finding them can take a look at every thread, so it is done only once.
-    cpus: CpuSet,
 }
 
 impl<F, E> Threads<'_, F>
@@ -77,12 +76,11 @@ where
     E: Into<JobError>,
 {
     /// Starts a worker, or stops the run and returns `false`.
-    fn start(&mut self, index: usize) -> bool {
+    fn start(&mut self, index: usize, cpus: CpuSet) -> bool {
         // A spawn that fails drops its closure. If that owned the worker, the run would stop without the
         // system's error. So the worker is sent to the thread afterwards.
         let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
         let serve = move |mut it: Worker| it.sends().watch(|| run_jobs(&mut it, work));
-        let cpus = self.cpus;
         let body = move || {
             confine(&cpus);
             sent.recv().map(serve)
@@ -133,7 +131,8 @@ where
         while let Some(spares) = &mut self.spares
             && let Some(index) = spares.next_to_start(self.run, self.clock.now_ns(), waker)
         {
-            self.start(index);
+            // The process may have been confined since the run began.
+            self.start(index, cpus_allowed());
         }
     }
 
@@ -150,7 +149,7 @@ fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -
             Ok(message) if let Some(claim) = worker.start(&message) => {
                 job.begin(message, claim);
                 let result = catch_panic(|| work(&job).map_err(Into::into)).flatten();
-                let goes_on = match job.receipts().has_any() {
+                let goes_on = match job.replacements().has_any() {
                     false => worker.finish(job.end(), result),
                     true => finish_with_receipts(worker, &mut job, result),
                 };
@@ -175,8 +174,8 @@ fn finish_with_receipts(
     mut result: Result<(), JobError>,
 ) -> bool {
     if job.must_await_receipts(worker.is_keyed()) {
-        result = result.and_then(|()| block_on(job.await_receipts()));
+        result = result.and_then(|()| block_on(job.await_receipts(worker.is_keyed())));
         job_sends::end_wait();
     }
-    worker.finish_after(job.receipts().take(), job.end(), result)
+    worker.finish_after(job.replacements().take(), job.end(), result)
 }

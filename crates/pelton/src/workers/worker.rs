@@ -10,11 +10,12 @@ use crossbeam_utils::CachePadded;
 use super::job::{Job, JobError, Retry};
 use super::late_ack::LateAck;
 use super::progress::{Outcome, Progress, Unfinished};
+use super::replacements::Replacements;
 use super::run::Run;
 use crate::consumer::RankedPools;
 use crate::error::RecvError;
 use crate::port::murmur3_32;
-use crate::{Position, Receipt, ReceivedMessage};
+use crate::{Position, ReceivedMessage};
 
 pub(super) struct Worker {
     /// It comes first so that it is dropped first. That settles an unfinished batch, which has to
@@ -136,13 +137,15 @@ impl Worker {
     #[cold]
     pub(super) fn finish_after(
         &mut self,
-        receipts: Vec<Receipt>,
+        replacements: Option<Replacements>,
         mut message: Option<ReceivedMessage>,
         result: Result<(), JobError>,
     ) -> bool {
-        if let Some(message) = message.take_if(|_| result.is_ok() && !receipts.is_empty()) {
+        if let Some(awaited) = replacements
+            && let Some(message) = message.take_if(|_| result.is_ok())
+        {
             let (run, claim) = (&self.member.run, self.identify(&message));
-            LateAck::begin(run, self.progress().late_acks(), message, claim, receipts);
+            LateAck::begin(run, self.progress().late_acks(), message, claim, awaited);
             return self.record(Outcome::Late);
         }
         self.finish(message, result)

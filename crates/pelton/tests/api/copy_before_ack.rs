@@ -2,9 +2,16 @@
 //! least one of them.
 
 use std::collections::BTreeSet;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::Durability::{Synced, Written};
+use pelton::workers::{JobError, Stop};
 use pelton::{
     DeadLetter, Driver, Durability, Engine, Forwarder, HandlerDelivery, Letters, OnDrop, Policy,
     Simulation, SubscriptionKind, Topic, Verdict,
@@ -26,6 +33,9 @@ enum Way {
     Handler,
     ExactlyOnceHandler,
     Stage,
+    /// A job passes the receipt of a follow-up to `ack_after`, or that of a plain send.
+    FollowUp,
+    PlainSend,
     /// The first topic changes its shard.
     Move,
 }
@@ -123,6 +133,29 @@ impl Run {
                 self.driver.run_until(stage.flush_async()).unwrap();
                 _stage = Some(stage);
             }
+            Way::FollowUp | Way::PlainSend => {
+                let sender = self.driver.run_until(to.sender().begin()).unwrap();
+                let workers = (self.driver.run_until(from.workers("s").begin())).unwrap();
+                let running = workers.run_async(pending::<()>(), |job| {
+                    let sender = &sender;
+                    async move {
+                        job.ack_after(match way {
+                            Way::FollowUp => {
+                                job.send_follow_up_async(sender, job.payload()).await?
+                            }
+                            _ => sender.send_async(job.payload()).await?,
+                        });
+                        Ok::<(), JobError>(())
+                    }
+                });
+                let (mut running, steps) = (pin!(running), 500);
+                for _ in 0..steps {
+                    let mut context = Context::from_waker(Waker::noop());
+                    assert!(running.as_mut().poll(&mut context).is_pending());
+                    self.driver.run_for(time / steps);
+                }
+                return;
+            }
             Way::Move => {
                 let other = 1 - from.shard() as u32;
                 let moved = self.engine.begin_move_topic(from.name(), other, "test");
@@ -191,6 +224,56 @@ fn a_power_cut_loses_no_output_of_an_exactly_once_handler() {
 #[test]
 fn a_power_cut_loses_no_output_of_a_stage() {
     check_seeds(|seed| cut_power(Way::Stage, seed));
+}
+
+#[test]
+fn a_power_cut_loses_no_message_that_a_job_has_passed_to_ack_after() {
+    check_seeds(|seed| cut_power(Way::FollowUp, seed));
+    check_seeds(|seed| cut_power(Way::PlainSend, seed));
+}
+
+/// A receipt from a mapped tail is complete at once, and the job's engine does not know its topic.
+#[test]
+fn a_job_waits_for_the_sync_of_a_mapped_topic_in_another_engine() {
+    let Some(far) = mappable_dir() else { return };
+    let (_other, [_, to]) = open_prepared(far.path(), true);
+    let mut copies = to.subscribe("dlq").open().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, [from, _]) = open_prepared(dir.path(), false);
+    let (workers, stop) = (from.workers("s").open().unwrap(), Stop::new());
+    let (sender, mut producer) = (to.sender().open().unwrap(), from.producer().open().unwrap());
+    let appended = Arc::new(AtomicUsize::new(0));
+    let (stopped, count) = (stop.clone(), Arc::clone(&appended));
+    let running = std::thread::Builder::new().spawn(move || {
+        workers.run(stopped, move |job| {
+            let receipt = sender.send(job.payload())?;
+            count.fetch_add(receipt.try_get().is_some().into(), Relaxed);
+            job.ack_after(receipt);
+            Ok::<(), JobError>(())
+        })
+    });
+    let mut pass = |count| {
+        for job in 0..count {
+            producer.send([job]).unwrap();
+            assert_eq!(receive(&mut copies, 1), [[job]]);
+        }
+    };
+    // These open the tail.
+    pass(JOBS);
+    eventually(&engine, TOPICS[0], |it| it.backlog_entries == 0);
+
+    let (held, before) = (HeldSyncs::new(far.path()), appended.load(Relaxed));
+    pass(20);
+    some_turns(&engine);
+    assert_eq!(stats_of(&engine, "jobs", "s").backlog_entries, 20);
+    assert!(appended.load(Relaxed) > before);
+    drop(held);
+    eventually(&engine, TOPICS[0], |it| it.backlog_entries == 0);
+    stop.stop();
+    assert_eq!(
+        running.unwrap().join().unwrap().unwrap().succeeded,
+        u64::from(JOBS) + 20
+    );
 }
 
 #[test]

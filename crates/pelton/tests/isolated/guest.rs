@@ -5,9 +5,12 @@
 //! the fork.
 
 use std::process::{self, Command};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use pelton::workers::Stop;
 use pelton::{Builder, Engine};
 use pelton_sys::fork::run_in_child;
 use pelton_sys::{CpuSet, cpus_allowed, start_threads};
@@ -40,6 +43,7 @@ fn threads() {
         run(&a_thread_that_an_engine_has_pinned_confines_no_other);
         run(&helper_cpus_confine_every_thread_but_the_shards);
         run(&taskset_on_a_running_process_confines_new_threads);
+        run(&taskset_on_a_running_process_confines_spare_threads);
         let mut confined = Command::new("taskset");
         let cpu = last_cpu().to_string();
         confined
@@ -169,6 +173,47 @@ fn taskset_on_a_running_process_confines_new_threads() {
         assert!(taskset.output().unwrap().status.success());
         assert_threads_run_on(&(&first, Engine::in_memory().open().unwrap()), &cpus);
     }
+}
+
+fn taskset_on_a_running_process_confines_spare_threads() {
+    let (engine, cpu) = (Engine::in_memory().open().unwrap(), last_cpu().to_string());
+    let (topic, stop) = (engine.topic("jobs").open().unwrap(), Stop::new());
+    let workers = topic
+        .workers("s")
+        .spare_threads(1)
+        .backoff(Duration::ZERO, Duration::ZERO);
+    let workers = workers.timeout(Duration::from_millis(10)).open().unwrap();
+    let (started, masks) = std::sync::mpsc::channel();
+    let (stopped, is_first) = (stop.clone(), Arc::new(AtomicBool::new(true)));
+    let confine = [cpu.clone(), process::id().to_string()];
+    let running = thread::Builder::new().spawn(move || {
+        workers.run(stopped, move |job| {
+            if job.payload() == b"hangs" && is_first.swap(false, Ordering::SeqCst) {
+                while !job.is_stopping() {
+                    thread::park_timeout(Duration::from_millis(1));
+                }
+            }
+            started.send(CpuSet::of_this_thread().unwrap().to_string())
+        })
+    });
+    let sender = topic.sender().open().unwrap();
+    sender.store("begins the run").unwrap();
+    assert_ne!(masks.recv().unwrap(), cpu);
+    let mut taskset = Command::new("taskset");
+    assert!(
+        taskset
+            .args(["-a", "-c", "-p"])
+            .args(confine)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    masks.try_iter().for_each(drop);
+    sender.store("hangs").unwrap();
+    assert_eq!(masks.recv().unwrap(), cpu);
+    stop.stop();
+    running.unwrap().join().unwrap().unwrap();
 }
 
 fn helper_cpus_confine_every_thread_but_the_shards() {

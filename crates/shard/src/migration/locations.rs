@@ -7,6 +7,7 @@ use pelton_broker::{Address, Request, TopicId};
 use pelton_ordered::OrderedMap;
 
 use crate::mesh::message::{Redirected, TopicTransfer};
+use crate::placement::routes::INDEX_BITS;
 use crate::port::Control;
 
 /// The location of a topic or port, as one shard knows it.
@@ -247,10 +248,6 @@ struct TopicLocations {
 
 /// A local id that no broker ever assigns.
 const NO_TOPIC: TopicId = TopicId(u32::MAX);
-
-/// 2^6 shards of 2^26 topics.
-const INDEX_BITS: u32 = 26;
-const _: () = assert!(crate::SHARDS_MAX <= 1 << (u32::BITS - INDEX_BITS));
 
 impl TopicLocations {
     fn new(shard: u32) -> TopicLocations {

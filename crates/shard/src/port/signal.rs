@@ -6,7 +6,7 @@ use std::task::{Wake, Waker};
 
 use pelton_broker::flow::WakeRequest;
 use pelton_broker::storage::SharedTail;
-use pelton_broker::{Handled, Obstacle, Stall};
+use pelton_broker::{Handled, Obstacle, Stall, TopicId};
 use pelton_rings::AtomicArc;
 use pelton_sys::fork::CloseOnFork;
 
@@ -69,6 +69,8 @@ pub struct ProducerSignal {
     pub(crate) home: Home,
     /// Set before the producer is attached.
     pub(crate) passes_quota: AtomicBool,
+    /// The producer's topic if that is `Written`, set before the first send.
+    pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
     /// The shared tail of a memory topic, set before the producer is attached.

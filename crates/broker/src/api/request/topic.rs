@@ -72,6 +72,8 @@ pub enum TopicOp {
     CompactedSize(Position),
     /// Returns when the entry arrived that a seek would reach.
     PublishTime(SeekTo),
+    /// Replies once all entries with receipts are synced, if the topic is durable.
+    Sync,
     /// Returns the statistics.
     Stats,
     /// Explains the stalled subscriptions.
@@ -108,6 +110,8 @@ impl TopicOp {
                 Handling::immediate(Needs::Deliveries).looks_up(Lookup::Seek(of))
             }
             Self::Stats | Self::CompactedSize(_) => Handling::immediate(Needs::Deliveries),
+            // A sync covers only the entries that have been copied from a mapped tail to the log.
+            Self::Sync => Handling::immediate(Needs::Counts),
             Self::Explain => Handling::immediate(Needs::Nothing),
         }
     }

@@ -362,6 +362,11 @@ impl SharedConsumer {
         (self.parts.iter().nth(index)).map_or(self.topic(), |it| &it.topic.name)
     }
 
+    /// Returns the durability of its topic, which all partitions share.
+    pub(crate) fn durability(&self) -> crate::Durability {
+        self.parts.first().topic.durability
+    }
+
     /// See [`WorkerSet::link`].
     pub(crate) fn link(pools: &[SharedConsumer]) {
         WorkerSet::link(&Vec::from_iter(pools.iter().map(|it| &it.parts.workers)));

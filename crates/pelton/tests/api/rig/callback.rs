@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pelton::workers::{Job, JobError};
-use pelton::{Clock, Forwarder, HandlerDelivery, Verdict};
+use pelton::{Clock, Forwarder, HandlerDelivery, Message, Verdict};
 
 use super::event::{How, Receiver, Seen};
 use super::label::Label;
@@ -82,8 +82,33 @@ pub(super) fn handler(
     }
 }
 
+/// Where jobs send their copies.
+#[derive(Clone)]
+pub(super) struct Destination {
+    pub(super) sender: pelton::Sender,
+    /// Whether the same workers serve that topic, so that a plain send could wait for its own job.
+    pub(super) is_own: bool,
+}
+
+impl Destination {
+    async fn send(&self, job: &Job, number: u64) -> Result<(), JobError> {
+        let original = job.message();
+        let mut copy = Message::new(original.payload);
+        (copy.key, copy.event_time_ms) = (original.key, original.event_time_ms);
+        job.ack_after(match self.is_own || !number.is_multiple_of(3) {
+            true => job.send_follow_up_async(&self.sender, copy).await?,
+            false => self.sender.send_async(copy).await?,
+        });
+        Ok(())
+    }
+}
+
 /// Runs one job of `Workers`, as its fate says. Each takes a few polls.
-pub(super) async fn job(reporter: Reporter, number: u64, job: Arc<Job>) -> Result<(), JobError> {
+pub(super) async fn job(
+    (reporter, to): (Reporter, Option<Destination>),
+    number: u64,
+    job: Arc<Job>,
+) -> Result<(), JobError> {
     let seen = Seen::message(&job);
     let (fate, mut polls) = (seen.messages[0].fate, seen.serial() % 3);
     reporter.report(number, Some(seen), None);
@@ -100,7 +125,13 @@ pub(super) async fn job(reporter: Reporter, number: u64, job: Arc<Job>) -> Resul
         Fate::Postpones if !number.is_multiple_of(3) => {
             (How::Postpone(DELAY), Err(JobError::postpone(DELAY)))
         }
-        Fate::Sound | Fate::Postpones | Fate::Crashes => (How::Ack, Ok(())),
+        Fate::Sound | Fate::Postpones | Fate::Crashes => match to {
+            None => (How::Ack, Ok(())),
+            Some(to) => match to.send(&job, number).await {
+                Ok(()) => (How::AckLater, Ok(())),
+                failed => (How::Error, failed),
+            },
+        },
         Fate::FailsForLater => (
             How::NackAfter(DELAY),
             Err(JobError::retry_after(DELAY, "it is busy")),

@@ -144,6 +144,9 @@ pub(super) enum Refusal {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum How {
     Ack,
+    /// A job has passed its follow-up to `ack_after` and returned. It is acked at a time that the
+    /// program cannot see, unless it fails or is taken back first.
+    AckLater,
     /// The last unacked message of the delivery is acked.
     AckPart,
     /// With the subscription's backoff.

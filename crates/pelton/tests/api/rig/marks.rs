@@ -86,6 +86,9 @@ const SAMPLED: &[(&str, Evidence)] = &[
             && it.sub.finish == Settle::Write
             && it.stats.acked_messages > 0
     }),
+    ("ack: after a follow-up", |it| {
+        it.has_acked(Style::Workers) && !it.sub.destinations.is_empty()
+    }),
     ("ack timeout", |it| it.has(ShardCounter::AckTimeouts)),
     ("conflict", |it| it.has(ShardCounter::WriteConflicts)),
     ("deadline", |it| it.stats.deadline_dropped_messages > 0),

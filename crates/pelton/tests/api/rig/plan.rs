@@ -113,6 +113,7 @@ impl Plan {
             topic: self.subs[later].topic,
             rates: self.subs[later].rates.clone(),
             fallback: None,
+            destinations: Vec::new(),
             ..self.subs[first].clone()
         };
         self.subs[first].fallback = Some(later);
@@ -300,7 +301,8 @@ pub(super) struct SubPlan {
     /// The most deliveries that a member holds. With 0, it settles each at once.
     pub(super) held_max: usize,
     /// The topics to which it forwards, or sends in atomic writes. A handler with two copies to the
-    /// second, and splits each message into parts for the first.
+    /// second, and splits each message into parts for the first. A job of `Workers` sends a copy of
+    /// itself, and its ack waits for that.
     pub(super) destinations: Vec<usize>,
     /// A pool without members, from which some members of this one take jobs if they have no other.
     /// For `Workers`, it is the subscription of their second topic.
@@ -362,6 +364,11 @@ impl SubPlan {
             self.style,
             Style::Handler | Style::ExactHandler | Style::Stage
         )
+    }
+
+    /// Returns whether it sends copies of its messages to a topic, as outputs or as follow-ups.
+    pub(super) fn copies_to(&self, topic: usize) -> bool {
+        (self.forwards() || self.style == Style::Workers) && self.destinations.contains(&topic)
     }
 
     pub(super) fn writes(&self) -> bool {

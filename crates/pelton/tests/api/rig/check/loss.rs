@@ -2,8 +2,8 @@
 //! or as a dead letter. A lossy subscription gets the newest.
 //!
 //! That includes what the engine moves between durable topics: a dead letter, its return, the
-//! output of a stage and that of an atomic write. After a crash or a power cut, none is in neither
-//! topic.
+//! output of a stage, that of an atomic write and the follow-up of a job. After a crash or a power
+//! cut, none is in neither topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,7 @@ use super::Checker;
 use crate::rig::event::{Event, How, Moment, Outcome};
 use crate::rig::history::{History, State};
 use crate::rig::label::Label;
+use crate::rig::plan::Style;
 use crate::rig::process::Process;
 
 #[derive(Default)]
@@ -58,7 +59,10 @@ impl Loss {
 
     fn on_ack(&mut self, sub: usize, labels: &[Label], history: &History<'_>) {
         let plan = &history.plan.subs[sub];
-        for &label in labels.iter().filter(|_| plan.forwards()) {
+        for &label in labels
+            .iter()
+            .filter(|_| plan.destinations.iter().any(|&it| plan.copies_to(it)))
+        {
             let parts = label.parts().filter(|_| plan.destinations.len() > 1);
             self.forwarded
                 .extend(parts.map(|it| ((plan.destinations[0], it), sub)));
@@ -124,7 +128,7 @@ impl Checker for Loss {
                     &history.attempts[attempt].labels,
                 );
                 match how {
-                    How::Ack => self.on_ack(sub, labels, history),
+                    How::Ack | How::AckLater => self.on_ack(sub, labels, history),
                     How::AckPart => self.finished.extend(labels.last().map(|&it| (sub, it))),
                     How::Reject if history.plan.topic_of(sub).attempts.is_none() => {
                         self.finished.extend(labels.iter().map(|&it| (sub, it)));
@@ -149,7 +153,12 @@ impl Checker for Loss {
                 }
             }
             Event::Letter { sub, ref seen } => {
-                self.finished.extend(seen.labels().map(|it| (sub, it)))
+                self.finished.extend(seen.labels().map(|it| (sub, it)));
+                // A job can use up its attempts while its ack waits for a follow-up.
+                if history.plan.subs[sub].style == Style::Workers {
+                    let is_dead = |label: Label| label.serial == seen.serial();
+                    (self.forwarded).retain(|it, by| *by != sub || !is_dead(it.1));
+                }
             }
             Event::Cancelled { sub, entry, .. } => {
                 self.cancelled

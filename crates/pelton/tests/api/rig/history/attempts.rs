@@ -165,9 +165,10 @@ impl History<'_> {
         let backoff = self.backoff(attempt);
         let is_whole = !sub.by_message && sub.is_manual();
         let is_orphan = self.attempts[attempt].is_orphan;
-        if !is_running && !matches!(how, How::Ack | How::AckPart | How::Reject) {
+        if !is_running && !matches!(how, How::Ack | How::AckLater | How::AckPart | How::Reject) {
             return;
         }
+        let topic = self.plan.topic_of(by.sub);
         let job = self.change(by.sub, entry);
         let (delay, nacks) = match how {
             How::Nack => (backoff, 1),
@@ -201,6 +202,14 @@ impl History<'_> {
                 job.messages = job.messages.filter(|_| is_current).map(|it| it - 1);
                 job.is_optional |= !is_current;
                 job.has_late_part |= !is_current;
+                return;
+            }
+            How::AckLater => {
+                job.has_late_ack = true;
+                if !job.is_finished() {
+                    (job.state, job.messages, job.is_loose) = (State::Unsure, None, true);
+                    job.may_fail(1, topic);
+                }
                 return;
             }
             How::Ack => {

@@ -414,10 +414,7 @@ impl TopicHistory {
             entries: Vec::new(),
             limit: plan.topics[topic].limits[0],
             is_terminated: false,
-            has_copies: plan
-                .subs
-                .iter()
-                .any(|it| it.forwards() && it.destinations.contains(&topic)),
+            has_copies: plan.subs.iter().any(|it| it.copies_to(topic)),
         }
     }
 }

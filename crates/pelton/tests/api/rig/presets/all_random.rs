@@ -151,13 +151,9 @@ fn draw_sub(world: &Simulation, topic: usize, plan: &Plan) -> SubPlan {
                 .filter(|_| style != Handler),
         ];
     }
-    if sub.forwards() {
+    if sub.forwards() || style == Workers && world.one_in(2) {
         // Each topic has one forwarder at most, and none forwards what another has forwarded.
-        let forwarded = |to: usize| {
-            plan.subs
-                .iter()
-                .any(|it| it.forwards() && it.destinations.contains(&to))
-        };
+        let forwarded = |to: usize| plan.subs.iter().any(|it| it.copies_to(to));
         let free = (topic + 1..plan.topics.len())
             .filter(|it| is_plain(it) && lasts(it) && !forwarded(*it));
         sub.destinations.extend(

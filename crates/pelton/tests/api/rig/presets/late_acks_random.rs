@@ -1,95 +1,69 @@
 //! Jobs whose acks wait for their follow-ups, while the process dies and their topics move.
 //!
-//! Such an ack is given by a shard's thread at a time that the program cannot see, so the rig's history cannot
-//! follow it. This test keeps only a ledger: once all jobs have left the backlog, each has its follow-up stored.
+//! The follow-ups are acked only in the final drain. So nothing but the jobs has their topic synced, and
+//! the acks of one shard could be durable long before the follow-ups of the other.
 
-use std::collections::BTreeSet;
-use std::future::pending;
-use std::task::{Context, Waker};
+use pelton::Durability::{Synced, Written};
+use pelton::Simulation;
+use pelton::SubscriptionKind::{KeyShared, Shared};
 
-use pelton::workers::JobError;
-use pelton::{Driver, Durability, Engine, InitialPosition, Message, Topic};
-
-use crate::common::check_seeds;
+use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};
+use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan};
+use crate::rig::step::{Ending, Form, Step};
 
-const JOBS: u8 = 200;
-
-fn backlog(topic: &Topic, driver: &mut Driver) -> u64 {
-    driver.run_until(topic.begin_subscriptions()).unwrap()[0].backlog_messages
-}
-
-fn run(seed: u64) {
-    let world = Engine::simulated(seed);
-    let (is_keyed, mut has_sent) = (world.one_in(2), false);
-    for _ in 0..200 {
-        let (engine, mut driver) = world.open_with_shards(2).unwrap();
-        let [jobs, output] = ["jobs", "output"].map(|name| {
-            let topic = engine.topic(name).durability(Durability::Synced).begin();
-            let topic = driver.run_until(topic).unwrap();
-            let _may_exist =
-                driver.run_until(topic.begin_create_subscription("s", InitialPosition::Earliest));
-            topic
-        });
-        if !std::mem::replace(&mut has_sent, true) {
-            let sender = driver.run_until(jobs.sender().begin()).unwrap();
-            for job in 0..JOBS {
-                driver
-                    .run_until(sender.store_async(Message::new(&[job]).key(&[job % 7])))
-                    .unwrap();
-            }
-        }
-        if backlog(&jobs, &mut driver) == 0 {
-            let mut reader = driver
-                .run_until(output.reader(InitialPosition::Earliest).begin())
-                .unwrap();
-            let follow_ups = 0..backlog(&output, &mut driver);
-            let follow_ups =
-                follow_ups.map(|_| driver.run_until(reader.read_async()).unwrap().payload()[0]);
-            return assert_eq!(
-                BTreeSet::from_iter(follow_ups),
-                BTreeSet::from_iter(0..JOBS)
-            );
-        }
-
-        let sender = driver.run_until(output.sender().begin()).unwrap();
-        let workers = jobs.workers("s").concurrency(3).attempts(1_000);
-        let workers = if is_keyed { workers.by_key() } else { workers };
-        let workers = driver.run_until(workers.begin()).unwrap();
-        let mut running = Box::pin(workers.run_async(pending::<()>(), move |job| {
-            let sender = sender.clone();
-            async move {
-                job.ack_after(job.send_follow_up_async(&sender, job.payload()).await?);
-                Ok::<(), JobError>(())
-            }
-        }));
-        for _ in 0..world.index(400) {
-            assert!(
-                running
-                    .as_mut()
-                    .poll(&mut Context::from_waker(Waker::noop()))
-                    .is_pending()
-            );
-            match world.index(40) {
-                0 => drop(engine.begin_move_topic(
-                    world.pick(&["jobs", "output"]),
-                    world.index(2) as u32,
-                    "test",
-                )),
-                // The acks of one shard can then be stored long before the follow-ups of the other.
-                1 => world.stall(world.index(2), world.up_to(ms(300))),
-                _ => driver.run_for(world.up_to(ms(5))),
-            }
-        }
-        match world.one_in(2) {
-            true => world.kill(driver),
-            false => world.cut_power(driver),
-        }
+fn draw(world: &Simulation) -> Plan {
+    let jobs = TopicPlan {
+        partitions: world.pick(&[0, 2]),
+        attempts: Some((1_000, 0)),
+        ..TopicPlan::new(world.pick(&[Synced, Synced, Written]))
+    };
+    let output = TopicPlan {
+        producers: 0,
+        ..TopicPlan::new(world.pick(&[Written, Written, Written, Synced]))
+    };
+    let workers = SubPlan {
+        backoff: Some((ms(50), ms(1_000))),
+        destinations: vec![1],
+        ..SubPlan::new(0, Style::Workers, world.pick(&[Shared, KeyShared]), 3)
+    };
+    let endings = [
+        Ending::Shutdown,
+        Ending::Kill,
+        Ending::PowerCut,
+        Ending::PowerCut,
+    ];
+    Plan {
+        is_mapped: world.one_in(2),
+        topics: vec![jobs, output],
+        subs: vec![workers, SubPlan::new(1, Style::Consumers, Shared, 1)],
+        steps: vec![
+            (40, Step::Send(2)),
+            (40, Step::Receive),
+            (20, Step::ReceiveAll),
+            (2, Step::Move),
+            (2, Step::Reopen),
+            (5, Step::Stall),
+            (40, Step::Run(ms(5))),
+            (5, Step::Run(ms(300))),
+            (20, Step::Turn),
+        ],
+        endings: (0..6).map(|_| world.pick(&endings)).collect(),
+        forms: &[(4, Form::Plain), (1, Form::Batch)],
+        ..Plan::default()
     }
-    panic!("the jobs never end");
 }
 
 #[test]
 fn no_crash_loses_the_follow_up_of_a_job_that_is_acked() {
-    check_seeds(run);
+    campaign(
+        |world, _| draw(world),
+        2,
+        &[
+            "ack: after a follow-up",
+            "in: mapped tail",
+            "keyed pool",
+            "move",
+        ],
+    );
 }

@@ -13,7 +13,7 @@ use pelton::error::WorkersError;
 use pelton::workers::{Job, Report};
 use pelton::{Forwarder, HandlerGuard, SharedConsumer, Stage, SubscribeBuilder, Topic};
 
-use crate::rig::callback::{self, Reporter};
+use crate::rig::callback::{self, Destination, Reporter};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, How, Receiver};
 use crate::rig::member::{Item, Member, Source};
@@ -220,7 +220,13 @@ impl Run<'_, '_> {
         if let Some(rate) = plan.key_rate {
             builder = builder.key_rate(rate.policy());
         }
-        let mut reporters = BTreeMap::from([(topic_name(plan.topic), self.reporter(by))]);
+        let mut to = None;
+        if let Some(&topic) = plan.destinations.first() {
+            let sender = self.ask(self.process.topics[topic].parts[0].sender().begin())?;
+            let is_own = (self.plan.served(sub)).any(|it| self.plan.subs[it].topic == topic);
+            to = Some(Destination { sender, is_own });
+        }
+        let mut reporters = BTreeMap::from([(topic_name(plan.topic), (self.reporter(by), to))]);
         if let Some(later) = plan.fallback {
             let topic = self.plan.subs[later].topic;
             builder = match &self.process.topics[topic].whole {
@@ -232,7 +238,7 @@ impl Run<'_, '_> {
                 after: Some(sub),
                 ..by
             };
-            reporters.insert(topic_name(topic), self.reporter(by));
+            reporters.insert(topic_name(topic), (self.reporter(by), None));
         }
         let workers = self.ask(builder.begin())?;
         let (jobs, stop) = (

@@ -59,9 +59,24 @@ impl Ctx {
     /// take no memory in each topic.
     #[cold]
     pub(crate) fn warn(&mut self, kind: Warning, messages: u64, names: Names<'_>) {
-        let next_report_ns = self.next_warning_ns[kind as usize];
+        self.report_rare((kind, None), messages, names);
+    }
+
+    /// Like [`Ctx::warn`], for one use of an option that has no effect.
+    #[cold]
+    pub(crate) fn warn_of_option(&mut self, option: SubscribeOption, names: Names<'_>) {
+        self.report_rare((Warning::OptionIgnored, Some(option)), 1, names);
+    }
+
+    fn report_rare(
+        &mut self,
+        what: (Warning, Option<SubscribeOption>),
+        messages: u64,
+        names: Names<'_>,
+    ) {
+        let next_report_ns = self.next_warning_ns[what.0 as usize];
         let mut warner = Warner { next_report_ns };
-        warner.warn(kind, messages, names, self);
-        self.next_warning_ns[kind as usize] = warner.next_report_ns;
+        warner.report(what, messages, names, self);
+        self.next_warning_ns[what.0 as usize] = warner.next_report_ns;
     }
 }

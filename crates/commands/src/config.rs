@@ -3,15 +3,17 @@
 //! Each key is converted to its flag and parsed as one, so names, limits and defaults are defined
 //! only in `args`.
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
+use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 use pelton_load::{syntax, text};
 use toml::{Spanned, Value};
 
-use crate::outcome::{CliError, usage_error_text};
+use crate::outcome::{CliError, usage_error_text, warn};
 
 /// Flags that have no configuration key.
 pub(crate) const NOT_KEYS: [&str; 2] = ["config", "print_config"];
@@ -67,7 +69,7 @@ pub(crate) fn merge_into<T: Args>(
             .try_get_matches_from(args)
             .map_err(|error| first_line(&error))
     };
-    let mut args = Vec::new();
+    let (given, mut args) = (parse(flags.clone())?, Vec::new());
     for (key, value) in &table {
         let line = text::line_number(text, key.span().start);
         let at_line = |error: String| format!("line {line}: {error}");
@@ -75,20 +77,50 @@ pub(crate) fn merge_into<T: Args>(
         let known = keys(&command).find(|known| known.get_id() == key);
         let known = known.ok_or_else(|| at_line(unknown_key(&command, key)))?;
         let flag = format!("--{}", key.replace('_', "-"));
+        let warn_of_type =
+            || doubt(known, value).inspect(|it| warn(&at_line(format!("key {key} {it}"))));
         let arg = match (value, known.get_action().takes_values()) {
-            (Value::Array(items), _) if items.is_empty() => continue,
+            (Value::Array(items), _) if items.is_empty() => {
+                warn_of_type();
+                continue;
+            }
             (Value::Boolean(false), false) => continue,
             (Value::Boolean(true), false) => flag,
             _ => format!("{flag}={}", to_argument(key, value).map_err(at_line)?),
         };
         parse(vec![arg.clone().into()]).map_err(|error| at_line(format!("key {key}: {error}")))?;
-        args.push(arg.into());
+        warn_of_type();
+        // The items of a list flag would be added to those of the file.
+        if given.value_source(key) != Some(ValueSource::CommandLine) {
+            args.push(arg.into());
+        }
     }
-    // The last occurrence of a flag wins.
     args.extend(flags);
     let matches = parse(args)?;
     let parsed = T::from_arg_matches(&matches).map_err(|error| first_line(&error))?;
     Ok((parsed, matches))
+}
+
+/// Describes what becomes of a value that is not of the type of its key. Such files have worked, so they
+/// are not refused.
+fn doubt(key: &clap::Arg, value: &Value) -> Option<String> {
+    let is_list = key.get_value_delimiter().is_some() || key.get_id() == "cpus";
+    let is_boolean = key.get_value_parser().type_id() == TypeId::of::<bool>();
+    match value {
+        Value::Array(items) if is_list || items.len() == 1 => None,
+        Value::Array(items) if items.is_empty() => {
+            Some("takes one value, so the empty list leaves it unset".to_owned())
+        }
+        // The value is not shown, because it may be a secret.
+        Value::Array(_) => Some(
+            "takes one value, so the items of its list are joined by commas; give only one"
+                .to_owned(),
+        ),
+        Value::Boolean(it) if !is_boolean => Some(format!(
+            "takes no boolean, so it has the text \"{it}\"; leave the key out to turn it off"
+        )),
+        _ => None,
+    }
 }
 
 /// Returns the cause of an error in `text`. The error's own text quotes the line, which can hold a

@@ -145,6 +145,13 @@ pub(crate) fn warn(line: &str) {
     let _ = writeln!(io::stderr(), "pelton: {}", printable(line));
 }
 
+/// Warns of each flag that is set and has no effect. A row has whether that is so, the flag and the reason.
+pub(crate) fn warn_of_ignored(flags: &[(bool, &str, &str)]) {
+    for (_, flag, why) in flags.iter().filter(|it| it.0) {
+        warn(&format!("{flag} has no effect {why}"));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

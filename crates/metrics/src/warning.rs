@@ -84,8 +84,7 @@ warnings! {
         remedy: "at a quota, jobs should use Job::send_follow_up, and otherwise one of the topics \
             that explain names needs a higher limit",
     }
-    /// An option or a policy has no effect on the type of a subscription or its topic. Counts the
-    /// subscribes and nacks that it concerns, not messages.
+    /// An option or a policy has no effect where it is used. Counts those uses.
     OptionIgnored = "option_ignored" {}
     /// A shutdown discarded messages of a memory topic that no consumer had been given.
     BacklogDiscarded = "backlog_discarded" {

@@ -31,6 +31,14 @@ pub enum SubscribeOption {
     AttemptLimits,
     /// The redelivery delays of the policy.
     PolicyBackoff,
+    /// What dropping a delivery does.
+    OnDrop,
+    /// A first redelivery delay that is longer than the longest.
+    LongFirstDelay,
+    /// The delivery time or the deadline of a message.
+    MessageTimes,
+    /// The policy's wish for dead letters of late messages, without a dead-letter policy.
+    LateLetters,
 }
 
 /// The properties of a consumer that determine which options it supports.
@@ -44,6 +52,8 @@ pub struct Subscriber {
     pub has_backlog: bool,
     /// Whether the consumer runs on the shard.
     pub is_handler: bool,
+    /// Whether the consumer is an exactly-once stage.
+    pub is_stage: bool,
     /// Whether the consumer is a pool.
     pub is_pool: bool,
     /// Whether a nack rewinds the subscription.
@@ -108,11 +118,12 @@ impl SubscribeOption {
                 );
             }
             Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout => true,
-            Self::RedeliveryBackoff | Self::DelayedDelivery => of.has_backlog,
+            Self::RedeliveryBackoff | Self::DelayedDelivery | Self::MessageTimes => of.has_backlog,
+            Self::LongFirstDelay | Self::LateLetters => false,
             Self::KeyRanges => of.kind == KeyShared || (of.kind == Exclusive && !of.is_durable),
             Self::OutOfOrder => of.kind == KeyShared,
             Self::PriorityLevel => matches!(of.kind, Shared | Failover),
-            Self::ManualPermits => !of.is_handler,
+            Self::ManualPermits | Self::OnDrop => !of.is_handler && !of.is_stage,
             Self::ViewName => !of.is_durable,
             Self::NackDelay | Self::AttemptLimits | Self::PolicyBackoff => !of.rewinds,
         };
@@ -129,7 +140,9 @@ impl SubscribeOption {
             Self::KeepNewest => "keep_newest",
             Self::ReadCompacted => "read_compacted",
             Self::AckTimeout => "ack_timeout",
-            Self::RedeliveryBackoff | Self::PolicyBackoff => "redelivery_backoff",
+            Self::RedeliveryBackoff | Self::PolicyBackoff | Self::LongFirstDelay => {
+                "redelivery_backoff"
+            }
             Self::DelayedDelivery => "delayed_delivery",
             Self::KeyRanges => "key_ranges",
             Self::OutOfOrder => "allow_out_of_order_delivery",
@@ -138,6 +151,9 @@ impl SubscribeOption {
             Self::ViewName => "subscription",
             Self::NackDelay => "nack_after",
             Self::AttemptLimits => "dead_letter",
+            Self::OnDrop => "on_drop",
+            Self::MessageTimes => "deliver_at",
+            Self::LateLetters => "deadline_action",
         }
     }
 
@@ -158,7 +174,21 @@ impl SubscribeOption {
             }
             Self::OutOfOrder => "ignores allow_out_of_order_delivery; subscribe as KeyShared",
             Self::PriorityLevel => "ignores priority_level; subscribe as Shared or Failover",
-            Self::ManualPermits => "ignores manual_permits for a handler; use a consumer",
+            Self::ManualPermits => {
+                "ignores manual_permits for a handler or a stage; use a consumer"
+            }
+            Self::OnDrop => "ignores on_drop for a handler or a stage; use a consumer",
+            Self::LongFirstDelay => {
+                "ignores the first delay of its backoff, and always waits for the shorter maximum; pass the \
+                 first delay first"
+            }
+            Self::MessageTimes => {
+                "ignores the delivery times and deadlines of messages, because it is non-persistent; use a \
+                 memory topic"
+            }
+            Self::LateLetters => {
+                "discards late messages although its deadline_action is DeadLetter; set the dead_letter policy"
+            }
             Self::ViewName => {
                 "is taken for the topic's compacted view, so it cannot seek, and quotas and expiry ignore \
                  it; use another name"

@@ -7,6 +7,7 @@
 mod control;
 mod fixture;
 mod flow;
+mod ignored_flags;
 mod repair;
 mod shrink;
 mod simulate;

@@ -12,7 +12,9 @@ use super::connection::SecurityArgs;
 use super::values::{at_least_1, namespace, one_of, positive, positive_bytes, positive_duration};
 use super::workload::WorkloadArgs;
 use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
-use crate::outcome::{CliError, warn};
+use crate::outcome::{CliError, warn, warn_of_ignored};
+
+const NAMESPACE: &str = "public/default";
 
 /// Without a scenario, compares a memory, a written and a synced topic with their peers for 10 s.
 ///
@@ -211,7 +213,7 @@ pub(crate) struct Setup {
     admin: Option<Address>,
 
     /// The server's namespace for the topics
-    #[arg(long, value_name = "TENANT/NAME", default_value = "public/default", value_parser = namespace)]
+    #[arg(long, value_name = "TENANT/NAME", default_value = NAMESPACE, value_parser = namespace)]
     namespace: String,
 
     #[command(flatten)]
@@ -224,6 +226,36 @@ impl Setup {
         if scenario == Scenario::Run && !is_embedded && self.durability.is_some() {
             warn("--durability does not change a server, which keeps its own");
         }
+        let (has_duration, has_size) = (self.duration.is_some(), self.size.is_some());
+        let is_fixed = matches!(scenario, Scenario::IdleTopics | Scenario::Consumers);
+        let in_this = format!("in the scenario {}", scenario.name());
+        warn_of_ignored(&[
+            (
+                is_embedded && self.namespace != NAMESPACE,
+                "--namespace",
+                "without --target",
+            ),
+            (
+                is_embedded && self.security.has_flags(),
+                "a token or a TLS file",
+                "without --target",
+            ),
+            (
+                has_duration && (is_fixed || scenario == Scenario::AckHoles),
+                "--duration",
+                &in_this,
+            ),
+            (
+                has_size && (is_fixed || scenario == Scenario::Replay),
+                "--size",
+                &in_this,
+            ),
+            (
+                self.disk.is_some() && self.durability == Some(Durability::Memory),
+                "--disk",
+                "with --durability memory",
+            ),
+        ]);
         let server = match (&self.target, &self.admin) {
             (Target::Embedded, None) => None,
             (Target::Embedded, Some(_)) => {

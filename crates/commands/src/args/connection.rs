@@ -1,11 +1,14 @@
 //! The flags that say how to reach a server.
 
+use std::env;
 use std::path::PathBuf;
 
 use pelton_client::{Address, Admin, Client, Security, SecurityFiles};
 use pelton_load::text::argument_without_secrets;
 
 use crate::outcome::{CliError, warn};
+
+const ADMIN_URL: &str = "http://127.0.0.1:8080";
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Security")]
@@ -38,6 +41,19 @@ pub(crate) struct SecurityArgs {
 }
 
 impl SecurityArgs {
+    /// Returns whether a flag names a file. The variables of the environment apply to every command, so
+    /// they do not count.
+    pub(super) fn has_flags(&self) -> bool {
+        let is_flag = |path: &Option<PathBuf>, variable| {
+            path.as_ref()
+                .is_some_and(|it| env::var_os(variable).as_deref() != Some(it.as_os_str()))
+        };
+        let has_identity = self.tls_cert.is_some() || self.tls_key.is_some();
+        is_flag(&self.token, "PELTON_TOKEN_FILE")
+            || is_flag(&self.tls_ca, "PELTON_TLS_CA")
+            || has_identity
+    }
+
     pub(crate) fn read(&self) -> Result<Security, CliError> {
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             return Err(CliError::Usage(
@@ -66,7 +82,7 @@ pub(crate) struct AdminArgs {
         value_name = "URL",
         env = "PELTON_ADMIN_URL",
         hide_env_values = true,
-        default_value = "http://127.0.0.1:8080"
+        default_value = ADMIN_URL
     )]
     url: String,
 
@@ -75,6 +91,12 @@ pub(crate) struct AdminArgs {
 }
 
 impl AdminArgs {
+    /// Returns whether a flag says which server to ask, or how.
+    pub(crate) fn has_flags(&self) -> bool {
+        let usual = env::var("PELTON_ADMIN_URL");
+        self.url != usual.as_deref().unwrap_or(ADMIN_URL) || self.security.has_flags()
+    }
+
     pub(crate) fn client(&self) -> Result<Admin, CliError> {
         let security = self.security.read()?;
         let address = Address::http(&self.url).map_err(|why| {

@@ -8,7 +8,6 @@ use clap::builder::NonEmptyStringValueParser;
 use jiff::Timestamp;
 use pelton::Position;
 use pelton_control::report::peek::COUNT_MAX;
-use pelton_load::parse;
 
 use super::connection::{AdminArgs, SourceArgs};
 use super::messages::Start;
@@ -239,7 +238,7 @@ impl SeekTarget {
         };
         // A bare number could be an age, a Unix time or a count.
         let age = || {
-            parse::duration(text)
+            super::values::any_duration(text)
                 .ok()
                 .filter(|_| text.ends_with(char::is_alphabetic))
         };

@@ -1,16 +1,20 @@
 //! The flags of `pelton serve`, which are also the keys of its configuration file.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf, sync::Once};
 
-use clap::{ArgAction, builder::NonEmptyStringValueParser};
+use clap::ArgAction;
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
 use pelton_load::parse;
 use pelton_server::{ClusterName, ListenerUrl, MetricsDetail, url_host as host};
 use serde::Serialize;
 
 use super::cluster::ClusterFlags;
-use super::values::{at_least_1, partitions, positive_bytes, segment_bytes, size, whole_seconds};
+use super::values::{
+    any_duration, at_least_1, partitions, positive_bytes, segment_bytes, size, whole_seconds,
+};
 use super::{Cpus, Disk, Durability, Idle, Shards};
 use crate::logging::{LogFormat, LogLevel};
+use crate::outcome::warn;
 
 /// Each shard listens on its own port. Clients need only the --listen address, also behind a port
 /// mapping: their connections are handed to the shards that own their topics.
@@ -255,12 +259,21 @@ pub(crate) struct Serve {
     pub(crate) anonymous_role: Option<String>,
 
     /// Comma-separated roles that have every right; * matches any role but --anonymous-role
-    #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new().map(role))]
     pub(crate) superuser_roles: Vec<String>,
 
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) cluster: ClusterFlags,
+}
+
+/// Warns of a space after a comma. A role can have spaces, so they stay.
+fn role(name: String) -> String {
+    static WARNED: Once = Once::new();
+    if name.trim() != name {
+        WARNED.call_once(|| warn(&format!("the role {name:?} begins or ends with a space")));
+    }
+    name
 }
 
 fn host_and_port(text: &str) -> Result<String, String> {
@@ -292,7 +305,7 @@ fn short_seconds(text: &str) -> Result<u64, String> {
 
 /// A number without a unit is in milliseconds, as the flag's name says.
 fn stall_ms(text: &str) -> Result<u64, String> {
-    let with_unit = || u64::try_from(parse::duration(text).ok()?.as_millis()).ok();
+    let with_unit = || u64::try_from(any_duration(text).ok()?.as_millis()).ok();
     let ms = text
         .parse()
         .ok()

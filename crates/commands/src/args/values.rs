@@ -1,10 +1,13 @@
 //! Parsers of flag values. Counts, sizes and durations all take units.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use pelton_load::parse;
 use pelton_wire::{Namespace, TopicName};
+
+use crate::outcome::warn;
 
 /// One week. A longer duration is probably a typo.
 const DURATION_MAX: Duration = Duration::from_secs(604_800);
@@ -35,9 +38,26 @@ pub(super) fn at_least_1<T: TryFrom<u64> + Default + PartialOrd>(text: &str) -> 
     value.ok_or_else(|| "expected an integer of at least 1, such as 500 or 100k".into())
 }
 
+/// Parses a duration of any length. A comma is a decimal point there, which gets a warning where it looks like
+/// a separator of thousands.
+pub(super) fn any_duration(text: &str) -> Result<Duration, String> {
+    // A flag is parsed again if its command has a configuration file.
+    static WARNED: Once = Once::new();
+    let duration = parse::duration(text)?;
+    let digits = |it: &str| it.bytes().take_while(u8::is_ascii_digit).count();
+    if text.split(',').skip(1).any(|it| digits(it) == 3) {
+        WARNED.call_once(|| {
+            warn(&format!(
+                "{text} is taken as {duration:?}, because a comma is a decimal point"
+            ))
+        });
+    }
+    Ok(duration)
+}
+
 /// Parses a duration, which may be 0.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let duration = Some(parse::duration(text)?).filter(|it| *it <= DURATION_MAX);
+    let duration = Some(any_duration(text)?).filter(|it| *it <= DURATION_MAX);
     duration.ok_or_else(|| "expected a duration of at most a week".into())
 }
 
@@ -48,11 +68,7 @@ pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
 
 #[cfg(feature = "server")]
 pub(super) fn whole_seconds(text: &str) -> Result<u64, String> {
-    let with_unit = || {
-        parse::duration(text)
-            .ok()
-            .filter(|it| it.subsec_nanos() == 0)
-    };
+    let with_unit = || any_duration(text).ok().filter(|it| it.subsec_nanos() == 0);
     let seconds = text.parse().ok().or_else(|| Some(with_unit()?.as_secs()));
     let seconds = seconds.filter(|&seconds| seconds > 0);
     seconds.ok_or_else(|| {

@@ -130,6 +130,9 @@ pub(crate) struct WorkloadArgs {
 
 impl WorkloadArgs {
     pub(crate) fn workload(&self) -> Workload {
+        if self.arrivals != Arrivals::Burst && self.burst_period != Duration::from_millis(100) {
+            crate::outcome::warn("--burst-period has no effect without --arrivals burst");
+        }
         let kind = match self.r#type {
             Some(SubscriptionType::Exclusive) => SubscriptionKind::Exclusive,
             Some(SubscriptionType::Failover) => SubscriptionKind::Failover,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::topic_stats::{self, partition_count};
 use crate::args::SourceArgs;
 use crate::args::values::Topic;
-use crate::outcome::CliError;
+use crate::outcome::{CliError, warn};
 
 pub(super) enum Source {
     Server(Box<Admin>),
@@ -22,6 +22,9 @@ pub(super) enum Source {
 
 impl Source {
     pub(super) fn new(args: &SourceArgs) -> Result<Source, CliError> {
+        if args.dir.is_some() && args.admin.has_flags() {
+            warn("with --dir, the flags --url, --token and --tls-* have no effect");
+        }
         Ok(match &args.dir {
             Some(path) => Source::Program(Client::new(path)),
             None => Source::Server(Box::new(args.admin.client()?)),

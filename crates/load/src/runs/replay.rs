@@ -117,6 +117,9 @@ fn pace(options: &Options, events: &Events) -> (Pace, String) {
             Some(_) => {
                 "as fast as possible (--speed has no effect without times that advance; see --time-field)"
             }
+            None if options.seconds.is_some() => {
+                "as fast as possible (--duration has no effect without times that advance; see --time-field)"
+            }
             None => "as fast as possible",
         };
         return (Pace::Saturated, pace_text.into());

@@ -16,6 +16,7 @@ use super::stages::outbox::Outbox;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
+use crate::ignored::is_reversed;
 use crate::pending::Pending;
 use crate::port::{
     Account, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter, JobRules,
@@ -48,7 +49,7 @@ pub struct SubscribeBuilder {
     name: String,
     window: u32,
     auto: bool,
-    on_drop: OnDrop,
+    on_drop: Option<OnDrop>,
     priority_level: i32,
     key_shared: KeyShared,
     delays: Delays,
@@ -79,7 +80,7 @@ impl SubscribeBuilder {
             name: String::new(),
             window: WINDOW_MESSAGES,
             auto: true,
-            on_drop: OnDrop::default(),
+            on_drop: None,
             priority_level: 0,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
@@ -214,7 +215,7 @@ impl SubscribeBuilder {
 
     /// Sets the action for deliveries that are dropped unsettled. The default is [`OnDrop::Nack`].
     pub fn on_drop(mut self, on_drop: OnDrop) -> SubscribeBuilder {
-        self.on_drop = on_drop;
+        self.on_drop = Some(on_drop);
         self
     }
 
@@ -387,7 +388,7 @@ impl SubscribeBuilder {
         }
         // Every entry costs at least one permit, so a ring as large as the window never overflows.
         let runs = self.window as usize;
-        let window = Window::new(self.window, self.auto);
+        let window = Window::new(self.window, self.auto || self.is_exactly_once);
         let (unattached, mut account, ports) =
             UnattachedConsumer::new(runs, window.initial_permits(0));
         account.accept_leases();
@@ -497,7 +498,10 @@ impl SubscribeBuilder {
 
     fn ack_options(&self) -> AckOptions {
         AckOptions {
-            on_drop: self.on_drop,
+            on_drop: match self.is_exactly_once {
+                true => OnDrop::Keep,
+                false => self.on_drop.unwrap_or_default(),
+            },
             rewinds: self.rewinds(),
             timeout_ms: self.delays.ack_timeout_ms,
             is_stored: self.durable && self.topic.durability.is_stored(),
@@ -517,8 +521,6 @@ impl SubscribeBuilder {
     pub(super) fn for_stage(self) -> SubscribeBuilder {
         SubscribeBuilder {
             is_exactly_once: true,
-            auto: true,
-            on_drop: OnDrop::Keep,
             ..self
         }
     }
@@ -575,6 +577,7 @@ impl SubscribeBuilder {
             is_durable: self.durable,
             has_backlog: self.topic.durability != Durability::NonPersistent,
             is_handler: self.is_handler,
+            is_stage: self.is_exactly_once,
             is_pool: self.is_pool,
             rewinds: self.rewinds(),
         };
@@ -588,6 +591,11 @@ impl SubscribeBuilder {
             (OutOfOrder, self.key_shared.allow_out_of_order_delivery),
             (PriorityLevel, self.priority_level != 0),
             (ManualPermits, !self.auto),
+            (OnDrop, self.on_drop.is_some()),
+            (
+                LongFirstDelay,
+                self.delays.redelivery.is_some_and(is_reversed),
+            ),
             (ViewName, self.subscription == COMPACTION_SUBSCRIPTION),
         ];
         let set = options.into_iter().filter(|&(_, is_set)| is_set);

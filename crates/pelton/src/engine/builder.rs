@@ -10,7 +10,7 @@ use super::control::{ControlSocket, Reserved};
 use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
 use crate::ownership::Ownership;
-use crate::{Clock, Disk, DispatchRate, Idle, OpenError};
+use crate::{Clock, Disk, DispatchRate, Idle, OpenError, ignored};
 
 /// Configures and opens an [`Engine`]. Created by [`Engine::builder`] or [`Engine::in_memory`].
 #[derive(Clone, Debug)]
@@ -30,6 +30,15 @@ enum ShardCount {
     Default,
     Auto,
     Given,
+}
+
+/// How an engine runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Threads,
+    Driven,
+    /// As a member of an active/standby pair.
+    Pair,
 }
 
 impl Builder {
@@ -430,11 +439,12 @@ impl Builder {
             ShardCount::Given => self.options.shards,
         };
         let control = self.reserve_control()?;
-        let (options, waiting) = self.resolve()?;
+        let (options, waiting) = self.clone().resolve()?;
         let log = options.log.clone();
         let runtime = pelton_shard::open(options)?;
         let mut engine = Engine::new(runtime, log, waiting, Ownership::default());
         engine.serve_control(control)?;
+        self.warn_of_ignored(&engine, Mode::Threads);
         Ok(engine)
     }
 
@@ -447,12 +457,55 @@ impl Builder {
     /// Fails like [`Builder::open`], and if more than one shard is configured.
     pub fn open_driven(self) -> Result<(Engine, Driver), OpenError> {
         let control = self.reserve_control()?;
-        let (options, waiting) = self.resolve()?;
+        let (options, waiting) = self.clone().resolve()?;
         let log = options.log.clone();
         let driven = pelton_shard::open_driven(options)?;
         let (mut engine, driver) = Engine::driven(driven, log, waiting);
         engine.serve_control(control)?;
+        self.warn_of_ignored(&engine, Mode::Driven);
         Ok((engine, driver))
+    }
+
+    /// Warns of the options that do nothing in an engine of this kind.
+    pub(super) fn warn_of_ignored(&self, engine: &Engine, mode: Mode) {
+        let (log, default) = (&self.options.log, EngineOptions::default());
+        let (memory, to) = (&self.options.memory, engine.warnings());
+        if self.options.dir.is_none() && mode != Mode::Pair {
+            let checks = [
+                (self.disk.is_some(), "disk"),
+                (self.options.mapped_tail, "mapped_tail"),
+                (log.accept_loss, "accept_loss"),
+                (
+                    log.ack_delay_ns != default.log.ack_delay_ns,
+                    "ack_flush_max_delay",
+                ),
+                (
+                    log.segment_bytes != default.log.segment_bytes,
+                    "segment_bytes",
+                ),
+                (log.log_bytes != default.log.log_bytes, "log_bytes"),
+                (memory.keeps_tail_bytes, "tail_bytes"),
+                (memory.keeps_reads_bytes, "reads_in_flight_bytes"),
+            ];
+            ignored::warn(to, "an engine without a directory", &checks);
+        }
+        let is_auto = matches!(self.shards, ShardCount::Auto);
+        let checks = [
+            (
+                mode == Mode::Driven && self.options.idle != default.idle,
+                "idle, because its driver decides when it waits",
+            ),
+            (
+                mode == Mode::Pair && self.disk.is_some(),
+                "disk, because a pair has no local log",
+            ),
+            (
+                mode == Mode::Pair && is_auto,
+                "auto_shards, because a pair has one shard",
+            ),
+        ];
+        ignored::warn(to, "the engine", &checks);
+        ignored::warn_of_engine_rate(to, &self.options.dispatch_rate.unwrap_or_default());
     }
 
     /// Sets the memory with which each shard tracks unacked entries and ids.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pelton_cluster::{LOG_BYTES, SEGMENT_BYTES};
 use pelton_shard::{EngineOptions, Replica, Volume};
 
+use super::builder::Mode;
 use super::{Builder, Engine};
 use crate::ownership::{Loss, Ownership};
 use crate::{Idle, OpenError};
@@ -25,7 +26,7 @@ impl Builder {
     /// Checks the options of the active engine, and opens the standby.
     pub(crate) fn open_standby(self) -> Result<Engine, OpenError> {
         drop(self.reserve_control()?);
-        let (options, _) = self.resolve()?;
+        let (options, _) = self.clone().resolve()?;
         options.check_replicated()?;
         let standby = EngineOptions {
             idle: Idle::Park,
@@ -34,12 +35,10 @@ impl Builder {
         };
         let ownership = Ownership::default();
         ownership.lose(Loss::NotOwner);
-        Ok(Engine::new(
-            pelton_shard::open(standby)?,
-            options.log,
-            Some(Idle::Park),
-            ownership,
-        ))
+        let runtime = pelton_shard::open(standby)?;
+        let engine = Engine::new(runtime, options.log, Some(Idle::Park), ownership);
+        self.warn_of_ignored(&engine, Mode::Pair);
+        Ok(engine)
     }
 
     pub(crate) fn open_active(self, volume: Arc<dyn Volume>) -> Result<Engine, OpenError> {

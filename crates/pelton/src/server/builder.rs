@@ -202,6 +202,7 @@ impl ServerBuilder {
             return Err(ServerError::WouldBlock);
         }
         let claim = context.link.claim().ok_or(ServerError::AlreadyServing)?;
+        crate::ignored::warn(engine.warnings(), "the server", &self.ignored());
         let ports = ShardPorts {
             shards: engine.shards(),
             base: self.shard_port_base,
@@ -245,6 +246,26 @@ impl ServerBuilder {
             admin,
             wait,
         })
+    }
+
+    fn ignored(&self) -> crate::ignored::Checks<3> {
+        let hosts = &self.security.allowed_hosts;
+        let is_host = |text: &str| text == "*" || !text.contains(['/', '*', ' ']);
+        [
+            (
+                self.pulsar.is_none()
+                    && (self.shard_port_base != 0 || self.advertised_host.is_some()),
+                "shard_port_base and advertised_host, because it has no port for Pulsar clients",
+            ),
+            (
+                self.admin.is_none() && !hosts.is_empty(),
+                "allowed_hosts, because it has no admin port",
+            ),
+            (
+                !hosts.iter().all(|it| is_host(it)),
+                "one of its allowed_hosts, which no request can match; give HOST, HOST:PORT or *",
+            ),
+        ]
     }
 
     fn check(&self) -> Result<(), ServerError> {

@@ -285,6 +285,8 @@ impl Topic {
         rate: Option<DispatchRate>,
     ) -> Pending<Result<(), RateError>> {
         let of = self.describe(subscription);
+        let checks = crate::ignored::in_rate(&rate.unwrap_or_default());
+        crate::ignored::warn(self.inner.warnings(), &of, &checks);
         let request = Request::Subscription(
             self.inner.id,
             subscription.to_owned(),

@@ -7,7 +7,7 @@ use super::Topic;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
 use crate::port::{Author, IdWindow, Request, ShardCall, TopicOp, nanos};
-use crate::{DeduplicationLimits, Policy};
+use crate::{DeduplicationLimits, Policy, ignored};
 
 impl Topic {
     /// Returns the topic's policy. Blocks for the shard's reply.
@@ -101,9 +101,15 @@ impl Topic {
             let call = ShardCall::replace_policy(topic, expected, updated.clone(), author);
             match self.inner.request(call, identity).await.map_err(to_error)? {
                 Some(current) => expected = current,
-                None => return Ok(updated),
+                None if author == Author::Workers => return Ok(updated),
+                None => return Ok(updated).inspect(|it| self.warn_of_policy(it)),
             }
         }
+    }
+
+    fn warn_of_policy(&self, policy: &Policy) {
+        let topic = &self.inner;
+        ignored::warn_of_policy(topic.warnings(), (&topic.name, topic.durability), policy);
     }
 
     /// Replaces the topic's whole policy. Blocks until the change is durable.
@@ -139,6 +145,7 @@ impl Topic {
     /// The non-blocking form of [`Topic::set_policy`].
     pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
         let topic = self.inner.name.clone();
+        self.warn_of_policy(policy);
         let request = Request::Topic(self.inner.id, TopicOp::SetPolicy(Box::new(policy.clone())));
         self.inner
             .command(request, |failure| PolicyError::new(topic, failure))

@@ -113,6 +113,15 @@ impl Security {
             None if options.anonymous_role.is_some() => {
                 return Err(ConfigError::AnonymousWithoutAuthentication);
             }
+            None if !options.superuser_roles.is_empty() => {
+                pelton_shard::log!(
+                    WARN,
+                    "option_ignored",
+                    "the superuser roles have no effect, because without authentication every client \
+                     has every right; set a token key or a password file"
+                );
+                None
+            }
             None => None,
         };
         Ok(Security {

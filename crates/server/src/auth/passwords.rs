@@ -42,7 +42,13 @@ impl Passwords {
                 .split_once(':')
                 .filter(|(user, hash)| is_valid_user(user) && is_valid_hash(hash))
                 .ok_or(FileError::PasswordLine(line))?;
-            users.insert(user.to_owned(), hash.to_owned());
+            if users.insert(user.to_owned(), hash.to_owned()).is_some() {
+                pelton_shard::log!(
+                    WARN,
+                    "option_ignored",
+                    "line {line} of the password file replaces an earlier entry of its user; remove one"
+                );
+            }
         }
         Ok(Passwords(users))
     }

@@ -118,6 +118,7 @@ impl Subscription {
             is_durable: self.info.durable,
             has_backlog: self.info.topic.durability != Durability::NonPersistent,
             is_handler: !cx.consumers[port].is_handle(),
+            is_stage: false,
             is_pool: cx.consumers[port].is_pool(),
             rewinds: !self.members.reorders().nacks,
         };

@@ -6,7 +6,7 @@ use pelton_storage::{EntryBuf, Place};
 
 use crate::api::{
     ATTEMPTS_PROPERTY, AckSet, Chunk, ConsumerId, DeliveryId, ERROR_PROPERTY, Effect, Letter,
-    Properties, Reason, Why, push_property,
+    Properties, Reason, SubscribeOption, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
@@ -84,7 +84,10 @@ impl Subscription {
     ) {
         if self.policy.dead_letter.is_none() {
             let cause = match reason {
-                DeadReason::Deadline => Removal::Late,
+                DeadReason::Deadline => {
+                    (self.warnings).warn_of_option(SubscribeOption::LateLetters, &self.info, cx);
+                    Removal::Late
+                }
                 _ => Removal::Rejected,
             };
             return self.discard(ordinal..ordinal + 1, cause, cx);

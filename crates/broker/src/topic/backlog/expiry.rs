@@ -8,7 +8,7 @@ use std::ops::Range;
 use pelton_ordered::OrderedSet;
 use pelton_storage::{Durability, Hints, Log, Position, TopicSlot};
 
-use crate::api::{Policy, ReceiveFallback, TopicId};
+use crate::api::{Policy, ReceiveFallback, SubscribeOption, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, DueQueue, WallTimer};
 use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscriptions};
@@ -176,6 +176,9 @@ impl Topic {
         cx: &mut Ctx,
     ) {
         if self.info.durability == Durability::NonPersistent {
+            if hints.deliver_at_ms | hints.deadline_ms != 0 {
+                cx.warn_of_option(SubscribeOption::MessageTimes, (&self.info.name, None));
+            }
             return;
         }
         let expiry = self.expiry.get_or_insert_with(|| {

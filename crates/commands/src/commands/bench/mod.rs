@@ -31,7 +31,12 @@ pub(crate) fn run(bench: &Bench) -> Result<(), CliError> {
                 baselines: !bench.no_baselines,
                 ..bench.setup.options(bench.scenario)?
             };
-            if options.speed.is_some() && options.seconds.is_some() {
+            let has_pace = options.speed.is_some() || options.seconds.is_some();
+            if bench.scenario == Scenario::Replay && options.rate.is_some() && has_pace {
+                warn(
+                    "with --rate, the whole recording is replayed and --speed and --duration have no effect",
+                );
+            } else if options.speed.is_some() && options.seconds.is_some() {
                 warn("with --speed, the whole recording is replayed and --duration has no effect");
             }
             let input = options.input.clone();

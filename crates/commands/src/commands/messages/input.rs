@@ -22,6 +22,9 @@ pub(super) fn records(args: &Produce, bytes_max: usize) -> Records {
         properties: args.property.iter().cloned().collect(),
         ..Record::default()
     };
+    if defaults.properties.len() < args.property.len() {
+        crate::outcome::warn("a property is given twice, so only its last value is sent");
+    }
     let too_large = format!("it is larger than the server's limit of {bytes_max} bytes");
     let from_json = args.from_json;
     let record = move |bytes: Vec<u8>| {

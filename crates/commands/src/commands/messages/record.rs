@@ -62,6 +62,15 @@ impl Record {
             record.set(name, value)?;
         }
 
+        for name in ["payload", "key"] {
+            let has = |name: &str| object.get(name).is_some_and(|it| !it.is_null());
+            if has(name) && has(&format!("{name}_base64")) {
+                static WARNED: std::sync::Once = std::sync::Once::new();
+                let text =
+                    format!("a line has both {name} and {name}_base64, of which only one is sent");
+                WARNED.call_once(|| crate::outcome::warn(&text));
+            }
+        }
         if !object.contains_key("payload") && !object.contains_key("payload_base64") {
             return Err("it has no field \"payload\"".into());
         }

@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use crate::args::{Serve, Shards};
 use crate::config::{command, keys, load_with, merge_into};
-use crate::outcome::CliError;
+use crate::outcome::{CliError, warn_of_ignored};
 
 const BACKLOG_KEY: &str = "memory_backlog_bytes";
 
@@ -60,6 +60,40 @@ fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
             serve.log_bytes = pelton_cluster::LOG_BYTES;
         }
     }
+    // A printed configuration has every key, so only values other than the defaults count.
+    let is_changed = |key: &str| {
+        let command = command::<Serve>("serve");
+        let default = keys(&command)
+            .find(|it| it.get_id() == key)
+            .map(clap::Arg::get_default_values);
+        matches
+            .get_raw(key)
+            .is_some_and(|it| !it.eq(default.into_iter().flatten().map(|it| it.as_os_str())))
+    };
+    let is_node = !serve.cluster.cluster.is_empty();
+    warn_of_ignored(&[
+        (
+            is_changed("listen_tls") && serve.tls_cert.is_none(),
+            "--listen-tls",
+            "without --tls-cert",
+        ),
+        (
+            is_changed("trace_stall_ms") && serve.trace_dir.is_none(),
+            "--trace-stall-ms",
+            "without --trace-dir",
+        ),
+        (
+            is_changed("flight_recorder") && !serve.flight_recorder && serve.trace_dir.is_some(),
+            "--flight-recorder=false",
+            "with --trace-dir",
+        ),
+        (
+            is_changed("balance") && is_node,
+            "--balance",
+            "with --cluster, which balances its logical shards",
+        ),
+        (is_changed("disk") && is_node, "--disk", "with --cluster"),
+    ]);
     Ok(serve)
 }
 
@@ -80,6 +114,22 @@ mod tests {
         assert_eq!((serve.shards, serve.pin), (Shards::Exactly(3), true));
         assert_eq!(serve.listen, "127.0.0.1:7000".parse().unwrap());
         assert_eq!(serve.shard_port_base, 6_700);
+    }
+
+    #[test]
+    fn a_list_flag_replaces_the_list_of_the_file() {
+        let file =
+            "superuser_roles = [\"old\"]\nallowed_hosts = [\"*\"]\ncluster = [\"nats://old\"]";
+        let given = [
+            "--superuser-roles=a",
+            "--superuser-roles=b",
+            "--cluster=nats://a",
+            "--cluster=nats://b",
+        ];
+        let serve = merge(file, flags(&given)).unwrap();
+        assert_eq!(serve.superuser_roles, ["a", "b"]);
+        assert_eq!(serve.cluster.cluster, ["nats://a", "nats://b"]);
+        assert_eq!(serve.allowed_hosts, ["*"]);
     }
 
     #[test]

@@ -87,6 +87,9 @@ impl Events {
         };
         let mut notes = Vec::new();
         let is_json = format.delimiter.is_none() && json_lines::is_likely(&text);
+        if is_json && format.header.is_some() {
+            notes.push("--header has no effect on JSON Lines".to_owned());
+        }
         let read = if is_json {
             json_lines::read
         } else {

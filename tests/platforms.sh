@@ -37,6 +37,9 @@ examples() (
     env -C "$work" "$root/tests/timeout.sh" 10m qemu-aarch64 "$CARGO_TARGET_DIR/$triple/debug/examples/$name" \
       </dev/null >/dev/null
   done
+  echo "--- $name, with tags in the top byte of heap pointers"
+  env -C "$work" "$root/tests/timeout.sh" 10m qemu-aarch64 -cpu max -E GLIBC_TUNABLES=glibc.mem.tagging=3 \
+    "$CARGO_TARGET_DIR/$triple/debug/examples/$name" </dev/null >/dev/null
 )
 
 c_library() (

@@ -12,8 +12,17 @@ use std::marker::PhantomData;
 
 use crate::sync::{Arc, AtomicUsize, Ordering};
 
-/// One pin. Linux gives a process only addresses below this, unless it asks for higher ones.
-const PIN: usize = 1 << 48;
+/// Whether the top byte of a pointer can have a tag, as it does on AArch64 with memory tagging or HWASan.
+const HAS_TAGS: bool = cfg!(target_arch = "aarch64");
+
+/// Linux gives a process only addresses of this many bits, unless it asks for higher ones.
+const ADDRESS_BITS: u32 = 48;
+/// An `Arc` starts with its counts, so this many low bits of its address are zero.
+const ALIGNED_BITS: u32 = 3;
+const TAG_SHIFT: u32 = 56;
+
+/// One pin. The bits below it hold a packed pointer.
+const PIN: usize = 1 << (ADDRESS_BITS + if HAS_TAGS { 8 - ALIGNED_BITS } else { 0 });
 
 /// An `Option<Arc<T>>` that threads load and replace without a lock.
 pub struct AtomicArc<T> {
@@ -26,13 +35,36 @@ fn address(word: usize) -> usize {
     word % PIN
 }
 
+/// Drops the bits of a pointer that are always zero, if a tag needs their room.
+fn pack(pointer: usize, has_tags: bool) -> usize {
+    if !has_tags {
+        return pointer;
+    }
+    let address = (pointer % (1 << ADDRESS_BITS)) >> ALIGNED_BITS;
+    address | (pointer >> TAG_SHIFT) << (ADDRESS_BITS - ALIGNED_BITS)
+}
+
+fn unpack(packed: usize, has_tags: bool) -> usize {
+    if !has_tags {
+        return packed;
+    }
+    let address = (packed << ALIGNED_BITS) % (1 << ADDRESS_BITS);
+    address | (packed >> (ADDRESS_BITS - ALIGNED_BITS)) << TAG_SHIFT
+}
+
+fn address_of<T>(value: &Arc<T>) -> usize {
+    pack(Arc::as_ptr(value).addr(), HAS_TAGS)
+}
+
 fn pointer<T>(word: usize) -> *const T {
-    std::ptr::with_exposed_provenance(address(word))
+    std::ptr::with_exposed_provenance(unpack(address(word), HAS_TAGS))
 }
 
 fn into_word<T>(value: Option<Arc<T>>) -> usize {
-    let word = value.map_or(0, |it| Arc::into_raw(it).expose_provenance());
-    assert!(word < PIN, "an address has at most 48 bits");
+    let pointer = value.map_or(0, |it| Arc::into_raw(it).expose_provenance());
+    let word = pack(pointer, HAS_TAGS);
+    let fits = word < PIN && unpack(word, HAS_TAGS) == pointer;
+    assert!(fits, "an address has at most 48 bits");
     word
 }
 
@@ -62,13 +94,13 @@ impl<T> AtomicArc<T> {
     /// Returns whether it holds this very value. It writes to no shared memory.
     #[inline]
     pub fn holds(&self, value: &Arc<T>) -> bool {
-        address(self.word.load(Ordering::Acquire)) == Arc::as_ptr(value).addr()
+        address(self.word.load(Ordering::Acquire)) == address_of(value)
     }
 
     /// Returns the value.
     ///
     /// # Panics
-    /// If 65,535 other threads are within this call.
+    /// If 65,535 other threads are within this call, or 2,047 on AArch64.
     pub fn load(&self) -> Option<Arc<T>> {
         let pin = |word| {
             (address(word) != 0).then(|| word.checked_add(PIN).expect("few threads load at once"))
@@ -109,7 +141,7 @@ impl<T> AtomicArc<T> {
 
     /// Replaces the value if it is `current`. Returns whether it did.
     pub fn compare_and_store(&self, current: Option<&Arc<T>>, new: Option<Arc<T>>) -> bool {
-        let expected = current.map_or(0, |it| Arc::as_ptr(it).addr());
+        let expected = current.map_or(0, address_of);
         self.replace(new, |address| address == expected).is_some()
     }
 
@@ -149,9 +181,7 @@ impl<T> AtomicArc<T> {
     fn references_for_pins(&self, word: usize) -> Option<References<T>> {
         let (count, mut value) = (word / PIN * 2, None);
         if count > 0 {
-            let loaded = self
-                .load()
-                .filter(|it| Arc::as_ptr(it).addr() == address(word))?;
+            let loaded = self.load().filter(|it| address_of(it) == address(word))?;
             (0..count).for_each(|_| std::mem::forget(Arc::clone(&loaded)));
             value = Some(loaded);
         }
@@ -198,5 +228,18 @@ impl<T> Drop for AtomicArc<T> {
 impl<T> fmt::Debug for AtomicArc<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_none() { "None" } else { "Some(..)" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tagged_pointer_leaves_eleven_bits_for_pins() {
+        for pointer in [0, 8, 0x0b00_ffff_8f21_0a38, 0xff00_ffff_ffff_fff8] {
+            let packed = pack(pointer, true);
+            assert!(packed < 1 << 53 && unpack(packed, true) == pointer);
+        }
     }
 }

@@ -46,17 +46,20 @@ const PULSAR_PREFIX: &str = "persistent://public/default/";
 pub fn repair(dir: &Path) -> Result<RepairReport, OpenError> {
     let dir = &open_dir(dir)?;
     let lock = DirLock::take_read_only(dir)?;
-    let (mut report, _lock) = match staging::unfinished(dir)? {
-        Some(earlier) => (RepairReport::resumed(earlier), lock),
+    // Only a repair that changes something takes this lock, because it writes the lock file. On NFS, the
+    // first one does not exclude other repairs.
+    let lock_for_writing = || {
+        drop(lock);
+        DirLock::take(dir)
+    };
+    let (_lock, mut report) = match staging::unfinished(dir)? {
+        Some(earlier) => (lock_for_writing()?, RepairReport::resumed(earlier)),
         None => {
             let findings = Findings::of(dir)?;
             if findings.is_sound() {
                 return Ok(RepairReport::default());
             }
-            // Only now, because this writes the lock file.
-            drop(lock);
-            let lock = DirLock::take(dir)?;
-            (findings.stage(dir)?, Some(lock))
+            (lock_for_writing()?, findings.stage(dir)?)
         }
     };
     report.set_aside = Some(staging::finish(dir)?);

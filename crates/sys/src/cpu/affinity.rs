@@ -7,16 +7,19 @@ use std::mem;
 use crate::cpu::list::{CPUS_MAX, format_cpu_list};
 use crate::syscall::check;
 
-/// An affinity mask of CPUs 0 to 1,023.
-#[derive(Clone, Copy)]
-pub struct CpuSet(libc::cpu_set_t);
+const WORD_BITS: usize = libc::c_ulong::BITS as usize;
+
+/// An affinity mask of CPUs 0 to 8,191.
+///
+/// The kernel refuses a mask with fewer bits than the host has possible CPUs, and libc's has only 1,024.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct CpuSet([libc::c_ulong; CPUS_MAX / WORD_BITS]);
 
 impl CpuSet {
     /// Creates an empty set.
     #[must_use]
     pub fn empty() -> Self {
-        // SAFETY: a cpu_set_t is an array of integers; all zeros is the empty set.
-        Self(unsafe { mem::zeroed() })
+        Self([0; _])
     }
 
     /// Returns the affinity mask of the calling thread.
@@ -30,39 +33,39 @@ impl CpuSet {
     /// Returns the affinity mask of the thread with the kernel's id `thread`, where 0 is the caller.
     pub(crate) fn of_thread(thread: libc::pid_t) -> io::Result<Self> {
         let mut set = Self::empty();
-        let size = mem::size_of::<libc::cpu_set_t>();
+        let (size, mask) = (size_of::<CpuSet>(), set.0.as_mut_ptr().cast());
         // SAFETY: the pointer covers `size` bytes that this call may write.
-        check(unsafe { libc::sched_getaffinity(thread, size, &raw mut set.0) })?;
+        check(unsafe { libc::sched_getaffinity(thread, size, mask) })?;
         Ok(set)
     }
 
     /// Adds a CPU.
     ///
     /// # Errors
-    /// `InvalidInput` if `cpu` is 1,024 or greater.
+    /// `InvalidInput` if `cpu` is 8,192 or greater.
     pub fn add(&mut self, cpu: usize) -> io::Result<()> {
         if cpu >= CPUS_MAX {
             let text = format!("CPU {cpu} exceeds the set's capacity of {CPUS_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        // SAFETY: `cpu` is below the capacity of the set, checked above.
-        unsafe { libc::CPU_SET(cpu, &mut self.0) };
+        self.0[cpu / WORD_BITS] |= 1 << (cpu % WORD_BITS);
         Ok(())
     }
 
     /// Returns whether the set contains `cpu`.
     #[must_use]
     pub fn contains(&self, cpu: usize) -> bool {
-        if cpu >= CPUS_MAX {
-            return false;
-        }
-        // SAFETY: `cpu` is below the capacity of the set, checked above.
-        unsafe { libc::CPU_ISSET(cpu, &self.0) }
+        (self.0.get(cpu / WORD_BITS)).is_some_and(|word| word >> (cpu % WORD_BITS) & 1 == 1)
     }
 
     /// Iterates over the CPUs in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..CPUS_MAX).filter(|cpu| self.contains(*cpu))
+        let words = self
+            .0
+            .iter()
+            .rposition(|&it| it != 0)
+            .map_or(0, |it| it + 1);
+        (0..words * WORD_BITS).filter(|cpu| self.contains(*cpu))
     }
 
     /// Returns the number of CPUs.
@@ -82,9 +85,9 @@ impl CpuSet {
     /// # Errors
     /// EINVAL if the set contains no available CPU.
     pub fn apply(&self) -> io::Result<()> {
-        let size = mem::size_of::<libc::cpu_set_t>();
+        let (size, mask) = (size_of::<CpuSet>(), self.0.as_ptr().cast());
         // SAFETY: the pointer covers `size` bytes that outlive the call.
-        check(unsafe { libc::sched_setaffinity(0, size, &raw const self.0) })?;
+        check(unsafe { libc::sched_setaffinity(0, size, mask) })?;
         Ok(())
     }
 
@@ -97,18 +100,12 @@ impl CpuSet {
         }
     }
 
-    pub(crate) fn raw(&self) -> &libc::cpu_set_t {
-        &self.0
+    /// Returns the CPUs that fit libc's mask.
+    pub(crate) fn to_libc(self) -> libc::cpu_set_t {
+        // SAFETY: libc's mask is a shorter array of the same integers.
+        unsafe { mem::transmute_copy(&self.0) }
     }
 }
-
-impl PartialEq for CpuSet {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for CpuSet {}
 
 impl fmt::Debug for CpuSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -135,7 +132,9 @@ mod tests {
         }
         assert_eq!(set.to_string(), "0-2,5,7-8");
         assert_eq!(set.len(), 6);
-        assert!(set.add(1024).is_err());
-        assert!(!set.contains(4096));
+        set.add(8191).expect("the highest number");
+        assert_eq!(set.to_string(), "0-2,5,7-8,8191");
+        assert!(set.add(8192).is_err());
+        assert!(!set.contains(4096) && !set.contains(10_000));
     }
 }

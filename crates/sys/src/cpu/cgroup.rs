@@ -37,19 +37,30 @@ fn quota_of(groups: &str, mounts: &str) -> Option<Quota> {
 
 fn memory_limit_of(groups: &str, mounts: &str) -> Option<u64> {
     let dirs = directories(groups, mounts, "memory").into_iter();
-    let files = dirs.flat_map(|(dir, version_2)| {
-        let names: &[&str] = match version_2 {
+    let limits = dirs.flat_map(|(dir, version_2)| {
+        let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
+        match version_2 {
             // Above `memory.high` the kernel throttles the process.
-            true => &["memory.max", "memory.high"],
-            false => &["memory.limit_in_bytes"],
-        };
-        names.iter().map(move |name| dir.join(name))
+            true => [read("memory.max"), read("memory.high")],
+            false => [
+                read("memory.limit_in_bytes"),
+                inherited_limit(&read("memory.stat")),
+            ],
+        }
     });
     // Without a limit, v2 has "max", and v1 a number just below 2^63.
-    files
-        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok())
+    limits
+        .filter_map(|text| text.trim().parse().ok())
         .filter(|&bytes: &u64| bytes < 1 << 62)
         .min()
+}
+
+/// A container does not see the groups above its own. Version 1 tells it their tightest limit in
+/// `memory.stat`, and version 2 does not tell it at all.
+fn inherited_limit(stat: &str) -> String {
+    let mut lines = stat.lines();
+    let limit = lines.find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
+    limit.unwrap_or_default().to_owned()
 }
 
 /// Returns the directories of the process's groups for `controller` and of their ancestors,
@@ -168,6 +179,9 @@ mod tests {
         assert_eq!(limits(), [Some(2_000), Some(3_000)]);
         write("a/b/memory.high", "1000\n");
         assert_eq!(limits()[0], Some(1_000));
+        let inherited = "cache 0\nhierarchical_memory_limit 500\nhierarchical_memsw_limit 400\n";
+        write("memory.stat", inherited);
+        assert_eq!(limits(), [Some(1_000), Some(500)]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! CPU lists in the kernel's format, such as `0,2-3`.
 
-/// The number of CPUs that an affinity mask can hold.
-pub(crate) const CPUS_MAX: usize = 8 * size_of::<libc::cpu_set_t>();
+/// The most CPUs for which Linux can be built.
+pub(crate) const CPUS_MAX: usize = 8_192;
 
 /// Parses comma-separated CPUs and ranges, keeping their order.
 ///
@@ -104,7 +104,7 @@ mod tests {
             ("0-2-4", "\"0-2-4\" is not a CPU number"),
             ("3-1", "reversed: use 1-3"),
             ("0-2,1", "CPU 1 is listed twice"),
-            ("1024", "CPU 1024 is above the highest supported, 1023"),
+            ("8192", "CPU 8192 is above the highest supported, 8191"),
             ("0-99999999999999999999", "above the highest supported"),
         ] {
             let error = parse_cpu_list(text).unwrap_err();

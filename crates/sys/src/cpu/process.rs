@@ -75,11 +75,15 @@ pub fn parallelism() -> usize {
 /// EINVAL if the CPU does not exist or is outside the cpuset. Callers should report this and
 /// continue unpinned.
 pub fn pin(cpu: usize) -> io::Result<()> {
-    // `core_affinity` panics on a number that does not fit a mask.
-    CpuSet::empty().add(cpu)?;
+    let mut only = CpuSet::empty();
+    only.add(cpu)?;
     // The caller may be the main thread, whose mask must be recorded first.
     let _ = cpus_allowed();
     UNPINNED.set(None);
+    // `core_affinity` panics on a number that does not fit libc's mask.
+    if cpu >= 8 * size_of::<libc::cpu_set_t>() {
+        return only.apply();
+    }
     match core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
         true => Ok(()),
         false => Err(io::Error::last_os_error()),
@@ -171,7 +175,8 @@ mod tests {
 
     #[test]
     fn pinning_to_missing_cpu_fails() {
-        assert!(pin(1024).is_err());
-        assert!(pin(1023).is_err() || cpus_allowed().contains(1023));
+        for cpu in [1023, 1024, 8192] {
+            assert!(pin(cpu).is_err() || cpus_allowed().contains(cpu));
+        }
     }
 }

@@ -101,8 +101,8 @@ impl DirLock {
         let dir = dir.open_file(Access::Read)?;
         let fd = file.as_raw_fd();
         // SAFETY: the descriptor is open; flock accesses no user memory.
-        let locked = retry(|| check(unsafe { libc::flock(fd, libc::LOCK_EX | libc::LOCK_NB) }));
-        if let Err(error) = locked {
+        let flock = |kind| retry(|| check(unsafe { libc::flock(fd, kind | libc::LOCK_NB) }));
+        if let Err(error) = lock_strongest(flock) {
             if error.raw_os_error() != Some(libc::EWOULDBLOCK) {
                 return Err(error);
             }
@@ -128,6 +128,17 @@ impl DirLock {
             Err(error) if !is_full(&error) => Err(error),
             _ => Ok(Ok(lock)),
         }
+    }
+}
+
+/// NFS gives an exclusive lock only to a descriptor that can write. A shared one also keeps engines out,
+/// which is all that a reader needs.
+fn lock_strongest(
+    flock: impl Fn(libc::c_int) -> io::Result<libc::c_int>,
+) -> io::Result<libc::c_int> {
+    match flock(libc::LOCK_EX) {
+        Err(error) if error.raw_os_error() == Some(libc::EBADF) => flock(libc::LOCK_SH),
+        other => other,
     }
 }
 
@@ -162,7 +173,7 @@ impl Drop for DirLock {
 
 #[cfg(test)]
 mod tests {
-    use super::{AnchoredPath, DirLock, LOCK_FILE, LockError};
+    use super::{AnchoredPath, DirLock, LOCK_FILE, LockError, io, lock_strongest};
 
     fn take(dir: &tempfile::TempDir) -> Result<DirLock, LockError> {
         DirLock::take(&AnchoredPath::open(dir.path()).expect("a directory"))
@@ -176,6 +187,21 @@ mod tests {
         assert!(matches!(take(&dir), Err(LockError::Held { .. })));
         drop(lock);
         drop(take(&dir).expect("free again"));
+    }
+
+    #[test]
+    fn a_reader_on_nfs_takes_a_shared_lock() {
+        let refusing = |errno| {
+            move |kind| match kind {
+                libc::LOCK_EX => Err(io::Error::from_raw_os_error(errno)),
+                granted => Ok(granted),
+            }
+        };
+        assert_eq!(
+            lock_strongest(refusing(libc::EBADF)).ok(),
+            Some(libc::LOCK_SH)
+        );
+        assert!(lock_strongest(refusing(libc::EWOULDBLOCK)).is_err());
     }
 
     #[test]

@@ -70,6 +70,7 @@ fn child_process() {
             return memlock_many();
         }
         "no pwritev2" => return commit_without_pwritev2(),
+        "2,048 CPUs" => return find_cpus_among_many(),
         "priorities" => return set_priorities_under_filters(),
         "late" => return forbid_a_ring_in_use(libc::EPERM),
         "late EAGAIN" => return forbid_a_ring_in_use(libc::EAGAIN),
@@ -406,14 +407,48 @@ const ALL: &[libc::c_long] = &[
     libc::SYS_io_uring_register,
 ];
 
+#[test]
+fn a_host_with_more_cpus_than_fit_the_mask_of_libc_has_some() {
+    child("2,048 CPUs");
+}
+
+/// Refuses masks of under 256 bytes, as a kernel with 2,048 possible CPUs does.
+fn find_cpus_among_many() {
+    let (load, jump) = (
+        libc::BPF_LD | libc::BPF_W | libc::BPF_ABS,
+        libc::BPF_JMP | libc::BPF_K,
+    );
+    let size_at = std::mem::offset_of!(libc::seccomp_data, args) as u32 + 8;
+    let before = crate::cpus_allowed();
+    install(vec![
+        step(load, 0, 0, 0),
+        step(
+            jump | libc::BPF_JEQ,
+            0,
+            3,
+            libc::SYS_sched_getaffinity as u32,
+        ),
+        step(load, 0, 0, size_at),
+        step(jump | libc::BPF_JGE, 1, 0, 256),
+        step(
+            libc::BPF_RET | libc::BPF_K,
+            0,
+            0,
+            libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32,
+        ),
+    ]);
+    assert!(!before.is_empty() && crate::cpus_allowed() == before);
+    crate::pin(before.iter().next().expect("a CPU")).expect("it is allowed");
+    assert_eq!(crate::CpuSet::of_this_thread().expect("a mask").len(), 1);
+}
+
+fn step(code: u32, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
+    let code = u16::try_from(code).expect("an opcode");
+    libc::sock_filter { code, jt, jf, k }
+}
+
 /// Installs a filter on all threads that applies `action` to `calls` and allows the rest.
 fn filter(calls: &[libc::c_long], action: u32) {
-    let step = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter {
-        code: u16::try_from(code).expect("an opcode"),
-        jt,
-        jf,
-        k,
-    };
     let mut program = vec![step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0)];
     for call in calls {
         let number = u32::try_from(*call).expect("a number");
@@ -425,6 +460,11 @@ fn filter(calls: &[libc::c_long], action: u32) {
         ));
         program.push(step(libc::BPF_RET | libc::BPF_K, 0, 0, action));
     }
+    install(program);
+}
+
+/// Installs a filter on all threads, which allows the calls that `program` does not decide.
+fn install(mut program: Vec<libc::sock_filter>) {
     program.push(step(
         libc::BPF_RET | libc::BPF_K,
         0,

@@ -116,7 +116,7 @@ impl Uring {
         // Linux 5.15 they fail and workers inherit the shard's CPU, which only costs speed.
         let _ = submitter.register_iowq_max_workers(&mut { WORKERS_MAX });
         if !options.worker_cpus.is_empty() {
-            let _ = submitter.register_iowq_aff(options.worker_cpus.raw());
+            let _ = submitter.register_iowq_aff(&options.worker_cpus.to_libc());
         }
         let enter_fd = ring.as_raw_fd();
         let no_iowait = ring.params().is_feature_no_iowait();

@@ -10,7 +10,11 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of {{ $labels.instance }} cannot store or serve messages. See its log.
       - alert: PeltonFailures
-        expr: increase(pelton_failures_total[10m]) > 0
+        # A failure that is found at the start is counted before the first scrape. The series of a new target
+        # then never rises, so the second part matches one that is new.
+        expr: >-
+          increase(pelton_failures_total[10m]) > 0
+          or pelton_failures_total > 0 unless pelton_failures_total offset 10m
         labels: {severity: warning}
         annotations:
           summary: Shard {{ $labels.shard }} of {{ $labels.instance }} has logged {{ $labels.kind }}.
@@ -38,7 +42,9 @@ groups:
         annotations:
           summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} has a message that is long overdue. Run pelton explain.
       - alert: PeltonDeadLetters
-        expr: increase(pelton_subscription_dead_letters_total[10m]) > 0
+        expr: >-
+          increase(pelton_subscription_dead_letters_total[10m]) > 0
+          or pelton_subscription_dead_letters_total > 0 unless pelton_subscription_dead_letters_total offset 10m
         labels: {severity: warning}
         annotations:
           summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} has given up messages. Run pelton peek on its dead-letter topic.
@@ -53,3 +59,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: JetStream is full and has refused writes.
+      - alert: PeltonObjectStoreFailing
+        expr: pelton_cluster_object_store_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The object store fails for {{ $labels.instance }}, so its log in JetStream grows. Run pelton cluster status.

@@ -39,7 +39,10 @@ FAULTS = {
     "PeltonDeadLetters": ("pelton_subscription_dead_letters_total", "3x30 3+1x30"),
     "PeltonShardsUnserved": ("pelton_cluster_unserved_shards", "0x30 2x30"),
     "PeltonJetStreamFull": ("pelton_cluster_jetstream_refusals_total", "3x30 3+1x30"),
+    "PeltonObjectStoreFailing": ("pelton_cluster_object_store_failing", "0x30 1x30"),
 }
+# The alerts that also fire for a counter which is above zero in the first scrape of a target.
+FROM_THE_START = ("PeltonFailures", "PeltonDeadLetters")
 
 
 def fetch(url, body=None):
@@ -158,6 +161,18 @@ def check_rules():
             "promql_expr_test": [firing("30m", []), firing("35m", []), firing("38m", ["PeltonSubscriptionStuck"])],
         }
     )
+    for alert in FROM_THE_START:
+        series = FAULTS[alert][0]
+        tests += [
+            {
+                "interval": "1m",
+                "input_series": [{"series": series, "values": f"_x30 {value}x30"}],
+                "promql_expr_test": [firing("32m", alerts), firing("45m", [])],
+            }
+            for value, alerts in ((1, [alert]), (0, []))
+        ]
+    shipped = set(re.findall(r"alert: (\w+)", Path(RULES).read_text()))
+    assert shipped == {*FAULTS, "PeltonSubscriptionStuck"}, f"an alert has no test in which it fires: {shipped}"
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
     subprocess.run(["promtool", "test", "rules", write("tests.yml", {"rule_files": [RULES], "tests": tests})], check=True)
 

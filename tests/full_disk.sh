@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Usage: PELTON=target/debug/pelton tests/full_disk.sh [FILE_SYSTEM...]
 # Runs the library (crash/full.rs) and the server on small ext4, btrfs and tmpfs file systems that
-# are full, and a mapped tail also on XFS with and without reflinks. Mounting them needs root.
+# are full, and a mapped tail and a copied directory also on XFS with and without reflinks. Without arguments,
+# it also runs crash/failed_writes.rs. Mounting them needs root.
 set -euo pipefail
 PELTON=$(realpath "${PELTON:?name the binary: PELTON=target/debug/pelton}")
 cd "$(dirname "$0")/clients"
@@ -62,16 +63,20 @@ check_server() {
 }
 
 cargo test -q --workspace --locked --test crash --no-run
-(($#)) || set -- ext4 btrfs tmpfs xfs xfs_in_place
+if (($# == 0)); then
+  echo "--- failed writes"
+  timeout 10m cargo test -q --workspace --locked --test crash failed_writes:: -- --ignored --nocapture
+  set -- ext4 btrfs tmpfs xfs xfs_in_place
+fi
 for file_system; do
   if ! mount_new "$file_system" >"$work/mount.log" 2>&1; then
     skip "mounting $file_system" "it needs root, loop devices and mkfs: $(tail -1 "$work/mount.log")"
     continue
   fi
   echo "--- $file_system"
-  tests=full::
-  [[ $file_system != xfs* ]] || tests=full::a_mapped_tail
-  PELTON_SMALL_DISK=$disk timeout 5m cargo test -q --workspace --locked --test crash $tests -- --ignored --test-threads=1
+  tests=(full::)
+  [[ $file_system != xfs* ]] || tests=(full::a_mapped_tail full::a_copy)
+  PELTON_SMALL_DISK=$disk timeout 5m cargo test -q --workspace --locked --test crash -- --ignored --test-threads=1 "${tests[@]}"
   [[ $file_system == xfs* ]] || check_server
   umount -l "$disk"
 done

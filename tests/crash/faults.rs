@@ -107,7 +107,7 @@ impl Sent {
     }
 
     /// Reopens `dir` and checks that it has all receipted messages in order, and no rejected ones.
-    fn check(&self, dir: &Path) -> (Engine, Consumer) {
+    pub(crate) fn check(&self, dir: &Path) -> (Engine, Consumer) {
         let engine = open(dir);
         let mut consumer = subscribe(&engine);
         let mut seen: Vec<u64> = Vec::new();

@@ -294,3 +294,45 @@ fn a_mapped_tail_survives_a_copy_of_the_directory_and_a_full_disk() {
     );
     assert_eq!(root.join("copy/shard-0/tail").exists(), !has_reflinks);
 }
+
+/// On XFS the copy shares the blocks of the original, and elsewhere the copy has holes.
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn a_copy_of_a_stopped_directory_leaves_both_room_for_acks() {
+    for (used, fills_before_open) in [
+        ("data", false),
+        ("data", true),
+        ("copy", false),
+        ("copy", true),
+    ] {
+        println!("{used}, which is full before the open: {fills_before_open}");
+        let (folder, mut backlog) = (folder(), Backlog::default());
+        let root = folder.path();
+        let engine = open(root, 1 << 30);
+        drop(subscribe(&engine));
+        assert!(!backlog.send(&engine, 1_500));
+        assert!(engine.shutdown(DEADLINE).clean);
+        drop(engine);
+        let mut copy = Command::new("cp");
+        copy.args(["-a", "--sparse=auto", "data", "copy"])
+            .current_dir(root);
+        assert!(copy.status().expect("it runs").success());
+        if used == "copy" {
+            std::fs::rename(root.join("data"), root.join("original")).expect("it exists");
+            std::fs::rename(root.join("copy"), root.join("data")).expect("it exists");
+        }
+        if fills_before_open {
+            fill(root);
+        }
+        let engine = open(root, 1 << 30);
+        let balloon = fill(root);
+        backlog.send_until_refused(&engine);
+        let consumer = backlog.consume(&engine, Some(100), |number| number % 100 != 0);
+        consumer.close().expect("space is reserved for acks");
+        std::fs::remove_file(balloon).expect("it exists");
+        backlog.await_room(&mut producer(&engine));
+        engine.abort();
+        drop(engine);
+        backlog.consume(&open(root, 1 << 30), None, |_| false);
+    }
+}

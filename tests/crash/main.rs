@@ -16,6 +16,8 @@
 mod child;
 mod collecting;
 #[cfg(test)]
+mod failed_writes;
+#[cfg(test)]
 mod faults;
 #[cfg(test)]
 mod full;

@@ -7,11 +7,15 @@
 //! fail with EIO. Requests are limited to one page, because the loop device reports a short write
 //! to the backing file as complete (observed on Linux 6.18).
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 /// Size of the backing file, enough for a few runs.
 const DISK_BYTES: u64 = 256 << 20;
+
+/// The smallest XFS.
+const XFS_BYTES: u64 = 300 << 20;
 
 /// A size-limited tmpfs mount.
 pub(crate) struct Tmpfs(tempfile::TempDir);
@@ -67,15 +71,27 @@ impl LoopDisk {
 
     /// Creates and mounts a fully provisioned disk.
     pub(crate) fn new() -> Result<Self, String> {
-        Self::make(None)
+        Self::make(None, "ext4")
     }
 
     /// Creates a disk that reports [`DISK_BYTES`] but can store only `bytes`.
     pub(crate) fn thin(bytes: u64) -> Result<Self, String> {
-        Self::make(Some(bytes))
+        Self::make(Some(bytes), "ext4")
     }
 
-    fn make(thin_bytes: Option<u64>) -> Result<Self, String> {
+    /// Creates a disk with `ext4` or `xfs` that works until [`LoopDisk::fail_new_writes`].
+    pub(crate) fn breakable(file_system: &str) -> Result<Self, String> {
+        let disk = Self::make(Some(XFS_BYTES + (1 << 20)), file_system)?;
+        let length = std::fs::metadata(disk.image())
+            .map_err(|e| e.to_string())?
+            .len();
+        run(Command::new("fallocate")
+            .args(["-l", &length.to_string()])
+            .arg(disk.image()))?;
+        Ok(disk)
+    }
+
+    fn make(thin_bytes: Option<u64>, file_system: &str) -> Result<Self, String> {
         let work = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).map_err(|e| e.to_string())?;
         if let Some(bytes) = thin_bytes {
             run(Command::new("mount")
@@ -92,19 +108,24 @@ impl LoopDisk {
             .create_new(true)
             .write(true)
             .open(disk.image());
+        let (bytes, options) = match file_system {
+            "xfs" => (XFS_BYTES, "-q"),
+            // Disable lazy initialization, which would write in the background. Use whole pages, and leave
+            // room beside the journal on a thin disk.
+            _ => (
+                DISK_BYTES,
+                "-q -F -E lazy_itable_init=0,lazy_journal_init=0 -b 4096 -J size=8",
+            ),
+        };
         image
-            .and_then(|file| file.set_len(DISK_BYTES))
+            .and_then(|file| file.set_len(bytes))
             .map_err(|e| e.to_string())?;
-        run(Command::new("mkfs.ext4")
-            // Disable lazy initialization, which would write in the background.
-            .args(["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0"])
-            // Whole pages, and room beside the journal on a thin disk.
-            .args(["-b", "4096", "-J", "size=8"])
+        run(Command::new(format!("mkfs.{file_system}"))
+            .args(options.split(' '))
             .arg(disk.image()))?;
         disk.mount_image()?;
         if disk.thin {
-            let limit = disk.device().join("queue/max_sectors_kb");
-            std::fs::write(&limit, "4").map_err(|e| format!("write {}: {e}", limit.display()))?;
+            disk.limit_requests()?;
         }
         Ok(disk)
     }
@@ -142,8 +163,52 @@ impl LoopDisk {
             .args(["-o", &format!("remount,size={}", 2 * DISK_BYTES)])
             .arg(self.work.path()))
         .expect("a tmpfs grows");
+        self.mount_again();
+    }
+
+    /// Unmounts the disk, which empties the page cache, and mounts it.
+    pub(crate) fn mount_again(&self) {
         run(Command::new("umount").arg(&self.mount)).expect("the disk is not in use");
         self.mount_image().expect("the journal replays");
+        self.limit_requests().expect("the limit can be set");
+    }
+
+    fn limit_requests(&self) -> Result<(), String> {
+        let limit = self.device().join("queue/max_sectors_kb");
+        std::fs::write(&limit, "4").map_err(|e| format!("write {}: {e}", limit.display()))
+    }
+
+    /// Makes writes to the unused blocks of `files` fail, as on a thin volume that is full.
+    /// The file system's own blocks still work. Removing the returned file ends that.
+    pub(crate) fn fail_new_writes(&self, files: &[PathBuf]) -> PathBuf {
+        self.write_back();
+        let image = std::fs::OpenOptions::new()
+            .read(true)
+            .open(self.image())
+            .expect("it exists");
+        let has_data = |&block: &u64| {
+            let mut bytes = [0; 4_096];
+            image
+                .read_exact_at(&mut bytes, block * 4_096)
+                .expect("it is readable");
+            bytes != [0; 4_096]
+        };
+        for (first, last) in files.iter().flat_map(|it| extents_of(it)) {
+            let unused = (first..=last).rfind(has_data).map_or(first, |it| it + 1);
+            let [offset, bytes] = [unused, last + 1 - unused].map(|it| (it * 4_096).to_string());
+            let mut punch = Command::new("fallocate");
+            punch.args(["--punch-hole", "--offset", &offset, "--length", &bytes]);
+            if unused <= last {
+                run(punch.arg(self.image())).expect("a tmpfs has holes");
+            }
+        }
+        crate::faults::fill(self.work.path())
+    }
+
+    /// Has the kernel write its page cache back, as it does by itself after some time. Like that, it
+    /// leaves any error to the next sync of the file.
+    pub(crate) fn write_back(&self) {
+        let _may_fail = run(Command::new("sync").arg("-f").arg(&self.mount));
     }
 
     /// Stops the process and snapshots the disk.
@@ -201,6 +266,21 @@ impl Drop for LoopDisk {
             }
         }
     }
+}
+
+/// Returns the first and the last block of each of a file's extents on its disk.
+fn extents_of(file: &Path) -> Vec<(u64, u64)> {
+    let listed = Command::new("filefrag")
+        .args(["-e", "-b4096"])
+        .arg(file)
+        .output();
+    let listed = String::from_utf8(listed.expect("filefrag runs").stdout).expect("text");
+    // An extent's line is like "0: 0.. 255: 5174.. 5429: 256:".
+    let extent = |line: &str| {
+        let (first, last) = line.split(':').nth(2)?.split_once("..")?;
+        Some((first.trim().parse().ok()?, last.trim().parse().ok()?))
+    };
+    listed.lines().filter_map(extent).collect()
 }
 
 fn run(command: &mut Command) -> Result<(), String> {

@@ -266,7 +266,8 @@ mod tests {
                     },
                 }),
                 "recover /d/shard-0: seg-0000000000000003.log could not be read at byte 0: no; make \
-                 sure that the disk is healthy",
+                 sure that the disk is healthy, and if a write to it has failed, unmount the file system \
+                 and mount it again",
             ),
         ];
         for (error, text) in cases {

@@ -372,6 +372,7 @@ pub(crate) fn inspect_shard(
         cursors,
         topics,
         report: found,
+        ..
     } = match recovered {
         Ok(recovered) => recovered,
         Err(error) => {

@@ -71,7 +71,7 @@ pub use page::{PAGE_BYTES, PageBuf};
 pub use pelton_rings::LentMemory;
 pub use position::{ParsePositionError, Position};
 pub use recovery::scan::ReadAt;
-pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
+pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};
 pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
 pub use segment::table::INDEX_RECORD_BYTES;
 pub use shared_tail::{

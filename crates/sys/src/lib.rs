@@ -71,6 +71,7 @@ pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};
 pub use fs::mapped::MappedWords;
 pub use fs::memory::{MEMORY_ALIGN, Memory};
+pub use fs::overwrite::own_blocks;
 pub use fs::reserve::{Reserve, disable_copy_on_write};
 pub use host::limits::{
     RawLimits, Switches, process_rss_bytes, raw_fdatasync_ns, raw_limits, raw_read_bytes_per_s,

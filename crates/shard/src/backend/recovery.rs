@@ -4,10 +4,13 @@ use std::io;
 use std::path::Path;
 
 use pelton_broker::storage::{
-    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
+    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId,
+    SegmentInfo, Truncated, Unwritten,
 };
 use pelton_ordered::{Entry, OrderedMap};
-use pelton_sys::{Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, zero_range};
+use pelton_sys::{
+    Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, own_blocks, zero_range,
+};
 
 use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::{TAIL_FILE, failed, list_segments};
@@ -54,19 +57,20 @@ impl SegmentReader<'_> {
     }
 }
 
-/// Recovers the log in `dir` and applies its repairs in order.
-pub(crate) fn recover(dir: &AnchoredPath, options: LogOptions) -> Result<Recovered, OpenError> {
+/// Recovers the log in `dir`, and applies its repairs in order. `data_dir` has the reserve of the metadata.
+pub(crate) fn recover(
+    (data_dir, dir): (&AnchoredPath, &AnchoredPath),
+    options: LogOptions,
+    monitor: &Monitor,
+) -> Result<Recovered, OpenError> {
     let segments = list_segments(dir)?;
     let mut reader = SegmentReader::new(dir);
     // A pack is synced before the log refers to it.
     for info in segments.iter().filter(|info| !info.id.is_pack()) {
-        let path = dir.join(info.id.to_string());
-        // After a failed sync the page cache can hold data that the disk lacks. Best effort.
-        let file = SegmentFile::open(&path, Access::Read, false);
-        let _ = file.and_then(|file| file.sync_data().and_then(|()| file.forget()));
+        drop_cached_pages(&dir.join(info.id.to_string()), monitor)?;
     }
     let mut read = |segment, offset, into: &mut [u8]| reader.read(segment, offset, into);
-    let recovered =
+    let mut recovered =
         Log::recover(options, &segments, &mut read).map_err(|source| OpenError::Recover {
             dir: dir.shown(),
             source,
@@ -77,10 +81,100 @@ pub(crate) fn recover(dir: &AnchoredPath, options: LogOptions) -> Result<Recover
         path: dir.shown(),
         source,
     })?;
+    for truncated in &recovered.truncated {
+        restore_length(dir, truncated, monitor)?;
+    }
+    let unwritten = std::mem::take(&mut recovered.unwritten);
+    let (spares, open): (Vec<_>, _) = unwritten.iter().partition(|it| it.is_spare);
+    // The repairs overwrite blocks too. Any error returns below, after the spares have made room.
+    let _ = own_open_segment((data_dir, dir), &open);
     for repair in &recovered.repairs {
         apply_repair(dir, repair)?;
     }
+    for Unwritten { segment, range, .. } in spares {
+        if own_blocks(&dir.join(segment.to_string()), range.clone()).is_err() {
+            // The log then tries to create another, and so learns that the disk is full.
+            apply_repair(dir, &Repair::Unlink(*segment))?;
+            recovered.forget_spare(*segment);
+        }
+    }
+    if let Err(error) = own_open_segment((data_dir, dir), &open) {
+        monitor.report(
+            FailureKind::DiskError,
+            format_args!(
+                "{error}; a write to it can fail, so make space or delete the copies of the \
+                 directory, and open the engine again"
+            ),
+        );
+    }
     Ok(recovered)
+}
+
+/// Makes recovery read what the disk has, and not what the page cache has.
+///
+/// If the kernel fails to write a page back, it keeps the page and counts it as clean. It reports that to
+/// one sync only, which may be this one. A log that continued after such a page would be damaged once the
+/// cache is gone.
+fn drop_cached_pages(path: &AnchoredPath, monitor: &Monitor) -> Result<(), OpenError> {
+    // Reading the file reports why it cannot be opened.
+    let Ok(file) = SegmentFile::open(path, Access::Read, false) else {
+        return Ok(());
+    };
+    let Err(error) = file.sync_data() else {
+        // The error may have gone to the previous run. Some sandboxes refuse this call.
+        let _ = file.forget();
+        return Ok(());
+    };
+    monitor.report(
+        FailureKind::DiskError,
+        format_args!(
+            "the disk has not stored the last writes to {} ({error}); the newest entries of Written \
+             topics may be lost",
+            path.display()
+        ),
+    );
+    file.forget().map_err(failed(path))
+}
+
+/// Reports a segment that has been cut short, and extends it with zeros, so that it is reported only once.
+fn restore_length(
+    dir: &AnchoredPath,
+    &Truncated { file, made_bytes }: &Truncated,
+    monitor: &Monitor,
+) -> Result<(), OpenError> {
+    let path = dir.join(file.id.to_string());
+    report_truncated(monitor, &path, (file.bytes, made_bytes));
+    let extended = (path.open_file(Access::ReadWrite)).and_then(|it| it.set_len(made_bytes));
+    let path = path.shown();
+    extended.map_err(|source| OpenError::Repair { path, source })
+}
+
+/// Counts and logs a file that has only `bytes` of the length with which it was made.
+pub(crate) fn report_truncated(
+    monitor: &Monitor,
+    path: &AnchoredPath,
+    (bytes, made_bytes): (u64, u64),
+) {
+    monitor.report(
+        FailureKind::FileTruncated,
+        format_args!(
+            "{} has {bytes} of its {made_bytes} bytes; any entries in the rest are lost",
+            path.display()
+        ),
+    );
+}
+
+/// Makes sure that the rest of the open segment can be written, even with the space of the reserves. A
+/// write that fails would poison the log, and no consumer could then free the disk.
+fn own_open_segment(
+    (data_dir, dir): (&AnchoredPath, &AnchoredPath),
+    open: &[&Unwritten],
+) -> io::Result<()> {
+    open.iter()
+        .try_for_each(|Unwritten { segment, range, .. }| {
+            let path = dir.join(segment.to_string());
+            Reserves::new(data_dir, dir, range.end).spend(|| own_blocks(&path, range.clone()))
+        })
 }
 
 fn apply_repair(dir: &AnchoredPath, repair: &Repair) -> Result<(), OpenError> {

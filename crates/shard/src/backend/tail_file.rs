@@ -14,9 +14,10 @@ use pelton_sys::{Access, AnchoredPath, MappedWords, log};
 
 use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::TAIL_FILE;
+use crate::backend::recovery::report_truncated;
 use crate::backend::{Backend, BackendDone};
 use crate::error::OpenError;
-use crate::health::FileWatch;
+use crate::health::{FileWatch, Monitor};
 
 /// How often a replay looks for the completion of an operation.
 const POLL: Duration = Duration::from_micros(100);
@@ -29,6 +30,14 @@ pub(crate) fn read(folder: &AnchoredPath) -> Result<Option<TailFile>, OpenError>
         Ok(file) => Ok(file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(replay_error(folder, error)),
+    }
+}
+
+/// Counts and logs a file that has been cut short. A crash can leave a new one empty.
+pub(crate) fn check_length(folder: &AnchoredPath, monitor: &Monitor) {
+    let path = folder.join(TAIL_FILE);
+    if let Ok(bytes @ 1..TailFile::BYTES) = path.status().map(|it| it.bytes) {
+        report_truncated(monitor, &path, (bytes, TailFile::BYTES));
     }
 }
 

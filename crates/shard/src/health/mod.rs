@@ -51,7 +51,7 @@ failure_kinds! {
     DiskFull = ERROR "disk_full",
     /// The log began to refuse sends because no segment can be created, although there is space.
     NoSegment = ERROR "no_segment",
-    /// An operation on a segment file failed.
+    /// An operation on a segment file failed, or recovery learned that a write had failed.
     DiskError = WARN "disk_error",
     /// A stored entry failed verification.
     DamagedEntry = ERROR "damaged_entry",
@@ -77,6 +77,8 @@ failure_kinds! {
     FilesLost = ERROR "files_lost",
     /// The data directory was renamed while the engine was running. The engine goes on using it.
     DirectoryMoved = WARN "directory_moved",
+    /// Recovery found a file that is shorter than it was made, so entries may be lost.
+    FileTruncated = ERROR "file_truncated",
 }
 
 /// Why a shard cannot store or serve messages.

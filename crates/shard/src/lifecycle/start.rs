@@ -286,21 +286,23 @@ impl ShardConfig {
         options: LogOptions,
     ) -> Result<(Recovered, bool), OpenError> {
         let dir = &data.folders[self.links.shared.index as usize];
-        let mut recovered = recover(dir, options.clone())?;
+        let monitor = Arc::clone(&self.links.shared.monitor);
+        let mut recovered = recover((&data.path, dir), options.clone(), &monitor)?;
         self.report(&dir.shown(), &recovered.report);
         let Some(file) = tail_file::read(dir)? else {
             return Ok((recovered, false));
         };
+        tail_file::check_length(dir, &monitor);
         // The file continues the end of the log. If the loss of that is accepted, so is the file's.
         if recovered.report.reached.is_none() {
             let loaded = recovered.log.load_tail(&file);
-            let Shared { index, monitor, .. } = &*self.links.shared;
-            report_replay(monitor, &dir.shown(), loaded.discarded);
+            let index = self.links.shared.index;
+            report_replay(&monitor, &dir.shown(), loaded.discarded);
             if loaded.entries > 0 {
                 let disk = Device::Local(Box::new(self.open_disk(data, poller)?));
                 let is_stored = tail_file::replay(&mut recovered.log, Backend::new(disk), dir)?;
                 drop(recovered);
-                recovered = recover(dir, options)?;
+                recovered = recover((&data.path, dir), options, &monitor)?;
                 if !is_stored {
                     tail_file::keep(&file, &mut recovered.log, dir)?;
                     let note = format!("the tail file of shard {index} waits for disk space");

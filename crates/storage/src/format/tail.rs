@@ -44,6 +44,9 @@ const SYNCED_END: usize = 4;
 pub struct TailFile(Vec<u8>);
 
 impl TailFile {
+    /// The length with which a file is made.
+    pub const BYTES: u64 = FILE_BYTES as u64;
+
     /// Returns the contents of a new file.
     #[must_use]
     pub fn empty() -> TailFile {

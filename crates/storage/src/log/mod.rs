@@ -23,11 +23,11 @@ use crate::event::{Appended, Events, LogEvent, Refused};
 use crate::format::description::Description;
 use crate::format::entry::PAYLOAD_BYTES_MAX;
 use crate::log::format_gate::FormatGate;
-use crate::op::{DiskDone, DiskError, DiskOp, Execute};
+use crate::op::{DiskDone, DiskError, DiskOp, Execute, SegmentId};
 use crate::options::Options;
 use crate::recovery::rebuild::rebuild;
 use crate::recovery::scan::ReadAt;
-use crate::recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
+use crate::recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};
 use crate::stats::LogStats;
 use crate::store::Store;
 use crate::topic::cursor::CursorState;
@@ -70,6 +70,18 @@ pub struct Recovered {
     pub topics: Vec<TopicKey>,
     /// A summary for diagnostics.
     pub report: RecoverReport,
+    /// Segments that have been cut short. That is normal only where files grow with their writes.
+    pub truncated: Vec<Truncated>,
+    /// The rest of the open segment, and then the spares.
+    pub unwritten: Vec<Unwritten>,
+}
+
+impl Recovered {
+    /// Makes the log forget a spare whose file the caller has removed.
+    pub fn forget_spare(&mut self, segment: SegmentId) {
+        let store = self.log.store.as_mut().expect("it was recovered");
+        store.segments_mut().forget_spare(segment);
+    }
 }
 
 impl Log {
@@ -110,6 +122,8 @@ impl Log {
             },
             repairs: parts.repairs,
             report: parts.report,
+            truncated: parts.truncated,
+            unwritten: parts.unwritten,
         })
     }
 

@@ -7,6 +7,8 @@ pub(crate) mod rebuild;
 pub(crate) mod replay;
 pub(crate) mod scan;
 
+use std::ops::Range;
+
 use crate::op::{DiskError, SegmentId};
 
 /// A segment or pack found in the directory.
@@ -43,6 +45,26 @@ pub enum Repair {
     Sync(SegmentId),
     /// Remove the file and sync the directory: it holds nothing and cannot be used.
     Unlink(SegmentId),
+}
+
+/// A segment whose file is shorter than its header says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Truncated {
+    /// The file.
+    pub file: SegmentInfo,
+    /// The length with which it was made.
+    pub made_bytes: u64,
+}
+
+/// The part of a segment that the log will overwrite, and for which it expects to need no new space.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unwritten {
+    /// The file.
+    pub segment: SegmentId,
+    /// The byte offsets.
+    pub range: Range<u64>,
+    /// False for the segment in which the log continues.
+    pub is_spare: bool,
 }
 
 /// A summary of a recovery.
@@ -150,7 +172,8 @@ pub enum RecoverError {
     },
     /// A file could not be read.
     #[error(
-        "{segment} could not be read at byte {offset}: {error}; make sure that the disk is healthy"
+        "{segment} could not be read at byte {offset}: {error}; make sure that the disk is healthy, \
+         and if a write to it has failed, unmount the file system and mount it again"
     )]
     Read {
         /// File.

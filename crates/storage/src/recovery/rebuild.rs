@@ -1,5 +1,7 @@
 //! Builds the segment table, indexes and cursors from the scanned files, and lists the repairs.
 
+use std::ops::Range;
+
 use pelton_ordered::OrderedMap;
 
 use crate::entry::TopicKey;
@@ -13,7 +15,7 @@ use crate::recovery::index::{Found, IndexBuilder};
 use crate::recovery::packs::{damaged, read_directory};
 use crate::recovery::replay::replay;
 use crate::recovery::scan::ReadAt;
-use crate::recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
+use crate::recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};
 use crate::segment::packs::PackFile;
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 use crate::store::Store;
@@ -32,6 +34,8 @@ pub(crate) struct Rebuilt {
     pub(crate) topics: Topics,
     pub(crate) repairs: Vec<Repair>,
     pub(crate) report: RecoverReport,
+    pub(crate) truncated: Vec<Truncated>,
+    pub(crate) unwritten: Vec<Unwritten>,
 }
 
 /// Recovers a log from its files.
@@ -68,6 +72,7 @@ pub(crate) fn rebuild(
         indexes: OrderedMap::new(),
         next_ledger,
         repairs: Vec::new(),
+        unwritten: Vec::new(),
         report: RecoverReport {
             clean: is_clean(chained) && files.list.iter().all(|it| it.scan.orphans.is_empty()),
             end: found,
@@ -120,6 +125,8 @@ pub(crate) fn rebuild(
         topics: Topics::new(options, state.topics, next_ledger, epoch),
         repairs: state.repairs,
         report: state.report,
+        truncated: files.list.iter().filter_map(truncation).collect(),
+        unwritten: state.unwritten,
     })
 }
 
@@ -130,6 +137,7 @@ struct Rebuilder {
     indexes: OrderedMap<TopicKey, IndexBuilder>,
     next_ledger: u64,
     repairs: Vec<Repair>,
+    unwritten: Vec<Unwritten>,
     report: RecoverReport,
 }
 
@@ -221,6 +229,7 @@ impl Rebuilder {
         } else {
             let footer = (scan.footer).resume(&first, scan.blocks, &scan.starts, &scan.ends);
             self.chain.resume(scan.end_page, footer);
+            self.note_unwritten(id, offset_of(last.page as usize)..header.bytes, false);
             SegmentState::Active
         };
         let slot = self.segments.insert(id, header.bytes, state);
@@ -257,7 +266,18 @@ impl Rebuilder {
                 return self.segments.reserve_id(id);
             }
         };
+        if state != SegmentState::Freed(1) {
+            self.note_unwritten(id, offset_of(1)..bytes, state == SegmentState::Ready);
+        }
         self.segments.insert(id, bytes, state);
+    }
+
+    fn note_unwritten(&mut self, segment: SegmentId, range: Range<u64>, is_spare: bool) {
+        self.unwritten.push(Unwritten {
+            segment,
+            range,
+            is_spare,
+        });
     }
 
     /// Zeroes the file's blocks beyond the end of the chain, so that they cannot line up with new
@@ -307,6 +327,15 @@ impl Rebuilder {
         }
         Ok(())
     }
+}
+
+/// A header is written only after the whole file has been made, so no crash leaves a file like this.
+fn truncation(file: &ScannedFile) -> Option<Truncated> {
+    let made_bytes = file.header?.bytes;
+    (file.info.bytes < made_bytes).then_some(Truncated {
+        file: file.info,
+        made_bytes,
+    })
 }
 
 /// Returns whether the chain ends with the barrier of a clean shutdown: an empty block before which

@@ -250,6 +250,12 @@ impl Segments {
         self.in_state(SegmentState::Ready).map(|(slot, _)| slot)
     }
 
+    pub(crate) fn forget_spare(&mut self, id: SegmentId) {
+        if let Some(slot) = self.find(|it| it.state == SegmentState::Ready && it.id == id) {
+            self.remove(slot);
+        }
+    }
+
     /// Starts removing a spare of less than `bytes`. Nothing in the log refers to a spare.
     pub(super) fn discard_spare_below(&mut self, bytes: u64) -> Option<SegmentSlot> {
         let slot = self.find(|it| it.state == SegmentState::Ready && it.bytes < bytes)?;

@@ -9,7 +9,8 @@ use crate::disk::op::{FileTask, Fill};
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::SegmentFile;
 use crate::fs::memory::Memory;
-use crate::fs::reserve::{Reserve, is_copied_on_write, take_space};
+use crate::fs::overwrite::own_blocks;
+use crate::fs::reserve::{Reserve, is_left_copied_on_write, take_space};
 use crate::syscall::{record_effect, with_path};
 
 /// Zeros are synced in chunks of this size. Concurrent commits had a p99 of 0.36 ms with it, and of
@@ -47,6 +48,16 @@ impl Reserves {
     pub fn restore(&self) {
         self.metadata.restore();
         self.appends().restore();
+    }
+
+    /// Runs `allocate`, and repeats it with space from the reserves while the disk is full. Half of the
+    /// metadata's stays.
+    ///
+    /// # Errors
+    /// The last error of `allocate`.
+    pub fn spend(&self, mut allocate: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        (self.appends().spend(&mut allocate, || false))
+            .or_else(|_| self.metadata.spend(allocate, || true))
     }
 
     /// Returns the reserve of [`FileTask::Append`].
@@ -194,6 +205,7 @@ fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &Memory) -> io::Resul
         // Make the rename durable first. The new header may reach the disk at any time after the
         // write, and under the old name recovery would treat it as corruption.
         to.parent().sync_dir()?;
+        take_space(|| own_blocks(to, 0..to.status()?.bytes))?;
         write_header(&SegmentFile::open(to, Access::ReadWrite, false)?, header)
     };
     finish().map(|()| header.len()).map_err(|error| {
@@ -205,8 +217,7 @@ fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &Memory) -> io::Resul
 /// Space that moved from the reserve into appended files would never return if every freed file
 /// were recycled. Neither would the files from before copy-on-write was disabled go away.
 fn is_better_removed(path: &AnchoredPath, reserves: Option<&Reserves>) -> bool {
-    reserves.is_some_and(|it| it.appends().is_low())
-        || is_copied_on_write(path) && !is_copied_on_write(&path.parent())
+    reserves.is_some_and(|it| it.appends().is_low()) || is_left_copied_on_write(path)
 }
 
 fn append(

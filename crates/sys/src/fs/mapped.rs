@@ -112,6 +112,8 @@ impl MappedWords {
     pub fn create(path: &AnchoredPath, contents: &[u8]) -> io::Result<MappedWords> {
         let mut file = path.open_file(Access::CreateNew)?;
         let mut map = || {
+            // A crash then leaves no short file, which would look like one that has been cut.
+            file.set_len(contents.len() as u64)?;
             // Small writes keep the page cache from using large folios, which are dirtied whole.
             for chunk in contents.chunks(64 << 10) {
                 file.write_all(chunk)?;

@@ -10,4 +10,5 @@ pub(crate) mod kv;
 pub(crate) mod lock;
 pub(crate) mod mapped;
 pub(crate) mod memory;
+pub(crate) mod overwrite;
 pub(crate) mod reserve;

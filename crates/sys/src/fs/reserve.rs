@@ -149,8 +149,12 @@ pub fn disable_copy_on_write(dir: &AnchoredPath) {
     }
 }
 
-/// Returns whether `path` is a file on btrfs that is copied on write.
-pub(crate) fn is_copied_on_write(path: &AnchoredPath) -> bool {
+/// Returns whether `path` is a file on btrfs that is copied on write, although a new one in its place would not be.
+pub(crate) fn is_left_copied_on_write(path: &AnchoredPath) -> bool {
+    is_copied_on_write(path) && !is_copied_on_write(&path.parent())
+}
+
+fn is_copied_on_write(path: &AnchoredPath) -> bool {
     let flags = path
         .open_file(Access::Read)
         .ok()

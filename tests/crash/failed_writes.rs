@@ -1,7 +1,8 @@
 //! Writes fail, the program is killed, the disk recovers, and the file system is mounted again.
 //!
-//! After a failed write-back, the page cache has blocks that the disk lacks. If recovery took those for
-//! stored, the next run would give receipts on a log that is damaged as soon as the cache is gone.
+//! After a failed write-back, the page cache has blocks that the disk lacks. If recovery took those
+//! for stored, the next run would give receipts on a log that is damaged as soon as the cache is
+//! gone.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -34,7 +35,8 @@ fn try_open(dir: &Path) -> Result<Engine, OpenError> {
     Engine::builder(dir).segment_bytes(SEGMENT_BYTES).open()
 }
 
-/// Obeys lines such as `synced FIRST COUNT`, and answers each with the receipts and the count of poisonings.
+/// Obeys lines such as `synced FIRST COUNT`, and answers each with the receipts and the count of
+/// poisonings.
 fn run_child(dir: &Path) {
     let engine = try_open(dir).expect("it opens");
     drop(subscribe(&engine));
@@ -104,7 +106,8 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
     Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == "log")))
 }
 
-/// Kills a program whose writes fail, and returns its receipts. `round` varies how much it has sent.
+/// Kills a program whose writes fail, and returns its receipts. `round` varies how much it has
+/// sent.
 fn fail_and_kill(disk: &LoopDisk, dir: &Path, kill: Kill, round: u64) -> Sent {
     let (mut program, mut sent) = (Program::start(dir), Sent::default());
     if kill != Kill::AfterCommitError {
@@ -205,12 +208,14 @@ fn every_synced_receipt_survives_failed_writes_on_ext4_and_xfs() {
 
 #[test]
 fn a_segment_that_was_cut_short_after_a_kill_is_counted_once() {
-    // The first cut is in the last commits, the second in the unused rest, and the third in a spare.
+    // The first cut is in the last commits, the second in the unused rest, and the third in a
+    // spare.
     for (file, kept) in [(0, 40_000), (0, 900_000), (1, 8_192)] {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let mut program = Program::start(dir.path());
         program.send(("synced", 0, 40), &mut Sent::default());
-        // The spares are created one after the other, so the second has its header once there is a third.
+        // The spares are created one after the other, so the second has its header once there is a
+        // third.
         while segments(dir.path()).len() < 3 {
             program.send(("synced", 0, 0), &mut Sent::default());
         }

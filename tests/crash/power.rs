@@ -110,8 +110,8 @@ impl LoopDisk {
             .open(disk.image());
         let (bytes, options) = match file_system {
             "xfs" => (XFS_BYTES, "-q"),
-            // Disable lazy initialization, which would write in the background. Use whole pages, and leave
-            // room beside the journal on a thin disk.
+            // Disable lazy initialization, which would write in the background. Use whole pages,
+            // and leave room beside the journal on a thin disk.
             _ => (
                 DISK_BYTES,
                 "-q -F -E lazy_itable_init=0,lazy_journal_init=0 -b 4096 -J size=8",
@@ -205,8 +205,8 @@ impl LoopDisk {
         crate::faults::fill(self.work.path())
     }
 
-    /// Has the kernel write its page cache back, as it does by itself after some time. Like that, it
-    /// leaves any error to the next sync of the file.
+    /// Has the kernel write its page cache back, as it does by itself after some time. Like that,
+    /// it leaves any error to the next sync of the file.
     pub(crate) fn write_back(&self) {
         let _may_fail = run(Command::new("sync").arg("-f").arg(&self.mount));
     }

@@ -101,8 +101,8 @@ pub(crate) fn merge_into<T: Args>(
     Ok((parsed, matches))
 }
 
-/// Describes what becomes of a value that is not of the type of its key. Such files have worked, so they
-/// are not refused.
+/// Describes what becomes of a value that is not of the type of its key. Such files have worked, so
+/// they are not refused.
 fn doubt(key: &clap::Arg, value: &Value) -> Option<String> {
     let is_list = key.get_value_delimiter().is_some() || key.get_id() == "cpus";
     let is_boolean = key.get_value_parser().type_id() == TypeId::of::<bool>();

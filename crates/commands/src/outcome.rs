@@ -145,7 +145,8 @@ pub(crate) fn warn(line: &str) {
     let _ = writeln!(io::stderr(), "pelton: {}", printable(line));
 }
 
-/// Warns of each flag that is set and has no effect. A row has whether that is so, the flag and the reason.
+/// Warns of each flag that is set and has no effect. A row has whether that is so, the flag and the
+/// reason.
 pub(crate) fn warn_of_ignored(flags: &[(bool, &str, &str)]) {
     for (_, flag, why) in flags.iter().filter(|it| it.0) {
         warn(&format!("{flag} has no effect {why}"));

@@ -1,7 +1,8 @@
 //! Finds the settings of policies, rates and engines that have no effect.
 //!
-//! Released programs may pass them, so they get the warning `option_ignored` instead of an error. Each
-//! text names the setting and the remedy. `SubscribeOption` does the same for the options of a consumer.
+//! Released programs may pass them, so they get the warning `option_ignored` instead of an error.
+//! Each text names the setting and the remedy. `SubscribeOption` does the same for the options of a
+//! consumer.
 
 use pelton_shard::Warnings;
 
@@ -18,7 +19,8 @@ pub(crate) fn warn(to: &Warnings, subject: &str, checks: &[(bool, &str)]) {
     }
 }
 
-/// Returns whether the first delay is longer than the maximum. A maximum of zero means no delay at all.
+/// Returns whether the first delay is longer than the maximum. A maximum of zero means no delay at
+/// all.
 pub(crate) fn is_reversed(backoff: Backoff) -> bool {
     (1..backoff.initial_ms).contains(&backoff.max_ms)
 }

@@ -1,8 +1,9 @@
-//! Syncs the topic of a receipt, for an ack that [must not be durable first](needs_sync_before_ack).
+//! Syncs the topic of a receipt, for an ack that [must not be durable
+//! first](needs_sync_before_ack).
 //!
-//! A receipt of a `Written` topic can be that of a send which has cost only nanoseconds, so it holds no
-//! reference to its engine. It has the engine's id instead, and a list of the process's engines leads from
-//! there to the shard. So a job can wait for a message in any engine.
+//! A receipt holds no `Arc` of its engine, because that would slow the fast path. It has the
+//! engine's id instead, and a list of the process's engines leads from there to the shard. So a job
+//! can wait for a message in any engine.
 
 use std::sync::{Arc, Weak};
 
@@ -15,7 +16,8 @@ use crate::pending::Pending;
 use crate::port::{Request, RequestError, TopicId, TopicOp, needs_sync_before_ack};
 use crate::shards::Shards;
 
-/// The engines of this process. A forked child could inherit a lock while it is held, so there is none.
+/// The engines of this process. A forked child could inherit a lock while it is held, so there is
+/// none.
 static ENGINES: ArcSwapOption<Vec<Weak<Shards>>> = ArcSwapOption::const_empty();
 
 /// Keeps an engine in the list until it is dropped.
@@ -60,7 +62,8 @@ impl WrittenTopic {
         }
     }
 
-    /// Returns the topic if it has to be synced before its entry replaces one of the durability `original`.
+    /// Returns the topic if it has to be synced before its entry replaces one of the durability
+    /// `original`.
     pub(crate) fn to_sync_for(self, original: Durability) -> Option<WrittenTopic> {
         let is_written = self != WrittenTopic::NONE;
         (is_written && needs_sync_before_ack(original, Durability::Written)).then_some(self)

@@ -12,7 +12,8 @@ use std::marker::PhantomData;
 
 use crate::sync::{Arc, AtomicUsize, Ordering};
 
-/// Whether the top byte of a pointer can have a tag, as it does on AArch64 with memory tagging or HWASan.
+/// Whether the top byte of a pointer can have a tag, as it does on AArch64 with memory tagging or
+/// HWASan.
 const HAS_TAGS: bool = cfg!(target_arch = "aarch64");
 
 /// Linux gives a process only addresses of this many bits, unless it asks for higher ones.

@@ -37,7 +37,7 @@ pub enum SubscribeOption {
     LongFirstDelay,
     /// The delivery time or the deadline of a message.
     MessageTimes,
-    /// The policy's wish for dead letters of late messages, without a dead-letter policy.
+    /// The `deadline_action` `DeadLetter`, on a topic without a dead-letter policy.
     LateLetters,
 }
 

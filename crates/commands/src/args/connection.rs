@@ -41,8 +41,8 @@ pub(crate) struct SecurityArgs {
 }
 
 impl SecurityArgs {
-    /// Returns whether a flag names a file. The variables of the environment apply to every command, so
-    /// they do not count.
+    /// Returns whether a flag names a file. The variables of the environment apply to every
+    /// command, so they do not count.
     pub(super) fn has_flags(&self) -> bool {
         let is_flag = |path: &Option<PathBuf>, variable| {
             path.as_ref()

@@ -38,8 +38,8 @@ pub(super) fn at_least_1<T: TryFrom<u64> + Default + PartialOrd>(text: &str) -> 
     value.ok_or_else(|| "expected an integer of at least 1, such as 500 or 100k".into())
 }
 
-/// Parses a duration of any length. A comma is a decimal point there, which gets a warning where it looks like
-/// a separator of thousands.
+/// Parses a duration of any length. A comma is a decimal point there, which gets a warning where it
+/// looks like a separator of thousands.
 pub(super) fn any_duration(text: &str) -> Result<Duration, String> {
     // A flag is parsed again if its command has a configuration file.
     static WARNED: Once = Once::new();

@@ -85,8 +85,9 @@ impl ProducerBuilder {
 
     /// Sets the epoch that [`Producer::topic_epoch`] returned for an earlier producer.
     ///
-    /// Opening with an exclusive [access](ProducerBuilder::access) then fails if another producer has had
-    /// that in the meantime. A producer with shared access ignores the epoch, with a warning.
+    /// Opening with an exclusive [access](ProducerBuilder::access) then fails if another producer
+    /// has had that in the meantime. A producer with shared access ignores the epoch, with a
+    /// warning.
     pub fn topic_epoch(mut self, epoch: u64) -> ProducerBuilder {
         self.topic_epoch = Some(epoch);
         self

@@ -183,8 +183,9 @@ impl Job {
         Some(message)
     }
 
-    /// Like [`Job::end`], and also returns what the ack waits for. If the application still refers to the job, as
-    /// from a task that it has spawned, `this` is replaced. So it is the only reference afterwards.
+    /// Like [`Job::end`], and also returns what the ack waits for. If the application still refers
+    /// to the job, as from a task that it has spawned, `this` is replaced. So it is the only
+    /// reference afterwards.
     pub(super) fn end_shared(
         this: &mut Arc<Job>,
     ) -> (Option<ReceivedMessage>, Option<Replacements>) {

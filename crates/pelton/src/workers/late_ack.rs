@@ -1,8 +1,9 @@
 //! Jobs whose ack waits for receipts, while their worker goes on.
 //!
 //! A [`LateAck`] registers a waker with its receipts, and the thread that calls that waker settles the job.
-//! That is usually the shard's, so the ack does not depend on what the worker runs by then. If a topic
-//! has to be synced after its receipts, the reply to that request settles the job in the same way.
+//! That is usually the shard's, so the ack does not depend on what the worker runs by then. If a
+//! topic has to be synced after its receipts, the reply to that request settles the job in the same
+//! way.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,8 +23,8 @@ impl Job {
     /// Makes the job's ack wait for `receipt`, such as that of a [follow-up](Job::send_follow_up).
     ///
     /// If the function returns `Ok`, the job is acked once all such messages are stored, and the
-    /// attempt fails if one is not. Between durable topics it also waits for their sync, so neither a
-    /// crash nor a power cut keeps the ack and loses them. The job's
+    /// attempt fails if one is not. Between durable topics it also waits for their sync, so neither
+    /// a crash nor a power cut keeps the ack and loses them. The job's
     /// [timeout](super::WorkersBuilder::timeout), a stop and the later jobs of its key all treat it
     /// as running until then.
     ///
@@ -54,8 +55,8 @@ impl Job {
         self.replacements().has_any() && ((is_keyed && self.is_in_batch()) || is_plain())
     }
 
-    /// Waits for the receipts of [`Job::ack_after`], so that the ack no longer has to. Only within a batch of
-    /// a keyed pool does it also wait for their syncs.
+    /// Waits for the receipts of [`Job::ack_after`], so that the ack no longer has to. Only within
+    /// a batch of a keyed pool does it also wait for their syncs.
     pub(super) async fn await_receipts(&self, is_keyed: bool) -> Result<(), JobError> {
         let Replacements { receipts, unsynced } = self.replacements().take().unwrap_or_default();
         for receipt in receipts {

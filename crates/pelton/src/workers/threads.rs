@@ -53,7 +53,8 @@ impl Workers {
             run,
             work,
         };
-        // Finding the CPUs of the process can take a look at every thread, so it is done once for all.
+        // Finding the CPUs of the process can take a look at every thread, so it is done once for
+        // all.
         let cpus = cpus_allowed();
         let _ = (0..run.workers.options.concurrency).all(|index| threads.start(index, cpus));
         threads.supervise(Duration::MAX, Run::is_stopped);

@@ -9,7 +9,7 @@ use pelton_broker::storage::{
 };
 use pelton_ordered::{Entry, OrderedMap};
 use pelton_sys::{
-    Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, own_blocks, zero_range,
+    Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, own_blocks, take_space, zero_range,
 };
 
 use crate::backend::disk_error::to_disk_error;
@@ -57,7 +57,8 @@ impl SegmentReader<'_> {
     }
 }
 
-/// Recovers the log in `dir`, and applies its repairs in order. `data_dir` has the reserve of the metadata.
+/// Recovers the log in `dir`, and applies its repairs in order. `data_dir` has the reserve of the
+/// metadata.
 pub(crate) fn recover(
     (data_dir, dir): (&AnchoredPath, &AnchoredPath),
     options: LogOptions,
@@ -86,13 +87,19 @@ pub(crate) fn recover(
     }
     let unwritten = std::mem::take(&mut recovered.unwritten);
     let (spares, open): (Vec<_>, _) = unwritten.iter().partition(|it| it.is_spare);
-    // The repairs overwrite blocks too. Any error returns below, after the spares have made room.
+    // The repairs overwrite blocks too. After an error this is tried again below, because
+    // removing a spare can free some space.
     let _ = own_open_segment((data_dir, dir), &open);
     for repair in &recovered.repairs {
         apply_repair(dir, repair)?;
     }
     for Unwritten { segment, range, .. } in spares {
-        if own_blocks(&dir.join(segment.to_string()), range.clone()).is_err() {
+        let path = dir.join(segment.to_string());
+        if let Err(error) = take_space(|| own_blocks(&path, range.clone())) {
+            monitor.report(
+                FailureKind::DiskError,
+                format_args!("{error}; this spare is removed"),
+            );
             // The log then tries to create another, and so learns that the disk is full.
             apply_repair(dir, &Repair::Unlink(*segment))?;
             recovered.forget_spare(*segment);
@@ -112,9 +119,9 @@ pub(crate) fn recover(
 
 /// Makes recovery read what the disk has, and not what the page cache has.
 ///
-/// If the kernel fails to write a page back, it keeps the page and counts it as clean. It reports that to
-/// one sync only, which may be this one. A log that continued after such a page would be damaged once the
-/// cache is gone.
+/// If the kernel fails to write a page back, it keeps the page and counts it as clean. It reports
+/// that to one sync only, which may be this one. A log that continued after such a page would be
+/// damaged once the cache is gone.
 fn drop_cached_pages(path: &AnchoredPath, monitor: &Monitor) -> Result<(), OpenError> {
     // Reading the file reports why it cannot be opened.
     let Ok(file) = SegmentFile::open(path, Access::Read, false) else {
@@ -136,7 +143,8 @@ fn drop_cached_pages(path: &AnchoredPath, monitor: &Monitor) -> Result<(), OpenE
     file.forget().map_err(failed(path))
 }
 
-/// Reports a segment that has been cut short, and extends it with zeros, so that it is reported only once.
+/// Reports a segment that has been cut short, and extends it with zeros, so that it is reported
+/// only once.
 fn restore_length(
     dir: &AnchoredPath,
     &Truncated { file, made_bytes }: &Truncated,
@@ -164,8 +172,8 @@ pub(crate) fn report_truncated(
     );
 }
 
-/// Makes sure that the rest of the open segment can be written, even with the space of the reserves. A
-/// write that fails would poison the log, and no consumer could then free the disk.
+/// Makes sure that the rest of the open segment can be written, even with the space of the
+/// reserves. A write that fails would poison the log, and no consumer could then free the disk.
 fn own_open_segment(
     (data_dir, dir): (&AnchoredPath, &AnchoredPath),
     open: &[&Unwritten],

@@ -13,8 +13,8 @@ use crate::names::AmbiguousNames;
 use crate::partition::{self, Follower};
 use crate::port::{Precedences, ShardHandle};
 
-/// The id by which handles know a topic has its first shard above this many bits, and below them its id in
-/// that shard. That allows 2^6 shards of 2^26 topics.
+/// The id by which handles know a topic has its first shard above this many bits, and below them
+/// its id in that shard. That allows 2^6 shards of 2^26 topics.
 pub(crate) const INDEX_BITS: u32 = 26;
 const _: () = assert!(crate::SHARDS_MAX <= 1 << (u32::BITS - INDEX_BITS));
 
@@ -127,7 +127,8 @@ impl Owners {
         self.at(self.routes.shard_of(topic))
     }
 
-    /// Returns the shard on which a topic was opened. If the topic has moved, that shard redirects requests.
+    /// Returns the shard on which a topic was opened. If the topic has moved, that shard redirects
+    /// requests.
     #[must_use]
     pub fn first_of(&self, topic: TopicId) -> &ShardHandle {
         self.at(topic.0 >> INDEX_BITS)

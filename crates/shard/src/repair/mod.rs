@@ -46,8 +46,8 @@ const PULSAR_PREFIX: &str = "persistent://public/default/";
 pub fn repair(dir: &Path) -> Result<RepairReport, OpenError> {
     let dir = &open_dir(dir)?;
     let lock = DirLock::take_read_only(dir)?;
-    // Only a repair that changes something takes this lock, because it writes the lock file. On NFS, the
-    // first one does not exclude other repairs.
+    // Only a repair that changes something takes this lock, because it writes the lock file. On
+    // NFS, the first one does not exclude other repairs.
     let lock_for_writing = || {
         drop(lock);
         DirLock::take(dir)

@@ -70,7 +70,8 @@ pub struct Recovered {
     pub topics: Vec<TopicKey>,
     /// A summary for diagnostics.
     pub report: RecoverReport,
-    /// Segments that have been cut short. That is normal only where files grow with their writes.
+    /// Segments that have been cut short. In a cluster that is normal, because its files grow with
+    /// their writes.
     pub truncated: Vec<Truncated>,
     /// The rest of the open segment, and then the spares.
     pub unwritten: Vec<Unwritten>,

@@ -56,7 +56,8 @@ pub struct Truncated {
     pub made_bytes: u64,
 }
 
-/// The part of a segment that the log will overwrite, and for which it expects to need no new space.
+/// The part of a segment that the log will overwrite, and for which it expects to need no new
+/// space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unwritten {
     /// The file.

@@ -329,7 +329,8 @@ impl Rebuilder {
     }
 }
 
-/// A header is written only after the whole file has been made, so no crash leaves a file like this.
+/// On a local disk, a header is written only after the whole file has been made, so no crash leaves
+/// it shorter.
 fn truncation(file: &ScannedFile) -> Option<Truncated> {
     let made_bytes = file.header?.bytes;
     (file.info.bytes < made_bytes).then_some(Truncated {

@@ -11,7 +11,8 @@ const WORD_BITS: usize = libc::c_ulong::BITS as usize;
 
 /// An affinity mask of CPUs 0 to 8,191.
 ///
-/// The kernel refuses a mask with fewer bits than the host has possible CPUs, and libc's has only 1,024.
+/// The kernel refuses a mask with fewer bits than the host has possible CPUs, and libc's has only
+/// 1,024.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct CpuSet([libc::c_ulong; CPUS_MAX / WORD_BITS]);
 

@@ -84,7 +84,7 @@ pub enum FileTask {
         /// The new header.
         header: Memory,
         /// Whether to remove the file and fail instead, if the [`Reserves`](crate::Reserves) need
-        /// its space or a new file would reserve space and this one does not.
+        /// its space. That is always done if a new file would reserve space and this one does not.
         is_optional: bool,
     },
     /// Zeroes and syncs a range. Uses a separate descriptor: writeback errors are reported once per

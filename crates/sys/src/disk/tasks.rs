@@ -50,8 +50,8 @@ impl Reserves {
         self.appends().restore();
     }
 
-    /// Runs `allocate`, and repeats it with space from the reserves while the disk is full. Half of the
-    /// metadata's stays.
+    /// Runs `allocate`, and repeats it with space from the reserves while the disk is full. Half of
+    /// the metadata's stays.
     ///
     /// # Errors
     /// The last error of `allocate`.
@@ -124,7 +124,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             is_optional,
         } => {
             restore();
-            let result = match is_optional && is_better_removed(&from_path, reserves) {
+            let result = match is_better_removed(&from_path, is_optional, reserves) {
                 true => unlink(&from_path).and_then(|_| {
                     restore();
                     let error = io::ErrorKind::StorageFull.into();
@@ -215,9 +215,9 @@ fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &Memory) -> io::Resul
 }
 
 /// Space that moved from the reserve into appended files would never return if every freed file
-/// were recycled. Neither would the files from before copy-on-write was disabled go away.
-fn is_better_removed(path: &AnchoredPath, reserves: Option<&Reserves>) -> bool {
-    reserves.is_some_and(|it| it.appends().is_low()) || is_left_copied_on_write(path)
+/// were recycled. And a file that is copied on write reserves no space, so it is no use as a spare.
+fn is_better_removed(path: &AnchoredPath, is_optional: bool, reserves: Option<&Reserves>) -> bool {
+    is_optional && reserves.is_some_and(|it| it.appends().is_low()) || is_left_copied_on_write(path)
 }
 
 fn append(

@@ -131,8 +131,8 @@ impl DirLock {
     }
 }
 
-/// NFS gives an exclusive lock only to a descriptor that can write. A shared one also keeps engines out,
-/// which is all that a reader needs.
+/// NFS gives an exclusive lock only to a descriptor that can write. A shared one also keeps engines
+/// out, which is all that a reader needs.
 fn lock_strongest(
     flock: impl Fn(libc::c_int) -> io::Result<libc::c_int>,
 ) -> io::Result<libc::c_int> {

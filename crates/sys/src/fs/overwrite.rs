@@ -1,8 +1,8 @@
 //! Makes sure that a part of a file can be overwritten on a full disk.
 //!
-//! A file that was allocated in full can need space again once it has been copied. The copy may have holes,
-//! and on btrfs each write to it takes new blocks. On XFS, `cp` shares the blocks between both files, so the
-//! next write to either takes a new one.
+//! A file that was allocated in full can need space again once it has been copied. The copy may
+//! have holes, and on btrfs each write to it takes new blocks. On XFS, `cp` shares the blocks
+//! between both files, so the next write to either takes a new one.
 
 use std::fs::File;
 use std::io;
@@ -47,11 +47,11 @@ struct Extent {
     more_reserved: [u32; 3],
 }
 
-/// Gives the file at `path` blocks of its own throughout `range`. Its contents stay as they are. The file may
-/// be replaced, so the caller must not have it open.
+/// Gives the file at `path` blocks of its own throughout `range`. Its contents stay as they are.
+/// The file may be replaced, so the caller must not have it open.
 ///
 /// # Errors
-/// Any I/O error, with the path added. On a full disk, a later call continues where this one has ended.
+/// Any I/O error, with the path added.
 pub fn own_blocks(path: &AnchoredPath, range: Range<u64>) -> io::Result<()> {
     let own = || {
         if is_left_copied_on_write(path) {
@@ -71,7 +71,8 @@ pub fn own_blocks(path: &AnchoredPath, range: Range<u64>) -> io::Result<()> {
     own().map_err(|error| with_path("allocate the blocks of", &path.shown(), &error))
 }
 
-/// btrfs lets only an empty file give up copy-on-write, and a new one takes the setting of its directory.
+/// btrfs lets only an empty file give up copy-on-write, and a new one takes the setting of its
+/// directory. Only recovery gets here, with one file of a folder at a time.
 fn replace_by_copy(path: &AnchoredPath) -> io::Result<()> {
     let draft = path.parent().join(".segment.new");
     let _left_by_a_crash = draft.remove_file();
@@ -113,7 +114,8 @@ fn first_extent(file: &File, range: &Range<u64>) -> io::Result<Option<Extent>> {
     };
     let mut map = Map(query, Extent::default());
     let request = libc::_IOWR::<Query>(b'f'.into(), 11);
-    // SAFETY: the descriptor is open, and FS_IOC_FIEMAP accesses the query and `capacity` extents after it.
+    // SAFETY: the descriptor is open, and FS_IOC_FIEMAP accesses the query and `capacity` extents
+    // after it.
     check(unsafe { libc::ioctl(file.as_raw_fd(), request, &raw mut map) })?;
     Ok((map.0.mapped > 0).then_some(map.1))
 }

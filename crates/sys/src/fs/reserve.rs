@@ -125,7 +125,7 @@ impl Reserve {
 }
 
 /// Runs `allocate` at a time when it cannot take the space that a reserve has just released.
-pub(crate) fn take_space<T>(allocate: impl FnOnce() -> T) -> T {
+pub fn take_space<T>(allocate: impl FnOnce() -> T) -> T {
     let _shared = RELEASED.read().unwrap_or_else(PoisonError::into_inner);
     allocate()
 }
@@ -149,7 +149,8 @@ pub fn disable_copy_on_write(dir: &AnchoredPath) {
     }
 }
 
-/// Returns whether `path` is a file on btrfs that is copied on write, although a new one in its place would not be.
+/// Returns whether `path` is a file on btrfs that is copied on write, although a new one in its
+/// place would not be.
 pub(crate) fn is_left_copied_on_write(path: &AnchoredPath) -> bool {
     is_copied_on_write(path) && !is_copied_on_write(&path.parent())
 }

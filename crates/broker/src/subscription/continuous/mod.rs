@@ -219,7 +219,11 @@ impl Subscription {
     }
 
     fn apply_entries(&mut self, it: &mut Compactor, cx: &mut Ctx) -> Stop {
-        let (slot, end) = (self.slot(), cx.log.ready_end(self.slot()));
+        // An entry of a mapped tail is ready before it is in the log. If it removed a value until
+        // then, a full disk could store that ack first, and a power cut would leave the key without
+        // any value.
+        let slot = self.slot();
+        let end = cx.log.ready_end(slot).min(cx.log.written_end(slot));
         let (mut messages_read, mut bytes_read) = (0, 0);
         while (it.keys).drain_superseded(|at| self.supersede(at, &mut it.sweeps, cx)) {
             let ordinal = self.cursor.window().next_unacked(it.read_end);

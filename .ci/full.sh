@@ -81,7 +81,12 @@ soak_round() {
 }
 
 # `tests` runs the heaviest of these at a smaller size, and the rig with fewer seeds, which need not reach every mark.
-loads() { PELTON_FULL_LOADS=1 campaign_test --test api --test isolated --no-fail-fast; }
+loads() {
+  export PELTON_FULL_LOADS=1
+  campaign_test --test api --test isolated --no-fail-fast
+  # An optimized build of these would take longer than they run.
+  workspace_test --lib --test paused --no-fail-fast
+}
 
 # `tests` has run these on io_uring. The slowest modules use only memory or a simulated disk, where the driver
 # plays no part. They are left out for as long as they create no directory.

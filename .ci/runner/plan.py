@@ -125,7 +125,7 @@ FULL = (
     Step("mutants_sample", reads=(*MUTANTS, *SIMULATOR), lane=COMPUTING),
     Step("apache_pulsar", BUILD, (*CLIENTS, "docs/internals/SERVER.md"), programs=JAVA),
     Step("end_to_end", (*BUILD, *OPTIMIZED), SERVER_TESTS, is_seeded=True),
-    Step("loads", OPTIMIZED, API_TESTS, holds=BUSY),
+    Step("loads", (*BUILD, *OPTIMIZED), API_TESTS, holds=BUSY),
     Step("soak", OPTIMIZED, (*API_TESTS, *SERVER_TESTS, *CRASH_TESTS), holds=BUSY, is_seeded=True),
     Step("pread", OPTIMIZED, (*API_TESTS, *SERVER_TESTS, *CRASH_TESTS), holds=BUSY),
     Step("api_seeds", OPTIMIZED, API_TESTS, holds=BUSY, is_seeded=True),

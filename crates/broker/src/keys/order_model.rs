@@ -311,7 +311,7 @@ fn run(model: &mut Model, op: Op) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(crate::tests::volume::volume(100, 400)))]
     #[test]
     fn matches_the_naive_model(
         split in any::<bool>(),

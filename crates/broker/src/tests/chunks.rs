@@ -379,6 +379,7 @@ impl Clients {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(super::volume::volume(64, 256)))]
     #[test]
     fn every_message_is_acked_or_dead_lettered_whole_under_any_limit(
         (mode, per_consumer, per_subscription) in (0u8..3, 1usize..4, 1usize..5),

@@ -45,6 +45,8 @@ mod subscription_types;
 mod terminated_and_non_persistent;
 mod tracking;
 mod unreadable;
+#[path = "../../../../tests/volume.rs"]
+pub(crate) mod volume;
 mod waiting_letters;
 mod world;
 

@@ -122,7 +122,7 @@ impl Seen {
 
 #[test]
 fn key_join_read_in_flight() {
-    for seed in 0..200 {
+    for seed in 0..super::volume::volume(20, 200) {
         let mut rng = Rng(seed);
         let mut world = cold(SubscriptionKind::KeyShared, 1_000, |n| 1 + n % 10 * 6_500);
         let mut seen = Seen::default();

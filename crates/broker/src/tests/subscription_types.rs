@@ -738,7 +738,7 @@ fn observe(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(super::volume::volume(50, 200)))]
 
     #[test]
     fn shared_with_unacked_limits_has_no_loss_or_duplicates(

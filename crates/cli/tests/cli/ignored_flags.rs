@@ -1,4 +1,5 @@
-//! Flags and keys of files that have worked without the effect that they seem to have get a warning.
+//! Flags and keys of files that have worked without the effect that they seem to have get a
+//! warning.
 
 use crate::{pelton, text};
 

@@ -13,7 +13,8 @@ use super::{Log, Part, Record, Spills, Stream as _, export};
 use crate::error::{Error, Result};
 use crate::objects::Objects;
 
-const SEEDS: u64 = 2_000;
+#[path = "../../../../tests/volume.rs"]
+mod volume;
 /// Entries in a segment. Two segments are kept.
 const SEGMENT_ENTRIES: u64 = 4;
 
@@ -183,8 +184,8 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
 
 #[test]
 fn rival_owners_lose_nothing_that_was_acknowledged() {
-    let mut coverage = Coverage::default();
-    for seed in 0..SEEDS {
+    let (mut coverage, seeds) = (Coverage::default(), volume::volume(400, 2_000));
+    for seed in 0..seeds {
         assert_eq!(
             run(contend(seed, true, &mut coverage)),
             Ok(()),
@@ -197,7 +198,7 @@ fn rival_owners_lose_nothing_that_was_acknowledged() {
         trimmed,
         spilled,
     } = coverage;
-    let seeds = SEEDS as usize;
+    let seeds = seeds as usize;
     assert!(
         acknowledged > 5 * seeds && fenced > seeds && trimmed > seeds / 4 && spilled > seeds / 20,
         "{coverage:?}"

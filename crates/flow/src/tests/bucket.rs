@@ -278,7 +278,7 @@ fn compare(steps: &[Step], fault: Fault) -> Result<(), String> {
 }
 
 proptest! {
-    #![proptest_config(Config::with_cases(2_000))]
+    #![proptest_config(Config::with_cases(super::volume::volume(400, 2_000)))]
 
     #[test]
     fn a_bucket_is_exact_to_the_token_and_to_the_nanosecond(steps in steps(true)) {

@@ -16,3 +16,5 @@ mod world;
 mod loom_mutants;
 #[cfg(loom)]
 mod mutants;
+#[path = "../../../../tests/volume.rs"]
+mod volume;

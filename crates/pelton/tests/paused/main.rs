@@ -10,6 +10,8 @@
     reason = "the threads of a test share a lock"
 )]
 
+#[path = "../../../../tests/volume.rs"]
+mod volume;
 mod world;
 
 use std::collections::BTreeSet;
@@ -82,6 +84,7 @@ fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_
         } else {
             let pauses = SAMPLE
                 .iter()
+                .step_by(volume::volume(2, 1))
                 .take_while(|&&it| pause_at(Place::Synchronizing(it)));
             println!("{durability:?}: {} pauses", pauses.count());
         }

@@ -29,7 +29,7 @@ fn a_write_is_whole_or_absent_beside_a_written_topic() {
 }
 
 fn check_seeds(side: Durability) {
-    for seed in super::seeds(3, 1) {
+    for seed in super::seeds(super::volume::volume(1, 3), 1) {
         let mut run = Run::new(seed, side);
         run.steps(300);
         run.fill_disk();

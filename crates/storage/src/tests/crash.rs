@@ -581,7 +581,7 @@ fn zeros_may_replace_the_old_contents_of_a_recycled_segment() {
 
 proptest! {
     // A seed does not shrink into a simpler one.
-    #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 0, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: super::volume::volume(8, 32), max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
     fn receipts_survive_any_crash_in_order_and_without_phantoms(seed in any::<u64>()) {
@@ -590,7 +590,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3, max_shrink_iters: 0, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: super::volume::volume(1, 3), max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
     fn receipts_survive_crashes_with_many_segments(seed in any::<u64>()) {

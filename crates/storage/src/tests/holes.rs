@@ -3,8 +3,6 @@ use super::{World, small};
 use crate::{AckDelta, Options, Position, SubKey, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
-/// Holes: every second entry is acked.
-const HOLES: u64 = 1_000_000;
 
 fn options(segment_bytes: u64) -> Options {
     Options {
@@ -34,12 +32,13 @@ fn filled(options: &Options, entries: u64) -> (World, TopicSlot, Position) {
 
 #[test]
 fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
+    let holes = super::volume::volume(200_000, 1_000_000);
     let options = options(16 << 20);
-    let (mut world, slot, first) = filled(&options, 2 * HOLES);
+    let (mut world, slot, first) = filled(&options, 2 * holes);
     let at = |entry| first.nth(entry);
     let before = world.log.stats().cursor_bytes_written;
     let checkpoints = world.log.stats().checkpoints;
-    for hole in 0..HOLES {
+    for hole in 0..holes {
         let range = [(at(2 * hole + 1), 1)];
         world.log.ack_record(slot, SUB, AckDelta::Ranges(&range));
     }
@@ -62,20 +61,20 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
     let slot = log.open_topic(crate::TopicKey(1), crate::Durability::Synced);
     log.open_sub(slot, SUB, None);
     let state = log.cursor(slot, SUB).unwrap();
-    let expected = (0..HOLES).map(|hole| (at(2 * hole + 1), 1));
+    let expected = (0..holes).map(|hole| (at(2 * hole + 1), 1));
     assert!(state.acked.ranges().eq(expected));
     assert_eq!(cursors, [state]);
 
-    println!("{HOLES} holes over {} entries", 2 * HOLES);
+    println!("{holes} holes over {} entries", 2 * holes);
     println!("  memory         {memory} bytes of bitmap (index {index} bytes)");
     println!(
         "  records        {:.2} bytes per ack",
-        records as f64 / HOLES as f64
+        records as f64 / holes as f64
     );
     println!("  checkpoint     {checkpoint} bytes");
-    assert!(memory as u64 <= 2 * HOLES / 8 + 64);
-    assert!(records <= 10 * HOLES);
-    assert!(checkpoint <= HOLES / 2);
+    assert!(memory as u64 <= 2 * holes / 8 + 64);
+    assert!(records <= 10 * holes);
+    assert!(checkpoint <= holes / 2);
 }
 
 #[test]

@@ -27,6 +27,8 @@ mod segment_sizes;
 mod sequences;
 mod trace;
 mod unsynced;
+#[path = "../../../../tests/volume.rs"]
+mod volume;
 
 use crate::fake::{Disk, Rng};
 use crate::{

@@ -299,7 +299,7 @@ pub(super) fn salvage(
 
 /// Runs `test` on copies of several logs, each time with a file and a byte of it that is in use.
 fn at_random_places(first_seed: u64, test: impl Fn(&Model, &mut Rng, (SegmentId, usize))) {
-    let seeds = super::seeds(4, 50);
+    let seeds = super::seeds(super::volume::volume(1, 4), 50);
     for seed in first_seed + seeds.start..=first_seed + seeds.end {
         let rng = &mut Rng(seed);
         let model = Model::new(rng);

@@ -119,7 +119,7 @@ fn a_sequence_outlives_its_entry_and_its_segment() {
 
 #[test]
 fn after_a_power_cut_a_sequence_counts_if_and_only_if_its_entry_is_stored() {
-    for seed in 0..150 {
+    for seed in 0..super::volume::volume(40, 150) {
         let mut rng = Rng(seed);
         let options = Options {
             block_bytes: 4096 << rng.below(3),

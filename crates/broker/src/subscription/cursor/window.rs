@@ -581,6 +581,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(crate::tests::volume::volume(32, 256)))]
         #[test]
         fn runs_are_held_and_found_as_one_by_one(
             held in prop::collection::vec((0u64..40, 1u32..5, 0u32..9), 0..20),

@@ -1,7 +1,7 @@
 //! Jobs whose acks wait for their follow-ups, while the process dies and their topics move.
 //!
-//! The follow-ups are acked only in the final drain. So nothing but the jobs has their topic synced, and
-//! the acks of one shard could be durable long before the follow-ups of the other.
+//! The follow-ups are acked only in the final drain. So nothing but the jobs has their topic
+//! synced, and the acks of one shard could be durable long before the follow-ups of the other.
 
 use pelton::Durability::{Synced, Written};
 use pelton::Simulation;

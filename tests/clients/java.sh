@@ -5,13 +5,18 @@ set -euo pipefail
 cd "$(dirname "$0")"
 source common.sh
 
-if ! mvn -B -q -f java/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath \
-  -Dmdep.outputFile="$work/classpath" >"$work/mvn" 2>&1; then
-  not_run "the Java client" "$work/mvn"
-  exit 0
-fi
-classpath=$(<"$work/classpath")
-javac -encoding UTF-8 -Xlint:all -Werror -d "$work/classes" -cp "$classpath" java/*.java
+# Compiles the tests with the client that pom.xml names, or with the one that the options name.
+compile() { # [MAVEN_OPTION...]
+  if ! mvn -B -q -f java/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath \
+    -Dmdep.outputFile="$work/classpath" "$@" >"$work/mvn" 2>&1; then
+    not_run "the Java client" "$work/mvn"
+    exit 0
+  fi
+  classpath=$(<"$work/classpath")
+  javac -encoding UTF-8 -Xlint:all -Werror -d "$work/classes" -cp "$classpath" java/*.java
+}
+
+compile
 
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost \
   -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout "$work/key.pem" -out "$work/cert.pem" 2>"$work/openssl" ||
@@ -28,12 +33,15 @@ scenarios() { # SHARDS [SCENARIO...]
     Main "$url" "$admin" "$@" || { tail -n 60 "$work/client" "$work/err"; exit 1; }
 }
 
+all_scenarios() { # SHARDS DIRECTORY
+  start "$1" "$2" --balance=false --listen-tls 127.0.0.1:0 --tls-cert "$work/cert.pem" --tls-key "$work/key.pem"
+  scenarios "$1"
+  ended
+}
+
 for shards in 1 2; do
   echo "--- $shards shard(s)"
-  start "$shards" "$work/data-$shards" --balance=false \
-    --listen-tls 127.0.0.1:0 --tls-cert "$work/cert.pem" --tls-key "$work/key.pem"
-  scenarios "$shards"
-  ended
+  all_scenarios "$shards" "$work/data-$shards"
   echo "--- $shards shard(s), killed under load"
   killed_shards=$shards survive client Survives
 done
@@ -55,3 +63,7 @@ start 2 "$work/named" --balance=false --token-secret "$work/secret" --anonymous-
   --advertised-listeners "outer:pulsar://127.0.0.1:$port,outer:pulsar://127.0.0.1:$((port + 1))"
 scenarios 2 named_listener
 ended
+
+echo "--- the classic API of Pulsar 5"
+compile -Dclient.artifact=pulsar-client-original -Dclient.version=5.0.1
+all_scenarios 2 "$work/data-5"

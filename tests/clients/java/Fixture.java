@@ -1,3 +1,5 @@
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
 import java.net.HttpURLConnection;
 import java.net.URI;
 import java.nio.charset.StandardCharsets;
@@ -15,8 +17,6 @@ import org.apache.pulsar.client.api.PulsarClient;
 import org.apache.pulsar.client.api.Schema;
 import org.apache.pulsar.client.api.SubscriptionInitialPosition;
 import org.apache.pulsar.client.api.SubscriptionType;
-import org.apache.pulsar.shade.com.fasterxml.jackson.databind.JsonNode;
-import org.apache.pulsar.shade.com.fasterxml.jackson.databind.ObjectMapper;
 
 /** A server, a client, and a topic that belongs to one scenario. Its messages are numbers. */
 record Fixture(PulsarClient client, String url, String adminUrl, int shards, String topic) {

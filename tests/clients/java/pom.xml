@@ -4,11 +4,26 @@
   <groupId>pelton</groupId>
   <artifactId>java-client-tests</artifactId>
   <version>0</version>
+  <properties>
+    <client.artifact>pulsar-client</client.artifact>
+    <client.version>4.2.4</client.version>
+  </properties>
   <dependencies>
+    <!-- The client 4.2.4 brings older annotations, which this Jackson cannot use. -->
+    <dependency>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-annotations</artifactId>
+      <version>2.21</version>
+    </dependency>
+    <dependency>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-databind</artifactId>
+      <version>2.21.7</version>
+    </dependency>
     <dependency>
       <groupId>org.apache.pulsar</groupId>
-      <artifactId>pulsar-client</artifactId>
-      <version>4.2.4</version>
+      <artifactId>${client.artifact}</artifactId>
+      <version>${client.version}</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use pelton::{Durability, Engine, FailureKind, InitialPosition, OpenError};
+use pelton::{Durability, Engine, FailureKind, InitialPosition, OpenError, inspect, repair};
 
 use crate::child::{SEGMENT_BYTES, payload, subscribe};
 use crate::faults::{DEADLINE, MESSAGES_MAX, Sent, producer, send};
@@ -208,9 +208,9 @@ fn every_synced_receipt_survives_failed_writes_on_ext4_and_xfs() {
 
 #[test]
 fn a_segment_that_was_cut_short_after_a_kill_is_counted_once() {
-    // The first cut is in the last commits, the second in the unused rest, and the third in a
-    // spare.
-    for (file, kept) in [(0, 40_000), (0, 900_000), (1, 8_192)] {
+    // The cuts take the whole log, its last commits, the unused rest, and most of a spare.
+    let cuts = [(0, 0), (0, 40_000), (0, 900_000), (1, 8_192)];
+    for ((file, kept), is_repaired) in cuts.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let mut program = Program::start(dir.path());
         program.send(("synced", 0, 40), &mut Sent::default());
@@ -224,7 +224,13 @@ fn a_segment_that_was_cut_short_after_a_kill_is_counted_once() {
         files.sort();
         let segment = std::fs::OpenOptions::new().write(true).open(&files[file]);
         segment.and_then(|it| it.set_len(kept)).expect("it shrinks");
-        for expected in [1, 0] {
+        let is_sound = || inspect::verify(dir.path()).expect("a report").is_sound();
+        assert!(!is_sound(), "{kept} bytes of file {file}");
+        if is_repaired {
+            assert!(!repair::repair(dir.path()).expect("a report").was_sound());
+            assert!(is_sound(), "{kept} bytes of file {file}");
+        }
+        for expected in [(!is_repaired).into(), 0] {
             let engine = try_open(dir.path()).expect("it opens");
             assert_eq!(
                 engine.health()[0].failures(FailureKind::FileTruncated),

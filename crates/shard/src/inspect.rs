@@ -372,6 +372,7 @@ pub(crate) fn inspect_shard(
         cursors,
         topics,
         report: found,
+        truncated,
         ..
     } = match recovered {
         Ok(recovered) => recovered,
@@ -380,7 +381,16 @@ pub(crate) fn inspect_shard(
             return Ok((report, Vec::new(), ControlFlow::Continue(())));
         }
     };
-    report.error = flipped_tail(&segments, &found, &mut read);
+    // If the log itself shows the loss, `found` describes it better.
+    let is_loss_known = found.reached.is_some() || !found.lost_segments.is_empty();
+    let cut = truncated.first().filter(|_| !is_loss_known);
+    let cut = cut.map(|it| RecoverError::Damaged {
+        segment: it.file.id,
+        offset: it.file.bytes,
+        ledgers: Vec::new(),
+        why: "the file is truncated, so its last entries may be lost".into(),
+    });
+    report.error = cut.or_else(|| flipped_tail(&segments, &found, &mut read));
     (report.found, report.repairs) = (found, repairs);
     let described = log.found_topics().collect();
     let mut flow = ControlFlow::Continue(());

@@ -151,22 +151,22 @@ fn restore_length(
     monitor: &Monitor,
 ) -> Result<(), OpenError> {
     let path = dir.join(file.id.to_string());
-    report_truncated(monitor, &path, (file.bytes, made_bytes));
+    report_truncated(monitor, &path, file.bytes);
+    // A file that has lost its header is removed.
+    let Some(made_bytes) = made_bytes else {
+        return Ok(());
+    };
     let extended = (path.open_file(Access::ReadWrite)).and_then(|it| it.set_len(made_bytes));
     let path = path.shown();
     extended.map_err(|source| OpenError::Repair { path, source })
 }
 
-/// Counts and logs a file that has only `bytes` of the length with which it was made.
-pub(crate) fn report_truncated(
-    monitor: &Monitor,
-    path: &AnchoredPath,
-    (bytes, made_bytes): (u64, u64),
-) {
+/// Counts and logs a file of which only `bytes` are left.
+pub(crate) fn report_truncated(monitor: &Monitor, path: &AnchoredPath, bytes: u64) {
     monitor.report(
         FailureKind::FileTruncated,
         format_args!(
-            "{} has {bytes} of its {made_bytes} bytes; any entries in the rest are lost",
+            "{} has been cut to {bytes} bytes; any entries in the rest are lost",
             path.display()
         ),
     );

@@ -37,7 +37,7 @@ pub(crate) fn read(folder: &AnchoredPath) -> Result<Option<TailFile>, OpenError>
 pub(crate) fn check_length(folder: &AnchoredPath, monitor: &Monitor) {
     let path = folder.join(TAIL_FILE);
     if let Ok(bytes @ 1..TailFile::BYTES) = path.status().map(|it| it.bytes) {
-        report_truncated(monitor, &path, (bytes, TailFile::BYTES));
+        report_truncated(monitor, &path, bytes);
     }
 }
 

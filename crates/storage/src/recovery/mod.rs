@@ -47,13 +47,13 @@ pub enum Repair {
     Unlink(SegmentId),
 }
 
-/// A segment whose file is shorter than its header says.
+/// A segment whose file is shorter than it was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Truncated {
     /// The file.
     pub file: SegmentInfo,
-    /// The length with which it was made.
-    pub made_bytes: u64,
+    /// The length with which it was made, unless the header that says so is gone too.
+    pub made_bytes: Option<u64>,
 }
 
 /// The part of a segment that the log will overwrite, and for which it expects to need no new

@@ -125,7 +125,7 @@ pub(crate) fn rebuild(
         topics: Topics::new(options, state.topics, next_ledger, epoch),
         repairs: state.repairs,
         report: state.report,
-        truncated: files.list.iter().filter_map(truncation).collect(),
+        truncated: find_truncated(&files.list),
         unwritten: state.unwritten,
     })
 }
@@ -329,14 +329,25 @@ impl Rebuilder {
     }
 }
 
-/// On a local disk, a header is written only after the whole file has been made, so no crash leaves
-/// it shorter.
-fn truncation(file: &ScannedFile) -> Option<Truncated> {
-    let made_bytes = file.header?.bytes;
-    (file.info.bytes < made_bytes).then_some(Truncated {
+/// Returns the files that no crash can have left so short.
+///
+/// On a local disk, a header is written only after the whole file has been made, so a short file
+/// with a header has been cut. A crash can leave one without a header. But until the log has a
+/// block, nothing is recycled and the files are made one after the other, so that only the last can
+/// be unfinished.
+fn find_truncated(files: &[ScannedFile]) -> Vec<Truncated> {
+    let is_new = files.iter().all(|file| !file.scan.has_blocks());
+    let finished = files.iter().filter(|file| file.header.is_some());
+    let last_finished = finished.map(|file| file.info.id).max();
+    let is_cut = |ScannedFile { info, header, .. }: &&ScannedFile| match header {
+        Some(header) => info.bytes < header.bytes,
+        None => is_new && info.bytes < offset_of(1) && Some(info.id) < last_finished,
+    };
+    let truncated = files.iter().filter(is_cut).map(|file| Truncated {
         file: file.info,
-        made_bytes,
-    })
+        made_bytes: file.header.map(|header| header.bytes),
+    });
+    truncated.collect()
 }
 
 /// Returns whether the chain ends with the barrier of a clean shutdown: an empty block before which

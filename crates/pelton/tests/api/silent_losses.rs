@@ -45,6 +45,7 @@ fn an_ack_after_a_shutdown_is_logged_if_it_would_have_been_stored() {
             f.run_briefly();
             assert!(f.driver.shutdown(LONG).unwrap().clean);
             settle(consumer.try_recv().unwrap().unwrap());
+            settle(consumer.try_recv().unwrap().unwrap());
         })
     };
     assert_logged(

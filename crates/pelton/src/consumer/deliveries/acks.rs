@@ -63,6 +63,7 @@ pub(in crate::consumer) struct Acker {
     /// The topic's name, for warnings.
     topic: Box<str>,
     has_warned_of_batch: AtomicBool,
+    has_warned_of_ack: AtomicBool,
 }
 
 impl Acker {
@@ -100,6 +101,7 @@ impl Acker {
             closed: AtomicBool::new(false),
             topic: topic.into(),
             has_warned_of_batch: AtomicBool::new(false),
+            has_warned_of_ack: AtomicBool::new(false),
         })
     }
 
@@ -347,9 +349,15 @@ impl Acker {
         self.shards.at(self.signal.home()).warnings()
     }
 
+    /// Counts an ack that comes too late to be stored, and logs that once.
     #[cold]
     fn warn_of_lost_ack(&self) {
-        if self.options.is_stored {
+        if !self.options.is_stored {
+            return;
+        }
+        if self.has_warned_of_ack.swap(true, Ordering::Relaxed) {
+            self.warnings().count(Warning::AckNotStored);
+        } else {
             pelton_shard::warning!(
                 self.warnings(),
                 AckNotStored,

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from itertools import takewhile
 from pathlib import Path
 
 import plan
@@ -112,6 +113,10 @@ def print_ends_of_failures(outcomes: dict[str, Outcome], logs: Path) -> None:
 def main(cache: Path, words: Sequence[str]) -> int:
     if words == ["list"]:
         print(*(step.name for step in plan.ALL), *plan.GROUPS, sep="\n")
+        return 0
+    if words in (["--help"], ["-h"]):
+        header = takewhile(lambda line: line.startswith("#"), Path(".ci/run").read_text().splitlines()[1:])
+        print(*(line[2:] for line in header), sep="\n")
         return 0
     started = time.monotonic()
     settings = choose_seed()

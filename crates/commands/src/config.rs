@@ -113,7 +113,8 @@ fn doubt(key: &clap::Arg, value: &Value) -> Option<String> {
         }
         // The value is not shown, because it may be a secret.
         Value::Array(_) => Some(
-            "takes one value, so the items of its list are joined by commas; give only one"
+            "takes one value, so the items of its list are joined by commas, which in a number is a \
+             decimal comma; give only one"
                 .to_owned(),
         ),
         Value::Boolean(it) if !is_boolean => Some(format!(

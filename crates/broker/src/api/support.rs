@@ -179,8 +179,8 @@ impl SubscribeOption {
             }
             Self::OnDrop => "ignores on_drop for a handler or a stage; use a consumer",
             Self::LongFirstDelay => {
-                "ignores the first delay of its backoff, and always waits for the shorter maximum; pass the \
-                 first delay first"
+                "has a backoff whose first delay is longer than its maximum, so it always waits for the \
+                 maximum; swap the two arguments"
             }
             Self::MessageTimes => {
                 "ignores the delivery times and deadlines of messages, because it is non-persistent; use a \

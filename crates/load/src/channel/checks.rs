@@ -57,6 +57,11 @@ pub(super) trait Check: Record {
         receivers
     }
 
+    /// Returns how many of the receivers get each message.
+    fn copies(_receivers: usize) -> usize {
+        1
+    }
+
     /// Checks the records of all receivers against the number of messages of each sender.
     fn verify(all: &[Self], sent: &[u64]) -> Result<()>;
 }
@@ -114,6 +119,10 @@ impl<const BYTES: usize> Record for InOrder<BYTES> {
 impl<const BYTES: usize> Check for InOrder<BYTES> {
     fn end_markers(_: usize) -> usize {
         1
+    }
+
+    fn copies(receivers: usize) -> usize {
+        receivers
     }
 
     fn verify(all: &[Self], sent: &[u64]) -> Result<()> {

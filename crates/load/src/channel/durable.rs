@@ -79,7 +79,7 @@ fn store_in_topic(setup: &Setup, threads: usize, jobs: u64) -> Result<Round> {
 fn store_in_peer(setup: &Setup, threads: usize, jobs: u64) -> Result<Round> {
     // A sync outlasts a brief spin, so spinning would only add to the peer's CPU time.
     let like = Like {
-        wait: Wait::Park,
+        wait: Wait::Recv,
         ..unpaced(jobs).like(setup)
     };
     let peer = peers::storing::<BYTES>(like, setup.dir()?, threads, WORKERS)?;
@@ -103,7 +103,7 @@ fn written(name: &str, measure: Measure) -> Scene {
         })
     };
     Scene::new(name, pelton, move |setup| {
-        let peer = peers::pwritten::<BYTES>(measure.like(setup), setup.dir()?)?;
+        let peer = peers::written::<BYTES>(measure.like(setup), setup.dir()?)?;
         measure.run::<BYTES, InOrder<BYTES>>(setup, peer)
     })
 }

@@ -1,6 +1,6 @@
 //! The scenes of the README: random arrivals from a sender that sleeps, and jobs that use CPU time.
 //!
-//! Both sides of a scene wait in the same way. They either park at once, or never do.
+//! Both sides of a scene wait for jobs in the same way. They either park at once, or never do.
 
 use std::time::Duration;
 
@@ -32,9 +32,13 @@ const JOBS: Measure = Measure::Paced {
 
 const STREAM: Measure = Measure::Stream(Length::Ns(200_000_000));
 
+/// A new log needs this long to reuse its first segments.
+const STORED_STREAM: Measure = Measure::Stream(Length::Ns(1_000_000_000));
+
 pub(super) fn scenes() -> [Scene; 7] {
     let channel = |_: &Setup, like: Like| Ok(peers::channel(like, 1, 1));
     let written = |setup: &Setup, like| peers::written(like, setup.dir()?);
+    let mapped = |setup: &Setup, like| peers::mapped(like, setup.dir()?);
     let synced = |setup: &Setup, like| peers::synced(like, setup.dir()?, 1);
     [
         topic("parked.memory", Feature::Plain, Wait::Park, channel),
@@ -45,14 +49,42 @@ pub(super) fn scenes() -> [Scene; 7] {
         }),
         pool("parked.recipe", Extra::Ids, recipe::open),
         topic("spinning.memory", Feature::Plain, Wait::Spin, channel),
-        topic("spinning.mapped", Feature::Mapped, Wait::Spin, written),
+        topic("spinning.mapped", Feature::Mapped, Wait::Spin, mapped),
     ]
 }
 
-/// Times the jobs, and then a stream of messages that need no work. Each gets a new queue.
-fn round(setup: &Setup, run: impl Fn(&Setup, Measure) -> Result<Round>) -> Result<Round> {
-    let jobs = run(&setup.fresh(), JOBS)?;
-    Ok(jobs.with_stream(run(&setup.fresh(), STREAM)?))
+/// Pairs two sides that each time the jobs, and then a stream of messages that need no work. Each
+/// measure gets a new queue.
+fn scene(
+    name: &str,
+    stream: Measure,
+    pelton: impl Fn(&Setup, Measure) -> Result<Round> + 'static,
+    peer: impl Fn(&Setup, Measure) -> Result<Round> + 'static,
+) -> Scene {
+    let round = move |setup: &Setup, run: &dyn Fn(&Setup, Measure) -> Result<Round>| {
+        let jobs = run(&setup.fresh(), JOBS)?;
+        Ok(jobs.with_stream(run(&setup.fresh(), stream)?))
+    };
+    Scene::new(
+        name,
+        move |it| round(it, &pelton),
+        move |it| round(it, &peer),
+    )
+}
+
+/// Returns the peer of a topic whose receivers `wait` so.
+///
+/// The polls of `recv` cost CPU time between jobs, but save wake-ups in a stream. A peer that parks
+/// uses whichever call is better for it.
+fn like(setup: &Setup, measure: Measure, wait: Wait) -> Like {
+    let wait = match (wait, measure) {
+        (Wait::Park, Measure::Stream(_)) => Wait::Recv,
+        _ => wait,
+    };
+    Like {
+        wait,
+        ..measure.like(setup)
+    }
 }
 
 /// Makes an engine wait as its peer does. The shard parks in both cases, because a spinning
@@ -78,18 +110,15 @@ fn topic<S: Sender<BYTES> + 'static>(
         })
     };
     let peer = move |setup: &Setup, measure: Measure| {
-        measure.run::<BYTES, Ordered>(
-            setup,
-            peer(
-                setup,
-                Like {
-                    wait,
-                    ..measure.like(setup)
-                },
-            )?,
-        )
+        measure.run::<BYTES, Ordered>(setup, peer(setup, like(setup, measure, wait))?)
     };
-    Scene::new(name, move |it| round(it, pelton), move |it| round(it, peer))
+    let is_stored = feature.durability().is_stored();
+    scene(
+        name,
+        if is_stored { STORED_STREAM } else { STREAM },
+        pelton,
+        peer,
+    )
 }
 
 fn pool<S: Sender<BYTES> + 'static, R: Receivers + 'static>(
@@ -103,12 +132,9 @@ fn pool<S: Sender<BYTES> + 'static, R: Receivers + 'static>(
         })
     };
     let peer = move |setup: &Setup, measure: Measure| {
-        let like = Like {
-            wait: Wait::Park,
-            ..measure.like(setup)
-        };
+        let like = like(setup, measure, Wait::Park);
         let channel = peers::channel::<BYTES>(like, 1, recipe::WORKERS);
         measure.run::<BYTES, OnceEach>(setup, features::add(extra, channel))
     };
-    Scene::new(name, move |it| round(it, pelton), move |it| round(it, peer))
+    scene(name, STREAM, pelton, peer)
 }

@@ -37,8 +37,8 @@ fn others() -> Vec<Scene> {
     let mut scenes = with_features();
     scenes.extend([
         many_topics(),
-        plain::<64, InOrder<64>>("wake_64", WAKE, 1, 1),
-        plain::<1_024, InOrder<1_024>>("wake_1024", WAKE, 1, 1),
+        plain::<64, InOrder<64>>("wake_64", WAKE, 1),
+        plain::<1_024, InOrder<1_024>>("wake_1024", WAKE, 1),
         Scene::new("ping_pong", ping_pong_on_topics, |setup| {
             ping_pong(
                 setup,
@@ -46,12 +46,12 @@ fn others() -> Vec<Scene> {
             )
         }),
         Scene::new("request", request, ping_pong_on_topics),
-        plain::<64, Sum>("stream_64", STREAM, 1, 1),
-        plain::<256, Sum>("stream_256", STREAM, 1, 1),
+        plain::<64, Sum>("stream_64", STREAM, 1),
+        plain::<256, Sum>("stream_256", STREAM, 1),
         for_each::<64>("for_each_64"),
         for_each::<256>("for_each_256"),
-        plain::<64, Sum>("four_producers", STREAM, 4, 1),
-        plain::<64, Sum>("three_consumers", STREAM, 1, 3),
+        plain::<64, Sum>("four_producers", STREAM, 4),
+        three_consumers(),
         pipeline::<Sum>("three_stages.stream", STREAM, 3, false),
         pipeline::<InOrder<64>>("three_stages.wake", WAKE, 3, false),
         pipeline::<Sum>("exactly_once.stream", STREAM, 3, true),
@@ -72,19 +72,26 @@ fn with_features() -> Vec<Scene> {
     let channel = |_: &Setup, like, receivers| Ok(peers::channel(like, 1, receivers));
     let by_key = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::KeyOwner, receivers));
     let to_all = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::All, receivers));
+    let in_turn = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::InTurn, receivers));
+    let unbounded = |_: &Setup, like, receivers| {
+        let is_bounded = false;
+        Ok(peers::channel(Like { is_bounded, ..like }, 1, receivers))
+    };
     let written = |setup: &Setup, like, _| peers::written(like, setup.dir()?);
+    let mapped = |setup: &Setup, like, _| peers::mapped(like, setup.dir()?);
     let synced = |setup: &Setup, like, receivers| peers::synced(like, setup.dir()?, receivers);
     let scenes = [
         feature::<Ordered, _>("plain", Feature::Plain, 1, channel),
+        feature::<Ordered, _>("unbounded", Feature::Plain, 1, unbounded),
         feature::<Ordered, _>("rate_limit", Feature::RateLimit, 1, channel),
         feature::<Ordered, _>("deadline", Feature::Deadline, 1, channel),
         feature::<Ordered, _>("dedup", Feature::Dedup, 1, channel),
         feature::<Ordered, _>("quota", Feature::Quota, 1, channel),
-        feature::<OnceEach, _>("shared", Feature::Plain, 2, channel),
+        feature::<OnceEach, _>("shared", Feature::Plain, 2, in_turn),
         feature::<PerKey, _>("key_shared", Feature::KeyShared, 2, by_key),
         feature::<Ordered, _>("fanout", Feature::Fanout, 6, to_all),
         feature::<Ordered, _>("written", Feature::Written, 1, written),
-        feature::<Ordered, _>("mapped", Feature::Mapped, 1, written),
+        feature::<Ordered, _>("mapped", Feature::Mapped, 1, mapped),
         feature::<Ordered, _>("synced", Feature::Synced, 1, synced),
     ];
     scenes.into_iter().flatten().collect()
@@ -119,11 +126,11 @@ fn feature<K: Check, S: Sender<BYTES> + 'static>(
     })
 }
 
-/// Compares what `open` opens in memory with one channel that has as many senders and receivers.
+/// Compares what `open` opens in memory with one channel that has as many senders.
 fn against_channel<const SIZE: usize, K: Check, S: Sender<SIZE>, R: Receivers>(
     name: &str,
     measure: Measure,
-    (senders, receivers): (usize, usize),
+    senders: usize,
     open: impl Fn(&Engine) -> Result<Queue<S, R>> + 'static,
 ) -> Scene {
     Scene::new(
@@ -132,24 +139,31 @@ fn against_channel<const SIZE: usize, K: Check, S: Sender<SIZE>, R: Receivers>(
         move |setup| {
             measure.run::<SIZE, K>(
                 setup,
-                peers::channel::<SIZE>(measure.like(setup), senders, receivers),
+                peers::channel::<SIZE>(measure.like(setup), senders, 1),
             )
         },
     )
 }
 
-fn plain<const SIZE: usize, K: Check>(
-    name: &str,
-    measure: Measure,
-    senders: usize,
-    receivers: usize,
-) -> Scene {
-    let open = move |engine: &Engine| topics::plain(engine, "topic", senders, receivers);
-    against_channel::<SIZE, K, _, _>(name, measure, (senders, receivers), open)
+fn plain<const SIZE: usize, K: Check>(name: &str, measure: Measure, senders: usize) -> Scene {
+    let open = move |engine: &Engine| topics::plain(engine, "topic", senders, 1);
+    against_channel::<SIZE, K, _, _>(name, measure, senders, open)
+}
+
+fn three_consumers() -> Scene {
+    let open = |engine: &Engine| topics::plain(engine, "topic", 1, 3);
+    Scene::new(
+        "three_consumers",
+        move |setup| setup.in_memory(&|engine| STREAM.run::<64, Sum>(setup, open(engine)?)),
+        |setup| {
+            let peer = peers::routed::<64>(STREAM.like(setup), Route::InTurn, 3);
+            STREAM.run::<64, Sum>(setup, peer)
+        },
+    )
 }
 
 fn for_each<const SIZE: usize>(name: &str) -> Scene {
-    against_channel::<SIZE, Sum, _, _>(name, STREAM, (1, 1), topics::for_each)
+    against_channel::<SIZE, Sum, _, _>(name, STREAM, 1, topics::for_each)
 }
 
 fn many_topics() -> Scene {

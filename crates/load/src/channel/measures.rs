@@ -13,15 +13,17 @@ use super::checks::{Check, END, InOrder, Record, due_ns, message, sequence};
 use super::pace::{Arrivals, Pace};
 use super::peers::{self, Like, Wait};
 use super::probe::{Probe, Step};
+use super::progress::{Counted, Progress};
 use super::queue::{
     CAPACITY, Padded, PerThread, Queue, Receiver, Receivers, Sender, Task, beside, per_thread,
 };
-use super::row::{CpuMeter, Reading, Round};
+use super::row::{CpuMeter, FIRST_RATE, Reading, Round};
 use super::sending::{self, Length, Sending, send_end_markers};
 use super::setup::Setup;
 use super::work::{NO_WORK, Work};
 use super::{Result, topics};
 use crate::DIGITS;
+use crate::report::compare::Figure;
 
 /// What a round has measured, with what its receivers have recorded.
 pub(super) struct Outcome<K> {
@@ -41,7 +43,7 @@ impl<K: Check> Outcome<K> {
 /// [`Receivers`] as a trait object, for the two kinds of records.
 trait Receiving<K> {
     fn count(&self) -> usize;
-    fn checking<'a>(&'a mut self, checks: &'a mut [Padded<K>]) -> Vec<Task<'a>>;
+    fn checking<'a>(&'a mut self, checks: &'a mut [Padded<Counted<K>>]) -> Vec<Task<'a>>;
     fn timing<'a>(&'a mut self, timers: &'a mut [Padded<Timer<K>>]) -> Vec<Task<'a>>;
 }
 
@@ -50,7 +52,7 @@ impl<K: Check, R: Receivers> Receiving<K> for R {
         Receivers::count(self)
     }
 
-    fn checking<'a>(&'a mut self, checks: &'a mut [Padded<K>]) -> Vec<Task<'a>> {
+    fn checking<'a>(&'a mut self, checks: &'a mut [Padded<Counted<K>>]) -> Vec<Task<'a>> {
         self.tasks(checks)
     }
 
@@ -75,51 +77,75 @@ pub(super) fn ends<const BYTES: usize, K: Check>(
     Ends { senders, receivers }
 }
 
-/// Lets all senders stream at once.
-fn send_streams(senders: &mut [Box<dyn Sending + '_>], length: Length) -> Result<Vec<u64>> {
+/// Lets all senders stream at once. Each continues its own count in `sent`. Returns the number of
+/// new messages.
+fn send_streams(
+    senders: &mut [Box<dyn Sending + '_>],
+    length: Length,
+    sent: &mut [u64],
+) -> Result<u64> {
+    let before = sent.iter().sum::<u64>();
     if let [only] = senders {
-        return Ok(vec![only.stream(length)?]);
+        sent[0] = only.stream(sent[0], length)?;
+    } else {
+        let tasks = senders.iter_mut().zip(&mut *sent).map(|(sender, sent)| {
+            Box::new(move || {
+                *sent = sender.stream(*sent, length)?;
+                sender.flush()
+            }) as Task<'_>
+        });
+        beside(tasks.collect(), &mut || Ok(()))?;
     }
-    let mut sent = vec![0; senders.len()];
-    let tasks = senders.iter_mut().zip(&mut sent).map(|(sender, sent)| {
-        Box::new(move || {
-            *sent = sender.stream(length)?;
-            sender.flush()
-        }) as Task<'_>
-    });
-    beside(tasks.collect(), &mut || Ok(()))?;
-    Ok(sent)
+    Ok(sent.iter().sum::<u64>() - before)
 }
 
 /// Measures the messages per second, until the last is received. One that several receivers get
 /// counts once. `length` is that of each sender.
-pub(super) fn stream<K: Check>(
+pub(super) fn stream<K: Check>(ends: Ends<'_, K>, length: Length) -> Result<Outcome<K>> {
+    streams(ends, None, length)
+}
+
+/// Like [`stream`], after an optional first stream whose rate is a reading of its own.
+fn streams<K: Check>(
     Ends {
         mut senders,
         receivers,
     }: Ends<'_, K>,
+    first: Option<Length>,
     length: Length,
 ) -> Result<Outcome<K>> {
     let clock = Clock::new();
-    let markers = K::end_markers(receivers.count());
-    let mut checks = per_thread((0..receivers.count()).map(|_| K::default()));
-    let mut start_ns = 0;
-    let mut sent = Vec::new();
-    let cpu = CpuMeter::start();
+    let per_s = |messages, start_ns| messages as f64 * 1e9 / (clock.now_ns() - start_ns) as f64;
+    let (markers, copies) = (
+        K::end_markers(receivers.count()),
+        K::copies(receivers.count()),
+    );
+    let mut checks = per_thread((0..receivers.count()).map(|_| Counted::default()));
+    let progress = Progress::of(&checks);
+    let mut sent = vec![0; senders.len()];
+    let (mut first_rate, mut messages) = (None, 0);
+    let (mut cpu, mut start_ns) = (CpuMeter::start(), 0);
     beside(receivers.checking(&mut checks), &mut || {
-        start_ns = clock.now_ns();
-        let result = send_streams(&mut senders, length).map(|it| sent = it);
+        let mut send = || {
+            start_ns = clock.now_ns();
+            if let Some(first) = first {
+                let messages = send_streams(&mut senders, first, &mut sent)?;
+                progress.wait_for(messages * copies as u64)?;
+                first_rate = Some(per_s(messages, start_ns));
+                (cpu, start_ns) = (CpuMeter::start(), clock.now_ns());
+            }
+            send_streams(&mut senders, length, &mut sent).map(|it| messages = it)
+        };
+        let result = send();
         result.and(senders[0].end_markers(markers))
     })?;
-    let messages = sent.iter().sum::<u64>();
-    let rate = Reading::rate(messages as f64 * 1e9 / (clock.now_ns() - start_ns) as f64);
-    let round = Round::new([rate, cpu.each(messages)]);
+    let readings = [Reading::rate(per_s(messages, start_ns)), cpu.each(messages)];
+    let first_rate = first_rate.map(|it| Reading::new(FIRST_RATE, Figure::MessagesPerSecond, it));
     senders[0].check_stored()?;
-    let checks = checks.into_iter().map(|it| it.0).collect();
     Ok(Outcome {
-        round,
+        round: Round::new(readings.into_iter().chain(first_rate)),
         sent,
-        checks,
+        checks: checks.into_iter().map(|it| it.0.check).collect(),
     })
 }
 
@@ -191,7 +217,8 @@ const WARM_UP_NS: u64 = 50_000_000;
 /// A measure of messages that go one way. Lengths and numbers of messages are before scaling.
 #[derive(Clone, Copy, Debug)]
 pub enum Measure {
-    /// The rate at full speed.
+    /// The rate at full speed. The stream runs twice on one queue. The first takes new memory and
+    /// new files, so its rate is reported separately.
     Stream(Length),
     /// The time from when a message is due until it is received.
     Paced {
@@ -254,7 +281,7 @@ impl Measure {
             } => {
                 let pace = Pace::new(arrivals, per_s, WARM_UP_NS, setup.scaled(messages));
                 let wait = if pace.sleeps() {
-                    Wait::Park
+                    Wait::Recv
                 } else {
                     Wait::Briefly
                 };
@@ -278,7 +305,7 @@ impl Measure {
         match self {
             Measure::Stream(length) => {
                 let each = length.of_each(setup, ends.senders.len());
-                stream(ends, each)?.verified()
+                streams(ends, Some(each), each)?.verified()
             }
             Measure::Paced {
                 arrivals,
@@ -399,7 +426,7 @@ fn backlog<K: Check>(
 ) -> Result<Round> {
     let cpu = CpuMeter::start();
     let sender = &mut senders[0];
-    sender.stream(Length::Messages(messages))?;
+    sender.stream(0, Length::Messages(messages))?;
     sender.flush()?;
     let markers = K::end_markers(receivers.count());
     let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
@@ -518,10 +545,21 @@ mod tests {
     }
 
     #[test]
+    fn a_stream_continues_after_its_warm_up_and_reports_both_rates() {
+        let like = Like::topic(Wait::Recv).with_slots(64);
+        let mut queue = peers::routed::<64>(like, peers::Route::All, 3);
+        let [first, second] = [1_000, 70].map(Length::Messages);
+        let outcome = streams(ends::<64, InOrder<64>>(&mut queue), Some(first), second).unwrap();
+        assert_eq!(outcome.sent, [1_070]);
+        let round = outcome.verified().unwrap();
+        assert!(round.value(FIRST_RATE) > Some(0.0) && round.value("rate") > Some(0.0));
+    }
+
+    #[test]
     fn a_peer_has_room_for_the_round_and_parks_only_if_the_sender_sleeps() {
         let like = |measure: Measure| measure.like(&Setup::new(None, 2.0));
         assert_eq!(like(Measure::paced(100_000, 1)).wait, Wait::Briefly);
-        assert_eq!(like(Measure::paced(1_000, 1)).wait, Wait::Park);
+        assert_eq!(like(Measure::paced(1_000, 1)).wait, Wait::Recv);
         let stream = like(Measure::stream(50_000));
         assert!(stream.wait == Wait::Briefly && stream.slots > 100_000);
     }

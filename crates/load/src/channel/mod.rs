@@ -29,6 +29,7 @@ mod pace;
 mod peers;
 mod pools;
 mod probe;
+mod progress;
 mod queue;
 mod recipe;
 #[cfg(feature = "scenarios")]

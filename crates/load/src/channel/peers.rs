@@ -5,12 +5,12 @@ use std::iter::repeat_n;
 use std::path::Path;
 use std::thread;
 
-use crossbeam_channel::{TryRecvError, bounded};
+use crossbeam_channel::{Select, TryRecvError, bounded, unbounded};
 use pelton::Clock;
 use pelton_sys::{AnchoredPath, MappedWords, spawn_named};
 
 use super::Result;
-use super::checks::key;
+use super::checks::{key, sequence};
 use super::queue::{PerThread, Queue, Receiver, Sender};
 use crate::baseline::commit::RawLog;
 use crate::baseline::limits::baseline_error;
@@ -31,8 +31,10 @@ const CROWDED_SPIN_NS: u64 = 2_000;
 /// How a receiver waits for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// It calls `recv`, which parks after a few polls.
+    /// It parks as soon as the channel is empty.
     Park,
+    /// It calls `recv`, which polls and yields for a few microseconds before it parks.
+    Recv,
     /// It polls for as long as a topic's receiver does by default, and then parks.
     Briefly,
     /// It never parks.
@@ -48,6 +50,8 @@ pub(super) struct Like {
     /// A limit on the slots of each channel. A channel touches all its slots when it is opened, so
     /// a short round leaves out those that it cannot fill.
     pub(super) slots: usize,
+    /// If false, the channels have no limit, and allocate as their backlog grows, as a topic does.
+    pub(super) is_bounded: bool,
     /// The threads that wait on other peers at the same time.
     pub(super) other_receivers: usize,
 }
@@ -64,6 +68,7 @@ impl Like {
             wait,
             bytes: BACKLOG_BYTES,
             slots: usize::MAX,
+            is_bounded: true,
             other_receivers: 0,
         }
     }
@@ -87,7 +92,10 @@ impl Like {
         self,
         receivers: usize,
     ) -> (Input<BYTES>, Output<BYTES>) {
-        let (input, from) = bounded(self.slots::<BYTES>());
+        let (input, from) = match self.is_bounded {
+            true => bounded(self.slots::<BYTES>()),
+            false => unbounded(),
+        };
         let output = Output {
             from,
             wait: self.wait,
@@ -119,12 +127,13 @@ pub(super) struct Output<const BYTES: usize> {
 impl<const BYTES: usize> Output<BYTES> {
     #[inline(always)]
     pub(super) fn take(&self) -> Result<[u8; BYTES]> {
-        if self.wait == Wait::Park {
+        if self.wait == Wait::Recv {
             return Ok(self.from.recv()?);
         }
         let mut start_ns = None;
         loop {
             match self.from.try_recv() {
+                Err(TryRecvError::Empty) if self.wait == Wait::Park => return self.park(),
                 Err(TryRecvError::Empty) => {}
                 received => return Ok(received?),
             }
@@ -135,6 +144,14 @@ impl<const BYTES: usize> Output<BYTES> {
                 _ => spin_loop(),
             }
         }
+    }
+
+    /// Unlike `recv`, a selection does not poll before it parks.
+    #[cold]
+    fn park(&self) -> Result<[u8; BYTES]> {
+        let mut select = Select::new();
+        select.recv(&self.from);
+        Ok(select.select().recv(&self.from)?)
     }
 }
 
@@ -179,6 +196,8 @@ pub(super) fn pipeline<const BYTES: usize>(
 pub(super) enum Route {
     All,
     KeyOwner,
+    /// One after the other, as the consumers of a Shared subscription do.
+    InTurn,
 }
 
 pub(super) struct Router<const BYTES: usize> {
@@ -205,6 +224,9 @@ impl<const BYTES: usize> Sender<BYTES> for Router<BYTES> {
         match self.route {
             Route::All => channels.iter().try_for_each(|to| to.send(message))?,
             Route::KeyOwner => channels[key(&message) % channels.len()].send(message)?,
+            Route::InTurn => {
+                channels[sequence(&message) as usize % channels.len()].send(message)?
+            }
         }
         Ok(())
     }
@@ -219,9 +241,9 @@ pub(super) struct MappedFile<const BYTES: usize> {
     channel: Input<BYTES>,
 }
 
-/// Opens the peer of a `Written` topic: a channel whose sender first copies each message into a
-/// mapped file in `dir`, without a sync.
-pub(super) fn written<const BYTES: usize>(
+/// Opens the peer of a mapped tail: a channel whose sender first copies each message into a mapped
+/// file in `dir`, without a sync.
+pub(super) fn mapped<const BYTES: usize>(
     like: Like,
     dir: &Path,
 ) -> Result<Peer<MappedFile<BYTES>, BYTES>> {
@@ -263,8 +285,9 @@ pub(super) struct WrittenFile<const BYTES: usize> {
     channel: Input<BYTES>,
 }
 
-/// Like [`written`], with a call of `pwrite` in place of the copy.
-pub(super) fn pwritten<const BYTES: usize>(
+/// Opens the peer of a `Written` topic. It is like [`mapped`], with a call of `pwrite` in place of
+/// the copy, so that a disk error is returned instead of killing the process.
+pub(super) fn written<const BYTES: usize>(
     like: Like,
     dir: &Path,
 ) -> Result<Peer<WrittenFile<BYTES>, BYTES>> {
@@ -403,7 +426,7 @@ mod tests {
         let like = Like::topic(Wait::Briefly).with_slots(8);
         let dir = tempfile::tempdir().unwrap();
         check(
-            written(like, dir.path()).unwrap(),
+            mapped(like, dir.path()).unwrap(),
             &dir.path().join("mapped"),
         );
         check(
@@ -411,7 +434,7 @@ mod tests {
             &dir.path().join("raw-log"),
         );
         check(
-            pwritten(like, dir.path()).unwrap(),
+            written(like, dir.path()).unwrap(),
             &dir.path().join("raw-log"),
         );
     }
@@ -440,5 +463,10 @@ mod tests {
         assert_eq!(slots(routed(like, Route::All, 1)), [Some(6_000)]);
         assert_eq!(slots(routed(like, Route::All, 2)), [Some(3_000); 2]);
         assert_eq!(slots(routed(like.with_slots(9), Route::All, 1)), [Some(9)]);
+        let is_bounded = false;
+        assert_eq!(
+            slots(routed(Like { is_bounded, ..like }, Route::All, 1)),
+            [None]
+        );
     }
 }

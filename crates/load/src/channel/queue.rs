@@ -44,6 +44,7 @@ pub(super) trait Receivers {
 }
 
 /// Keeps what one thread writes out of the cache lines of another.
+#[derive(Default)]
 #[repr(align(128))]
 pub(super) struct Padded<T>(pub(super) T);
 

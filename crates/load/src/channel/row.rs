@@ -14,6 +14,8 @@ use crate::report::compare::Figure;
 
 /// The names of the readings that tables look up.
 pub const RATE: &str = "rate";
+/// The rate of the stream that warmed the queue up.
+pub(super) const FIRST_RATE: &str = "first rate";
 /// The CPU time of the whole process for a message.
 pub const CPU: &str = "CPU each";
 /// The same for a stream that follows paced messages.

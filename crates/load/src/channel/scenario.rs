@@ -58,44 +58,54 @@ fn count(outcome: Outcome<InOrder<MESSAGE_BYTES>>, verdict: &mut Verdict) -> Rou
 }
 
 /// The peers. The first is the baseline of the keys that reports have had since 0.5.0. The second
-/// has the topic's capacity and spins as long, so only it can show a lead.
-const PEERS: [Like; 2] = [
-    Like::topic(Wait::Park).with_slots(CAPACITY),
+/// has the topic's capacity and spins as long, so it can show a lead.
+///
+/// For a `Written` topic, those two use a mapped file, which is what their keys have always meant.
+/// Only that topic has the third peer, which calls `pwrite` and so gives the same guarantee.
+const PEERS: [Like; 3] = [
+    Like::topic(Wait::Recv).with_slots(CAPACITY),
+    Like::ROUND_TRIPS,
     Like::ROUND_TRIPS,
 ];
 
 /// For each ratio, the index of its peer, its reading, and what a report calls that.
-const RATIOS: [(usize, &str, &str); 6] = [
+const RATIOS: [(usize, &str, &str); 10] = [
     (0, RATE, "rate"),
     (0, "p50", "request and reply p50"),
     (1, RATE, "rate"),
     (1, STREAM_CPU, "CPU time for a message"),
     (1, "p50", "request and reply p50"),
     (1, "p99", "request and reply p99"),
+    (2, RATE, "rate"),
+    (2, STREAM_CPU, "CPU time for a message"),
+    (2, "p50", "request and reply p50"),
+    (2, "p99", "request and reply p99"),
 ];
 
 /// The names in a report, which differ by durability because `mix` has all three parts.
 struct Labels {
     part: &'static str,
-    peers: [&'static str; PEERS.len()],
-    keys: [&'static str; RATIOS.len()],
+    peers: &'static [&'static str],
+    keys: &'static [&'static str],
 }
 
 macro_rules! labels {
-    ($part:literal, $peer:literal, $small:literal, $equal:literal) => {
+    ($part:literal, ($peer:literal, $small:literal), $(($like:literal, $equal:literal)),+) => {
         Labels {
             part: $part,
-            peers: [
+            peers: &[
                 concat!($peer, " of 1,024 messages"),
-                concat!($peer, " with equal room and spinning"),
+                $(concat!($like, " with equal room and spinning"),)+
             ],
-            keys: [
+            keys: &[
                 concat!("rate_vs_", $small),
                 concat!("reply_p50_vs_", $small),
-                concat!("rate_vs_equal_", $equal),
-                concat!("cpu_vs_equal_", $equal),
-                concat!("reply_p50_vs_equal_", $equal),
-                concat!("reply_p99_vs_equal_", $equal),
+                $(
+                    concat!("rate_vs_equal_", $equal),
+                    concat!("cpu_vs_equal_", $equal),
+                    concat!("reply_p50_vs_equal_", $equal),
+                    concat!("reply_p99_vs_equal_", $equal),
+                )+
             ],
         }
     };
@@ -104,20 +114,21 @@ macro_rules! labels {
 impl Labels {
     fn of(durability: Durability) -> Labels {
         match durability {
-            Durability::Memory | Durability::NonPersistent => {
-                labels!("channel", "a crossbeam channel", "channel", "channel")
-            }
+            Durability::Memory | Durability::NonPersistent => labels!(
+                "channel",
+                ("a crossbeam channel", "channel"),
+                ("a crossbeam channel", "channel")
+            ),
             Durability::Written => labels!(
                 "channel, written",
-                "a mapped file, then a channel",
-                "written_channel",
-                "mapped_file"
+                ("a mapped file, then a channel", "written_channel"),
+                ("a mapped file, then a channel", "mapped_file"),
+                ("pwrite, then a channel", "written_file")
             ),
             Durability::Synced => labels!(
                 "channel, synced",
-                "a group-commit thread between channels",
-                "group_commit",
-                "group_commit"
+                ("a group-commit thread between channels", "group_commit"),
+                ("a group-commit thread between channels", "group_commit")
             ),
         }
     }
@@ -136,6 +147,10 @@ fn open_peer(
         Durability::Memory | Durability::NonPersistent => {
             Box::new([out, back].map(|like| peers::channel(like, 1, 1)))
         }
+        Durability::Written if index < 2 => Box::new([
+            peers::mapped(out, &dir("out")?)?,
+            peers::mapped(back, &dir("back")?)?,
+        ]),
         Durability::Written => Box::new([
             peers::written(out, &dir("out")?)?,
             peers::written(back, &dir("back")?)?,
@@ -168,14 +183,14 @@ fn measure(
     let open = |name| topics::attach(&engine.topic(name).durability(durability).open()?, 1, 1);
     let [out, back] = TOPICS.map(|name| open(name).map_err(LoadError::engine));
     let ours = RefCell::new(([out?, back?], Verdict::default()));
-    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 6;
+    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 2 / (1 + labels.peers.len() as u64);
     let slice = Length::Ns(slice_ns);
     let mut rows = vec![Row::new(labels.part, |_| {
         let (topics, verdict) = &mut *ours.borrow_mut();
         topics.round(slice, verdict)
     })];
     let has_peers = bench.options.baselines;
-    for (index, name) in labels.peers.into_iter().enumerate().filter(|_| has_peers) {
+    for (index, &name) in labels.peers.iter().enumerate().filter(|_| has_peers) {
         let peer = RefCell::new(open_peer(bench, durability, index).map_err(LoadError::engine)?);
         rows.push(Row::new(name, move |_| {
             let_shards_park();
@@ -185,7 +200,7 @@ fn measure(
     let meter = Meter::start(engine)?;
     let mut measured = runner::measure(&rows, &Plan::default(), bench.watch());
     runner::verdict(&measured)?;
-    measured.resize_with(1 + PEERS.len(), Default::default);
+    measured.resize_with(1 + labels.peers.len(), Default::default);
     drop(rows);
     let mut part = Part::new(labels.part, durability_name(durability));
     let mut topics;
@@ -207,9 +222,10 @@ fn measure(
         "request and reply",
         "the same, peer",
         "the same, equal peer",
+        "the same, pwrite",
     ];
     part.others = Vec::from_iter(names.into_iter().zip(measured.iter().map(|it| it.waits())));
-    for ((peer, reading, what), name) in RATIOS.into_iter().zip(labels.keys) {
+    for ((peer, reading, what), &name) in RATIOS.into_iter().zip(labels.keys) {
         // The busy threads are in this process, and their time would hide that of the queue.
         if reading == STREAM_CPU && bench.options.busy {
             continue;

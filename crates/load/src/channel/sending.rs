@@ -46,7 +46,7 @@ impl Length {
 
 /// A [`Sender`] as a trait object. A call runs a whole loop, which is compiled for its sender.
 pub(super) trait Sending: Send {
-    fn stream(&mut self, length: Length) -> Result<u64>;
+    fn stream(&mut self, first: u64, length: Length) -> Result<u64>;
     fn paced(&mut self, pace: Pace, probe: &mut Option<Probe>) -> Result<CpuMeter>;
     fn unpaced(
         &mut self,
@@ -72,8 +72,8 @@ pub(super) fn boxed<const BYTES: usize>(
 struct Loops<'a, S, const BYTES: usize>(&'a mut S);
 
 impl<S: Sender<BYTES>, const BYTES: usize> Sending for Loops<'_, S, BYTES> {
-    fn stream(&mut self, length: Length) -> Result<u64> {
-        send_stream(self.0, length)
+    fn stream(&mut self, first: u64, length: Length) -> Result<u64> {
+        send_stream(self.0, first, length)
     }
 
     fn paced(&mut self, pace: Pace, probe: &mut Option<Probe>) -> Result<CpuMeter> {
@@ -112,17 +112,21 @@ pub(super) fn send_end_markers<const BYTES: usize>(
         .try_for_each(|it| sender.send(message(it)))
 }
 
-/// Sends at full speed, and returns how many messages.
+/// Sends at full speed, from the sequence number `first` on. Returns the next number.
 #[inline(never)]
-fn send_stream<const BYTES: usize>(sender: &mut impl Sender<BYTES>, length: Length) -> Result<u64> {
+fn send_stream<const BYTES: usize>(
+    sender: &mut impl Sender<BYTES>,
+    first: u64,
+    length: Length,
+) -> Result<u64> {
     let clock = Clock::new();
     let start_ns = clock.now_ns();
-    let mut sent = 0;
-    while let count @ 1.. = length.next(sent, clock.now_ns() - start_ns) {
-        (sent..sent + count).try_for_each(|it| sender.send(message(it)))?;
-        sent += count;
+    let mut next = first;
+    while let count @ 1.. = length.next(next - first, clock.now_ns() - start_ns) {
+        (next..next + count).try_for_each(|it| sender.send(message(it)))?;
+        next += count;
     }
-    Ok(sent)
+    Ok(next)
 }
 
 /// Sends each message when it is due, or as soon after as it can. Returns a meter that has run

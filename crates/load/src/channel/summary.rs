@@ -15,7 +15,7 @@ use crate::workdir::WorkDir;
 /// The scenes of the README's table, each with the label of its peer.
 const SCENES: [(&str, &str); 5] = [
     ("parked.memory", "channel"),
-    ("parked.written", "mapped file"),
+    ("parked.written", "written file"),
     ("parked.synced", "group commit"),
     ("parked.recipe", "channel"),
     ("spinning.memory", "channel"),
@@ -37,7 +37,7 @@ pub fn summary(watch: &Watch<'_>) -> Result<String, LoadError> {
         scale: 0.25,
         ..Plan::default()
     };
-    (watch.announce)("measuring for about 20 s; --help lists more");
+    (watch.announce)("measuring for about 25 s; --help lists more");
     let mut lines = String::new();
     for show in mechanisms::ALL {
         if !watch.stop.load(Ordering::Relaxed) {

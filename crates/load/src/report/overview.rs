@@ -32,7 +32,10 @@ impl Report {
         for part in &parts {
             let figures = COLUMNS.map(|column| {
                 let key = format!("{column}_vs_equal_");
-                part.comparisons.iter().find(|it| it.name.starts_with(&key))
+                // Of two equal peers, the later is the closer match.
+                part.comparisons
+                    .iter()
+                    .rfind(|it| it.name.starts_with(&key))
             });
             match figures[0] {
                 Some(rate) => {

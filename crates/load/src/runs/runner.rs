@@ -249,6 +249,8 @@ mod tests {
             "written_channel",
             "group_commit",
             "equal_channel",
+            "equal_mapped_file",
+            "equal_written_file",
         ] {
             assert!(json["ratio"][format!("rate_vs_{peer}")].is_f64(), "{peer}");
         }
@@ -268,7 +270,7 @@ mod tests {
         report.busy_threads = 128;
         let text = crate::report::tests::plain(&report.overview());
         assert_eq!(text.matches("\nPelton, ").count(), 3, "{text}");
-        for peer in ["channel", "mapped file", "group commit"] {
+        for peer in ["channel", "written file", "group commit"] {
             assert!(text.contains(&format!("\n  {peer} ")), "{text}");
         }
         // Each part also prints a line of progress.

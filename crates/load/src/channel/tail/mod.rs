@@ -60,6 +60,7 @@ mod tests {
             "memory+prepared",
             "memory+for_each",
             "mapped_file+parked",
+            "written_file",
             "group_commit",
             "synced",
             "written+scrape+clients+replay+backup+top",

@@ -9,6 +9,7 @@ pub(super) enum Kind {
     Ring,
     Channel,
     MappedFile,
+    WrittenFile,
     GroupCommit,
     /// The job recipe on a memory topic.
     Jobs,
@@ -21,6 +22,7 @@ const KINDS: &[(&str, Kind)] = &[
     ("ring", Kind::Ring),
     ("channel", Kind::Channel),
     ("mapped_file", Kind::MappedFile),
+    ("written_file", Kind::WrittenFile),
     ("group_commit", Kind::GroupCommit),
     ("aeron", Kind::Jvm),
     ("archive", Kind::Jvm),
@@ -76,7 +78,8 @@ const CHANGES: &[(&str, Change)] = &[
 
 const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle chronicle_pretouch \
     mapped mapped+prepared channel memory+blocking \
-    mapped_file written written+prepared group_commit synced synced+prepared job_channel jobs";
+    mapped_file written_file written written+prepared group_commit synced synced+prepared \
+    job_channel jobs";
 
 const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients mapped+prepared+clients \
     mapped+replay mapped+prepared+replay mapped+backup mapped+prepared+backup \

@@ -83,7 +83,8 @@ pub(super) fn measure(row: &Name, load: &Load<'_>, dir: &Path) -> Result<Round> 
     match row.kind {
         Kind::Ring => on_queue(row, load, ring()),
         Kind::Channel => on_queue(row, load, peers::channel::<BYTES>(like, 1, 1)),
-        Kind::MappedFile => on_queue(row, load, peers::written::<BYTES>(like, dir)?),
+        Kind::MappedFile => on_queue(row, load, peers::mapped::<BYTES>(like, dir)?),
+        Kind::WrittenFile => on_queue(row, load, peers::written::<BYTES>(like, dir)?),
         Kind::GroupCommit => on_queue(row, load, peers::synced::<BYTES>(like, dir, 1)?),
         Kind::Jvm => (load.jvm)(&row.name, dir, load),
         Kind::Pelton(feature) => with_engine(builder(row, feature, dir), load, |engine| {

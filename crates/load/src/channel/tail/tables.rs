@@ -14,7 +14,7 @@ const P50: &str = PERCENTILES[0];
 const P99: &str = PERCENTILES[1];
 
 /// A scene, its peer, and the bound on the ratio of a figure.
-const TARGETS: [(&str, &str, &str, f64); 14] = [
+const TARGETS: [(&str, &str, &str, f64); 16] = [
     ("memory", "aeron", P50, 1.2),
     ("memory", "aeron", P99, 1.0),
     ("memory", "aeron", RATE, 0.85),
@@ -26,6 +26,8 @@ const TARGETS: [(&str, &str, &str, f64); 14] = [
     ("mapped", "archive", RATE, 1.0),
     ("written", "mapped_file", P50, 30.0),
     ("written", "mapped_file", P99, 8.0),
+    ("written", "written_file", P50, 2.5),
+    ("written", "written_file", P99, 10.0),
     ("synced", "group_commit", P50, 1.3),
     ("memory+top", "memory", P50, 1.1),
     ("memory+top", "memory", P99, 1.1),

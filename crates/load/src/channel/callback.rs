@@ -34,6 +34,13 @@ impl fmt::Debug for Callback {
     }
 }
 
+impl Drop for Callback {
+    /// A step that was never fetched would stay in the channel, and its round would wait forever.
+    fn drop(&mut self) {
+        self.next.try_iter().for_each(drop);
+    }
+}
+
 impl Callback {
     /// Passes on a message that has arrived.
     #[inline]
@@ -75,6 +82,16 @@ mod tests {
     use super::super::queue::Queue;
     use super::super::sending::Length;
     use super::*;
+
+    #[test]
+    fn a_round_ends_if_its_handler_does_before_the_first_message() {
+        let (callback, mut called) = callback();
+        let mut records = [Padded(InOrder::<64>::default())];
+        let task = called.tasks(&mut records).remove(0);
+        drop(callback);
+        let error = task().unwrap_err().to_string();
+        assert_eq!(error, "the handler ended before the last message");
+    }
 
     #[test]
     fn a_handler_fills_the_record_of_each_round() {

@@ -30,6 +30,12 @@ pub(super) fn sequence(message: &[u8]) -> u64 {
     u64::from_le_bytes(message.as_chunks().0[0])
 }
 
+/// Returns whether a message ends the round. It must not overtake any other.
+#[must_use]
+pub fn is_end_marker(message: &[u8]) -> bool {
+    sequence(message) >= END
+}
+
 #[inline]
 pub(super) fn due_ns(message: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(message.as_chunks().0[1])).filter(|&it| it != 0)

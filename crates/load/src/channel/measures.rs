@@ -9,7 +9,7 @@ use pelton_metrics::Histogram;
 
 use super::blame::Blame;
 use super::callback::Called;
-use super::checks::{Check, END, InOrder, Record, due_ns, message, sequence};
+use super::checks::{Check, END, InOrder, OnceEach, Record, due_ns, message, sequence};
 use super::pace::{Arrivals, Pace};
 use super::peers::{self, Like, Wait};
 use super::probe::{Probe, Step};
@@ -348,6 +348,26 @@ impl Measure {
         called: Called,
     ) -> Result<Round> {
         self.run::<BYTES, InOrder<BYTES>>(setup, Queue::from_sender(sender, called))
+    }
+
+    /// Like [`Measure::on_callback`], for a job queue. It can have several senders and can reorder
+    /// its jobs. Every measure follows a warm-up, because such a queue may prepare its files lazily.
+    pub fn on_job_queue<const BYTES: usize>(
+        self,
+        setup: &Setup,
+        senders: Vec<impl Sender<BYTES>>,
+        called: Called,
+    ) -> Result<Round> {
+        let mut queue = Queue {
+            senders: per_thread(senders),
+            receivers: called,
+        };
+        // A stream has its own warm-up.
+        if !matches!(self, Measure::Stream(_)) {
+            let length = Length::Ns(setup.scaled(3 * WARM_UP_NS));
+            unpaced(ends::<BYTES, OnceEach>(&mut queue), length, NO_WORK)?;
+        }
+        self.run_on(setup, ends::<BYTES, OnceEach>(&mut queue))
     }
 }
 

@@ -50,6 +50,7 @@ mod topics;
 mod work;
 
 pub use callback::{Callback, Called, callback};
+pub use checks::is_end_marker;
 pub use list::scenes;
 pub use measures::Measure;
 pub use pace::Arrivals;
@@ -63,6 +64,7 @@ pub use sending::Length;
 pub use setup::Setup;
 pub use summary::summary;
 pub use table::run;
+pub use work::compute;
 
 pub use crate::report::screen::host;
 pub use crate::report::spread::Spread;

@@ -13,6 +13,11 @@ pub trait Sender<const BYTES: usize>: Send {
     /// Sends a message, and waits if the queue is full.
     fn send(&mut self, message: [u8; BYTES]) -> Result<()>;
 
+    /// Called when no further message is due. A sender that collects batches passes its batch on.
+    fn end_batch(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Waits until the messages sent so far precede those that any other sender sends next.
     fn flush(&mut self) -> Result<()> {
         Ok(())

@@ -107,9 +107,11 @@ pub(super) fn send_end_markers<const BYTES: usize>(
     sender: &mut impl Sender<BYTES>,
     count: usize,
 ) -> Result<()> {
+    sender.end_batch()?;
     (END..)
         .take(count)
-        .try_for_each(|it| sender.send(message(it)))
+        .try_for_each(|it| sender.send(message(it)))?;
+    sender.end_batch()
 }
 
 /// Sends at full speed, from the sequence number `first` on. Returns the next number.
@@ -126,7 +128,7 @@ fn send_stream<const BYTES: usize>(
         (next..next + count).try_for_each(|it| sender.send(message(it)))?;
         next += count;
     }
-    Ok(next)
+    sender.end_batch().map(|()| next)
 }
 
 /// Sends each message when it is due, or as soon after as it can. Returns a meter that has run
@@ -147,6 +149,10 @@ fn send_paced<const BYTES: usize>(
         }
         let due_ns = start_ns + offset_ns;
         let mut now_ns = clock.now_ns();
+        if now_ns < due_ns {
+            sender.end_batch()?;
+            now_ns = clock.now_ns();
+        }
         while now_ns < due_ns {
             if let Some(probe) = probe {
                 probe.idle(now_ns, Step::Own);
@@ -187,5 +193,6 @@ fn send_unpaced<const BYTES: usize>(
         sender.send(timed_message(sequence, now_ns))?;
         sent += 1;
     }
+    sender.end_batch()?;
     sender.flush()
 }

@@ -46,7 +46,10 @@ impl Setup {
     }
 
     /// Returns the round's directory, which starts empty and is removed afterwards.
-    pub(super) fn dir(&self) -> Result<&Path> {
+    ///
+    /// # Errors
+    /// If it cannot be created.
+    pub fn dir(&self) -> Result<&Path> {
         let dir = match self.dir.get() {
             Some(dir) => dir,
             None => {
@@ -63,7 +66,11 @@ impl Setup {
         ((messages as f64 * self.scale) as u64).max(100)
     }
 
-    pub(super) fn builder(&self, durability: Durability) -> Result<Builder> {
+    /// Returns the builder of an engine for topics with this durability.
+    ///
+    /// # Errors
+    /// If that needs a directory, which cannot be created.
+    pub fn builder(&self, durability: Durability) -> Result<Builder> {
         Ok(match durability.is_stored() {
             true => Engine::builder(self.dir()?),
             false => Engine::in_memory(),

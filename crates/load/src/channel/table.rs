@@ -13,7 +13,7 @@ use crate::workdir::WorkDir;
 
 /// The names and widths. They are fixed, because each scene is printed as soon as it is known.
 const COLUMNS: [(&str, usize); 12] = [
-    ("Scene", 19),
+    ("Scene", 23),
     ("Figure", 10),
     ("Pelton", 12),
     ("Peer", 12),

@@ -23,7 +23,7 @@ pub(super) fn sleep(duration: Duration) {
 ///
 /// A job that watched the clock would count the time for which it was preempted as work. So the
 /// number of steps is fixed, and is the same for all rows of a run.
-pub(super) fn compute(duration: Duration) {
+pub fn compute(duration: Duration) {
     static NS_PER_STEP: LazyLock<f64> = LazyLock::new(|| {
         const STEPS: u64 = 100_000;
         let time = |_| {

@@ -5,7 +5,9 @@ use std::thread;
 
 use disruptor::{BusySpin, ProcessorSettings as _, Producer as _};
 use pelton::{Engine, Idle, Verdict};
-use pelton_load::channel::{BACKLOG_BYTES, Measure, Result, Round, Sender, Setup, callback};
+use pelton_load::channel::{
+    BACKLOG_BYTES, Called, Measure, Result, Round, Sender, Setup, callback,
+};
 
 const BYTES: usize = 64;
 
@@ -23,18 +25,26 @@ pub type Queue = fn(Measure, &Setup) -> Result<Round>;
 pub const CROSSBEAM: Queue = Measure::on_channel::<BYTES>;
 pub const PELTON_CONSUMER: Queue = Measure::on_consumer::<BYTES>;
 
-struct SendWith<F>(F);
+/// A sender that passes each message to a function.
+#[derive(Clone)]
+pub struct SendWith<F>(pub F);
 
-impl<F: FnMut(Message) -> Result<()> + Send> Sender<BYTES> for SendWith<F> {
+impl<const N: usize, F: FnMut([u8; N]) -> Result<()> + Send> Sender<N> for SendWith<F> {
     #[inline(always)]
-    fn send(&mut self, message: Message) -> Result<()> {
+    fn send(&mut self, message: [u8; N]) -> Result<()> {
         self.0(message)
     }
 }
 
 pub fn tokio(measure: Measure, setup: &Setup) -> Result<Round> {
+    let (sender, called) = open_tokio::<BYTES>(CAPACITY)?;
+    measure.on_callback(setup, sender, called)
+}
+
+/// Opens a channel from threads to a task.
+pub fn open_tokio<const N: usize>(capacity: usize) -> Result<(impl Sender<N> + Clone, Called)> {
     let (mut callback, called) = callback();
-    let (sender, mut receiver) = tokio::sync::mpsc::channel::<Message>(CAPACITY);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel::<[u8; N]>(capacity);
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     let receive = async move {
         let mut messages = Vec::with_capacity(BATCH);
@@ -43,7 +53,9 @@ pub fn tokio(measure: Measure, setup: &Setup) -> Result<Round> {
         }
     };
     thread::spawn(move || runtime.block_on(receive));
-    measure.on_callback(setup, SendWith(|it| Ok(sender.blocking_send(it)?)), called)
+    // `blocking_send` costs more, even if the channel has room.
+    let send = move |it| Ok(sender.try_send(it).or_else(|_| sender.blocking_send(it))?);
+    Ok((SendWith(send), called))
 }
 
 /// Returns the CPU on which the spinning handlers run.

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod durable;
+mod embedded;
 mod in_process;
 mod jvm;
 mod options;
@@ -67,6 +68,7 @@ fn main() -> Result<()> {
 fn run_scenes(names: &[String], options: &Options) -> Result<()> {
     let mut scenes = channel::scenes();
     scenes.extend(tasks::scenes());
+    scenes.extend(embedded::scenes());
     let scenes = channel::select(scenes, names)?;
     let data = data_directory(options, None)?;
     let plan = channel::Plan {

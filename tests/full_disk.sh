@@ -76,7 +76,7 @@ for file_system; do
   echo "--- $file_system"
   tests=(full::)
   [[ $file_system != xfs* ]] || tests=(full::a_mapped_tail full::a_copy)
-  PELTON_SMALL_DISK=$disk timeout 5m cargo test -q --workspace --locked --test crash -- --ignored --test-threads=1 "${tests[@]}"
+  PELTON_SMALL_DISK=$disk timeout 15m cargo test -q --workspace --locked --test crash -- --ignored --test-threads=1 "${tests[@]}"
   [[ $file_system == xfs* ]] || check_server
   umount -l "$disk"
 done

@@ -1,6 +1,6 @@
 //! Opening and closing the members of a subscription.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -39,8 +39,9 @@ pub(in crate::rig) struct Group {
 /// Running `Workers`.
 pub(super) struct Crew {
     pub(super) task: Task<Result<Report, WorkersError>>,
-    /// Each running job has a clone.
-    jobs: Rc<()>,
+    /// The jobs that may be running. One can outlast its function, because its worker then waits for
+    /// the receipts of its plain sends.
+    jobs: Rc<RefCell<Vec<Weak<Job>>>>,
     /// The job that has started last.
     latest: Rc<Cell<Weak<Job>>>,
     /// Whether the stop is given, and whom that wakes.
@@ -49,7 +50,9 @@ pub(super) struct Crew {
 
 impl Crew {
     pub(super) fn running(&self) -> usize {
-        Rc::strong_count(&self.jobs) - 1
+        let mut jobs = self.jobs.borrow_mut();
+        jobs.retain(|it| it.strong_count() > 0);
+        jobs.len()
     }
 
     /// Returns the job that has started last, if it is still running.
@@ -242,10 +245,10 @@ impl Run<'_, '_> {
         }
         let workers = self.ask(builder.begin())?;
         let (jobs, stop) = (
-            Rc::new(()),
+            Rc::<RefCell<Vec<Weak<Job>>>>::default(),
             Rc::<(Cell<bool>, Cell<Option<Waker>>)>::default(),
         );
-        let (running, signal) = (Rc::downgrade(&jobs), Rc::clone(&stop));
+        let (running, signal) = (Rc::clone(&jobs), Rc::clone(&stop));
         let stopped = poll_fn(move |context| {
             signal.1.set(Some(context.waker().clone()));
             if signal.0.get() {
@@ -260,9 +263,8 @@ impl Run<'_, '_> {
         let task = Task::new(workers.run_async(stopped, move |job| {
             started.set(Arc::downgrade(&job));
             let reporter = reporters[job.topic()].clone();
-            let job = callback::job(reporter, count.replace(count.get() + 1), job);
-            let running = running.upgrade();
-            async move { (job.await, running).0 }
+            running.borrow_mut().push(Arc::downgrade(&job));
+            callback::job(reporter, count.replace(count.get() + 1), job)
         }));
         self.groups[sub].crew = Some(Crew {
             task,

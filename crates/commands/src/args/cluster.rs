@@ -15,7 +15,7 @@ use crate::outcome::CliError;
 pub(crate) struct ClusterFlags {
     /// Comma-separated URLs of the NATS servers that replicate the log, e.g. nats://a:4222; makes this a
     /// node of a cluster
-    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', action = clap::ArgAction::Set)]
     #[serde(serialize_with = "without_secrets")]
     pub(crate) cluster: Vec<String>,
 

@@ -537,6 +537,28 @@ fn written_entries_wait_until_the_new_epoch_is_synced() {
 }
 
 #[test]
+fn a_sync_that_is_requested_at_any_step_of_a_shutdown_leaves_it_clean() {
+    for turns in 0..8 {
+        let mut world = World::new(small());
+        let slot = world.log.open_topic(TopicKey(1), Durability::Written);
+        world.run_until_idle();
+        let entry = world.append(slot, b"last").unwrap();
+        world.log.begin_close();
+        for _ in 0..turns {
+            world.turn();
+            if world.in_flight_syncs() > 0 {
+                world.complete_sync();
+            }
+        }
+        let ticket = world.log.sync_soon(slot);
+        world.run_until_idle();
+        assert!((entry.ticket..=world.log.done_through(Durability::Synced)).contains(&ticket));
+        let (_, recovered) = World::open(world.kill(), small()).unwrap();
+        assert!(recovered.report.clean, "after {turns} turns");
+    }
+}
+
+#[test]
 fn damage_before_the_shutdown_barrier_is_detected() {
     let mut world = World::new(small());
     let slot = world.topic(1);

@@ -195,7 +195,12 @@ impl Writer {
     }
 
     pub(crate) fn sync_soon(&mut self, topic: TopicKey) -> Ticket {
-        self.batches.sync_soon(topic)
+        match self.schedule.lifecycle {
+            // Everything is synced already. A block after the final barrier would make the next
+            // open take this shutdown for a crash.
+            Lifecycle::Closed => self.syncs.synced(),
+            Lifecycle::Open | Lifecycle::Draining => self.batches.sync_soon(topic),
+        }
     }
 
     /// Lets the tickets of later records complete before the waiting entries, which must all come from a

@@ -251,6 +251,12 @@ fn draw(world: &Simulation) -> Plan {
         && plan.subs[first].topic != plan.subs[later].topic
     {
         plan.share_workers(first, later);
+        // No quota holds follow-ups. In memory, those to a topic of the same workers could fill the
+        // memory that only these workers can free.
+        let shared = plan.subs[later].topic;
+        if plan.topics[shared].durability == Memory {
+            plan.subs[first].destinations.retain(|&it| it != shared);
+        }
     }
     plan
 }

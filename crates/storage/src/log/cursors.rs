@@ -47,8 +47,8 @@ impl Log {
     /// Has everything that was appended or recorded so far synced without delay, also on `Written`
     /// topics. Returns the ticket of that sync.
     ///
-    /// Until the log has closed, the ticket is always that of a new block. If there is nothing else
-    /// to write, the block has an empty record of the topic in `slot`.
+    /// The ticket is always that of a new block. If there is nothing else to write, the block has an
+    /// empty record of the topic in `slot`.
     pub fn sync_soon(&mut self, slot: TopicSlot) -> Ticket {
         let (key, store) = (self.topics.key(slot), self.store.as_mut());
         store.map_or(Ticket(0), |it| it.writer_mut().sync_soon(key))

@@ -537,11 +537,12 @@ fn written_entries_wait_until_the_new_epoch_is_synced() {
 }
 
 #[test]
-fn a_sync_that_is_requested_at_any_step_of_a_shutdown_leaves_it_clean() {
-    for turns in 0..8 {
+fn a_record_at_any_step_of_a_shutdown_is_stored_and_leaves_it_clean() {
+    for (turns, is_ack) in (0..8).flat_map(|it| [(it, false), (it, true)]) {
         let mut world = World::new(small());
         let slot = world.log.open_topic(TopicKey(1), Durability::Written);
         world.run_until_idle();
+        world.log.open_sub(slot, SubKey(1), None);
         let entry = world.append(slot, b"last").unwrap();
         world.log.begin_close();
         for _ in 0..turns {
@@ -550,7 +551,10 @@ fn a_sync_that_is_requested_at_any_step_of_a_shutdown_leaves_it_clean() {
                 world.complete_sync();
             }
         }
-        let ticket = world.log.sync_soon(slot);
+        let ticket = match is_ack {
+            true => (world.log).ack_record(slot, SubKey(1), AckDelta::MarkDelete(entry.position)),
+            false => world.log.sync_soon(slot),
+        };
         world.run_until_idle();
         assert!((entry.ticket..=world.log.done_through(Durability::Synced)).contains(&ticket));
         let (_, recovered) = World::open(world.kill(), small()).unwrap();

@@ -74,7 +74,7 @@ enum Lifecycle {
     Open,
     /// Committing what is left before the final barrier.
     Draining,
-    /// The final barrier is due or written, and nothing may follow it.
+    /// The final barrier is due or written. Whatever follows it needs another one.
     Closed,
 }
 
@@ -195,12 +195,7 @@ impl Writer {
     }
 
     pub(crate) fn sync_soon(&mut self, topic: TopicKey) -> Ticket {
-        match self.schedule.lifecycle {
-            // Everything is synced already. A block after the final barrier would make the next
-            // open take this shutdown for a crash.
-            Lifecycle::Closed => self.syncs.synced(),
-            Lifecycle::Open | Lifecycle::Draining => self.batches.sync_soon(topic),
-        }
+        self.batches.sync_soon(topic)
     }
 
     /// Lets the tickets of later records complete before the waiting entries, which must all come from a
@@ -641,6 +636,13 @@ impl Writer {
     }
 
     fn close_if_due(&mut self, io: &Io) {
+        // An ack or a request for a sync can still arrive while other shards finish their work.
+        // Unless the log ends with a barrier, the next open would take this shutdown for a crash.
+        if self.schedule.lifecycle == Lifecycle::Closed
+            && self.batches.iter().any(|it| !it.is_empty())
+        {
+            self.schedule.lifecycle = Lifecycle::Draining;
+        }
         if self.batches.has_closed() || !self.buffered.is_idle() {
             return;
         }

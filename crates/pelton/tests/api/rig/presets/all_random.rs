@@ -251,14 +251,33 @@ fn draw(world: &Simulation) -> Plan {
         && plan.subs[first].topic != plan.subs[later].topic
     {
         plan.share_workers(first, later);
-        // No quota holds follow-ups. In memory, those to a topic of the same workers could fill the
-        // memory that only these workers can free.
-        let shared = plan.subs[later].topic;
-        if plan.topics[shared].durability == Memory {
-            plan.subs[first].destinations.retain(|&it| it != shared);
+    }
+    remove_wait_cycles(&mut plan);
+    plan
+}
+
+/// Removes the destinations with which a program would wait for itself, as the manual warns.
+fn remove_wait_cycles(plan: &mut Plan) {
+    for at in 0..plan.subs.len() {
+        let is_memory = |topic: usize| plan.topics[topic].durability == Memory;
+        let sub = &plan.subs[at];
+        let is_cycle = |&to: &usize| match sub.style {
+            // The backlog of these workers can fill the memory for which their sends then wait.
+            Style::Workers => {
+                is_memory(to) && plan.served(at).any(|it| is_memory(plan.subs[it].topic))
+            }
+            // A quota can hold each of two topics that feed each other.
+            _ => {
+                let is_fed = |it: &SubPlan| it.topic == to && it.destinations.contains(&sub.topic);
+                let can_hold =
+                    (plan.topics[to].limits.iter()).any(|it| matches!(it, Limit::Hold(_)));
+                sub.writes() && to != sub.topic && can_hold && plan.subs.iter().any(is_fed)
+            }
+        };
+        if sub.destinations.iter().any(is_cycle) {
+            plan.subs[at].destinations.clear();
         }
     }
-    plan
 }
 
 #[test]

@@ -54,7 +54,8 @@ impl Checker for Keys {
                 };
                 assert!(is_in_order, "s{} starts entry {entry} after {last}", by.sub);
                 let may_be_over = match job.state {
-                    State::Waiting { .. } => false,
+                    // A closed pool gives its job back, but a write that has the job can still ack it.
+                    State::Waiting { .. } => history.is_in_pending_write(by.sub, last),
                     State::Running { attempt } => history.may_have_ended(attempt),
                     _ => true,
                 };

@@ -77,6 +77,13 @@ impl Order {
         // A delayed entry joins the order when it is due, and a suspect of a crash waits its turn.
         let is_exempt = (entry.due.is_some() && plan.is_shared())
             || (history.crashes > 0 && plan.kind == Shared);
+        // Without a dead-letter policy, `redeliver_unacked` also nacks what a consumer has only
+        // prefetched, and such an entry then waits for its backoff.
+        let may_be_in_backoff = !by.is_pool
+            && plan.backoff.is_some()
+            && history.plan.topic_of(by.sub).attempts.is_none()
+            && history.job(by.sub, serial).nacks[1] > 0;
+        let is_exempt = is_exempt || may_be_in_backoff;
         // A consumer can still receive what was evicted from its window, after its key has moved on.
         let may_be_late = !by.is_pool
             && plan.members > 1

@@ -114,6 +114,9 @@ impl Checker for Rates {
                 // A batch can overdraw the bucket, and also the offers of a pool.
                 let (batches, offers) = if by.is_pool {
                     (2 * BATCH_MAX - 1, ms(20))
+                } else if matches!(plan.style, Style::Handler | Style::ExactHandler) {
+                    // Tokens are taken at the time of the turn's start, and a handler runs later.
+                    (BATCH_MAX - 1, ms(1))
                 } else {
                     (BATCH_MAX - 1, ms(0))
                 };
@@ -146,9 +149,11 @@ impl Checker for Rates {
                 let is_limited = whys
                     .iter()
                     .any(|it| matches!(it, pelton::Why::RateLimited { .. }));
-                let has_partitions = limit.paid.len() > 1;
+                // The reasons are those of all partitions, and of all topics of the same workers.
+                let owner = history.plan.owner(sub);
+                let has_several = limit.paid.len() > 1 || history.plan.served(owner).count() > 1;
                 assert!(
-                    !(has_tokens && is_limited) || has_partitions,
+                    !(has_tokens && is_limited) || has_several,
                     "s{sub} has wasted tokens, and entry {entry} waits: {whys:?}"
                 );
             }

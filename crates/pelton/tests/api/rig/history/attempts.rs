@@ -80,6 +80,15 @@ impl History<'_> {
         self.is_running(attempt) && self.attempts[attempt].until > self.now + self.plan.slack
     }
 
+    /// Returns whether the job is an input of a write whose outcome is not known yet.
+    pub(in crate::rig) fn is_in_pending_write(&self, sub: usize, entry: usize) -> bool {
+        let pending = self.writes.iter().filter(|it| it.result.is_none());
+        let mut inputs = pending
+            .flat_map(|it| &it.inputs)
+            .map(|&it| &self.attempts[it]);
+        inputs.any(|it| (it.by.sub, it.entry) == (sub, entry))
+    }
+
     /// Returns whether a running attempt may have finished its job unseen: in a write, or by timing
     /// out for the last time.
     pub(in crate::rig) fn may_have_ended(&self, attempt: usize) -> bool {

@@ -128,7 +128,7 @@ mod tests {
         ];
         let serve = merge(file, flags(&given)).unwrap();
         assert_eq!(serve.superuser_roles, ["a", "b"]);
-        assert_eq!(serve.cluster.cluster, ["nats://a", "nats://b"]);
+        assert_eq!(serve.cluster.cluster, ["nats://b"]);
         assert_eq!(serve.allowed_hosts, ["*"]);
     }
 

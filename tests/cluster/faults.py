@@ -118,7 +118,8 @@ def partition_lease_off(cluster):
 
 def fence_off(cluster):
     """The checker must notice two owners of one log."""
-    for fault in (cut_off, stopped):
+    # The log splits only if the old owner writes again before it notices the new one. On a busy host it often notices first.
+    for fault in (cut_off, stopped) * 3:
         trial, victim = depose(cluster, fault, "lease,fence")
         # Nodes may crash or hang from here on, but only the history counts.
         with contextlib.suppress(AssertionError):

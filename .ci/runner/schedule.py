@@ -94,7 +94,7 @@ class Queue:
         outcome = self.outcomes[step.name] = Outcome(failure is None, failure or "ok", ended)
         if failure != "interrupted":
             print(f"\n=== {step.name}", flush=True)
-            sys.stdout.buffer.write(output)
+            sys.stdout.buffer.write(output if output.endswith(b"\n") or not output else output + b"\n")
         print(f"=== {step.name}: {outcome.text} after {ended.wall_s:.0f} s", flush=True)
 
     def _log(self, step: Step) -> Path:

@@ -154,8 +154,12 @@ impl Checker for Loss {
             }
             Event::Letter { sub, ref seen } => {
                 self.finished.extend(seen.labels().map(|it| (sub, it)));
-                // A job can use up its attempts while its ack waits for a follow-up.
-                if history.plan.subs[sub].style == Style::Workers {
+                // A job can use up its attempts while its ack waits for a follow-up, and so can the
+                // input of a handler whose output is held.
+                if matches!(
+                    history.plan.subs[sub].style,
+                    Style::Workers | Style::Handler
+                ) {
                     let is_dead = |label: Label| label.serial == seen.serial();
                     (self.forwarded).retain(|it, by| *by != sub || !is_dead(it.1));
                 }

@@ -37,7 +37,7 @@ pub fn summary(watch: &Watch<'_>) -> Result<String, LoadError> {
         scale: 0.25,
         ..Plan::default()
     };
-    (watch.announce)("measuring for about 25 s; --help lists more");
+    (watch.announce)("measuring for about 30 s; --help lists more");
     let mut lines = String::new();
     for show in mechanisms::ALL {
         if !watch.stop.load(Ordering::Relaxed) {

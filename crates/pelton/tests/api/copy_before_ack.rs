@@ -13,8 +13,8 @@ use std::time::Duration;
 use pelton::Durability::{Synced, Written};
 use pelton::workers::{JobError, Stop};
 use pelton::{
-    DeadLetter, Driver, Durability, Engine, Forwarder, HandlerDelivery, Letters, OnDrop, Policy,
-    Simulation, SubscriptionKind, Topic, Verdict,
+    Consumer, DeadLetter, Driver, Durability, Engine, Forwarder, HandlerDelivery, Letters, OnDrop,
+    Policy, Producer, Simulation, SubscriptionKind, Topic, Verdict,
 };
 use pelton_sys::HeldSyncs;
 
@@ -252,12 +252,7 @@ fn a_job_waits_for_the_sync_of_a_mapped_topic_in_another_engine() {
             Ok::<(), JobError>(())
         })
     });
-    let mut pass = |count| {
-        for job in 0..count {
-            producer.send([job]).unwrap();
-            assert_eq!(receive(&mut copies, 1), [[job]]);
-        }
-    };
+    let mut pass = |count| pass_jobs(&mut producer, &mut copies, count);
     // These open the tail.
     pass(JOBS);
     eventually(&engine, TOPICS[0], |it| it.backlog_entries == 0);
@@ -319,6 +314,14 @@ fn a_repeated_output_waits_for_the_sync_of_the_first() {
     assert!(outputs.try_recv().unwrap().is_none());
 }
 
+/// Sends jobs one at a time, and receives the copy of each.
+fn pass_jobs(producer: &mut Producer, copies: &mut Consumer, count: u8) {
+    for job in 0..count {
+        producer.send([job]).unwrap();
+        assert_eq!(receive(copies, 1), [[job]]);
+    }
+}
+
 /// Opens both topics as `Written`, on an engine that needs no sync to create segments.
 fn open_prepared(dir: &std::path::Path, is_mapped: bool) -> (Engine, [Topic; 2]) {
     let builder = Engine::builder(dir).segment_bytes(1 << 20).prepare(true);
@@ -341,12 +344,7 @@ fn copies_in_a_mapped_topic_are_delivered_at_once_and_acked_after_their_sync() {
         }
         .unwrap();
         let mut producer = from.producer().open().unwrap();
-        let mut pass = |count| {
-            for job in 0..count {
-                producer.send([job]).unwrap();
-                assert_eq!(receive(&mut copies, 1), [[job]]);
-            }
-        };
+        let mut pass = |count| pass_jobs(&mut producer, &mut copies, count);
         // These open the tails.
         pass(JOBS);
         eventually(&engine, TOPICS[0], |it| it.backlog_entries == 0);

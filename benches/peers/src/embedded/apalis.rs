@@ -37,7 +37,7 @@ impl Codec<Vec<u8>> for Raw {
     }
 }
 
-/// What the worker shares with the senders.
+/// The worker's callback and its count of handled jobs, which the senders use too.
 struct Handler {
     /// It is taken when the queue fails, which ends the round.
     callback: Mutex<Option<Callback>>,

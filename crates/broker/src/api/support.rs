@@ -31,7 +31,7 @@ pub enum SubscribeOption {
     AttemptLimits,
     /// The redelivery delays of the policy.
     PolicyBackoff,
-    /// What dropping a delivery does.
+    /// The action that `on_drop` sets for a dropped delivery.
     OnDrop,
     /// A first redelivery delay that is longer than the longest.
     LongFirstDelay,

@@ -5,7 +5,7 @@ use crate::Receipt;
 use crate::error::Failure;
 use crate::unsynced::{Unsynced, WrittenTopic};
 
-/// What the ack of one attempt still waits for: first the receipts, and then the syncs.
+/// The pending receipts and syncs of one attempt. Its ack waits for them in that order.
 #[derive(Debug, Default)]
 pub(super) struct Replacements {
     pub(super) receipts: Vec<Receipt>,

@@ -421,3 +421,58 @@ fn a_stage_drains_a_full_queue_into_a_view_and_waits_while_that_is_full() {
     assert_eq!(table.set((0..1_000).map(|key| (key, 0))), 0);
     assert_eq!(backlog(&mut table), 0);
 }
+
+/// Nearly fills 2 MiB with one message in each of two topics. Returns the topic "queue", whose
+/// subscription "s" has the second.
+fn queue_with_a_huge_message(table: &mut Table) -> Topic {
+    let [_, queue] = ["unread", "queue"].map(|name| {
+        let topic = table.engine.topic(name).durability(Memory).begin();
+        let topic = table.driver.run_until(topic).unwrap();
+        let created = topic.begin_create_subscription("s", InitialPosition::Latest);
+        table.driver.run_until(created).unwrap();
+        let mut producer = table.driver.run_until(topic.producer().begin()).unwrap();
+        let sent = producer.try_send(vec![1; 950_000]).unwrap();
+        table.outcome(&sent).unwrap();
+        topic
+    });
+    queue
+}
+
+fn queued_messages(table: &mut Table) -> u64 {
+    table.driver.run_for(Duration::from_secs(1));
+    let stats = table.driver.run_until(table.engine.begin_stats()).unwrap();
+    stats.subscription("queue", "s").unwrap().backlog_messages
+}
+
+#[test]
+fn a_stage_drains_a_full_memory_into_a_view_whose_subscription_has_acked_everything() {
+    let mut table = Table::new(2 << 20);
+    assert_eq!(table.set([(0, 100)]), 0);
+    let created = (table.topic).begin_create_subscription("s", InitialPosition::Latest);
+    table.driver.run_until(created).unwrap();
+    let queue = queue_with_a_huge_message(&mut table);
+    let mut to = (table.driver.run_until(table.topic.begin_forwarder())).unwrap();
+    let stage = queue.subscribe("s").begin_handler(move |entry| {
+        let output = Message::new(&[1; 300_000]).key(b"output");
+        entry.forward(&mut to, output).unwrap();
+        pelton::Verdict::Ack
+    });
+    let _guard = table.driver.run_until(stage).unwrap();
+    assert_eq!(queued_messages(&mut table), 0);
+}
+
+#[test]
+fn a_message_that_fills_the_memory_can_become_a_dead_letter() {
+    let mut table = Table::new(2 << 20);
+    let queue = queue_with_a_huge_message(&mut table);
+    let policy = pelton::Policy {
+        dead_letter: Some(pelton::DeadLetter::default()),
+        ..pelton::Policy::default()
+    };
+    (table.driver.run_until(queue.begin_set_policy(&policy))).unwrap();
+    let handler = queue
+        .subscribe("s")
+        .begin_handler(|_| pelton::Verdict::Reject);
+    let _guard = table.driver.run_until(handler).unwrap();
+    assert_eq!(queued_messages(&mut table), 0);
+}

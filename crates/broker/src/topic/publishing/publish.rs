@@ -446,15 +446,8 @@ impl Producers {
             properties: &properties,
             ..new_entry(entry, producer, cx.now.wall_ms)
         };
-        // A pipeline stage acks its input only after its output is stored. If the inputs fill the
-        // backlog, holding the output would be a deadlock. So a destination that is empty may exceed
-        // the limit by one entry.
         let (topic, is_forwarder) = (producer.topic(), producer.is_forwarder());
-        let verdict = match is_forwarder && topics[topic].is_empty(&cx.log) {
-            true => Verdict::Passes,
-            false => topics.make_room(topic, &new, is_forwarder, subs, cx),
-        };
-        match verdict {
+        match topics.make_room(topic, &new, is_forwarder, subs, cx) {
             Verdict::Passes => {
                 cx.log
                     .overdraw(topics[topic].info.slot, new.payload_bytes());

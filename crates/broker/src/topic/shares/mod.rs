@@ -91,7 +91,10 @@ impl Census {
 
 impl Topics {
     /// Frees what memory it can for an entry of the memory topic `id`, and decides what becomes of that.
-    /// With `is_output`, another topic's entry is acked once it is stored.
+    ///
+    /// With `is_output`, another topic's entry is acked once this one is stored, as with a stage's output or
+    /// a dead letter. If such inputs fill the backlog, holding the output would be a deadlock. So a
+    /// destination that has nothing left to ack may exceed the limit by one entry.
     #[cold]
     pub(super) fn make_room(
         &mut self,
@@ -101,6 +104,9 @@ impl Topics {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Verdict {
+        if is_output && self[id].is_empty(&cx.log) {
+            return Verdict::Passes;
+        }
         let (bytes, is_feed) = (
             Log::buffer_bytes(entry.payload_bytes()),
             self[id].is_feed(subs),
@@ -125,7 +131,11 @@ impl Topics {
         let topic = &self[id];
         let is_lossless = topic.subs_in(subs).any(|it| it.is_lossless()) || !topic.has_share(subs);
         let held = topic.lossless_bytes(subs, &cx.log);
-        if is_lossless && !census.admits_lossless(entry, held, bytes) {
+        // A topic with a view or a lossy subscription is not empty even when all is acked.
+        let is_drained = topic.has_share(subs)
+            && topic.lossless_start(subs, &cx.log) == cx.log.end(topic.info.slot);
+        if is_lossless && !(is_output && is_drained) && !census.admits_lossless(entry, held, bytes)
+        {
             Verdict::Waits(Room::Memory)
         } else if census.view_topics.contains(&id) {
             self.admit_to_view(id, (entry, is_output), census, subs, cx)

@@ -118,8 +118,17 @@ mod tests {
 
     #[test]
     fn regression_seeds_pass() {
-        let general =
-            [3_415, 3_568, 3_903, 4_966, 4_991, 19_726, 47_321].map(|seed| (run_seed as Run, seed));
+        let general = [
+            3_415,
+            3_568,
+            3_903,
+            4_966,
+            4_991,
+            19_726,
+            47_321,
+            571_660_693_399,
+        ]
+        .map(|seed| (run_seed as Run, seed));
         let others: [(Run, u64); 11] = [
             (run_packs, 97),
             (run_packs, 76),

@@ -25,6 +25,12 @@ fn aging_since_ms(entries: &[Entry], at: usize, now_ms: u64) -> u64 {
     since_ms
 }
 
+/// Like [`aging_since_ms`], but always finds the first entry that is not in the future.
+fn exact_aging_since_ms(entries: &[Entry], at: usize, now_ms: u64) -> u64 {
+    let mut times = entries[at..].iter().map(|entry| entry.publish_ms);
+    (times.find(|&ms| ms <= now_ms)).unwrap_or(entries[at].publish_ms)
+}
+
 /// Multiplies a limit by its unit size. Negative means unlimited.
 fn limit(units: i64, parts: u64) -> u64 {
     u64::try_from(units).map_or(u64::MAX, |units| units * parts)
@@ -45,6 +51,24 @@ impl Incarnation {
 
     /// Returns the backlog policy if a quota currently blocks publishing.
     pub(crate) fn exceeded_quota(&self, now_ms: u64) -> Option<BacklogPolicy> {
+        self.exceeded_quota_by(now_ms, aging_since_ms)
+    }
+
+    /// Returns whether a quota may refuse a send or a new producer.
+    ///
+    /// After several steps of the clock, the bisection can miss the first later entry that is not in the
+    /// future. The engine may have found that entry before the last step, and then still uses its time.
+    pub(crate) fn may_refuse_for_quota(&self, now_ms: u64) -> bool {
+        [aging_since_ms, exact_aging_since_ms]
+            .map(|aging| self.exceeded_quota_by(now_ms, aging))
+            .contains(&Some(BacklogPolicy::ProducerException))
+    }
+
+    fn exceeded_quota_by(
+        &self,
+        now_ms: u64,
+        aging_since_ms: fn(&[Entry], usize, u64) -> u64,
+    ) -> Option<BacklogPolicy> {
         let len = self.entries.len();
         let durable = self.subs.iter().filter(|sub| sub.durable);
         let sizes = durable.clone().map(|sub| sub.backlog_bytes(&self.entries));
@@ -74,7 +98,8 @@ impl Subscription {
         if !self.durable || floor >= entries.len() {
             return false;
         }
-        let since_ms = aging_since_ms(entries, floor, now_ms);
+        let since_ms = aging_since_ms(entries, floor, now_ms)
+            .min(exact_aging_since_ms(entries, floor, now_ms));
         let old_at_ms = since_ms.saturating_add(limit(quota.limit_time, 1_000));
         let excessive =
             self.backlog_bytes(entries) > limit(quota.limit_size, 1) || now_ms >= old_at_ms;

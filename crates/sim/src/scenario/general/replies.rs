@@ -1,7 +1,7 @@
 //! Checks of receipts and replies.
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{BacklogPolicy, LastPosition, Outcome, Receipts, Refusal, Reply, RequestError};
+use pelton_broker::{LastPosition, Outcome, Receipts, Refusal, Reply, RequestError};
 
 use crate::check::{Check, ensure};
 use crate::client::{Owed, Producer, producer_name};
@@ -78,9 +78,9 @@ impl World {
                         Owed::DuplicateOf(_) => life.entries.len(),
                     };
                     let last = life.entries.split_off(before);
-                    let why = life.exceeded_quota(self.now.wall_ms);
+                    let may_refuse = life.may_refuse_for_quota(self.now.wall_ms);
                     life.entries.extend(last);
-                    why == Some(BacklogPolicy::ProducerException)
+                    may_refuse
                 }
                 Outcome::Refused(_) => false,
                 Outcome::Stored(_)

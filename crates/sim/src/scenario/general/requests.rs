@@ -343,7 +343,11 @@ impl World {
         // A quota that holds producers lets those of the library open.
         let refusing = Some(BacklogPolicy::ProducerException);
         let exceeded_quota = stored && life.exceeded_quota(now_ms) == refusing;
-        if exceeded_quota && life.subs.iter().any(|sub| sub.may_start.is_some()) {
+        let is_uncertain = match exceeded_quota {
+            true => life.subs.iter().any(|sub| sub.may_start.is_some()),
+            false => stored && life.may_refuse_for_quota(now_ms),
+        };
+        if is_uncertain {
             return Expected::MayOpenProducer(producer);
         }
         if exceeded_quota {

@@ -34,8 +34,12 @@ impl Checker for Waits {
                         .filter(|it| it.topic.starts_with(&topic_name(at)));
                     let mut reasons = own.flat_map(|it| &it.reasons);
                     let is_explained = reasons.any(|it| it.why.to_string().contains("sends wait"));
+                    // Handlers do not pause. One that gets a token while `explain` runs ends the wait.
+                    let is_draining = plan.subs.iter().any(|it| {
+                        it.topic == at && it.forwards() && it.rates.iter().any(Option::is_some)
+                    });
                     assert!(
-                        !has_subs || is_explained,
+                        !has_subs || is_explained || is_draining,
                         "explain does not say why sends to t{at} wait: {explanations:?}"
                     );
                 }

@@ -266,18 +266,31 @@ fn remove_wait_cycles(plan: &mut Plan) {
             Style::Workers => {
                 is_memory(to) && plan.served(at).any(|it| is_memory(plan.subs[it].topic))
             }
-            // A quota can hold each of two topics that feed each other.
+            // Quotas can hold each topic of a cycle. One that refuses other senders holds forwarders.
             _ => {
-                let is_fed = |it: &SubPlan| it.topic == to && it.destinations.contains(&sub.topic);
-                let can_hold =
-                    (plan.topics[to].limits.iter()).any(|it| matches!(it, Limit::Hold(_)));
-                sub.writes() && to != sub.topic && can_hold && plan.subs.iter().any(is_fed)
+                let can_hold = plan.topics[to].limits.iter().any(|it| match it {
+                    Limit::Hold(_) => true,
+                    Limit::Refuse(_) => plan.subs.iter().any(SubPlan::forwards),
+                    _ => false,
+                });
+                sub.writes() && to != sub.topic && can_hold && feeds(plan, to, sub.topic)
             }
         };
         if sub.destinations.iter().any(is_cycle) {
             plan.subs[at].destinations.clear();
         }
     }
+}
+
+/// Returns whether a chain of subscriptions sends what they get from one topic on to another.
+fn feeds(plan: &Plan, from: usize, to: usize) -> bool {
+    let mut reached = vec![from];
+    for _ in &plan.topics {
+        let subs = plan.subs.iter().filter(|it| reached.contains(&it.topic));
+        let next = Vec::from_iter(subs.flat_map(|it| &it.destinations).copied());
+        reached.extend(next);
+    }
+    reached.contains(&to)
 }
 
 #[test]

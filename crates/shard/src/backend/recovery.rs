@@ -89,7 +89,7 @@ pub(crate) fn recover(
     let (spares, open): (Vec<_>, _) = unwritten.iter().partition(|it| it.is_spare);
     // The repairs overwrite blocks too. After an error this is tried again below, because
     // removing a spare can free some space.
-    let _ = own_open_segment((data_dir, dir), &open);
+    let owned = own_open_segment((data_dir, dir), &open);
     for repair in &recovered.repairs {
         apply_repair(dir, repair)?;
     }
@@ -105,7 +105,7 @@ pub(crate) fn recover(
             recovered.forget_spare(*segment);
         }
     }
-    if let Err(error) = own_open_segment((data_dir, dir), &open) {
+    if let Err(error) = owned.or_else(|_| own_open_segment((data_dir, dir), &open)) {
         monitor.report(
             FailureKind::DiskError,
             format_args!(

@@ -1,6 +1,7 @@
 //! The `channel` scenario of `pelton bench`: a stream and round trips, for a given time.
 
 use std::cell::RefCell;
+use std::path::PathBuf;
 
 use pelton::{Durability, Engine};
 
@@ -62,11 +63,24 @@ fn count(outcome: Outcome<InOrder<MESSAGE_BYTES>>, verdict: &mut Verdict) -> Rou
 ///
 /// For a `Written` topic, those two use a mapped file, which is what their keys have always meant.
 /// Only that topic has the third peer, which calls `pwrite` and so gives the same guarantee.
-const PEERS: [Like; 3] = [
-    Like::topic(Wait::Recv).with_slots(CAPACITY),
-    Like::ROUND_TRIPS,
-    Like::ROUND_TRIPS,
+const PEERS: [(Like, OpenWritten); 3] = [
+    (Like::topic(Wait::Recv).with_slots(CAPACITY), open_mapped),
+    (Like::ROUND_TRIPS, open_mapped),
+    (Like::ROUND_TRIPS, open_written),
 ];
+
+/// Opens the peer of a `Written` topic in both directions, each with its directory.
+type OpenWritten = fn([(Like, PathBuf); 2]) -> super::Result<Box<dyn Link>>;
+
+fn open_mapped([out, back]: [(Like, PathBuf); 2]) -> super::Result<Box<dyn Link>> {
+    let [out, back] = [out, back].map(|(like, dir)| peers::mapped(like, &dir));
+    Ok(Box::new([out?, back?]))
+}
+
+fn open_written([out, back]: [(Like, PathBuf); 2]) -> super::Result<Box<dyn Link>> {
+    let [out, back] = [out, back].map(|(like, dir)| peers::written(like, &dir));
+    Ok(Box::new([out?, back?]))
+}
 
 /// For each ratio, the index of its peer, its reading, and what a report calls that.
 const RATIOS: [(usize, &str, &str); 10] = [
@@ -140,21 +154,15 @@ fn open_peer(
     durability: Durability,
     index: usize,
 ) -> super::Result<Box<dyn Link>> {
+    let (out, open_written) = PEERS[index];
     // Only one reply is on its way at a time.
-    let [out, back] = [PEERS[index], PEERS[index].with_slots(CAPACITY)];
+    let back = out.with_slots(CAPACITY);
     let mut dir = |name| bench.work()?.sub(&format!("peer-{index}-{name}"));
     Ok(match durability {
         Durability::Memory | Durability::NonPersistent => {
             Box::new([out, back].map(|like| peers::channel(like, 1, 1)))
         }
-        Durability::Written if index < 2 => Box::new([
-            peers::mapped(out, &dir("out")?)?,
-            peers::mapped(back, &dir("back")?)?,
-        ]),
-        Durability::Written => Box::new([
-            peers::written(out, &dir("out")?)?,
-            peers::written(back, &dir("back")?)?,
-        ]),
+        Durability::Written => open_written([(out, dir("out")?), (back, dir("back")?)])?,
         Durability::Synced => Box::new([
             peers::synced(out, &dir("out")?, 1)?,
             peers::synced(back, &dir("back")?, 1)?,

@@ -4,6 +4,13 @@
 # `tests` pauses a thread at a sample of places in each call. This pauses it at every instruction.
 pauses() { PELTON_PAUSES=all PELTON_TEST_LIMIT=2h release test --test paused -- --show-output; }
 
+# The bounds on memory, disk use and time at one size and at ten times that.
+targets_storage() { targets_of storage; }
+
+targets_growth() { targets_of growth; }
+
+targets_jobs() { targets_of jobs; }
+
 # The stress test of the public API under AddressSanitizer, which RUSTC_BOOTSTRAP enables on stable.
 # With --target, build scripts and procedural macros are built without it.
 sanitizer() {

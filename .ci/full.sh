@@ -33,7 +33,9 @@ counts() {
 sizes() { release build --bin pelton --bench targets --message-format json | python3 -B .ci/runner/sizes.py benches/counts/sizes.txt; }
 
 # Prints speed and memory figures beside their targets. Fails if a step fails, or a bound other than a timing is missed.
-targets() { PELTON=$target/release/pelton release bench --bench targets; }
+targets_of() { PELTON=$target/release/pelton release bench --bench targets -- "$1"; } # GROUP
+
+targets_figures() { targets_of figures; }
 
 # Runs a seeded campaign for its share of the budget, which is CPU time, so that steps beside it cost it no seeds.
 #

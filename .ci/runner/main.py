@@ -17,7 +17,7 @@ from records import Records, changed_since, is_input
 from schedule import Outcome, Queue
 
 # The CPU time that the seeded campaigns share.
-BUDGET_CPU_MINUTES = 30
+BUDGET_CPU_MINUTES = 22
 NUMBER_MAX = 10**12
 FAILURE_LINES = 30
 # The lines by which Rust's test harness and `timeout` report a failure, and a panic with the first line of its message.

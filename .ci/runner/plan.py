@@ -66,6 +66,7 @@ class Step:
 COMPUTING, WAITING = Lane.COMPUTING, Lane.WAITING
 BUILD = ("build",)
 OPTIMIZED = ("build_campaigns",)
+RELEASE = ("build_release",)
 CLUSTER_NEEDS = (*BUILD, *OPTIMIZED, "cluster_tools", "build_old_releases")
 # Cargo locks the directory that it builds in. A second step would only wait there, and keep its place in a lane.
 LINT_DIR, CAMPAIGN_DIR, RELEASE_DIR, C_DIR = ("target/lint",), ("target/campaign",), ("target/release",), ("target/libpelton",)
@@ -120,7 +121,7 @@ FULL = (
     Step("build_release", lane=COMPUTING, holds=RELEASE_DIR, prepares=True),
     Step("seeds", ("build_simulator",), SIMULATOR, lane=COMPUTING, is_seeded=True),
     Step("counts", programs=("valgrind",), lane=COMPUTING),
-    Step("sizes", ("build_release",), lane=COMPUTING, holds=RELEASE_DIR),
+    Step("sizes", RELEASE, lane=COMPUTING, holds=RELEASE_DIR),
     Step("log_seeds", lane=COMPUTING, is_seeded=True),
     Step("mutants_sample", reads=(*MUTANTS, *SIMULATOR), lane=COMPUTING),
     Step("apache_pulsar", BUILD, (*CLIENTS, "docs/internals/SERVER.md"), programs=JAVA),
@@ -134,7 +135,7 @@ FULL = (
     Step("c_release", reads=(*C_TESTS, *MANUAL), programs=C_TOOLS, holds=(*C_DIR, *BUSY)),
     Step("c_bench", reads=C_TESTS, programs=("cmake", "valgrind"), holds=C_DIR),
     Step("packaging", reads=(*PACKAGING, *SIMULATOR, "README.md"), programs=("systemd-analyze",), holds=BUSY),
-    Step("targets", ("build_release",), alone=True),
+    Step("targets_figures", RELEASE, alone=True),
 )
 
 
@@ -142,10 +143,10 @@ def crates(*names: str) -> tuple[str, ...]:
     return tuple(f"crates/{name}/*" for name in names)
 
 
-def subject(name: str, *reads: str, programs: tuple[str, ...] = ()) -> Step:
-    """A campaign of `.ci/run changed`. It has a build of its own, and keeps every CPU busy."""
+def subject(name: str, *reads: str, needs: tuple[str, ...] = (), programs: tuple[str, ...] = ()) -> Step:
+    """A campaign of `.ci/run changed`. It keeps every CPU busy, or measures."""
     inputs = (".ci/changed.sh", *reads)
-    return Step(name, reads=inputs, uses_engine=False, programs=programs, alone=True, limit_s=3 * HOUR_S)
+    return Step(name, needs, reads=inputs, uses_engine=False, programs=programs, alone=True, limit_s=3 * HOUR_S)
 
 
 UNSAFE = crates("rings", "sys")
@@ -157,6 +158,9 @@ MUTANTS_JUDGES = (*MUTANTS, *SIMULATOR, *API_TESTS)
 CHANGED = (
     subject("probes", *PROBED, *crates("broker", "shard"), programs=("bpftrace",)),
     subject("c_server", *crates("c", "server"), *C_TESTS, programs=C_TOOLS),
+    subject("targets_storage", *crates("shard", "storage"), "tests/targets/*", needs=RELEASE),
+    subject("targets_growth", *crates("broker", "control", "pelton", "server", "storage"), "tests/targets/*", needs=RELEASE),
+    subject("targets_jobs", *crates("broker", "pelton"), "tests/targets/*", needs=RELEASE),
     subject("sanitizer", *UNSAFE, "crates/pelton/tests/api/stress_random*"),
     subject("aarch64", *UNSAFE, *crates("c"), *C_TESTS, "tests/platforms.sh", programs=("aarch64-linux-gnu-gcc", "qemu-aarch64")),
     subject("fuzz", *FUZZED, "fuzz/*", programs=("c++", "cargo-fuzz")),
@@ -176,5 +180,6 @@ ALL = (*DEFAULT, *FULL, *CHANGED, *OTHERS)
 GROUPS = {
     "clients": ("python_client", "java_client", "rust_clients", "go_client", "java_admin", "javascript_client"),
     "cluster": ("cluster_1", "cluster_2"),
+    "targets": tuple(step.name for step in ALL if step.name.startswith("targets_")),
     "mutants": tuple(step.name for step in CHANGED if step.name.startswith("mutants_")),
 }

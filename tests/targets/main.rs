@@ -3,7 +3,7 @@
 //! After all targets have run, the exit code is 1 if a step failed or a [`Resource`] bound was
 //! missed. A missed [`Timing`] bound is only printed.
 //!
-//! Arguments select targets by name. `PELTON` is the path of the server binary.
+//! Arguments select targets by name, and `figures` selects all of [`TARGETS`]. `PELTON` is the path of the server binary.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::disallowed_methods,
@@ -39,6 +39,8 @@ use crate::bound::Verdict;
 
 /// Takes the target's name, by which a child process selects it. Returns `None` in such a child.
 type Measure = fn(&str) -> Option<f64>;
+
+const FIGURES: &str = "figures";
 
 /// Name, upper bound and measurement.
 #[rustfmt::skip]
@@ -87,13 +89,13 @@ fn main() -> ExitCode {
     let names: Vec<_> = args.filter(|arg| !arg.starts_with('-')).collect();
     for name in &names {
         assert!(
-            TARGETS.iter().any(|target| target.0 == name) || sized::is_name(name),
+            name == FIGURES || TARGETS.iter().any(|it| it.0 == name) || sized::is_name(name),
             "unknown target {name}"
         );
     }
     let mut failed = Vec::new();
     for &(name, bound, measure) in TARGETS {
-        let is_selected = names.is_empty() || names.iter().any(|wanted| wanted == name);
+        let is_selected = names.is_empty() || names.iter().any(|it| it == name || it == FIGURES);
         if is_selected && run(name, bound, measure).is_some_and(Verdict::fails_run) {
             failed.push(name);
         }

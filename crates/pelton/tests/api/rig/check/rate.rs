@@ -113,7 +113,7 @@ impl Checker for Rates {
                 limit.paid[entry.partition] = paid;
                 // A batch can overdraw the bucket, and also the offers of a pool.
                 let (batches, offers) = if by.is_pool {
-                    (2 * BATCH_MAX - 1, ms(20))
+                    (2 * BATCH_MAX, ms(20))
                 } else if matches!(plan.style, Style::Handler | Style::ExactHandler) {
                     // Tokens are taken at the time of the turn's start, and a handler runs later.
                     (BATCH_MAX - 1, ms(1))

@@ -2,6 +2,7 @@
 //! This needs an exact plan without a neighbour.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pelton::Durability::Memory;
 
@@ -15,8 +16,8 @@ type Lane = (usize, Option<u32>);
 
 #[derive(Default)]
 pub(in crate::rig) struct Turns {
-    /// For each lane with a job that is ready, the starts of each other lane since that is known.
-    overtaken: BTreeMap<Lane, BTreeMap<Lane, usize>>,
+    /// For each lane with a job that is ready, since when that is known, and the later starts of each other lane.
+    overtaken: BTreeMap<Lane, (Duration, BTreeMap<Lane, usize>)>,
 }
 
 fn lane_of(entry: usize, history: &History<'_>) -> Lane {
@@ -61,7 +62,11 @@ impl Turns {
             .retain(|it, _| *it != lane && ready.contains(it));
         let window = plan.windows[0] as usize;
         let on_offer = lane.1.map_or(window, |_| window.min(plan.key_concurrency));
-        for (waiting, others) in self.overtaken.iter_mut().filter(|it| it.0.0 == lane.0) {
+        // A turn makes its offers before it collects acks. So the ack that has freed a key counts
+        // only from the next turn on, and time passes with each turn.
+        let overtaken =
+            (self.overtaken.iter_mut()).filter(|it| it.0.0 == lane.0 && it.1.0 < history.now);
+        for (waiting, (_, others)) in overtaken {
             let starts = others.entry(lane).or_default();
             *starts += 1;
             assert!(
@@ -70,7 +75,9 @@ impl Turns {
             );
         }
         for other in ready.into_iter().filter(|&it| it != lane) {
-            self.overtaken.entry(other).or_default();
+            self.overtaken
+                .entry(other)
+                .or_insert((history.now, BTreeMap::new()));
         }
     }
 }

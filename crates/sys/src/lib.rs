@@ -70,9 +70,9 @@ pub use fs::held_syncs::HeldSyncs;
 pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};
 pub use fs::mapped::MappedWords;
-pub use fs::memory::{MEMORY_ALIGN, Memory};
+pub use fs::memory::{MEMORY_ALIGN, Memory, advise_huge_pages};
 pub use fs::overwrite::own_blocks;
-pub use fs::reserve::{Reserve, disable_copy_on_write, take_space};
+pub use fs::reserve::{Reserve, disable_copy_on_write, is_on_btrfs, take_space};
 pub use host::limits::{
     RawLimits, Switches, process_rss_bytes, raw_fdatasync_ns, raw_limits, raw_read_bytes_per_s,
     raw_write_bytes_per_s, thread_cpu_ns, thread_switches,

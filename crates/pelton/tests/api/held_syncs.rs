@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pelton::{Durability, Engine, Why};
+use pelton::{Clock, Durability, Engine, Why};
 use pelton_sys::HeldSyncs;
 
 use crate::common::{receive, until};
@@ -82,4 +82,39 @@ fn mapped_messages_pass_a_held_sync_up_to_a_bound_that_explain_names() {
     if let Some(dir) = mappable_dir() {
         check(dir.path(), true, 36 * MIB);
     }
+}
+
+#[test]
+fn writes_that_wait_behind_an_overdue_sync_hold_up_no_memory_topic_and_no_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let (clock, time) = Clock::manual();
+    let builder = Engine::builder(dir.path()).prepare(true).clock(clock);
+    let engine = builder.open().unwrap();
+    let open = |name, durability| {
+        let topic = engine.topic(name).durability(durability).open().unwrap();
+        let consumer = topic.subscribe("s").open().unwrap();
+        (topic.producer().open().unwrap(), consumer)
+    };
+    let (mut written, mut written_consumer) = open("written", Durability::Written);
+    let (mut synced, _consumer) = open("synced", Durability::Synced);
+    let (mut memory, mut memory_consumer) = open("memory", Durability::Memory);
+    synced.send("first").unwrap().wait().unwrap();
+
+    let held = HeldSyncs::new(dir.path());
+    let unsynced = synced.send("a").unwrap();
+    // The sync of that entry has been submitted by the time that a later one is written.
+    written.send("b").unwrap().wait().unwrap();
+    time.set_ns(1_000_000_000);
+    held.hold_writes();
+    let unwritten = written.send("c").unwrap();
+    for _ in 0..3 {
+        engine.stats().unwrap();
+    }
+    memory.send("e").unwrap();
+    assert_eq!(receive(&mut memory_consumer, 1), [b"e"]);
+    assert_eq!((unsynced.try_get(), unwritten.try_get()), (None, None));
+
+    drop(held);
+    assert!(unsynced.wait().is_ok() && unwritten.wait().is_ok());
+    assert_eq!(receive(&mut written_consumer, 2), [b"b", b"c"]);
 }

@@ -1,6 +1,6 @@
 //! Segments, packs and metadata in a local directory.
 //!
-//! Buffered writes run inline. Commits, reads and syncs go to the disk driver; file management and
+//! Buffered writes [usually](super::write_route) run inline. Commits, reads and syncs go to the disk driver; file management and
 //! metadata go to the I/O pool. Buffers change owners without being copied.
 
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use pelton_broker::{MetaOp, probe};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
     Access, AnchoredPath, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill,
-    IoFault, Kv, KvBatch, Memory, Op,
+    IoFault, Kv, KvBatch, Memory, Op, is_on_btrfs,
 };
 use slab::Slab;
 
@@ -25,6 +25,7 @@ use crate::backend::disk_error::to_disk_error;
 use crate::backend::file_guard::FileGuard;
 use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
+use crate::backend::write_route::WriteRouter;
 use crate::backend::{BackendDone, tail_file};
 use crate::health::{FailureKind, FileWatch, Monitor};
 
@@ -42,6 +43,7 @@ const ACK_SPARES: usize = 2;
 pub(crate) struct LocalDisk {
     driver: Disk,
     router: CommitRouter,
+    write_router: WriteRouter,
     /// The folders of all shards, by index.
     folders: Arc<[AnchoredPath]>,
     /// The folder of this shard.
@@ -76,6 +78,7 @@ struct Operation {
 enum Kind {
     Commit(SegmentId, CommitRoute),
     Sync(SegmentId),
+    Write(SegmentId),
     Read(SegmentId),
     /// Creates or recycles a segment. It is opened on completion, since writes may follow at once.
     Create(SegmentId),
@@ -97,6 +100,7 @@ impl LocalDisk {
         LocalDisk {
             driver,
             router: CommitRouter::default(),
+            write_router: WriteRouter::new(is_on_btrfs(&folders[shard as usize])),
             dir: folders[shard as usize].clone(),
             guard: FileGuard::new(files),
             packs: OpenPacks::new(DescriptorBudget::at_hard_limit(folders.len()).open_packs()),
@@ -160,6 +164,23 @@ impl LocalDisk {
         };
         let path = |segment| self.path_of(segment);
         let (kind, op) = match kind {
+            DiskOpKind::Write {
+                segment,
+                offset,
+                buffer,
+            } if self.write_router.uses_pool(now_ns) => {
+                counters.increment(Counter::DiskWrites);
+                self.active = segment;
+                let (file, memory) = (FileId(segment.0), memory_of(buffer));
+                (
+                    Kind::Write(segment),
+                    task(FileTask::Write {
+                        file,
+                        offset,
+                        memory,
+                    }),
+                )
+            }
             DiskOpKind::Write {
                 segment,
                 offset,
@@ -316,7 +337,7 @@ impl LocalDisk {
             ),
         };
         if matches!(kind, Kind::Commit(..) | Kind::Sync(_)) {
-            self.monitor.set_sync_began(Some(now_ns));
+            self.set_sync_began(Some(now_ns));
         }
         if matches!(kind, Kind::Create(_) | Kind::Store | Kind::Task) {
             counters.increment(Counter::DiskTasks);
@@ -389,6 +410,11 @@ impl LocalDisk {
         for ((counter, total), collected) in totals.into_iter().zip(&mut self.collected) {
             counters.add(counter, total - mem::replace(collected, total));
         }
+    }
+
+    fn set_sync_began(&mut self, began_ns: Option<u64>) {
+        self.monitor.set_sync_began(began_ns);
+        self.write_router.set_sync_began(began_ns);
     }
 
     fn disk_error(&self, action: &str, segment: SegmentId, error: &io::Error) -> DiskError {
@@ -501,7 +527,7 @@ impl LocalDisk {
             Kind::Commit(..) | Kind::Sync(_) => {
                 probe!(commit, result.as_ref().map_or(0, |&bytes| bytes), took_ns);
                 metrics.sync.record(took_ns);
-                self.monitor.set_sync_began(None);
+                self.set_sync_began(None);
             }
             Kind::Read(_) => metrics.read.record(took_ns),
             _ => {}
@@ -522,13 +548,14 @@ impl LocalDisk {
                     .open_file(FileId(segment.0), &path, access, true)
                     .map(|()| bytes)
             }),
-            Kind::Commit(..) | Kind::Sync(_) | Kind::Store | Kind::Task | Kind::Meta => result,
+            Kind::Commit(..) | Kind::Sync(_) | Kind::Write(_) => result,
+            Kind::Store | Kind::Task | Kind::Meta => result,
         };
         match (&result, kind) {
             (Ok(bytes), Kind::Read(_)) => {
                 metrics.counters.add(Counter::BytesRead, *bytes as u64);
             }
-            (Ok(bytes), Kind::Commit(..) | Kind::Store) => {
+            (Ok(bytes), Kind::Commit(..) | Kind::Write(_) | Kind::Store) => {
                 metrics.counters.add(Counter::BytesWritten, *bytes as u64);
             }
             (Ok(_), _) => {}
@@ -537,6 +564,7 @@ impl LocalDisk {
         let result = result.map_err(|error| match kind {
             Kind::Commit(segment, _) => self.disk_error("commit to", segment, &error),
             Kind::Sync(segment) => self.disk_error("sync", segment, &error),
+            Kind::Write(segment) => self.disk_error("write to", segment, &error),
             Kind::Read(segment) => self.disk_error("read", segment, &error),
             // These errors already name their file.
             Kind::Create(_) | Kind::Store | Kind::Task | Kind::Meta => {

@@ -15,6 +15,7 @@ pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod simulated;
 pub(crate) mod tail_file;
+mod write_route;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

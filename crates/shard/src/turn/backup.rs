@@ -13,7 +13,7 @@ impl Shard {
     #[cold]
     pub(super) fn advance_backup(&mut self, step: BackupStep, now: Now) {
         let is_freeze = matches!(step, BackupStep::Freeze(_));
-        // Writes to the page cache complete within their turn, so no extension of a block is under way.
+        // No further block is extended, and the backend waits for an extension that is still being written.
         self.broker.set_freezing(is_freeze, now);
         match step {
             BackupStep::Freeze(drained) => {

@@ -250,7 +250,9 @@ impl Disk {
             }
             Op::Task(task) => {
                 let file = match &*task {
-                    FileTask::DropCache { file, .. } => self.files.get(file).cloned(),
+                    FileTask::DropCache { file, .. } | FileTask::Write { file, .. } => {
+                        self.files.get(file).cloned()
+                    }
                     _ => None,
                 };
                 let work = Box::new(TaskWork {

@@ -107,6 +107,16 @@ pub enum FileTask {
         /// The data.
         memory: Memory,
     },
+    /// Writes to the page cache like [`Disk::write_at`](crate::Disk::write_at), for a write that may block.
+    /// Returns `memory`.
+    Write {
+        /// The file to write.
+        file: FileId,
+        /// The byte offset.
+        offset: u64,
+        /// The data.
+        memory: Memory,
+    },
     /// Creates hard links, or copies where that is impossible, and syncs their directory. Removes
     /// them on failure.
     Link {

@@ -29,7 +29,7 @@ const SLOW_QUEUE_CAPACITY: usize = 256;
 
 /// A shared I/O thread pool. Dropping the last clone joins the threads.
 ///
-/// Thread 0 runs only reads, so that slow file tasks cannot starve them. For the same reason, metadata
+/// Thread 0 runs only reads and writes to the page cache, so that slow file tasks cannot starve them. For the same reason, metadata
 /// commits have a thread of their own. One more, with a low priority, runs paced appends.
 #[derive(Clone)]
 pub struct IoPool(Arc<Pool>);
@@ -207,6 +207,8 @@ impl IoPool {
         let queue = match &job.work {
             Work::Read { .. } => &queues.fast,
             Work::Task(work) if matches!(work.task, FileTask::Kv(_)) => &queues.metadata,
+            // Receipts wait for it, and a stalled disk may hold all threads that take slow tasks.
+            Work::Task(work) if matches!(work.task, FileTask::Write { .. }) => &queues.fast,
             Work::Task(work) if work.is_background() => &queues.background,
             _ => &queues.slow,
         };

@@ -143,6 +143,15 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             let result = append(&path, offset, memory.as_slice(), reserve.as_ref(), closing);
             (result, Some(memory))
         }
+        FileTask::Write { offset, memory, .. } => {
+            let file = work
+                .file
+                .ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF));
+            (
+                file.and_then(|it| it.write_at(offset, memory.as_slice())),
+                Some(memory),
+            )
+        }
         FileTask::Link { paths } => (link_all(&paths, closing).map(|()| 0), None),
         FileTask::Prewrite {
             path,

@@ -135,6 +135,8 @@ impl SegmentFile {
     /// # Errors
     /// The error of `pwrite`, or `WriteZero` if it made no progress.
     pub fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
+        #[cfg(feature = "test-syncs")]
+        crate::fs::held_syncs::wait(&self.path, true);
         let mut tries = 0;
         let written = loop {
             match retry(|| faulty_write(&self.buffered, bytes, offset)) {
@@ -198,7 +200,7 @@ impl SegmentFile {
     /// After an error, earlier writes may be lost and the call must not be retried.
     pub fn sync_data(&self) -> io::Result<()> {
         #[cfg(feature = "test-syncs")]
-        crate::fs::held_syncs::wait(&self.path);
+        crate::fs::held_syncs::wait(&self.path, false);
         self.buffered.sync_data()?;
         record_effect("sync", &self.path);
         Ok(())

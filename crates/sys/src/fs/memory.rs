@@ -6,6 +6,13 @@ use std::mem::{self, ManuallyDrop};
 /// Buffer alignment in bytes, sufficient for O_DIRECT on any file.
 pub const MEMORY_ALIGN: usize = 4096;
 
+/// Asks the kernel to back `bytes`, which must start at a page, with huge pages when they are first written. A
+/// kernel without those refuses, which changes nothing.
+pub fn advise_huge_pages(bytes: &mut [u8]) {
+    // SAFETY: the range is borrowed memory, and the advice changes no contents.
+    unsafe { libc::madvise(bytes.as_mut_ptr().cast(), bytes.len(), libc::MADV_HUGEPAGE) };
+}
+
 /// An owned buffer aligned to 4 KiB.
 ///
 /// It is a range of a `Vec<u8>`, so crates without `unsafe` can hold it too: [`Memory::into_parts`]

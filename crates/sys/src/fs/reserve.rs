@@ -163,6 +163,12 @@ fn is_copied_on_write(path: &AnchoredPath) -> bool {
     flags.is_some_and(|flags| flags & NO_COPY_ON_WRITE == 0)
 }
 
+/// Returns whether `path` is on btrfs.
+#[must_use]
+pub fn is_on_btrfs(path: &AnchoredPath) -> bool {
+    (path.open_file(Access::Read)).is_ok_and(|file| btrfs_flags(&file).is_some())
+}
+
 /// Returns the inode flags of a file on btrfs.
 fn btrfs_flags(file: &File) -> Option<libc::c_int> {
     // SAFETY: a statfs contains only integers; all zeros is a valid value.

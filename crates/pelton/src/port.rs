@@ -6,7 +6,7 @@ pub(crate) use pelton_shard::broker::flow::{
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32, narrow_hash, stored_hash};
 pub(crate) use pelton_shard::broker::storage::{
     AtCursor, Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, PoolReader,
-    SHARED_BODY_BYTES_MAX, payload_offset,
+    SHARED_BODY_BYTES_MAX, SharedTail, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, Author, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp,
@@ -28,7 +28,7 @@ pub(crate) use pelton_shard::port::{
     on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{
-    Announced, AtomicArc, Lender, Loan, OnceBox, Place, Queue, Replied, ReplyState, WaitEntry,
-    WaitHost, WaitList,
+    Announced, AtomicArc, Lender, Loan, OnceBox, Passage, Place, Queue, Replied, ReplyState,
+    WaitEntry, WaitHost, WaitList, Watermark,
 };
 pub(crate) use pelton_shard::{Flag, Owners, PerThread, delete_topics, nanos, partition};

@@ -5,6 +5,7 @@
 //! | [`spsc()`] | one thread, by value | deliveries, mesh |
 //! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes |
 //! | [`Block`] | any thread, in place; any number of readers | the shared tail of a topic, in memory or in a mapped file |
+//! | [`Watermark`] | one thread; any number of waiters | how many entries of a durable topic's shared tail are stored |
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
 //! | [`offers()`] | one thread, which can take items back; any number of readers | the entries of a pool, whose workers wait in an [`IdleSet`] |
 //! | [`ReplyState`] | the first responder, in place | the reply to a request |
@@ -80,7 +81,10 @@ mod offers;
 mod priority;
 mod ready;
 mod shared_cursor;
+mod user_code;
 mod wait_list;
+mod waker_set;
+mod watermark;
 mod work_bits;
 
 #[cfg(test)]
@@ -109,6 +113,9 @@ pub use slots::{INITIAL_SLOTS, SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
 pub use stack::Stack;
 pub use sync::{CachePadded, Full, prefetch_for_read, prefetch_for_write};
+pub use user_code::{UserWaker, catch_panic};
 pub use wait_list::{WaitEntry, WaitHost, WaitList};
+pub use waker_set::{WakerSeat, WakerSet};
 pub use waker_slot::WakerSlot;
+pub use watermark::{Passage, Watermark};
 pub use work_bits::{Announced, WorkBits};

@@ -113,8 +113,8 @@ pub mod net {
 /// The rings that handles and shards share.
 pub mod rings {
     pub use pelton_rings::{
-        Announced, AtomicArc, Full, Lender, Loan, OnceBox, Place, Queue, QueueReceiver,
+        Announced, AtomicArc, Full, Lender, Loan, OnceBox, Passage, Place, Queue, QueueReceiver,
         QueueSender, Receiver, Replied, ReplyState, Sender, SlotReceiver, SlotSender, WaitEntry,
-        WaitHost, WaitList, slots, spsc, unbounded,
+        WaitHost, WaitList, Watermark, slots, spsc, unbounded,
     };
 }

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! Most acks bypass the lanes. They are added to a counter per consumer, which the turn collects
-//! after its deliveries. Most entries of memory topics bypass the shard altogether: producers append
+//! after its deliveries. Most entries of memory topics, and streams of durable ones, bypass the rings: producers append
 //! them to a shared tail, and the broker counts them later.
 
 mod after_close;
@@ -507,7 +507,8 @@ impl Shard {
             drained_entries: shutdown
                 .map_or(0, |it| it.drained_entries(self.observer.entries_total())),
             refused_entries: refused_entries + abandoned,
-            unknown_entries: self.inbox.producers().pending_receipts(),
+            unknown_entries: self.inbox.producers().pending_receipts()
+                + self.broker.pending_appends(),
             returned_control,
             returned_data,
             leaked_operations,

@@ -287,6 +287,7 @@ impl Driver {
             match effect {
                 Effect::Lease { consumer, reader } => out.push(Output::Lease(consumer, *reader)),
                 Effect::Credit { producer, opening } => out.push(Output::Credit(producer, opening)),
+                Effect::Tail { .. } => unreachable!("the simulator does not enable stream tails"),
                 Effect::Wake { consumer } | Effect::Answered { consumer } => {
                     out.push(Output::Wake(consumer))
                 }

@@ -56,6 +56,11 @@ pub struct Options {
     pub block_bytes: u32,
     /// Maximum size of a commit of several blocks.
     pub commit_bytes: u32,
+    /// Asks the kernel to back memory that was never written with huge pages. Large commits then use such memory.
+    pub advise_huge_pages: Option<fn(&mut [u8])>,
+    /// A write with at least this many entries of a topic is reported as [`crate::LogEvent::Stream`], unless the
+    /// topic has an open tail.
+    pub stream_entries: u64,
     /// Maximum buffered write per turn. With `Written` topics it also limits the block size.
     pub slice_bytes: u32,
     /// Whether small batches of `Written` topics share a block, which is written again for each.
@@ -115,6 +120,8 @@ impl Default for Options {
             gather_bytes_max: 8 << 20,
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,
+            advise_huge_pages: None,
+            stream_entries: u64::MAX,
             slice_bytes: 64 << 10,
             extends_blocks: true,
             spares_min: 3,

@@ -3,6 +3,9 @@
 /// Bytes of a page: unit of every offset and length on disk.
 pub const PAGE_BYTES: usize = 4096;
 
+/// The size and the alignment of a huge page.
+pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
+
 /// Returns the byte offset of a page in its file.
 #[inline]
 pub(crate) fn offset_of(page: usize) -> u64 {
@@ -27,6 +30,19 @@ impl PageBuf {
         let bytes = vec![0; len + PAGE_BYTES];
         let start = bytes.as_ptr().align_offset(PAGE_BYTES).min(PAGE_BYTES);
         PageBuf { bytes, start, len }
+    }
+
+    /// Creates a zeroed buffer of whole huge pages, which it passes to `advise` before their first use.
+    pub(crate) fn huge(len: usize, advise: fn(&mut [u8])) -> PageBuf {
+        let mut bytes = vec![0; len + HUGE_PAGE_BYTES];
+        let start = (bytes.as_ptr().align_offset(HUGE_PAGE_BYTES)).min(HUGE_PAGE_BYTES);
+        bytes.truncate(start + len);
+        advise(&mut bytes[start..]);
+        PageBuf { bytes, start, len }
+    }
+
+    pub(crate) fn is_huge(&self) -> bool {
+        self.bytes.capacity() >= self.capacity() + HUGE_PAGE_BYTES
     }
 
     /// Creates a buffer with unspecified contents, whose first use takes no page faults.

@@ -48,7 +48,7 @@ struct Admission {
     disk_full: bool,
     /// The largest block refused since the disk became full.
     refused_bytes: usize,
-    /// The log space that is reserved for what producers can append to mapped tails.
+    /// The log space that is reserved for what producers can append to the tails of durable topics.
     tail_bytes: u64,
     are_tails_suspended: bool,
     /// The size of the last append that was refused with `NoMemory`.
@@ -84,7 +84,7 @@ impl Admission {
         };
     }
 
-    /// Returns the log space that mapped tails may reserve in all.
+    /// Returns the log space that tails may reserve in all.
     fn tail_bytes_max(&self, allocator: &Allocator) -> u64 {
         // Topics can reserve a quarter of `segment_bytes`, which takes more than that of the log.
         match allocator.size().can_grow() {
@@ -364,7 +364,7 @@ impl Store {
         Err(Refused::DiskFull)
     }
 
-    /// Returns how much more log space mapped tails may reserve, or `None` if the log cannot vouch for
+    /// Returns how much more log space tails may reserve, or `None` if the log cannot vouch for
     /// further entries. An append to a tail cannot be refused, so this stands in for the checks above.
     pub(crate) fn tail_room(&self) -> Option<u64> {
         let (admission, allocator) = (&self.admission, &self.allocator);
@@ -378,6 +378,29 @@ impl Store {
             && self.writer.waiting_bytes() < admission.waiting_bytes_max
             && (self.writer).has_room_for(limit as usize, allocator, &self.io.segments);
         has_room.then(|| limit.saturating_sub(admission.tail_bytes))
+    }
+
+    /// Returns whether [`Store::tail_room`] is `None` only until a write or a new segment has completed.
+    /// [`LogEvent::Room`] then follows.
+    pub(crate) fn await_tail_room(&mut self) -> bool {
+        let is_refusing = self.admission.are_tails_suspended
+            || self.admission.disk_full
+            || self.allocator.is_full();
+        if is_refusing || !self.is_writable() || self.tail_room().is_some() {
+            return false;
+        }
+        let (allocator, io) = (&mut self.allocator, &self.io);
+        let limit = self.admission.tail_bytes_max(allocator) as usize;
+        let is_coming = self.writer.has_room_for(limit, allocator, &io.segments)
+            || allocator.request_spare(BLOCK_HEADER_BYTES, io.now_ns, &io.segments);
+        if is_coming {
+            self.admission.starve(0, io.now_ns);
+        }
+        is_coming
+    }
+
+    pub(crate) fn has_open_tails(&self) -> bool {
+        self.admission.tail_bytes > 0
     }
 
     pub(crate) fn replace_tail_bytes(&mut self, old: u64, new: u64) {
@@ -633,7 +656,7 @@ impl Store {
             OpClass::Write if io.ops.is_poisoned() => {}
             OpClass::Write => {
                 self.writer.on_written(done, topics, io, events)?;
-                // A turn can take a megabyte from mapped tails. If it wrote only one slice, the entries would pile up
+                // A turn can take a megabyte from shared tails. If it wrote only one slice, the entries would pile up
                 // until the tails have to close.
                 if self.admission.tail_bytes > 0 && self.writer.is_behind() {
                     self.write(topics, events);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use pelton_flow::Granter;
 use pelton_metrics::{StageTimes, Warning};
-use pelton_storage::{DiskDone, DiskOp, EntryBuf, IdHash, LeaseReader, Position};
+use pelton_storage::{DiskDone, DiskOp, EntryBuf, IdHash, LeaseReader, Position, SharedTail};
 
 use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Settlement, Why};
 
@@ -293,6 +293,14 @@ pub enum Effect {
         producer: ProducerId,
         /// See [`pelton_storage::Ids::credit`].
         opening: u64,
+    },
+    /// Lets the producer append to a tail that has a watermark. A durable topic gets that only with
+    /// its first stream, so the producer cannot be given it when it opens.
+    Tail {
+        /// The recipient.
+        producer: ProducerId,
+        /// The topic's tail.
+        tail: Arc<SharedTail>,
     },
     /// Lets the consumer take entries itself, after those that it was handed so far.
     Lease {

@@ -96,7 +96,8 @@ fallbacks! {
     /// Why the sends to a topic go through the shard instead of straight into its shared tail.
     SendFallback {
         Durability = "durability"
-            "only memory topics have a fast path, and Written ones with a mapped tail",
+            "a durable topic without a mapped tail has a fast path only during a stream of plain messages, \
+             and a non-persistent one has none",
         Disabled = "disabled"
             "the engine runs in an event loop of the program or in a cluster, or is stopping",
         Access = "access"
@@ -110,7 +111,7 @@ fallbacks! {
             "the shard compares the sequence ids, because they do not rise or their producer has no \
              name of its own",
         Memory = "memory"
-            "the shard is short of memory or, with a mapped tail, of free blocks or log space",
+            "the shard is short of memory or, for a durable topic, of free blocks or log space",
         Pending = "pending"
             "nothing prevents the fast path, and one of the next 256 sends starts it",
         Blocks = "blocks"

@@ -119,7 +119,7 @@ impl Broker {
             Change::NewSubscription(..) | Change::CreateSubscription { .. } => Needs::Counts,
             _ => Needs::Closed,
         };
-        self.catch_up_mapped(&name, needs);
+        self.catch_up_stored(&name, needs);
         let is_stored = done.result.is_ok();
         let response = match done.result {
             Ok(()) => self.apply(id, change),

@@ -20,6 +20,20 @@ impl Broker {
         self.topics.get_mut(topic)?.share_tail(&self.cx.log)
     }
 
+    /// Must end each turn if the log [reports streams](pelton_storage::Options::stream_entries). See
+    /// [`pelton_storage::Log::announce_watermarks`].
+    #[inline(always)]
+    pub fn announce_watermarks(&mut self) {
+        self.cx.log.announce_watermarks(self.cx.now.mono_ns);
+    }
+
+    /// Returns the number of entries that producers have appended themselves, and whose receipts are pending.
+    #[must_use]
+    pub fn pending_appends(&self) -> u64 {
+        let topics = self.topics.iter().filter(|_| !self.is_poisoned());
+        topics.map(|it| it.unstored_appends(&self.cx.log)).sum()
+    }
+
     /// Closes all shared tails for good, so that every later publish is an [`Event::Publish`].
     pub fn disable_tails(&mut self) {
         self.cx.scheduler.tails.disable();
@@ -32,28 +46,28 @@ impl Broker {
         self.cx.now = now;
         self.cx.log.set_freezing(is_freezing);
         if is_freezing {
-            self.for_each_mapped_tail(Topic::close_tail);
+            self.for_each_stored_tail(Topic::close_tail);
         }
     }
 
-    /// Closes the mapped tails, because the log cannot take their entries.
-    pub(super) fn close_mapped_tails(&mut self) {
-        self.for_each_mapped_tail(|topic, subs, cx| {
+    /// Closes the tails of durable topics, because the log cannot take their entries.
+    pub(super) fn close_stored_tails(&mut self) {
+        self.for_each_stored_tail(|topic, subs, cx| {
             topic.close_tail_for(SendFallback::Memory, subs, cx)
         });
     }
 
-    /// Catches up with a topic's mapped tail before a request goes on that has waited for the disk.
+    /// Catches up with a durable topic's tail before a request goes on that has waited for the disk.
     ///
     /// The request has caught up with the tail when it began. But producers may have appended since,
     /// or the tail may have opened with credit that the request is about to change.
-    pub(super) fn catch_up_mapped(&mut self, name: &str, needs: Needs) {
+    pub(super) fn catch_up_stored(&mut self, name: &str, needs: Needs) {
         if let Some(topic) = self.topics.named(name).filter(|it| it.is_stored()) {
             self.catch_up(topic.info().id, needs);
         }
     }
 
-    pub(super) fn for_each_mapped_tail(
+    pub(super) fn for_each_stored_tail(
         &mut self,
         visit: fn(&mut Topic, &mut Subscriptions, &mut Ctx),
     ) {

@@ -318,7 +318,7 @@ impl Broker {
         while let Some((id, request)) = self.commits.pop_open(&self.cx) {
             let name = self.topics[request.topic].info().name.to_string();
             let queue = self.metadata.release(&name);
-            self.catch_up_mapped(&name, Needs::Counts);
+            self.catch_up_stored(&name, Needs::Counts);
             let response = self
                 .cx
                 .check_log()

@@ -314,12 +314,17 @@ impl Broker {
                     topic.on_entries_ready(subs, cx);
                 }
             }
+            LogEvent::Stream(slot) => {
+                if let Some(topic) = self.topics.at_slot(slot) {
+                    topic.on_stream(subs, cx);
+                }
+            }
             LogEvent::Written(slot) => {
                 if let Some(topic) = self.topics.at_slot(slot) {
                     topic.trim_if_acked(subs, cx);
                 }
             }
-            LogEvent::NoRoomForTails => self.close_mapped_tails(),
+            LogEvent::NoRoomForTails => self.close_stored_tails(),
             LogEvent::ReadFailed(slot, ordinal) => {
                 if let Some(at_ns) = cx.log.plan_retry(slot, ordinal, cx.now.mono_ns) {
                     let timer = Timer::ReadRetry(slot, cx.log.topic_key(slot), ordinal);
@@ -329,13 +334,18 @@ impl Broker {
             LogEvent::DiskFull(true) => {
                 cx.effects.push_back(Effect::LogState(LogState::DiskFull));
                 subs.wake_after_commit(cx);
-                self.close_mapped_tails();
+                self.close_stored_tails();
                 self.release_letters();
             }
             LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),
             LogEvent::Room => {
                 self.scans.wake();
                 subs.wake_starved(cx);
+                while let Some(id) = cx.scheduler.tails.awaiting_room.pop() {
+                    if let Some(topic) = self.topics.get_mut(id) {
+                        topic.on_log_room(cx);
+                    }
+                }
                 // A dead letter may also wait for a read buffer. `commit` has already tried it, and
                 // there may be no next turn.
                 subs.send_dead_letters(cx);
@@ -350,8 +360,9 @@ impl Broker {
     #[cold]
     fn on_log_poisoned(&mut self, error: String) {
         self.release_receipts();
-        // Their entries stay in the tail file, for the next open.
-        self.close_mapped_tails();
+        // The entries of mapped tails stay in the tail file, for the next open.
+        self.close_stored_tails();
+        self.cx.log.freeze_watermarks(&error);
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         cx.poison(error.clone());
         // Report the cause before the receipts that it fails.

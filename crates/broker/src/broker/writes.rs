@@ -12,8 +12,8 @@ use pelton_storage::{AtomicAck, Durability, Ticket};
 
 use super::Broker;
 use crate::api::{
-    ConsumerId, Obstacle, ProducerId, Refusal, Request, RequestId, Stall, SubmittedWrite,
-    WriteOutcome,
+    ConsumerId, Obstacle, ProducerId, ReceiveFallback, Refusal, Request, RequestId, Stall,
+    SubmittedWrite, WriteOutcome,
 };
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
@@ -309,6 +309,11 @@ impl Broker {
         for &(consumer, delivery) in &write.inputs {
             let (first, port) = (writes.acks.len(), Port(consumer.slot));
             let sub = cx.consumers.current(consumer).map(|it| it.sub());
+            if let Some(sub) = sub.filter(|&it| subs[it].is_leased()) {
+                // The input may have been taken under a lease, unknown to the subscription.
+                let topic = &mut self.topics[subs[sub].info().topic.id];
+                topic.reclaim_all(ReceiveFallback::Order, subs, cx);
+            }
             let sub = sub.filter(|&it| {
                 !writes.has_seek(it) && subs[it].plan_input(port, delivery, &mut writes.acks, cx)
             });

@@ -38,6 +38,8 @@ pub(crate) struct Tails {
     pub(crate) open: OrderedSet<TopicId>,
     /// Topics that were reconciled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
+    /// Topics that are renewed when the log has room for more blocks.
+    pub(crate) awaiting_room: WorkList<TopicId>,
     /// Topics to sweep. The present sweep has yet to visit the first `unswept` of them.
     listed: VecDeque<TopicId>,
     unswept: usize,
@@ -69,6 +71,7 @@ impl Tails {
     pub(super) fn forget(&mut self, id: TopicId) {
         self.open.remove(&id);
         self.to_renew.remove(id);
+        self.awaiting_room.remove(id);
         if let Some(index) = self.listed.iter().position(|&it| it == id) {
             self.listed.remove(index);
             self.unswept -= usize::from(index < self.unswept);

@@ -312,7 +312,10 @@ impl World {
             | Effect::Answered { .. } => {}
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
-            Effect::Terminated { .. } | Effect::Credit { .. } | Effect::LogState(_) => {}
+            Effect::Terminated { .. }
+            | Effect::Credit { .. }
+            | Effect::Tail { .. }
+            | Effect::LogState(_) => {}
             other => self.disk.carry_out(other),
         }
     }

@@ -16,7 +16,7 @@ use crate::{Clock, Disk, DispatchRate, Idle, OpenError, ignored};
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct Builder {
-    options: EngineOptions,
+    pub(super) options: EngineOptions,
     shards: ShardCount,
     /// `None` uses `PELTON_DISK`.
     disk: Option<Disk>,

@@ -46,6 +46,7 @@ pub struct Simulation {
     tracking_bytes: Option<u64>,
     max_unacked_messages: u64,
     is_prepared: bool,
+    stream_entries: Option<u64>,
 }
 
 impl Engine {
@@ -58,6 +59,7 @@ impl Engine {
             tracking_bytes: None,
             max_unacked_messages: 0,
             is_prepared: false,
+            stream_entries: None,
         }
     }
 }
@@ -96,6 +98,14 @@ impl Simulation {
         self
     }
 
+    /// Sets how many entries in one write give a durable topic a shared tail, so that a small test can reach it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stream_entries(mut self, entries: u64) -> Simulation {
+        self.stream_entries = Some(entries);
+        self
+    }
+
     /// Sets [`Builder::mapped_tail`](crate::Builder::mapped_tail) for the engines that it opens.
     /// The next one then opens only once all handles and deliveries of the last have been dropped.
     #[doc(hidden)]
@@ -131,6 +141,9 @@ impl Simulation {
         }
         if let Some(bytes) = self.tracking_bytes {
             builder = builder.tracking_bytes(bytes);
+        }
+        if let Some(entries) = self.stream_entries {
+            builder.options.log.stream_entries = entries;
         }
         builder.shards(shards).open_simulated(&self.world)
     }

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
+use super::batch::MayBlock;
 use super::{Producer, Receipt};
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::Message;
@@ -75,6 +76,16 @@ impl Producer {
             if *waits_for_drain && !self.poll_drained(Some(context.waker())) {
                 return Poll::Pending;
             }
+            if self.watermarked.is_some() && self.check_message(&message).is_ok() {
+                let mut append = |this: &mut Producer| this.append_again(message);
+                let appended = match self.poll_block(None, &mut append) {
+                    Poll::Ready(appended) => appended,
+                    Poll::Pending => ready!(self.poll_block(Some(context.waker()), &mut append)),
+                };
+                if let Some(receipt) = appended {
+                    return Poll::Ready(Ok(receipt));
+                }
+            }
             match self.try_send_message(message) {
                 Ok(receipt) => return Poll::Ready(Ok(receipt)),
                 Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
@@ -99,7 +110,7 @@ impl Producer {
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Receipt, SendError> {
         self.ready().await?;
-        self.send_batch(messages)
+        self.queue_batch(messages, MayBlock::Briefly)
     }
 
     /// Like [`Producer::flush`], but waits asynchronously.

@@ -6,6 +6,16 @@ use crate::error::SendError;
 use crate::message::{Message, frame};
 use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX, stored_hash};
 
+/// What the send of a batch may block for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MayBlock {
+    /// The caller has checked for a free slot and for memory.
+    Never,
+    /// Not for a write to the disk, which would hold up an async runtime.
+    Briefly,
+    Always,
+}
+
 impl Producer {
     /// Sends several messages as one entry. Blocks while the queue is full.
     ///
@@ -34,22 +44,21 @@ impl Producer {
         &mut self,
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Receipt, SendError> {
-        self.queue_batch(messages, false)
+        self.queue_batch(messages, MayBlock::Always)
     }
 
-    /// Encodes `messages` as one entry and sends it. `is_admitted` means that the caller has
-    /// already checked for a free slot and for memory, so that this never waits.
+    /// Encodes `messages` as one entry and sends it.
     #[inline(always)]
     pub(super) fn queue_batch<'m, M: Into<Message<'m>>>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
-        is_admitted: bool,
+        may_block: MayBlock,
     ) -> Result<Receipt, SendError> {
         let mut batch = std::mem::take(&mut self.batch);
         batch.clear();
         let attributes = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
         self.batch = batch;
-        let receipt = attributes.and_then(|it| self.push_batch(&it, is_admitted));
+        let receipt = attributes.and_then(|it| self.push_batch(&it, may_block));
         if self.batch.capacity() > BODY_KEPT_MAX {
             self.batch = Vec::new();
         }
@@ -59,10 +68,15 @@ impl Producer {
     fn push_batch(
         &mut self,
         attributes: &EntryAttributes,
-        is_admitted: bool,
+        may_block: MayBlock,
     ) -> Result<Receipt, SendError> {
         let mut appended = self.append_batch(attributes);
-        if appended.is_none() && !is_admitted && self.drain_queue(attributes.has_ids()) {
+        let (is_admitted, needs_write) = (may_block == MayBlock::Never, self.watermarked.is_some());
+        let may_wait = may_block == MayBlock::Always || !(is_admitted || needs_write);
+        if appended.is_none() && may_wait && needs_write {
+            appended = self.append_after_block(|this| this.append_batch(attributes));
+        }
+        if appended.is_none() && may_wait && self.drain_queue(attributes.has_ids()) {
             appended = self.append_batch(attributes);
         }
         if let Some(receipt) = appended {

@@ -196,7 +196,6 @@ impl ProducerBuilder {
                 if let Some(all) = topic.shards().precedences() {
                     handle.follow_requests(all.order_of(topic.id));
                 }
-                handle.use_tail(&name, &topic.engine.clock);
                 if is_shared {
                     handle.count_ring_memory();
                 }
@@ -207,8 +206,10 @@ impl ProducerBuilder {
                 if written_topic != WrittenTopic::NONE {
                     handle.signal().written_topic.get_or_init(|| topic.id);
                 }
-                Ok(convert(Producer {
+                let mut producer = Producer {
                     written_topic,
+                    watermarked: None,
+                    outcomes: None,
                     handle,
                     clock: topic.engine.clock.clone(),
                     waiter: Waiter::new(topic.shards().wait_policy()),
@@ -225,7 +226,9 @@ impl ProducerBuilder {
                     opened,
                     topic,
                     name,
-                }))
+                };
+                producer.use_tail();
+                Ok(convert(producer))
             }
             Err(failure) => Err(ProducerError::new(topic.name.clone(), failure)),
         })

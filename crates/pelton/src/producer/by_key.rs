@@ -2,6 +2,7 @@
 
 use pelton_ordered::OrderedMap;
 
+use super::batch::MayBlock;
 use super::{Producer, Receipt};
 use crate::MESSAGES_PER_ENTRY_MAX;
 use crate::error::SendError;
@@ -54,7 +55,7 @@ impl Producer {
             let topic = self.topic.name.clone();
             return Err(SendError::WouldBlock { topic });
         }
-        let send = |batch| self.queue_batch(batch, true);
+        let send = |batch| self.queue_batch(batch, MayBlock::Never);
         batches(&messages).map(send).collect()
     }
 
@@ -74,7 +75,7 @@ impl Producer {
         let (mut receipts, batches) = (Vec::new(), Vec::from_iter(batches(&messages)));
         for batch in batches {
             self.ready().await?;
-            receipts.push(self.send_batch(batch)?);
+            receipts.push(self.queue_batch(batch, MayBlock::Briefly)?);
         }
         Ok(receipts)
     }

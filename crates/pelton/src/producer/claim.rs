@@ -102,7 +102,7 @@ impl<'a> Claim<'a> {
             && let Some(outline) = attributes.outline(producer.handle.next_slot().body.as_slice())
             && let Some(position) = producer.handle.append_next_slot(&outline, &producer.clock)
         {
-            return Receipt::stored(position, producer.written_topic);
+            return producer.receipt_of_append(position);
         }
         producer.push(&attributes, |_, body| body.set_counted(true));
         producer.handle.notify();

@@ -1,7 +1,8 @@
 //! Publishing.
 //!
 //! An entry reaches its topic in one of two ways. If the topic has an open shared tail, the
-//! producer *appends* the entry there itself, and the receipt is complete at once; see [`tail`].
+//! producer *appends* the entry there itself, and the receipt is complete at once; see [`tail`]. On a
+//! durable topic it may have to wait for a [watermark](watermarked).
 //! Otherwise it *queues* the entry in its ring, and the shard takes it from there and completes the
 //! receipt later.
 //!
@@ -22,6 +23,7 @@ mod sender;
 mod shared;
 mod tail;
 mod timeout;
+mod watermarked;
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,6 +32,8 @@ use std::time::Duration;
 
 use self::attributes::{EntryAttributes, write_single};
 use self::receipt::{ReceiptTracker, blame_fork};
+use self::sender::Outcomes;
+use self::watermarked::Watermarked;
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
@@ -108,6 +112,10 @@ pub struct Producer {
     /// How a thread waits for one of its receipts.
     receipt_wait: WaitPolicy,
     written_topic: WrittenTopic,
+    /// Present if the handle has a tail with a watermark.
+    watermarked: Option<Box<Watermarked>>,
+    /// What a [`Sender`] that owns it shows to other threads.
+    outcomes: Option<Arc<Outcomes>>,
     coop: Coop,
 }
 
@@ -218,6 +226,11 @@ impl Producer {
     /// queue has no room.
     #[inline(never)]
     fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
+        if self.watermarked.is_some()
+            && let Some(receipt) = self.append_after_block(|this| this.append_again(*message))
+        {
+            return Ok(receipt);
+        }
         // The tail may be open, and refused only because earlier entries are still queued. If the
         // queue drains after a short wait, try the tail again. A message that no tail can take has
         // nothing to gain from that.
@@ -727,6 +740,9 @@ impl Producer {
     /// The receipt of the entry pushed last.
     #[inline(always)]
     fn receipt(&mut self) -> Receipt {
+        if self.handle.has_unused_tail() {
+            self.use_tail();
+        }
         let sequence = self.handle.sent().wrapping_sub(1);
         self.handle.pages().receipt(sequence, self.receipt_wait)
     }
@@ -743,7 +759,8 @@ impl Producer {
         if !receipts.all_complete(sent) {
             return None;
         }
-        let Some(error) = receipts.take_failure(sent) else {
+        let appended = (self.watermarked.as_mut()).map_or(Some(None), |it| it.try_flush(waker))?;
+        let Some(error) = receipts.take_failure(sent).or(appended) else {
             return Some(Ok(()));
         };
         self.handle.signal().report_failure(sent);

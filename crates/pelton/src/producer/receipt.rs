@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use super::watermarked::Appends;
 use crate::Position;
 use crate::error::{FORKED, ReceiptError};
 use crate::port::{
-    ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
+    OnceBox, ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
+    WakerSeat, Watermark,
 };
 use crate::unsynced::WrittenTopic;
 use crate::wait::{WaitPolicy, Waiter};
@@ -32,6 +34,13 @@ pub struct Receipt(Outcome);
 enum Outcome {
     /// The producer has appended the entry itself.
     Stored(Position, WrittenTopic),
+    /// It has appended the entry to a tail that has a watermark.
+    Appended {
+        position: Position,
+        appends: Arc<Appends>,
+        /// Taken by the first wait.
+        seat: OnceBox<WakerSeat>,
+    },
     /// The shard writes the outcome to a slot of a page.
     Paged {
         page: Arc<ReceiptPage>,
@@ -46,11 +55,20 @@ impl Receipt {
         Receipt(Outcome::Stored(position, topic))
     }
 
+    #[inline(always)]
+    pub(super) fn appended(position: Position, appends: Arc<Appends>) -> Receipt {
+        Receipt(Outcome::Appended {
+            position,
+            appends,
+            seat: OnceBox::default(),
+        })
+    }
+
     /// Returns the page of an entry that was queued, and the entry's index there.
     #[inline(always)]
     pub(super) fn place(&self) -> Option<(&Arc<ReceiptPage>, u8)> {
         match &self.0 {
-            Outcome::Stored(..) => None,
+            Outcome::Stored(..) | Outcome::Appended { .. } => None,
             Outcome::Paged { page, index, .. } => Some((page, *index)),
         }
     }
@@ -136,6 +154,7 @@ impl Receipt {
         let wait = match (self.try_get(), &self.0) {
             (Some(result), _) => return result.map(Some),
             (None, Outcome::Paged { wait, .. }) if wait.may_block() => *wait,
+            (None, Outcome::Appended { appends, .. }) if appends.wait.may_block() => appends.wait,
             (None, _) => return Err(ReceiptError::WouldBlock),
         };
         Waiter::new(wait)
@@ -152,6 +171,7 @@ impl Receipt {
     pub(crate) fn written_topic(&self) -> WrittenTopic {
         match &self.0 {
             Outcome::Stored(_, topic) => *topic,
+            Outcome::Appended { appends, .. } => appends.written_topic,
             Outcome::Paged { page, wait, .. } => {
                 let (engine_id, id) = (wait.engine_id(), page.producer.written_topic.get());
                 id.map_or(WrittenTopic::NONE, |&id| WrittenTopic { engine_id, id })
@@ -161,12 +181,10 @@ impl Receipt {
 
     /// Like [`Receipt::poll_result`], for a `waker` that does not belong to the job on this thread.
     pub(crate) fn poll_detached(&self, waker: &Waker) -> Option<Result<Position, ReceiptError>> {
-        if let Outcome::Paged { page, index, .. } = &self.0
-            && page.poll(*index, waker) == ReceiptState::Pending
-        {
-            return None;
-        }
-        self.try_get()
+        let Outcome::Paged { page, index, .. } = &self.0 else {
+            return self.poll_result(Some(waker));
+        };
+        (page.poll(*index, waker) != ReceiptState::Pending).then(|| self.try_get())?
     }
 
     pub(crate) fn poll_result(
@@ -175,6 +193,16 @@ impl Receipt {
     ) -> Option<Result<Position, ReceiptError>> {
         let (page, index, wait) = match &self.0 {
             Outcome::Stored(position, _) => return Some(Ok(*position)),
+            Outcome::Appended {
+                position,
+                appends,
+                seat,
+            } => {
+                let register = waker
+                    .map(|waker| |it: &Watermark| seat.get_or_init(|| it.join()).register(waker));
+                let outcome = appends.outcome(position.entry, register)?;
+                return Some(outcome.map(|()| *position));
+            }
             Outcome::Paged { page, index, wait } => (page, *index, wait),
         };
         let state = match waker {
@@ -196,8 +224,14 @@ impl Future for Receipt {
     type Output = Result<Position, ReceiptError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_result(Some(context.waker()))
-            .map_or(Poll::Pending, Poll::Ready)
+        let Some(result) = self.poll_result(Some(context.waker())) else {
+            return Poll::Pending;
+        };
+        // A program may keep many receipts that it has awaited, and each wait searches for a free seat.
+        if let Outcome::Appended { seat, .. } = &mut self.get_mut().0 {
+            seat.take();
+        }
+        Poll::Ready(result)
     }
 }
 
@@ -205,6 +239,10 @@ impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match &self.0 {
             Outcome::Stored(position, _) => ReceiptState::Stored(*position),
+            Outcome::Appended { .. } => match self.try_get() {
+                None => ReceiptState::Pending,
+                Some(result) => result.map_or(ReceiptState::Unknown, ReceiptState::Stored),
+            },
             Outcome::Paged { page, index, .. } => page.get(*index),
         };
         f.debug_tuple("Receipt").field(&state).finish()

@@ -1,13 +1,16 @@
-//! Sends that go straight into the shared tail of a memory topic, and the way back to it.
+//! Sends that go straight into the shared tail of a topic, and the way back to it.
 //!
 //! A producer uses its queue while the tail is closed or has no block. It returns to the tail once
 //! the shard has emptied the queue, so that no entry overtakes another.
 
-use std::task::Waker;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use super::attributes::EntryAttributes;
+use super::watermarked::Watermarked;
 use super::{Producer, Receipt};
+use crate::Position;
 use crate::message::{Message, frame_in_place, framed_bytes};
 use crate::port::{Outline, ProducerState, stored_hash};
 use crate::wait::Waiter;
@@ -19,7 +22,72 @@ const DRAIN_AT_ENTRIES: usize = 32;
 /// must not hold it up for long.
 const DRAIN_WAIT: Duration = Duration::from_millis(1);
 
+/// The limit of a wait for the queue or for a block, if the tail has a watermark. Such a wait usually takes a
+/// write, and a send through the queue would have to wait for that too.
+const WRITE_WAIT: Duration = Duration::from_millis(100);
+
 impl Producer {
+    /// Begins to use the topic's tail, if it has one.
+    #[cold]
+    pub(super) fn use_tail(&mut self) {
+        let tail = self.handle.use_tail(&self.name, &self.clock);
+        self.watermarked = tail.filter(|it| it.has_watermark()).map(|tail| {
+            let receipts = (self.receipt_wait, self.written_topic);
+            Box::new(Watermarked::new(
+                Arc::clone(tail),
+                receipts,
+                self.outcomes.clone(),
+            ))
+        });
+    }
+
+    #[inline(always)]
+    pub(super) fn receipt_of_append(&mut self, position: Position) -> Receipt {
+        match self.watermarked.as_mut().and_then(|it| it.record(position)) {
+            None => Receipt::stored(position, self.written_topic),
+            Some(appends) => Receipt::appended(position, appends),
+        }
+    }
+
+    /// Waits for a block and then calls `append`, if the last append has found the blocks of a tail with a
+    /// watermark used up. Returns `None` if the entry has to be queued.
+    ///
+    /// A stream that is faster than the disk is always out of blocks. If it used the queue then, it would hardly
+    /// ever return to the tail.
+    #[inline(never)]
+    pub(super) fn append_after_block(
+        &mut self,
+        mut append: impl FnMut(&mut Producer) -> Option<Receipt>,
+    ) -> Option<Receipt> {
+        if !self.handle.take_lacks_block() || !self.waiter.may_block() {
+            return None;
+        }
+        let attempt =
+            |this: &mut Self, waker: Option<&Waker>| match this.poll_block(waker, &mut append) {
+                Poll::Ready(receipt) => Some(receipt),
+                Poll::Pending => None,
+            };
+        Waiter::wait_in(self, |it| &mut it.waiter, Some(WRITE_WAIT), attempt).flatten()
+    }
+
+    /// One attempt of [`Producer::append_after_block`].
+    pub(super) fn poll_block(
+        &mut self,
+        waker: Option<&Waker>,
+        append: &mut dyn FnMut(&mut Producer) -> Option<Receipt>,
+    ) -> Poll<Option<Receipt>> {
+        if let Some((tail, waker)) = self.watermarked.as_mut().zip(waker) {
+            tail.wait_for_block(waker);
+        }
+        let receipt = append(self);
+        let lacks_block = self.handle.take_lacks_block() && receipt.is_none();
+        // The waker stays registered after the wait, because the tasks of a `Sender` share it.
+        match &self.watermarked {
+            Some(tail) if lacks_block && !(waker.is_some() && tail.has_moved()) => Poll::Pending,
+            _ => Poll::Ready(receipt),
+        }
+    }
+
     /// Appends a message to the tail, if it can take it now.
     #[inline(always)]
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
@@ -78,7 +146,7 @@ impl Producer {
             |body| frame_in_place(body, key).copy_from_slice(payload),
         );
         self.handle.wake_readers();
-        position.map(|it| Receipt::stored(it, self.written_topic))
+        position.map(|it| self.receipt_of_append(it))
     }
 
     /// [`Producer::append`] after a wait. It is a separate cold function so that a send does not
@@ -108,7 +176,7 @@ impl Producer {
         }
         let fill = |body: &mut [u8]| body.copy_from_slice(&self.batch);
         let position = self.handle.append(&outline, &self.clock, fill);
-        position.map(|it| Receipt::stored(it, self.written_topic))
+        position.map(|it| self.receipt_of_append(it))
     }
 
     /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
@@ -141,7 +209,8 @@ impl Producer {
         }
         self.has_waited = true;
         let attempt = |this: &mut Self, it: Option<&Waker>| this.poll_drained(it).then_some(());
-        let drained = Waiter::wait_in(self, |it| &mut it.waiter, Some(DRAIN_WAIT), attempt);
+        let limit = (self.watermarked.as_ref()).map_or(DRAIN_WAIT, |_| WRITE_WAIT);
+        let drained = Waiter::wait_in(self, |it| &mut it.waiter, Some(limit), attempt);
         // The wait also ends if the tail closes or the producer fails, with entries still queued.
         drained.is_some() && self.handle.queued() == 0
     }

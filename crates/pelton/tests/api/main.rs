@@ -106,5 +106,6 @@ mod turn_quota;
 mod view_memory;
 mod waits;
 mod warnings;
+mod watermark;
 mod workers;
 mod yielding;

@@ -36,3 +36,5 @@ mod reply_models;
 mod shared_models;
 #[cfg(loom)]
 mod wake_models;
+#[cfg(loom)]
+mod watermark_models;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+use pelton_broker::storage::SharedTail;
 use pelton_broker::{Handled, LogState, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
@@ -281,6 +282,13 @@ impl Producers {
     pub(crate) fn set_credit(&mut self, id: ProducerId, opening: u64) {
         if let Some(port) = find(&mut self.ports, id) {
             port.signal().credit.store(opening, Ordering::Relaxed);
+        }
+    }
+
+    /// See [`pelton_broker::Effect::Tail`].
+    pub(crate) fn set_tail(&mut self, id: ProducerId, tail: Arc<SharedTail>) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.signal().tail.get_or_init(|| tail);
         }
     }
 

@@ -167,6 +167,14 @@ impl Sizing<'_> {
             false,
             stored(WRITES / 2).min(default.gather_bytes_max)
         );
+        // Two commit buffers share the other half. They are no smaller than the default, because small
+        // commits leave most of them untouched.
+        let has_full_writes = log.gather_bytes_max == default.gather_bytes_max;
+        derive!(
+            commit_bytes,
+            !has_full_writes,
+            (default.gather_bytes_max / 2) as u32
+        );
         derive!(index_bytes, false, stored(PACK_INDEX));
         derive!(log_index_bytes, false, stored(LOG_INDEX));
         derive!(tracking_bytes, false, part(TRACKING));

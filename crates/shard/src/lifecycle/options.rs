@@ -17,6 +17,9 @@ use crate::port::memory::Budget;
 use crate::trace::StallTraces;
 use crate::volume::Replica;
 
+/// Writes with at least this many entries of a durable topic open its shared tail.
+const STREAM_ENTRIES: u64 = 32;
+
 /// The retention of [`EngineOptions::keep_server_data`].
 pub(super) const KEEP_ALL: Retention = Retention {
     retention_time_in_minutes: -1,
@@ -82,7 +85,11 @@ impl Default for EngineOptions {
             cpus: None,
             helper_cpus: None,
             clock: Clock::new(),
-            log: LogOptions::default(),
+            log: LogOptions {
+                advise_huge_pages: Some(pelton_sys::advise_huge_pages),
+                stream_entries: STREAM_ENTRIES,
+                ..LogOptions::default()
+            },
             mapped_tail: false,
             memory: MemoryOptions::default(),
             dispatch_rate: None,

@@ -132,10 +132,17 @@ fn with_any_shards<T>(
     opened
 }
 
-fn drive(options: EngineOptions, world: Option<&World>) -> Result<(Runtime, Driver), OpenError> {
+fn drive(
+    mut options: EngineOptions,
+    world: Option<&World>,
+) -> Result<(Runtime, Driver), OpenError> {
     if options.shards != 1 && world.is_none() {
         let text = format!("a driven engine has 1 shard, not {}", options.shards);
         return Err(OpenError::Options(text));
+    }
+    if world.is_none() {
+        // The thread that sends usually drives the shard too, so it could not wait for a block.
+        options.log.stream_entries = u64::MAX;
     }
     let has_disk = options.is_durable() || world.is_some();
     let mut plan = Plan::new(options, world)?;

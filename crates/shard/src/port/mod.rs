@@ -30,6 +30,8 @@ mod consumer;
 mod control;
 pub mod memory;
 mod overflow;
+#[cfg(test)]
+mod panic_tests;
 mod precedence;
 mod producer;
 mod ready;
@@ -37,8 +39,6 @@ mod reply;
 mod route;
 mod signal;
 mod sleepers;
-mod user_code;
-mod waker_set;
 pub(crate) mod warnings;
 
 use crate::health::{Monitor, ShardHealth};
@@ -59,6 +59,8 @@ pub use control::moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub use control::pages::ShardTotals;
 pub(crate) use control::stop::{StopFlag, StopRequest};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
+pub use pelton_rings::{UserWaker, WakerSeat};
+pub(crate) use pelton_rings::{WakerSet, catch_panic};
 pub use precedence::{Precedence, Precedences, RequestOrder};
 pub use producer::handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use producer::publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
@@ -71,9 +73,6 @@ pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{Awaited, CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
 pub use sleepers::Sleepers;
-pub use user_code::UserWaker;
-pub(crate) use user_code::catch_panic;
-pub use waker_set::WakerSeat;
 pub use warnings::Warnings;
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 64 KiB per

@@ -12,7 +12,7 @@ use pelton_sys::Flag;
 use pelton_sys::fork::Process;
 
 use super::Precedence;
-use super::user_code::UserWaker;
+use super::UserWaker;
 
 /// Creates a reply channel.
 #[must_use]

@@ -10,9 +10,9 @@ use pelton_broker::{Handled, Obstacle, Stall, TopicId};
 use pelton_rings::AtomicArc;
 use pelton_sys::fork::CloseOnFork;
 
+use super::UserWaker;
 use super::memory::WaitQueue;
-use super::user_code::UserWaker;
-use super::waker_set::{WakerSeat, WakerSet};
+use super::{WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub struct ProducerSignal {
     pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
-    /// The shared tail of a memory topic, set before the producer is attached.
+    /// The topic's shared tail. It is set before the producer is attached, unless it has a watermark.
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.
     pub(crate) appended: AtomicU64,

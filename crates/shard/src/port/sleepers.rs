@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Wake, Waker};
 
-use super::user_code::UserWaker;
+use super::UserWaker;
 
 /// Polling this many handles is cheaper than tracking them, so the first ones never sleep.
 const ALWAYS_AWAKE: usize = 8;

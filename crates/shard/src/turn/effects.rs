@@ -118,6 +118,7 @@ impl Shard {
     /// Wakes each handle affected by this turn, once.
     #[inline(always)]
     pub(super) fn notify_handles(&mut self) {
+        self.broker.announce_watermarks();
         let producers = self.inbox.producers_mut();
         if self.consumers.needs_notify() || producers.needs_notify() {
             // A handle registers its waker, fences, and looks at its ring once more before it
@@ -159,6 +160,7 @@ impl Shard {
             Effect::Credit { producer, opening } => {
                 self.inbox.producers_mut().set_credit(producer, opening);
             }
+            Effect::Tail { producer, tail } => self.inbox.producers_mut().set_tail(producer, tail),
             Effect::Terminated { producer } => self
                 .inbox
                 .producers_mut()

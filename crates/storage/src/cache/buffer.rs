@@ -378,11 +378,17 @@ impl EntryBuf {
         &self.data[end - meta.properties_bytes as usize..end]
     }
 
-    /// Returns an entry's properties followed by its body.
-    #[inline]
-    pub(crate) fn payload(&self, meta: &EntryMeta) -> &[u8] {
+    /// Calls `visit` with an entry's metadata, and with its properties followed by its body.
+    #[inline(always)]
+    pub(crate) fn with_entry(&self, slot: u32, mut visit: impl FnMut(&EntryMeta, &[u8])) {
+        if let Some(block) = &self.shared {
+            block.prefetch(slot.wrapping_add(8));
+            return visit(&meta_of(block, slot), block.record(slot).1);
+        }
+        let meta = &self.metas[slot as usize];
         let body = meta.offset as usize;
-        &self.data[body - meta.properties_bytes as usize..body + meta.bytes as usize]
+        let start = body - meta.properties_bytes as usize;
+        visit(meta, &self.data[start..body + meta.bytes as usize]);
     }
 
     /// Returns whether a payload of `bytes` fits without reallocation.

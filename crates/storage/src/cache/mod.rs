@@ -4,6 +4,7 @@ pub(crate) mod buffer;
 pub(crate) mod eviction;
 pub(crate) mod limits;
 pub(crate) mod mapped;
+mod pinned;
 pub(crate) mod pool;
 pub(crate) mod record;
 pub(crate) mod reserve;
@@ -53,7 +54,7 @@ pub(crate) enum Home {
 #[derive(Debug)]
 pub(crate) struct Spare {
     entries: Arc<EntryBuf>,
-    class: u8,
+    kind: BufKind,
 }
 
 impl Spare {
@@ -128,7 +129,7 @@ impl FrozenBuf {
 
     #[inline]
     pub(crate) fn is_in_tail_cache(&self) -> bool {
-        matches!(self.kind, BufKind::TailCache(_))
+        self.node.is_some() && self.kind != BufKind::Read
     }
 
     pub(crate) fn is_reserved(&self) -> bool {
@@ -146,7 +147,8 @@ impl FrozenBuf {
             BufKind::Memory(class) => class_charge(class),
             BufKind::Shared(class) => shared_charge(class),
             BufKind::Condensed(overhead) => condensed_charge(&self.entries, overhead),
-            BufKind::Reserved | BufKind::Continued | BufKind::TailCache(_) | BufKind::Read => 0,
+            BufKind::Reserved | BufKind::Continued => 0,
+            BufKind::SharedStored(_) | BufKind::TailCache(_) | BufKind::Read => 0,
         }
     }
 }
@@ -178,6 +180,9 @@ pub(crate) struct Cache {
     /// The part of `backlog_bytes` that is in spare blocks, and the number of open shared tails.
     spare_bytes: u64,
     open_tails: u64,
+    /// The [pinned](pinned) blocks of durable topics, and the open tails that take such blocks.
+    pinned_bytes: u64,
+    pinning_tails: u64,
     /// Its blocks are the kernel's memory, and count towards no limit here.
     mapped: Option<Box<MappedBlocks>>,
     reserves: Reserves,
@@ -209,6 +214,8 @@ impl Cache {
             starved: false,
             spare_bytes: 0,
             open_tails: 0,
+            pinned_bytes: 0,
+            pinning_tails: 0,
             mapped: None,
             reserves: Reserves::default(),
         }
@@ -311,7 +318,8 @@ impl Cache {
             self.backlog_bytes += bytes;
             self.spare_bytes += bytes;
             let entries = self.pool.take_shared(class, origin);
-            Spare { entries, class }
+            let kind = BufKind::Shared(class);
+            Spare { entries, kind }
         })
     }
 
@@ -326,16 +334,17 @@ impl Cache {
     /// Like [`Cache::take_spare`], for a block of the tail file.
     pub(crate) fn take_mapped(&mut self, class: u8, origin: Origin, owner: Owner) -> Option<Spare> {
         let entries = self.mapped.as_mut()?.take(class, origin, owner)?;
-        Some(Spare { entries, class })
+        let kind = BufKind::Shared(class);
+        Some(Spare { entries, kind })
     }
 
     /// Registers a spare block as the one that holds the entries from `first` on.
-    pub(crate) fn use_spare(&mut self, Spare { entries, class }: Spare, first: u64) -> FrozenBuf {
-        let mut kind = BufKind::Shared(class);
+    pub(crate) fn use_spare(&mut self, spare: Spare, first: u64) -> FrozenBuf {
+        let Spare { entries, mut kind } = spare;
         if entries.shared_block().header().is_reserved {
             kind = BufKind::Reserved;
             self.reserves.on_used(&entries);
-        } else if entries.shared_block().label().is_none() {
+        } else if let (BufKind::Shared(class), None) = (kind, entries.shared_block().label()) {
             self.spare_bytes -= shared_charge(class);
         }
         FrozenBuf {
@@ -352,7 +361,10 @@ impl Cache {
         self.open_tails
     }
 
-    pub(crate) fn count_tails(&mut self, change: i64) {
+    pub(crate) fn count_tails(&mut self, change: i64, has_watermark: bool) {
+        if has_watermark {
+            self.pinning_tails = self.pinning_tails.strict_add_signed(change);
+        }
         self.open_tails = self.open_tails.strict_add_signed(change);
     }
 
@@ -424,7 +436,11 @@ impl Cache {
     pub(crate) fn release(&mut self, buf: FrozenBuf) {
         if let Some(node) = buf.node {
             self.eviction.remove(node);
-        } else if let BufKind::Shared(_) | BufKind::Reserved | BufKind::Continued = buf.kind {
+        } else if let BufKind::Shared(_)
+        | BufKind::SharedStored(_)
+        | BufKind::Reserved
+        | BufKind::Continued = buf.kind
+        {
             return self.release_block(buf.entries, buf.kind);
         }
         self.pool.put(buf.entries, buf.kind);
@@ -436,6 +452,10 @@ impl Cache {
             return;
         }
         entries.link(None);
+        if let BufKind::SharedStored(class) = kind {
+            self.pinned_bytes -= shared_charge(class);
+            return self.pool.put(entries, kind);
+        }
         let BufKind::Shared(class) = kind else {
             return self.reserves.put(entries);
         };
@@ -460,7 +480,7 @@ impl Cache {
         &self,
         next: impl FnOnce(BufKey) -> Option<&'a FrozenBuf>,
     ) -> Option<BufKey> {
-        let mut max = self.tail_limit.own_bytes;
+        let mut max = self.tail_limit.own_bytes.saturating_sub(self.pinned_bytes);
         if self.may_be_short_for_deliveries() {
             // Buffers that were delivered while cached count as lent only after their eviction.
             let (used, limit) = self.delivery_memory(Home::Disk);
@@ -653,7 +673,7 @@ impl Cache {
     pub(crate) fn memory_use(&self) -> MemoryUse {
         MemoryUse {
             backlog: self.backlog_bytes + self.reserves.total_bytes(Home::Memory),
-            tail: self.eviction.tail_bytes(),
+            tail: self.eviction.tail_bytes() + self.pinned_bytes,
             reads: self.pool.read_bytes() + self.eviction.copy_bytes(),
             deliveries: self.pool.lent_stored_bytes(),
             writes: 0,
@@ -668,7 +688,7 @@ impl Cache {
     }
 
     pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
-        stats.tail_bytes = self.eviction.tail_bytes();
+        stats.tail_bytes = self.eviction.tail_bytes() + self.pinned_bytes;
         stats.memory_bytes = self.backlog_bytes;
         stats.read_buffers_out = u64::from(self.pool.read_out());
     }

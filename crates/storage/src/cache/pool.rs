@@ -97,11 +97,13 @@ struct Lent {
 /// The use of a buffer, which determines how it is accounted and recycled.
 ///
 /// No variant has more than a byte, so that it is passed in two registers without being unpacked. The
-/// first three are adjacent, so that one comparison tells them from the usual buffers.
+/// first four are adjacent, so that one comparison tells them from the usual buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BufKind {
     /// A block of a shared tail, with the size class.
     Shared(u8),
+    /// Likewise, of a durable topic.
+    SharedStored(u8),
     /// A block of a topic's reserve. It is charged nothing, and never reaches the pool.
     Reserved,
     /// An earlier run of a condensed buffer. It is charged nothing, and never reaches the pool.
@@ -121,7 +123,10 @@ pub(crate) enum BufKind {
 impl BufKind {
     #[inline(always)]
     fn is_stored(self) -> bool {
-        matches!(self, BufKind::TailCache(_) | BufKind::Read)
+        matches!(
+            self,
+            BufKind::SharedStored(_) | BufKind::TailCache(_) | BufKind::Read
+        )
     }
 }
 
@@ -425,9 +430,13 @@ impl BufPool {
                 self.shells.push(buf);
                 return Ok(());
             }
-            BufKind::Shared(_) if inner.unshared_block().is_none() => return Err(buf),
-            BufKind::Shared(class) => {
-                self.recycled_backlog += shared_charge(class);
+            BufKind::Shared(class) | BufKind::SharedStored(class) => {
+                if inner.unshared_block().is_none() {
+                    return Err(buf);
+                }
+                if !kind.is_stored() {
+                    self.recycled_backlog += shared_charge(class);
+                }
                 if self.free_bytes + shared_charge(class) <= self.free_bytes_max {
                     self.free_bytes += shared_charge(class);
                     self.free_shared[class as usize].push(buf);
@@ -495,7 +504,7 @@ pub(super) fn condensed_charge(buf: &EntryBuf, overhead: Overhead) -> u64 {
 fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
     match kind {
         BufKind::Memory(class) | BufKind::TailCache(class) => class_charge(class),
-        BufKind::Shared(class) => shared_charge(class),
+        BufKind::Shared(class) | BufKind::SharedStored(class) => shared_charge(class),
         BufKind::Condensed(overhead) => condensed_charge(buf, overhead),
         BufKind::Continued | BufKind::Reserved => 0,
         BufKind::Read => buf.capacity() as u64,

@@ -17,7 +17,7 @@ use super::buffer::EntryBuf;
 use super::limits::{BacklogLimit, HeldLimit};
 use super::pool::{CLASS_GROW_MAX, class_bytes, shared_charge};
 use super::record::{Origin, SharedBlock};
-use super::{Cache, Home, Spare};
+use super::{BufKind, Cache, Home, Spare};
 use crate::entry::TopicSlot;
 
 /// Reserves grow in multiples of this, which gives the smallest one a few blocks.
@@ -116,7 +116,8 @@ impl Reserves {
                     ..origin()
                 });
                 let class = CLASS_GROW_MAX;
-                return Some(Spare { entries, class });
+                let kind = BufKind::Shared(class);
+                return Some(Spare { entries, kind });
             }
             free.push_back(entries);
         }

@@ -15,7 +15,7 @@ const CATCH_UP_BYTES: u64 = 128 << 10;
 const CATCH_UP_NS: u64 = 1_000_000_000;
 
 /// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
-/// most 22 bytes longer than its record, and a block has a cell for every 64 bytes.
+/// most 30 bytes longer than its record, and a block has a cell for every 64 bytes.
 fn log_bytes(capacity: u64) -> u64 {
     capacity / 2 * 3
 }
@@ -73,7 +73,7 @@ impl Log {
         (self.store.as_ref()).is_some_and(|it| self.last_mapped > it.writer().entries_written())
     }
 
-    /// Releases the mapped blocks that are written, except for those from the ordinal `needed_from` on.
+    /// Lets go of a durable topic's blocks that are written, except for those from the ordinal `needed_from` on.
     /// A grant of a lease lowers that until the next call.
     pub fn keep_blocks_from(&mut self, slot: TopicSlot, needed_from: u64) {
         let (state, cache) = self.topics.with_cache(slot);
@@ -81,38 +81,55 @@ impl Log {
             mapped.needed_from = needed_from;
         }
         state.release_blocks(cache);
+        if let Some(tail) = state.watermarked_mut() {
+            tail.needed_from = needed_from;
+            state.unpin_blocks(slot, cache);
+            self.topics.evict_tail_cache();
+        }
     }
 
     /// Returns the capacity that a topic's open blocks may have, including those that are offered.
     pub(super) fn tail_room(&self, slot: TopicSlot) -> u64 {
-        match (
-            self.topics.get(slot).and_then(|it| it.mapped()),
-            &self.store,
-        ) {
-            (Some(mapped), Some(store)) => {
-                let room =
-                    (store.tail_room()).map_or(0, |bytes| mapped.reserved_bytes + bytes / 3 * 2);
-                match store.now_ns() < mapped.catch_up_ns && !mapped.has_lessee() {
-                    true => room.min(CATCH_UP_BYTES),
-                    false => room,
-                }
+        let (Some(topic), Some(store)) = (self.topics.get(slot), &self.store) else {
+            return u64::MAX;
+        };
+        let room = |reserved| (store.tail_room()).map_or(0, |bytes| reserved + bytes / 3 * 2);
+        match (topic.mapped(), topic.watermarked()) {
+            (Some(it), _) if store.now_ns() < it.catch_up_ns && !it.has_lessee() => {
+                room(it.reserved_bytes).min(CATCH_UP_BYTES)
             }
+            (Some(it), _) => room(it.reserved_bytes),
+            (_, Some(it)) => room(it.reserved_bytes),
             _ => u64::MAX,
         }
     }
 
     /// Brings the log space that is reserved for a topic's open blocks up to date.
     pub(super) fn reserve_for_blocks(&mut self, slot: TopicSlot) {
-        let mapped = self.topics.get_mut(slot).and_then(|it| it.mapped_mut());
-        if let Some((mapped, store)) = mapped.zip(self.store.as_mut()) {
-            let offered = mapped.blocks.offered_bytes();
-            let before = std::mem::replace(&mut mapped.reserved_bytes, offered);
+        let Some((topic, store)) = self.topics.get_mut(slot).zip(self.store.as_mut()) else {
+            return;
+        };
+        let mut reserve = |reserved_bytes: &mut u64, offered| {
+            let before = std::mem::replace(reserved_bytes, offered);
             store.replace_tail_bytes(log_bytes(before), log_bytes(offered));
-            let has_run_out = offered == 0 && (1..CATCH_UP_BYTES).contains(&before);
+            offered == 0 && (1..CATCH_UP_BYTES).contains(&before)
+        };
+        if let Some(mapped) = topic.mapped_mut() {
+            let has_run_out = reserve(&mut mapped.reserved_bytes, mapped.blocks.offered_bytes());
             if has_run_out && mapped.has_lessee() {
                 mapped.catch_up_ns = store.now_ns().saturating_add(CATCH_UP_NS);
             }
+        } else if topic.watermarked().is_some() {
+            let offered = topic.buffers().offered_bytes();
+            let tail = topic.watermarked_mut().expect("it was just read");
+            reserve(&mut tail.reserved_bytes, offered);
         }
+    }
+
+    /// Returns whether a durable topic has an open tail.
+    #[must_use]
+    pub fn has_stored_tails(&self) -> bool {
+        self.store.as_ref().is_some_and(|it| it.has_open_tails())
     }
 
     /// Appends the entries that reconciling has found in mapped blocks. They have their receipts,

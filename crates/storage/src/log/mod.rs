@@ -17,6 +17,7 @@ mod sequences;
 mod shared_tail;
 pub(crate) mod tail_replay;
 mod upkeep;
+mod watermarks;
 
 use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events, LogEvent, Refused};

@@ -11,8 +11,8 @@ use crate::shared_tail::{LeaseReader, SharedTail};
 use crate::topic::{Opening, Reconciled, TailSize, TailView};
 
 impl Log {
-    /// Lets the [appenders](crate::Appender) of `tail` add entries to a memory topic, or to one
-    /// that is [prepared](Log::prepare_mapped_tail). Returns `false` if their bodies are too large,
+    /// Lets the [appenders](crate::Appender) of `tail` add entries to a topic. For a durable one, it
+    /// must have a watermark or be [mapped](Log::prepare_mapped_tail). Returns `false` if their bodies are too large,
     /// memory or room is short, or the topic has had no append to this log, which would have opened
     /// its ledger.
     pub fn open_tail(
@@ -22,12 +22,19 @@ impl Log {
         opening: Opening,
         now_ns: u64,
     ) -> bool {
+        if tail.has_watermark() && self.has_ledger(slot) {
+            if !self.allow_for_tails(true) {
+                return false;
+            }
+            self.topics.get_or_default(slot).share_watermark(tail);
+        }
         let opening = Opening {
             room_bytes: opening.room_bytes.min(self.tail_room(slot)),
             ..opening
         };
         let is_open = self.topics.open_tail(slot, tail, opening, now_ns);
         self.reserve_for_blocks(slot);
+        self.allow_for_tails(false);
         is_open
     }
 
@@ -48,6 +55,8 @@ impl Log {
         let reconciled = state.reconcile_tail(closes, cache);
         if state.mapped().is_some() {
             self.copy_reconciled(slot, &reconciled);
+        } else if state.watermarked().is_some() {
+            self.commit_reconciled(slot, reconciled.entries);
         }
         reconciled
     }
@@ -56,6 +65,7 @@ impl Log {
     /// must be revoked.
     pub fn close_tail(&mut self, slot: TopicSlot) -> Reconciled {
         let reconciled = self.reconcile(slot, true);
+        self.allow_for_tails(false);
         self.topics.cache_mut().credit_recycled(&mut self.events);
         reconciled
     }
@@ -69,6 +79,9 @@ impl Log {
         cache.pool_mut().poll_lent();
         cache.credit_recycled(&mut self.events);
         let has_spare = (state.tail_buffers_mut()).refill_tail(room_bytes, now_ns, cache);
+        if state.tail_buffers_mut().take_awaited() {
+            self.topics.announce_later(slot);
+        }
         self.reserve_for_blocks(slot);
         has_spare
     }
@@ -132,6 +145,8 @@ impl Log {
         let topic = self.topics.get_or_default(slot);
         if let Some(mapped) = topic.mapped_mut() {
             mapped.needed_from = mapped.needed_from.min(ordinal);
+        } else if let Some(tail) = topic.watermarked_mut() {
+            tail.needed_from = tail.needed_from.min(ordinal);
         }
         topic.tail_buffers().grant_lease(ordinal, rules)
     }

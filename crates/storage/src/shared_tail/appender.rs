@@ -24,6 +24,8 @@ pub struct Appender {
     /// something to take. It can also have [`SHELVE`].
     sleepers: u64,
     role: Role,
+    /// See [`Appender::take_lacks_block`].
+    lacks_block: bool,
 }
 
 /// Returns the largest body that a block of `capacity` takes.
@@ -40,6 +42,7 @@ impl Appender {
             place: None,
             sleepers: 0,
             role: Role::default(),
+            lacks_block: false,
         }
     }
 
@@ -115,6 +118,11 @@ impl Appender {
         sleepers & SHARD != 0
     }
 
+    /// Returns whether an append has failed since the last call because the spare blocks had run out.
+    pub fn take_lacks_block(&mut self) -> bool {
+        std::mem::take(&mut self.lacks_block)
+    }
+
     /// Lets go of the block, so that the log can reuse it.
     pub fn leave(&mut self) {
         self.place = None;
@@ -182,7 +190,10 @@ impl Appender {
                 next
             }
             // The spares have run out, or the block is open but does not take this entry.
-            (Some(_), None) => return false,
+            (Some(_), None) => {
+                self.lacks_block = seal.is_some();
+                return false;
+            }
         };
         let (block, origin) = (
             Arc::clone(next.shared_block()),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pelton_flow::{Filter, LeaseRules};
-use pelton_rings::{AtomicArc, OVERDUE};
+use pelton_rings::{AtomicArc, OVERDUE, Watermark};
 
 use self::guests::Guests;
 use crate::cache::buffer::EntryBuf;
@@ -51,9 +51,49 @@ pub struct SharedTail {
     /// The number of blocks so far. Only the log uses it.
     blocks: AtomicU64,
     guests: Guests,
+    /// Whether entries count as stored only below a watermark, and the watermark of the last opening.
+    has_watermark: bool,
+    watermark: AtomicArc<Watermark>,
 }
 
 impl SharedTail {
+    /// Creates the tail of a durable topic whose blocks lie in ordinary memory.
+    #[must_use]
+    pub fn with_watermark() -> SharedTail {
+        SharedTail {
+            has_watermark: true,
+            ..SharedTail::default()
+        }
+    }
+
+    /// Returns whether an appended entry is stored only once its [watermark](SharedTail::watermark) has
+    /// passed it.
+    #[inline(always)]
+    #[must_use]
+    pub fn has_watermark(&self) -> bool {
+        self.has_watermark
+    }
+
+    /// Returns the watermark of the last opening. It is replaced only when the topic has a new ledger, and
+    /// has then passed all entries of the old one.
+    ///
+    /// Its waiters are also woken when the tail closes, and when it gets a block after it has had none.
+    #[must_use]
+    pub fn watermark(&self) -> Option<Arc<Watermark>> {
+        self.watermark.load()
+    }
+
+    pub(crate) fn set_watermark(&self, watermark: &Arc<Watermark>) {
+        self.watermark.store(Some(Arc::clone(watermark)));
+    }
+
+    /// Wakes the producers that wait for a block.
+    pub(crate) fn wake_appenders(&self) {
+        if let Some(watermark) = self.has_watermark.then(|| self.watermark()).flatten() {
+            watermark.wake();
+        }
+    }
+
     /// Returns whether an append may succeed.
     #[inline(always)]
     #[must_use]
@@ -121,7 +161,8 @@ impl SharedTail {
             }
         }
         self.leases.store(Some(Arc::new(leases)));
-        LeaseReader::new(lease, Arc::clone(block), slot, bit)
+        let watermark = self.has_watermark.then(|| self.watermark()).flatten();
+        LeaseReader::new(lease, Arc::clone(block), slot, bit, watermark)
     }
 
     /// Returns which of the `sleepers` on a cell must be woken for the entry that has filled it. The

@@ -6,7 +6,7 @@ use std::sync::atomic::{Ordering, fence};
 use pelton_flow::{
     Amounts, Filter, Granter, Halt, Judge, Judgement, LeaseTerms, Need, PermitsLeft,
 };
-use pelton_rings::Found;
+use pelton_rings::{Found, Watermark};
 
 use super::ReadLease;
 use crate::cache::buffer::EntryBuf;
@@ -29,7 +29,7 @@ pub struct LeaseReader {
     ordinal: u64,
     /// This lease's bit among the sleepers of a cell.
     bit: u64,
-    /// Absent if the lease's rules are plain.
+    /// Absent if the lease's rules are plain, and its tail has no watermark.
     usage: Option<Box<Usage>>,
     /// The ordinal and the [limit](LeaseTerms::received) at which it last told the shard that it has
     /// stopped. A consumer that polls would otherwise do that with every poll.
@@ -51,6 +51,8 @@ struct Usage {
     halfway: Option<(u64, Amounts)>,
     /// The entries that it had taken when it last ran out of permits.
     entries_at_pause: u64,
+    /// The watermark at which it stops, and the entry number of ordinal 0, which may have wrapped.
+    watermark: Option<(Arc<Watermark>, u64)>,
 }
 
 /// The result of [`LeaseReader::take`].
@@ -97,10 +99,21 @@ struct Scanned {
 }
 
 impl LeaseReader {
-    pub(super) fn new(lease: Arc<ReadLease>, block: Arc<EntryBuf>, slot: u32, bit: u64) -> Self {
+    pub(super) fn new(
+        lease: Arc<ReadLease>,
+        block: Arc<EntryBuf>,
+        slot: u32,
+        bit: u64,
+        watermark: Option<Arc<Watermark>>,
+    ) -> Self {
+        let is_plain = lease.rules().is_plain() && watermark.is_none();
+        let usage = || Usage {
+            watermark: watermark.map(|it| (it, block.shared_block().header().zero.entry)),
+            ..Usage::default()
+        };
         LeaseReader {
             ordinal: lease.taken(),
-            usage: (!lease.rules().is_plain()).then(Box::default),
+            usage: (!is_plain).then(|| Box::new(usage())),
             lease,
             block,
             slot,
@@ -186,11 +199,19 @@ impl LeaseReader {
         }
     }
 
-    /// Returns whether the tail has no entry after those that the reader has got past.
+    /// Returns the first ordinal that is not stored yet, or `u64::MAX` if entries need no watermark.
+    #[inline]
+    fn ready_end(&self) -> u64 {
+        let watermark = self.usage.as_ref().and_then(|it| it.watermark.as_ref());
+        watermark.map_or(u64::MAX, |(it, zero)| it.end().wrapping_sub(*zero))
+    }
+
+    /// Returns whether the tail has no stored entry after those that the reader has got past.
     #[inline]
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.block.shared_block().find(self.slot) == Found::Empty
+            || self.ordinal >= self.ready_end()
     }
 
     /// Returns whether the shard has to be notified because of the last take.
@@ -204,7 +225,7 @@ impl LeaseReader {
         self.has_notice = true;
     }
 
-    /// Takes a run under a lease that has a filter, a rate limit or an age limit. `limit` is the
+    /// Takes a run under a lease that has a filter, a rate limit, an age limit or a watermark. `limit` is the
     /// cap on received messages that the caller has read.
     ///
     /// Each round scans past the entries of other consumers, and then over as many of this
@@ -219,7 +240,11 @@ impl LeaseReader {
         will_sleep: bool,
         mut now: impl FnMut() -> (u64, u64),
     ) -> RunSize {
-        while self.find_entry(will_sleep) {
+        // A consumer at the watermark does not sleep on a cell. The log wakes it with each advance.
+        while let ready_end = self.ready_end()
+            && self.ordinal < ready_end
+            && self.find_entry(will_sleep)
+        {
             let (rules, terms) = (self.lease.rules(), self.lease.terms().load());
             let usage = self.usage.as_mut().expect("the rules are not plain");
             // The shard has changed the terms. If they stop us again, that is news to it, even at
@@ -233,7 +258,7 @@ impl LeaseReader {
             let now_ms = rules.max_age_ms.and(now).map(|(_, now_ms)| now_ms);
             let judge = Judge::new(PermitsLeft::new(permits))
                 .with_filter(&rules.filter)
-                .with_end(terms.end)
+                .with_end(terms.end.min(ready_end))
                 .with_room(terms.totals.zip(usage.taken, u64::saturating_sub))
                 .with_time(now_ms, rules.max_age_ms.unwrap_or(0));
             let scanned = self.scan(judge);
@@ -256,6 +281,7 @@ impl LeaseReader {
                 }
             }
             match scanned.next {
+                Some(Judgement::Stop(Halt::End)) if self.ordinal >= ready_end => continue,
                 // The terms are used up, and the shard may be able to widen them.
                 Some(Judgement::Stop(Halt::End | Halt::Room)) => self.report(Need::Terms, limit),
                 // No terms help here. Only a pass can remove an expired entry, or assign a batch

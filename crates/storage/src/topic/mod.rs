@@ -14,6 +14,7 @@ pub(crate) mod reads;
 pub(crate) mod recovered;
 mod sparse;
 pub(crate) mod table;
+mod watermarked;
 
 use std::ops::Range;
 
@@ -29,6 +30,7 @@ use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::{LedgerList, LedgerSpan};
 use crate::topic::mapped::MappedTail;
 use crate::topic::reads::ReadState;
+use crate::topic::watermarked::WatermarkedTail;
 
 pub use buffers::{Condensation, Kept, Opening, Reconciled, TailSize, TailView, Thinned};
 
@@ -40,6 +42,10 @@ pub(crate) struct BatchSlot {
 }
 
 impl BatchSlot {
+    pub(crate) fn ticket(self) -> Ticket {
+        self.ticket
+    }
+
     pub(crate) fn new(ticket: Ticket, index: usize) -> BatchSlot {
         let index = index as u32;
         BatchSlot { ticket, index }
@@ -71,8 +77,9 @@ pub(crate) struct TopicState {
     totals: Totals,
     ledgers: LedgerList,
     buffers: Buffers,
-    /// Present in a `Written` topic that has a shared tail, open or not.
+    /// A durable topic that has a shared tail, open or not, has one of these.
     mapped: Option<Box<MappedTail>>,
+    watermarked: Option<Box<WatermarkedTail>>,
     index: Index,
     cursors: Cursors,
     sequences: Sequences,
@@ -159,6 +166,15 @@ impl TopicState {
     /// Returns the index together with the table that resolves positions for it.
     pub(crate) fn index_mut(&mut self) -> (&mut Index, &LedgerList) {
         (&mut self.index, &self.ledgers)
+    }
+
+    /// Returns the topic's group in the last batch that has had one.
+    pub(crate) fn batch_slot(&self) -> BatchSlot {
+        self.batch_slot
+    }
+
+    pub(crate) fn batch_slot_mut(&mut self) -> &mut BatchSlot {
+        &mut self.batch_slot
     }
 
     pub(crate) fn is_moving(&self) -> bool {
@@ -258,7 +274,8 @@ impl TopicState {
     }
 
     /// Counts the entries that were appended to the shared tail, after closing it if `closes`. Those
-    /// of a mapped tail become part of the topic only when the caller copies them.
+    /// of a mapped tail become part of the topic only when the caller copies them, and those of one with a
+    /// watermark must be [indexed](TopicState::index_appended).
     pub(crate) fn reconcile_tail(&mut self, closes: bool, cache: &mut Cache) -> Reconciled {
         let blocks = (self.mapped.as_mut()).map_or(&mut self.buffers, |it| &mut it.blocks);
         let reconciled = match closes {
@@ -331,19 +348,24 @@ impl TopicState {
             let buf = self.buffers.get(ordinals.start);
             let buf = buf.expect("unwritten entries stay in memory");
             let (entries, stop) = (&**buf.entries(), buf.end().min(ordinals.end));
-            let metas = &entries.metas()
-                [(ordinals.start - buf.first()) as usize..(stop - buf.first()) as usize];
-            for (ordinal, meta) in (ordinals.start..stop).zip(metas) {
-                let offset = write(meta, entries.payload(meta));
-                self.index.place(ordinal, segment, offset);
+            let (slots, has_sequences) = (
+                buf.slot_of(ordinals.start)..buf.slot_of(stop),
+                !self.sequences.is_empty(),
+            );
+            for (ordinal, slot) in (ordinals.start..).zip(slots.clone()) {
+                entries.with_entry(
+                    slot,
+                    #[inline(always)]
+                    |meta, payload| {
+                        self.index.place(ordinal, segment, write(meta, payload));
+                        if has_sequences && meta.is_numbered {
+                            self.sequences.stored(meta.producer, meta.sequence);
+                        }
+                    },
+                );
             }
-            if !self.sequences.is_empty() {
-                for meta in metas.iter().filter(|meta| meta.is_numbered) {
-                    self.sequences.stored(meta.producer, meta.sequence);
-                }
-            }
-            if let (Some(ids), Some(last)) = (&mut self.ids, metas.last()) {
-                ids.on_stored(last.position);
+            if let Some(ids) = &mut self.ids {
+                ids.on_stored(entries.position(slots.end - 1));
             }
             ordinals.start = stop;
         }

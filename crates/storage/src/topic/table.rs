@@ -78,6 +78,10 @@ pub(crate) struct Topics {
     /// probably be the next to need one.
     emptied: Option<TopicSlot>,
     id_seed: IdSeed,
+    /// See [`Options::stream_entries`].
+    stream_entries: u64,
+    /// The topics whose watermarks have advanced, or whose tails have got a block, since their waiters were woken.
+    advanced: Vec<TopicRef>,
 }
 
 impl Topics {
@@ -107,6 +111,8 @@ impl Topics {
             memory_entry_bytes_max: options.memory_entry_bytes_max(),
             emptied: None,
             id_seed: IdSeed::new(options.log_id),
+            stream_entries: options.stream_entries,
+            advanced: Vec::new(),
         }
     }
 
@@ -149,6 +155,8 @@ impl Topics {
     ) {
         let durable = self.durability(slot).is_stored();
         if let Some(mut state) = self.vacate(slot) {
+            // Like the receipts of queued entries, these do not fail because their topic is deleted.
+            (state.watermarked()).inspect(|it| it.advance(state.end));
             if let Some(segments) = segments {
                 state.index.release(state.end, segments);
             }
@@ -340,12 +348,13 @@ impl Topics {
         let (state, cache) = self.with_cache(slot);
         let owner = state.mapped().map(|it| it.owner);
         // After a crash, a mapped entry must not follow one that was lost.
-        if !state.has_ledger() || is_stored && (owner.is_none() || state.ready < state.end) {
+        let is_mapped = is_stored && !tail.has_watermark();
+        if !state.has_ledger() || is_mapped && (owner.is_none() || state.ready < state.end) {
             return false;
         }
-        if !is_stored {
-            state.buffers.freeze(slot, false, false, cache);
-            state.buffers.shrink(cache.pool_mut());
+        if !is_mapped {
+            state.buffers.freeze(slot, is_stored, false, cache);
+            state.buffers.discard_open(is_stored, cache.pool_mut());
         }
         let end = (state.end, state.next, state.totals);
         (state.tail_buffers_mut()).open_tail(tail, (opening, slot, owner), end, now_ns, cache)
@@ -639,9 +648,19 @@ impl Topics {
         state.written = end;
         state.release_blocks(&mut self.cache);
         if state.ready < end {
-            state.ready = end;
+            let entries = end - std::mem::replace(&mut state.ready, end);
             if !std::mem::replace(&mut state.ready_queued, true) {
                 events.push_back(LogEvent::Ready(topic.slot));
+            }
+            if let Some(tail) = state.watermarked() {
+                tail.advance(end);
+                state.unpin_blocks(topic.slot, &mut self.cache);
+                if self.advanced.last() != Some(&topic) {
+                    self.advanced.push(topic);
+                }
+            }
+            if entries >= self.stream_entries && state.tail_buffers().tail_view().is_none() {
+                events.push_back(LogEvent::Stream(topic.slot));
             }
         } else if state.mapped.is_some() {
             // `Ready` would have the shard reconcile the tail and write again, without end.
@@ -649,6 +668,26 @@ impl Topics {
         }
         if state.trim_target > state.first {
             state.trim_stored(state.trim_target, &mut self.cache, segments);
+        }
+    }
+
+    /// Has the next announcement wake the waiters of a topic's watermark, although it has not advanced.
+    pub(crate) fn announce_later(&mut self, slot: TopicSlot) {
+        self.advanced.push(self.reference(slot));
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_advanced(&self) -> bool {
+        !self.advanced.is_empty()
+    }
+
+    /// See [`crate::Log::announce_watermarks`].
+    #[inline(never)]
+    pub(crate) fn announce_watermarks(&mut self, now_ns: u64) {
+        while let Some(topic) = self.advanced.pop() {
+            if let Some(state) = self.resolve(topic) {
+                state.announce_watermark(now_ns);
+            }
         }
     }
 

@@ -214,24 +214,25 @@ impl Batch {
         true
     }
 
-    /// Adds an entry of `bytes` to its topic's group. Returns the growth of the block.
+    /// Adds `count` entries from the ordinal `first` on, which take `bytes`, to their topic's group. Returns
+    /// the growth of the block.
     #[inline(always)]
-    pub(super) fn push_entry(
+    pub(super) fn push_entries(
         &mut self,
         topic: TopicRef,
         slot: &mut BatchSlot,
-        ordinal: u64,
+        (first, count): (u64, u32),
         mut bytes: usize,
         durability: Durability,
     ) -> usize {
         if let Some(index) = slot.index_in(self.ticket) {
-            self.groups[index].count += 1;
+            self.groups[index].count += count;
         } else {
             *slot = BatchSlot::new(self.ticket, self.groups.len());
             self.groups.push(Group {
                 topic,
-                first: ordinal,
-                count: 1,
+                first,
+                count,
             });
             bytes += GROUP_OVERHEAD_BYTES;
         }

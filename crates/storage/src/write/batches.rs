@@ -1,6 +1,7 @@
 //! Collects appends and acks into batches.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::entry::{AtomicAck, AtomicEntry, Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::Appended;
@@ -31,6 +32,8 @@ pub(super) struct Batches {
     spare: Vec<Batch>,
     /// Size at which a batch is closed. A larger entry gets a batch of its own.
     bytes_max: usize,
+    /// The same for the entries of a shared tail, which [`Batches::limit_bytes`] does not lower.
+    stream_bytes_max: usize,
     waiting_bytes: u64,
     /// The open batch is committed without waiting for entries or the ack delay.
     urgent: bool,
@@ -45,6 +48,7 @@ impl Batches {
             closed: VecDeque::new(),
             spare: Vec::new(),
             bytes_max,
+            stream_bytes_max: bytes_max,
             waiting_bytes: 0,
             urgent: false,
         }
@@ -164,12 +168,37 @@ impl Batches {
         let (batch, bytes) = (&mut self.open, entry.stored_bytes());
         let (topic, durability) = (topics.reference(slot), topics.durability(slot));
         let (ordinal, position, group) = topics.append_stored(slot, entry, now_ns);
-        let bytes = batch.push_entry(topic, group, ordinal, bytes, durability);
+        let bytes = batch.push_entries(topic, group, (ordinal, 1), bytes, durability);
         self.waiting_bytes += bytes as u64;
         Appended {
             ordinal,
             position,
             ticket: self.open.ticket(),
+        }
+    }
+
+    /// Adds entries that are in the blocks of a topic's tail already.
+    pub(super) fn append_reconciled(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        mut ordinals: Range<u64>,
+    ) {
+        let (topic, durability) = (topics.reference(slot), topics.durability(slot));
+        let state = topics.get_or_default(slot);
+        while !ordinals.is_empty() {
+            let room = (self.stream_bytes_max)
+                .saturating_sub(self.open.encoded_bytes() + GROUP_OVERHEAD_BYTES);
+            let least = u32::from(self.open.is_empty());
+            let (count, bytes) = state.index_appended(ordinals.clone(), room, least);
+            if count == 0 {
+                self.close();
+                continue;
+            }
+            let (group, entries) = (state.batch_slot_mut(), (ordinals.start, count));
+            let bytes = (self.open).push_entries(topic, group, entries, bytes, durability);
+            self.waiting_bytes += bytes as u64;
+            ordinals.start += u64::from(count);
         }
     }
 

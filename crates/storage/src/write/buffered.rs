@@ -30,6 +30,8 @@ pub(super) struct BufferedWriter {
     extents: VecDeque<(u64, PageBuf)>,
     /// Bytes of the first extent that have been submitted.
     submitted: usize,
+    /// Whether the block is not cut into slices.
+    is_whole: bool,
     in_flight: Option<Slice>,
     spare: Vec<PageBuf>,
     slice_bytes: usize,
@@ -77,7 +79,10 @@ impl BufferedWriter {
         buffer
     }
 
-    pub(super) fn start(&mut self, block: PendingBlock, mut buffer: PageBuf) {
+    /// Starts writing a block. One with several entries is written in one piece, unless it is oversized. Only a stream
+    /// makes such a block larger than a slice, and large writes cost the kernel less for each byte.
+    pub(super) fn start(&mut self, block: PendingBlock, mut buffer: PageBuf, has_several: bool) {
+        self.is_whole = has_several && block.bytes <= self.spare_bytes_max;
         buffer.set_len(block.bytes);
         self.extents.push_back((block.offset, buffer));
         self.block = Some(block);
@@ -89,6 +94,7 @@ impl BufferedWriter {
         block: PendingBlock,
         extents: impl Iterator<Item = (u64, PageBuf)>,
     ) {
+        self.is_whole = false;
         self.extents.extend(extents);
         self.block = Some(block);
     }
@@ -103,7 +109,10 @@ impl BufferedWriter {
             return;
         };
         let from = std::mem::take(&mut self.submitted);
-        let to = extent.len().min(from + self.slice_bytes);
+        let to = match self.is_whole {
+            true => extent.len(),
+            false => extent.len().min(from + self.slice_bytes),
+        };
         let buffer = if to - from == extent.len() {
             extent
         } else {

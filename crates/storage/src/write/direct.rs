@@ -3,12 +3,17 @@
 use std::collections::VecDeque;
 
 use crate::op::DiskOpKind;
-use crate::page::PageBuf;
+use crate::options::Options;
+use crate::page::{HUGE_PAGE_BYTES, PageBuf};
 use crate::segment::Io;
 use crate::write::chain::{Content, PendingBlock};
 
 /// One buffer fills while another is in flight.
 const SPARES_MAX: usize = 2;
+
+/// Buffers get huge pages after the first commit of this size. The disk then gets one request for a commit
+/// instead of several, and the kernel pins one page. A log with small commits would only waste the memory.
+const LARGE_BYTES: usize = 512 << 10;
 
 /// Stages the blocks of the next commit while the previous one is in flight.
 ///
@@ -21,20 +26,41 @@ pub(super) struct DirectWriter {
     spare: Vec<PageBuf>,
     /// Size limit of a commit with more than one block.
     bytes_max: usize,
+    /// Present if buffers of that size can have huge pages.
+    advise_huge_pages: Option<fn(&mut [u8])>,
+    has_had_large: bool,
 }
 
 impl DirectWriter {
-    pub(super) fn new(bytes_max: usize) -> DirectWriter {
+    pub(super) fn new(options: &Options) -> DirectWriter {
+        let bytes_max = options.commit_bytes as usize;
         DirectWriter {
             bytes_max,
+            advise_huge_pages: (options.advise_huge_pages)
+                .filter(|_| bytes_max.is_multiple_of(HUGE_PAGE_BYTES))
+                // With less memory, commits never fill their buffers.
+                .filter(|_| options.gather_bytes_max >= (SPARES_MAX * bytes_max) as u64),
             ..DirectWriter::default()
         }
     }
 
     /// Allocates and touches the buffers.
     pub(super) fn prepare(&mut self) {
-        self.spare
-            .resize_with(SPARES_MAX, || PageBuf::touched(self.bytes_max));
+        self.has_had_large = true;
+        self.spare = Vec::from_iter((0..SPARES_MAX).map(|_| self.new_buffer(self.bytes_max)));
+        // The compiler would drop a store of zeros to a new allocation.
+        (self.spare.iter_mut()).for_each(|it| it.as_mut_slice().fill(1));
+    }
+
+    fn huge_pages(&self) -> Option<fn(&mut [u8])> {
+        self.advise_huge_pages.filter(|_| self.has_had_large)
+    }
+
+    fn new_buffer(&self, capacity: usize) -> PageBuf {
+        match self.huge_pages() {
+            Some(advise) if capacity == self.bytes_max => PageBuf::huge(capacity, advise),
+            _ => PageBuf::new(capacity),
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -43,6 +69,11 @@ impl DirectWriter {
 
     pub(super) fn staged_bytes(&self) -> usize {
         self.buffer.len()
+    }
+
+    /// Returns whether the staged blocks make a large commit.
+    pub(super) fn is_large(&self) -> bool {
+        self.buffer.len() >= LARGE_BYTES
     }
 
     pub(super) fn has_room(&self, bytes: usize) -> bool {
@@ -59,7 +90,7 @@ impl DirectWriter {
         if self.staged.is_empty() {
             let capacity = len.max(self.bytes_max);
             let spare = self.spare.pop().filter(|it| it.capacity() >= capacity);
-            self.buffer = spare.unwrap_or_else(|| PageBuf::new(capacity));
+            self.buffer = spare.unwrap_or_else(|| self.new_buffer(capacity));
         }
         self.buffer.set_len(from + len);
         let space = &mut self.buffer.as_mut_slice()[from..];
@@ -90,8 +121,11 @@ impl DirectWriter {
     }
 
     pub(super) fn recycle(&mut self, buffer: PageBuf) {
+        self.has_had_large |= buffer.len() >= LARGE_BYTES;
         // Oversized buffers served a single large entry.
-        if self.spare.len() < SPARES_MAX && buffer.capacity() < 2 * self.bytes_max {
+        let is_usual = buffer.capacity() < 2 * self.bytes_max
+            && (self.huge_pages().is_none() || buffer.is_huge());
+        if self.spare.len() < SPARES_MAX && is_usual {
             self.spare.push(buffer);
         }
     }

@@ -17,11 +17,14 @@ pub(crate) mod chain;
 pub(crate) mod checkpoint;
 mod direct;
 mod footer_plan;
+mod handover;
 mod last_block;
 mod linger;
 mod roll;
 mod snapshot;
 mod sync;
+
+use std::ops::Range;
 
 use crate::entry::{AtomicAck, AtomicEntry, Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events};
@@ -47,6 +50,7 @@ use crate::write::buffered::BufferedWriter;
 use crate::write::chain::{BlockSize, Chain, Content, reserve_pages};
 use crate::write::checkpoint::Checkpoint;
 use crate::write::direct::DirectWriter;
+use crate::write::handover::Handover;
 use crate::write::linger::Linger;
 use crate::write::snapshot::Part;
 use crate::write::sync::SyncTracker;
@@ -122,6 +126,7 @@ pub(crate) struct Writer {
     syncs: SyncTracker,
     schedule: Schedule,
     linger: Linger,
+    handover: Handover,
     /// Whether the caller's clock advances by itself. Otherwise nothing waits for entries to arrive.
     may_linger: bool,
     /// The memory for the index of the segments, and the length of the log that it has to cover.
@@ -142,10 +147,11 @@ impl Writer {
             chain,
             checkpoint,
             part: Part::default(),
-            direct: DirectWriter::new(options.commit_bytes as usize),
+            direct: DirectWriter::new(options),
             buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
             syncs: SyncTracker::new(options),
             linger: Linger::default(),
+            handover: Handover::default(),
             may_linger: false,
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
@@ -180,6 +186,13 @@ impl Writer {
         if self.is_open() {
             self.schedule.sync_bytes = bytes;
         }
+    }
+
+    /// Sets whether the bound on unsynced entries has to include the blocks of tails with a watermark. Returns
+    /// `false` if there is room for those only after a sync.
+    pub(crate) fn allow_for_tails(&mut self, has_tails: bool, options: &Options) -> bool {
+        let tail_bytes = options.gather_bytes_max.min(options.segment_bytes) / 2;
+        (self.syncs).limit_cached(options.cached_bytes_max() - u64::from(has_tails) * tail_bytes)
     }
 
     pub(crate) fn request_barrier(&mut self) {
@@ -307,6 +320,15 @@ impl Writer {
         self.batches.append(topics, slot, entry, now_ns)
     }
 
+    pub(crate) fn append_reconciled(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        ordinals: Range<u64>,
+    ) {
+        self.batches.append_reconciled(topics, slot, ordinals);
+    }
+
     #[inline]
     pub(crate) fn ack(
         &mut self,
@@ -412,6 +434,12 @@ impl Writer {
         if self.chain.footer_page().is_some() {
             self.write_footer_piece(io);
         }
+        // A large commit that is ready does not wait for more blocks to be encoded.
+        if self.may_linger && self.direct.is_large() && self.submit_commit(io)
+            || self.handover.pauses(io.now_ns)
+        {
+            return false;
+        }
         // Encoding takes the shard's time, so a long queue of batches is spread over several turns.
         let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
         // Blocks go out in chain order, so none is encoded while the buffered writer has one. A
@@ -463,15 +491,24 @@ impl Writer {
         if !self.buffered.is_finishing() {
             self.syncs.submit(self.schedule.sync_bytes, io);
         }
+        self.submit_commit(io);
+        disk_full
+    }
+
+    /// Submits the staged blocks if it can, and returns whether it did.
+    fn submit_commit(&mut self, io: &mut Io) -> bool {
         // A commit makes only its own blocks durable, but the synced blocks must be a prefix of the
         // chain. So it waits until all earlier blocks, such as a buffered footer, are synced.
-        if self.syncs.is_all_synced()
-            && self.buffered.is_idle()
-            && let Some(through) = self.direct.submit(io)
-        {
-            self.syncs.on_commit_submitted(through);
+        let is_large = self.direct.is_large();
+        let may_start = self.syncs.is_all_synced() && self.buffered.is_idle();
+        let Some(through) = may_start.then(|| self.direct.submit(io)).flatten() else {
+            return false;
+        };
+        self.syncs.on_commit_submitted(through);
+        if is_large && self.may_linger {
+            self.handover.begin();
         }
-        disk_full
+        true
     }
 
     /// Returns when `flush` has work to do even if nothing else happens.
@@ -507,7 +544,7 @@ impl Writer {
             || self.is_batch_due()
             || awaits_sync && !self.syncs.is_in_flight()
         {
-            return Some(io.now_ns);
+            return Some(io.now_ns.max(self.handover.until_ns()));
         }
 
         let open = self.batches.open();
@@ -776,7 +813,8 @@ impl Writer {
         };
         if uses_page_cache {
             let mut buffer = self.buffered.take_buffer(len);
-            self.buffered.start(encode(buffer.as_mut_slice()), buffer);
+            let block = encode(buffer.as_mut_slice());
+            self.buffered.start(block, buffer, size.entries > 1);
         } else {
             self.direct.stage(len, encode);
         }

@@ -64,7 +64,7 @@ impl Writer {
         {
             if io.uses_page_cache {
                 let buffer = self.buffered.copy(piece);
-                self.buffered.start(block, buffer);
+                self.buffered.start(block, buffer, false);
             } else {
                 self.direct.stage(piece.len(), |buffer| {
                     buffer.copy_from_slice(piece);

@@ -102,6 +102,15 @@ impl SyncTracker {
         self.cached_bytes
     }
 
+    /// Sets the limit on cached bytes, unless more than that are cached. Returns whether it did.
+    pub(super) fn limit_cached(&mut self, bytes_max: u64) -> bool {
+        let fits = self.cached_bytes <= bytes_max;
+        if fits {
+            self.cached_bytes_max = bytes_max;
+        }
+        fits
+    }
+
     pub(super) fn written(&self) -> Ticket {
         self.written
     }

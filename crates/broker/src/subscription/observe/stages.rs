@@ -148,7 +148,12 @@ impl Samples {
                 true => Stage::PermitWait,
                 false => Stage::HandedOver,
             };
-            sample.enter(untaken, timing.appended_ns);
+            let ready_ns = cx.log.ready_ns(info.topic.slot, timing.ordinal);
+            if ready_ns.is_some() {
+                sample.enter(Stage::Durable, timing.appended_ns);
+            }
+            let since_ns = ready_ns.map_or(timing.appended_ns, |it| it.min(timing.taken_ns));
+            sample.enter(untaken, since_ns);
             sample.take(port, timing.taken_ns);
             if stopwatch.acked_ns().is_some() {
                 sample.stopwatch = Some(stopwatch);
@@ -163,7 +168,7 @@ impl Samples {
     /// Samples the entries that read leases have left untaken. Their consumers would
     /// have done that, and they are the ones that wait longest.
     pub(crate) fn add_untaken(&mut self, cursor: &Cursor, slot: TopicSlot, cx: &mut Ctx) {
-        let (first, end) = (cursor.first_unread(), cx.log.end(slot));
+        let (first, end) = (cursor.first_unread(), cx.log.ready_end(slot));
         let entries = end.saturating_sub(first);
         let strata = entries.isqrt().min(LONG_LIST as u64);
         for index in 0..strata {

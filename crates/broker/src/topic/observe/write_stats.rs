@@ -74,9 +74,10 @@ impl Topic {
         }
     }
 
-    /// Samples a new entry if the topic is in memory or has an open tail, where a write takes no time.
+    /// Samples a new entry if the topic is in memory or has an open mapped tail, where a write takes no time.
     pub(in crate::topic) fn sample_append(&mut self, ordinal: u64, log: &Log) {
-        if (self.info.durability == Durability::Memory || self.has_open_tail())
+        let is_mapped = self.has_open_tail() && !self.has_watermark();
+        if (self.info.durability == Durability::Memory || is_mapped)
             && let Some(entry) = log.meta(self.info.slot, ordinal)
         {
             let counts = self.write_stats.counts.get_or_insert_default();

@@ -25,6 +25,8 @@ pub(crate) struct Producer {
     barrier: Option<Barrier>,
     /// The last opening of the shared tail for which it got credit for its sequence ids.
     credit: u64,
+    /// Whether it has had its [`Effect::Tail`](crate::Effect::Tail).
+    has_tail: bool,
     /// Whether it is in its topic's line for room.
     is_waiting: bool,
     /// Whether its atomic write has had its turn at this topic's quota, and now waits for another topic.
@@ -46,6 +48,7 @@ impl Producer {
             stopped: false,
             barrier: None,
             credit: 0,
+            has_tail: false,
             is_waiting: false,
             has_had_turn: false,
         }
@@ -78,6 +81,14 @@ impl Producer {
     /// Returns `false` if it has credit for this opening already.
     pub(in crate::topic) fn set_credit(&mut self, opening: u64) -> bool {
         std::mem::replace(&mut self.credit, opening) != opening
+    }
+
+    /// Returns whether it should get a tail that has a watermark, at most once. A forwarder takes an append
+    /// for stored, and so gets none.
+    pub(in crate::topic) fn take_wants_tail(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_tail, true)
+            && self.encoding == Encoding::Native
+            && !self.is_forwarder()
     }
 
     pub(in crate::topic) fn encoding(&self) -> Encoding {

@@ -107,6 +107,8 @@ impl Producers {
                 .get_mut(send.producer)
                 .ok_or(refused(Refusal::Closed))?;
             let topic = &mut topics[producer.topic()];
+            // The entries of a write have to share a block of the log, which a tail does not ensure.
+            topic.bypass_tail(subs, cx);
             if !topic.gate.needs_checks && send.deliver_at_ms == 0 && send.id.is_none() {
                 continue;
             }

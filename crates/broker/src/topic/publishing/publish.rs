@@ -158,8 +158,10 @@ impl Producers {
             &mut topics[producer.topic()],
             new_entry(entry, producer, cx.now.wall_ms),
         );
-        if self.append_to_tail(id, entry.sequence, (&new, None), topic, subs, cx) {
-            return Handled::Taken;
+        match self.append_to_tail(id, entry.sequence, (&new, None), topic, subs, cx) {
+            Ok(true) => return Handled::Taken,
+            Ok(false) => {}
+            Err(error) => return self.on_append_failed(id, entry, error, topics, subs, cx),
         }
         if let Err(error) = self.append(id, entry.sequence, (&new, None), topic, subs, cx) {
             return self.on_append_failed(id, entry, error, topics, subs, cx);
@@ -178,13 +180,21 @@ impl Producers {
         topic: &mut Topic,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
-    ) -> bool {
-        if !topic.has_open_tail() {
-            return false;
+    ) -> Result<bool, Refused> {
+        let has_watermark = topic.has_watermark();
+        if has_watermark {
+            topic.offer_tail(&mut self.by_port[producer], cx);
         }
-        let Some(position) = topic.append_to_tail(new, subs, cx) else {
-            return false;
+        if !topic.has_open_tail() {
+            return Ok(false);
+        }
+        let Some(position) = topic.append_to_tail(new, subs, cx)? else {
+            return Ok(false);
         };
+        if has_watermark {
+            // The entry gets its place in a commit only when it is reconciled.
+            topic.reconcile_appends(subs, cx);
+        }
         if let Some(&id) = id {
             (cx.log).remember_id(topic.info.slot, id, position, new.publish_ms);
             topic.apply_id_window(cx);
@@ -193,10 +203,10 @@ impl Producers {
             producer,
             sequence,
             position,
-            ticket: Ticket(0),
+            ticket: topic.ticket_of_appends(&cx.log),
         };
-        (self.receipts).push(Durability::Memory, append, &mut cx.effects);
-        true
+        (self.receipts).push(topic.info.durability, append, &mut cx.effects);
+        Ok(true)
     }
 
     /// Publishes an entry that is invalid, timed, a chunk, idempotent or a stage's output, or whose
@@ -256,7 +266,13 @@ impl Producers {
                     false => topic.info.durability,
                 };
                 let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
-                receipts.push_duplicate(durability, id, entry.sequence, outcome, effects);
+                // Nothing would start a sync for the appends to a `Written` topic, and an original that needs
+                // one is not among them.
+                let original = match durability == topic.info.durability {
+                    true => (durability, topic.ticket_of_appends(&cx.log)),
+                    false => (durability, Ticket(0)),
+                };
+                receipts.push_duplicate(original, id, entry.sequence, outcome, effects);
                 return Handled::Taken;
             }
         };
@@ -285,7 +301,12 @@ impl Producers {
             };
         }
         // A tail stays closed while the topic has a line, so this producer is not in one.
-        if self.append_to_tail(id, entry.sequence, (&new, entry.id), topic, subs, cx) {
+        let is_in_tail =
+            match self.append_to_tail(id, entry.sequence, (&new, entry.id), topic, subs, cx) {
+                Ok(is_in_tail) => is_in_tail,
+                Err(error) => return self.on_append_failed(id, entry, error, topics, subs, cx),
+            };
+        if is_in_tail {
             if numbered.is_some() {
                 topic.set_detour(Some(SendFallback::Sequence));
                 // The log learns the sequence ids in a tail only when it reconciles, and
@@ -366,7 +387,7 @@ impl Producers {
         cx: &mut Ctx,
     ) -> Result<(), Refused> {
         let slot = topic.info.slot;
-        let position = if let Some(position) = topic.append_to_tail(new, subs, cx) {
+        let position = if let Some(position) = topic.append_to_tail(new, subs, cx)? {
             topic.set_detour(Some(SendFallback::Entry));
             // A sync covers only the entries that have been copied from the tail to the log.
             topic.reconcile_appends(subs, cx);
@@ -647,7 +668,7 @@ fn is_shareable(entry: &Publish<'_>, topic: &Topic) -> bool {
         && entry.deliver_at_ms == 0
         && entry.chunk.is_none()
         && entry.output.is_none()
-        // A mapped tail has no place for an id, which must survive a crash with its entry.
+        // A block has no place for an id, which must survive a crash with its entry.
         && (entry.id.is_none() || !topic.is_stored())
 }
 

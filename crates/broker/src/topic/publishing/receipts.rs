@@ -67,10 +67,11 @@ impl ReceiptQueue {
     }
 
     /// Queues the receipt for a duplicate. It follows the original's receipt, so it implies the
-    /// same durability.
+    /// same durability. An original that its producer has appended to a tail has no receipt here, and is
+    /// covered by `ticket` instead.
     pub(crate) fn push_duplicate(
         &mut self,
-        durability: Durability,
+        (durability, ticket): (Durability, Ticket),
         producer: ProducerId,
         sequence: u64,
         outcome: Outcome,
@@ -84,7 +85,7 @@ impl ReceiptQueue {
             Durability::Synced => &mut self.synced,
         };
         queue.push_back(Pending {
-            ticket: Ticket::default(),
+            ticket,
             receipts: Receipts {
                 producer,
                 first_sequence: sequence,

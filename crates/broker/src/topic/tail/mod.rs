@@ -5,3 +5,4 @@ mod fast_path;
 mod reserve;
 pub(super) mod shared_tail;
 mod state;
+mod stream;

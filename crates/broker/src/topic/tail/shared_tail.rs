@@ -1,12 +1,12 @@
-//! The shared tail of a memory topic, or the mapped one of a `Written` topic: opening, reconciling,
-//! read leases and closing.
+//! The shared tail of a topic: opening, reconciling, read leases and closing.
 //!
 //! While the tail is open, producers append to it and leased consumers take from it without the
 //! shard. The topic's own state then lags behind. *Reconciling* reads what those threads have done
 //! and counts it, after which the topic is as publishes and passes would have left it. Whatever the
 //! tail cannot express closes it first.
 //!
-//! A topic gets a [`Tail`] when the first producer of the library attaches, and it starts closed. A move,
+//! A topic gets a [`Tail`] when the first producer of the library attaches or, if that needs a watermark, with
+//! its first [stream](super::stream). It starts closed. A move,
 //! a policy change, the close of its last producer, a refusal, a lack of memory or an entry that the tail
 //! cannot take closes it. [`TailState`] decides when it opens and goes dormant, and this file carries that
 //! out on the log and the subscriptions.
@@ -27,10 +27,11 @@ use std::sync::Arc;
 
 use pelton_storage::{
     Appender, Durability, Encoding, Ids, LEASES_MAX, Log, NewEntry, Opening, PlainEntry, Position,
-    Reconciled, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
+    Reconciled, Refused, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
 };
 
 use super::state::{Needs, Opened, Retry, TailState};
+use super::stream::Unstored;
 use crate::api::{ReceiveFallback, SEND_FALLBACK_COUNTERS, SendFallback, producer_number};
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -57,28 +58,45 @@ pub(in crate::topic) struct Tail {
     is_listed: bool,
     /// When a dormant tail gives up its spare blocks.
     shrink_at: Deadline,
+    /// Whether the topic is in the scheduler's list of those that wait for room in the log.
+    pub(super) awaits_room: bool,
+    pub(super) unstored: Unstored,
 }
 
-impl Topic {
-    /// Returns the tail to which a producer of the library may append.
-    pub(crate) fn share_tail(&mut self, log: &Log) -> Option<Arc<SharedTail>> {
-        self.has_library_producer = true;
-        self.can_have_tail(log).then(|| {
-            let tail = self.tail.get_or_insert_with(|| {
-                Box::new(Tail {
-                    appender: Appender::new(Arc::default()),
-                    state: TailState::new(),
-                    renewal_queued: false,
-                    is_listed: false,
-                    shrink_at: Deadline::default(),
-                })
-            });
-            Arc::clone(tail.appender.tail())
+impl Tail {
+    pub(super) fn new(shared: SharedTail) -> Box<Tail> {
+        Box::new(Tail {
+            appender: Appender::new(Arc::new(shared)),
+            state: TailState::new(),
+            renewal_queued: false,
+            is_listed: false,
+            shrink_at: Deadline::default(),
+            awaits_room: false,
+            unstored: Unstored::default(),
         })
     }
 
+    #[inline(always)]
+    pub(super) fn shared(&self) -> &Arc<SharedTail> {
+        self.appender.tail()
+    }
+}
+
+impl Topic {
+    /// Returns the tail to which a producer of the library may append, if that stores an entry at once.
+    pub(crate) fn share_tail(&mut self, log: &Log) -> Option<Arc<SharedTail>> {
+        self.has_library_producer = true;
+        self.can_have_tail(log).then(|| {
+            let tail = (self.tail).get_or_insert_with(|| Tail::new(SharedTail::default()));
+            Arc::clone(tail.shared())
+        })
+    }
+
+    /// Returns whether it can have a tail without a watermark.
     pub(super) fn can_have_tail(&self, log: &Log) -> bool {
-        let is_mapped = self.info.durability == Durability::Written && log.maps_tails();
+        let is_mapped = self.info.durability == Durability::Written
+            && log.maps_tails()
+            && !self.has_watermark();
         self.info.durability == Durability::Memory || is_mapped
     }
 
@@ -138,6 +156,7 @@ impl Topic {
         match tail.state.opened() {
             Some(_) => tail.state.fallback(),
             None if cx.scheduler.tails.is_disabled() => Some(SendFallback::Disabled),
+            None if self.has_watermark() => Some(SendFallback::Durability),
             None => self.credit(false, cx).err().or(tail.state.fallback()),
         }
     }
@@ -154,13 +173,18 @@ impl Topic {
     ///
     /// While the tail is open, its cells decide the order of the topic. So the shard has to append
     /// like any other producer, or else close the tail before it appends to the log.
+    ///
+    /// # Errors
+    /// Returns `NoMemory` if the entry has to wait for the block that the next write makes room for.
     pub(in crate::topic) fn append_to_tail(
         &mut self,
         new: &NewEntry<'_>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
-    ) -> Option<Position> {
-        let opening = cx.log.tail_view(self.info.slot)?.opening;
+    ) -> Result<Option<Position>, Refused> {
+        let Some(opening) = cx.log.tail_view(self.info.slot).map(|it| it.opening) else {
+            return Ok(None);
+        };
         let entry = PlainEntry {
             bytes: new.body.len(),
             payload_offset: payload_offset(new.body),
@@ -191,9 +215,13 @@ impl Topic {
             cause = self.refill_tail(subs, cx).err().unwrap_or(cause);
         }
         if position.is_none() {
+            let lacks_block = (self.tail.as_mut()).is_some_and(|it| it.appender.take_lacks_block());
+            if lacks_block && self.await_room(cx) {
+                return Err(Refused::NoMemory);
+            }
             self.close_tail_for(cause, subs, cx);
         }
-        position
+        Ok(position)
     }
 
     #[inline(always)]
@@ -257,6 +285,7 @@ impl Topic {
         });
         match self.info.durability {
             Durability::Memory => self.open_tail_if_due(subs, cx),
+            _ if self.has_watermark() => {}
             _ => cx.log.prepare_mapped_tail(self.info.slot),
         }
     }
@@ -271,12 +300,15 @@ impl Topic {
     ) {
         let slot = self.info.slot;
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
-        if self.access.attached() > 0 && cx.log.ready_end(slot) == cx.log.end(slot) {
+        if self.access.attached() > 0
+            && !self.has_watermark()
+            && cx.log.ready_end(slot) == cx.log.end(slot)
+        {
             self.open_tail_if_due(subs, cx);
         }
     }
 
-    fn open_tail_if_due(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(super) fn open_tail_if_due(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         if let Some(needs) = self.tail.as_mut().and_then(|it| it.state.take_due()) {
             // While the tail is open, every reconciled entry has its subscriptions scheduled.
             self.schedule_subs(subs, cx);
@@ -288,7 +320,8 @@ impl Topic {
     pub(crate) fn resume_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let has_reserve = self.has_reserve(&cx.log);
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
-        let tail = self.tail.as_mut().filter(|_| self.access.attached() > 0);
+        let may_resume = self.access.attached() > 0 && !self.has_watermark();
+        let tail = self.tail.as_mut().filter(|_| may_resume);
         if let Some(needs) = tail.and_then(|it| it.state.take_resumable(has_reserve))
             && cx.log.has_ledger(self.info.slot)
         {
@@ -314,7 +347,7 @@ impl Topic {
         if !is_wanted || !cx.log.open_tail(slot, shared, opening, cx.now.mono_ns) {
             let retry = match self.info.durability {
                 Durability::Memory => Retry::AfterLongestBackoff,
-                // A mapped tail usually lacks only a spare segment, which is soon there.
+                // A durable topic usually lacks only a spare segment, which is soon there.
                 _ => Retry::AfterNextPublish,
             };
             let cause = is_wanted.then(|| why_no_blocks(opening.room_bytes));
@@ -425,7 +458,9 @@ impl Topic {
     /// Takes the tail out of the scheduler, for a topic that leaves it.
     pub(in crate::topic) fn unschedule_tail(&mut self, cx: &mut Ctx) {
         if let Some(tail) = &mut self.tail {
-            (tail.renewal_queued, tail.is_listed) = (false, false);
+            (tail.renewal_queued, tail.is_listed, tail.awaits_room) = (false, false, false);
+            // The topic is stored whole, and has other ordinals in the next log.
+            tail.unstored = Unstored::default();
             (cx.scheduler.timers).cancel(Timer::ShrinkTail(self.info.id), &mut tail.shrink_at);
         }
     }
@@ -463,8 +498,8 @@ impl Topic {
         };
         // Apply the takes and then the acks. Subscriptions with revoked leases return to passes.
         open.leased.retain(|&id| subs[id].reconcile_leases(cx));
-        // The entries of a mapped tail have just been copied to the log, so its blocks can be
-        // reused once those are written. But lessees still read the blocks themselves.
+        // The blocks of a durable topic can be reused or evicted once their entries are written,
+        // except for those that lessees still have to read.
         if self.info.durability != Durability::Memory {
             let needed = open
                 .leased
@@ -500,7 +535,12 @@ impl Topic {
         // If the shard has not appended all of them itself, a producer is appending directly again.
         open.detour = open.detour.filter(|_| new.entries <= open.own.entries);
         let is_burst = open.detour.is_some() && open.own.entries >= BURST_ENTRIES;
-        (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
+        let own = std::mem::take(&mut open.own);
+        (cx.metrics).count_appended(new, own);
+        if let Some(tail) = (self.tail.as_mut()).filter(|it| it.shared().has_watermark()) {
+            let ready = cx.log.ready_end(self.info.slot);
+            (tail.unstored).add(new.entries - own.entries, first + new.entries, ready);
+        }
         if is_burst {
             for &id in &self.subs {
                 if subs[id].deliveries().pools().have_threads() {
@@ -551,7 +591,7 @@ impl Topic {
             return false;
         };
         open.leased.push(id);
-        if !subs[id].has_read_all(cx.log.end(self.info.slot)) {
+        if !subs[id].has_read_all(cx.log.ready_end(self.info.slot)) {
             self.set_tail_awake(cx);
         }
         true
@@ -574,17 +614,21 @@ impl Topic {
         let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {
             // A topic without subscriptions needs no limit on the rounds. Its tail is watched only
-            // while it is dormant, and reconciling an append ends that.
+            // while it is dormant or has nothing to write, and reconciling an append ends that.
             if let (None, Some(&sub)) = (rounds.next(), self.subs.first()) {
                 // A fast producer can append between each reconciliation and the next attempt to
                 // watch the tail, which would hold the shard here. A queued pass makes the next turn
                 // follow at once and renew the tail again, after requests and other topics.
                 subs[sub].schedule(cx);
                 break;
-            } else if let Err(cause) = self.refill_tail(subs, cx) {
+            } else if let Err(cause) = self.refill_tail(subs, cx)
+                && !self.await_room(cx)
+            {
                 // There is no memory or quota for a spare block. Entries go through the rings,
                 // where the shard can hold or refuse each one.
                 self.close_tail_for(cause, subs, cx);
+            } else if self.has_watermark() && cx.log.has_lagging_lessee(self.info.slot) {
+                self.reclaim_all(ReceiveFallback::Stalled, subs, cx);
             } else if self.try_renew(tokens, subs, cx) {
                 break;
             } else {
@@ -612,9 +656,13 @@ impl Topic {
         cx: &mut Ctx,
     ) -> bool {
         let is_dormant = self.tail.as_ref().is_some_and(|it| it.state.is_dormant());
-        // A dormant tail has no sweeps, so nothing else would ever find its next append.
-        let (end, mut must_watch, mut is_reconciled) =
-            (cx.log.end(self.info.slot), is_dormant, true);
+        let end = cx.log.ready_end(self.info.slot);
+        // The completion of a write reconciles the tail. Until then, no append or ack can be stored.
+        let is_writing = end < cx.log.end(self.info.slot);
+        // A dormant tail has no sweeps, so nothing else would ever find its next append. On a tail with
+        // a watermark, that append and the next ack need a write, which must not wait for a sweep.
+        let needs_notice = is_dormant || (self.has_watermark() && !is_writing);
+        let (mut must_watch, mut is_reconciled) = (needs_notice, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
             if subs[id].leases().is_interrupted() && !subs[id].is_scheduled() {
@@ -642,7 +690,7 @@ impl Topic {
                 let cause = sub.lessees(cx).err().unwrap_or(ReceiveFallback::Limit);
                 sub.leases_mut().revoke(cause, cx);
                 is_reconciled = false;
-            } else if sub.set_quiet_acks(!is_dormant, cx) {
+            } else if sub.set_quiet_acks(!needs_notice, cx) {
                 // Acks have to notify the shard from now on, but some were counted without notice
                 // since we last looked. Nobody would report those.
                 is_reconciled = false;
@@ -658,6 +706,7 @@ impl Topic {
         // the last reconciliation, and then that entry has to be counted first.
         is_reconciled
             && (!must_watch
+                || is_writing
                 || (!is_dormant && tails.poll(self.info.id))
                 || cx.log.watch_tail(self.info.slot))
     }
@@ -679,7 +728,9 @@ impl Topic {
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
         // The blocks of an opening never shrink, so a tail that has slowed down is opened anew.
-        if size == TailSize::Oversized {
+        if self.has_watermark() && size != TailSize::Grown {
+            self.close_tail_for(SendFallback::Pending, subs, cx);
+        } else if size == TailSize::Oversized {
             let needs = self.least_needs(cx);
             self.close_tail_for(SendFallback::Pending, subs, cx);
             self.open_tail(needs, subs, cx);
@@ -692,7 +743,7 @@ impl Topic {
         let Some(tail) = &mut self.tail else {
             return false;
         };
-        if let TailSize::Resting(until_ns) = size {
+        if let (TailSize::Resting(until_ns), Some(_)) = (size, tail.state.opened()) {
             let timer = Timer::ShrinkTail(self.info.id);
             (cx.scheduler.timers).set(timer, &mut tail.shrink_at, until_ns);
         }

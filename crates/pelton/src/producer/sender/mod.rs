@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
+pub(super) use self::outcomes::Outcomes;
 use self::queue::{Partition, Queue};
 use super::Receipt;
 use crate::Position;

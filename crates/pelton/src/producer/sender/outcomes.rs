@@ -7,9 +7,11 @@ use std::task::Waker;
 use crate::error::ReceiptError;
 use crate::port::{AtomicArc, ProducerSignal, ProducerState, ReceiptPage, WakerSeat};
 use crate::producer::receipt::{first_failure, is_complete};
+use crate::producer::watermarked::Appends;
 
-/// Only entries that were queued count here. One that is appended to a shared tail is stored at once.
-pub(super) struct Outcomes {
+/// The numbers count the entries that were queued. One that is appended to a shared tail is stored at once, or
+/// else is among the `appends`.
+pub(in crate::producer) struct Outcomes {
     signal: Arc<ProducerSignal>,
     queued: AtomicU64,
     /// The entries below this number were covered by a flush.
@@ -18,9 +20,14 @@ pub(super) struct Outcomes {
     /// has, or it would take its messages for stored.
     flushed_by_owner: AtomicU64,
     pages: AtomicArc<Pages>,
+    appends: AtomicArc<Appends>,
 }
 
 impl Outcomes {
+    pub(in crate::producer) fn set_appends(&self, appends: &Arc<Appends>) {
+        self.appends.store(Some(Arc::clone(appends)));
+    }
+
     fn pages(&self) -> Arc<Pages> {
         self.pages.load().expect("they are only ever replaced")
     }
@@ -53,6 +60,7 @@ impl Recorder {
             flushed: AtomicU64::new(0),
             flushed_by_owner: AtomicU64::new(0),
             pages: AtomicArc::new(Some(Arc::default())),
+            appends: AtomicArc::default(),
         });
         Recorder {
             outcomes,
@@ -102,6 +110,9 @@ pub(super) struct Unflushed {
     is_own: bool,
     /// Present while the flush waits for this queue.
     seat: Option<WakerSeat>,
+    /// The appends that it covers with their end, and the seat of a wait for those.
+    appends: Option<(Arc<Appends>, u64)>,
+    appends_seat: Option<WakerSeat>,
 }
 
 impl Unflushed {
@@ -111,12 +122,16 @@ impl Unflushed {
             false => outcomes.flushed.load(Ordering::Acquire),
         };
         let end = outcomes.queued.load(Ordering::Acquire);
-        (start < end).then(|| Unflushed {
+        let appends = outcomes.appends.load();
+        let appends = appends.and_then(|it| it.unflushed_end(is_own).map(|end| (it, end)));
+        (start < end || appends.is_some()).then(|| Unflushed {
             outcomes: Arc::clone(outcomes),
             start,
             end,
             is_own,
             seat: None,
+            appends,
+            appends_seat: None,
         })
     }
 
@@ -136,6 +151,8 @@ impl Unflushed {
             });
         self.seat.take_if(|_| is_complete);
         is_complete
+            && (self.appends.as_ref())
+                .is_none_or(|(it, end)| it.is_complete(*end, &mut self.appends_seat, waker))
     }
 
     /// Marks the entries as flushed, and returns one of their failures.
@@ -144,10 +161,12 @@ impl Unflushed {
         if self.is_own {
             (self.outcomes.flushed_by_owner).fetch_max(self.end, Ordering::AcqRel);
         }
+        let appended = (self.appends).and_then(|(it, end)| it.finish_flush(end, self.is_own));
         let pages = self.outcomes.pages();
         // A failure beyond the end counts too on this page, because it may have replaced one of ours.
         let earlier = pages.failed.iter().map(|it| (it, u64::MAX));
         let mut all = earlier.chain(pages.open.iter().map(|it| (it, self.end)));
         all.find_map(|(page, end)| first_failure(page, self.start..end))
+            .or(appended)
     }
 }

@@ -283,8 +283,9 @@ impl Queue {
         opened: Result<Producer, ProducerError>,
     ) -> Result<(), SendError> {
         self.opening = None;
-        let producer = opened.map_err(SendError::not_opened)?;
+        let mut producer = opened.map_err(SendError::not_opened)?;
         let recorder = Recorder::new(producer.handle.signal());
+        producer.outcomes = Some(Arc::clone(&recorder.outcomes));
         to.outcomes
             .rcu(|all| Vec::from_iter(all.iter().chain([&recorder.outcomes]).cloned()));
         self.open = Some(Box::new(Open {

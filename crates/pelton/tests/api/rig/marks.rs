@@ -57,6 +57,9 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("in: mapped tail", |it| {
         it.has_stored() && it.has_tail && it.topic.durability == Written
     }),
+    ("in: tail with a watermark", |it| {
+        it.has_stored() && it.has_tail && it.topic.durability == Synced
+    }),
     ("in: atomic write", |it| it.has(ShardCounter::Writes)),
     ("in: letter", |it| it.stats.dead_lettered_messages > 0),
     ("out: pass to a ring", |it| {
@@ -70,6 +73,9 @@ const SAMPLED: &[(&str, Evidence)] = &[
     }),
     ("out: consumer's lease", |it| {
         it.has_acked(Style::Consumers) && it.has_lease
+    }),
+    ("out: lease with a watermark", |it| {
+        it.has_acked(Style::Consumers) && it.has_lease && it.topic.durability == Synced
     }),
     ("out: pool's lease", |it| {
         it.sub.is_pool() && it.stats.delivered_messages > 0 && it.has_lease

@@ -77,11 +77,15 @@ fn campaign(preset: Preset, factor: u64, required: &[&str]) {
 fn run(seed: u64, preset: Preset, marks: &mut Marks) {
     let (world, mut checkers) = (Engine::simulated(seed), check::general());
     let plan = preset(&world, &mut checkers);
-    let world = world
+    let mut world = world
         .memory_backlog_bytes(plan.memory_bytes as u64)
         .tracking_bytes(plan.tracking_bytes as u64)
         .prepare(plan.is_prepared)
         .mapped_tail(plan.is_mapped);
+    // Few plans send a real stream. With these seeds, every write of a durable topic opens its tail.
+    if seed % 2 == 1 {
+        world = world.stream_entries(1);
+    }
     let mut judge = Judge::new(&plan, checkers);
     if judge.is_verbose {
         println!("{plan:?}");

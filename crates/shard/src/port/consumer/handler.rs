@@ -7,7 +7,7 @@ use std::task::Waker;
 use pelton_broker::Run;
 use pelton_broker::storage::{EntryBuf, Position};
 
-use crate::port::user_code::catch_panic;
+use crate::port::catch_panic;
 
 /// How many entries ahead a run is loaded, since another core has usually written it.
 const PREFETCH_ENTRIES: u32 = 8;

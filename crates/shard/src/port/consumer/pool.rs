@@ -15,7 +15,7 @@ use pelton_sys::Clock;
 
 use super::timing::JobStart;
 use crate::partition::PARTITIONS_MAX;
-use crate::port::waker_set::WakerSet;
+use crate::port::WakerSet;
 use crate::port::{ProducerSignal, UserWaker, WakerSeat};
 
 /// A job word has the partition in its highest bits, then the low bits of the ordinal, and then the state.

@@ -10,7 +10,7 @@ use pelton_rings::{QueueReceiver, QueueSender, unbounded};
 use super::account::{Account, Purpose, Reservation};
 use super::client::ClientMemory;
 use super::pool::capacity_for;
-use crate::port::user_code::UserWaker;
+use crate::port::UserWaker;
 
 const IDLE: u8 = 0;
 /// In the shard's queue.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Wake, Waker};
 
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{Position, SharedTail};
 use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
@@ -75,6 +75,7 @@ impl UnattachedProducer {
             pages: P::default(),
             sent: 0,
             tail: None,
+            id_before_tail: None,
             order: None,
             followed: 0,
         }
@@ -96,6 +97,8 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     sent: u64,
     memory: SlotMemory,
     tail: Option<TailSender>,
+    /// The highest sequence id that it has sent while it had no tail.
+    id_before_tail: Option<u64>,
     order: Option<Arc<RequestOrder>>,
     /// The requests up to this number are answered, or an entry in the ring waits for them.
     followed: u64,
@@ -159,10 +162,26 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         }
     }
 
-    /// Lets the handle append to its topic's shared tail, if that has one.
-    pub fn use_tail(&mut self, producer_name: &str, clock: &Clock) {
-        let tail = self.signal.tail.get().cloned();
-        self.tail = tail.map(|tail| TailSender::new(tail, producer_name, clock));
+    /// Lets the handle append to its topic's shared tail, if that has one, and returns the tail. The caller must
+    /// not take an append for stored if it [has a watermark](SharedTail::has_watermark).
+    pub fn use_tail(&mut self, producer_name: &str, clock: &Clock) -> Option<&Arc<SharedTail>> {
+        let tail = self.signal.tail.get()?;
+        self.tail = Some(TailSender::new(Arc::clone(tail), producer_name, clock));
+        if let Some((sender, id)) = self.tail.as_mut().zip(self.id_before_tail) {
+            sender.note_id(id);
+        }
+        Some(tail)
+    }
+
+    /// Returns whether the topic has got a shared tail since [`ProducerHandle::use_tail`] was called.
+    #[inline(always)]
+    pub fn has_unused_tail(&self) -> bool {
+        self.tail.is_none() && self.signal.tail.get().is_some()
+    }
+
+    /// See [`Appender::take_lacks_block`](pelton_broker::storage::Appender::take_lacks_block).
+    pub fn take_lacks_block(&mut self) -> bool {
+        (self.tail.as_mut()).is_some_and(|it| it.appender().take_lacks_block())
     }
 
     /// Returns whether the shared tail takes entries, once the ring is empty.
@@ -247,8 +266,9 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// one is appended afterwards, unless the topic ignores ids.
     #[inline]
     pub fn note_id(&mut self, id: u64) {
-        if let Some(tail) = &mut self.tail {
-            tail.note_id(id);
+        match &mut self.tail {
+            Some(tail) => tail.note_id(id),
+            None => self.id_before_tail = self.id_before_tail.max(Some(id)),
         }
     }
 

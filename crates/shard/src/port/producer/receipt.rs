@@ -9,7 +9,7 @@ use pelton_broker::storage::Position;
 use pelton_broker::{Outcome, Refusal};
 use pelton_rings::OnceBox;
 
-use crate::port::user_code::UserWaker;
+use crate::port::UserWaker;
 use crate::port::{ProducerSignal, ProducerState};
 
 /// The number of receipts in a [`ReceiptPage`]. Every producer that has sent a message keeps a page,

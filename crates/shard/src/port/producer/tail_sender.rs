@@ -1,4 +1,4 @@
-//! A producer's appends to the shared tail of a memory topic, which bypass its ring.
+//! A producer's appends to the shared tail of its topic, which bypass its ring.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,6 +62,11 @@ impl TailSender {
     #[inline(always)]
     pub(super) fn is_open(&self) -> bool {
         self.appender.tail().is_open()
+    }
+
+    #[inline(always)]
+    pub(super) fn appender(&mut self) -> &mut Appender {
+        &mut self.appender
     }
 
     pub(super) fn takes_ids(&self, signal: &ProducerSignal) -> bool {

@@ -45,7 +45,7 @@ pub(super) struct OpenTail {
     shared: Arc<SharedTail>,
     /// The blocks that are linked after the current one.
     spares: VecDeque<Spare>,
-    /// The ordinal of the first entry.
+    /// The ordinal of the first entry, or of the first that a lease can still start at.
     pub(super) opened_at: u64,
     /// See [`Origin::zero`].
     zero: Position,
@@ -60,6 +60,8 @@ pub(super) struct OpenTail {
     refilled_ns: u64,
     /// Whether the next refill is the first, or replaces a spare that producers have used.
     has_demand: bool,
+    /// Whether producers may be waiting for a spare that it has got, and have yet to be woken.
+    is_awaited: bool,
     /// Whether the topic in `slot` has a reserve.
     has_reserve: bool,
     slot: TopicSlot,
@@ -87,6 +89,8 @@ pub struct TailView {
     pub first: u64,
     /// The ordinal of the first entry of the current block.
     pub block_first: u64,
+    /// See [`SharedTail::has_watermark`].
+    pub has_watermark: bool,
 }
 
 /// The entries that one call has counted into the log.
@@ -205,8 +209,10 @@ impl OpenTail {
             *room_bytes = left;
         }
         // The seal does not record who is waiting, so wake every lease.
-        if is_awaited {
-            self.shared.wake(u64::MAX);
+        match self.shared.has_watermark() {
+            true => self.is_awaited |= is_awaited,
+            false if is_awaited => self.shared.wake(u64::MAX),
+            false => {}
         }
     }
 
@@ -214,6 +220,7 @@ impl OpenTail {
         let origin = self.next_origin();
         match self.owner {
             Some(owner) => cache.take_mapped(self.class, origin, owner),
+            None if self.shared.has_watermark() => Some(cache.take_pinned(self.class, origin)),
             None => cache.take_spare(self.class, origin),
         }
     }
@@ -227,8 +234,9 @@ impl OpenTail {
             _ => 8,
         };
         let most = match self.owner {
-            // Mapped blocks take log space, which has to suffice for new tails too.
+            // The blocks of durable topics take log space, which has to suffice for new tails too.
             Some(_) => SPARE_BYTES_MAX / cache.open_tails() as usize,
+            None if self.shared.has_watermark() => SPARE_BYTES_MAX / cache.pinning_tails() as usize,
             None => SPARE_BYTES_MAX.min(cache.spare_share()),
         };
         self.spare_bytes = (factor * self.spare_bytes).min(most).max(BYTES_MIN);
@@ -285,6 +293,7 @@ impl Buffers {
             // The first refill says nothing about the rate.
             refilled_ns: now_ns.wrapping_sub(REST_NS),
             has_demand: true,
+            is_awaited: false,
             has_reserve: cache.reserves().bytes_of(slot) > 0,
             slot,
         };
@@ -292,7 +301,7 @@ impl Buffers {
         let Some(block) = tail.reserved_block(cache).or_else(|| tail.new_block(cache)) else {
             return false;
         };
-        cache.count_tails(1);
+        cache.count_tails(1, shared.has_watermark());
         shared.set_opening(tail.opening, &tail.credit);
         self.tail = Some(Box::new(tail));
         self.enter(block, end, totals, cache);
@@ -403,10 +412,11 @@ impl Buffers {
         blocks.map(|it| it.capacity() as u64).sum()
     }
 
-    /// Returns the part of [`Buffers::offered_bytes`] that was never written.
+    /// Returns the part of a memory topic's [`Buffers::offered_bytes`] that was never written.
     pub(crate) fn untouched_bytes(&self) -> u64 {
         // A block of up to a page has no such part, so the blocks of idle topics need not be read.
-        let is_grown = |it: &&OpenTail| class_bytes(it.class) > PAGE_BYTES;
+        let is_grown =
+            |it: &&OpenTail| class_bytes(it.class) > PAGE_BYTES && !it.shared.has_watermark();
         let Some(tail) = self.tail.as_deref().filter(is_grown) else {
             return 0;
         };
@@ -428,7 +438,10 @@ impl Buffers {
     /// Makes the next append tell the shard. Returns `false` if there is something to reconcile.
     pub(crate) fn watch_tail(&self) -> bool {
         let (buffer, end) = self.current();
+        // Nothing can be appended to a full block without a spare, so there is nothing to miss.
+        let has_no_spare = self.tail.as_ref().is_some_and(|it| it.spares.is_empty());
         buffer.shared_block().sleep(end, SHARD)
+            || (has_no_spare && buffer.shared_block().find(end) == Found::Seal)
     }
 
     #[inline]
@@ -460,7 +473,56 @@ impl Buffers {
             credit: tail.credit,
             first: (tail.opened_at.max(self.holes_end)).max(self.frozen[0].buf.first()),
             block_first: current.buf.first(),
+            has_watermark: tail.shared.has_watermark(),
         })
+    }
+
+    /// Returns whether a refill of a tail with a watermark has to be followed by a wake-up of its producers.
+    pub(crate) fn take_awaited(&mut self) -> bool {
+        (self.tail.as_mut()).is_some_and(|it| std::mem::take(&mut it.is_awaited))
+    }
+
+    /// Wakes every lessee that sleeps. It must follow a `SeqCst` fence.
+    pub(crate) fn wake_lessees(&self) {
+        if let Some(tail) = &self.tail {
+            tail.shared.wake(u64::MAX);
+        }
+    }
+
+    /// Unpins the blocks from the ordinal `from` on that end before `before`, and returns where the next call
+    /// can start. An open tail keeps them while the cache has room, so that a consumer which is a little behind
+    /// can still get a lease.
+    pub(in crate::topic) fn unpin(
+        &mut self,
+        slot: TopicSlot,
+        mut from: u64,
+        before: u64,
+        cache: &mut Cache,
+    ) -> u64 {
+        let (mut index, is_open) = (
+            self.frozen.partition_point(|it| it.buf.first() < from),
+            self.tail.is_some(),
+        );
+        // The last block of an open tail still grows.
+        while index + usize::from(is_open) < self.frozen.len()
+            && (!is_open || cache.has_too_many_pinned())
+            && let buf = &mut self.frozen[index].buf
+            && buf.end() < before
+        {
+            from = buf.end();
+            if buf.first() == from {
+                cache.release(self.frozen.remove(index).expect("it was just read").buf);
+                continue;
+            }
+            if buf.is_pinned() {
+                cache.unpin(slot, buf);
+            }
+            index += 1;
+        }
+        if let Some(tail) = &mut self.tail {
+            tail.opened_at = tail.opened_at.max(from);
+        }
+        from
     }
 
     pub(crate) fn free_leases(&self) -> usize {
@@ -511,11 +573,14 @@ impl Buffers {
         let sleepers = self.seal_blocks();
         // A sleeping consumer keeps its block alive. Once woken, it finds its lease revoked and
         // lets go of the block.
-        tail.shared.wake(sleepers);
+        let has_watermark = tail.shared.has_watermark();
+        tail.shared.wake_appenders();
+        // One that waits for a watermark sleeps on no cell.
+        (tail.shared).wake(if has_watermark { u64::MAX } else { sleepers });
         tail.shared.clear_leases();
         let reconciled = self.reconcile_tail(totals, sequences, cache);
         self.tail = None;
-        cache.count_tails(-1);
+        cache.count_tails(-1, has_watermark);
         while let Some(empty) = self.frozen.pop_back_if(|it| it.buf.first() == it.buf.end()) {
             self.charged = self.charged.wrapping_sub(empty.buf.backlog_charge());
             cache.release(empty.buf);

@@ -57,7 +57,7 @@ impl Subscription {
                 return false;
             }
         }
-        let (ports, end) = (lessees.ports(), cx.log.end(self.slot()));
+        let (ports, end) = (lessees.ports(), cx.log.ready_end(self.slot()));
         let is_wanted = match ports {
             &[port] => cx.consumers[port].wants_lease(is_interrupted || self.has_read_all(end)),
             _ => ports.iter().all(|&it| !cx.consumers[it].has_unseen_lease()),
@@ -123,7 +123,9 @@ impl Subscription {
             && match self.selector {
                 Selector::KeyShared(_) => later <= EXAMINED_MAX,
                 // A backlog is cheaper to deliver in the runs of a pass than one entry a turn.
-                _ if self.takes_turns(ports) => later == 0 && first >= cx.log.end(self.slot()),
+                _ if self.takes_turns(ports) => {
+                    later == 0 && first >= cx.log.ready_end(self.slot())
+                }
                 _ => later == 0,
             };
         let has_permits = |&port: &Port| {
@@ -136,7 +138,10 @@ impl Subscription {
                 || tail.credit.takes_deadlines
                 || self.policy.restrictions().max_age_ms != 0
         };
-        if !self.deliveries.pools().is_empty() && needs_checks() {
+        if !self.deliveries.pools().is_empty() && tail.has_watermark {
+            // The workers of a pool sleep on cells, and would not stop at the watermark.
+            Err(ReceiveFallback::Consumer)
+        } else if !self.deliveries.pools().is_empty() && needs_checks() {
             Err(ReceiveFallback::Limit)
         } else if cx.log.free_leases(self.slot()) < ports.len() {
             Err(ReceiveFallback::Consumer)

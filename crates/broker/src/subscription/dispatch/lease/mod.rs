@@ -225,7 +225,8 @@ impl LeaseState {
         };
         let block_first = cx.log.tail_view(slot).map_or(0, |it| it.block_first);
         for lessee in &mut leases.each {
-            let is_due = lessee.reconciled < block_first || lessee.has_untaken(slot, &cx.log);
+            let is_due = lessee.reconciled < block_first.min(cx.log.ready_end(slot))
+                || lessee.has_untaken(slot, &cx.log);
             let waiting = is_due.then_some(lessee.reconciled);
             is_stalled |= std::mem::replace(&mut lessee.waiting, waiting) == waiting && is_due;
         }

@@ -33,7 +33,8 @@ impl Lessee {
     pub(super) fn has_untaken(&self, slot: TopicSlot, log: &Log) -> bool {
         let mut judge = Judge::new(Unlimited).with_filter(&self.lease.rules().filter);
         let mut next = self.reconciled.max(log.first(slot));
-        while let Some((block, first_slot, count)) = log.tail_run(slot, next, u32::MAX) {
+        while next < log.ready_end(slot) {
+            let (block, first_slot, count) = run_of(next..log.ready_end(slot), slot, log);
             let mut entries = block.appended_from(first_slot, next).take(count as usize);
             if entries.any(|entry| judge.judge(&entry) != Judgement::Skip) {
                 return true;

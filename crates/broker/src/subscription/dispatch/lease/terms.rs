@@ -97,7 +97,7 @@ impl Subscription {
         self.widen_terms(room, cx);
         // The terms end where a lessee's permits do. If an entry lies beyond even the widened ones,
         // a pass would give it to a consumer of a lower priority, which has no lease.
-        let overflows = |it: &Lessee| it.lease.terms().load().end < cx.log.end(self.slot());
+        let overflows = |it: &Lessee| it.lease.terms().load().end < cx.log.ready_end(self.slot());
         let lower_level_is_due = self.has_lower_levels() && overflows(&self.lease_state.each()[0]);
         !lower_level_is_due && self.lease_state.answer_needs(self.slot(), cx)
     }

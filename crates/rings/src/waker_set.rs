@@ -2,22 +2,24 @@
 
 use std::task::Waker;
 
-use pelton_rings::{IdleSet, OnceBox, Seat};
-
-use super::user_code::UserWaker;
+use crate::idle::{IdleSet, Seat};
+use crate::once_box::OnceBox;
+use crate::user_code::UserWaker;
 
 /// Wakes all that wait. It takes no memory, and waking costs one load, until the first wait.
 #[derive(Debug, Default)]
-pub(crate) struct WakerSet(OnceBox<IdleSet<UserWaker>>);
+pub struct WakerSet(OnceBox<IdleSet<UserWaker>>);
 
 impl WakerSet {
-    pub(crate) fn join(&self) -> WakerSeat {
+    /// Begins a wait.
+    #[must_use]
+    pub fn join(&self) -> WakerSeat {
         WakerSeat(self.0.get_or_init(IdleSet::default).join())
     }
 
     /// Must follow the event and a `fence(SeqCst)`.
     #[inline]
-    pub(crate) fn wake_all(&self) {
+    pub fn wake_all(&self) {
         if let Some(seats) = self.0.get() {
             seats.wake(u32::MAX, UserWaker::wake);
         }

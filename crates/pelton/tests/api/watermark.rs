@@ -1,0 +1,325 @@
+//! Streams to durable topics use the shared tail, and nobody sees an entry before it is stored.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use pelton::Durability::{self, Synced, Written};
+use pelton::{
+    Consumer, Driver, Engine, EngineMetrics, Fault, Message, Policy, Position, Producer, Receipt,
+    ReceiptError, ReceiveFallback, SendFallback, Simulation, Topic,
+};
+
+use crate::common::{LONG, Wakes, block_on};
+use crate::volume::volume;
+
+const MS: Duration = Duration::from_millis(1);
+
+fn fallbacks(metrics: &EngineMetrics) -> (Option<SendFallback>, Option<ReceiveFallback>) {
+    let path = metrics.fast_paths().find(|it| it.topic == "t").unwrap();
+    let sub = path.subscription("s").unwrap();
+    (path.send_fallback, sub.receive_fallback)
+}
+
+struct Stream {
+    topic: Topic,
+    producer: Producer,
+    consumer: Consumer,
+    driver: Driver,
+    engine: Engine,
+    world: Simulation,
+}
+
+impl Stream {
+    /// Returns a topic whose sends and receives are on the fast path.
+    fn new(durability: Durability) -> Stream {
+        let world = Engine::simulated(1);
+        let (engine, mut driver) = world.open_with_shards(2).unwrap();
+        let topic = engine.topic("t").durability(durability).begin();
+        let topic = driver.run_until(topic).unwrap();
+        let policy = Policy {
+            deduplication_enabled: true,
+            ..Policy::default()
+        };
+        driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+        let mut stream = Stream {
+            producer: (driver.run_until(topic.producer().name("p").begin())).unwrap(),
+            consumer: driver.run_until(topic.subscribe("s").begin()).unwrap(),
+            topic,
+            driver,
+            engine,
+            world,
+        };
+        stream.warm_up();
+        stream
+    }
+
+    fn warm_up(&mut self) {
+        // The producer learns of the tail with a send after the one that has opened it.
+        let mut open_rounds = 0;
+        for _ in 0..20 {
+            for _ in 0..40 {
+                self.producer.send("warm").unwrap();
+            }
+            self.driver.run_until(self.producer.flush_async()).unwrap();
+            for _ in 0..40 {
+                (self.driver.run_until(self.consumer.recv_async()).unwrap()).ack();
+            }
+            open_rounds += u32::from(self.fallbacks() == (None, None));
+            if open_rounds == 3 {
+                return;
+            }
+        }
+        panic!("{:?}", self.fallbacks());
+    }
+
+    fn fallbacks(&mut self) -> (Option<SendFallback>, Option<ReceiveFallback>) {
+        fallbacks(&self.driver.run_until(self.engine.begin_metrics()).unwrap())
+    }
+
+    fn received(&mut self) -> Vec<Position> {
+        let deliveries = std::iter::from_fn(|| self.consumer.try_recv().unwrap());
+        Vec::from_iter(deliveries.map(|it| (it.position(), it.ack()).0))
+    }
+
+    /// Cuts the power, and returns the backlog that the next engine finds.
+    fn backlog_after_power_cut(self) -> u64 {
+        self.world.cut_power(self.driver);
+        let (engine, mut driver) = self.world.open_with_shards(2).unwrap();
+        let stats = driver.run_until(engine.begin_stats()).unwrap();
+        stats.subscription("t", "s").unwrap().backlog_entries
+    }
+}
+
+/// Begins to wait for a receipt that is pending.
+fn begin_wait(receipt: &mut Receipt) -> Arc<Wakes> {
+    let wakes = Arc::new(Wakes::default());
+    let waker = Waker::from(Arc::clone(&wakes));
+    let polled = Pin::new(receipt).poll(&mut Context::from_waker(&waker));
+    assert!(polled.is_pending());
+    wakes
+}
+
+#[test]
+fn an_appended_entry_has_no_receipt_and_no_delivery_before_its_write() {
+    for durability in [Synced, Written] {
+        let mut it = Stream::new(durability);
+        let mut receipt = it.producer.send("a").unwrap();
+        let wakes = begin_wait(&mut receipt);
+        assert_eq!((it.received(), wakes.take()), (vec![], 0));
+        it.driver.run_until(it.producer.flush_async()).unwrap();
+        let position = receipt.try_get().unwrap().unwrap();
+        assert_eq!((it.received(), wakes.take()), (vec![position], 1));
+        assert_eq!(it.fallbacks(), (None, None));
+    }
+}
+
+#[test]
+fn a_receipt_means_that_its_entry_survives_a_power_cut() {
+    for turns in 0..12 {
+        let mut it = Stream::new(Synced);
+        it.driver.run_until(it.consumer.begin_flush_acks()).unwrap();
+        let mut receipts = Vec::new();
+        for _ in 0..turns {
+            receipts.extend((0..5).map(|_| it.producer.send("a").unwrap()));
+            it.driver.run_for(MS / 10);
+        }
+        let stored = receipts.iter().filter(|it| it.try_get().is_some()).count();
+        assert!(it.backlog_after_power_cut() >= stored as u64);
+        assert!(receipts.iter().all(|it| it.try_get().is_some()));
+    }
+}
+
+#[test]
+fn a_failed_write_gives_later_entries_an_unknown_outcome() {
+    for durability in [Synced, Written] {
+        let mut it = Stream::new(durability);
+        let early = it.producer.send("a").unwrap();
+        it.driver.run_until(it.consumer.recv_async()).unwrap().ack();
+        (0..2).for_each(|shard| it.world.fault_of(shard, Fault::Write));
+        let mut late = it.producer.send("b").unwrap();
+        let wakes = begin_wait(&mut late);
+        let flushed = it.driver.run_until(it.producer.flush_async());
+        assert!(matches!(&flushed, Err(ReceiptError::Unknown { error }) if !error.is_empty()));
+        assert_eq!(late.try_get().unwrap().map(drop), flushed);
+        assert!(wakes.has_any() && early.try_get().unwrap().is_ok());
+        assert_eq!(it.received(), []);
+        assert_eq!(it.driver.run_until(it.producer.flush_async()), Ok(()));
+    }
+}
+
+#[test]
+fn a_crash_wakes_the_waiters() {
+    let mut it = Stream::new(Synced);
+    let mut receipt = it.producer.send("a").unwrap();
+    let wakes = begin_wait(&mut receipt);
+    it.world.kill(it.driver);
+    let outcome = receipt.try_get().unwrap();
+    assert!(wakes.has_any() && matches!(outcome, Err(ReceiptError::Unknown { .. })));
+}
+
+#[test]
+fn the_receipt_of_a_duplicate_waits_for_an_original_that_was_appended() {
+    let mut it = Stream::new(Synced);
+    let send = |it: &mut Stream, id| it.producer.send_message(Message::from("a").sequence(id));
+    let first = send(&mut it, 1).unwrap();
+    it.driver.run_until(first).unwrap();
+    let [original, duplicate] = [2, 2].map(|id| send(&mut it, id).unwrap());
+    while original.try_get().is_none() {
+        assert_eq!(duplicate.try_get(), None);
+        it.driver.run_for(MS / 100);
+    }
+    it.driver.run_until(it.producer.flush_async()).unwrap();
+    assert!(duplicate.is_duplicate());
+}
+
+#[test]
+fn an_ack_under_a_lease_is_stored_within_the_delay() {
+    for durability in [Synced, Written] {
+        let mut it = Stream::new(durability);
+        it.producer.send("a").unwrap();
+        it.driver.run_until(it.consumer.recv_async()).unwrap().ack();
+        it.driver.run_for(105 * MS);
+        assert_eq!(it.backlog_after_power_cut(), 0);
+    }
+}
+
+#[test]
+fn a_topic_uses_the_tail_only_during_a_stream() {
+    let mut it = Stream::new(Synced);
+    it.driver.run_for(300 * MS);
+    let idle = (Some(SendFallback::Durability), Some(ReceiveFallback::Sends));
+    assert_eq!(it.fallbacks(), idle);
+    let lone = it.producer.send("a").unwrap();
+    let position = it.driver.run_until(lone).unwrap();
+    assert_eq!((it.fallbacks(), it.received()), (idle, vec![position]));
+    it.warm_up();
+}
+
+#[test]
+fn an_entry_that_needs_the_shard_keeps_its_place_and_the_tail_returns() {
+    let mut it = Stream::new(Synced);
+    let messages = [Message::from("a"), Message::from("b").id(b"id"), "c".into()];
+    let receipts = messages.map(|message| it.producer.send_message(message).unwrap());
+    let positions = receipts.map(|receipt| it.driver.run_until(receipt).unwrap());
+    assert!(positions.is_sorted());
+    it.driver.run_for(MS);
+    assert_eq!(it.received(), positions);
+    it.warm_up();
+}
+
+#[test]
+fn a_move_stores_the_appended_entries_first() {
+    let mut it = Stream::new(Synced);
+    for _ in 0..2 {
+        let before = it.producer.send("a").unwrap();
+        let moved = it
+            .engine
+            .begin_move_topic("t", 1 - it.topic.shard() as u32, "test");
+        it.driver.run_until(moved).unwrap();
+        let position = before.try_get().unwrap().unwrap();
+        let delivery = it.driver.run_until(it.consumer.recv_async()).unwrap();
+        assert_eq!(delivery.position(), position);
+        delivery.ack();
+        it.warm_up();
+    }
+}
+
+/// Sends numbers from each of `threads`, and checks that a consumer gets all of them in their order.
+fn stream(engine: &Engine, durability: Durability, threads: u32, each: u32) -> EngineMetrics {
+    let topic = engine.topic("t").durability(durability).open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let sender = topic.sender().open().unwrap();
+    std::thread::scope(|scope| {
+        for thread in 0..threads {
+            let sender = &sender;
+            scope.spawn(move || {
+                let mut payload = [0; 128];
+                let mut send = |number: u32| {
+                    payload[..8]
+                        .copy_from_slice([thread, number].map(u32::to_le_bytes).as_flattened());
+                    match thread % 2 {
+                        0 => sender.send(&payload[..]).unwrap(),
+                        _ => block_on(sender.send_async(&payload[..])).unwrap(),
+                    }
+                };
+                let last = (0..each).map(&mut send).reduce(|_, it| it).unwrap();
+                sender.flush().unwrap();
+                assert!(last.try_get().unwrap().is_ok());
+            });
+        }
+        let mut next = vec![0; threads as usize];
+        for _ in 0..threads * each {
+            let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
+            let word = |at: usize| u32::from_le_bytes(delivery.payload().as_chunks().0[at]);
+            assert_eq!(word(1), next[word(0) as usize]);
+            next[word(0) as usize] += 1;
+            delivery.ack();
+        }
+    });
+    engine.metrics().unwrap()
+}
+
+#[test]
+fn streams_of_many_threads_arrive_whole_and_in_order() {
+    for (durability, threads) in [(Synced, 1), (Written, 2), (Synced, 256)] {
+        let dir = tempfile::tempdir().unwrap();
+        // A small cache has to evict blocks, and to end the lease of a consumer that lags.
+        let builder = Engine::builder(dir.path()).tail_bytes(1 << 20);
+        let (engine, total) = (builder.open().unwrap(), volume(50_000, 1_000_000));
+        let metrics = stream(&engine, durability, threads, total / threads);
+        let stats = metrics.topics().find(|it| it.name == "t").unwrap();
+        assert_eq!(stats.messages, u64::from(total / threads * threads));
+    }
+}
+
+#[test]
+fn an_id_that_was_sent_before_the_producer_knew_of_the_tail_is_a_duplicate() {
+    let mut it = Stream::new(Synced);
+    let opened = it.topic.producer().name("late").begin();
+    let mut producer = it.driver.run_until(opened).unwrap();
+    let duplicates = [100, 101, 101, 99, 102].map(|id| {
+        let mut receipt = producer
+            .send_message(Message::from("a").sequence(id))
+            .unwrap();
+        it.driver.run_until(&mut receipt).unwrap();
+        receipt.is_duplicate()
+    });
+    assert_eq!(duplicates, [false, false, true, true, false]);
+}
+
+#[test]
+fn a_task_that_waits_for_a_block_is_woken_although_another_has_used_the_queue() {
+    let mut it = Stream::new(Synced);
+    let sender = it.driver.run_until(it.topic.sender().begin()).unwrap();
+    for _ in 0..3 {
+        let receipt = it.driver.run_until(sender.send_async("a")).unwrap();
+        it.driver.run_until(receipt).unwrap();
+    }
+    let wakes = Arc::new(Wakes::default());
+    let waker = Waker::from(Arc::clone(&wakes));
+    // A poll that only yields has woken its task at once.
+    let waiting = loop {
+        let mut send = Box::pin(sender.send_async(&[7_u8; 500]));
+        if send
+            .as_mut()
+            .poll(&mut Context::from_waker(&waker))
+            .is_pending()
+            && wakes.take() == 0
+        {
+            break send;
+        }
+    };
+    let mut other = Box::pin(sender.send_async(Message::from("b").id(b"id")));
+    let mut is_sent = || {
+        other
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_ready()
+    };
+    assert!(is_sent() || is_sent());
+    it.driver.run_for(10 * MS);
+    assert!(wakes.has_any());
+    it.driver.run_until(waiting).unwrap();
+}

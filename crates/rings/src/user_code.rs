@@ -24,6 +24,7 @@ pub struct UserWaker(WakerSlot);
 
 impl UserWaker {
     /// See [`WakerSlot::register`].
+    #[inline(never)]
     pub fn register(&self, waker: &Waker) {
         self.0.register(waker);
     }

@@ -209,6 +209,7 @@ impl BufPool {
     }
 
     /// Returns an empty block for a shared tail.
+    #[inline(always)]
     pub(super) fn take_shared(&mut self, class: u8, origin: Origin) -> Arc<EntryBuf> {
         self.poll_lent();
         let Some(mut buf) = self.free_shared[class as usize].pop() else {

@@ -40,7 +40,7 @@ impl Log {
     }
 
     /// Remembers the id of an entry that was just appended to a topic in memory, or to its shared tail.
-    #[inline]
+    #[inline(always)]
     pub fn remember_id(
         &mut self,
         slot: TopicSlot,

@@ -233,13 +233,18 @@ impl Chain {
                 count: group.count,
                 epoch: span.epoch,
             });
-            topic.store(group.first..group.end(), segment, |meta, payload| {
-                let offset = (base + out.offset()) as u32;
-                encode_entry(out.reserve(meta.stored_bytes()), meta, span.epoch, payload);
-                footer.entry(meta.payload_bytes(), meta.messages, &meta.hints());
-                payload_bytes += payload.len() as u64;
-                offset
-            });
+            topic.store(
+                group.first..group.end(),
+                segment,
+                #[inline(always)]
+                |meta, payload| {
+                    let offset = (base + out.offset()) as u32;
+                    encode_entry(out.reserve(meta.stored_bytes()), meta, span.epoch, payload);
+                    footer.entry(meta.payload_bytes(), meta.messages, &meta.hints());
+                    payload_bytes += payload.len() as u64;
+                    offset
+                },
+            );
             footer.end_group();
         });
         payload_bytes

@@ -496,12 +496,15 @@ impl Writer {
     }
 
     /// Submits the staged blocks if it can, and returns whether it did.
+    #[inline(always)]
     fn submit_commit(&mut self, io: &mut Io) -> bool {
         // A commit makes only its own blocks durable, but the synced blocks must be a prefix of the
         // chain. So it waits until all earlier blocks, such as a buffered footer, are synced.
+        if !(self.syncs.is_all_synced() && self.buffered.is_idle()) {
+            return false;
+        }
         let is_large = self.direct.is_large();
-        let may_start = self.syncs.is_all_synced() && self.buffered.is_idle();
-        let Some(through) = may_start.then(|| self.direct.submit(io)).flatten() else {
+        let Some(through) = self.direct.submit(io) else {
             return false;
         };
         self.syncs.on_commit_submitted(through);

@@ -62,9 +62,6 @@ impl<T> Default for OnceBox<T> {
 }
 
 impl<T> Drop for OnceBox<T> {
-    // A receipt has one of these. If this were inlined into the receipt's drop, that would be too large to be
-    // inlined into a send, which then takes 40 more instructions.
-    #[inline(never)]
     fn drop(&mut self) {
         if self.get().is_some() {
             drop(self.take());

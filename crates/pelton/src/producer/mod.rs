@@ -66,7 +66,8 @@ const BURST_ENTRIES: usize = 32;
 /// [`Topic::producer`](crate::Topic::producer).
 ///
 /// A send copies the message into a bounded queue and returns a [`Receipt`] without waiting for
-/// storage. On a memory topic it usually appends the message itself, and the receipt is complete.
+/// storage. On a memory topic it usually appends the message itself, and the receipt is complete. It also
+/// does that during a stream to a durable topic, whose receipts still wait for the disk.
 /// In steady state, sending a plain message does not allocate, and makes a system call only to wake
 /// a parked thread. To publish from several threads or tasks, use a [`Sender`].
 ///

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use crate::wait::{WaitPolicy, Waiter};
 /// # Cancel safety
 /// Dropping a receipt does not cancel the send, and [`Producer::flush`](crate::Producer::flush)
 /// still reports a failure. The outcome can be read any number of times.
-pub struct Receipt(Outcome);
+pub struct Receipt(ManuallyDrop<Outcome>);
 
 enum Outcome {
     /// The producer has appended the entry itself.
@@ -49,15 +50,42 @@ enum Outcome {
     },
 }
 
+/// The compiler's own drop of an [`Outcome`] is too large to be inlined. It would cost each send to a memory
+/// topic 40 instructions, although that receipt owns nothing.
+impl Drop for Receipt {
+    #[inline(always)]
+    fn drop(&mut self) {
+        #[inline(never)]
+        fn release(outcome: Outcome) {
+            drop(outcome);
+        }
+        if !matches!(*self.0, Outcome::Stored(..)) {
+            let empty = Outcome::Stored(
+                Position {
+                    ledger: 0,
+                    entry: 0,
+                },
+                WrittenTopic::NONE,
+            );
+            release(std::mem::replace(&mut *self.0, empty));
+        }
+    }
+}
+
 impl Receipt {
     #[inline(always)]
+    fn new(outcome: Outcome) -> Receipt {
+        Receipt(ManuallyDrop::new(outcome))
+    }
+
+    #[inline(always)]
     pub(super) fn stored(position: Position, topic: WrittenTopic) -> Receipt {
-        Receipt(Outcome::Stored(position, topic))
+        Receipt::new(Outcome::Stored(position, topic))
     }
 
     #[inline(always)]
     pub(super) fn appended(position: Position, appends: Arc<Appends>) -> Receipt {
-        Receipt(Outcome::Appended {
+        Receipt::new(Outcome::Appended {
             position,
             appends,
             seat: OnceBox::default(),
@@ -67,7 +95,7 @@ impl Receipt {
     /// Returns the page of an entry that was queued, and the entry's index there.
     #[inline(always)]
     pub(super) fn place(&self) -> Option<(&Arc<ReceiptPage>, u8)> {
-        match &self.0 {
+        match &*self.0 {
             Outcome::Stored(..) | Outcome::Appended { .. } => None,
             Outcome::Paged { page, index, .. } => Some((page, *index)),
         }
@@ -147,11 +175,11 @@ impl Receipt {
     /// It is `false` until the outcome is known. Call [`Receipt::wait`] first, or `(&mut receipt).await`.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
-        matches!(&self.0, Outcome::Paged { page, index, .. } if page.is_duplicate(*index))
+        matches!(&*self.0, Outcome::Paged { page, index, .. } if page.is_duplicate(*index))
     }
 
     fn wait_at_most(&self, timeout: Option<Duration>) -> Result<Option<Position>, ReceiptError> {
-        let wait = match (self.try_get(), &self.0) {
+        let wait = match (self.try_get(), &*self.0) {
             (Some(result), _) => return result.map(Some),
             (None, Outcome::Paged { wait, .. }) if wait.may_block() => *wait,
             (None, Outcome::Appended { appends, .. }) if appends.wait.may_block() => appends.wait,
@@ -164,12 +192,12 @@ impl Receipt {
 
     /// Returns whether a backlog quota can make this receipt wait.
     pub(crate) fn is_subject_to_quota(&self) -> bool {
-        matches!(&self.0, Outcome::Paged { page, .. } if !page.producer.passes_quota())
+        matches!(&*self.0, Outcome::Paged { page, .. } if !page.producer.passes_quota())
     }
 
     /// Returns the entry's topic if that is `Written`.
     pub(crate) fn written_topic(&self) -> WrittenTopic {
-        match &self.0 {
+        match &*self.0 {
             Outcome::Stored(_, topic) => *topic,
             Outcome::Appended { appends, .. } => appends.written_topic,
             Outcome::Paged { page, wait, .. } => {
@@ -181,7 +209,7 @@ impl Receipt {
 
     /// Like [`Receipt::poll_result`], for a `waker` that does not belong to the job on this thread.
     pub(crate) fn poll_detached(&self, waker: &Waker) -> Option<Result<Position, ReceiptError>> {
-        let Outcome::Paged { page, index, .. } = &self.0 else {
+        let Outcome::Paged { page, index, .. } = &*self.0 else {
             return self.poll_result(Some(waker));
         };
         (page.poll(*index, waker) != ReceiptState::Pending).then(|| self.try_get())?
@@ -191,7 +219,7 @@ impl Receipt {
         &self,
         waker: Option<&Waker>,
     ) -> Option<Result<Position, ReceiptError>> {
-        let (page, index, wait) = match &self.0 {
+        let (page, index, wait) = match &*self.0 {
             Outcome::Stored(position, _) => return Some(Ok(*position)),
             Outcome::Appended {
                 position,
@@ -228,7 +256,7 @@ impl Future for Receipt {
             return Poll::Pending;
         };
         // A program may keep many receipts that it has awaited, and each wait searches for a free seat.
-        if let Outcome::Appended { seat, .. } = &mut self.get_mut().0 {
+        if let Outcome::Appended { seat, .. } = &mut *self.get_mut().0 {
             seat.take();
         }
         Poll::Ready(result)
@@ -237,7 +265,7 @@ impl Future for Receipt {
 
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = match &self.0 {
+        let state = match &*self.0 {
             Outcome::Stored(position, _) => ReceiptState::Stored(*position),
             Outcome::Appended { .. } => match self.try_get() {
                 None => ReceiptState::Pending,
@@ -366,7 +394,7 @@ impl ReceiptTracker {
     pub(super) fn receipt(&self, sequence: u64, wait: WaitPolicy) -> Receipt {
         let page = Arc::clone(self.pages.back().expect("an entry was pushed"));
         let index = (sequence % PAGE) as u8;
-        Receipt(Outcome::Paged { page, index, wait })
+        Receipt::new(Outcome::Paged { page, index, wait })
     }
 }
 

@@ -210,6 +210,35 @@ fn an_entry_that_needs_the_shard_keeps_its_place_and_the_tail_returns() {
 }
 
 #[test]
+fn a_consumer_that_keeps_up_keeps_its_lease_beside_a_backlog_that_fills_the_cache() {
+    let mut it = Stream::new(Synced);
+    drop(
+        it.driver
+            .run_until(it.topic.subscribe("idle").begin())
+            .unwrap(),
+    );
+    it.warm_up();
+    let mut fallbacks = Vec::new();
+    for _ in 0..2 {
+        // The second round passes the 24 MiB that blocks may pin.
+        for _ in 0..20 {
+            for _ in 0..100 {
+                it.driver
+                    .run_until(it.producer.send_async(&[7_u8; 8 << 10]))
+                    .unwrap();
+            }
+            it.driver.run_until(it.producer.flush_async()).unwrap();
+            for _ in 0..100 {
+                (it.driver.run_until(it.consumer.recv_async()).unwrap()).ack();
+            }
+        }
+        let metrics = it.driver.run_until(it.engine.begin_metrics()).unwrap();
+        fallbacks.push(Vec::from_iter(metrics.receive_fallbacks()));
+    }
+    assert_eq!(fallbacks[0], fallbacks[1]);
+}
+
+#[test]
 fn a_move_stores_the_appended_entries_first() {
     let mut it = Stream::new(Synced);
     for _ in 0..2 {

@@ -102,7 +102,7 @@ impl SentIds {
     }
 
     /// Adds the id of the newest entry. It hides an earlier send with that id, which has expired.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn insert(&mut self, sent: SentId) {
         debug_assert!(self.is_after_newest(sent.position));
         if self.ring.len() == self.capacity() {

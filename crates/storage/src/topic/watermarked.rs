@@ -109,10 +109,12 @@ impl TopicState {
         }
     }
 
-    /// Returns whether a lessee keeps a written block pinned.
+    /// Returns whether a lessee keeps the oldest pinned block from being unpinned, although that is written.
     pub(crate) fn has_lagging_lessee(&self) -> bool {
-        let needed = (self.watermarked()).and_then(|it| self.buffers.get(it.needed_from));
-        needed.is_some_and(|it| it.end() < self.written)
+        self.watermarked().is_some_and(|tail| {
+            let oldest = self.buffers.get(tail.pinned_from.max(self.first));
+            oldest.is_some_and(|it| (tail.needed_from..self.written).contains(&it.end()))
+        })
     }
 
     /// Adds reconciled entries to the index, from the first of `ordinals` up to the end of its block at most.

@@ -181,9 +181,8 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Result<bool, Refused> {
-        let has_watermark = topic.has_watermark();
-        if has_watermark {
-            topic.offer_tail(&mut self.by_port[producer], cx);
+        if topic.has_watermark() {
+            return self.append_behind_watermark(producer, sequence, new, topic, subs, cx);
         }
         if !topic.has_open_tail() {
             return Ok(false);
@@ -191,14 +190,37 @@ impl Producers {
         let Some(position) = topic.append_to_tail(new, subs, cx)? else {
             return Ok(false);
         };
-        if has_watermark {
-            // The entry gets its place in a commit only when it is reconciled.
-            topic.reconcile_appends(subs, cx);
-        }
         if let Some(&id) = id {
             (cx.log).remember_id(topic.info.slot, id, position, new.publish_ms);
             topic.apply_id_window(cx);
         }
+        let append = Append {
+            producer,
+            sequence,
+            position,
+            ticket: Ticket(0),
+        };
+        (self.receipts).push(Durability::Memory, append, &mut cx.effects);
+        Ok(true)
+    }
+
+    /// Like [`Producers::append_to_tail`], for a tail that has a watermark. It takes no entry with an id.
+    #[inline(never)]
+    fn append_behind_watermark(
+        &mut self,
+        producer: ProducerId,
+        sequence: u64,
+        new: &NewEntry<'_>,
+        topic: &mut Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Result<bool, Refused> {
+        topic.offer_tail(&mut self.by_port[producer], cx);
+        let Some(position) = topic.append_to_tail(new, subs, cx)? else {
+            return Ok(false);
+        };
+        // The entry gets its place in a commit only when it is reconciled.
+        topic.reconcile_appends(subs, cx);
         let append = Append {
             producer,
             sequence,

@@ -523,10 +523,14 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
+        let has_watermark = self.has_watermark();
         let Some(open) = self.opened_mut().filter(|_| new.entries > 0) else {
             return;
         };
-        if open.own.entries > 0 {
+        // A tail with a watermark is reconciled after each entry from a ring, and a row of those counts once.
+        let continues_row = has_watermark
+            && std::mem::replace(&mut open.is_in_row, new.entries <= open.own.entries);
+        if open.own.entries > 0 && !continues_row {
             let cause = open
                 .detour
                 .map_or(SendFallback::Blocks, |_| SendFallback::Entry);
@@ -628,7 +632,7 @@ impl Topic {
                 // where the shard can hold or refuse each one.
                 self.close_tail_for(cause, subs, cx);
             } else if self.has_watermark() && cx.log.has_lagging_lessee(self.info.slot) {
-                self.reclaim_all(ReceiveFallback::Stalled, subs, cx);
+                self.reclaim_all(ReceiveFallback::Order, subs, cx);
             } else if self.try_renew(tokens, subs, cx) {
                 break;
             } else {

@@ -75,6 +75,8 @@ pub(in crate::topic) struct Opened {
     pub(in crate::topic) own: Reconciled,
     /// Why the last entry had to come through the shard: to have its id or its sequence ids compared.
     pub(super) detour: Option<SendFallback>,
+    /// With a watermark: whether the last reconciliation found only entries from producer rings.
+    pub(super) is_in_row: bool,
 }
 
 /// How soon to try again after a tail could not open.

@@ -119,7 +119,11 @@ impl Broker {
             Change::NewSubscription(..) | Change::CreateSubscription { .. } => Needs::Counts,
             _ => Needs::Closed,
         };
-        self.catch_up_stored(&name, needs);
+        // The request has caught up with a durable topic's tail when it began. But producers may have appended
+        // since, or the tail may have opened with credit that the request is about to change.
+        if let Some(topic) = self.topics.named(&name).filter(|it| it.is_stored()) {
+            self.catch_up(topic.info().id, needs);
+        }
         let is_stored = done.result.is_ok();
         let response = match done.result {
             Ok(()) => self.apply(id, change),

@@ -14,6 +14,10 @@ use crate::ids::{Port, SubId};
 use crate::subscription::Subscriptions;
 use crate::topic::Topic;
 
+/// Closes the tail of a durable topic, because the log cannot take its entries.
+pub(super) const CLOSE_FOR_ROOM: fn(&mut Topic, &mut Subscriptions, &mut Ctx) =
+    |topic, subs, cx| topic.close_tail_for(SendFallback::Memory, subs, cx);
+
 impl Broker {
     /// Returns the tail to which the library's producers may append, if the topic has one.
     pub fn share_tail(&mut self, topic: TopicId) -> Option<Arc<SharedTail>> {
@@ -21,10 +25,13 @@ impl Broker {
     }
 
     /// Must end each turn if the log [reports streams](pelton_storage::Options::stream_entries). See
-    /// [`pelton_storage::Log::announce_watermarks`].
+    /// [`pelton_storage::StoredTails::announce_watermarks`].
     #[inline(always)]
     pub fn announce_watermarks(&mut self) {
-        self.cx.log.announce_watermarks(self.cx.now.mono_ns);
+        self.cx
+            .log
+            .stored_tails()
+            .announce_watermarks(self.cx.now.mono_ns);
     }
 
     /// Returns the number of entries that producers have appended themselves, and whose receipts are pending.
@@ -47,23 +54,6 @@ impl Broker {
         self.cx.log.set_freezing(is_freezing);
         if is_freezing {
             self.for_each_stored_tail(Topic::close_tail);
-        }
-    }
-
-    /// Closes the tails of durable topics, because the log cannot take their entries.
-    pub(super) fn close_stored_tails(&mut self) {
-        self.for_each_stored_tail(|topic, subs, cx| {
-            topic.close_tail_for(SendFallback::Memory, subs, cx)
-        });
-    }
-
-    /// Catches up with a durable topic's tail before a request goes on that has waited for the disk.
-    ///
-    /// The request has caught up with the tail when it began. But producers may have appended since,
-    /// or the tail may have opened with credit that the request is about to change.
-    pub(super) fn catch_up_stored(&mut self, name: &str, needs: Needs) {
-        if let Some(topic) = self.topics.named(name).filter(|it| it.is_stored()) {
-            self.catch_up(topic.info().id, needs);
         }
     }
 

@@ -318,7 +318,10 @@ impl Broker {
         while let Some((id, request)) = self.commits.pop_open(&self.cx) {
             let name = self.topics[request.topic].info().name.to_string();
             let queue = self.metadata.release(&name);
-            self.catch_up_stored(&name, Needs::Counts);
+            // Producers may have appended to the tail while the request waited for the disk.
+            if let Some(topic) = self.topics.named(&name).filter(|it| it.is_stored()) {
+                self.catch_up(topic.info().id, Needs::Counts);
+            }
             let response = self
                 .cx
                 .check_log()

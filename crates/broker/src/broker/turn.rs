@@ -3,6 +3,7 @@
 use pelton_storage::{Durability, LogEvent};
 
 use super::Broker;
+use super::shared_tails::CLOSE_FOR_ROOM;
 use crate::api::{Effect, LogState, Now, Receipts, ReceiveFallback, Reply, RequestError, Wait};
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -324,7 +325,7 @@ impl Broker {
                     topic.trim_if_acked(subs, cx);
                 }
             }
-            LogEvent::NoRoomForTails => self.close_stored_tails(),
+            LogEvent::NoRoomForTails => self.for_each_stored_tail(CLOSE_FOR_ROOM),
             LogEvent::ReadFailed(slot, ordinal) => {
                 if let Some(at_ns) = cx.log.plan_retry(slot, ordinal, cx.now.mono_ns) {
                     let timer = Timer::ReadRetry(slot, cx.log.topic_key(slot), ordinal);
@@ -334,7 +335,7 @@ impl Broker {
             LogEvent::DiskFull(true) => {
                 cx.effects.push_back(Effect::LogState(LogState::DiskFull));
                 subs.wake_after_commit(cx);
-                self.close_stored_tails();
+                self.for_each_stored_tail(CLOSE_FOR_ROOM);
                 self.release_letters();
             }
             LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),
@@ -361,8 +362,8 @@ impl Broker {
     fn on_log_poisoned(&mut self, error: String) {
         self.release_receipts();
         // The entries of mapped tails stay in the tail file, for the next open.
-        self.close_stored_tails();
-        self.cx.log.freeze_watermarks(&error);
+        self.for_each_stored_tail(CLOSE_FOR_ROOM);
+        self.cx.log.stored_tails().freeze_watermarks(&error);
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         cx.poison(error.clone());
         // Report the cause before the receipts that it fails.

@@ -50,7 +50,7 @@ impl Broker {
     pub(super) fn maintain_log(&mut self) {
         // A step may pack entries and unload their index records. A pass loads those again before it
         // delivers, but a lessee would take the entries without them.
-        if self.cx.log.has_stored_tails() {
+        if self.cx.log.stored_tails().any_is_open() {
             self.for_each_stored_tail(Topic::reclaim_written);
             self.record_acks();
         }

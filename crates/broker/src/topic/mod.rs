@@ -32,7 +32,7 @@ use self::producers::names::Names;
 use self::producers::refusals::RefusedSequences;
 use self::producers::turns::Turns;
 use self::publishing::access::Access;
-use self::tail::shared_tail::Tail;
+use self::tail::slot::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
     Author, Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,

@@ -9,6 +9,7 @@
 //! Queueing needs *room*: a free slot in the ring and, for a body that does not fit in the slot,
 //! memory from the shard's budget. The send methods differ mainly in how they wait for that.
 
+mod appends;
 mod asynchronous;
 mod attributes;
 mod batch;

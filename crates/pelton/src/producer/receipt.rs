@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::watermarked::Appends;
+use super::appends::Appends;
 use crate::Position;
 use crate::error::{FORKED, ReceiptError};
 use crate::port::{
@@ -50,7 +50,7 @@ enum Outcome {
     },
 }
 
-/// The compiler's own drop of an [`Outcome`] is too large to be inlined. It would cost each send to a memory
+/// The compiler's own drop of an `Outcome` is too large to be inlined. It would cost each send to a memory
 /// topic 40 instructions, although that receipt owns nothing.
 impl Drop for Receipt {
     #[inline(always)]

@@ -1,4 +1,4 @@
-//! The shared tails of `Written` topics: their log space, and the copying of their entries to the log.
+//! The shared tails of `Written` topics: their blocks, and the copying of their entries to the log.
 
 use pelton_rings::LentMemory;
 
@@ -7,18 +7,6 @@ use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::page::PAGE_BYTES;
 use crate::topic::Reconciled;
-
-/// A tail that runs out of spares closes, and its consumer gets a new lease only when it has caught up.
-/// Until then a turn gives it one window, but could take several times as much from the reopened tail. So
-/// that offers only a large block and its spare meanwhile, for at most [`CATCH_UP_NS`].
-const CATCH_UP_BYTES: u64 = 128 << 10;
-const CATCH_UP_NS: u64 = 1_000_000_000;
-
-/// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
-/// most 30 bytes longer than its record, and a block has a cell for every 64 bytes.
-fn log_bytes(capacity: u64) -> u64 {
-    capacity / 2 * 3
-}
 
 /// Stores to each page. The first store to a clean page of a mapped file faults, even if it is mapped.
 fn touch(words: &mut [u64]) {
@@ -88,50 +76,6 @@ impl Log {
         }
     }
 
-    /// Returns the capacity that a topic's open blocks may have, including those that are offered.
-    pub(super) fn tail_room(&self, slot: TopicSlot) -> u64 {
-        let (Some(topic), Some(store)) = (self.topics.get(slot), &self.store) else {
-            return u64::MAX;
-        };
-        let room = |reserved| (store.tail_room()).map_or(0, |bytes| reserved + bytes / 3 * 2);
-        match (topic.mapped(), topic.watermarked()) {
-            (Some(it), _) if store.now_ns() < it.catch_up_ns && !it.has_lessee() => {
-                room(it.reserved_bytes).min(CATCH_UP_BYTES)
-            }
-            (Some(it), _) => room(it.reserved_bytes),
-            (_, Some(it)) => room(it.reserved_bytes),
-            _ => u64::MAX,
-        }
-    }
-
-    /// Brings the log space that is reserved for a topic's open blocks up to date.
-    pub(super) fn reserve_for_blocks(&mut self, slot: TopicSlot) {
-        let Some((topic, store)) = self.topics.get_mut(slot).zip(self.store.as_mut()) else {
-            return;
-        };
-        let mut reserve = |reserved_bytes: &mut u64, offered| {
-            let before = std::mem::replace(reserved_bytes, offered);
-            store.replace_tail_bytes(log_bytes(before), log_bytes(offered));
-            offered == 0 && (1..CATCH_UP_BYTES).contains(&before)
-        };
-        if let Some(mapped) = topic.mapped_mut() {
-            let has_run_out = reserve(&mut mapped.reserved_bytes, mapped.blocks.offered_bytes());
-            if has_run_out && mapped.has_lessee() {
-                mapped.catch_up_ns = store.now_ns().saturating_add(CATCH_UP_NS);
-            }
-        } else if topic.watermarked().is_some() {
-            let offered = topic.buffers().offered_bytes();
-            let tail = topic.watermarked_mut().expect("it was just read");
-            reserve(&mut tail.reserved_bytes, offered);
-        }
-    }
-
-    /// Returns whether a durable topic has an open tail.
-    #[must_use]
-    pub fn has_stored_tails(&self) -> bool {
-        self.store.as_ref().is_some_and(|it| it.has_open_tails())
-    }
-
     /// Appends the entries that reconciling has found in mapped blocks. They have their receipts,
     /// so they cannot be refused.
     #[inline(never)]
@@ -154,6 +98,6 @@ impl Log {
             next += u64::from(count);
             self.topics.get_or_default(slot).set_all_ready();
         }
-        self.reserve_for_blocks(slot);
+        self.stored_tails().reserve_for_blocks(slot);
     }
 }

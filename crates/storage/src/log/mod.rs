@@ -15,9 +15,10 @@ mod reserves;
 pub(crate) mod salvaged;
 mod sequences;
 mod shared_tail;
+pub(crate) mod stored_tails;
 pub(crate) mod tail_replay;
 mod upkeep;
-mod watermarks;
+pub(crate) mod watermarks;
 
 use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events, LogEvent, Refused};

@@ -23,18 +23,18 @@ impl Log {
         now_ns: u64,
     ) -> bool {
         if tail.has_watermark() && self.has_ledger(slot) {
-            if !self.allow_for_tails(true) {
+            if !self.stored_tails().allow_for_tails(true) {
                 return false;
             }
             self.topics.get_or_default(slot).share_watermark(tail);
         }
         let opening = Opening {
-            room_bytes: opening.room_bytes.min(self.tail_room(slot)),
+            room_bytes: opening.room_bytes.min(self.stored_tails().tail_room(slot)),
             ..opening
         };
         let is_open = self.topics.open_tail(slot, tail, opening, now_ns);
-        self.reserve_for_blocks(slot);
-        self.allow_for_tails(false);
+        self.stored_tails().reserve_for_blocks(slot);
+        self.stored_tails().allow_for_tails(false);
         is_open
     }
 
@@ -56,7 +56,8 @@ impl Log {
         if state.mapped().is_some() {
             self.copy_reconciled(slot, &reconciled);
         } else if state.watermarked().is_some() {
-            self.commit_reconciled(slot, reconciled.entries);
+            self.stored_tails()
+                .commit_reconciled(slot, reconciled.entries);
         }
         reconciled
     }
@@ -65,7 +66,7 @@ impl Log {
     /// must be revoked.
     pub fn close_tail(&mut self, slot: TopicSlot) -> Reconciled {
         let reconciled = self.reconcile(slot, true);
-        self.allow_for_tails(false);
+        self.stored_tails().allow_for_tails(false);
         self.topics.cache_mut().credit_recycled(&mut self.events);
         reconciled
     }
@@ -74,7 +75,7 @@ impl Log {
     /// `room_bytes` beyond what is reconciled. Returns `false` if there is no memory or room for a
     /// spare.
     pub fn refill_tail(&mut self, slot: TopicSlot, room_bytes: u64, now_ns: u64) -> bool {
-        let room_bytes = room_bytes.min(self.tail_room(slot));
+        let room_bytes = room_bytes.min(self.stored_tails().tail_room(slot));
         let (state, cache) = self.topics.with_cache(slot);
         cache.pool_mut().poll_lent();
         cache.credit_recycled(&mut self.events);
@@ -82,7 +83,7 @@ impl Log {
         if state.tail_buffers_mut().take_awaited() {
             self.topics.announce_later(slot);
         }
-        self.reserve_for_blocks(slot);
+        self.stored_tails().reserve_for_blocks(slot);
         has_spare
     }
 

@@ -24,8 +24,6 @@ pub struct Appender {
     /// something to take. It can also have [`SHELVE`].
     sleepers: u64,
     role: Role,
-    /// See [`Appender::take_lacks_block`].
-    lacks_block: bool,
 }
 
 /// Returns the largest body that a block of `capacity` takes.
@@ -42,7 +40,6 @@ impl Appender {
             place: None,
             sleepers: 0,
             role: Role::default(),
-            lacks_block: false,
         }
     }
 
@@ -120,7 +117,7 @@ impl Appender {
 
     /// Returns whether an append has failed since the last call because the spare blocks had run out.
     pub fn take_lacks_block(&mut self) -> bool {
-        std::mem::take(&mut self.lacks_block)
+        std::mem::take(&mut self.role.lacks_block)
     }
 
     /// Lets go of the block, so that the log can reuse it.
@@ -191,7 +188,7 @@ impl Appender {
             }
             // The spares have run out, or the block is open but does not take this entry.
             (Some(_), None) => {
-                self.lacks_block = seal.is_some();
+                self.role.lacks_block = seal.is_some();
                 return false;
             }
         };

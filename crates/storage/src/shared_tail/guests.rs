@@ -70,6 +70,8 @@ pub(super) struct Role {
     is_keeper: bool,
     /// Whether it has ever appended across the end of a block.
     pub(super) has_streamed: bool,
+    /// See [`Appender::take_lacks_block`](super::Appender::take_lacks_block).
+    pub(super) lacks_block: bool,
     /// Present from the first time that it is a guest.
     shelf: Option<Seat<Shelf<Place>>>,
 }

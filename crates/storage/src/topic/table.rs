@@ -681,7 +681,7 @@ impl Topics {
         !self.advanced.is_empty()
     }
 
-    /// See [`crate::Log::announce_watermarks`].
+    /// See [`crate::StoredTails::announce_watermarks`].
     #[inline(never)]
     pub(crate) fn announce_watermarks(&mut self, now_ns: u64) {
         while let Some(topic) = self.advanced.pop() {

@@ -148,7 +148,10 @@ impl Samples {
                 true => Stage::PermitWait,
                 false => Stage::HandedOver,
             };
-            let ready_ns = cx.log.ready_ns(info.topic.slot, timing.ordinal);
+            let ready_ns = cx
+                .log
+                .watermarks()
+                .ready_ns(info.topic.slot, timing.ordinal);
             if ready_ns.is_some() {
                 sample.enter(Stage::Durable, timing.appended_ns);
             }

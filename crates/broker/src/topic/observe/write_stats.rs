@@ -10,6 +10,7 @@ use crate::context::Ctx;
 use crate::sampling::LOOK_INTERVAL_NS;
 use crate::subscription::{Start, Subscriptions};
 use crate::topic::Topic;
+use crate::topic::tail::slot::TailSlot;
 
 /// Removes the pattern that a coarse clock has in its lowest digits.
 const SCRAMBLING_PRIME: u64 = 65_521;
@@ -76,7 +77,7 @@ impl Topic {
 
     /// Samples a new entry if the topic is in memory or has an open mapped tail, where a write takes no time.
     pub(in crate::topic) fn sample_append(&mut self, ordinal: u64, log: &Log) {
-        let is_mapped = self.has_open_tail() && !self.has_watermark();
+        let is_mapped = self.has_open_tail() && !self.tail.has_watermark();
         if (self.info.durability == Durability::Memory || is_mapped)
             && let Some(entry) = log.meta(self.info.slot, ordinal)
         {

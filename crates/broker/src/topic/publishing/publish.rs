@@ -31,6 +31,7 @@ use crate::topic::producers::refusals::Barrier;
 use crate::topic::producers::turns::Room;
 use crate::topic::shares::Verdict;
 use crate::topic::table::Topics;
+use crate::topic::tail::slot::TailSlot;
 
 /// The producers of a shard and their pending receipts. Every accepted publish gets exactly one
 /// receipt.
@@ -181,8 +182,9 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Result<bool, Refused> {
-        if topic.has_watermark() {
-            return self.append_behind_watermark(producer, sequence, new, topic, subs, cx);
+        let has_watermark = topic.tail.has_watermark();
+        if has_watermark {
+            topic.tail.offer(&mut self.by_port[producer], cx);
         }
         if !topic.has_open_tail() {
             return Ok(false);
@@ -190,6 +192,10 @@ impl Producers {
         let Some(position) = topic.append_to_tail(new, subs, cx)? else {
             return Ok(false);
         };
+        if has_watermark {
+            // The entry gets its place in a commit only when it is reconciled.
+            topic.reconcile_appends(subs, cx);
+        }
         if let Some(&id) = id {
             (cx.log).remember_id(topic.info.slot, id, position, new.publish_ms);
             topic.apply_id_window(cx);
@@ -198,34 +204,7 @@ impl Producers {
             producer,
             sequence,
             position,
-            ticket: Ticket(0),
-        };
-        (self.receipts).push(Durability::Memory, append, &mut cx.effects);
-        Ok(true)
-    }
-
-    /// Like [`Producers::append_to_tail`], for a tail that has a watermark. It takes no entry with an id.
-    #[inline(never)]
-    fn append_behind_watermark(
-        &mut self,
-        producer: ProducerId,
-        sequence: u64,
-        new: &NewEntry<'_>,
-        topic: &mut Topic,
-        subs: &mut Subscriptions,
-        cx: &mut Ctx,
-    ) -> Result<bool, Refused> {
-        topic.offer_tail(&mut self.by_port[producer], cx);
-        let Some(position) = topic.append_to_tail(new, subs, cx)? else {
-            return Ok(false);
-        };
-        // The entry gets its place in a commit only when it is reconciled.
-        topic.reconcile_appends(subs, cx);
-        let append = Append {
-            producer,
-            sequence,
-            position,
-            ticket: topic.ticket_of_appends(&cx.log),
+            ticket: topic.tail.ticket_of_appends(topic.info.slot, &cx.log),
         };
         (self.receipts).push(topic.info.durability, append, &mut cx.effects);
         Ok(true)
@@ -291,7 +270,10 @@ impl Producers {
                 // Nothing would start a sync for the appends to a `Written` topic, and an original that needs
                 // one is not among them.
                 let original = match durability == topic.info.durability {
-                    true => (durability, topic.ticket_of_appends(&cx.log)),
+                    true => (
+                        durability,
+                        topic.tail.ticket_of_appends(topic.info.slot, &cx.log),
+                    ),
                     false => (durability, Ticket(0)),
                 };
                 receipts.push_duplicate(original, id, entry.sequence, outcome, effects);

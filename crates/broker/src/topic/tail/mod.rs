@@ -3,6 +3,7 @@
 mod credit;
 mod fast_path;
 mod reserve;
-pub(super) mod shared_tail;
+mod shared_tail;
+pub(super) mod slot;
 mod state;
 mod stream;

@@ -26,16 +26,16 @@
 use std::sync::Arc;
 
 use pelton_storage::{
-    Appender, Durability, Encoding, Ids, LEASES_MAX, Log, NewEntry, Opening, PlainEntry, Position,
+    Durability, Encoding, Ids, LEASES_MAX, Log, NewEntry, Opening, PlainEntry, Position,
     Reconciled, Refused, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
 };
 
-use super::state::{Needs, Opened, Retry, TailState};
-use super::stream::Unstored;
+use super::slot::{Tail, TailSlot};
+use super::state::{Needs, Retry};
 use crate::api::{ReceiveFallback, SEND_FALLBACK_COUNTERS, SendFallback, producer_number};
 use crate::context::Ctx;
 use crate::ids::SubId;
-use crate::scheduler::{Deadline, Timer};
+use crate::scheduler::Timer;
 use crate::subscription::{Subscriptions, TokenSource};
 use crate::topic::Topic;
 use crate::topic::publishing::appends::Added;
@@ -45,42 +45,6 @@ const BURST_ENTRIES: u64 = 16;
 
 /// How often one turn tries to renew a tail.
 const RENEWAL_ROUNDS_MAX: u32 = 3;
-
-/// The tail of a topic that has had a producer of the library.
-#[derive(Debug)]
-pub(in crate::topic) struct Tail {
-    /// For the entries that still come through a producer's ring.
-    appender: Appender,
-    state: TailState,
-    /// Whether [`Topic::renew_tail`] is due at the end of this turn.
-    renewal_queued: bool,
-    /// Whether the topic is in the scheduler's list of those that are reconciled periodically.
-    is_listed: bool,
-    /// When a dormant tail gives up its spare blocks.
-    shrink_at: Deadline,
-    /// Whether the topic is in the scheduler's list of those that wait for room in the log.
-    pub(super) awaits_room: bool,
-    pub(super) unstored: Unstored,
-}
-
-impl Tail {
-    pub(super) fn new(shared: SharedTail) -> Box<Tail> {
-        Box::new(Tail {
-            appender: Appender::new(Arc::new(shared)),
-            state: TailState::new(),
-            renewal_queued: false,
-            is_listed: false,
-            shrink_at: Deadline::default(),
-            awaits_room: false,
-            unstored: Unstored::default(),
-        })
-    }
-
-    #[inline(always)]
-    pub(super) fn shared(&self) -> &Arc<SharedTail> {
-        self.appender.tail()
-    }
-}
 
 impl Topic {
     /// Returns the tail to which a producer of the library may append, if that stores an entry at once.
@@ -96,7 +60,7 @@ impl Topic {
     pub(super) fn can_have_tail(&self, log: &Log) -> bool {
         let is_mapped = self.info.durability == Durability::Written
             && log.maps_tails()
-            && !self.has_watermark();
+            && !self.tail.has_watermark();
         self.info.durability == Durability::Memory || is_mapped
     }
 
@@ -130,17 +94,7 @@ impl Topic {
 
     #[inline(always)]
     pub(crate) fn has_open_tail(&self) -> bool {
-        self.opened().is_some()
-    }
-
-    #[inline(always)]
-    fn opened(&self) -> Option<&Opened> {
-        self.tail.as_ref()?.state.opened()
-    }
-
-    #[inline(always)]
-    fn opened_mut(&mut self) -> Option<&mut Opened> {
-        self.tail.as_mut()?.state.opened_mut()
+        self.tail.opened().is_some()
     }
 
     #[inline(always)]
@@ -156,14 +110,14 @@ impl Topic {
         match tail.state.opened() {
             Some(_) => tail.state.fallback(),
             None if cx.scheduler.tails.is_disabled() => Some(SendFallback::Disabled),
-            None if self.has_watermark() => Some(SendFallback::Durability),
+            None if self.tail.has_watermark() => Some(SendFallback::Durability),
             None => self.credit(false, cx).err().or(tail.state.fallback()),
         }
     }
 
     /// Records why an entry has come through the shard although the tail is open, for the statistics.
     pub(in crate::topic) fn set_detour(&mut self, cause: Option<SendFallback>) {
-        if let Some(open) = self.opened_mut() {
+        if let Some(open) = self.tail.opened_mut() {
             open.detour = cause;
         }
     }
@@ -216,7 +170,7 @@ impl Topic {
         }
         if position.is_none() {
             let lacks_block = (self.tail.as_mut()).is_some_and(|it| it.appender.take_lacks_block());
-            if lacks_block && self.await_room(cx) {
+            if lacks_block && self.tail.await_room(self.info.id, cx) {
                 return Err(Refused::NoMemory);
             }
             self.close_tail_for(cause, subs, cx);
@@ -285,7 +239,7 @@ impl Topic {
         });
         match self.info.durability {
             Durability::Memory => self.open_tail_if_due(subs, cx),
-            _ if self.has_watermark() => {}
+            _ if self.tail.has_watermark() => {}
             _ => cx.log.prepare_mapped_tail(self.info.slot),
         }
     }
@@ -301,7 +255,7 @@ impl Topic {
         let slot = self.info.slot;
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
         if self.access.attached() > 0
-            && !self.has_watermark()
+            && !self.tail.has_watermark()
             && cx.log.ready_end(slot) == cx.log.end(slot)
         {
             self.open_tail_if_due(subs, cx);
@@ -320,7 +274,7 @@ impl Topic {
     pub(crate) fn resume_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let has_reserve = self.has_reserve(&cx.log);
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
-        let may_resume = self.access.attached() > 0 && !self.has_watermark();
+        let may_resume = self.access.attached() > 0 && !self.tail.has_watermark();
         let tail = self.tail.as_mut().filter(|_| may_resume);
         if let Some(needs) = tail.and_then(|it| it.state.take_resumable(has_reserve))
             && cx.log.has_ledger(self.info.slot)
@@ -400,7 +354,12 @@ impl Topic {
     ) {
         self.reconcile_tail(subs, cx);
         let end = cx.log.end(self.info.slot);
-        if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
+        if self
+            .tail
+            .leased()
+            .iter()
+            .any(|&id| !subs[id].has_read_all(end))
+        {
             self.reclaim_all(cause, subs, cx);
         }
     }
@@ -408,7 +367,12 @@ impl Topic {
     /// Like [`Topic::reclaim_untaken`], unless the lessees have taken all written entries.
     pub(crate) fn reclaim_written(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let end = cx.log.written_end(self.info.slot);
-        if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
+        if self
+            .tail
+            .leased()
+            .iter()
+            .any(|&id| !subs[id].has_read_all(end))
+        {
             self.reclaim_untaken(ReceiveFallback::Order, subs, cx);
         }
     }
@@ -460,18 +424,14 @@ impl Topic {
         if let Some(tail) = &mut self.tail {
             (tail.renewal_queued, tail.is_listed, tail.awaits_room) = (false, false, false);
             // The topic is stored whole, and has other ordinals in the next log.
-            tail.unstored = Unstored::default();
+            tail.unstored = None;
             (cx.scheduler.timers).cancel(Timer::ShrinkTail(self.info.id), &mut tail.shrink_at);
         }
     }
 
-    fn leased(&self) -> &[SubId] {
-        self.opened().map_or(&[], |it| &it.leased)
-    }
-
     /// The leases end when the tail is next reconciled.
     fn revoke_leases(&self, cause: ReceiveFallback, subs: &mut Subscriptions, cx: &mut Ctx) {
-        (self.leased().iter()).for_each(|&id| subs[id].leases_mut().revoke(cause, cx));
+        (self.tail.leased().iter()).for_each(|&id| subs[id].leases_mut().revoke(cause, cx));
     }
 
     /// Brings the topic up to date with the appends, takes and acks that have bypassed the shard.
@@ -523,8 +483,8 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        let has_watermark = self.has_watermark();
-        let Some(open) = self.opened_mut().filter(|_| new.entries > 0) else {
+        let has_watermark = self.tail.has_watermark();
+        let Some(open) = self.tail.opened_mut().filter(|_| new.entries > 0) else {
             return;
         };
         // A tail with a watermark is reconciled after each entry from a ring, and a row of those counts once.
@@ -543,7 +503,11 @@ impl Topic {
         (cx.metrics).count_appended(new, own);
         if let Some(tail) = (self.tail.as_mut()).filter(|it| it.shared().has_watermark()) {
             let ready = cx.log.ready_end(self.info.slot);
-            (tail.unstored).add(new.entries - own.entries, first + new.entries, ready);
+            tail.unstored.get_or_insert_default().add(
+                new.entries - own.entries,
+                first + new.entries,
+                ready,
+            );
         }
         if is_burst {
             for &id in &self.subs {
@@ -589,8 +553,8 @@ impl Topic {
     ) -> bool {
         // Once all leases are taken, every pass and renewal would examine the other subscriptions
         // in vain. An interrupted one is still tried, since that ends its claim to a new lease.
-        let may_grant = self.leased().len() < LEASES_MAX || subs[id].leases().is_interrupted();
-        let open = self.opened_mut().filter(|_| may_grant);
+        let may_grant = self.tail.leased().len() < LEASES_MAX || subs[id].leases().is_interrupted();
+        let open = self.tail.opened_mut().filter(|_| may_grant);
         let Some(open) = open.filter(|_| subs[id].grant_leases(tokens, cx)) else {
             return false;
         };
@@ -626,12 +590,14 @@ impl Topic {
                 subs[sub].schedule(cx);
                 break;
             } else if let Err(cause) = self.refill_tail(subs, cx)
-                && !self.await_room(cx)
+                && !self.tail.await_room(self.info.id, cx)
             {
                 // There is no memory or quota for a spare block. Entries go through the rings,
                 // where the shard can hold or refuse each one.
                 self.close_tail_for(cause, subs, cx);
-            } else if self.has_watermark() && cx.log.has_lagging_lessee(self.info.slot) {
+            } else if self.tail.has_watermark()
+                && cx.log.watermarks().has_lagging_lessee(self.info.slot)
+            {
                 self.reclaim_all(ReceiveFallback::Order, subs, cx);
             } else if self.try_renew(tokens, subs, cx) {
                 break;
@@ -665,7 +631,7 @@ impl Topic {
         let is_writing = end < cx.log.end(self.info.slot);
         // A dormant tail has no sweeps, so nothing else would ever find its next append. On a tail with
         // a watermark, that append and the next ack need a write, which must not wait for a sweep.
-        let needs_notice = is_dormant || (self.has_watermark() && !is_writing);
+        let needs_notice = is_dormant || (self.tail.has_watermark() && !is_writing);
         let (mut must_watch, mut is_reconciled) = (needs_notice, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
@@ -719,7 +685,7 @@ impl Topic {
     pub(crate) fn sweep_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) -> bool {
         self.reconcile_tail(subs, cx);
         let (slot, mut has_stalled) = (self.info.slot, false);
-        for &id in self.leased() {
+        for &id in self.tail.leased() {
             // The lessee has left entries waiting for a whole interval. Passes take over: they fill
             // the consumer's window, and record what it then waits for.
             if subs[id].leases_mut().is_stalled(slot, cx) {
@@ -732,7 +698,7 @@ impl Topic {
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
         // The blocks of an opening never shrink, so a tail that has slowed down is opened anew.
-        if self.has_watermark() && size != TailSize::Grown {
+        if self.tail.has_watermark() && size != TailSize::Grown {
             self.close_tail_for(SendFallback::Pending, subs, cx);
         } else if size == TailSize::Oversized {
             let needs = self.least_needs(cx);
@@ -740,6 +706,7 @@ impl Topic {
             self.open_tail(needs, subs, cx);
         }
         let may_stall = self
+            .tail
             .leased()
             .iter()
             .any(|&id| subs[id].leases().may_stall());

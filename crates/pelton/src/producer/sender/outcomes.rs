@@ -6,8 +6,8 @@ use std::task::Waker;
 
 use crate::error::ReceiptError;
 use crate::port::{AtomicArc, ProducerSignal, ProducerState, ReceiptPage, WakerSeat};
+use crate::producer::appends::Appends;
 use crate::producer::receipt::{first_failure, is_complete};
-use crate::producer::watermarked::Appends;
 
 /// The numbers count the entries that were queued. One that is appended to a shared tail is stored at once, or
 /// else is among the `appends`.

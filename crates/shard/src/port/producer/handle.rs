@@ -11,7 +11,7 @@ use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
 
 use super::slot_memory::SlotMemory;
-use super::tail_sender::TailSender;
+use super::tail_sender::{SentIds, TailSender};
 use crate::port::memory::Borrower;
 use crate::port::precedence::{Mark, RequestOrder};
 use crate::port::{
@@ -75,7 +75,7 @@ impl UnattachedProducer {
             pages: P::default(),
             sent: 0,
             tail: None,
-            id_before_tail: None,
+            sent_ids: SentIds::default(),
             order: None,
             followed: 0,
         }
@@ -97,8 +97,8 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     sent: u64,
     memory: SlotMemory,
     tail: Option<TailSender>,
-    /// The highest sequence id that it has sent while it had no tail.
-    id_before_tail: Option<u64>,
+    /// They are kept even without a tail, because a durable topic gets one later.
+    sent_ids: SentIds,
     order: Option<Arc<RequestOrder>>,
     /// The requests up to this number are answered, or an entry in the ring waits for them.
     followed: u64,
@@ -167,9 +167,6 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     pub fn use_tail(&mut self, producer_name: &str, clock: &Clock) -> Option<&Arc<SharedTail>> {
         let tail = self.signal.tail.get()?;
         self.tail = Some(TailSender::new(Arc::clone(tail), producer_name, clock));
-        if let Some((sender, id)) = self.tail.as_mut().zip(self.id_before_tail) {
-            sender.note_id(id);
-        }
         Some(tail)
     }
 
@@ -234,7 +231,13 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        (self.tail.as_mut()?).append(outline, (self.sent, &self.signal), now_ns, clock, fill)
+        (self.tail.as_mut()?).append(
+            outline,
+            (self.sent, &self.signal, &mut self.sent_ids),
+            now_ns,
+            clock,
+            fill,
+        )
     }
 
     /// Like [`ProducerHandle::append`], for the body in the [next slot](ProducerHandle::next_slot).
@@ -243,7 +246,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         let fill = |to: &mut [u8]| to.copy_from_slice(body);
         let position = (self.tail.as_mut()?).append(
             outline,
-            (self.sent, &self.signal),
+            (self.sent, &self.signal, &mut self.sent_ids),
             clock.now_ns(),
             clock,
             fill,
@@ -266,10 +269,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// one is appended afterwards, unless the topic ignores ids.
     #[inline]
     pub fn note_id(&mut self, id: u64) {
-        match &mut self.tail {
-            Some(tail) => tail.note_id(id),
-            None => self.id_before_tail = self.id_before_tail.max(Some(id)),
-        }
+        self.sent_ids.add(id);
     }
 
     /// Wakes the consumers and the shard, if they wait for the appended entries.

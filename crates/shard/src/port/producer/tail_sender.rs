@@ -29,6 +29,23 @@ pub struct Outline {
     pub ids: Option<(u64, u64)>,
 }
 
+/// The sequence ids that a producer has sent by either route, as one more than the highest.
+#[derive(Debug, Default)]
+pub(super) struct SentIds(u64);
+
+impl SentIds {
+    #[inline(always)]
+    pub(super) fn add(&mut self, id: u64) {
+        self.0 = self.0.max(id.saturating_add(1));
+    }
+
+    /// Returns whether all are known to be below `id`. The count cannot tell that for the last id.
+    #[inline(always)]
+    fn are_below(&self, id: u64) -> bool {
+        (self.0..u64::MAX).contains(&id)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct TailSender {
     appender: Appender,
@@ -36,8 +53,6 @@ pub(super) struct TailSender {
     wall_clock: WallClock,
     /// The entries appended so far.
     appended: u64,
-    /// The highest sequence id that it has sent, by either route.
-    highest_id: Option<u64>,
     /// Whether the shard has taken all entries from the ring. Otherwise an append would overtake them.
     pub(super) is_ring_drained: bool,
 }
@@ -49,7 +64,6 @@ impl TailSender {
             producer: producer_number(producer_name),
             wall_clock: WallClock::new(clock),
             appended: 0,
-            highest_id: None,
             is_ring_drained: false,
         }
     }
@@ -79,7 +93,7 @@ impl TailSender {
     pub(super) fn append(
         &mut self,
         outline: &Outline,
-        (pushed, signal): (u64, &ProducerSignal),
+        (pushed, signal, sent_ids): (u64, &ProducerSignal, &mut SentIds),
         now_ns: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
@@ -87,7 +101,7 @@ impl TailSender {
         // An id that does not rise may be a duplicate, which only the shard can tell.
         let ids = outline.ids.map(|(lowest, highest)| Ids {
             highest,
-            credit: match Some(lowest) > self.highest_id {
+            credit: match sent_ids.are_below(lowest) {
                 true => signal.credit.load(Ordering::Relaxed),
                 false => 0,
             },
@@ -111,7 +125,7 @@ impl TailSender {
         let position = self.appender.append(&entry, fill);
         self.appended = self.appended.wrapping_add(position.is_some().into());
         if let Some(ids) = position.and(ids) {
-            self.note_id(ids.highest);
+            sent_ids.add(ids.highest);
         }
         position
     }
@@ -119,12 +133,6 @@ impl TailSender {
     #[inline(always)]
     pub(super) fn wall_ms(&mut self, now_ns: u64, clock: &Clock) -> u64 {
         self.wall_clock.now_ms(now_ns, clock)
-    }
-
-    /// Records that an entry with this sequence id has been sent.
-    #[inline(always)]
-    pub(super) fn note_id(&mut self, id: u64) {
-        self.highest_id = self.highest_id.max(Some(id));
     }
 
     /// See [`Appender::wake`].

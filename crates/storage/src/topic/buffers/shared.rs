@@ -279,7 +279,7 @@ impl Buffers {
         };
         let mut tail = OpenTail {
             shared: Arc::clone(shared),
-            spares: VecDeque::with_capacity(2),
+            spares: VecDeque::with_capacity(1),
             opened_at: end,
             zero: Position {
                 entry: next.entry.wrapping_sub(end),

@@ -192,9 +192,12 @@ impl Producers {
         let Some(position) = topic.append_to_tail(new, subs, cx)? else {
             return Ok(false);
         };
+        // Without a watermark the entry is stored by its append, and its receipt waits behind no other.
+        let mut durability = Durability::Memory;
         if has_watermark {
             // The entry gets its place in a commit only when it is reconciled.
             topic.reconcile_appends(subs, cx);
+            durability = topic.info.durability;
         }
         if let Some(&id) = id {
             (cx.log).remember_id(topic.info.slot, id, position, new.publish_ms);
@@ -206,7 +209,7 @@ impl Producers {
             position,
             ticket: topic.tail.ticket_of_appends(topic.info.slot, &cx.log),
         };
-        (self.receipts).push(topic.info.durability, append, &mut cx.effects);
+        (self.receipts).push(durability, append, &mut cx.effects);
         Ok(true)
     }
 

@@ -6,7 +6,7 @@ use crate::error::SendError;
 use crate::message::{Message, frame};
 use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX, stored_hash};
 
-/// What the send of a batch may block for.
+/// The blocking mode of a batch send.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MayBlock {
     /// The caller has checked for a free slot and for memory.

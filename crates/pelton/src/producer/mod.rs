@@ -116,7 +116,7 @@ pub struct Producer {
     written_topic: WrittenTopic,
     /// Present if the handle has a tail with a watermark.
     watermarked: Option<Box<Watermarked>>,
-    /// What a [`Sender`] that owns it shows to other threads.
+    /// The flush state that other threads read, if a [`Sender`] owns this producer.
     outcomes: Option<Arc<Outcomes>>,
     coop: Coop,
 }

@@ -50,8 +50,8 @@ enum Outcome {
     },
 }
 
-/// The compiler's own drop of an `Outcome` is too large to be inlined. It would cost each send to a memory
-/// topic 40 instructions, although that receipt owns nothing.
+/// The compiler's own drop of an `Outcome` is too large to be inlined. Each send to a memory topic would
+/// call it, although that receipt owns nothing.
 impl Drop for Receipt {
     #[inline(always)]
     fn drop(&mut self) {

@@ -11,7 +11,7 @@ use crate::port::{SharedTail, WakerSeat};
 use crate::unsynced::WrittenTopic;
 use crate::wait::WaitPolicy;
 
-/// What a producer keeps for a tail that has a watermark.
+/// A producer's state for a tail that has a watermark.
 pub(super) struct Watermarked {
     tail: Arc<SharedTail>,
     appends: Option<Arc<Appends>>,

@@ -1,4 +1,4 @@
-//! What the shard asks about the topics whose tails have a [watermark](crate::Watermark).
+//! Read-only queries about the topics whose tails have a [watermark](crate::Watermark).
 
 use crate::entry::{Ticket, TopicSlot};
 use crate::log::Log;

@@ -17,7 +17,7 @@ use crate::shared_tail::SharedTail;
 use crate::topic::TopicState;
 use crate::topic::index::Location;
 
-/// What a topic keeps from the first opening of such a tail on. Entries can be unwritten after it has closed.
+/// A topic's watermark state. It outlives each opening of the tail, whose entries may still be unwritten.
 #[derive(Debug)]
 pub(crate) struct WatermarkedTail {
     watermark: Arc<Watermark>,

@@ -1,4 +1,4 @@
-//! What a topic keeps for its shared tail.
+//! The shard's state of a topic's shared tail.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
 
 use super::slot_memory::SlotMemory;
-use super::tail_sender::{SentIds, TailSender};
+use super::tail_sender::{SentSequences, TailSender};
 use crate::port::memory::Borrower;
 use crate::port::precedence::{Mark, RequestOrder};
 use crate::port::{
@@ -75,7 +75,7 @@ impl UnattachedProducer {
             pages: P::default(),
             sent: 0,
             tail: None,
-            sent_ids: SentIds::default(),
+            sent_ids: SentSequences::default(),
             order: None,
             followed: 0,
         }
@@ -98,7 +98,7 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     memory: SlotMemory,
     tail: Option<TailSender>,
     /// They are kept even without a tail, because a durable topic gets one later.
-    sent_ids: SentIds,
+    sent_ids: SentSequences,
     order: Option<Arc<RequestOrder>>,
     /// The requests up to this number are answered, or an entry in the ring waits for them.
     followed: u64,

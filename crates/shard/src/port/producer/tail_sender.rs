@@ -31,9 +31,9 @@ pub struct Outline {
 
 /// The sequence ids that a producer has sent by either route, as one more than the highest.
 #[derive(Debug, Default)]
-pub(super) struct SentIds(u64);
+pub(super) struct SentSequences(u64);
 
-impl SentIds {
+impl SentSequences {
     #[inline(always)]
     pub(super) fn add(&mut self, id: u64) {
         self.0 = self.0.max(id.saturating_add(1));
@@ -93,7 +93,7 @@ impl TailSender {
     pub(super) fn append(
         &mut self,
         outline: &Outline,
-        (pushed, signal, sent_ids): (u64, &ProducerSignal, &mut SentIds),
+        (pushed, signal, sent_ids): (u64, &ProducerSignal, &mut SentSequences),
         now_ns: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),

@@ -77,7 +77,7 @@ impl Producer {
                 return Poll::Pending;
             }
             if self.watermarked.is_some() && self.check_message(&message).is_ok() {
-                let mut append = |this: &mut Producer| this.append_again(message);
+                let mut append = |this: &mut Producer| this.append_out_of_line(&message);
                 let appended = match self.poll_block(None, &mut append) {
                     Poll::Ready(appended) => appended,
                     Poll::Pending => ready!(self.poll_block(Some(context.waker()), &mut append)),

@@ -176,7 +176,7 @@ impl Producer {
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
         let payload = payload.as_ref();
         if self.fits(framed_bytes(None, payload.len()), 0)
-            && let Some(receipt) = self.append(&Message::new(payload))
+            && let Some(receipt) = self.append_stored(&Message::new(payload))
         {
             return Ok(receipt);
         }
@@ -190,6 +190,11 @@ impl Producer {
     fn queue_payload(&mut self, payload: &[u8]) -> Result<Receipt, SendError> {
         let message = Message::new(payload);
         self.check_message(&message)?;
+        if self.watermarked.is_some()
+            && let Some(receipt) = self.append_any(&message)
+        {
+            return Ok(receipt);
+        }
         self.queue(&message)
     }
 
@@ -216,7 +221,7 @@ impl Producer {
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
-        if let Some(receipt) = self.append(&message) {
+        if let Some(receipt) = self.append_stored(&message) {
             return Ok(receipt);
         }
         // Not a tail call, for the same reason as in `send`.
@@ -224,12 +229,12 @@ impl Producer {
         Ok(receipt)
     }
 
-    /// Sends a checked message that could not be appended to the shared tail. Blocks while the
+    /// Sends a checked message that [`Producer::append_stored`] has not taken. Blocks while the
     /// queue has no room.
     #[inline(never)]
     fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
         if self.watermarked.is_some()
-            && let Some(receipt) = self.append_after_block(|this| this.append_again(*message))
+            && let Some(receipt) = self.append_or_wait(|this| this.append_out_of_line(message))
         {
             return Ok(receipt);
         }
@@ -237,7 +242,7 @@ impl Producer {
         // queue drains after a short wait, try the tail again. A message that no tail can take has
         // nothing to gain from that.
         while !message.needs_shard() && self.drain_queue(message.sequence.is_some()) {
-            if let Some(receipt) = self.append_again(*message) {
+            if let Some(receipt) = self.append_out_of_line(message) {
                 return Ok(receipt);
             }
         }

@@ -56,18 +56,17 @@ impl Drop for Receipt {
     #[inline(always)]
     fn drop(&mut self) {
         #[inline(never)]
-        fn release(outcome: Outcome) {
-            drop(outcome);
+        fn release(appends: Arc<Appends>, seat: OnceBox<WakerSeat>) {
+            drop((seat, appends));
         }
-        if !matches!(*self.0, Outcome::Stored(..)) {
-            let empty = Outcome::Stored(
-                Position {
-                    ledger: 0,
-                    entry: 0,
-                },
-                WrittenTopic::NONE,
-            );
-            release(std::mem::replace(&mut *self.0, empty));
+        if matches!(*self.0, Outcome::Stored(..)) {
+            return;
+        }
+        let empty = Outcome::Stored(Position::NOWHERE, WrittenTopic::NONE);
+        match std::mem::replace(&mut *self.0, empty) {
+            Outcome::Stored(..) => {}
+            Outcome::Appended { appends, seat, .. } => release(appends, seat),
+            Outcome::Paged { page, .. } => drop(page),
         }
     }
 }

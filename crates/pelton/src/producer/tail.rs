@@ -49,6 +49,15 @@ impl Producer {
         }
     }
 
+    /// Calls `append`, and once more after a wait for a block if that was all it lacked.
+    #[inline(always)]
+    pub(super) fn append_or_wait(
+        &mut self,
+        mut append: impl FnMut(&mut Producer) -> Option<Receipt>,
+    ) -> Option<Receipt> {
+        append(self).or_else(|| self.append_after_block(append))
+    }
+
     /// Waits for a block and then calls `append`, if the last append has found the blocks of a tail with a
     /// watermark used up. Returns `None` if the entry has to be queued.
     ///
@@ -91,13 +100,51 @@ impl Producer {
     /// Appends a message to the tail, if it can take it now.
     #[inline(always)]
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
-        // This comes first because `can_append` reads a cache line that the shard writes.
-        if message.id.is_some() || !self.handle.can_append() {
+        match self.watermarked {
+            None => self.append_stored(message),
+            Some(_) => self.append_out_of_line(&message.for_slow_path()),
+        }
+    }
+
+    /// Like [`Producer::append`], but only to a tail without a watermark.
+    ///
+    /// Most callers drop such a receipt at once. The compiler then leaves out the receipt and its position, but
+    /// only if the same call cannot return another kind of receipt.
+    #[inline(always)]
+    pub(super) fn append_stored(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        // The id comes first because `can_append` reads a cache line that the shard writes.
+        if message.id.is_some() || self.watermarked.is_some() || !self.handle.can_append() {
             return None;
         }
         if message.frame().has_attributes() {
             return self.append_framed(&message.for_slow_path());
         }
+        let position = self.append_unframed(message)?;
+        Some(Receipt::stored(position, self.written_topic))
+    }
+
+    /// [`Producer::append`] for any tail. It is a function of its own so that a send does not inline the
+    /// append twice.
+    #[inline(never)]
+    pub(super) fn append_out_of_line(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        self.append_any(message)
+    }
+
+    #[inline(always)]
+    pub(super) fn append_any(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        if message.id.is_some() || !self.handle.can_append() {
+            return None;
+        }
+        if message.frame().has_attributes() {
+            return self.append_framed(message);
+        }
+        let position = self.append_unframed(message)?;
+        Some(self.receipt_of_append(position))
+    }
+
+    /// Appends a message without properties or an event time.
+    #[inline(always)]
+    fn append_unframed(&mut self, message: &Message<'_>) -> Option<Position> {
         if message.has_extras() {
             return self.append_with_options(message);
         }
@@ -107,7 +154,7 @@ impl Producer {
     /// Appends a message that has delivery options. The code is separate from that for plain
     /// messages, which therefore test for all options at once.
     #[inline(always)]
-    fn append_with_options(&mut self, message: &Message<'_>) -> Option<Receipt> {
+    fn append_with_options(&mut self, message: &Message<'_>) -> Option<Position> {
         if message.needs_shard() {
             return None;
         }
@@ -128,7 +175,7 @@ impl Producer {
         message: &Message<'_>,
         options: Outline,
         now_ns: u64,
-    ) -> Option<Receipt> {
+    ) -> Option<Position> {
         let (key, payload) = (message.key, message.payload);
         let outline = Outline {
             bytes: framed_bytes(key, payload.len()),
@@ -146,14 +193,7 @@ impl Producer {
             |body| frame_in_place(body, key).copy_from_slice(payload),
         );
         self.handle.wake_readers();
-        position.map(|it| self.receipt_of_append(it))
-    }
-
-    /// [`Producer::append`] after a wait. It is a separate cold function so that a send does not
-    /// inline the append twice.
-    #[cold]
-    pub(super) fn append_again(&mut self, message: Message<'_>) -> Option<Receipt> {
-        self.append(&message)
+        position
     }
 
     #[inline(never)]

@@ -33,19 +33,24 @@ impl Page {
 
 impl ReceiptPages {
     /// Takes the page that `publish` carries, if any.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take_page(&mut self, publish: &mut Publish, sequence: u64) {
         if let Some(page) = publish.take_page() {
-            // A quiet producer has one page at a time, but a first push would allocate for four.
-            if self.pages.capacity() == 0 {
-                self.pages.reserve_exact(1);
-            }
-            self.pages.push_back(Page {
-                first_sequence: sequence,
-                completed: 0,
-                page,
-            });
+            self.push(page, sequence);
         }
+    }
+
+    #[inline(never)]
+    fn push(&mut self, page: Arc<ReceiptPage>, first_sequence: u64) {
+        // A quiet producer has one page at a time, but a first push would allocate for four.
+        if self.pages.capacity() == 0 {
+            self.pages.reserve_exact(1);
+        }
+        self.pages.push_back(Page {
+            first_sequence,
+            completed: 0,
+            page,
+        });
     }
 
     /// Completes consecutive sequences without waking their waiters.

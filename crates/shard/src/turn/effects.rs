@@ -118,9 +118,11 @@ impl Shard {
     /// Wakes each handle affected by this turn, once.
     #[inline(always)]
     pub(super) fn notify_handles(&mut self) {
-        self.broker.announce_watermarks();
         let producers = self.inbox.producers_mut();
-        if self.consumers.needs_notify() || producers.needs_notify() {
+        // Most turns wake nobody, and then take only one branch.
+        let has_advanced = self.broker.log().watermarks().have_advanced();
+        if has_advanced | self.consumers.needs_notify() | producers.needs_notify() {
+            self.broker.announce_watermarks();
             // A handle registers its waker, fences, and looks at its ring once more before it
             // sleeps. With this fence, either we see the waker, or the handle sees our writes. One
             // fence covers every push, pop and receipt of the turn.

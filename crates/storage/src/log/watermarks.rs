@@ -22,6 +22,13 @@ impl Log {
 }
 
 impl Watermarks<'_> {
+    /// Returns whether [`StoredTails::announce_watermarks`](crate::StoredTails::announce_watermarks) has anything to do.
+    #[inline(always)]
+    #[must_use]
+    pub fn have_advanced(&self) -> bool {
+        self.topics.has_advanced()
+    }
+
     /// Returns the commit of a durable topic's last entry.
     #[must_use]
     pub fn last_ticket(&self, slot: TopicSlot) -> Ticket {

@@ -113,7 +113,7 @@ impl SentIds {
     }
 
     /// Makes the id at `index` the newest of its bucket. Returns the number of the one that was.
-    #[inline]
+    #[inline(always)]
     fn replace_head(&mut self, id: IdHash, index: usize) -> u32 {
         let bucket = self.bucket(id);
         std::mem::replace(

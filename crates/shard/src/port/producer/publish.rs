@@ -97,11 +97,14 @@ impl Publish {
 
     /// Returns whether the entry has to wait for a request. If so, `shard` gets a turn when that may
     /// have changed. `slot` is that of the producer.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn awaits_request(&mut self, shard: u32, slot: u32) -> bool {
-        let Some(rare) = self.rare.as_mut().filter(|it| it.mark.is_some()) else {
-            return false;
-        };
+        self.rare.as_ref().is_some_and(|it| it.mark.is_some()) && self.poll_mark(shard, slot)
+    }
+
+    #[cold]
+    fn poll_mark(&mut self, shard: u32, slot: u32) -> bool {
+        let rare = self.rare.as_mut().expect("it has a mark");
         if rare.mark.take_if(|it| it.poll(shard, slot)).is_none() {
             return true;
         }

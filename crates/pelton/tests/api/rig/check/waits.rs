@@ -38,8 +38,11 @@ impl Checker for Waits {
                     let is_draining = plan.subs.iter().any(|it| {
                         it.topic == at && it.forwards() && it.rates.iter().any(Option::is_some)
                     });
+                    // So does an entry that expires at that moment.
+                    let is_expiring = (history.entries.iter())
+                        .any(|it| it.expires_ms[0].abs_diff(history.wall_ms) <= 2);
                     assert!(
-                        !has_subs || is_explained || is_draining,
+                        !has_subs || is_explained || is_draining || is_expiring,
                         "explain does not say why sends to t{at} wait: {explanations:?}"
                     );
                 }

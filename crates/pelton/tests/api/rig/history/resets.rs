@@ -25,6 +25,9 @@ impl History<'_> {
         self.subs[sub].has_sought = true;
         self.begin_epoch(sub);
         let began = self.subs[sub].seek_began;
+        // When memory is short, a lossy subscription drops entries, and compaction then thins their batches.
+        let may_be_thinned =
+            self.plan.topic_of(sub).is_compacted && self.plan.subs[sub].keep_newest.is_some();
         for (&serial, job) in &mut self.subs[sub].jobs {
             let entry = &self.entries[serial];
             let is_ahead = match (to, entry.position) {
@@ -50,7 +53,7 @@ impl History<'_> {
             // A seek erases all attempts except crashes.
             *job = Job {
                 state,
-                messages: Some(entry.messages).filter(|_| is_kept),
+                messages: Some(entry.messages).filter(|_| is_kept && !may_be_thinned),
                 is_optional: is_ahead != Some(true) || !is_kept,
                 is_loose: false,
                 deaths: job.deaths + crashes + u32::from(job.is_unfinished() && job.starts > 0),

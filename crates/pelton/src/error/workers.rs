@@ -20,6 +20,21 @@ pub enum WorkersError {
     /// The acks could not be stored.
     #[error(transparent)]
     Ack(#[from] AckError),
+    /// The workers have stopped, but the disk has not taken their acks within a minute. The engine still
+    /// stores them if the disk recovers before the shutdown.
+    #[error(
+        "the workers {subscription:?} of {topic:?} have stopped, but their acks were not stored within \
+         {waited:?}, so finished jobs can run again; check whether the disk is full or stalled"
+    )]
+    #[non_exhaustive]
+    AcksTimedOut {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+        /// The length of the wait.
+        waited: std::time::Duration,
+    },
     /// Waiting would deadlock, because this thread runs a shard.
     #[error(
         "running the workers {subscription:?} of {topic:?} would deadlock: this thread drives the \

@@ -74,7 +74,8 @@ pub use tasks::Task;
 /// # Stopping
 /// After the stop, no job starts. Running jobs get the [grace period](WorkersBuilder::grace_period)
 /// to finish. Then all acks are stored, and the call returns a [`Report`]. Shut the engine down only
-/// after that, because it cannot store later acks.
+/// after that, because it cannot store later acks. If the disk does not take the acks within a minute, the
+/// call fails.
 ///
 /// A stop costs a job no attempt. A long job can ask [`Job::is_stopping`], and end early with
 /// [`JobError::postpone`].

@@ -1,18 +1,26 @@
 //! The state that running workers share with the call that waits for them.
 
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
+use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
 use super::Workers;
 use super::progress::{Counts, Progress, Report, Unfinished};
 use super::slow_jobs::{SlowJob, SlowJobs};
+use super::tasks::sleep;
 use crate::error::WorkersError;
 use crate::pending::Pending;
 use crate::port::UserWaker;
 use crate::{Durability, SharedConsumer};
+
+/// How long a stop waits for the acks to be stored. A disk that is stalled, or so full that even the space
+/// reserved for acks is used up, would otherwise keep the program from exiting.
+const FLUSH_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Run {
@@ -186,11 +194,32 @@ impl RunGuard {
                 Vec::from_iter(report.unfinished.iter().map(name)).join(", ")
             );
         }
-        let flushes = Vec::from_iter(self.pools.iter().map(SharedConsumer::begin_flush_acks));
-        let flushed = Pending::all(run.workers.topic.wait_policy(), flushes).await;
+        let flushed = self.flush_acks().await;
         run.outcome.get().expect("it has stopped").clone()?;
         flushed?;
         Ok(report)
+    }
+
+    async fn flush_acks(&self) -> Result<(), WorkersError> {
+        let (run, topic) = (&self.run, &self.run.workers.topic);
+        let flushes = Vec::from_iter(self.pools.iter().map(SharedConsumer::begin_flush_acks));
+        let mut flushed = Pending::all(topic.wait_policy(), flushes);
+        let mut overdue = pin!(async {
+            // A shutdown also ends the flush, with an error of its own.
+            if !sleep(topic, FLUSH_WAIT).await {
+                pending::<()>().await;
+            }
+            Err(WorkersError::AcksTimedOut {
+                topic: run.topics[0].0.clone(),
+                subscription: run.subscription().to_owned(),
+                waited: FLUSH_WAIT,
+            })
+        });
+        poll_fn(|context| match pin!(&mut flushed).poll(context) {
+            Poll::Ready(result) => Poll::Ready(result.map(drop).map_err(Into::into)),
+            Poll::Pending => overdue.as_mut().poll(context),
+        })
+        .await
     }
 }
 

@@ -232,7 +232,7 @@ async fn yield_now() {
 }
 
 /// Sleeps on the engine's clock from the first poll. Returns `false` if the engine shuts down first.
-async fn sleep(topic: &TopicContext, time: Duration) -> bool {
+pub(super) async fn sleep(topic: &TopicContext, time: Duration) -> bool {
     let shard = topic.shard();
     let end_ns = shard.now_ns().saturating_add(nanos(time));
     while shard.now_ns() < end_ns {

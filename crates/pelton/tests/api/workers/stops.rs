@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::Shared;
+use pelton::error::WorkersError;
 use pelton::workers::{JobError, Stop, WorkersBuilder};
+use pelton::{Engine, Fault};
 
 use super::{OK, SECOND, counts};
 use crate::fixture::Fixture;
@@ -84,3 +86,39 @@ const _: fn() = || {
     fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
     has_auto_traits::<Stop>();
 };
+
+#[test]
+fn a_stop_fails_if_a_full_disk_has_no_room_left_for_acks() {
+    const JOBS: usize = 300;
+    // With some seeds the disk has room for one segment, but for none of the spares that acks could use.
+    let (world, _engine, mut driver, workers) = (0..20)
+        .find_map(|seed| {
+            let world = Engine::simulated(seed);
+            let (engine, mut driver) = world.open().unwrap();
+            world.fault(Fault::Full);
+            let topic = driver.run_until(engine.topic("t").begin()).ok()?;
+            let workers = topic.workers("s").concurrency(1).begin();
+            let workers = driver.run_until(workers).ok()?;
+            let mut producer = driver.run_until(topic.producer().begin()).ok()?;
+            let receipts = Vec::from_iter((0..=JOBS).map(|_| producer.send("job")));
+            for receipt in receipts {
+                driver.run_until(receipt.ok()?).ok()?;
+            }
+            Some((world, engine, driver, workers))
+        })
+        .unwrap();
+    let (stop, done) = (Stop::new(), RefCell::new(0));
+    let run = workers.run_async(stop.clone(), async |_| {
+        // Each ack takes a page of the log.
+        world.sleep(SECOND / 5).await;
+        if done.replace_with(|it| *it + 1) == JOBS - 1 {
+            stop.stop();
+        }
+        OK
+    });
+    let error = driver.run_until(run).unwrap_err();
+    assert!(
+        matches!(error, WorkersError::AcksTimedOut { .. }),
+        "{error}"
+    );
+}

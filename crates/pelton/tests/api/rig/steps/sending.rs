@@ -399,7 +399,9 @@ impl Run<'_, '_> {
         let may_hold = |it: &Limit| matches!(it, Limit::None | Limit::Hold(_));
         let topic = self.pick_topic(|at, it| {
             let has_subs = self.plan.subs_of(at).next().is_some();
-            has_subs && it.partitions == 0 && it.limits.iter().all(may_hold)
+            // An earlier send that enlarges a view can wait for acks, while updates of the same size pass it.
+            let may_pass = it.is_compacted && self.has_waiting(at);
+            has_subs && it.partitions == 0 && it.limits.iter().all(may_hold) && !may_pass
         })?;
         let open = |run: &Self| {
             Vec::from_iter((0..run.outlets.len()).filter(|&it| run.outlets[it].is_open_on(topic)))

@@ -46,6 +46,7 @@ mod outstanding;
 mod progress;
 mod replacements;
 mod run;
+mod sleep;
 mod slow_jobs;
 mod spares;
 mod stop;

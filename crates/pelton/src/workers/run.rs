@@ -11,8 +11,8 @@ use crossbeam_utils::CachePadded;
 
 use super::Workers;
 use super::progress::{Counts, Progress, Report, Unfinished};
+use super::sleep::sleep;
 use super::slow_jobs::{SlowJob, SlowJobs};
-use super::tasks::sleep;
 use crate::error::WorkersError;
 use crate::pending::Pending;
 use crate::port::UserWaker;

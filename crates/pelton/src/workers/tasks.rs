@@ -4,21 +4,16 @@ use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use super::Workers;
 use super::group::Group;
 use super::job::{Job, JobError, catch_panic};
 use super::progress::Report;
 use super::run::{Run, RunGuard};
+use super::sleep::sleep;
 use super::slow_jobs::CHECK_INTERVAL;
 use super::worker::Worker;
-use crate::context::TopicContext;
 use crate::error::WorkersError;
-use crate::port::{Request, ShardOp, nanos};
-
-/// A shard's timer cannot be cancelled, so a long sleep is divided into steps of this length.
-const SLEEP_STEP_NS: u64 = 10_000_000_000;
 
 /// One worker, which [`Workers::run_async_on`] passes to its spawner.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -229,18 +224,4 @@ async fn yield_now() {
         }
     })
     .await;
-}
-
-/// Sleeps on the engine's clock from the first poll. Returns `false` if the engine shuts down first.
-pub(super) async fn sleep(topic: &TopicContext, time: Duration) -> bool {
-    let shard = topic.shard();
-    let end_ns = shard.now_ns().saturating_add(nanos(time));
-    while shard.now_ns() < end_ns {
-        let until_ns = end_ns.min(shard.now_ns() + SLEEP_STEP_NS);
-        let request = Request::Shard(ShardOp::Sleep { until_ns });
-        if topic.shards().command(shard, request, drop).await.is_err() {
-            return false;
-        }
-    }
-    true
 }

@@ -66,9 +66,15 @@ impl ScatteredAcks {
 
     /// Removes the acks, and appends them to `ranges`.
     pub(crate) fn take(&self, ranges: &mut Vec<Range<u64>>) {
-        let groups = self.summary.fetch_and(QUIET, Ordering::AcqRel);
-        let marked = (0..WORDS / GROUP_WORDS).filter(|group| groups >> group & 1 == 1);
-        for index in marked.flat_map(|group| group * GROUP_WORDS..(group + 1) * GROUP_WORDS) {
+        let mut groups = self.summary.fetch_and(QUIET, Ordering::AcqRel) & !QUIET;
+        while groups != 0 {
+            self.take_group(groups.trailing_zeros() as usize, ranges);
+            groups &= groups - 1;
+        }
+    }
+
+    fn take_group(&self, group: usize, ranges: &mut Vec<Range<u64>>) {
+        for index in group * GROUP_WORDS..(group + 1) * GROUP_WORDS {
             if self.words[index].load(Ordering::Relaxed) == 0 {
                 continue;
             }

@@ -209,6 +209,7 @@ impl ProducerBuilder {
                 let mut producer = Producer {
                     written_topic,
                     watermarked: None,
+                    inline_bytes_max: 0,
                     outcomes: None,
                     handle,
                     clock: topic.engine.clock.clone(),

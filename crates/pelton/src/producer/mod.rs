@@ -116,6 +116,9 @@ pub struct Producer {
     written_topic: WrittenTopic,
     /// Present if the handle has a tail with a watermark.
     watermarked: Option<Box<Watermarked>>,
+    /// The largest entry that [`Producer::send`] appends inline. It is 0 beside a watermark, so that one
+    /// comparison checks both.
+    inline_bytes_max: usize,
     /// The flush state that other threads read, if a [`Sender`] owns this producer.
     outcomes: Option<Arc<Outcomes>>,
     coop: Coop,
@@ -175,7 +178,7 @@ impl Producer {
     #[inline(always)]
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
         let payload = payload.as_ref();
-        if self.fits(framed_bytes(None, payload.len()), 0)
+        if framed_bytes(None, payload.len()) <= self.inline_bytes_max
             && let Some(receipt) = self.append_stored(&Message::new(payload))
         {
             return Ok(receipt);
@@ -221,7 +224,9 @@ impl Producer {
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
-        if let Some(receipt) = self.append_stored(&message) {
+        if self.watermarked.is_none()
+            && let Some(receipt) = self.append_stored(&message)
+        {
             return Ok(receipt);
         }
         // Not a tail call, for the same reason as in `send`.

@@ -39,6 +39,10 @@ impl Producer {
                 self.outcomes.clone(),
             ))
         });
+        self.inline_bytes_max = match self.watermarked {
+            Some(_) => 0,
+            None => self.topic.entry_limit.bytes,
+        };
     }
 
     #[inline(always)]
@@ -106,14 +110,15 @@ impl Producer {
         }
     }
 
-    /// Like [`Producer::append`], but only to a tail without a watermark.
+    /// Like [`Producer::append`], for a producer whose tail has no watermark.
     ///
     /// Most callers drop such a receipt at once. The compiler then leaves out the receipt and its position, but
     /// only if the same call cannot return another kind of receipt.
     #[inline(always)]
     pub(super) fn append_stored(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        debug_assert!(self.watermarked.is_none());
         // The id comes first because `can_append` reads a cache line that the shard writes.
-        if message.id.is_some() || self.watermarked.is_some() || !self.handle.can_append() {
+        if message.id.is_some() || !self.handle.can_append() {
             return None;
         }
         if message.frame().has_attributes() {

@@ -500,7 +500,9 @@ impl Writer {
     fn submit_commit(&mut self, io: &mut Io) -> bool {
         // A commit makes only its own blocks durable, but the synced blocks must be a prefix of the
         // chain. So it waits until all earlier blocks, such as a buffered footer, are synced.
-        if !(self.syncs.is_all_synced() && self.buffered.is_idle()) {
+        if self.direct.staged_bytes() == 0
+            || !(self.syncs.is_all_synced() && self.buffered.is_idle())
+        {
             return false;
         }
         let is_large = self.direct.is_large();

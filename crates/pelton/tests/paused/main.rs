@@ -193,6 +193,11 @@ fn sender_store() {
 }
 
 #[test]
+fn sender_send_and_await() {
+    check_call(|world| poll_once(world.sender.send("job").unwrap()));
+}
+
+#[test]
 fn sender_flush() {
     check_call(|world| {
         world

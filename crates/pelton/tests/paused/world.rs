@@ -184,15 +184,23 @@ impl World {
         self.ids.fetch_add(1, Relaxed).to_le_bytes()
     }
 
-    /// On a memory topic, sends until jobs reach the sleepers without the shard.
+    /// Sends until producers append without the shard, and on a memory topic until jobs reach the sleepers without it.
     pub(super) fn reach_fast_path(&self) {
         let is_fast = || {
             let metrics = self.engine.metrics().unwrap();
             let path = metrics.fast_paths().find(|it| it.topic == "jobs").unwrap();
             let sleepers = path.subscription("sleepers").unwrap();
-            path.send_fallback.is_none() && sleepers.receive_fallback.is_none()
+            path.send_fallback.is_none()
+                && (self.durability != Durability::Memory || sleepers.receive_fallback.is_none())
         };
         if self.durability != Durability::Memory {
+            // Only a stream opens the tail of a durable topic.
+            let mut producer = self.topic.producer().open().unwrap();
+            while !is_fast() {
+                let mut jobs = std::iter::repeat_n("job", WORTHWHILE_JOBS / 4);
+                producer.try_send_each(&mut jobs).unwrap();
+                self.sender.store("job").unwrap();
+            }
             return;
         }
         // Each round ends the fast path, and the engine waits ever longer before it returns to one

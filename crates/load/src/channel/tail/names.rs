@@ -50,6 +50,8 @@ pub(super) enum Change {
     Prepared,
     Prepare,
     Reserve,
+    /// The topic keeps every message, as Aeron's archive and Chronicle Queue do.
+    Retention,
     LockMemory,
     HelperCpus,
     Parked,
@@ -62,6 +64,7 @@ const CHANGES: &[(&str, Change)] = &[
     ("prepared", Change::Prepared),
     ("prepare", Change::Prepare),
     ("reserve", Change::Reserve),
+    ("retention", Change::Retention),
     ("lock_memory", Change::LockMemory),
     ("helper_cpus", Change::HelperCpus),
     ("parked", Change::Parked),
@@ -77,7 +80,7 @@ const CHANGES: &[(&str, Change)] = &[
 ];
 
 const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle chronicle_pretouch \
-    mapped mapped+prepared channel memory+blocking \
+    mapped mapped+retention mapped+prepared channel memory+blocking \
     mapped_file written_file written written+prepared group_commit synced synced+prepared \
     job_channel jobs";
 

@@ -146,6 +146,12 @@ fn on_engine(
                     topic.reserve(bytes)?;
                 }
             }
+            Change::Retention => {
+                topic.update_policy(|it| {
+                    it.retention.retention_time_in_minutes = -1;
+                    it.retention.retention_size_in_mb = -1;
+                })?;
+            }
             Change::Receive(it) => receive = it,
             Change::Disturb(it) => disturbances.push(it),
             _ => {}

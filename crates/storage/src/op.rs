@@ -62,8 +62,8 @@ pub struct DiskOp {
 /// A disk operation. All offsets and lengths are multiples of 4 KiB.
 #[derive(Debug)]
 pub enum DiskOpKind {
-    /// Write `buffer` (at most `slice_bytes`) to the page cache on the calling thread. Report the
-    /// bytes written and return the buffer. Do not continue a short write.
+    /// Write `buffer` to the page cache on the calling thread. It has at most `slice_bytes`, unless it is a block of
+    /// a stream. Report the bytes written and return the buffer. Do not continue a short write.
     Write {
         /// Segment written to.
         segment: SegmentId,

@@ -188,11 +188,6 @@ impl Store {
         Some((since_ns, self.writer.unsynced_bytes()))
     }
 
-    /// Returns the time of the last turn.
-    pub(crate) fn now_ns(&self) -> u64 {
-        self.io.now_ns
-    }
-
     pub(crate) fn segments(&self) -> &Segments {
         &self.io.segments
     }

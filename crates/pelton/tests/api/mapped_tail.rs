@@ -1,6 +1,6 @@
 //! The mapped tail of `Written` topics, and what crashes leave of it.
 //!
-//! Most engines here are driven. While the test does not drive one, its shard cannot copy entries to
+//! Most engines here are driven. While the test does not drive one, its shard cannot write entries to
 //! the log, so a copy of the directory is what `kill -9` would leave with those in the tail file only.
 
 use std::fs;
@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use pelton::{
     Builder, Consumer, Delivery, Driver, Durability, Engine, FailureKind, InitialPosition, Message,
-    OnDrop, OpenError, Policy, Position, Producer, SendFallback, SubscriptionKind, Topic, inspect,
-    repair,
+    OnDrop, OpenError, Policy, Position, Producer, Retention, SendFallback, SubscribeError,
+    SubscriptionKind, Topic, inspect, repair,
 };
 use tempfile::TempDir;
 
@@ -650,4 +650,88 @@ fn a_pair_refuses_the_option_before_it_connects() {
         error.to_string().contains("cannot use mapped_tail"),
         "{error}"
     );
+}
+
+/// Appends `count` messages, which `consumer` takes and acks without the shard. Returns the number of the first.
+fn stream_acked(mapped: &mut Mapped, consumer: &mut Consumer, count: usize) -> usize {
+    mapped.append(1);
+    let first = mapped.sent.len();
+    (mapped.receive(consumer, 0..first).into_iter()).for_each(Delivery::ack);
+    (mapped.driver.run_until(consumer.begin_flush_acks())).unwrap();
+    (mapped.driver.run_until(mapped.engine.begin_stats())).unwrap();
+    assert!((0..count).all(|_| mapped.send()));
+    let taken = take_leased(consumer);
+    assert_eq!(taken.len(), count);
+    taken.into_iter().for_each(Delivery::ack);
+    first
+}
+
+/// Returns whether a segment has the message with this number.
+fn is_in_log(data: &Path, number: usize) -> bool {
+    let files = fs::read_dir(data.join("shard-0")).unwrap();
+    let mut paths = files.map(|it| it.unwrap().path());
+    let start = &payload(number)[..16];
+    paths.any(|path| {
+        path != data.join(TAIL) && (fs::read(path).unwrap().windows(16)).any(|it| it == start)
+    })
+}
+
+#[test]
+fn entries_that_are_acked_before_their_write_are_skipped_and_a_kill_keeps_those_after_them() {
+    let Some(mut mapped) = Mapped::open() else {
+        return;
+    };
+    let mut consumer = mapped.subscribe(SubscriptionKind::Exclusive);
+    let first = stream_acked(&mut mapped, &mut consumer, 10);
+    assert!(mapped.send());
+    (mapped.driver.run_until(consumer.begin_flush_acks())).unwrap();
+    assert!(mapped.send());
+    let copy = mapped.copy();
+    let logged = Vec::from_iter((first..first + 12).filter(|&it| is_in_log(&copy, it)));
+    assert_eq!(logged, [first + 10]);
+    assert_eq!(mapped.recover(&copy), [first + 10, first + 11]);
+
+    let start = InitialPosition::At(mapped.sent[first]);
+    let reader = mapped.topic.reader(start).fail_on_gap().begin();
+    let error = mapped.driver.run_until(reader).unwrap_err();
+    assert!(matches!(error, SubscribeError::Gap { .. }), "{error}");
+}
+
+#[test]
+fn nothing_is_skipped_that_a_retention_a_view_or_another_subscription_keeps() {
+    let keepers: [fn(&mut Mapped); 3] = [
+        |it| {
+            let retention = Retention {
+                retention_time_in_minutes: -1,
+                retention_size_in_mb: -1,
+            };
+            let policy = Policy {
+                retention,
+                ..Policy::default()
+            };
+            (it.driver.run_until(it.topic.begin_set_policy(&policy))).unwrap();
+        },
+        |it| {
+            it.driver
+                .run_until(it.topic.begin_set_compaction(true))
+                .unwrap()
+        },
+        |it| {
+            let other = it
+                .topic
+                .begin_create_subscription("other", InitialPosition::Latest);
+            it.driver.run_until(other).unwrap();
+        },
+    ];
+    for keep in keepers {
+        let Some(mut mapped) = Mapped::open() else {
+            return;
+        };
+        keep(&mut mapped);
+        let mut consumer = mapped.subscribe(SubscriptionKind::Exclusive);
+        let first = stream_acked(&mut mapped, &mut consumer, 10);
+        (mapped.driver.run_until(consumer.begin_flush_acks())).unwrap();
+        let copy = mapped.copy();
+        assert!((first..first + 10).all(|it| is_in_log(&copy, it)));
+    }
 }

@@ -43,7 +43,7 @@ const ACK_SPARES: usize = 2;
 pub(crate) struct LocalDisk {
     driver: Disk,
     router: CommitRouter,
-    write_router: WriteRouter,
+    pub(super) write_router: WriteRouter,
     /// The folders of all shards, by index.
     folders: Arc<[AnchoredPath]>,
     /// The folder of this shard.

@@ -83,6 +83,13 @@ impl Backend {
         }
     }
 
+    /// Sets whether the shard has memory topics, which [no write may hold up](write_route).
+    pub(crate) fn set_has_memory_topics(&mut self, has_any: bool) {
+        if let Device::Local(disk) = &mut self.device {
+            disk.write_router.set_has_memory_topics(has_any);
+        }
+    }
+
     /// Starts a log operation. It may complete immediately.
     pub(crate) fn submit(&mut self, op: DiskOp, now_ns: u64, metrics: &mut ShardMetrics) {
         let Some(op) = self.gate.admit(op) else {

@@ -3,6 +3,9 @@
 //! Such a write usually takes microseconds, so the shard makes it itself and saves two wake-ups. But it can wait
 //! for the disk: on btrfs behind a sync of the same file, and on ext4 behind a commit of the journal. A stalled
 //! disk would then stop the whole shard, with its memory topics and requests.
+//!
+//! A slow sync is a sign of such a stall, but a write can meet the stall before that shows. Memory topics must not
+//! depend on the disk at all, so a shard that has any makes no write itself.
 
 /// A sync that takes this long shows that the disk may have stalled.
 const OVERDUE_NS: u64 = 50_000_000;
@@ -13,6 +16,7 @@ pub(super) struct WriteRouter {
     patience_ns: u64,
     /// From when writes go to the pool.
     pool_from_ns: u64,
+    has_memory_topics: bool,
 }
 
 impl WriteRouter {
@@ -20,6 +24,7 @@ impl WriteRouter {
         WriteRouter {
             patience_ns: if do_syncs_block_writes { 0 } else { OVERDUE_NS },
             pool_from_ns: u64::MAX,
+            has_memory_topics: false,
         }
     }
 
@@ -28,8 +33,12 @@ impl WriteRouter {
         self.pool_from_ns = began_ns.map_or(u64::MAX, |it| it.saturating_add(self.patience_ns));
     }
 
+    pub(super) fn set_has_memory_topics(&mut self, has_any: bool) {
+        self.has_memory_topics = has_any;
+    }
+
     pub(super) fn uses_pool(&self, now_ns: u64) -> bool {
-        now_ns >= self.pool_from_ns
+        self.has_memory_topics || now_ns >= self.pool_from_ns
     }
 }
 
@@ -38,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_use_the_pool_only_while_a_sync_can_hold_them_up() {
+    fn writes_use_the_pool_beside_memory_topics_and_while_a_sync_can_hold_them_up() {
         for (is_blocking, expected) in [(false, [false, true]), (true, [true, true])] {
             let mut router = WriteRouter::new(is_blocking);
             let routes = |it: &WriteRouter| [5, 5 + OVERDUE_NS].map(|ns| it.uses_pool(ns));
@@ -46,6 +55,8 @@ mod tests {
             assert_eq!(routes(&router), expected);
             router.set_sync_began(None);
             assert_eq!(routes(&router), [false, false]);
+            router.set_has_memory_topics(true);
+            assert_eq!(routes(&router), [true, true]);
         }
     }
 }

@@ -9,10 +9,6 @@ use crate::cache::pool::{class_bytes, class_for};
 use crate::cache::record::{Origin, SharedBlock, label_of};
 use crate::format::tail::{BLOCKS, HEADER_WORDS, Owner, block_capacities};
 
-/// Producers notify the shard after this much of a tail, so that it copies no more at once. Without a CPU
-/// of its own, it holds up a sender or a receiver for that long: about 80 us.
-const COPY_BYTES: usize = 64 << 10;
-
 #[derive(Debug, Default)]
 pub(crate) struct MappedBlocks {
     /// In the order of [`BLOCKS`], each with the latest last. Handles and deliveries may still hold
@@ -50,7 +46,7 @@ impl MappedBlocks {
     pub(crate) fn take(
         &mut self,
         class: u8,
-        mut origin: Origin,
+        origin: Origin,
         owner: Owner,
     ) -> Option<Arc<EntryBuf>> {
         let released = &mut self.released[index_of(class)?];
@@ -58,12 +54,22 @@ impl MappedBlocks {
         let free = (released.iter_mut()).rposition(|it| unshared_block(it).is_some())?;
         let mut buf = released.remove(free);
         let (block, ledger) = (unshared_block(&mut buf)?, origin.zero.ledger);
-        let blocks_per_copy = COPY_BYTES.div_ceil(class_bytes(class)) as u64;
-        origin.is_refill_due |= origin.number.is_multiple_of(blocks_per_copy);
         block.reset(origin);
         self.last_serial += 1;
         label_of(block)?.assign(self.last_serial, owner, ledger);
         Some(buf)
+    }
+
+    /// Returns whether less than a quarter of the blocks of some size are free.
+    pub(crate) fn is_short(&self) -> bool {
+        (self.released.iter().zip(BLOCKS)).any(|(free, (_, count))| free.len() < count / 4)
+    }
+
+    /// Returns whether a topic may keep a block of `class` whose entries are in the log. Only the large blocks
+    /// of a stream are worth that, and a topic that stays idle afterwards must leave enough for the others.
+    pub(crate) fn can_spare(&self, class: u8) -> bool {
+        let large = BLOCKS.len() - 1;
+        index_of(class) == Some(large) && self.released[large].len() > BLOCKS[large].1 / 3 * 2
     }
 
     /// Takes back a block whose entries are in the log, or are no longer wanted.

@@ -28,7 +28,6 @@ use crate::cache::reserve::Reserves;
 use crate::cache::tail_limit::TailLimit;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
-use crate::format::tail::Owner;
 use crate::page::PageBuf;
 use crate::stats::LogStats;
 
@@ -147,7 +146,7 @@ impl FrozenBuf {
             BufKind::Memory(class) => class_charge(class),
             BufKind::Shared(class) => shared_charge(class),
             BufKind::Condensed(overhead) => condensed_charge(&self.entries, overhead),
-            BufKind::Reserved | BufKind::Continued => 0,
+            BufKind::Reserved | BufKind::Continued | BufKind::Mapped(_) => 0,
             BufKind::SharedStored(_) | BufKind::TailCache(_) | BufKind::Read => 0,
         }
     }
@@ -323,28 +322,13 @@ impl Cache {
         })
     }
 
-    pub(crate) fn set_mapped(&mut self, blocks: MappedBlocks) {
-        self.mapped = Some(Box::new(blocks));
-    }
-
-    pub(crate) fn has_mapped(&self) -> bool {
-        self.mapped.is_some()
-    }
-
-    /// Like [`Cache::take_spare`], for a block of the tail file.
-    pub(crate) fn take_mapped(&mut self, class: u8, origin: Origin, owner: Owner) -> Option<Spare> {
-        let entries = self.mapped.as_mut()?.take(class, origin, owner)?;
-        let kind = BufKind::Shared(class);
-        Some(Spare { entries, kind })
-    }
-
     /// Registers a spare block as the one that holds the entries from `first` on.
     pub(crate) fn use_spare(&mut self, spare: Spare, first: u64) -> FrozenBuf {
         let Spare { entries, mut kind } = spare;
         if entries.shared_block().header().is_reserved {
             kind = BufKind::Reserved;
             self.reserves.on_used(&entries);
-        } else if let (BufKind::Shared(class), None) = (kind, entries.shared_block().label()) {
+        } else if let BufKind::Shared(class) = kind {
             self.spare_bytes -= shared_charge(class);
         }
         FrozenBuf {
@@ -438,6 +422,7 @@ impl Cache {
             self.eviction.remove(node);
         } else if let BufKind::Shared(_)
         | BufKind::SharedStored(_)
+        | BufKind::Mapped(_)
         | BufKind::Reserved
         | BufKind::Continued = buf.kind
         {
@@ -452,16 +437,17 @@ impl Cache {
             return;
         }
         entries.link(None);
-        if let BufKind::SharedStored(class) = kind {
-            self.pinned_bytes -= shared_charge(class);
-            return self.pool.put(entries, kind);
-        }
-        let BufKind::Shared(class) = kind else {
-            return self.reserves.put(entries);
-        };
-        match (&mut self.mapped, entries.shared_block().label()) {
-            (Some(mapped), Some(_)) => mapped.put(entries, class),
-            _ => self.pool.put(entries, BufKind::Shared(class)),
+        match kind {
+            BufKind::SharedStored(class) => {
+                self.pinned_bytes -= shared_charge(class);
+                self.pool.put(entries, kind);
+            }
+            BufKind::Mapped(class) => {
+                let mapped = self.mapped.as_mut().expect("it came from there");
+                mapped.put(entries, class);
+            }
+            BufKind::Reserved => self.reserves.put(entries),
+            _ => self.pool.put(entries, kind),
         }
     }
 

@@ -97,13 +97,15 @@ struct Lent {
 /// The use of a buffer, which determines how it is accounted and recycled.
 ///
 /// No variant has more than a byte, so that it is passed in two registers without being unpacked. The
-/// first four are adjacent, so that one comparison tells them from the usual buffers.
+/// first five are adjacent, so that one comparison tells them from the usual buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BufKind {
     /// A block of a shared tail, with the size class.
     Shared(u8),
     /// Likewise, of a durable topic.
     SharedStored(u8),
+    /// Likewise, in the tail file. It is charged nothing, and never reaches the pool.
+    Mapped(u8),
     /// A block of a topic's reserve. It is charged nothing, and never reaches the pool.
     Reserved,
     /// An earlier run of a condensed buffer. It is charged nothing, and never reaches the pool.
@@ -450,7 +452,7 @@ impl BufPool {
                 class
             }
             BufKind::TailCache(class) => class,
-            BufKind::Condensed(_) | BufKind::Continued | BufKind::Reserved => {
+            BufKind::Condensed(_) | BufKind::Continued | BufKind::Reserved | BufKind::Mapped(_) => {
                 self.recycled_backlog += charge(&buf, kind);
                 return Ok(());
             }
@@ -507,7 +509,7 @@ fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
         BufKind::Memory(class) | BufKind::TailCache(class) => class_charge(class),
         BufKind::Shared(class) | BufKind::SharedStored(class) => shared_charge(class),
         BufKind::Condensed(overhead) => condensed_charge(buf, overhead),
-        BufKind::Continued | BufKind::Reserved => 0,
+        BufKind::Continued | BufKind::Reserved | BufKind::Mapped(_) => 0,
         BufKind::Read => buf.capacity() as u64,
     }
 }

@@ -1,4 +1,4 @@
-//! The shared tails of `Written` topics: their blocks, and the copying of their entries to the log.
+//! Puts the shared tails of `Written` topics into the tail file.
 
 use pelton_rings::LentMemory;
 
@@ -6,7 +6,6 @@ use crate::cache::mapped::MappedBlocks;
 use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::page::PAGE_BYTES;
-use crate::topic::Reconciled;
 
 /// Stores to each page. The first store to a clean page of a mapped file faults, even if it is mapped.
 fn touch(words: &mut [u64]) {
@@ -59,45 +58,5 @@ impl Log {
     #[must_use]
     pub fn has_unwritten_appends(&self) -> bool {
         (self.store.as_ref()).is_some_and(|it| self.last_mapped > it.writer().entries_written())
-    }
-
-    /// Lets go of a durable topic's blocks that are written, except for those from the ordinal `needed_from` on.
-    /// A grant of a lease lowers that until the next call.
-    pub fn keep_blocks_from(&mut self, slot: TopicSlot, needed_from: u64) {
-        let (state, cache) = self.topics.with_cache(slot);
-        if let Some(mapped) = state.mapped_mut() {
-            mapped.needed_from = needed_from;
-        }
-        state.release_blocks(cache);
-        if let Some(tail) = state.watermarked_mut() {
-            tail.needed_from = needed_from;
-            state.unpin_blocks(slot, cache);
-            self.topics.evict_tail_cache();
-        }
-    }
-
-    /// Appends the entries that reconciling has found in mapped blocks. They have their receipts,
-    /// so they cannot be refused.
-    #[inline(never)]
-    pub(super) fn copy_reconciled(&mut self, slot: TopicSlot, reconciled: &Reconciled) {
-        let mut next = self.end(slot);
-        let end = next + reconciled.entries;
-        while next < end {
-            let run = self.tail_run(slot, next, u32::MAX);
-            let (block, first, count) = run.expect("the entries are not written yet");
-            let writer = self.store.as_mut().expect("it is durable").writer_mut();
-            for at in first..first + count {
-                // The records are in the cache of the producer's CPU.
-                block.shared_block().prefetch(at + 8);
-                let meta = block.meta(at);
-                let entry = meta.to_published(block.body(at));
-                let appended = writer.append(&mut self.topics, slot, &entry, meta.appended_ns);
-                debug_assert_eq!(appended.position, meta.position);
-                self.last_mapped = appended.ticket;
-            }
-            next += u64::from(count);
-            self.topics.get_or_default(slot).set_all_ready();
-        }
-        self.stored_tails().reserve_for_blocks(slot);
     }
 }

@@ -176,6 +176,12 @@ impl Log {
         self.topics.open(key, durability)
     }
 
+    /// Returns whether any open topic is not durable.
+    #[must_use]
+    pub fn has_memory_topics(&self) -> bool {
+        self.topics.has_any_in_memory()
+    }
+
     /// Returns the key of the topic that has a slot, or that had it last.
     #[must_use]
     pub fn topic_key(&self, slot: TopicSlot) -> TopicKey {

@@ -53,11 +53,9 @@ impl Log {
     fn reconcile(&mut self, slot: TopicSlot, closes: bool) -> Reconciled {
         let (state, cache) = self.topics.with_cache(slot);
         let reconciled = state.reconcile_tail(closes, cache);
-        if state.mapped().is_some() {
-            self.copy_reconciled(slot, &reconciled);
-        } else if state.watermarked().is_some() {
-            self.stored_tails()
-                .commit_reconciled(slot, reconciled.entries);
+        if state.stored_tail().is_some() {
+            let mapped = (self.stored_tails()).commit_reconciled(slot, reconciled.entries);
+            self.last_mapped = self.last_mapped.max(mapped);
         }
         reconciled
     }
@@ -79,8 +77,8 @@ impl Log {
         let (state, cache) = self.topics.with_cache(slot);
         cache.pool_mut().poll_lent();
         cache.credit_recycled(&mut self.events);
-        let has_spare = (state.tail_buffers_mut()).refill_tail(room_bytes, now_ns, cache);
-        if state.tail_buffers_mut().take_awaited() {
+        let has_spare = (state.buffers_mut()).refill_tail(room_bytes, now_ns, cache);
+        if state.buffers_mut().take_awaited() {
             self.topics.announce_later(slot);
         }
         self.stored_tails().reserve_for_blocks(slot);
@@ -96,7 +94,7 @@ impl Log {
         ordinal: u64,
         max_entries: u32,
     ) -> Option<(Arc<EntryBuf>, u32, u32)> {
-        let buf = self.topics.get(slot)?.tail_buffers().get(ordinal)?;
+        let buf = self.topics.get(slot)?.buffers().get(ordinal)?;
         let count = ((buf.end() - ordinal) as u32).min(max_entries);
         Some((Arc::clone(buf.entries()), buf.slot_of(ordinal), count))
     }
@@ -107,33 +105,33 @@ impl Log {
     pub fn watch_tail(&self, slot: TopicSlot) -> bool {
         self.topics
             .get(slot)
-            .is_some_and(|it| it.tail_buffers().watch_tail())
+            .is_some_and(|it| it.buffers().watch_tail())
     }
 
     /// Returns whether an open tail has something to reconcile.
     #[inline]
     #[must_use]
     pub fn has_unreconciled_appends(&self, slot: TopicSlot) -> bool {
-        (self.topics.get(slot)).is_some_and(|it| it.tail_buffers().has_unreconciled_appends())
+        (self.topics.get(slot)).is_some_and(|it| it.buffers().has_unreconciled_appends())
     }
 
     /// Returns how much memory an open tail has for its rate.
     #[must_use]
     pub fn tail_size(&self, slot: TopicSlot, now_ns: u64) -> TailSize {
-        (self.topics.get(slot)).map_or(TailSize::Least, |it| it.tail_buffers().tail_size(now_ns))
+        (self.topics.get(slot)).map_or(TailSize::Least, |it| it.buffers().tail_size(now_ns))
     }
 
     /// Returns the state of a topic's tail, if that is open.
     #[must_use]
     #[inline(always)]
     pub fn tail_view(&self, slot: TopicSlot) -> Option<TailView> {
-        self.topics.get(slot)?.tail_buffers().tail_view()
+        self.topics.get(slot)?.buffers().tail_view()
     }
 
     /// Returns the number of read leases that a topic's tail can still grant.
     #[must_use]
     pub fn free_leases(&self, slot: TopicSlot) -> usize {
-        (self.topics.get(slot)).map_or(0, |it| it.tail_buffers().free_leases())
+        (self.topics.get(slot)).map_or(0, |it| it.buffers().free_leases())
     }
 
     /// Grants a read lease on the entries from the live `ordinal` on. The topic must not be trimmed
@@ -144,11 +142,9 @@ impl Log {
     #[must_use]
     pub fn grant_lease(&mut self, slot: TopicSlot, ordinal: u64, rules: LeaseRules) -> LeaseReader {
         let topic = self.topics.get_or_default(slot);
-        if let Some(mapped) = topic.mapped_mut() {
-            mapped.needed_from = mapped.needed_from.min(ordinal);
-        } else if let Some(tail) = topic.watermarked_mut() {
-            tail.needed_from = tail.needed_from.min(ordinal);
+        if let Some(tail) = topic.stored_tail_mut() {
+            tail.leased_from = tail.leased_from.min(ordinal);
         }
-        topic.tail_buffers().grant_lease(ordinal, rules)
+        topic.buffers().grant_lease(ordinal, rules)
     }
 }

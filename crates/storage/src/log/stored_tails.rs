@@ -1,16 +1,11 @@
-//! The shared tails of durable topics: the log space that their blocks reserve, and their watermarks.
+//! The shared tails of durable topics: the log space that their blocks reserve, the commits of their entries,
+//! and their watermarks.
 
-use crate::entry::TopicSlot;
+use crate::entry::{Ticket, TopicSlot};
 use crate::log::Log;
 use crate::options::Options;
 use crate::store::Store;
 use crate::topic::table::Topics;
-
-/// A mapped tail that runs out of spares closes, and its consumer gets a new lease only when it has caught up.
-/// Until then a turn gives it one window, but could take several times as much from the reopened tail. So
-/// that offers only a large block and its spare meanwhile, for at most [`CATCH_UP_NS`].
-const CATCH_UP_BYTES: u64 = 128 << 10;
-const CATCH_UP_NS: u64 = 1_000_000_000;
 
 /// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
 /// most 30 bytes longer than its record, and a block has a cell for every 64 bytes.
@@ -41,39 +36,54 @@ impl Log {
 impl StoredTails<'_> {
     /// Returns the capacity that a topic's open blocks may have, including those that are offered.
     pub(super) fn tail_room(&self, slot: TopicSlot) -> u64 {
-        let (Some(topic), Some(store)) = (self.topics.get(slot), &self.store) else {
+        let tail = self.topics.get(slot).and_then(|it| it.stored_tail());
+        let (Some(tail), Some(store)) = (tail, &self.store) else {
             return u64::MAX;
         };
-        let room = |reserved| (store.tail_room()).map_or(0, |bytes| reserved + bytes / 3 * 2);
-        match (topic.mapped(), topic.watermarked()) {
-            (Some(it), _) if store.now_ns() < it.catch_up_ns && !it.has_lessee() => {
-                room(it.reserved_bytes).min(CATCH_UP_BYTES)
-            }
-            (Some(it), _) => room(it.reserved_bytes),
-            (_, Some(it)) => room(it.reserved_bytes),
-            _ => u64::MAX,
-        }
+        (store.tail_room()).map_or(0, |bytes| tail.reserved_bytes + bytes / 3 * 2)
     }
 
     /// Brings the log space that is reserved for a topic's open blocks up to date.
     pub(super) fn reserve_for_blocks(&mut self, slot: TopicSlot) {
-        let Some((topic, store)) = self.topics.get_mut(slot).zip(self.store.as_mut()) else {
-            return;
-        };
-        let mut reserve = |reserved_bytes: &mut u64, offered| {
-            let before = std::mem::replace(reserved_bytes, offered);
-            store.replace_tail_bytes(log_bytes(before), log_bytes(offered));
-            offered == 0 && (1..CATCH_UP_BYTES).contains(&before)
-        };
-        if let Some(mapped) = topic.mapped_mut() {
-            let has_run_out = reserve(&mut mapped.reserved_bytes, mapped.blocks.offered_bytes());
-            if has_run_out && mapped.has_lessee() {
-                mapped.catch_up_ns = store.now_ns().saturating_add(CATCH_UP_NS);
-            }
-        } else if topic.watermarked().is_some() {
+        let topic = self
+            .topics
+            .get_mut(slot)
+            .filter(|it| it.stored_tail().is_some());
+        if let Some((topic, store)) = topic.zip(self.store.as_mut()) {
             let offered = topic.buffers().offered_bytes();
-            let tail = topic.watermarked_mut().expect("it was just read");
-            reserve(&mut tail.reserved_bytes, offered);
+            let tail = topic.stored_tail_mut().expect("it was just read");
+            let before = std::mem::replace(&mut tail.reserved_bytes, offered);
+            store.replace_tail_bytes(log_bytes(before), log_bytes(offered));
+        }
+    }
+
+    /// Unpins a topic's blocks that are in the log, except for those from the ordinal `leased_from` on. A grant of
+    /// a lease lowers that until the next call. Only the entries from `unacked_from` on are worth caching.
+    pub fn keep_blocks(&mut self, slot: TopicSlot, leased_from: u64, unacked_from: u64) {
+        if let Some(tail) = self
+            .topics
+            .get_mut(slot)
+            .and_then(|it| it.stored_tail_mut())
+        {
+            (tail.leased_from, tail.unacked_from) = (leased_from, unacked_from);
+            self.topics.unpin_blocks(slot);
+        }
+    }
+
+    /// [Trims](Log::trim) a topic with an open mapped tail at once, and leaves the entries before `end` out of the
+    /// log as far as they are not written. Does nothing if all of them are, or if the log needs them.
+    pub fn skip(&mut self, slot: TopicSlot, end: u64) {
+        let topic = self.topics.get(slot);
+        let can_skip =
+            topic.is_some_and(|it| it.can_skip() && (it.written() + 1..=it.end()).contains(&end));
+        if let Some(store) = self
+            .store
+            .as_mut()
+            .filter(|it| can_skip && it.is_writable())
+        {
+            store.writer_mut().skip(self.topics, slot, end);
+            let (topic, cache) = self.topics.with_cache(slot);
+            topic.skip(end, cache, store.segments_mut());
         }
     }
 
@@ -102,8 +112,9 @@ impl StoredTails<'_> {
 
     /// Returns whether a refill has found no room only because the disk is behind.
     /// [`LogEvent::Room`](crate::LogEvent::Room) then follows.
-    pub fn await_room(&mut self) -> bool {
-        self.store.as_mut().is_some_and(|it| it.await_tail_room())
+    pub fn await_room(&mut self, slot: TopicSlot) -> bool {
+        self.topics.durability(slot).is_stored()
+            && self.store.as_mut().is_some_and(|it| it.await_tail_room())
     }
 
     /// Counts the open tails, and one that `is_opening`, within the bound on unsynced entries. Returns `false`
@@ -114,12 +125,19 @@ impl StoredTails<'_> {
             .is_none_or(|it| it.writer_mut().allow_for_tails(has_tails, self.options))
     }
 
-    /// Adds the last `entries` of a topic, which reconciling has found, to the next commits.
+    /// Adds the last `entries` of a topic, which reconciling has found, to the next commits. If they are in the
+    /// tail file, it returns the last of those commits, and otherwise 0.
     #[inline(never)]
-    pub(super) fn commit_reconciled(&mut self, slot: TopicSlot, entries: u64) {
+    pub(super) fn commit_reconciled(&mut self, slot: TopicSlot, entries: u64) -> Ticket {
         let (end, store) = (self.topics.get_or_default(slot).end(), self.store.as_mut());
         let writer = store.expect("it is durable").writer_mut();
         writer.append_reconciled(self.topics, slot, end - entries..end);
         self.reserve_for_blocks(slot);
+        let topic = self.topics.get_or_default(slot);
+        if topic.owner().is_none() || entries == 0 {
+            return Ticket(0);
+        }
+        topic.set_all_ready();
+        topic.batch_slot().ticket()
     }
 }

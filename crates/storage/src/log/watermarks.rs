@@ -41,10 +41,9 @@ impl Watermarks<'_> {
         self.topics.get(slot)?.watermarked()?.ready_ns(ordinal)
     }
 
-    /// Returns whether a topic's leases have to end, so that the cache can evict its blocks.
+    /// Returns whether a topic's leases have to end, so that its blocks can be unpinned.
     #[must_use]
     pub fn has_lagging_lessee(&self, slot: TopicSlot) -> bool {
-        self.topics.cache().has_too_many_pinned()
-            && (self.topics.get(slot)).is_some_and(|it| it.has_lagging_lessee())
+        (self.topics.get(slot)).is_some_and(|it| it.has_lagging_lessee(self.topics.cache()))
     }
 }

@@ -16,6 +16,7 @@ impl Stream {
         let mut world = World::new(Options {
             segment_bytes: 8 << 20,
             first_segment_bytes: 8 << 20,
+            tail_bytes: 32 << 20,
             ..small()
         });
         world.log.map_tails(|words| Box::new(vec![0; words]));
@@ -71,6 +72,13 @@ impl Stream {
         (entries, notices)
     }
 
+    fn write_all(&mut self) {
+        for _ in 0..8 {
+            self.world.now_ns += 1_000;
+            self.turn();
+        }
+    }
+
     /// Unlike [`World::turn`], this allows any number of writes.
     fn turn(&mut self) {
         let World {
@@ -84,7 +92,7 @@ impl Stream {
 }
 
 #[test]
-fn each_large_block_notifies_the_shard_and_a_turn_writes_what_it_has_copied() {
+fn each_large_block_notifies_the_shard_and_a_turn_writes_what_it_has_found() {
     let mut stream = Stream::grown();
     for _ in 0..3 {
         let (entries, notices) = stream.fill();
@@ -92,29 +100,59 @@ fn each_large_block_notifies_the_shard_and_a_turn_writes_what_it_has_copied() {
         stream.turn();
         let log = &stream.world.log;
         let unwritten_bytes = 256 * (log.end(SLOT) - log.written_end(SLOT));
-        assert!(unwritten_bytes <= 320 << 10, "{unwritten_bytes}");
+        // One closed block and the open one may wait for the next turn.
+        assert!(unwritten_bytes <= 512 << 10, "{unwritten_bytes}");
     }
 }
 
 #[test]
-fn a_tail_that_has_run_out_offers_little_until_its_lessee_is_back_or_a_second_has_passed() {
-    let ends: [fn(&mut World); 2] = [
-        |world| world.log.keep_blocks_from(SLOT, world.log.end(SLOT)),
-        |world| world.now_ns += 1_000_000_000,
-    ];
-    for end in ends {
-        let mut stream = Stream::grown();
+fn skipped_entries_are_not_written_and_their_blocks_notify_the_shard_rarely() {
+    let mut stream = Stream::grown();
+    stream.write_all();
+    let written = stream.world.log.stats().bytes_written;
+    for round in 0..40 {
+        let (entries, notices) = stream.fill();
+        assert!(
+            entries > 4_000 && (round == 0 || notices <= 3),
+            "{notices} in {entries}"
+        );
         let log = &mut stream.world.log;
-        log.keep_blocks_from(SLOT, log.end(SLOT));
-        log.close_tail(SLOT);
-        log.keep_blocks_from(SLOT, u64::MAX);
-        assert!(stream.open());
-        for _ in 0..8 {
-            assert!(stream.fill().0 < 600);
-            stream.turn();
-        }
-        end(&mut stream.world);
-        stream.turn();
-        assert!(stream.fill().0 > 4_000);
+        let end = log.end(SLOT) - 1;
+        log.stored_tails().skip(SLOT, end);
+        assert_eq!(log.first(SLOT), end);
+        stream.write_all();
     }
+    let written = stream.world.log.stats().bytes_written - written;
+    assert!(written < 1 << 20, "{written} bytes of 40 MB");
+}
+
+#[test]
+fn a_block_is_copied_only_for_a_subscription_that_lags() {
+    for (unacked_from, is_copied) in [(0, true), (u64::MAX, false)] {
+        let mut stream = Stream::grown();
+        let first = stream.world.log.end(SLOT);
+        // The file does not hold this much, so its blocks have to be used again.
+        for _ in 0..14 {
+            let log = &mut stream.world.log;
+            log.stored_tails().keep_blocks(SLOT, u64::MAX, unacked_from);
+            stream.write_all();
+            assert!(stream.fill().0 > 4_000);
+        }
+        let log = &mut stream.world.log;
+        let copy = log.run(SLOT, first + 30_000, 1);
+        assert_eq!(copy.is_some(), is_copied);
+        assert!(copy.is_none_or(|(buf, at, _)| !buf.is_empty() && buf.body(at) == [7; 192]));
+    }
+}
+
+#[test]
+fn a_lessee_that_lags_has_to_give_way_before_the_blocks_run_out() {
+    let mut stream = Stream::grown();
+    let first = stream.world.log.end(SLOT);
+    while !stream.world.log.watermarks().has_lagging_lessee(SLOT) {
+        (stream.world.log.stored_tails()).keep_blocks(SLOT, first, first);
+        assert!(stream.fill().0 > 4_000);
+        stream.write_all();
+    }
+    assert!(stream.world.log.end(SLOT) - first > 25_000);
 }

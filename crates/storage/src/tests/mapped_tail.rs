@@ -99,20 +99,26 @@ impl Run {
         let tail = self.appenders[0].tail();
         if log.tail_view(slot).is_some() || log.open_tail(slot, tail, opening, now_ns) {
             log.reconcile_tail(slot);
-            log.keep_blocks_from(slot, u64::MAX);
+            log.stored_tails().keep_blocks(slot, u64::MAX, 0);
             log.refill_tail(slot, u64::MAX, now_ns);
         }
     }
 
     fn step(&mut self, rng: &mut Rng) {
         self.world.now_ns += 5_000_000;
-        match rng.below(16) {
+        match rng.below(18) {
             0..4 => (0..rng.below(12)).for_each(|_| self.send(rng.index(2))),
             4..8 => self.renew(),
             8..11 => self.world.turn(),
             11..13 => self.world.complete(rng.index(2)),
             13 => self.world.run_until_idle(),
             14 => self.close(),
+            15..17 => {
+                let log = &mut self.world.log;
+                let end = log.end(self.slot).saturating_sub(rng.below(4));
+                log.stored_tails().skip(self.slot, end);
+                self.promised.trimmed = log.first(self.slot) as usize;
+            }
             _ => {
                 let written = self.world.log.written_end(self.slot);
                 self.promised.trimmed = written as usize;

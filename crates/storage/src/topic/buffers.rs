@@ -2,6 +2,7 @@
 
 mod condense;
 mod holes;
+mod pinned;
 mod shared;
 
 use std::collections::VecDeque;

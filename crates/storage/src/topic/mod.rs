@@ -7,12 +7,12 @@ pub(crate) mod dedup;
 pub(crate) mod ids;
 pub(crate) mod index;
 pub(crate) mod ledgers;
-mod mapped;
 pub(crate) mod missing;
 pub(crate) mod positions;
 pub(crate) mod reads;
 pub(crate) mod recovered;
 mod sparse;
+mod stored_tail;
 pub(crate) mod table;
 mod watermarked;
 
@@ -28,9 +28,8 @@ use crate::topic::dedup::Sequences;
 use crate::topic::ids::SentIds;
 use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::{LedgerList, LedgerSpan};
-use crate::topic::mapped::MappedTail;
 use crate::topic::reads::ReadState;
-use crate::topic::watermarked::WatermarkedTail;
+use crate::topic::stored_tail::StoredTail;
 
 pub use buffers::{Condensation, Kept, Opening, Reconciled, TailSize, TailView, Thinned};
 
@@ -66,7 +65,7 @@ impl BatchSlot {
 #[derive(Debug, Default)]
 pub(crate) struct TopicState {
     first: u64,
-    /// End of the entries that have reached the topic's durability in the log.
+    /// End of the entries that have reached the topic's durability in the log, or are skipped.
     written: u64,
     /// Likewise, but including those that are in the tail file only.
     ready: u64,
@@ -77,9 +76,8 @@ pub(crate) struct TopicState {
     totals: Totals,
     ledgers: LedgerList,
     buffers: Buffers,
-    /// A durable topic that has a shared tail, open or not, has one of these.
-    mapped: Option<Box<MappedTail>>,
-    watermarked: Option<Box<WatermarkedTail>>,
+    /// Present if it is durable and has a shared tail, open or not.
+    stored_tail: Option<Box<StoredTail>>,
     index: Index,
     cursors: Cursors,
     sequences: Sequences,
@@ -274,35 +272,24 @@ impl TopicState {
     }
 
     /// Counts the entries that were appended to the shared tail, after closing it if `closes`. Those
-    /// of a mapped tail become part of the topic only when the caller copies them, and those of one with a
-    /// watermark must be [indexed](TopicState::index_appended).
+    /// of a durable topic must then be [indexed](TopicState::index_appended).
     pub(crate) fn reconcile_tail(&mut self, closes: bool, cache: &mut Cache) -> Reconciled {
-        let blocks = (self.mapped.as_mut()).map_or(&mut self.buffers, |it| &mut it.blocks);
         let reconciled = match closes {
-            true => blocks.close_tail(self.totals, &mut self.sequences, cache),
-            false => blocks.reconcile_tail(self.totals, &mut self.sequences, cache),
+            true => (self.buffers).close_tail(self.totals, &mut self.sequences, cache),
+            false => (self.buffers).reconcile_tail(self.totals, &mut self.sequences, cache),
         };
-        if self.mapped.is_some() {
-            return reconciled;
-        }
         self.end += reconciled.entries;
         self.next = self.next.nth(reconciled.entries);
         self.totals.messages = self.totals.messages.wrapping_add(reconciled.messages);
         self.totals.bytes = self.totals.bytes.wrapping_add(reconciled.bytes);
         if closes {
-            self.buffers.trim(self.first, cache);
+            self.buffers.trim(self.releasable_end(), cache);
         }
         reconciled
     }
 
-    /// Returns the buffers that include the blocks of the shared tail.
-    #[inline]
-    pub(crate) fn tail_buffers(&self) -> &Buffers {
-        self.mapped().map_or(&self.buffers, |it| &it.blocks)
-    }
-
-    pub(crate) fn tail_buffers_mut(&mut self) -> &mut Buffers {
-        (self.mapped.as_mut()).map_or(&mut self.buffers, |it| &mut it.blocks)
+    pub(crate) fn buffers_mut(&mut self) -> &mut Buffers {
+        &mut self.buffers
     }
 
     /// Starts a ledger span at the position `next`.
@@ -405,14 +392,14 @@ impl TopicState {
             .max(self.first)
     }
 
-    /// Advances `first` and releases the buffers below it.
+    /// Advances `first` to `before`, and releases the buffers below `released`, which is not beyond that.
     #[inline(always)]
-    fn trim_memory(&mut self, before: u64, cache: &mut Cache) {
+    fn trim_memory(&mut self, before: u64, released: u64, cache: &mut Cache) {
         if before <= self.first {
             return;
         }
         self.first = before;
-        self.buffers.trim(before, cache);
+        self.buffers.trim(released, cache);
         if before == self.end {
             self.buffers.clear_open(before, &self.totals);
         }
@@ -434,6 +421,7 @@ impl TopicState {
         }
         self.index.release(before, segments);
         self.reads.trim(before);
-        self.trim_memory(before, cache);
+        let logged = self.stored_tail().map_or(before, |it| it.logged);
+        self.trim_memory(before, before.min(logged), cache);
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct Topics {
     /// Not a slab: a vacant row keeps its generation and reads as an empty topic.
     rows: Vec<Topic>,
     vacant: Vec<TopicSlot>,
+    /// The number of open topics that are not durable.
+    in_memory: u32,
     unopened: RecoveredTopics,
     cache: Cache,
     next_ledger: u64,
@@ -99,6 +101,7 @@ impl Topics {
         Topics {
             rows: Vec::new(),
             vacant: Vec::new(),
+            in_memory: 0,
             unopened,
             cache: Cache::new(
                 pool,
@@ -137,6 +140,7 @@ impl Topics {
             topic.description = recovered.description().cloned().map(Box::new);
             topic.state = recovered.open(self.id_seed).map(Box::new);
         }
+        self.in_memory += u32::from(!durability.is_stored());
         let Some(slot) = self.vacant.pop() else {
             self.rows.push(topic);
             return TopicSlot(self.rows.len() as u32 - 1);
@@ -160,10 +164,7 @@ impl Topics {
             if let Some(segments) = segments {
                 state.index.release(state.end, segments);
             }
-            state.trim_memory(state.end, &mut self.cache);
-            if let Some(mapped) = &mut state.mapped {
-                mapped.blocks.trim(state.end, &mut self.cache);
-            }
+            state.buffers.trim(state.end, &mut self.cache);
             state.buffers.discard_open(durable, self.cache.pool_mut());
         }
         self.cache.remove_reserve(slot);
@@ -193,9 +194,14 @@ impl Topics {
     fn vacate(&mut self, slot: TopicSlot) -> Option<Box<TopicState>> {
         self.vacant.push(slot);
         let topic = &mut self.rows[slot.0 as usize];
+        self.in_memory -= u32::from(!topic.durability.is_stored());
         topic.generation = topic.generation.wrapping_add(1);
         topic.description = None;
         topic.state.take()
+    }
+
+    pub(crate) fn has_any_in_memory(&self) -> bool {
+        self.in_memory > 0
     }
 
     pub(crate) fn unopened(&self) -> &RecoveredTopics {
@@ -346,18 +352,16 @@ impl Topics {
     ) -> bool {
         let is_stored = self.durability(slot).is_stored();
         let (state, cache) = self.with_cache(slot);
-        let owner = state.mapped().map(|it| it.owner);
+        let owner = state.owner();
         // After a crash, a mapped entry must not follow one that was lost.
         let is_mapped = is_stored && !tail.has_watermark();
         if !state.has_ledger() || is_mapped && (owner.is_none() || state.ready < state.end) {
             return false;
         }
-        if !is_mapped {
-            state.buffers.freeze(slot, is_stored, false, cache);
-            state.buffers.discard_open(is_stored, cache.pool_mut());
-        }
+        state.buffers.freeze(slot, is_stored, false, cache);
+        state.buffers.discard_open(is_stored, cache.pool_mut());
         let end = (state.end, state.next, state.totals);
-        (state.tail_buffers_mut()).open_tail(tail, (opening, slot, owner), end, now_ns, cache)
+        (state.buffers).open_tail(tail, (opening, slot, owner), end, now_ns, cache)
     }
 
     #[inline(always)]
@@ -606,7 +610,7 @@ impl Topics {
         let Some(state) = &mut row.state else { return };
         let before = before.min(state.end);
         if !row.durability.is_stored() {
-            state.trim_memory(before, &mut self.cache);
+            state.trim_memory(before, before, &mut self.cache);
             if before == state.end && self.emptied != Some(slot) {
                 self.set_emptied(Some(slot));
             }
@@ -645,8 +649,7 @@ impl Topics {
             // Only a `Written` topic has a mapped tail, so its entries are now synced.
             return state.note_synced(end);
         }
-        state.written = end;
-        state.release_blocks(&mut self.cache);
+        state.written = state.written.max(end);
         if state.ready < end {
             let entries = end - std::mem::replace(&mut state.ready, end);
             if !std::mem::replace(&mut state.ready_queued, true) {
@@ -654,21 +657,32 @@ impl Topics {
             }
             if let Some(tail) = state.watermarked() {
                 tail.advance(end);
-                state.unpin_blocks(topic.slot, &mut self.cache);
                 if self.advanced.last() != Some(&topic) {
                     self.advanced.push(topic);
                 }
             }
-            if entries >= self.stream_entries && state.tail_buffers().tail_view().is_none() {
+            if entries >= self.stream_entries && state.buffers.tail_view().is_none() {
                 events.push_back(LogEvent::Stream(topic.slot));
             }
-        } else if state.mapped.is_some() {
+        } else if state.owner().is_some() {
             // `Ready` would have the shard reconcile the tail and write again, without end.
             events.push_back(LogEvent::Written(topic.slot));
         }
         if state.trim_target > state.first {
             state.trim_stored(state.trim_target, &mut self.cache, segments);
         }
+        if let Some(tail) = &mut state.stored_tail {
+            tail.logged = end;
+            self.unpin_blocks(topic.slot);
+        }
+    }
+
+    /// Unpins the blocks of a stored tail that can be, and makes room for them in the tail cache.
+    #[inline(never)]
+    pub(crate) fn unpin_blocks(&mut self, slot: TopicSlot) {
+        let (state, cache) = self.with_cache(slot);
+        state.unpin_blocks(slot, cache);
+        self.evict_tail_cache();
     }
 
     /// Has the next announcement wake the waiters of a topic's watermark, although it has not advanced.

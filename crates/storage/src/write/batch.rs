@@ -1,11 +1,13 @@
 //! The contents of one future block: entries grouped by topic, ack records and freed segments.
 
+use std::ops::Range;
+
 use crate::entry::{Durability, SubKey, Ticket, TopicKey};
 use crate::format::ack_set::push_fragment;
 use crate::format::attempts::Attempts;
 use crate::format::builder::{
     ACKED_SECTION_BYTES, BlockBuilder, CursorKey, push_acked_section, push_cursor_section,
-    push_sequences_section,
+    push_sequences_section, push_trimmed_section,
 };
 use crate::format::ids::SentId;
 use crate::format::{
@@ -19,7 +21,8 @@ use crate::topic::table::{TopicRef, Topics};
 /// Bytes that a group adds to a block besides its entries.
 pub(super) const GROUP_OVERHEAD_BYTES: usize = SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES;
 
-/// Consecutive entries of one topic and ledger, which are stored as one section.
+/// Consecutive entries of one topic and ledger, which are stored as one section. It is empty if they
+/// are all skipped, and then only advances the topic to its end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
     pub(super) topic: TopicRef,
@@ -242,6 +245,31 @@ impl Batch {
             _ => self.written_bytes += bytes,
         }
         bytes
+    }
+
+    /// Removes the entries of a `Written` topic before the ordinal `end`. Returns their size, which `bytes_of` tells.
+    pub(super) fn skip_entries(
+        &mut self,
+        topic: TopicRef,
+        end: u64,
+        bytes_of: impl Fn(Range<u64>) -> usize,
+    ) -> usize {
+        let mut bytes = 0;
+        for group in self.groups.iter_mut().filter(|it| it.topic == topic) {
+            let count = end.saturating_sub(group.first).min(group.count.into());
+            if count > 0 {
+                bytes += bytes_of(group.first..group.first + count);
+                (group.first, group.count) = (group.first + count, group.count - count as u32);
+            }
+        }
+        self.entry_bytes -= bytes;
+        self.written_bytes -= bytes;
+        bytes
+    }
+
+    /// Records that a `Written` topic has no entries up to `last`. Like its acks, that needs no sync of its own.
+    pub(super) fn push_trimmed(&mut self, topic: TopicKey, last: Position) {
+        push_trimmed_section(self.begin_ack(), topic, last);
     }
 
     /// Adds the id of one of its entries.

@@ -75,8 +75,10 @@ impl Batches {
         !self.closed.is_empty()
     }
 
-    pub(super) fn count_closed(&self) -> usize {
-        self.closed.len()
+    /// Returns whether the closed batches take more than `bytes` together.
+    pub(super) fn do_closed_exceed(&self, bytes: usize) -> bool {
+        let mut sizes = self.closed.iter().map(Batch::encoded_bytes);
+        sizes.try_fold(bytes, usize::checked_sub).is_none()
     }
 
     pub(super) fn bytes_max(&self) -> usize {
@@ -199,6 +201,25 @@ impl Batches {
             let bytes = (self.open).push_entries(topic, group, entries, bytes, durability);
             self.waiting_bytes += bytes as u64;
             ordinals.start += u64::from(count);
+        }
+    }
+
+    /// Takes a topic's entries before the ordinal `end` out of the batches.
+    ///
+    /// The first batch that loses any records that they are trimmed. Recovery would otherwise take the entries
+    /// after them in the tail file for those after a gap.
+    pub(super) fn skip(&mut self, topics: &Topics, slot: TopicSlot, end: u64) {
+        let (topic, state) = (
+            topics.reference(slot),
+            topics.get(slot).expect("it has entries"),
+        );
+        let mut trimmed = state.ledgers().position(end - 1);
+        for batch in self.closed.iter_mut().chain([&mut self.open]) {
+            let bytes = batch.skip_entries(topic, end, |it| state.index().tail().stored_bytes(it));
+            self.waiting_bytes -= bytes as u64;
+            if let Some(last) = trimmed.take_if(|_| bytes > 0) {
+                batch.push_trimmed(topics.key(slot), last);
+            }
         }
     }
 

@@ -168,7 +168,7 @@ impl Chain {
         batch.encode_records(&mut out, &io.segments);
         part.encode(&mut out, &mut self.footer);
         let (mut entries, mut payload_bytes) = (0, 0);
-        for group in batch.groups() {
+        for group in batch.groups().iter().filter(|it| it.count > 0) {
             let key = topics.key(group.topic.slot());
             // Skipping a removed topic leaves a gap in a ledger that is never read again.
             if let Some(topic) = topics.resolve(group.topic) {

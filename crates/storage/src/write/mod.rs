@@ -329,6 +329,10 @@ impl Writer {
         self.batches.append_reconciled(topics, slot, ordinals);
     }
 
+    pub(crate) fn skip(&mut self, topics: &Topics, slot: TopicSlot, end: u64) {
+        self.batches.skip(topics, slot, end);
+    }
+
     #[inline]
     pub(crate) fn ack(
         &mut self,
@@ -571,7 +575,7 @@ impl Writer {
     /// Returns whether the next block should follow at once, without another turn. A checkpoint part
     /// cannot, because it needs the acks of a whole turn.
     pub(crate) fn is_behind(&self) -> bool {
-        self.batches.count_closed() * self.batches.bytes_max() > BEHIND_BYTES
+        self.batches.do_closed_exceed(BEHIND_BYTES)
             && self.buffered.is_idle()
             && !self.checkpoint.is_active()
     }

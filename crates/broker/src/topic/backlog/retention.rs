@@ -96,8 +96,23 @@ impl Trimmer {
         cx: &mut Ctx,
     ) {
         topic.retained.trim_queued = false;
-        // The log would defer a trim of mapped entries until they are written. By then a seek, a
-        // reader or a move may need them.
+        // With a mapped tail, subscriptions can ack entries that are not written yet. If they all keep up and
+        // nothing else keeps those entries, the log can skip them. It would defer any other trim of them until they
+        // are written, and by then a seek, a reader or a move may need them.
+        if topic.info.durability == Durability::Written
+            && topic.has_open_tail()
+            && !(self.keeps_tails() || topic.policy.retention.keeps())
+            && (topic.retained.pinned, topic.exported_to()) == (None, u64::MAX)
+        {
+            // A subscription that seeks, keeps a compacted view or acks in atomic writes has no lease.
+            let acked = topic.subs_in(subs).map(|it| {
+                let keeps_up = it.is_leased() && it.info().durable && it.estimates().is_empty();
+                it.kept_from().filter(|_| keeps_up)
+            });
+            if let Some(end) = acked.min().flatten() {
+                cx.log.stored_tails().skip(topic.info.slot, end);
+            }
+        }
         let written = cx.log.written_end(topic.info.slot);
         let (mut lowest, mut has_lagging) = (written, false);
         if let Some(pinned) = topic.retained.pinned {

@@ -170,7 +170,7 @@ impl Topic {
         }
         if position.is_none() {
             let lacks_block = (self.tail.as_mut()).is_some_and(|it| it.appender.take_lacks_block());
-            if lacks_block && self.tail.await_room(self.info.id, cx) {
+            if lacks_block && self.tail.await_room(&self.info, cx) {
                 return Err(Refused::NoMemory);
             }
             self.close_tail_for(cause, subs, cx);
@@ -461,12 +461,16 @@ impl Topic {
         // The blocks of a durable topic can be reused or evicted once their entries are written,
         // except for those that lessees still have to read.
         if self.info.durability != Durability::Memory {
-            let needed = open
+            let leased = open
                 .leased
                 .iter()
-                .map(|&id| subs[id].leases().first_leased())
-                .min();
-            (cx.log).keep_blocks_from(self.info.slot, needed.unwrap_or(u64::MAX));
+                .map(|&id| subs[id].leases().first_leased());
+            let unacked = self.subs.iter().map(|&id| subs[id].floor());
+            let (leased, unacked) = (
+                leased.fold(u64::MAX, u64::min),
+                unacked.fold(u64::MAX, u64::min),
+            );
+            (cx.log.stored_tails()).keep_blocks(self.info.slot, leased, unacked);
         }
         if has_moved {
             self.mark_active(cx);
@@ -590,14 +594,12 @@ impl Topic {
                 subs[sub].schedule(cx);
                 break;
             } else if let Err(cause) = self.refill_tail(subs, cx)
-                && !self.tail.await_room(self.info.id, cx)
+                && !self.tail.await_room(&self.info, cx)
             {
                 // There is no memory or quota for a spare block. Entries go through the rings,
                 // where the shard can hold or refuse each one.
                 self.close_tail_for(cause, subs, cx);
-            } else if self.tail.has_watermark()
-                && cx.log.watermarks().has_lagging_lessee(self.info.slot)
-            {
+            } else if self.is_stored() && cx.log.watermarks().has_lagging_lessee(self.info.slot) {
                 self.reclaim_all(ReceiveFallback::Order, subs, cx);
             } else if self.try_renew(tokens, subs, cx) {
                 break;

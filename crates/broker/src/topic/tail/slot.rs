@@ -6,10 +6,11 @@ use std::sync::Arc;
 use pelton_storage::{Appender, Log, SharedTail, Ticket, TopicSlot};
 
 use super::state::{Opened, TailState};
-use crate::api::{Effect, TopicId};
+use crate::api::Effect;
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::Deadline;
+use crate::subscription::TopicInfo;
 use crate::topic::producers::producer::Producer;
 
 /// The tail of a topic that has had a producer of the library.
@@ -83,7 +84,7 @@ pub(in crate::topic) trait TailSlot {
 
     /// Returns whether a tail that has got no spare block can stay open, because a write will make room. It is
     /// renewed then.
-    fn await_room(&mut self, topic: TopicId, cx: &mut Ctx) -> bool;
+    fn await_room(&mut self, topic: &TopicInfo, cx: &mut Ctx) -> bool;
 
     /// Returns the commit that a receipt has to wait for if it stands for a reconciled entry. It is 0 if such an
     /// entry is stored by its append.
@@ -118,12 +119,12 @@ impl TailSlot for Option<Box<Tail>> {
         }
     }
 
-    fn await_room(&mut self, topic: TopicId, cx: &mut Ctx) -> bool {
-        let tail = self.as_mut().filter(|it| it.shared().has_watermark());
-        let Some(tail) = tail.filter(|_| cx.log.stored_tails().await_room()) else {
+    fn await_room(&mut self, topic: &TopicInfo, cx: &mut Ctx) -> bool {
+        let Some(tail) = (self.as_mut()).filter(|_| cx.log.stored_tails().await_room(topic.slot))
+        else {
             return false;
         };
-        (cx.scheduler.tails.awaiting_room).push(topic, &mut tail.awaits_room);
+        (cx.scheduler.tails.awaiting_room).push(topic.id, &mut tail.awaits_room);
         true
     }
 

@@ -13,7 +13,7 @@ use crate::cache::buffer::EntryBuf;
 use crate::cache::mapped;
 use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
 use crate::cache::record::{Credit, Origin, label_of, set_first};
-use crate::cache::{Cache, Spare};
+use crate::cache::{Cache, FrozenBuf, Spare};
 use crate::entry::TopicSlot;
 use crate::format::tail::Owner;
 use crate::page::PAGE_BYTES;
@@ -39,6 +39,10 @@ const REFILL_GAP_NS: u64 = 100_000;
 const REST_NS: u64 = 50_000_000;
 const SHRINK_NS: u64 = 1_000_000_000;
 
+/// Producers notify the shard after this much of a mapped tail, so that it writes no more at once. Without a CPU
+/// of its own, it holds up a sender or a receiver for that long.
+const WRITE_BYTES: usize = 64 << 10;
+
 /// A shared tail while it is open. Its current block is the last of [`Buffers::frozen`].
 #[derive(Debug)]
 pub(super) struct OpenTail {
@@ -62,6 +66,8 @@ pub(super) struct OpenTail {
     has_demand: bool,
     /// Whether producers may be waiting for a spare that it has got, and have yet to be woken.
     is_awaited: bool,
+    /// Whether the log has skipped most of its entries since the last refill.
+    has_skipped: bool,
     /// Whether the topic in `slot` has a reserve.
     has_reserve: bool,
     slot: TopicSlot,
@@ -217,9 +223,14 @@ impl OpenTail {
     }
 
     fn new_block(&self, cache: &mut Cache) -> Option<Spare> {
-        let origin = self.next_origin();
+        let mut origin = self.next_origin();
         match self.owner {
-            Some(owner) => cache.take_mapped(self.class, origin, owner),
+            Some(owner) => {
+                let blocks_per_write = WRITE_BYTES.div_ceil(class_bytes(self.class)) as u64;
+                origin.is_refill_due |=
+                    !self.has_skipped && origin.number.is_multiple_of(blocks_per_write);
+                cache.take_mapped(self.class, origin, owner)
+            }
             None if self.shared.has_watermark() => Some(cache.take_pinned(self.class, origin)),
             None => cache.take_spare(self.class, origin),
         }
@@ -294,6 +305,7 @@ impl Buffers {
             refilled_ns: now_ns.wrapping_sub(REST_NS),
             has_demand: true,
             is_awaited: false,
+            has_skipped: false,
             has_reserve: cache.reserves().bytes_of(slot) > 0,
             slot,
         };
@@ -402,6 +414,7 @@ impl Buffers {
         tail.add_spares(current, &mut room_bytes, |it| {
             (it.spares.len() < most).then(|| it.new_block(cache))?
         });
+        tail.has_skipped = false;
         !tail.spares.is_empty()
     }
 
@@ -424,13 +437,18 @@ impl Buffers {
         blocks.map(|it| it.untouched_bytes()).sum()
     }
 
-    /// Updates the labels of a mapped tail's blocks, and those of its next ones.
-    pub(in crate::topic) fn set_owner(&mut self, owner: Owner) {
+    /// Updates the labels of a mapped tail's blocks from the ordinal `end` on, and those of its next ones.
+    pub(in crate::topic) fn set_owner(&mut self, owner: Owner, end: u64) {
         let spares = self.tail.iter_mut().flat_map(|tail| {
             tail.owner = Some(owner);
             tail.spares.iter().map(Spare::entries)
         });
-        let blocks = spares.chain(self.frozen.iter().map(|it| it.buf.entries()));
+        // The buffers of a long backlog precede the blocks, and need not be visited.
+        let unsynced = self.frozen.iter().rev().map(|it| &it.buf);
+        let unsynced = unsynced
+            .take_while(|it| it.end() >= end)
+            .filter(|it| it.is_mapped());
+        let blocks = spares.chain(unsynced.map(FrozenBuf::entries));
         (blocks.filter_map(|it| label_of(it.shared_block())))
             .for_each(|label| label.set_synced_end(owner.synced_end));
     }
@@ -489,40 +507,11 @@ impl Buffers {
         }
     }
 
-    /// Unpins the blocks from the ordinal `from` on that end before `before`, and returns where the next call
-    /// can start. An open tail keeps them while the cache has room, so that a consumer which is a little behind
-    /// can still get a lease.
-    pub(in crate::topic) fn unpin(
-        &mut self,
-        slot: TopicSlot,
-        mut from: u64,
-        before: u64,
-        cache: &mut Cache,
-    ) -> u64 {
-        let (mut index, is_open) = (
-            self.frozen.partition_point(|it| it.buf.first() < from),
-            self.tail.is_some(),
-        );
-        // The last block of an open tail still grows.
-        while index + usize::from(is_open) < self.frozen.len()
-            && (!is_open || cache.has_too_many_pinned())
-            && let buf = &mut self.frozen[index].buf
-            && buf.end() < before
-        {
-            from = buf.end();
-            if buf.first() == from {
-                cache.release(self.frozen.remove(index).expect("it was just read").buf);
-                continue;
-            }
-            if buf.is_pinned() {
-                cache.unpin(slot, buf);
-            }
-            index += 1;
-        }
+    /// Notes that most entries of a mapped tail are skipped, so that its next blocks need no write of their own.
+    pub(in crate::topic) fn expect_skips(&mut self) {
         if let Some(tail) = &mut self.tail {
-            tail.opened_at = tail.opened_at.max(from);
+            tail.has_skipped = true;
         }
-        from
     }
 
     pub(crate) fn free_leases(&self) -> usize {
@@ -543,7 +532,7 @@ impl Buffers {
     }
 
     /// Ends the appends to an open tail. Returns the bits of the readers that have to be woken.
-    pub(in crate::topic) fn seal_blocks(&self) -> u64 {
+    fn seal_blocks(&self) -> u64 {
         let Some(tail) = &self.tail else { return 0 };
         let (current, end) = self.current();
         let mut sleepers = current.shared_block().seal(end).sleepers;
@@ -589,6 +578,16 @@ impl Buffers {
             last.buf.entries().link(None);
         }
         reconciled
+    }
+}
+
+impl Drop for Buffers {
+    /// A shard that panics does not close its tails. A producer must not get a receipt for an append to the
+    /// tail file that the next engine has not seen.
+    fn drop(&mut self) {
+        if self.tail.as_ref().is_some_and(|it| it.owner.is_some()) {
+            let _sleepers = self.seal_blocks();
+        }
     }
 }
 

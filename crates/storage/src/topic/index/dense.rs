@@ -234,6 +234,13 @@ impl Dense {
         u64::from(location.offset) + (ENTRY_HEADER_BYTES + times) as u64 + u64::from(location.bytes)
     }
 
+    /// Returns the bytes that entries take in a block.
+    pub(crate) fn stored_bytes(&self, ordinals: Range<u64>) -> usize {
+        let payloads = self.totals_from(ordinals.start) - self.totals_from(ordinals.end);
+        let headers = (ordinals.end - ordinals.start) as usize * ENTRY_HEADER_BYTES;
+        payloads.bytes as usize + headers + self.count_timed(ordinals) as usize * times_bytes(true)
+    }
+
     /// Returns an entry's hints. Logarithmic in the number of timed entries.
     #[inline]
     pub(crate) fn hints(&self, ordinal: u64) -> Option<Hints> {

@@ -128,19 +128,25 @@ fallbacks! {
             "the topic's sends go through the shard",
         Consumer = "consumer"
             "the subscription has no consumer, more than 8, or one that is a handler, a reader or a \
-             Pulsar client, or 32 others of the topic are on the fast path",
+             Pulsar client, its pool has company or a topic that waits for writes, or 32 others of the \
+             topic are on the fast path",
         Order = "order"
             "something else comes first: a backlog, a redelivery, a seek, a change of the active \
              consumer, or a key that drains or has no owner",
         Limit = "limit"
             "the subscription is paused, is near a limit, has several Shared consumers with few \
-             permits, or has a rate that is relative, is shared by shards or partitions, or exempts \
-             caught-up consumers",
+             permits, has a pool and a rate, or has a rate that is relative, is shared by shards or \
+             partitions, or exempts caught-up consumers",
         Pending = "pending"
-            "the fast path has ended early several times, and is tried again within 256 deliveries",
+            "the fast path has ended early several times or for an atomic write, and is tried again \
+             within 256 deliveries",
         Request = "request"
             "a request has changed the subscription, or has had its waiting messages dispatched",
         Stalled = "stalled" "a consumer has left its messages waiting for 100 ms",
+        KeyedPool = "keyed_pool" "the subscription has a keyed pool, whose next job the shard chooses",
+        Expiry = "expiry"
+            "the subscription has a pool, and its topic has a TTL or a maximum delivery lag, or gets \
+             messages with deadlines",
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use pelton::Durability::{Memory, Synced};
-use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::Durability::{Memory, Synced, Written};
+use pelton::ReceiveFallback::{Expiry, KeyedPool, Limit};
+use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
 use pelton::{
-    Consumer, Delivery, DispatchRate, EngineMetrics, Message, Policy, ReceiveFallback, SendFallback,
+    Consumer, Delivery, DispatchRate, Engine, EngineMetrics, Message, Policy, ReceiveFallback,
+    SendFallback, SharedConsumer,
 };
 
 use crate::fixture::{Fixture, letters};
@@ -171,4 +173,137 @@ fn a_subscription_names_its_consumers_its_order_or_its_limit() {
     });
     let fallback = fallbacks(&mut fixture);
     assert_eq!(fallback, (None, Some(ReceiveFallback::Limit)));
+}
+
+#[test]
+fn a_pool_names_its_keys_its_expiry_or_its_rate() {
+    let cause = |kind, change: fn(&mut Policy)| {
+        let (mut fixture, mut policy) = (Fixture::new(Memory), Policy::default());
+        change(&mut policy);
+        fixture.set_policy(&policy);
+        let mut pool = open_pool(&mut fixture, kind);
+        run_jobs(&mut fixture, &mut pool, 8);
+        fallbacks(&mut fixture)
+    };
+    assert_eq!(cause(Shared, |_| {}), FAST);
+    let causes = [
+        cause(KeyShared, |_| {}),
+        cause(Shared, |it| it.message_ttl_seconds = 60),
+        cause(Shared, |it| it.max_delivery_lag_millis = 60_000),
+        cause(Shared, |it| {
+            it.subscription_dispatch_rate = DispatchRate::messages_per_second(1_000_000)
+        }),
+    ];
+    let expected = [KeyedPool, Expiry, Expiry, Limit];
+    assert_eq!(causes, expected.map(|it| (None, Some(it))));
+}
+
+fn retain(policy: &mut Policy) {
+    policy.retention.retention_time_in_minutes = 60;
+    policy.retention.retention_size_in_mb = 1;
+}
+
+fn open_pool(fixture: &mut Fixture, kind: SubscriptionKind) -> SharedConsumer {
+    let pool = fixture.topic.subscribe("s").kind(kind).begin_shared();
+    fixture.driver.run_until(pool).unwrap()
+}
+
+fn run_job(fixture: &mut Fixture, pool: &mut SharedConsumer) {
+    let job = fixture.driver.run_until(pool.recv_message_async());
+    job.unwrap().ack();
+    fixture.run_briefly();
+}
+
+fn run_jobs(fixture: &mut Fixture, pool: &mut SharedConsumer, count: usize) {
+    for _ in 0..count {
+        fixture.producer.send("plain").unwrap();
+        run_job(fixture, pool);
+    }
+}
+
+/// Returns whether a job goes from its sender to a worker without a turn of the shard.
+fn needs_no_turn(fixture: &mut Fixture, pool: &mut SharedConsumer) -> bool {
+    let is_stored = fixture.producer.send("plain").unwrap().try_get().is_some();
+    match pool.try_recv_message().unwrap() {
+        Some(job) => job.ack(),
+        None => return (run_job(fixture, pool), false).1,
+    }
+    is_stored
+}
+
+#[test]
+fn a_pool_returns_to_the_fast_path_after_every_feature_of_a_message() {
+    let (large, plain) = ([0; 17 << 10], Message::from("job"));
+    let features = [
+        plain.key(b"key"),
+        plain.properties(&[("a", "b")]),
+        plain.event_time_ms(1),
+        plain.id(b"id"),
+        plain.sequence(7),
+        plain.deliver_after(Duration::from_millis(1)),
+        plain.deadline_after(Duration::from_secs(60)),
+        Message::new(&large),
+    ];
+    for (message, retains) in features.iter().flat_map(|&it| [(it, false), (it, true)]) {
+        let (mut fixture, mut policy) = (Fixture::new(Memory), Policy::default());
+        if retains {
+            retain(&mut policy);
+        }
+        fixture.set_policy(&policy);
+        let mut pool = open_pool(&mut fixture, Shared);
+        // The second use of a deadline or a delay is remembered for a second.
+        for pause in [Duration::ZERO, Duration::from_secs(1)] {
+            run_jobs(&mut fixture, &mut pool, 4);
+            fixture.producer.send_message(message).unwrap();
+            run_job(&mut fixture, &mut pool);
+            fixture.driver.run_for(pause);
+            run_jobs(&mut fixture, &mut pool, 64);
+            assert_eq!(fallbacks(&mut fixture), FAST, "{message:?}");
+            run_jobs(&mut fixture, &mut pool, 1);
+            assert!(needs_no_turn(&mut fixture, &mut pool), "{message:?}");
+        }
+        fixture.send_batch("ab");
+        (0..2).for_each(|_| run_job(&mut fixture, &mut pool));
+        run_jobs(&mut fixture, &mut pool, 64);
+        assert_eq!(fallbacks(&mut fixture), FAST, "{message:?}");
+    }
+}
+
+#[test]
+fn a_seek_finds_the_deadlines_that_the_topic_had_stopped_checking() {
+    let (mut fixture, mut consumer) = with_policy(retain);
+    let brief = Message::from("d").deadline_after(Duration::from_secs(1));
+    let receipt = fixture.producer.send_message(brief).unwrap();
+    let position = fixture.driver.run_until(receipt).unwrap();
+    for letter in ["a", "b"] {
+        fixture.send(letter);
+        (fixture.take(&mut consumer).into_iter()).for_each(Delivery::ack);
+        fixture.driver.run_for(Duration::from_secs(2));
+    }
+    fixture.seek(position);
+    assert_eq!(fixture.read(&mut consumer), "ab");
+}
+
+#[test]
+fn a_subscription_returns_to_the_fast_path_after_an_atomic_write() {
+    let world = Engine::simulated(1).configure(|it| it.mapped_tail(true));
+    let mut fixture = Fixture::open(world, Written);
+    let mut consumer = fixture.join(Shared, |it| it);
+    let writer = fixture
+        .engine
+        .atomic_writer()
+        .source(&fixture.topic)
+        .begin();
+    let mut writer = fixture.driver.run_until(writer).unwrap();
+    (0..4).for_each(|_| open_tail(&mut fixture, &mut [&mut consumer]));
+    assert_eq!(fallbacks(&mut fixture), FAST);
+    fixture.send("a");
+    let mut write = writer.try_write().unwrap().unwrap();
+    write.ack(fixture.take(&mut consumer).remove(0)).unwrap();
+    fixture.driver.run_until(write.commit()).unwrap();
+    (0..4).for_each(|_| open_tail(&mut fixture, &mut [&mut consumer]));
+    let fallback = fallbacks(&mut fixture);
+    assert_eq!(fallback, (None, Some(ReceiveFallback::Pending)));
+    (0..256).for_each(|_| open_tail(&mut fixture, &mut [&mut consumer]));
+    assert_eq!(fallbacks(&mut fixture), FAST);
 }

@@ -44,6 +44,7 @@ impl Subscription {
     /// because an ordinary ack, or the trimming that follows, could be stored ahead of the write.
     pub(crate) fn begin_commit(&mut self, ordinal: u64, cx: &mut Ctx) {
         self.has_writes = true;
+        self.lease_state.on_atomic_write();
         if let State::Held(port) = self.cursor.state(ordinal) {
             let messages = self.cursor.begin_commit(ordinal);
             self.release_held(port, ordinal, messages.into(), cx);

@@ -92,6 +92,11 @@ impl Subscription {
         self.is_timed = true;
     }
 
+    /// Turns them off again, unless the subscription needs them for itself.
+    pub(crate) fn disable_timing(&mut self) {
+        self.is_timed = self.selector.reader_ranges().is_some() || self.compactor.is_some();
+    }
+
     pub(in crate::subscription) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {
         if !self.is_timed {
             return Timing::Due;

@@ -2,16 +2,20 @@
 //!
 //! Dispatch never delivers such entries. The sweep covers those that dispatch does not reach:
 //! entries that wait for permits and, for the TTL, entries that consumers hold.
+//!
+//! A topic pays for these checks only while it has such entries; see [`Activity`].
 
 use std::ops::Range;
 
 use pelton_ordered::OrderedSet;
 use pelton_storage::{Durability, Hints, Log, Position, TopicSlot};
 
+use super::activity::Activity;
 use crate::api::{Policy, ReceiveFallback, SubscribeOption, TopicId};
 use crate::context::Ctx;
+use crate::ids::SubId;
 use crate::scheduler::{Deadline, DueQueue, WallTimer};
-use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscriptions};
+use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscriptions, TopicInfo};
 use crate::topic::Topic;
 
 /// The minimum interval between sweeps of a topic.
@@ -25,6 +29,7 @@ const RANGE_ENTRIES: u64 = 1_024;
 /// The sweep timer, set for the first entry that can expire but never before `not_before_ms`.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Expiry {
+    pub(in crate::topic) activity: Activity,
     /// Entries that have a [deadline of their own](Lifetime::own_deadline_ms).
     deadlines: DueQueue,
     /// Ranges of entries that are not in `deadlines` yet: their earliest deadline, start and end.
@@ -41,12 +46,47 @@ pub(in crate::topic) struct Expiry {
     not_before_ms: u64,
 }
 
+fn limits_age(policy: &Policy) -> bool {
+    policy.message_ttl_seconds > 0 || policy.max_delivery_lag_millis > 0
+}
+
 fn has_live(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> bool {
     let first = ordinals.start.max(log.first(slot));
     log.live_from(slot, first).start < ordinals.end
 }
 
 impl Expiry {
+    /// Notes that entries before the ordinal `end` have times, and makes the subscriptions check them.
+    fn activate(&mut self, end: u64, ids: &[SubId], subs: &mut Subscriptions, cx: &Ctx) {
+        if self.activity.on_timed(end, cx.now.mono_ns) {
+            ids.iter().for_each(|&id| subs[id].enable_timing());
+        }
+    }
+
+    /// Ends the checks of a topic's subscriptions, if all have acked its last entry with times.
+    #[inline(never)]
+    pub(super) fn retire_if_unused(
+        &mut self,
+        (topic, policy): (&TopicInfo, &Policy),
+        ids: &[SubId],
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let timed_end = self.activity.timed_end();
+        if !limits_age(policy)
+            && ids.iter().all(|&id| subs[id].floor() >= timed_end)
+            && (self.activity).try_retire(cx.log.end(topic.slot), cx.now.mono_ns)
+        {
+            self.arm(topic.id, u64::MAX, cx);
+            *self = Expiry {
+                activity: self.activity,
+                compacted_end: self.compacted_end,
+                ..Expiry::default()
+            };
+            ids.iter().for_each(|&id| subs[id].disable_timing());
+        }
+    }
+
     fn arm(&mut self, topic: TopicId, at_ms: u64, cx: &mut Ctx) {
         let (timer, at_ms) = (WallTimer::Expiry(topic), at_ms.max(self.not_before_ms));
         cx.scheduler
@@ -165,6 +205,19 @@ impl Expiry {
     }
 }
 
+/// The place of a topic's [`Expiry`], which is empty until it first needs one.
+pub(in crate::topic) trait ExpirySlot {
+    /// Returns whether new entries have to be registered even if they have no times of their own.
+    fn is_active(&self) -> bool;
+}
+
+impl ExpirySlot for Option<Box<Expiry>> {
+    #[inline(always)]
+    fn is_active(&self) -> bool {
+        self.as_ref().is_some_and(|it| it.activity.is_active())
+    }
+}
+
 impl Topic {
     /// Registers the times of an appended entry.
     #[cold]
@@ -181,11 +234,9 @@ impl Topic {
             }
             return;
         }
-        let expiry = self.expiry.get_or_insert_with(|| {
-            self.subs.iter().for_each(|&id| subs[id].enable_timing());
-            Box::default()
-        });
+        let expiry = self.expiry.get_or_insert_default();
         if hints.deliver_at_ms | hints.deadline_ms != 0 {
+            expiry.activate(ordinal + 1, &self.subs, subs, cx);
             expiry.track(ordinal, hints, &self.policy, self.info.slot, &cx.log);
         }
         let end_ms = Lifetime::of(hints, &self.policy).end_ms();
@@ -201,11 +252,15 @@ impl Topic {
         &mut self,
         ordinals: Range<u64>,
         hints: &Hints,
+        subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
         let Some(expiry) = &mut self.expiry else {
             return;
         };
+        if hints.deadline_ms != 0 {
+            expiry.activate(ordinals.end, &self.subs, subs, cx);
+        }
         let starts = ordinals.clone().step_by(RANGE_ENTRIES as usize);
         for start in starts.filter(|_| hints.deadline_ms != 0) {
             let range = start..ordinals.end.min(start + RANGE_ENTRIES);
@@ -224,12 +279,13 @@ impl Topic {
         }
         let timed = cx.log.timed(self.info.slot);
         let packed = Vec::from_iter(cx.log.timed_extents(self.info.slot));
-        let limits_age =
-            self.policy.message_ttl_seconds > 0 || self.policy.max_delivery_lag_millis > 0;
-        if self.expiry.is_none() && timed.is_empty() && packed.is_empty() && !limits_age {
+        let is_unused = timed.is_empty() && packed.is_empty() && !limits_age(&self.policy);
+        if is_unused && !self.expiry.is_active() {
             return;
         }
         let expiry = self.expiry.get_or_insert_default();
+        let ends = (timed.iter().map(|it| it.0 + 1)).chain(packed.iter().map(|it| it.0.end));
+        expiry.activity.restart(ends.max().unwrap_or(0));
         // The delivery times of packed entries are unknown until their index page is read.
         expiry.scheduled_until_ms = if packed.is_empty() { 0 } else { u64::MAX };
         let earliest_lag_ms = |ordinal| {
@@ -296,7 +352,7 @@ impl Topic {
     }
 
     pub(in crate::topic) fn arm_next_sweep(&mut self, subs: &Subscriptions, cx: &mut Ctx) {
-        if let Some(expiry) = &mut self.expiry {
+        if let Some(expiry) = self.expiry.as_mut().filter(|it| it.activity.is_active()) {
             let by_policy = self.subs.iter().map(|&id| subs[id].next_sweep_ms(cx));
             let at_ms = by_policy.chain(expiry.next_deadline_ms()).min();
             expiry.arm(self.info.id, at_ms.unwrap_or(u64::MAX), cx);

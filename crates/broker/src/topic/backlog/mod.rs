@@ -1,5 +1,6 @@
 //! Which entries a topic keeps, and for how long: retention, quotas, expiry and compaction.
 
+mod activity;
 mod compaction;
 mod continuous;
 pub(super) mod expiry;

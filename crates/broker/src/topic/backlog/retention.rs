@@ -104,7 +104,7 @@ impl Trimmer {
             && !(self.keeps_tails() || topic.policy.retention.keeps())
             && (topic.retained.pinned, topic.exported_to()) == (None, u64::MAX)
         {
-            // A subscription that seeks, keeps a compacted view or acks in atomic writes has no lease.
+            // A subscription that seeks or keeps a compacted view has no lease.
             let acked = topic.subs_in(subs).map(|it| {
                 let keeps_up = it.is_leased() && it.info().durable && it.estimates().is_empty();
                 it.kept_from().filter(|_| keeps_up)
@@ -136,6 +136,9 @@ impl Trimmer {
         }
         cx.log
             .trim(topic.info.slot, lowest.min(topic.exported_to()));
+        if let Some(expiry) = topic.expiry.as_mut().filter(|it| it.activity.is_active()) {
+            expiry.retire_if_unused((&topic.info, &topic.policy), &topic.subs, subs, cx);
+        }
     }
 
     /// Returns the topic's retention, or the engine's if the topic has neither one nor a durable

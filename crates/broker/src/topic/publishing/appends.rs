@@ -7,6 +7,7 @@ use crate::context::Ctx;
 use crate::sampling::SAMPLE_INTERVAL_NS;
 use crate::subscription::{Picked, Subscriptions};
 use crate::topic::Topic;
+use crate::topic::backlog::expiry::ExpirySlot;
 
 /// Entries that the log has added to a topic.
 #[derive(Clone, Copy)]
@@ -65,7 +66,7 @@ impl Topic {
             }
         }
         // A topic with a quota always needs checks.
-        if is_special || self.expiry.is_some() || self.gate.needs_checks {
+        if is_special || self.expiry.is_active() || self.gate.needs_checks {
             self.apply_limits(first, added, subs, cx);
         }
         // Lessees pick their own samples.
@@ -102,7 +103,7 @@ impl Topic {
     ) {
         let (bytes, publish_ms) = match added {
             Added::Entry { entry, has_id } => {
-                if entry.deliver_at_ms | entry.deadline_ms != 0 || self.expiry.is_some() {
+                if entry.deliver_at_ms | entry.deadline_ms != 0 || self.expiry.is_active() {
                     self.track_expiry(first, &entry.hints(), subs, cx);
                 }
                 if has_id {
@@ -117,7 +118,7 @@ impl Topic {
                     deadline_ms: new.deadline_ms.unwrap_or(0),
                     ..Hints::default()
                 };
-                self.track_reconciled(first..first + new.entries, &hints, cx);
+                self.track_reconciled(first..first + new.entries, &hints, subs, cx);
                 (new.bytes, hints.publish_ms)
             }
         };

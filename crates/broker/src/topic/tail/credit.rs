@@ -7,6 +7,7 @@ use pelton_storage::Credit;
 
 use crate::api::{Effect, Numbered, SendFallback};
 use crate::context::Ctx;
+use crate::subscription::Subscriptions;
 use crate::topic::producers::dedup::SequenceScope;
 use crate::topic::producers::producer::Producer;
 use crate::topic::{Gate, Room, Topic};
@@ -83,6 +84,17 @@ impl Topic {
             takes_deadlines,
             deduplicates: restrictions.deduplicates,
         })
+    }
+
+    /// Opens an open tail anew if its credit no longer suits the entries that the topic gets.
+    #[inline(never)]
+    pub(super) fn update_credit(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let (mut needs, end) = (self.least_needs(cx), cx.log.end(self.info.slot));
+        let expiry = self.expiry.as_mut().filter(|_| needs.has_deadlines);
+        if expiry.is_some_and(|it| it.activity.take_quiet(end, cx.now.mono_ns)) {
+            needs.has_deadlines = false;
+            self.reopen_tail(needs, subs, cx);
+        }
     }
 
     /// Lets a producer append entries with sequence ids above all that it has sent, until the tail

@@ -84,7 +84,7 @@ impl Topic {
     }
 
     /// Returns the needs with which the open tail would start again.
-    fn least_needs(&self, cx: &Ctx) -> Needs {
+    pub(super) fn least_needs(&self, cx: &Ctx) -> Needs {
         let tail = cx.log.tail_view(self.info.slot);
         Needs {
             body_bytes: 0,
@@ -311,6 +311,12 @@ impl Topic {
         cx.scheduler.tails.open.insert(self.info.id);
         self.set_tail_awake(cx);
         self.queue_renewal(cx);
+    }
+
+    /// Closes an open tail and opens it again, since its credit and the size of its blocks last for an opening.
+    pub(super) fn reopen_tail(&mut self, needs: Needs, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.close_tail_for(SendFallback::Pending, subs, cx);
+        self.open_tail(needs, subs, cx);
     }
 
     /// Includes an open tail in the next sweep.
@@ -582,6 +588,8 @@ impl Topic {
     ) {
         if !self.has_open_tail() {
             self.resume_tail(subs, cx);
+        } else if self.expiry.is_some() {
+            self.update_credit(subs, cx);
         }
         let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {
@@ -703,9 +711,7 @@ impl Topic {
         if self.tail.has_watermark() && size != TailSize::Grown {
             self.close_tail_for(SendFallback::Pending, subs, cx);
         } else if size == TailSize::Oversized {
-            let needs = self.least_needs(cx);
-            self.close_tail_for(SendFallback::Pending, subs, cx);
-            self.open_tail(needs, subs, cx);
+            self.reopen_tail(self.least_needs(cx), subs, cx);
         }
         let may_stall = self
             .tail

@@ -77,7 +77,8 @@ impl Subscription {
             compactor: _,
             // The tail's credit and the policy say which times the entries in the tail can have.
             is_timed: _,
-            has_writes,
+            // See `LeaseState::on_atomic_write`.
+            has_writes: _,
             // An entry that is due again is in `replay`. Key_Shared counts those that still wait.
             redeliveries: _,
             // These concern entries that are not in the tail, or the passes that deliver them.
@@ -112,10 +113,8 @@ impl Subscription {
             _ if !(info.durable || self.is_lossy()) || ports.is_empty() => {
                 return Err(ReceiveFallback::Consumer);
             }
-            // Each atomic write would end the leases.
-            _ if *has_writes => return Err(ReceiveFallback::Consumer),
             // Only a pass can hold back a key, or divide entries between a pool and others.
-            Selector::KeyedPool(_) => return Err(ReceiveFallback::Consumer),
+            Selector::KeyedPool(_) => return Err(ReceiveFallback::KeyedPool),
             _ if !pools.is_empty() && ports.len() > 1 => {
                 return Err(ReceiveFallback::Consumer);
             }

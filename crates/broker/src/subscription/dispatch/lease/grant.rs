@@ -132,17 +132,16 @@ impl Subscription {
             let consumer = &cx.consumers[port];
             consumer.listed() && consumer.account().available() >= TURN_PERMITS_MIN
         };
-        // The lease of a pool checks neither rates nor times.
-        let needs_checks = || {
-            self.deliveries.pools().has_rate()
-                || tail.credit.takes_deadlines
-                || self.policy.restrictions().max_age_ms != 0
-        };
-        if !self.deliveries.pools().is_empty() && tail.has_watermark {
-            // The workers of a pool sleep on cells, and would not stop at the watermark.
+        let pools = self.deliveries.pools();
+        let can_expire =
+            || tail.credit.takes_deadlines || self.policy.restrictions().max_age_ms != 0;
+        // The workers of a pool sleep on cells, and check neither a watermark nor rates nor times.
+        if !pools.is_empty() && tail.has_watermark {
             Err(ReceiveFallback::Consumer)
-        } else if !self.deliveries.pools().is_empty() && needs_checks() {
+        } else if !pools.is_empty() && pools.has_rate() {
             Err(ReceiveFallback::Limit)
+        } else if !pools.is_empty() && can_expire() {
+            Err(ReceiveFallback::Expiry)
         } else if cx.log.free_leases(self.slot()) < ports.len() {
             Err(ReceiveFallback::Consumer)
         } else if !is_next || self.cursor.partials_from(first + later).next().is_some() {

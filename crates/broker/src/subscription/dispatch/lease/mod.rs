@@ -30,7 +30,7 @@ use super::Candidate;
 use crate::api::{RECEIVE_FALLBACK_COUNTERS, ReceiveFallback};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
-use crate::scheduler::next_backoff;
+use crate::scheduler::{BACKOFF_MAX, next_backoff};
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -159,6 +159,11 @@ impl LeaseState {
     /// Counts a pass over an open tail.
     pub(crate) fn count_pass(&mut self) {
         self.passes_left = self.passes_left.saturating_sub(1);
+    }
+
+    /// Delays the next grant after an atomic write has acked an entry, because each such write ends the leases.
+    pub(crate) fn on_atomic_write(&mut self) {
+        self.passes_left = BACKOFF_MAX;
     }
 
     /// Delays the next grant, after leases that have served `entries` in `lasted_ns`.

@@ -253,6 +253,15 @@ impl<'a> Message<'a> {
         self
     }
 
+    /// Returns whether it is nothing but a payload.
+    #[inline(always)]
+    pub(crate) fn is_bare(&self) -> bool {
+        self.key.is_none()
+            && self.intended_ns == 0
+            && !self.has_extras()
+            && !self.frame().has_attributes()
+    }
+
     /// Returns the hash of the id. It is stored, so the function and its key can never change.
     #[inline]
     pub(crate) fn id_hash(&self) -> Option<IdHash> {

@@ -30,6 +30,9 @@ const CROWDED_SPIN_NS: u64 = 2_000;
 /// the whole spin time during one yield, which would otherwise leave it a single poll.
 const YIELDS_MIN: u32 = 4;
 
+/// A receiver that has got this many messages since its last wait is in a stream.
+const STREAM_MESSAGES: u32 = 8;
+
 /// Spinning is suspended after this many consecutive unsuccessful spins.
 const MISSES_MAX: u32 = 8;
 
@@ -139,6 +142,10 @@ pub(crate) struct Waiter {
     skip: u32,
     /// Whether the next spin is a [long one](LONG_SPIN_FACTOR).
     is_long_spin_due: bool,
+    /// The messages that its handle had received at its last wait, wrapping.
+    received: u32,
+    /// Whether it [yields](Waiter::yield_in_stream) before it parks.
+    is_in_stream: bool,
 }
 
 impl Waiter {
@@ -148,7 +155,16 @@ impl Waiter {
             misses: 0,
             skip: 0,
             is_long_spin_due: false,
+            received: 0,
+            is_in_stream: false,
         }
+    }
+
+    /// Tells it how many messages its handle has received so far. A receiver calls this before it waits.
+    #[inline]
+    pub(crate) fn note_received(&mut self, total: u32) {
+        let new = total.wrapping_sub(std::mem::replace(&mut self.received, total));
+        self.is_in_stream |= new >= STREAM_MESSAGES;
     }
 
     pub(crate) fn may_block(&self) -> bool {
@@ -230,6 +246,30 @@ impl Waiter {
         }
     }
 
+    /// Lets a receiver in a stream look again between a few yields, in place of a spin.
+    ///
+    /// A receiver that is faster than its sender runs out of messages all the time. If it parked then, the sender
+    /// would have to wake it every few messages, which takes longer than sending them. The stream ends with the
+    /// first wait that the yields do not cover, so lone messages park at once.
+    fn yield_in_stream<T>(
+        &mut self,
+        clock: &Clock,
+        deadline_ns: Option<u64>,
+        attempt: &mut impl FnMut(Option<&Waker>) -> Option<T>,
+    ) -> Option<T> {
+        for _ in (0..YIELDS_MIN).take_while(|_| self.is_in_stream) {
+            let now_ns = clock.now_ns();
+            if deadline_ns.is_some_and(|it| now_ns >= it) || !crowd::try_yield(clock, now_ns) {
+                break;
+            }
+            if let found @ Some(_) = attempt(None) {
+                return found;
+            }
+        }
+        self.is_in_stream = false;
+        None
+    }
+
     /// Polls `attempt` without sleeping, for as long as the engine's [`Idle`] setting allows.
     /// Returns `None` if that yields no value, and the caller then parks.
     ///
@@ -248,13 +288,13 @@ impl Waiter {
         attempt: &mut impl FnMut(Option<&Waker>) -> Option<T>,
     ) -> Option<T> {
         let ceiling_ns = match self.policy.idle {
-            Idle::Park => return None,
+            Idle::Park => return self.yield_in_stream(clock, deadline_ns, attempt),
             Idle::Adaptive { .. } if self.skip > 0 => {
                 self.skip -= 1;
                 // Spinning is suspended. This thread still counts as a waiter, because it needs a
                 // CPU when it is woken, and those that spin must leave it one.
                 crowd::join(clock.now_ns());
-                return None;
+                return self.yield_in_stream(clock, deadline_ns, attempt);
             }
             // The first spin after a suspension may be a long one; see `LONG_SPIN_FACTOR`.
             Idle::Adaptive { ceiling_ns } => match std::mem::take(&mut self.is_long_spin_due) {
@@ -306,7 +346,7 @@ impl Waiter {
                 break;
             }
         }
-        self.misses += 1;
+        (self.misses, self.is_in_stream) = (self.misses + 1, false);
         if self.misses >= MISSES_MAX {
             (self.misses, self.skip) = (0, SKIPPED_WAITS);
         }
@@ -365,5 +405,25 @@ mod tests {
             None::<()>
         });
         assert_eq!(found, None);
+    }
+
+    #[test]
+    fn only_a_receiver_in_a_stream_looks_again_before_it_parks() {
+        let mut waiter = Waiter::new(WaitPolicy::DETACHED);
+        // Returns whether the wait has ended before it registered a waker. It ends at the second look.
+        let mut looks_again = |total, is_late: bool| {
+            waiter.note_received(total);
+            let mut looks = 0..;
+            let attempt = |waker: Option<&Waker>| {
+                (waker.is_some() || (looks.next() == Some(1) && !is_late))
+                    .then_some(waker.is_none())
+            };
+            waiter.wait(None, attempt).unwrap()
+        };
+        let steps = [(1, false), (9, false), (10, false), (11, true), (12, false)];
+        assert_eq!(
+            steps.map(|(total, is_late)| looks_again(total, is_late)),
+            [false, true, true, false, false]
+        );
     }
 }

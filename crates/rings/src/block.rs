@@ -45,6 +45,12 @@ pub struct Block<H> {
     /// The filled cells are a prefix. The last one can only become the seal.
     memory: BlockMemory,
     header: H,
+    shared: CachePadded<Shared>,
+}
+
+/// The words besides the cells that change while a block is shared, and one that only writers read.
+#[derive(Default)]
+struct Shared {
     /// The bytes before this offset were initialised before the block was shared. A writer zeroes any
     /// later ones when it reserves them. Like `reserved`, it may exceed the capacity.
     ///
@@ -52,12 +58,6 @@ pub struct Block<H> {
     /// each megabyte. The writers that cause the backlog should wait for those, and not the thread that
     /// creates blocks, which also has to deliver it.
     initialised: usize,
-    shared: CachePadded<Shared>,
-}
-
-/// The words besides the cells that change while a block is shared.
-#[derive(Default)]
-struct Shared {
     /// The bytes that writers have reserved. It may exceed their number.
     reserved: AtomicUsize,
     /// The bits of the readers that have slept on a cell, and may still do so.
@@ -124,17 +124,19 @@ impl<H> Block<H> {
         let len = self.untouched_bytes();
         // SAFETY: they are the last bytes of the block and hold no record, and the borrow is exclusive.
         unsafe { self.at(self.capacity() - len).write_bytes(0, len) };
-        self.initialised = self.capacity();
+        self.shared.initialised = self.capacity();
     }
 
     fn with_memory(bytes: usize, memory: impl FnOnce(usize) -> BlockMemory, header: H) -> Block<H> {
         assert!(bytes.is_power_of_two() && (256..=BLOCK_BYTES_MAX).contains(&bytes));
         let memory = memory(bytes);
         Block {
-            initialised: memory.label().map_or(0, |_| bytes),
+            shared: CachePadded::new(Shared {
+                initialised: memory.label().map_or(0, |_| bytes),
+                ..Shared::default()
+            }),
             memory,
             header,
-            shared: CachePadded::default(),
         }
     }
 
@@ -158,9 +160,7 @@ impl<H> Block<H> {
     /// Returns the bytes that no writer has reserved since the block was allocated. Their pages are
     /// not resident, unless the allocator has used them before.
     pub fn untouched_bytes(&self) -> usize {
-        let touched = self
-            .initialised
-            .max(self.shared.reserved.load(Ordering::Relaxed));
+        let touched = (self.shared.initialised).max(self.shared.reserved.load(Ordering::Relaxed));
         self.capacity().saturating_sub(touched)
     }
 
@@ -169,8 +169,9 @@ impl<H> Block<H> {
         // Only the cell after the records can hold the seal or sleepers.
         let records = self.count_records(0) as usize;
         self.memory.cells_mut()[..=records].fill_with(Cell::default);
-        let reserved = std::mem::take(&mut *self.shared).reserved.into_inner();
-        (self.header, self.initialised) = (header, self.initialised.max(reserved));
+        let old = std::mem::take(&mut *self.shared);
+        self.shared.initialised = old.initialised.max(old.reserved.into_inner());
+        self.header = header;
     }
 
     /// Returns the header.
@@ -246,6 +247,17 @@ impl<H> Block<H> {
         let record = unsafe { std::slice::from_raw_parts(self.at(offset_of(word)), shape.len()) };
         let (head, body) = record.split_at(shape.head.into());
         (head, body, shape.tag)
+    }
+
+    /// Returns the bodies and tags of cells that are known to be records. It prefetches the record that is `ahead`
+    /// cells further on.
+    #[inline(always)]
+    pub fn bodies(&self, indexes: Range<u32>, ahead: u32) -> Bodies<'_> {
+        Bodies {
+            cells: &self.cells()[indexes.start as usize..indexes.end as usize],
+            bytes: self.at(0),
+            ahead: ahead as usize,
+        }
     }
 
     /// Prefetches the start of a record for reading, if there is one at `index`.
@@ -346,6 +358,35 @@ impl<H> Block<H> {
 impl<H: fmt::Debug> fmt::Debug for Block<H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Block").field(&self.header).finish()
+    }
+}
+
+/// See [`Block::bodies`]. The default has none.
+#[derive(Debug, Default)]
+pub struct Bodies<'a> {
+    cells: &'a [Cell],
+    /// The bytes of the block that has those cells.
+    bytes: *const u8,
+    ahead: usize,
+}
+
+impl<'a> Iterator for Bodies<'a> {
+    type Item = (&'a [u8], u32);
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<(&'a [u8], u32)> {
+        if let Some(cell) = self.cells.get(self.ahead) {
+            let start = self.bytes.wrapping_add(offset_of(cell.load()));
+            prefetch_for_read(start);
+            prefetch_for_read(start.wrapping_add(CACHE_LINE_BYTES));
+        }
+        let word = self.cells.split_off_first()?.load();
+        assert!(word >= RECORD, "the cell holds no record");
+        let shape = Shape::of(word);
+        let body = (self.bytes).wrapping_add(offset_of(word) + usize::from(shape.head));
+        // SAFETY: as in `Block::record`. The borrow of the cells is one of their block.
+        let body = unsafe { std::slice::from_raw_parts(body, shape.body.into()) };
+        Some((body, shape.tag))
     }
 }
 
@@ -556,7 +597,7 @@ impl<H> BlockWriter<H> {
         self.end = capacity.min(start + wanted);
         self.reserved += (self.end - start) as u32;
         // `append` hands the bytes out as a slice, so they must be initialised.
-        let mut fresh = start.max(self.block.initialised);
+        let mut fresh = start.max(self.block.shared.initialised);
         while fresh < self.end {
             let len = ZEROED_BYTES_MAX.min(self.end - fresh);
             // SAFETY: the bytes lie within the block, and have just been reserved for this writer.

@@ -91,7 +91,7 @@ mod work_bits;
 mod tests;
 
 pub use atomic_arc::AtomicArc;
-pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, OVERDUE};
+pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Bodies, Filled, Found, OVERDUE};
 pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredRecord, lent_words};
 pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};

@@ -70,7 +70,7 @@ pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Execute, Fill, SegmentId};
 pub use options::{Options, PublishTime};
 pub use page::{PAGE_BYTES, PageBuf};
-pub use pelton_rings::{LentMemory, Watermark};
+pub use pelton_rings::{Bodies, LentMemory, Watermark};
 pub use position::{ParsePositionError, Position};
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};

@@ -50,6 +50,7 @@ fn others() -> Vec<Scene> {
         plain::<256, Sum>("stream_256", STREAM, 1),
         for_each::<64>("for_each_64"),
         for_each::<256>("for_each_256"),
+        against_channel::<BYTES, Sum, _, _>("bursts", STREAM, 1, topics::in_bursts),
         plain::<64, Sum>("four_producers", STREAM, 4),
         three_consumers(),
         pipeline::<Sum>("three_stages.stream", STREAM, 3, false),

@@ -69,6 +69,40 @@ pub(super) fn for_each(engine: &Engine) -> Result<Handles<Producer, ForEach>> {
     Ok(Queue::new([topic.producer().open()?], [ForEach(consumer)]))
 }
 
+/// Like [`for_each`], for a producer that collects its messages and sends them with `try_send_each`.
+pub(super) fn in_bursts<const BYTES: usize>(
+    engine: &Engine,
+) -> Result<Handles<Bursts<BYTES>, ForEach>> {
+    let topic = engine.topic("topic").open()?;
+    let consumer = topic.subscribe(SUBSCRIPTION).open()?;
+    let bursts = Bursts(topic.producer().open()?, Vec::with_capacity(BURST_MESSAGES));
+    Ok(Queue::new([bursts], [ForEach(consumer)]))
+}
+
+const BURST_MESSAGES: usize = 32;
+
+pub(super) struct Bursts<const BYTES: usize>(Producer, Vec<[u8; BYTES]>);
+
+impl<const BYTES: usize> Sender<BYTES> for Bursts<BYTES> {
+    #[inline(always)]
+    fn send(&mut self, message: [u8; BYTES]) -> Result<()> {
+        self.1.push(message);
+        match self.1.len() {
+            BURST_MESSAGES => self.end_batch(),
+            _ => Ok(()),
+        }
+    }
+
+    fn end_batch(&mut self) -> Result<()> {
+        let mut messages = self.1.iter().map(|it| &it[..]);
+        self.0.try_send_each(&mut messages)?;
+        // The queue is full, and a blocking send waits for it.
+        messages.try_for_each(|it| self.0.send(it).map(drop))?;
+        self.1.clear();
+        Ok(())
+    }
+}
+
 impl Receiver for ForEach {
     fn receive<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T> {
         self.0.receive(read)

@@ -576,6 +576,7 @@ impl Consumer {
             }
             end.map(Err)
         };
+        (self.waiter).note_received(self.handle.granter().received_total() as u32);
         let arrived = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
         self.take_failure()?;
         arrived.unwrap_or(Ok(false))

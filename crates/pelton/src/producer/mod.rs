@@ -16,6 +16,7 @@ mod batch;
 mod builder;
 mod by_key;
 mod claim;
+mod each;
 mod forwarder;
 mod pending_reply;
 mod receipt;
@@ -58,10 +59,6 @@ pub use receipt::Receipt;
 pub(crate) use receipt::refusal_error;
 pub use sender::{Sender, SenderBuilder};
 pub use shared::SharedProducer;
-
-/// [`Producer::try_send_each`] makes its entries visible in groups of this size, so that a shard
-/// that is awake can start on a long burst before it ends.
-const BURST_ENTRIES: usize = 32;
 
 /// Publishes entries to one topic, in order. Opened with
 /// [`Topic::producer`](crate::Topic::producer).
@@ -336,73 +333,6 @@ impl Producer {
                 error,
             }),
         }
-    }
-
-    /// Sends each message as its own entry until the queue is full, without blocking.
-    ///
-    /// This is cheaper than repeated sends because it notifies the shard once. Messages that do not
-    /// fit, or exceed a full queue's worth, stay in the iterator. Returns the number sent and the receipt of the last one.
-    ///
-    /// The shard may see no message before the call returns, so the iterator should not block.
-    ///
-    /// The call checks the memory limit before it knows the size of the first message. That message
-    /// is therefore accepted even if it is larger than the room that is left.
-    ///
-    /// # Errors
-    /// Stops at the first message that cannot be sent. Earlier messages stay queued, and
-    /// [`Producer::sent`] counts them.
-    pub fn try_send_each<'m, M: Into<Message<'m>>>(
-        &mut self,
-        messages: &mut impl Iterator<Item = M>,
-    ) -> Result<(usize, Option<Receipt>), SendError> {
-        /// Notifies the shard even if the iterator panics.
-        struct NotifyOnDrop<'p> {
-            producer: &'p mut Producer,
-            queued: usize,
-        }
-        impl Drop for NotifyOnDrop<'_> {
-            fn drop(&mut self) {
-                if self.queued > 0 {
-                    self.producer.handle.notify();
-                }
-            }
-        }
-        // A message cannot be put back into the iterator, so room is checked before each is taken,
-        // when its size is not known yet. Once taken, it is sent whatever its size.
-        let mut room = self.has_room()? && self.handle.poll_memory(None);
-        let mut burst = NotifyOnDrop {
-            producer: self,
-            queued: 0,
-        };
-        let (mut appended, mut stored) = (0, None);
-        while room && let Some(message) = messages.next() {
-            let message = message.into();
-            burst.producer.check_message(&message)?;
-            stored = burst.producer.append(&message);
-            if stored.is_some() {
-                appended += 1;
-                // An append uses no slot of the queue, so an endless iterator might never run out
-                // of room. Stop after as many appends as the queue could hold.
-                room = appended < burst.producer.handle.capacity();
-                continue;
-            }
-            let bytes = message.framed_bytes();
-            burst.producer.handle.reserve_admitted(bytes);
-            burst.producer.push_one(&message);
-            burst.queued += 1;
-            if burst.queued.is_multiple_of(BURST_ENTRIES) {
-                burst.producer.handle.publish();
-            }
-            let handle = &mut burst.producer.handle;
-            // The memory budget needs another check only if a message has drawn on it.
-            room = handle.has_room() && (!handle.has_reserved() || handle.poll_memory(None));
-        }
-        let queued = burst.queued;
-        drop(burst);
-        // `stored` is the receipt of the last message if that was appended, and `None` if it was
-        // queued.
-        let last = stored.or_else(|| (queued > 0).then(|| self.receipt()));
-        Ok((appended + queued, last))
     }
 
     /// Waits until the queue has room, so that the next [`try_send`](Producer::try_send) does not

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::Judged;
-use pelton_rings::AtomicArc;
+use pelton_rings::{AtomicArc, Bodies};
 
 use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
@@ -361,6 +361,14 @@ impl EntryBuf {
         let meta = &self.metas[slot as usize];
         let start = meta.offset as usize;
         &self.data[start..start + meta.bytes as usize]
+    }
+
+    /// Returns the body and the number of messages of each entry in `slots`, if this is a block of a shared tail.
+    /// Otherwise it returns nothing. It [prefetches](EntryBuf::prefetch) the entry that is `ahead` slots further on.
+    #[must_use]
+    #[inline(always)]
+    pub fn appended_bodies(&self, slots: Range<u32>, ahead: u32) -> Bodies<'_> {
+        (self.shared.as_ref()).map_or_else(Bodies::default, |it| it.bodies(slots, ahead))
     }
 
     /// Returns the encoded properties of the entry in `slot`.

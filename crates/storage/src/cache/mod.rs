@@ -2,6 +2,7 @@
 
 pub(crate) mod buffer;
 pub(crate) mod eviction;
+pub(crate) mod keepers;
 pub(crate) mod limits;
 pub(crate) mod mapped;
 mod pinned;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::{BufKey, EvictionList, NodeId};
+use crate::cache::keepers::KeeperBudget;
 use crate::cache::limits::{
     BacklogLimit, COPY_DIVISOR, HeldLimit, LOW_DIVISOR, MemoryLimits, MemoryUse, TAIL_MIN_DIVISOR,
 };
@@ -185,6 +187,7 @@ pub(crate) struct Cache {
     /// Its blocks are the kernel's memory, and count towards no limit here.
     mapped: Option<Box<MappedBlocks>>,
     reserves: Reserves,
+    keeper_budget: Arc<KeeperBudget>,
 }
 
 impl Cache {
@@ -217,6 +220,7 @@ impl Cache {
             pinning_tails: 0,
             mapped: None,
             reserves: Reserves::default(),
+            keeper_budget: Arc::new(KeeperBudget::new(backlog_max.spares())),
         }
     }
 
@@ -339,6 +343,10 @@ impl Cache {
             kind,
             entries,
         }
+    }
+
+    pub(crate) fn keeper_budget(&self) -> &Arc<KeeperBudget> {
+        &self.keeper_budget
     }
 
     pub(crate) fn open_tails(&self) -> u64 {

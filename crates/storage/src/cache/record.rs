@@ -11,10 +11,12 @@
 //!
 //! The tail file holds such records too, so this is a stored format.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_rings::{Block, Shape};
 
+use crate::cache::keepers::KeeperBudget;
 use crate::entry::{Encoding, EntryMeta, PAYLOAD_ALIGN, TopicSlot};
 use crate::format::tail::Label;
 use crate::position::Position;
@@ -46,6 +48,8 @@ pub(crate) struct Origin {
     pub(crate) opening: u64,
     pub(crate) credit: Credit,
     pub(crate) summary: Summary,
+    /// What lets further producers keep the block between appends. Those of a file or a reserve are too few for that.
+    pub(crate) keeper_budget: Option<Arc<KeeperBudget>>,
 }
 
 /// What the log needs to know of a block's deadlines and sequence ids. It spares the shard reading

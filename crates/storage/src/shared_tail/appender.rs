@@ -59,7 +59,7 @@ impl Appender {
                 // The block decides what it takes: its size limits the body, and it carries the
                 // credit of the opening that it belongs to.
                 Some(place)
-                    if entry.bytes <= place.body_bytes_max
+                    if entry.bytes <= place.body_bytes_max as usize
                         && let Some(entry) = entry.within(&place.credit, place.opening) =>
                 {
                     // Before the append, because filling the cell publishes the summary too.
@@ -196,19 +196,21 @@ impl Appender {
             Arc::clone(next.shared_block()),
             next.shared_block().header(),
         );
-        self.place = Some(Place {
+        let place = self.place.insert(Place {
             credit: origin.credit,
             opening: origin.opening,
             deadline_ms: u64::MAX,
-            numbering: None,
+            numbering: 0,
+            has_numbering: false,
+            uses_budget: false,
             writer: match label_of(next.shared_block()) {
                 Some(label) => BlockWriter::stamping(block, label.stamper()),
                 None => BlockWriter::new(block),
             },
-            body_bytes_max: body_bytes_max(next.capacity()),
+            body_bytes_max: body_bytes_max(next.capacity()) as u32,
             buffer: next,
         });
-        self.sleepers = match self.role.try_keep(&self.tail.guests) {
+        self.sleepers = match self.role.try_keep(place, &self.tail.guests) {
             true => self.sleepers & !SHELVE,
             false => self.sleepers | SHELVE,
         };

@@ -2,8 +2,10 @@
 //!
 //! An appender keeps its place in a block from one append to the next, and with that the whole block. With
 //! hundreds of threads, those blocks would use up the memory for spares. Leaving the place where the log can
-//! reach it costs two atomic operations for each append. So the first appenders of a tail are *keepers*, which
-//! hold on to their places, and all others are *guests*, which leave theirs on a shelf.
+//! reach it costs two atomic operations for each append. So some appenders are *keepers*, which hold on to their
+//! places, and all others are *guests*, which leave theirs on a shelf. A tail can always have two keepers. Further
+//! appenders that stream are keepers for one block at a time, as far as the shard's
+//! [budget](crate::cache::keepers::KeeperBudget) goes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
@@ -13,8 +15,8 @@ use pelton_rings::{BlockWriter, IdleSet, OnceBox, Seat, Shelf};
 use crate::cache::buffer::EntryBuf;
 use crate::cache::record::{Credit, Origin, PlainEntry};
 
-/// With more appenders than this, the contention for the cells costs more than the shelves do.
-const KEEPERS_MAX: u32 = 2;
+/// The keepers of a tail that need no budget.
+const FREE_KEEPERS: u32 = 2;
 
 /// An appender's place in a block.
 #[derive(Debug)]
@@ -23,16 +25,35 @@ pub(super) struct Place {
     pub(super) writer: BlockWriter<Origin>,
     pub(super) buffer: Arc<EntryBuf>,
     // Copies of what each append checks.
-    pub(super) body_bytes_max: usize,
+    pub(super) body_bytes_max: u32,
     pub(super) credit: Credit,
     pub(super) opening: u64,
     /// The earliest deadline and the last producer with sequence ids that it has added to the block's
     /// summary.
     pub(super) deadline_ms: u64,
-    pub(super) numbering: Option<u64>,
+    pub(super) numbering: u64,
+    pub(super) has_numbering: bool,
+    /// Whether the block counts towards the budget for keepers.
+    pub(super) uses_budget: bool,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let block = self.writer.block();
+        if let Some(budget) = (block.header().keeper_budget.as_ref()).filter(|_| self.uses_budget) {
+            budget.give_back(block.capacity());
+        }
+    }
 }
 
 impl Place {
+    fn try_use_budget(&mut self) -> bool {
+        let block = self.writer.block();
+        let budget = block.header().keeper_budget.as_ref();
+        self.uses_budget = budget.is_some_and(|it| it.try_take(block.capacity()));
+        self.uses_budget
+    }
+
     #[inline(always)]
     pub(super) fn summarize(&mut self, entry: &PlainEntry) {
         let summary = &self.writer.block().header().summary;
@@ -40,7 +61,8 @@ impl Place {
             self.deadline_ms = entry.deadline_ms;
             summary.add_deadline(entry.deadline_ms);
         }
-        if entry.ids.is_some() && self.numbering.replace(entry.producer) != Some(entry.producer) {
+        if entry.ids.is_some() && (self.has_numbering, self.numbering) != (true, entry.producer) {
+            (self.has_numbering, self.numbering) = (true, entry.producer);
             summary.add_numbering();
         }
     }
@@ -77,19 +99,19 @@ pub(super) struct Role {
 }
 
 impl Role {
-    /// Makes the appender a keeper, if the tail has room for another. Returns whether it is one.
+    /// Returns whether the appender may keep its new `place` between appends.
     ///
     /// A keeper may never append again. So only the first gets its role at once, and the others are left for
     /// appenders that gain from them.
-    pub(super) fn try_keep(&mut self, of: &Guests) -> bool {
-        let most = if self.has_streamed { KEEPERS_MAX } else { 1 };
+    pub(super) fn try_keep(&mut self, place: &mut Place, of: &Guests) -> bool {
+        let most = if self.has_streamed { FREE_KEEPERS } else { 1 };
         let add = |keepers| (keepers < most).then_some(keepers + 1);
         self.is_keeper = self.is_keeper
             || (of
                 .keepers
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add))
             .is_ok();
-        self.is_keeper
+        self.is_keeper || (self.has_streamed && place.try_use_budget())
     }
 
     /// Leaves a guest's place on its shelf.

@@ -100,6 +100,10 @@ impl Consumer {
         let count = (run.count - first).min(u32::try_from(max).unwrap_or(u32::MAX));
         let timings = self.acker.counter().timings();
         let end = first + timings.through_next(run.first_ordinal + u64::from(first), count);
+        let slots = run.first_slot.wrapping_add(first)..run.first_slot.wrapping_add(end);
+        let mut appended = block.appended_bodies(slots.clone(), PREFETCH_ENTRIES);
+        // The messages are counted after the loop, which therefore ends where that would grant permits.
+        let until_refill = self.window.until_refill();
         let mut verdicts = Verdicts {
             acker: &self.acker,
             handle: &mut self.handle,
@@ -108,24 +112,28 @@ impl Consumer {
             first_slot: run.first_slot,
             first_ordinal: run.first_ordinal,
             unsent: first,
-            taken: &mut self.taken,
+            taken: first,
+            uncounted: 0,
             handling: None,
+            run_taken: &mut self.taken,
         };
-        for index in first..end {
-            let slot = run.first_slot.wrapping_add(index);
-            if block.encoding(slot) != Encoding::Native && !Stored::at(block, slot).is_native() {
-                break;
-            }
-            block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
-            let entry = Entry::new(
-                block.body(slot),
-                Meta::InBlock(block, slot),
-                block.messages(slot),
-                run.redeliveries,
-                run.still.as_deref(),
-            );
+        for slot in slots {
+            let (body, messages) = match appended.next() {
+                Some(found) => found,
+                None if block.encoding(slot) == Encoding::Native
+                    || Stored::at(block, slot).is_native() =>
+                {
+                    (block.body(slot), block.messages(slot))
+                }
+                None => break,
+            };
+            let meta = Meta::InBlock(block, slot);
+            let entry = Entry::new(body, meta, messages, run.redeliveries, run.still.as_deref());
             verdicts.call(entry, handle);
-            if verdicts.handle.is_reset_pending() || verdicts.handle.notices().needs_attention() {
+            if verdicts.uncounted >= until_refill
+                || verdicts.handle.is_reset_pending()
+                || verdicts.handle.notices().needs_attention()
+            {
                 break;
             }
         }
@@ -165,9 +173,13 @@ struct Verdicts<'a> {
     first_ordinal: u64,
     /// The entries from this index up to `taken` are acked, which the shard has yet to be told.
     unsent: u32,
-    taken: &'a mut u32,
+    taken: u32,
+    /// The messages of the handled entries, which have yet to be counted as received.
+    uncounted: u32,
     /// The messages of the entry being handled. It is nacked on drop.
     handling: Option<u32>,
+    /// Where `taken` is stored on drop.
+    run_taken: &'a mut u32,
 }
 
 impl Verdicts<'_> {
@@ -182,37 +194,30 @@ impl Verdicts<'_> {
 
     #[inline(always)]
     fn settle(&mut self, verdict: Verdict, messages: u32) {
+        self.uncounted = self.uncounted.wrapping_add(messages);
         if verdict != Verdict::Ack {
-            self.give_back(verdict, messages);
+            self.flush();
+            let received = self.handle.granter().received_total() as u32;
+            let delivery = DeliveryId {
+                ordinal: self.first_ordinal + u64::from(self.taken),
+                number: received.wrapping_add(self.uncounted),
+            };
+            give_back(self.acker, delivery, verdict);
+            self.unsent += 1;
         }
-        *self.taken += 1;
-        count_received(self.handle, self.window, messages);
-    }
-
-    #[cold]
-    fn give_back(&mut self, verdict: Verdict, messages: u32) {
-        self.flush();
-        let delivery = DeliveryId {
-            ordinal: self.first_ordinal + u64::from(*self.taken),
-            number: (self.handle.granter().received_total() as u32).wrapping_add(messages),
-        };
-        match verdict {
-            Verdict::Reject => self.acker.apply(delivery, DeliveryOp::Reject),
-            _ => self.acker.nack(delivery, None, self.acker.loans() == 0),
-        }
-        self.unsent += 1;
+        self.taken = self.taken.wrapping_add(1);
     }
 
     #[inline(always)]
     fn flush(&mut self) {
-        let first = std::mem::replace(&mut self.unsent, *self.taken);
-        if first < *self.taken {
+        let first = std::mem::replace(&mut self.unsent, self.taken);
+        if first < self.taken {
             let (ordinal, slot) = (
                 self.first_ordinal + u64::from(first),
                 self.first_slot + first,
             );
             let position = |index| self.block.position(slot + index);
-            (self.acker).ack_received(ordinal, *self.taken - first, position);
+            (self.acker).ack_received(ordinal, self.taken - first, position);
         }
     }
 }
@@ -223,6 +228,16 @@ impl Drop for Verdicts<'_> {
         if let Some(messages) = self.handling.take() {
             self.settle(Verdict::Nack, messages);
         }
+        *self.run_taken = self.taken;
+        count_received(self.handle, self.window, self.uncounted);
         self.flush();
+    }
+}
+
+#[cold]
+fn give_back(acker: &Lender<Acker, EntryBuf>, delivery: DeliveryId, verdict: Verdict) {
+    match verdict {
+        Verdict::Reject => acker.apply(delivery, DeliveryOp::Reject),
+        _ => acker.nack(delivery, None, acker.loans() == 0),
     }
 }

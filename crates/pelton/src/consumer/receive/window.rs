@@ -32,6 +32,12 @@ impl Window {
         (self.received >= refill_at).then(|| std::mem::take(&mut self.received))
     }
 
+    /// Returns the number of messages after which the next refill is due.
+    #[inline]
+    pub(super) fn until_refill(&self) -> u32 {
+        self.refill_at.map_or(u32::MAX, |it| it - self.received)
+    }
+
     #[inline]
     pub(in crate::consumer) fn size(&self) -> u32 {
         self.size

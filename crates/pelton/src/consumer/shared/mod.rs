@@ -98,6 +98,8 @@ pub struct SharedConsumer {
     /// See [`SharedConsumer::set_ranked`].
     is_ranked: bool,
     seat: WorkerSeat,
+    /// The entries that this clone has claimed, wrapping.
+    pub(super) claimed: u32,
     is_waiting: bool,
     /// Whether it has been used for a blocking receive.
     is_blocking: bool,
@@ -123,6 +125,7 @@ impl SharedConsumer {
             has_woken_others: false,
             is_ranked: false,
             seat: parts.workers.join(),
+            claimed: 0,
             is_waiting: false,
             is_blocking: false,
             will_sleep: false,

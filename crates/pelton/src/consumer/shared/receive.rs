@@ -28,7 +28,9 @@ impl SharedConsumer {
                     && !self.parts.workers.is_stopped()
                     && self.batch.is_none() =>
             {
-                only.claim_plain(&self.seat)
+                let held = only.claim_plain(&self.seat)?;
+                self.claimed = self.claimed.wrapping_add(1);
+                Some(held)
             }
             _ => None,
         }
@@ -126,6 +128,7 @@ impl SharedConsumer {
         }
         *ended += usize::from(claimer.part.signal.at_end());
         let claimed = claimer.claim(&self.seat, &mut self.key_check)?;
+        self.claimed = self.claimed.wrapping_add(1);
         if index != self.last {
             self.claimers[std::mem::replace(&mut self.last, index)].leave();
         }
@@ -290,6 +293,7 @@ impl SharedConsumer {
         }
         // A worker counts as waiting while it spins, or each offer would also wake one that sleeps.
         self.begin_wait(None);
+        self.waiter.note_received(self.claimed);
         let attempt = |this: &mut Self, waker: Option<&Waker>| take(this.register(waker));
         let found = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
         self.end_wait();

@@ -240,6 +240,23 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         )
     }
 
+    /// Appends an entry of one message for each of the `payloads`, until the tail takes no more. `fill` writes a
+    /// body that has its payload at `payload_offset`. Returns their number and the position of the last.
+    #[inline(always)]
+    pub fn append_run(
+        &mut self,
+        (payloads, payload_offset): (&[&[u8]], usize),
+        clock: &Clock,
+        fill: impl Fn(&[u8], &mut [u8]),
+    ) -> (usize, Option<Position>) {
+        let Some(tail) = &mut self.tail else {
+            return (0, None);
+        };
+        let appended = tail.append_run((payloads, payload_offset), self.sent, clock, fill);
+        self.wake_readers();
+        appended
+    }
+
     /// Like [`ProducerHandle::append`], for the body in the [next slot](ProducerHandle::next_slot).
     pub fn append_next_slot(&mut self, outline: &Outline, clock: &Clock) -> Option<Position> {
         let body = self.ring.next_free().expect(RING_IS_FULL).body.as_slice();

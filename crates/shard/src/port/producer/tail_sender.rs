@@ -130,6 +130,43 @@ impl TailSender {
         position
     }
 
+    /// See [`ProducerHandle::append_run`](super::handle::ProducerHandle::append_run). [`TailSender::wake`] must
+    /// follow.
+    #[inline(always)]
+    pub(super) fn append_run(
+        &mut self,
+        (payloads, payload_offset): (&[&[u8]], usize),
+        pushed: u64,
+        clock: &Clock,
+        fill: impl Fn(&[u8], &mut [u8]),
+    ) -> (usize, Option<Position>) {
+        let now_ns = clock.now_ns();
+        let mut entry = PlainEntry {
+            payload_offset,
+            messages: 1,
+            producer: self.producer,
+            sequence: pushed.wrapping_add(self.appended),
+            publish_ms: self.wall_clock.now_ms(now_ns, clock),
+            arrived_ns: now_ns,
+            appended_ns: now_ns,
+            ..PlainEntry::default()
+        };
+        let (mut count, mut last) = (0, None);
+        for payload in payloads {
+            entry.bytes = payload_offset.wrapping_add(payload.len());
+            let position = self.appender.append(
+                &entry,
+                #[inline(always)]
+                |body| fill(payload, body),
+            );
+            let Some(position) = position else { break };
+            (count, last, entry.sequence) =
+                (count + 1, Some(position), entry.sequence.wrapping_add(1));
+        }
+        self.appended = self.appended.wrapping_add(count as u64);
+        (count, last)
+    }
+
     #[inline(always)]
     pub(super) fn wall_ms(&mut self, now_ns: u64, clock: &Clock) -> u64 {
         self.wall_clock.now_ms(now_ns, clock)

@@ -223,7 +223,10 @@ impl OpenTail {
     }
 
     fn new_block(&self, cache: &mut Cache) -> Option<Spare> {
-        let mut origin = self.next_origin();
+        let mut origin = Origin {
+            keeper_budget: (self.owner.is_none()).then(|| Arc::clone(cache.keeper_budget())),
+            ..self.next_origin()
+        };
         match self.owner {
             Some(owner) => {
                 let blocks_per_write = WRITE_BYTES.div_ceil(class_bytes(self.class)) as u64;

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use pelton_rings::OnceBox;
+
 use crate::counted::Counted;
 use crate::sync::{AtomicU64, Ordering};
 
@@ -17,6 +19,10 @@ const BITS: u64 = (1 << WORD_ENTRIES) - 1;
 const WORDS: usize = if cfg!(loom) { 2 } else { 512 };
 const ROUND_ENTRIES: u64 = WORDS as u64 * WORD_ENTRIES;
 
+/// The most rounds that can wait for the shard at once. A shard that shares its CPU with the consumers can be
+/// away for several. Each ack that is refused then takes the shard's time, so that it stays behind.
+const ROUNDS_MAX: u8 = 4;
+
 /// The summary has a bit for each group of this many words, and the bit [`QUIET`].
 const GROUP_WORDS: usize = if cfg!(loom) { 1 } else { 16 };
 const QUIET: u64 = 1 << 63;
@@ -26,18 +32,27 @@ const QUIET: u64 = 1 << 63;
 pub(crate) struct ScatteredAcks {
     summary: AtomicU64,
     words: [AtomicU64; WORDS],
+    /// Takes the acks whose words are in use for another round, if `rounds` allows for that.
+    next: OnceBox<ScatteredAcks>,
+    rounds: u8,
 }
 
 impl ScatteredAcks {
     pub(crate) fn new() -> ScatteredAcks {
+        ScatteredAcks::for_rounds(ROUNDS_MAX)
+    }
+
+    fn for_rounds(rounds: u8) -> ScatteredAcks {
         ScatteredAcks {
+            next: OnceBox::default(),
+            rounds,
             summary: AtomicU64::new(0),
             words: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
 
     /// Adds `entries` ordinals from `first` on. They are refused if they span two words, or if
-    /// their word has acks of another round.
+    /// their word has acks of too many other rounds.
     #[inline(always)]
     pub(crate) fn add(&self, first: u64, entries: u64) -> Counted {
         let (round, offset) = (first / ROUND_ENTRIES, first % WORD_ENTRIES);
@@ -50,7 +65,7 @@ impl ScatteredAcks {
         // The orderings are those of the ack counter.
         let Ok(old) = self.words[index].fetch_update(Ordering::AcqRel, Ordering::Relaxed, add)
         else {
-            return Counted::Refused;
+            return self.add_to_next(first, entries);
         };
         // The shard clears the summary first and the words afterwards. So if the word had acks and
         // its group is marked, the shard has yet to take that word, and will find these acks too.
@@ -64,12 +79,27 @@ impl ScatteredAcks {
         }
     }
 
+    /// A new set is not quiet, so the shard is told of its first ack whether or not it has seen the set.
+    #[cold]
+    fn add_to_next(&self, first: u64, entries: u64) -> Counted {
+        match self.rounds {
+            1 => Counted::Refused,
+            rounds => (self
+                .next
+                .get_or_init(|| ScatteredAcks::for_rounds(rounds - 1)))
+            .add(first, entries),
+        }
+    }
+
     /// Removes the acks, and appends them to `ranges`.
     pub(crate) fn take(&self, ranges: &mut Vec<Range<u64>>) {
         let mut groups = self.summary.fetch_and(QUIET, Ordering::AcqRel) & !QUIET;
         while groups != 0 {
             self.take_group(groups.trailing_zeros() as usize, ranges);
             groups &= groups - 1;
+        }
+        if let Some(next) = self.next.get() {
+            next.take(ranges);
         }
     }
 
@@ -100,7 +130,7 @@ impl ScatteredAcks {
             true => self.summary.fetch_or(QUIET, Ordering::AcqRel),
             false => self.summary.fetch_and(!QUIET, Ordering::AcqRel),
         };
-        summary & !QUIET != 0
+        self.next.get().is_some_and(|it| it.set_quiet(is_quiet)) || summary & !QUIET != 0
     }
 }
 
@@ -128,8 +158,23 @@ mod tests {
     }
 
     #[test]
+    fn several_rounds_can_wait_and_each_notifies() {
+        let acks = ScatteredAcks::new();
+        acks.set_quiet(true);
+        let added = [0, 1, 2, 3, 4].map(|round| acks.add(round * ROUND_ENTRIES, 1));
+        assert_eq!(added[..2], [Counted::Quiet, Counted::Notify]);
+        assert_eq!(added[3..], [Counted::Notify, Counted::Refused]);
+        assert!(acks.set_quiet(false));
+        let firsts = acks.taken().into_iter().flatten();
+        assert!(firsts.eq((0..4).map(|round| round * ROUND_ENTRIES)));
+    }
+
+    #[test]
     fn a_word_serves_one_round_at_a_time() {
-        let (acks, last) = (ScatteredAcks::new(), (BITS + 1) * ROUND_ENTRIES - 32);
+        let (acks, last) = (
+            ScatteredAcks::for_rounds(1),
+            (BITS + 1) * ROUND_ENTRIES - 32,
+        );
         assert_eq!(acks.add(last, 32), Counted::Notify);
         let refused = [(last - ROUND_ENTRIES, 1), (last + 32, 1), (30, 3)];
         let refused = refused.map(|(first, entries)| acks.add(first, entries));

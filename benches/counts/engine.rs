@@ -2,6 +2,7 @@
 
 use std::hint::black_box;
 use std::ops::Range;
+use std::time::Duration;
 
 use gungraun::prelude::*;
 use pelton::{
@@ -95,7 +96,7 @@ impl Driven {
         driven
     }
 
-    /// Like [`Driven::stream`], in bursts of 50, with the turns that the shard needs to check their ids.
+    /// Like [`Driven::stream`], in bursts of 50, after each of which the shard remembers their ids.
     #[inline(always)]
     fn stream_with_ids(&mut self, ids: Range<u64>) {
         for first in ids.step_by(50) {
@@ -217,7 +218,8 @@ struct Pool {
 }
 
 impl Pool {
-    fn streaming() -> Pool {
+    /// Its topic has had these `messages` before the stream.
+    fn streaming(messages: &[Message<'_>]) -> Pool {
         let mut driven = Driven::warm();
         let Driven { driver, engine, .. } = &mut driven;
         let topic = driver
@@ -227,6 +229,11 @@ impl Pool {
         driven.producer = driver.run_until(topic.producer().begin()).expect("opens");
         let workers = std::array::repeat(pool.expect("opens"));
         let mut pool = Pool { workers, driven };
+        for &message in messages {
+            assert!(pool.driven.producer.send_message(message).is_ok());
+            let job = (pool.driven.driver).run_until(pool.workers[0].recv_message_async());
+            job.expect("it is open").ack();
+        }
         pool.stream(100_000);
         pool
     }
@@ -252,8 +259,23 @@ impl Pool {
     }
 }
 
+/// Returns a message for each feature. Once they are gone, a stream may cost no more than on any other topic.
+fn every_feature() -> [Message<'static>; 7] {
+    let plain = Message::from("job");
+    [
+        plain.key(b"key"),
+        plain.properties(&[("a", "b")]),
+        plain.id(b"id"),
+        plain.sequence(7),
+        Message::new(&[0; 17 << 10]),
+        plain.deliver_at_ms(1),
+        plain.deadline_after(Duration::from_secs(60)),
+    ]
+}
+
 #[library_benchmark(config = limit("pool_stream_x10000"))]
-#[bench::run(Pool::streaming())]
+#[bench::run(Pool::streaming(&[]))]
+#[bench::after_features(Pool::streaming(&every_feature()))]
 fn pool_stream_x10000(mut pool: Pool) -> Pool {
     pool.stream(10_000);
     pool

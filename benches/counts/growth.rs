@@ -27,7 +27,7 @@ const PAYLOAD: [u8; 128] = [7; 128];
 enum Scale {
     /// Producers that append in turn.
     Senders(usize),
-    /// Threads that have used the `Sender`, whose messages have ids and so are queued.
+    /// Threads that have used the `Sender`, whose messages have ids that only the shard may check, and so are queued.
     Threads(usize),
     Workers(usize),
     /// Workers that prefer the jobs of this durable topic to those of another.
@@ -111,6 +111,14 @@ impl Scene {
             .open_with_shards(shards)
             .expect("opens");
         let topic = open_topic(&engine, &mut driver, "jobs", scale);
+        if let Scale::Threads(_) = scale {
+            // With this window, the windows of the shard exceed its memory for ids.
+            let other = driver
+                .run_until(engine.topic("ids").begin())
+                .expect("opens");
+            let window = other.begin_set_id_window(Duration::from_secs(60), 262_144);
+            driver.run_until(window).expect("it is within the limit");
+        }
         let pools = match scale {
             Scale::Workers(count) => vec![vec![open_pool(&topic, &mut driver, 0)]; count],
             Scale::Priorities(count) => {

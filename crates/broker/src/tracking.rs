@@ -82,7 +82,12 @@ impl Tracking {
     /// the windows now exceed [`Self::ids_max`].
     pub(crate) fn replace_window(&mut self, old: u32, new: u32) -> bool {
         self.windows = self.windows + u64::from(new) - u64::from(old);
-        new > old && self.windows > self.ids_max()
+        new > old && !self.do_windows_fit()
+    }
+
+    /// Returns whether every topic can fill its window, so that no id is refused.
+    pub(crate) fn do_windows_fit(&self) -> bool {
+        self.windows <= self.ids_max()
     }
 
     /// Returns the bytes that a subscription may use without being charged.

@@ -278,10 +278,10 @@ impl<'a> Message<'a> {
         )
     }
 
-    /// Returns whether a producer cannot append it to a shared tail, because it has a delivery time or an id.
+    /// Returns whether it has a delivery time, with which no shared tail takes it.
     #[inline(always)]
-    pub(crate) fn needs_shard(&self) -> bool {
-        !matches!(self.deliver, Timestamp::Unset) || self.id.is_some()
+    pub(crate) fn is_delayed(&self) -> bool {
+        !matches!(self.deliver, Timestamp::Unset)
     }
 
     /// Returns a copy to pass to a function that is not inlined.

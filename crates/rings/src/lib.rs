@@ -6,6 +6,7 @@
 //! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes |
 //! | [`Block`] | any thread, in place; any number of readers | the shared tail of a topic, in memory or in a mapped file |
 //! | [`Watermark`] | one thread; any number of waiters | how many entries of a durable topic's shared tail are stored |
+//! | [`IdMarks`] | any thread, in place | the ids that producers must not append to a shared tail |
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
 //! | [`offers()`] | one thread, which can take items back; any number of readers | the entries of a pool, whose workers wait in an [`IdleSet`] |
 //! | [`ReplyState`] | the first responder, in place | the reply to a request |
@@ -49,7 +50,7 @@
 //! - FIFO per source and lane. A ring of N takes exactly N.
 //! - Positions are `usize`, run freely and wrap.
 //! - The only sequentially consistent operations are fences: one in [`Doorbell::ring`], one in
-//!   [`Doorbell::announce`], and the pairs of the types that wake or close.
+//!   [`Doorbell::announce`], and the pairs of the types that wake, close or mark.
 //! - A value left in a ring is dropped exactly once, with the last of its ends.
 #![expect(
     unsafe_code,
@@ -75,6 +76,7 @@ mod waker_slot;
 
 mod credit;
 mod doorbell;
+mod id_marks;
 mod idle;
 mod mpsc;
 mod offers;
@@ -96,6 +98,7 @@ pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredReco
 pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};
 pub use doorbell::{Doorbell, Urgency, Wake};
+pub use id_marks::{IdMarks, Mark};
 pub use idle::{IdleSet, Seat};
 pub use loan::{Lender, Loan};
 pub use offers::{Claim, OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, offers};

@@ -114,6 +114,7 @@ mod tests {
         assert!(totals.taken_by_turn > 0 && totals.taken_by_key > 0);
         assert!(totals.rated > 0 && totals.timed > 0 && totals.expired > 0 && totals.freed > 0);
         assert!(totals.numbered > 0 && totals.duplicates > 0 && totals.under_quota > 0);
+        assert!(totals.marked > 0);
     }
 
     #[test]

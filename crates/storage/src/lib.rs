@@ -86,4 +86,4 @@ pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::ids::ID_MEMORY_BYTES;
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
-pub use topic::{Condensation, Kept, Opening, Reconciled, TailSize, TailView, Thinned};
+pub use topic::{Condensation, Kept, Opening, Reconciled, TailRun, TailSize, TailView, Thinned};

@@ -105,8 +105,8 @@ fallbacks! {
         Limit = "limit"
             "the backlog is near its quota",
         Entry = "entry"
-            "a recent entry was above 16 KiB, delayed, idempotent, refused, a dead letter, an exactly-once \
-             output or from a Pulsar client",
+            "a recent entry was above 16 KiB, delayed, refused, a duplicate, a dead letter, an exactly-once \
+             output or from a Pulsar client, or had an id that only the shard could check",
         Sequence = "sequence"
             "the shard compares the sequence ids, because they do not rise or their producer has no \
              name of its own",

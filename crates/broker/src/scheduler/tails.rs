@@ -67,6 +67,13 @@ impl Tails {
         has_room
     }
 
+    /// Has every open tail renewed at the end of the turn. One that is queued already is renewed twice.
+    pub(crate) fn renew_all(&mut self) {
+        for &id in self.open.iter() {
+            self.to_renew.push(id, &mut false);
+        }
+    }
+
     /// See [`super::Scheduler::forget_topic`].
     pub(super) fn forget(&mut self, id: TopicId) {
         self.open.remove(&id);

@@ -83,7 +83,7 @@ impl Subscription {
             self.retry_unreadable(&cx.log);
             self.selector = self.info.topic.new_selector(&request, &self.policy);
             if self.selector.reader_ranges().is_some() {
-                self.enable_timing();
+                self.set_timed(true);
             }
             self.members.set_type(&request);
             self.compacted = request.read_compacted.then(Box::<Compacted>::default);

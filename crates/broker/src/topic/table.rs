@@ -297,7 +297,7 @@ impl Topics {
             }
             WallTimer::Retention(id) => self.get_mut(id)?.on_retention_timer(cx),
             WallTimer::IdleNames(id) => self.get_mut(id)?.forget_names(cx),
-            WallTimer::Ids(id) => self.get_mut(id)?.on_id_timer(cx),
+            WallTimer::Ids(id) => self.get_mut(id)?.on_id_timer(subs, cx),
             WallTimer::Quota(id) => self.get_mut(id)?.on_quota_timer(cx),
         }
         Some(())

@@ -90,7 +90,8 @@ impl Producer {
                 Ok(receipt) => return Poll::Ready(Ok(receipt)),
                 Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
                 Err(TrySendError::Full(_)) => {
-                    *waits_for_drain = !message.needs_shard();
+                    *waits_for_drain =
+                        self.suits_tail(&message) && !self.may_be_duplicate(&message);
                     ready!(self.poll_ready(context))?;
                 }
             }

@@ -64,16 +64,15 @@ impl EntryAttributes {
     /// Describes the entry for a shared tail, which takes none with a delivery time or an id.
     pub(super) fn outline(&self, body: &[u8]) -> Option<Outline> {
         let extras = self.extras.unwrap_or_default();
-        (extras.deliver_at_ms == 0 && extras.output.is_none() && extras.id.is_none()).then(|| {
-            Outline {
-                bytes: body.len(),
-                payload_offset: payload_offset(body),
-                deadline_ms: extras.deadline_ms,
-                ids: extras.numbered.map(|it| (it.first, it.last)),
-                messages: self.messages,
-                key_hash: self.key_hash,
-                intended_ns: self.intended_ns,
-            }
+        (extras.deliver_at_ms == 0 && extras.output.is_none()).then(|| Outline {
+            bytes: body.len(),
+            payload_offset: payload_offset(body),
+            deadline_ms: extras.deadline_ms,
+            ids: extras.numbered.map(|it| (it.first, it.last)),
+            id: extras.id,
+            messages: self.messages,
+            key_hash: self.key_hash,
+            intended_ns: self.intended_ns,
         })
     }
 

@@ -65,7 +65,7 @@ impl<'a> Claim<'a> {
         payload_bytes: usize,
     ) -> Result<Claim<'a>, SendError> {
         producer.check(key, payload_bytes)?;
-        producer.drain_queue(false);
+        producer.drain_queue(false, None);
         producer.wait_for_room(framed_bytes(key, payload_bytes) + Body::PADDING_MAX)?;
         producer.handle.next_slot().body.set_counted(false);
         Ok(Claim {

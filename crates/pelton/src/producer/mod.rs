@@ -243,7 +243,9 @@ impl Producer {
         // The tail may be open, and refused only because earlier entries are still queued. If the
         // queue drains after a short wait, try the tail again. A message that no tail can take has
         // nothing to gain from that.
-        while !message.needs_shard() && self.drain_queue(message.sequence.is_some()) {
+        while self.suits_tail(message)
+            && self.drain_queue(message.sequence.is_some(), Some(message))
+        {
             if let Some(receipt) = self.append_out_of_line(message) {
                 return Ok(receipt);
             }

@@ -12,7 +12,7 @@ use super::watermarked::Watermarked;
 use super::{Producer, Receipt};
 use crate::Position;
 use crate::message::{Message, frame_in_place, framed_bytes};
-use crate::port::{Outline, ProducerState, stored_hash};
+use crate::port::{IdHash, Outline, ProducerState, stored_hash};
 use crate::wait::Waiter;
 
 /// The queue length from which a blocking send waits for the queue to drain, if the tail is open.
@@ -117,8 +117,10 @@ impl Producer {
     #[inline(always)]
     pub(super) fn append_stored(&mut self, message: &Message<'_>) -> Option<Receipt> {
         debug_assert!(self.watermarked.is_none());
-        // The id comes first because `can_append` reads a cache line that the shard writes.
-        if message.id.is_some() || !self.handle.can_append() {
+        if message.id.is_some() {
+            return self.append_with_id(&message.for_slow_path());
+        }
+        if !self.handle.can_append() {
             return None;
         }
         if message.frame().has_attributes() {
@@ -137,7 +139,10 @@ impl Producer {
 
     #[inline(always)]
     pub(super) fn append_any(&mut self, message: &Message<'_>) -> Option<Receipt> {
-        if message.id.is_some() || !self.handle.can_append() {
+        if message.id.is_some() {
+            return self.append_with_id(message);
+        }
+        if !self.handle.can_append() {
             return None;
         }
         if message.frame().has_attributes() {
@@ -147,11 +152,28 @@ impl Producer {
         Some(self.receipt_of_append(position))
     }
 
-    /// Appends a message without properties or an event time.
+    /// Appends a message with an id, if the tail can tell that this is new. Otherwise the shard has to check it.
+    #[inline(never)]
+    fn append_with_id(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        // The marks come first because `can_append` reads a cache line that the shard writes.
+        if !self.handle.shared_tail()?.marks_ids() || !self.handle.can_append() {
+            return None;
+        }
+        if message.frame().has_attributes() {
+            return self.append_framed(message);
+        }
+        let id = message.id_hash()?;
+        // The reading of the clock hides a part of that wait.
+        self.handle.prefetch_mark(id);
+        let position = self.append_with_options(message, Some(id))?;
+        Some(self.receipt_of_append(position))
+    }
+
+    /// Appends a message without an id, properties or an event time.
     #[inline(always)]
     fn append_unframed(&mut self, message: &Message<'_>) -> Option<Position> {
         if message.has_extras() {
-            return self.append_with_options(message);
+            return self.append_with_options(message, None);
         }
         self.append_in_place(message, Outline::default(), self.clock.now_ns())
     }
@@ -159,21 +181,26 @@ impl Producer {
     /// Appends a message that has delivery options. The code is separate from that for plain
     /// messages, which therefore test for all options at once.
     #[inline(always)]
-    fn append_with_options(&mut self, message: &Message<'_>) -> Option<Position> {
-        if message.needs_shard() {
+    fn append_with_options(
+        &mut self,
+        message: &Message<'_>,
+        id: Option<IdHash>,
+    ) -> Option<Position> {
+        if message.is_delayed() {
             return None;
         }
         let now_ns = self.clock.now_ns();
         let options = Outline {
             deadline_ms: (message.deadline).resolve(|| self.handle.wall_ms(now_ns, &self.clock)),
             ids: message.sequence.map(|id| (id, id)),
+            id,
             ..Outline::default()
         };
         self.append_in_place(message, options, now_ns)
     }
 
     /// Frames a message without properties or an event time straight into the block. `options` has
-    /// its deadline and its sequence id.
+    /// its deadline, its sequence id and its id.
     #[inline(always)]
     fn append_in_place(
         &mut self,
@@ -224,13 +251,27 @@ impl Producer {
         position.map(|it| self.receipt_of_append(it))
     }
 
-    /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
-    /// it has drained. `has_ids` says whether the next entry has sequence ids.
+    /// Returns whether the tail takes messages of this kind.
     #[inline(always)]
-    pub(super) fn drain_queue(&mut self, has_ids: bool) -> bool {
+    pub(super) fn suits_tail(&self, message: &Message<'_>) -> bool {
+        let marks_ids = || self.handle.shared_tail().is_some_and(|it| it.marks_ids());
+        !message.is_delayed() && (message.id.is_none() || marks_ids())
+    }
+
+    /// Returns whether a message has an id that the tail would leave to the shard.
+    pub(super) fn may_be_duplicate(&self, message: &Message<'_>) -> bool {
+        let tail_and_id = self.handle.shared_tail().zip(message.id_hash());
+        tail_and_id.is_some_and(|(tail, id)| !tail.is_id_unmarked(id))
+    }
+
+    /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
+    /// it has drained. `has_ids` says whether the next entry has sequence ids, and `message` is that entry if it can
+    /// have an id.
+    #[inline(always)]
+    pub(super) fn drain_queue(&mut self, has_ids: bool, message: Option<&Message<'_>>) -> bool {
         self.handle.is_tail_open()
             && (!has_ids || self.handle.does_tail_take_ids())
-            && self.drain_long_queue()
+            && self.drain_long_queue(message)
     }
 
     /// Waits briefly for the shard to empty a long queue. Returns whether the queue is now empty.
@@ -242,7 +283,7 @@ impl Producer {
     ///
     /// While the queue is short, the shard is keeping up and may empty it without a pause.
     #[inline(never)]
-    fn drain_long_queue(&mut self) -> bool {
+    fn drain_long_queue(&mut self, message: Option<&Message<'_>>) -> bool {
         let queued = self.handle.queued();
         // If a wait did not empty the queue, the shard is busy or stalled, and a wait in every send
         // would only slow the producer. So wait once, and not again until the queue has been short.
@@ -253,6 +294,10 @@ impl Producer {
             return false;
         }
         self.has_waited = true;
+        // A stream of resends needs the queue anyway.
+        if message.is_some_and(|it| self.may_be_duplicate(it)) {
+            return false;
+        }
         let attempt = |this: &mut Self, it: Option<&Waker>| this.poll_drained(it).then_some(());
         let limit = (self.watermarked.as_ref()).map_or(DRAIN_WAIT, |_| WRITE_WAIT);
         let drained = Waiter::wait_in(self, |it| &mut it.waiter, Some(limit), attempt);

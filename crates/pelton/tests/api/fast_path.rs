@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pelton::Durability::{Memory, Synced, Written};
+use pelton::Durability::{Memory, Synced};
 use pelton::ReceiveFallback::{Expiry, KeyedPool, Limit};
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
 use pelton::{
-    Consumer, Delivery, DispatchRate, Engine, EngineMetrics, Message, Policy, ReceiveFallback,
+    Consumer, Delivery, DispatchRate, EngineMetrics, Message, Policy, ReceiveFallback, SeekTo,
     SendFallback, SharedConsumer,
 };
 
@@ -96,23 +96,58 @@ fn large_and_delayed_entries_are_named_until_the_tail_opens_again() {
 }
 
 #[test]
-fn an_id_goes_through_the_shard_and_leaves_the_tail_and_its_leases_open() {
+fn only_the_first_id_and_duplicates_go_through_the_shard() {
     let (mut fixture, mut consumer) = leased();
     let mut positions = Vec::new();
-    for (id, expected) in [("a", "ap"), ("b", "bp"), ("a", "p")] {
+    for (id, needs_turn, expected) in [
+        ("a", true, "a"),
+        ("b", false, "b"),
+        ("a", true, ""),
+        ("b", true, ""),
+    ] {
         let message = Message::from(id).id(id.as_bytes());
         let receipt = fixture.producer.send_message(message).unwrap();
+        assert_eq!(receipt.try_get().is_none(), needs_turn, "{id}");
         positions.push(fixture.driver.run_until(receipt).unwrap());
-        append(&mut fixture, "p");
-        assert_eq!(letters(&take_leased(&mut consumer)), expected);
+        assert_eq!(fixture.read(&mut consumer), expected);
     }
-    assert_eq!(positions[0], positions[2]);
-    assert_eq!(fallbacks(&mut fixture), FAST);
-
-    let receipt = fixture.producer.send_message(Message::from("c").id(b"c"));
-    fixture.driver.run_until(receipt.unwrap()).unwrap();
-    assert_eq!(letters(&take_leased(&mut consumer)), "c");
+    assert_eq!(positions[..2], positions[2..]);
     assert_eq!(fallbacks(&mut fixture), (Some(SendFallback::Entry), None));
+    let receipt = fixture.producer.send_message(Message::from("c").id(b"c"));
+    assert!(receipt.unwrap().try_get().is_some());
+    assert_eq!(letters(&take_leased(&mut consumer)), "c");
+    assert_eq!(fallbacks(&mut fixture), FAST);
+}
+
+#[test]
+fn ids_go_through_the_shard_while_their_windows_exceed_its_memory() {
+    let (mut fixture, mut consumer) = leased();
+    let mut ids = (0u32..).map(u32::to_le_bytes);
+    let mut needs_turn = |fixture: &mut Fixture, consumer: &mut Consumer| {
+        let id = ids.next().unwrap();
+        let receipt = fixture.producer.send_message(Message::from("a").id(&id));
+        let needs_turn = receipt.unwrap().try_get().is_none();
+        assert_eq!(fixture.read(consumer), "a");
+        needs_turn
+    };
+    assert_eq!(
+        [(); 2].map(|()| needs_turn(&mut fixture, &mut consumer)),
+        [true, false]
+    );
+    let other = fixture.engine.topic("other").begin();
+    let other = fixture.driver.run_until(other).unwrap();
+    let window = other.begin_set_id_window(Duration::from_secs(60), 262_144);
+    fixture.driver.run_until(window).unwrap();
+    assert_eq!(
+        [(); 2].map(|()| needs_turn(&mut fixture, &mut consumer)),
+        [true, true]
+    );
+    append(&mut fixture, "p");
+    assert_eq!(fixture.read(&mut consumer), "p");
+    let window = other.begin_set_id_window(Duration::from_secs(60), 10);
+    fixture.driver.run_until(window).unwrap();
+    needs_turn(&mut fixture, &mut consumer);
+    assert!(!needs_turn(&mut fixture, &mut consumer));
 }
 
 #[test]
@@ -254,19 +289,26 @@ fn a_pool_returns_to_the_fast_path_after_every_feature_of_a_message() {
         // The second use of a deadline or a delay is remembered for a second.
         for pause in [Duration::ZERO, Duration::from_secs(1)] {
             run_jobs(&mut fixture, &mut pool, 4);
-            fixture.producer.send_message(message).unwrap();
-            run_job(&mut fixture, &mut pool);
+            let mut receipt = fixture.producer.send_message(message).unwrap();
+            fixture.driver.run_until(&mut receipt).unwrap();
+            if !receipt.is_duplicate() {
+                run_job(&mut fixture, &mut pool);
+            }
             fixture.driver.run_for(pause);
             run_jobs(&mut fixture, &mut pool, 64);
             assert_eq!(fallbacks(&mut fixture), FAST, "{message:?}");
             run_jobs(&mut fixture, &mut pool, 1);
             assert!(needs_no_turn(&mut fixture, &mut pool), "{message:?}");
         }
-        fixture.send_batch("ab");
-        (0..2).for_each(|_| run_job(&mut fixture, &mut pool));
-        run_jobs(&mut fixture, &mut pool, 64);
-        assert_eq!(fallbacks(&mut fixture), FAST, "{message:?}");
     }
+
+    let mut fixture = Fixture::new(Memory);
+    let mut pool = open_pool(&mut fixture, Shared);
+    run_jobs(&mut fixture, &mut pool, 4);
+    fixture.send_batch("ab");
+    (0..2).for_each(|_| run_job(&mut fixture, &mut pool));
+    run_jobs(&mut fixture, &mut pool, 256);
+    assert!(needs_no_turn(&mut fixture, &mut pool));
 }
 
 #[test]
@@ -280,30 +322,6 @@ fn a_seek_finds_the_deadlines_that_the_topic_had_stopped_checking() {
         (fixture.take(&mut consumer).into_iter()).for_each(Delivery::ack);
         fixture.driver.run_for(Duration::from_secs(2));
     }
-    fixture.seek(position);
+    fixture.seek(SeekTo::Message { position, index: 0 });
     assert_eq!(fixture.read(&mut consumer), "ab");
-}
-
-#[test]
-fn a_subscription_returns_to_the_fast_path_after_an_atomic_write() {
-    let world = Engine::simulated(1).configure(|it| it.mapped_tail(true));
-    let mut fixture = Fixture::open(world, Written);
-    let mut consumer = fixture.join(Shared, |it| it);
-    let writer = fixture
-        .engine
-        .atomic_writer()
-        .source(&fixture.topic)
-        .begin();
-    let mut writer = fixture.driver.run_until(writer).unwrap();
-    (0..4).for_each(|_| open_tail(&mut fixture, &mut [&mut consumer]));
-    assert_eq!(fallbacks(&mut fixture), FAST);
-    fixture.send("a");
-    let mut write = writer.try_write().unwrap().unwrap();
-    write.ack(fixture.take(&mut consumer).remove(0)).unwrap();
-    fixture.driver.run_until(write.commit()).unwrap();
-    (0..4).for_each(|_| open_tail(&mut fixture, &mut [&mut consumer]));
-    let fallback = fallbacks(&mut fixture);
-    assert_eq!(fallback, (None, Some(ReceiveFallback::Pending)));
-    (0..256).for_each(|_| open_tail(&mut fixture, &mut [&mut consumer]));
-    assert_eq!(fallbacks(&mut fixture), FAST);
 }

@@ -24,8 +24,8 @@ fn send(producer: &mut Producer, driver: &mut Driver) {
     }
 }
 
-#[test]
-fn producers_that_have_become_idle_keep_no_block() {
+/// Returns the memory of a stream after 256 further producers have each sent `count` messages.
+fn backlog_beside_idle_producers(count: usize) -> u64 {
     let (engine, mut driver) = Engine::simulated(1).open().unwrap();
     let topic = driver
         .run_until(engine.topic("t").durability(Memory).begin())
@@ -36,8 +36,8 @@ fn producers_that_have_become_idle_keep_no_block() {
     // Each of the others appends to another block of the stream.
     for producer in idle {
         (0..100).for_each(|_| send(stream, &mut driver));
-        send(producer, &mut driver);
-        for _ in 0..101 {
+        (0..count).for_each(|_| send(producer, &mut driver));
+        for _ in 0..100 + count {
             driver
                 .run_until(consumer.recv_message_async())
                 .unwrap()
@@ -47,9 +47,20 @@ fn producers_that_have_become_idle_keep_no_block() {
     driver.run_for(10 * MS);
     let metrics = driver.run_until(engine.begin_metrics()).unwrap();
     assert!(metrics.fast_paths().all(|it| it.send_fallback.is_none()));
+    backlog_bytes(&engine, &mut driver)
+}
+
+#[test]
+fn producers_that_have_become_idle_keep_no_block() {
     // The spares of a stream take about 1 MiB, and a block for each producer would take 18.
-    let bytes = backlog_bytes(&engine, &mut driver);
+    let bytes = backlog_beside_idle_producers(1);
     assert!(bytes < 2 << 20, "{bytes}");
+}
+
+#[test]
+fn producers_that_have_streamed_keep_blocks_within_a_budget() {
+    let bytes = backlog_beside_idle_producers(100);
+    assert!(bytes < 4_500 << 10, "{bytes}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Idempotent sends.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Shared;
@@ -173,4 +175,80 @@ fn windows_of_partitions_that_exceed_the_room_are_logged_also_after_a_restart() 
     assert_logged(&set_windows(65_536), &[]);
     let line: &[&str] = &["id_windows_too_large", "p-partition-", "set_id_window"];
     assert_logged(&set_windows(100_000), &[line, line]);
+}
+
+#[test]
+fn appended_ids_leave_their_window_by_count_and_by_time() {
+    let mut f = Fixture::new(Durability::Memory);
+    f.driver
+        .run_until(f.topic.begin_set_id_window(LONG, 300))
+        .unwrap();
+    let mut appended = 0;
+    for id in 0..1_000 {
+        let id = id.to_string();
+        let receipt = f
+            .producer
+            .send_message(Message::from("a").id(id.as_bytes()));
+        let receipt = receipt.unwrap();
+        match receipt.try_get() {
+            Some(_) => appended += 1,
+            None => _ = f.driver.run_until(receipt).unwrap(),
+        }
+    }
+    assert!(appended > 950, "{appended}");
+    assert_eq!(
+        ["700", "999", "699", "700"].map(|it| send(&mut f, it).1),
+        [true, true, false, false]
+    );
+    f.driver.run_for(LONG);
+    assert_eq!(["999", "999"].map(|it| send(&mut f, it).1), [false, true]);
+}
+
+#[test]
+fn threads_that_race_with_the_same_ids_store_each_once() {
+    const IDS: u32 = 20_000;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = small(dir.path()).open().unwrap();
+    for durability in [Durability::Memory, Durability::Synced] {
+        let topic = engine
+            .topic(format!("{durability:?}"))
+            .durability(durability);
+        let topic = topic.open().unwrap();
+        topic.set_id_window(LONG, IDS).unwrap();
+        let mut consumer = topic.subscribe("s").open().unwrap();
+        let (sender, next) = (topic.sender().open().unwrap(), AtomicU32::new(0));
+        // One number in 50 repeats the id before it, which another thread may be sending just then.
+        let send_all = || {
+            let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let ids = numbers
+                .take_while(|&it| it < IDS)
+                .map(|it| it - u32::from(it % 50 == 49));
+            let send = |id: u32| {
+                let bytes = id.to_le_bytes();
+                (id, sender.send(Message::new(&bytes).id(&bytes)).unwrap())
+            };
+            let receipts = Vec::from_iter(ids.map(send));
+            Vec::from_iter(
+                receipts
+                    .into_iter()
+                    .map(|(id, it)| (id, it.wait().unwrap())),
+            )
+        };
+        let (sent, received) = std::thread::scope(|scope| {
+            let threads = [(); 4].map(|()| scope.spawn(send_all));
+            let received = (0..IDS - IDS / 50).map(|_| {
+                let message = consumer.recv_message().unwrap();
+                let id = u32::from_le_bytes(message.payload().try_into().unwrap());
+                ((id, message.position()), message.ack()).0
+            });
+            let received = BTreeMap::from_iter(received);
+            (threads.map(|it| it.join().unwrap()).concat(), received)
+        });
+        assert!(
+            sent.iter()
+                .all(|(id, position)| received.get(id) == Some(position))
+        );
+        consumer.flush_acks().unwrap();
+        assert_eq!(topic.subscriptions().unwrap()[0].backlog_messages, 0);
+    }
 }

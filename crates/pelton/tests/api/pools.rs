@@ -463,14 +463,12 @@ fn a_burst_wakes_a_thread_for_each_cpu_and_the_others_if_those_stall() {
             )
         });
     });
-    let mut ids = (0..u32::MAX).map(u32::to_le_bytes);
-    let mut send_burst = |f: &mut Fixture| {
-        for id in ids.by_ref().take(40) {
-            f.producer.send_message(Message::from("a").id(&id)).unwrap();
-        }
+    let send_burst = |f: &mut Fixture| {
+        (0..40).for_each(|_| _ = f.producer.send("a").unwrap());
         f.driver.run_for(Duration::from_micros(200));
     };
-    // These end the lease, under which each job would wake a worker.
+    // This ends the lease, under which each job would wake a worker.
+    f.send_batch("ab");
     for _ in 0..3 {
         send_burst(&mut f);
         take(&mut f, &mut pool).into_iter().for_each(Delivery::ack);

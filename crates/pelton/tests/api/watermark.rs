@@ -8,7 +8,7 @@ use std::time::Duration;
 use pelton::Durability::{self, Synced, Written};
 use pelton::{
     Consumer, Driver, Engine, EngineMetrics, Fault, Message, Policy, Position, Producer, Receipt,
-    ReceiptError, ReceiveFallback, SendFallback, Simulation, Topic,
+    ReceiptError, ReceiveFallback, SendFallback, Simulation, SubscriptionKind, Topic,
 };
 
 use crate::common::{LONG, Wakes, block_on};
@@ -34,6 +34,10 @@ struct Stream {
 impl Stream {
     /// Returns a topic whose sends and receives are on the fast path.
     fn new(durability: Durability) -> Stream {
+        Stream::of_kind(durability, SubscriptionKind::Exclusive)
+    }
+
+    fn of_kind(durability: Durability, kind: SubscriptionKind) -> Stream {
         let world = Engine::simulated(1);
         let (engine, mut driver) = world.open_with_shards(2).unwrap();
         let topic = engine.topic("t").durability(durability).begin();
@@ -45,7 +49,9 @@ impl Stream {
         driver.run_until(topic.begin_set_policy(&policy)).unwrap();
         let mut stream = Stream {
             producer: (driver.run_until(topic.producer().name("p").begin())).unwrap(),
-            consumer: driver.run_until(topic.subscribe("s").begin()).unwrap(),
+            consumer: driver
+                .run_until(topic.subscribe("s").kind(kind).begin())
+                .unwrap(),
             topic,
             driver,
             engine,
@@ -55,17 +61,21 @@ impl Stream {
         stream
     }
 
+    fn pass_burst(&mut self) {
+        for _ in 0..40 {
+            self.producer.send("warm").unwrap();
+        }
+        self.driver.run_until(self.producer.flush_async()).unwrap();
+        for _ in 0..40 {
+            (self.driver.run_until(self.consumer.recv_async()).unwrap()).ack();
+        }
+    }
+
     fn warm_up(&mut self) {
         // The producer learns of the tail with a send after the one that has opened it.
         let mut open_rounds = 0;
         for _ in 0..20 {
-            for _ in 0..40 {
-                self.producer.send("warm").unwrap();
-            }
-            self.driver.run_until(self.producer.flush_async()).unwrap();
-            for _ in 0..40 {
-                (self.driver.run_until(self.consumer.recv_async()).unwrap()).ack();
-            }
+            self.pass_burst();
             open_rounds += u32::from(self.fallbacks() == (None, None));
             if open_rounds == 3 {
                 return;
@@ -351,4 +361,56 @@ fn a_task_that_waits_for_a_block_is_woken_although_another_has_used_the_queue() 
     it.driver.run_for(10 * MS);
     assert!(wakes.has_any());
     it.driver.run_until(waiting).unwrap();
+}
+
+#[test]
+fn a_subscription_returns_to_the_fast_path_after_an_atomic_write() {
+    let mut it = Stream::of_kind(Synced, SubscriptionKind::Shared);
+    let writer = it.engine.atomic_writer().source(&it.topic).begin();
+    let mut writer = it.driver.run_until(writer).unwrap();
+    it.producer.send("a").unwrap();
+    let input = it.driver.run_until(it.consumer.recv_async()).unwrap();
+    let mut write = writer.try_write().unwrap().unwrap();
+    write.ack(input).unwrap();
+    it.driver.run_until(write.commit()).unwrap();
+    (0..4).for_each(|_| it.pass_burst());
+    assert_eq!(it.fallbacks(), (None, Some(ReceiveFallback::Pending)));
+    (0..256).for_each(|_| it.pass_burst());
+    it.warm_up();
+}
+
+/// Sends a burst of messages whose ids are these numbers, and returns their receipts.
+fn send_ids(producer: &mut Producer, ids: std::ops::Range<u32>) -> Vec<Receipt> {
+    let send = |id: u32| producer.send_message(Message::from("a").id(&id.to_le_bytes()));
+    ids.map(send).map(Result::unwrap).collect()
+}
+
+#[test]
+fn an_appended_id_survives_a_power_cut_exactly_if_its_entry_does() {
+    for turns in 0..12 {
+        let mut it = Stream::new(Synced);
+        for first in (0..400).step_by(40) {
+            send_ids(&mut it.producer, first..first + 40);
+            it.driver.run_until(it.producer.flush_async()).unwrap();
+        }
+        it.driver.run_until(it.consumer.begin_flush_acks()).unwrap();
+        assert_eq!(it.fallbacks().0, None);
+        let mut receipts = Vec::new();
+        for turn in 0..turns {
+            receipts.extend(send_ids(&mut it.producer, 400 + 5 * turn..405 + 5 * turn));
+            it.driver.run_for(MS / 10);
+        }
+        let complete = receipts.iter().filter_map(|it| it.try_get()).count();
+        it.world.cut_power(it.driver);
+        let (engine, mut driver) = it.world.open_with_shards(2).unwrap();
+        let stats = driver.run_until(engine.begin_stats()).unwrap();
+        let stored = stats.subscription("t", "s").unwrap().backlog_entries as usize;
+        assert!(stored >= 400 + complete, "{turns}");
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        for (index, mut resent) in send_ids(&mut producer, 0..500).into_iter().enumerate() {
+            driver.run_until(&mut resent).unwrap();
+            assert_eq!(resent.is_duplicate(), index < stored, "{turns}: {index}");
+        }
+    }
 }

@@ -10,7 +10,7 @@ use crate::backend::InFlight;
 /// How a shard waits for work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Idle {
-    /// Sleeps at once.
+    /// Sleeps at once. Only a receiver in a stream of messages first yields its CPU up to four times.
     Park,
     /// Spins for up to `ceiling_ns` if recent idle periods were shorter, then sleeps. After
     /// sustained work it may spin for up to 50 times as long, but not for longer than it worked.

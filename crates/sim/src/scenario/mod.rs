@@ -65,6 +65,8 @@ pub struct Totals {
     pub numbered: u64,
     /// Direct appends under a backlog quota.
     pub under_quota: u64,
+    /// Direct appends with the id of an idempotent send.
+    pub marked: u64,
     /// Entries that were receipted as duplicates.
     pub duplicates: u64,
     /// Expired entries that had to be removed from a subscription.
@@ -98,6 +100,7 @@ impl std::ops::AddAssign for Totals {
         self.timed += other.timed;
         self.numbered += other.numbered;
         self.under_quota += other.under_quota;
+        self.marked += other.marked;
         self.duplicates += other.duplicates;
         self.expired += other.expired;
         self.freed += other.freed;

@@ -2,30 +2,36 @@
 //!
 //! ```text
 //! u64 sequence | u64 producer | u64 append time | u32 key hash | u48 publish time
-//!     | [u64 arrival | [u63 deadline, u1 is numbered]] | padding | body
+//!     | [u64 arrival | [u63 deadline, u1 is numbered | [u128 id | u64 mark | u64 unused]]]
+//!     | padding | body
 //! ```
 //!
 //! The optional fields are left out while they have their usual values: an arrival at the append
-//! time, no deadline and no sequence id. The padding aligns the first payload, and is shorter than
+//! time, no deadline, no sequence id and no id. The padding aligns the first payload, and is shorter than
 //! a field, so the length of the head tells which fields it has. The number of messages is the cell's tag, and the cell's index gives the position.
 //!
-//! The tail file holds such records too, so this is a stored format.
+//! The tail file holds such records too, so this is a stored format. Its records have no ids.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use pelton_rings::{Block, Shape};
+use pelton_rings::{Block, Mark, Shape};
 
 use crate::cache::keepers::KeeperBudget;
-use crate::entry::{Encoding, EntryMeta, PAYLOAD_ALIGN, TopicSlot};
+use crate::entry::{Encoding, EntryMeta, IdHash, PAYLOAD_ALIGN, TopicSlot};
+use crate::format::ids::SentId;
 use crate::format::tail::Label;
 use crate::position::Position;
 
 const HEAD_BYTES: usize = 34;
 const OPTION_BYTES: usize = 8;
+/// With the unused word, an entry and its id take at most half as much again in the log as they do here. The
+/// space that a tail reserves relies on that.
+const ID_BYTES: usize = 32;
+const ID_START: usize = HEAD_BYTES + 2 * OPTION_BYTES;
 const IS_NUMBERED: u64 = 1 << 63;
 
-/// The most bytes that a record takes in addition to its body.
+/// The most bytes that a record without an id takes in addition to its body.
 pub(crate) const RECORD_OVERHEAD_MAX: usize = HEAD_BYTES + 2 * OPTION_BYTES + 2 * PAYLOAD_ALIGN;
 
 pub(crate) type SharedBlock = Block<Origin>;
@@ -52,7 +58,7 @@ pub(crate) struct Origin {
     pub(crate) keeper_budget: Option<Arc<KeeperBudget>>,
 }
 
-/// What the log needs to know of a block's deadlines and sequence ids. It spares the shard reading
+/// What the log needs to know of a block's deadlines, sequence ids and ids. It spares the shard reading
 /// each record, whose cache line is with a producer or a consumer.
 ///
 /// An appender updates it before it fills a cell, which publishes the update. That happens about once
@@ -62,7 +68,8 @@ pub(crate) struct Summary {
     /// The complement of the earliest deadline, so that the default stands for none.
     not_deadline_ms: AtomicU64,
     /// How often an appender has begun to add entries with the ids of a producer.
-    numberings: AtomicU64,
+    numberings: AtomicU32,
+    has_ids: AtomicBool,
 }
 
 impl Summary {
@@ -80,8 +87,20 @@ impl Summary {
     }
 
     /// Returns at least the number of producers whose entries in the block have sequence ids.
-    pub(crate) fn numberings(&self) -> u64 {
+    pub(crate) fn numberings(&self) -> u32 {
         self.numberings.load(Ordering::Relaxed)
+    }
+
+    #[inline(always)]
+    pub(crate) fn add_id(&self) {
+        if !self.has_ids() {
+            self.has_ids.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_ids(&self) -> bool {
+        self.has_ids.load(Ordering::Relaxed)
     }
 }
 
@@ -97,6 +116,9 @@ pub struct Credit {
     /// Whether the topic deduplicates, so that an entry with [`Ids`] needs [credit of its
     /// own](Ids::credit).
     pub deduplicates: bool,
+    /// The number of ids that the topic remembers, or 0 if entries may not have any. Each needs a
+    /// [mark](pelton_rings::IdMarks).
+    pub id_window: u32,
 }
 
 /// The sequence ids of an entry's messages.
@@ -144,25 +166,30 @@ pub struct PlainEntry {
     pub deadline_ms: u64,
     /// Its sequence ids. If the topic deduplicates, the highest is stored in place of `sequence`.
     pub ids: Option<Ids>,
+    /// The id of an idempotent send.
+    pub id: Option<IdHash>,
 }
 
 impl PlainEntry {
     /// Returns the entry as a block with this origin stores it, or `None` if the block's credit does
-    /// not cover it.
+    /// not cover it. `credit` is the caller's copy of that.
     #[inline(always)]
-    pub(crate) fn within(&self, credit: &Credit, opening: u64) -> Option<PlainEntry> {
+    pub(crate) fn within(&self, credit: &Credit, origin: &Origin) -> Option<PlainEntry> {
         let ids = self.ids.filter(|_| credit.deduplicates);
         let is_covered = self.publish_ms < credit.until_ms
             && (self.deadline_ms == 0 || credit.takes_deadlines && self.deadline_ms < IS_NUMBERED)
-            && ids.is_none_or(|ids| ids.credit == opening);
+            && (self.id.is_none() || credit.id_window != 0)
+            && ids.is_none_or(|ids| ids.credit == origin.opening);
         is_covered.then_some(PlainEntry { ids, ..*self })
     }
 
     /// The body must be shorter than 64 KiB.
     #[inline(always)]
     pub(crate) fn shape(&self) -> Shape {
-        let fields = if self.has_options() {
-            HEAD_BYTES + 2 * OPTION_BYTES
+        let fields = if self.id.is_some() {
+            ID_START + ID_BYTES
+        } else if self.has_options() {
+            ID_START
         } else if self.arrived_ns != self.appended_ns {
             HEAD_BYTES + OPTION_BYTES
         } else {
@@ -178,11 +205,16 @@ impl PlainEntry {
 
     #[inline(always)]
     fn has_options(&self) -> bool {
-        self.deadline_ms != 0 || self.ids.is_some()
+        self.deadline_ms != 0 || self.ids.is_some() || self.id.is_some()
     }
 
+    /// `mark` is that of its id, if it has one.
     #[inline(always)]
-    pub(crate) fn write_head(&self, head: &mut [u8]) {
+    pub(crate) fn write_head(&self, head: &mut [u8], mark: Mark) {
+        if let Some(IdHash([low, high])) = self.id {
+            let words = [low, high, mark.0.into()].map(u64::to_le_bytes);
+            head[ID_START..][..24].copy_from_slice(words.as_flattened());
+        }
         let (fields, rest) = head.split_at_mut(HEAD_BYTES);
         let sequence = self.ids.map_or(self.sequence, |ids| ids.highest);
         fields[..8].copy_from_slice(&sequence.to_le_bytes());
@@ -221,6 +253,19 @@ pub(crate) fn meta_of(block: &SharedBlock, slot: u32) -> EntryMeta {
     let (head, body, messages) = block.record(slot);
     let meta = parse_record(head, body.len(), messages, block.header().position(slot));
     meta.expect("an appender has written the head")
+}
+
+/// Returns the id of the record in `slot` and its mark, if it has one.
+#[inline(always)]
+pub(crate) fn id_of(block: &SharedBlock, slot: u32) -> Option<(SentId, Mark)> {
+    let head: &[u8; ID_START + ID_BYTES] = block.record(slot).0.first_chunk()?;
+    let word = |at: usize| u64::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
+    let sent = SentId {
+        id: IdHash([word(ID_START), word(ID_START + 8)]),
+        position: block.header().position(slot),
+        publish_ms: word(26) >> 16,
+    };
+    Some((sent, Mark(word(ID_START + 16) as u32)))
 }
 
 /// Returns the metadata of a record, or `None` if its head is too short.

@@ -39,7 +39,8 @@ impl Log {
         Ok(appended)
     }
 
-    /// Remembers the id of an entry that was just appended to a topic in memory, or to its shared tail.
+    /// Remembers the id of an entry that was just appended to a topic in memory, or to its shared tail if the
+    /// [credit](crate::Credit::id_window) of that has no ids.
     #[inline(always)]
     pub fn remember_id(
         &mut self,
@@ -75,6 +76,13 @@ impl Log {
     #[inline]
     pub fn id_count(&self, slot: TopicSlot) -> u64 {
         self.ids(slot).map_or(0, SentIds::len)
+    }
+
+    /// Returns whether the marks of a topic's ids need a larger table, and whether a smaller one would do. Either
+    /// takes a new opening of its tail.
+    #[must_use]
+    pub fn id_marks_misfit(&self, slot: TopicSlot) -> (bool, bool) {
+        self.ids(slot).map_or((false, false), SentIds::marks_misfit)
     }
 
     /// Forgets the oldest ids until at most `count_max` are left. A restart may bring them back.

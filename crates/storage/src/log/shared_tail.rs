@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use pelton_flow::LeaseRules;
 
-use crate::cache::buffer::EntryBuf;
 use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::shared_tail::{LeaseReader, SharedTail};
-use crate::topic::{Opening, Reconciled, TailSize, TailView};
+use crate::topic::{Opening, Reconciled, TailRun, TailSize, TailView};
 
 impl Log {
     /// Lets the [appenders](crate::Appender) of `tail` add entries to a topic. For a durable one, it
@@ -54,7 +53,7 @@ impl Log {
         let (state, cache) = self.topics.with_cache(slot);
         let reconciled = state.reconcile_tail(closes, cache);
         if state.stored_tail().is_some() {
-            let mapped = (self.stored_tails()).commit_reconciled(slot, reconciled.entries);
+            let mapped = (self.stored_tails()).commit_reconciled(slot, &reconciled);
             self.last_mapped = self.last_mapped.max(mapped);
         }
         reconciled
@@ -85,18 +84,14 @@ impl Log {
         has_spare
     }
 
-    /// Like [`Log::run`], for reconciled entries of a tail that a lessee needs. The buffer is a
-    /// block.
+    /// Like [`Log::run`], for reconciled entries of a tail that a lessee needs.
     #[must_use]
-    pub fn tail_run(
-        &self,
-        slot: TopicSlot,
-        ordinal: u64,
-        max_entries: u32,
-    ) -> Option<(Arc<EntryBuf>, u32, u32)> {
-        let buf = self.topics.get(slot)?.buffers().get(ordinal)?;
-        let count = ((buf.end() - ordinal) as u32).min(max_entries);
-        Some((Arc::clone(buf.entries()), buf.slot_of(ordinal), count))
+    #[inline]
+    pub fn tail_run(&self, slot: TopicSlot, ordinal: u64, max_entries: u32) -> Option<TailRun> {
+        self.topics
+            .get(slot)?
+            .buffers()
+            .tail_run(ordinal, max_entries)
     }
 
     /// Makes the next append to an open tail [tell the shard](crate::Appender::wake). Returns `false`

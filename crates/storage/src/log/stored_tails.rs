@@ -5,10 +5,12 @@ use crate::entry::{Ticket, TopicSlot};
 use crate::log::Log;
 use crate::options::Options;
 use crate::store::Store;
+use crate::topic::Reconciled;
 use crate::topic::table::Topics;
 
 /// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
-/// most 30 bytes longer than its record, and a block has a cell for every 64 bytes.
+/// most 30 bytes longer than its record, and a block has a cell for every 64 bytes. One with an id is at most 38 bytes
+/// longer than a record of at least 82.
 fn log_bytes(capacity: u64) -> u64 {
     capacity / 2 * 3
 }
@@ -125,16 +127,16 @@ impl StoredTails<'_> {
             .is_none_or(|it| it.writer_mut().allow_for_tails(has_tails, self.options))
     }
 
-    /// Adds the last `entries` of a topic, which reconciling has found, to the next commits. If they are in the
+    /// Adds the last entries of a topic, which reconciling has found, to the next commits. If they are in the
     /// tail file, it returns the last of those commits, and otherwise 0.
     #[inline(never)]
-    pub(super) fn commit_reconciled(&mut self, slot: TopicSlot, entries: u64) -> Ticket {
+    pub(super) fn commit_reconciled(&mut self, slot: TopicSlot, new: &Reconciled) -> Ticket {
         let (end, store) = (self.topics.get_or_default(slot).end(), self.store.as_mut());
         let writer = store.expect("it is durable").writer_mut();
-        writer.append_reconciled(self.topics, slot, end - entries..end);
+        writer.append_reconciled(self.topics, slot, end - new.entries..end, new.has_ids);
         self.reserve_for_blocks(slot);
         let topic = self.topics.get_or_default(slot);
-        if topic.owner().is_none() || entries == 0 {
+        if topic.owner().is_none() || new.entries == 0 {
             return Ticket(0);
         }
         topic.set_all_ready();

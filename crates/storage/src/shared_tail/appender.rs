@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use pelton_rings::{BlockWriter, Filled, OVERDUE};
+use pelton_rings::{BlockWriter, Filled, Mark, OVERDUE};
 
 use super::guests::{Place, Role};
 use super::{SHARD, SHARED_BODY_BYTES_MAX, SharedTail};
 use crate::cache::record::{PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
+use crate::entry::IdHash;
 use crate::position::Position;
 
 /// The bit of [`Appender::sleepers`] that makes a [guest](super::guests) shelve its place after an append. An
@@ -51,7 +52,7 @@ impl Appender {
     }
 
     /// Appends an entry whose body `fill` writes, possibly more than once. Returns `None` if the tail
-    /// is closed, or has no block or no credit for it. [`Appender::wake`] must follow in either case.
+    /// is closed, has no block or no credit for it, or its id may be a duplicate. [`Appender::wake`] must follow in either case.
     #[inline(always)]
     pub fn append(&mut self, entry: &PlainEntry, fill: impl Fn(&mut [u8])) -> Option<Position> {
         loop {
@@ -60,16 +61,22 @@ impl Appender {
                 // credit of the opening that it belongs to.
                 Some(place)
                     if entry.bytes <= place.body_bytes_max as usize
-                        && let Some(entry) = entry.within(&place.credit, place.opening) =>
+                        && let Some(entry) =
+                            entry.within(&place.credit, place.writer.block().header()) =>
                 {
                     // Before the append, because filling the cell publishes the summary too.
                     place.summarize(&entry);
+                    let mark = match entry.id {
+                        Some(id) => place.try_mark(id, &self.tail.id_marks)?,
+                        None => Mark::default(),
+                    };
                     let appended = place.writer.append(
                         entry.shape(),
                         #[inline(always)]
                         |head, body| {
-                            entry.write_head(head);
+                            // Stores complete in order, and those of the head wait for the clock.
                             fill(body);
+                            entry.write_head(head, mark);
                         },
                     );
                     match appended {
@@ -80,7 +87,14 @@ impl Appender {
                             return Some(place.writer.block().header().position(index));
                         }
                         // The block is full, or the shard has closed the tail.
-                        Err(seal) => Some(seal),
+                        Err(seal) => {
+                            // The shard may store the same id while the tail is closed, so the next attempt
+                            // needs a new mark.
+                            if let Some(marks) = entry.id.and(place.marks.as_ref()) {
+                                marks.release(mark);
+                            }
+                            Some(seal)
+                        }
                     }
                 }
                 // There is no block yet, or this one does not take the entry. A later one may, if
@@ -90,6 +104,14 @@ impl Appender {
             if !self.advance(seal) {
                 return None;
             }
+        }
+    }
+
+    /// Starts loading what the append of an entry with this id has to check.
+    #[inline(always)]
+    pub fn prefetch_mark(&self, id: IdHash) {
+        if let Some(marks) = self.place.as_ref().and_then(|it| it.marks.as_ref()) {
+            marks.prefetch(id.0);
         }
     }
 
@@ -198,10 +220,10 @@ impl Appender {
         );
         let place = self.place.insert(Place {
             credit: origin.credit,
-            opening: origin.opening,
             deadline_ms: u64::MAX,
             numbering: 0,
             has_numbering: false,
+            marks: None,
             uses_budget: false,
             writer: match label_of(next.shared_block()) {
                 Some(label) => BlockWriter::stamping(block, label.stamper()),

@@ -10,13 +10,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
 
-use pelton_rings::{BlockWriter, IdleSet, OnceBox, Seat, Shelf};
+use pelton_rings::{AtomicArc, BlockWriter, IdMarks, IdleSet, Mark, OnceBox, Seat, Shelf};
 
 use crate::cache::buffer::EntryBuf;
 use crate::cache::record::{Credit, Origin, PlainEntry};
+use crate::entry::IdHash;
 
 /// The keepers of a tail that need no budget.
 const FREE_KEEPERS: u32 = 2;
+
+/// A guest that has appended this often is worth a part of the budget.
+const STREAM_APPENDS: u8 = 32;
 
 /// An appender's place in a block.
 #[derive(Debug)]
@@ -27,12 +31,13 @@ pub(super) struct Place {
     // Copies of what each append checks.
     pub(super) body_bytes_max: u32,
     pub(super) credit: Credit,
-    pub(super) opening: u64,
     /// The earliest deadline and the last producer with sequence ids that it has added to the block's
     /// summary.
     pub(super) deadline_ms: u64,
     pub(super) numbering: u64,
     pub(super) has_numbering: bool,
+    /// The tail's table, from the first entry with an id on.
+    pub(super) marks: Option<Arc<IdMarks>>,
     /// Whether the block counts towards the budget for keepers.
     pub(super) uses_budget: bool,
 }
@@ -52,6 +57,19 @@ impl Place {
         let budget = block.header().keeper_budget.as_ref();
         self.uses_budget = budget.is_some_and(|it| it.try_take(block.capacity()));
         self.uses_budget
+    }
+
+    /// Marks an id for one append to this block. Returns `None` if the id may be a duplicate.
+    ///
+    /// The log replaces its table only after it has sealed all blocks. So if the table is a later one than that of
+    /// this block, the append fails.
+    #[inline(always)]
+    pub(super) fn try_mark(&mut self, id: IdHash, shared: &AtomicArc<IdMarks>) -> Option<Mark> {
+        if self.marks.is_none() {
+            self.marks = shared.load();
+        }
+        self.writer.block().header().summary.add_id();
+        self.marks.as_ref()?.try_mark(id.0)
     }
 
     #[inline(always)]
@@ -94,6 +112,8 @@ pub(super) struct Role {
     pub(super) has_streamed: bool,
     /// See [`Appender::take_lacks_block`](super::Appender::take_lacks_block).
     pub(super) lacks_block: bool,
+    /// How often it has left its place on the shelf, up to the largest number.
+    shelved: u8,
     /// Present from the first time that it is a guest.
     shelf: Option<Seat<Shelf<Place>>>,
 }
@@ -111,11 +131,12 @@ impl Role {
                 .keepers
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add))
             .is_ok();
-        self.is_keeper || (self.has_streamed && place.try_use_budget())
+        self.is_keeper || (self.shelved >= STREAM_APPENDS && place.try_use_budget())
     }
 
     /// Leaves a guest's place on its shelf.
     pub(super) fn shelve(&mut self, place: Place, of: &Guests) {
+        self.shelved = self.shelved.saturating_add(1);
         let join = || of.shelves.get_or_init(IdleSet::default).join();
         let number = place.writer.block().header().number;
         self.shelf.get_or_insert_with(join).put(number, place);

@@ -11,14 +11,15 @@ mod pooled;
 mod reader;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use pelton_flow::{Filter, LeaseRules};
-use pelton_rings::{AtomicArc, OVERDUE, Watermark};
+use pelton_rings::{AtomicArc, IdMarks, OVERDUE, Watermark};
 
 use self::guests::Guests;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::record::Credit;
+use crate::entry::IdHash;
 
 pub use appender::Appender;
 pub(crate) use appender::body_bytes_max;
@@ -47,7 +48,9 @@ pub struct SharedTail {
     /// loads it once however many consumers it wakes.
     leases: AtomicArc<Vec<Arc<ReadLease>>>,
     /// The bits of the leases that skip some entries.
-    filtered: AtomicU64,
+    filtered: AtomicU32,
+    /// The marks of the ids that may not be appended, while the tail is open and takes ids.
+    id_marks: AtomicArc<IdMarks>,
     /// The number of blocks so far. Only the log uses it.
     blocks: AtomicU64,
     guests: Guests,
@@ -108,6 +111,25 @@ impl SharedTail {
         [0, credit].contains(&self.checks_ids.load(Ordering::Relaxed))
     }
 
+    /// Returns whether entries may have the ids of idempotent sends.
+    #[inline(always)]
+    #[must_use]
+    pub fn marks_ids(&self) -> bool {
+        !self.id_marks.is_none()
+    }
+
+    /// Returns whether an entry with this id could be appended now.
+    #[must_use]
+    pub fn is_id_unmarked(&self, id: IdHash) -> bool {
+        self.id_marks.load().is_some_and(|it| !it.may_contain(id.0))
+    }
+
+    pub(crate) fn set_id_marks(&self, marks: Option<Arc<IdMarks>>) {
+        if marks.is_some() || self.marks_ids() {
+            self.id_marks.store(marks);
+        }
+    }
+
     pub(crate) fn set_opening(&self, opening: u64, credit: &Credit) {
         let checks_ids = if credit.deduplicates { opening } else { 0 };
         self.checks_ids.store(checks_ids, Ordering::Relaxed);
@@ -146,12 +168,12 @@ impl SharedTail {
         let index = leases.iter().position(|it| it.is_revoked());
         let index = index.unwrap_or(leases.len());
         assert!(index < LEASES_MAX, "a lease is free");
-        let (bit, filtered) = (1 << index, self.filtered.load(Ordering::Relaxed));
+        let (bit, filtered) = (1 << index, self.filtered());
         let filtered = match rules.filter {
             Filter::All => filtered & !bit,
             _ => filtered | bit,
         };
-        self.filtered.store(filtered, Ordering::Relaxed);
+        self.filtered.store(filtered as u32, Ordering::Relaxed);
         let lease = Arc::new(ReadLease::new(ordinal, rules));
         match leases.get_mut(index) {
             Some(revoked) => *revoked = Arc::clone(&lease),
@@ -173,7 +195,7 @@ impl SharedTail {
             let overdue = buffer.shared_block().take_overdue(sleepers);
             return overdue | self.to_wake(buffer, slot, sleepers & !OVERDUE);
         }
-        let filtered = sleepers & self.filtered.load(Ordering::Relaxed);
+        let filtered = sleepers & self.filtered();
         if filtered == 0 {
             return sleepers;
         }
@@ -192,7 +214,13 @@ impl SharedTail {
 
     /// Returns the bits of all leases that take every entry, whether or not they exist.
     fn unfiltered(&self) -> u64 {
-        (SHARD - 1) & !self.filtered.load(Ordering::Relaxed)
+        (SHARD - 1) & !self.filtered()
+    }
+
+    #[inline(always)]
+    fn filtered(&self) -> u64 {
+        const { assert!(LEASES_MAX <= u32::BITS as usize) };
+        self.filtered.load(Ordering::Relaxed).into()
     }
 
     /// Wakes the holders of the leases whose bits are set.

@@ -20,7 +20,7 @@ use crate::position::Position;
 use crate::topic::index::Totals;
 
 pub use condense::{Condensation, Kept, Thinned};
-pub use shared::{Opening, Reconciled, TailSize, TailView};
+pub use shared::{Opening, Reconciled, TailRun, TailSize, TailView};
 
 /// The list of buffers keeps room for this many, so that light traffic never allocates.
 const LIST_CAPACITY_MIN: usize = 4;
@@ -28,7 +28,7 @@ const LIST_CAPACITY_MIN: usize = 4;
 #[derive(Debug)]
 struct Frozen {
     buf: FrozenBuf,
-    /// The topic's totals before the first entry. Only used for memory topics.
+    /// The topic's totals before the first entry. Only used for memory topics and the blocks of shared tails.
     before: Totals,
     /// [`Buffers::charged`] including this buffer.
     charged: u64,

@@ -7,13 +7,19 @@
 //! Forgetting is not recorded. Recovery may find ids that had left the window, and they leave it again.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use pelton_rings::{IdMarks, Mark};
 
 use crate::entry::IdHash;
 use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::topic::TopicState;
+use crate::topic::buffers::Buffers;
+use crate::topic::id_marks::MarkTable;
 
-/// The memory of one id, in a ring and a table that are about half full.
+/// The memory of one id, in a ring, its buckets and the table of marks.
 pub const ID_MEMORY_BYTES: u64 = 128;
 
 const CAPACITY_MIN: usize = 8;
@@ -37,6 +43,8 @@ struct Link {
     sent: SentId,
     /// The number of the previous id in the same bucket.
     previous: u32,
+    /// Valid while there is a table of marks.
+    mark: Mark,
 }
 
 /// Ids in the order of their positions, with a chain from the newest to the oldest of each bucket.
@@ -54,6 +62,7 @@ pub(crate) struct SentIds {
     seed: IdSeed,
     /// The entries up to this one are in blocks.
     stored_through: Option<Position>,
+    marks: MarkTable,
 }
 
 impl SentIds {
@@ -65,6 +74,7 @@ impl SentIds {
             heads: vec![0; CAPACITY_MIN * BUCKETS_PER_ID],
             seed,
             stored_through: None,
+            marks: MarkTable::default(),
         }
     }
 
@@ -104,12 +114,73 @@ impl SentIds {
     /// Adds the id of the newest entry. It hides an earlier send with that id, which has expired.
     #[inline(always)]
     pub(crate) fn insert(&mut self, sent: SentId) {
+        let mark = self.marks.add(sent.id);
+        self.push(sent, mark);
+    }
+
+    #[inline(always)]
+    fn push(&mut self, sent: SentId, mark: Mark) {
         debug_assert!(self.is_after_newest(sent.position));
-        if self.ring.len() == self.capacity() {
+        let len = self.ring.len();
+        if len == self.capacity() {
             self.resize(2 * self.capacity());
         }
-        let previous = self.replace_head(sent.id, self.ring.len());
-        self.ring.push_back(Link { sent, previous });
+        // The ring is the largest part of an id's memory, so it grows in small steps.
+        if len == self.ring.capacity() {
+            self.ring.reserve_exact(len / 8 + 2);
+        }
+        let previous = self.replace_head(sent.id, len);
+        self.ring.push_back(Link {
+            sent,
+            previous,
+            mark,
+        });
+    }
+
+    /// Returns the marks of all ids, for a tail that opens on a topic that remembers at most `window` ids.
+    pub(super) fn share_marks(&mut self, window: u32) -> Option<Arc<IdMarks>> {
+        let size = (window, self.ring.len(), self.seed.0);
+        self.marks.share(size, |table| {
+            (self.ring.iter_mut())
+                .try_for_each(|it| table.add(it.sent.id.0).map(|mark| it.mark = mark))
+        })
+    }
+
+    pub(super) fn unshare_marks(&mut self) {
+        self.marks.unshare(self.ring.len());
+    }
+
+    /// Returns whether the table of marks is too small, and whether it is too large.
+    pub(crate) fn marks_misfit(&self) -> (bool, bool) {
+        (
+            self.marks.is_crowded(),
+            self.marks.is_oversized(self.ring.len()),
+        )
+    }
+
+    /// Remembers the ids of the entries that were appended to the shared tail, which `has_closed` or not.
+    #[inline(never)]
+    pub(super) fn on_reconciled(
+        &mut self,
+        buffers: &Buffers,
+        ordinals: Range<u64>,
+        has_closed: bool,
+    ) {
+        let window = self.marks.window() as usize;
+        buffers.visit_ids(
+            ordinals,
+            #[inline(always)]
+            |sent, mark| {
+                // Otherwise the ring would grow and shrink again with each burst.
+                if self.ring.len() >= window {
+                    self.pop_oldest();
+                }
+                self.push(sent, mark);
+            },
+        );
+        if has_closed {
+            self.unshare_marks();
+        }
     }
 
     /// Makes the id at `index` the newest of its bucket. Returns the number of the one that was.
@@ -124,7 +195,6 @@ impl SentIds {
 
     #[cold]
     fn resize(&mut self, capacity: usize) {
-        self.ring.shrink_to(capacity);
         (self.start, self.heads) = (1, vec![0; capacity * BUCKETS_PER_ID]);
         for index in 0..self.ring.len() {
             self.ring[index].previous = self.replace_head(self.ring[index].sent.id, index);
@@ -147,11 +217,22 @@ impl SentIds {
         self.stored_through = self.stored_through.max(Some(last));
     }
 
-    #[inline]
-    fn forget_oldest(&mut self) {
-        if self.ring.pop_front().is_some() {
+    #[inline(always)]
+    fn pop_oldest(&mut self) {
+        if let Some(link) = self.ring.pop_front() {
+            self.marks.release(link.mark);
             self.start = self.start.wrapping_add(1);
         }
+    }
+
+    #[inline]
+    fn forget_oldest(&mut self) {
+        self.pop_oldest();
+        let len = self.ring.len();
+        if self.ring.capacity() > len + len / 4 + 4 {
+            self.ring.shrink_to(len + len / 8);
+        }
+        self.marks.shrink(len);
         // Shrinking at one half would resize again and again for a count that varies around it.
         if self.ring.len() < self.capacity() / 16 * 7 {
             self.resize(self.capacity() / 2);
@@ -237,6 +318,22 @@ mod tests {
     }
 
     #[test]
+    fn exactly_the_remembered_ids_have_marks() {
+        let mut ids = SentIds::new(IdSeed::new(0));
+        for step in 0..2_000 {
+            ids.insert(sent(step, step));
+            ids.truncate(if step < 1_500 { 1_000 } else { 10 });
+            if step % 100 == 0 {
+                let marks = ids.share_marks(1_000).unwrap();
+                for id in (0..=step).map(|it| sent(it, 0).id) {
+                    assert_eq!(marks.may_contain(id.0), ids.find(id).is_some(), "{step}");
+                }
+                ids.unshare_marks();
+            }
+        }
+    }
+
+    #[test]
     fn the_memory_stays_within_its_charge_as_ids_come_and_go() {
         let mut ids = SentIds::new(IdSeed::new(0));
         for step in 0..10_000 {
@@ -245,6 +342,12 @@ mod tests {
                 false => ids.forget_oldest(),
             }
             let bytes = ids.ring.capacity() * size_of::<Link>() + size_of_val(&ids.heads[..]);
+            if step % 500 == 499 {
+                ids.share_marks(5_000).unwrap();
+                ids.unshare_marks();
+            }
+            // The smallest table is a part of the tail's own memory.
+            let bytes = bytes + ids.marks.bytes().saturating_sub(1 << 10);
             assert!(bytes as u64 <= ids.len().max(4) * ID_MEMORY_BYTES, "{step}");
         }
     }

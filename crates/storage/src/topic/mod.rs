@@ -4,6 +4,7 @@ pub(crate) mod bitmap;
 mod buffers;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
+mod id_marks;
 pub(crate) mod ids;
 pub(crate) mod index;
 pub(crate) mod ledgers;
@@ -31,7 +32,7 @@ use crate::topic::ledgers::{LedgerList, LedgerSpan};
 use crate::topic::reads::ReadState;
 use crate::topic::stored_tail::StoredTail;
 
-pub use buffers::{Condensation, Kept, Opening, Reconciled, TailSize, TailView, Thinned};
+pub use buffers::{Condensation, Kept, Opening, Reconciled, TailRun, TailSize, TailView, Thinned};
 
 /// Remembers an item's index in a batch, so that it can be updated without a search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -278,6 +279,10 @@ impl TopicState {
             true => (self.buffers).close_tail(self.totals, &mut self.sequences, cache),
             false => (self.buffers).reconcile_tail(self.totals, &mut self.sequences, cache),
         };
+        if let Some(ids) = self.ids.as_mut().filter(|_| reconciled.has_ids || closes) {
+            let ordinals = self.end..self.end + reconciled.entries;
+            ids.on_reconciled(&self.buffers, ordinals, closes);
+        }
         self.end += reconciled.entries;
         self.next = self.next.nth(reconciled.entries);
         self.totals.messages = self.totals.messages.wrapping_add(reconciled.messages);

@@ -184,12 +184,12 @@ impl TopicState {
     }
 
     /// Adds reconciled entries to the index, from the first of `ordinals` up to the end of its block at most.
-    /// Stops before they take more than `room` bytes of the log, but takes at least `least` of them. Returns
-    /// their number and those bytes.
+    /// Stops before they take more than `room` bytes of the log with `extra_bytes` for each, but takes at least `least`
+    /// of them. Returns their number and their own bytes.
     pub(crate) fn index_appended(
         &mut self,
         ordinals: Range<u64>,
-        room: usize,
+        (mut room, extra_bytes): (usize, usize),
         least: u32,
     ) -> (u32, usize) {
         let buf = self.buffers.get(ordinals.start);
@@ -200,6 +200,7 @@ impl TopicState {
             // The records are in the cache of the producer's CPU.
             block.prefetch(slot.wrapping_add(8));
             let meta = block.meta(slot);
+            room = room.saturating_sub(extra_bytes);
             if bytes + meta.stored_bytes() > room && count >= least {
                 break;
             }

@@ -351,6 +351,7 @@ impl Topics {
         now_ns: u64,
     ) -> bool {
         let is_stored = self.durability(slot).is_stored();
+        let seed = self.id_seed;
         let (state, cache) = self.with_cache(slot);
         let owner = state.owner();
         // After a crash, a mapped entry must not follow one that was lost.
@@ -361,7 +362,17 @@ impl Topics {
         state.buffers.freeze(slot, is_stored, false, cache);
         state.buffers.discard_open(is_stored, cache.pool_mut());
         let end = (state.end, state.next, state.totals);
-        (state.buffers).open_tail(tail, (opening, slot, owner), end, now_ns, cache)
+        let id_window = opening.credit.id_window;
+        if id_window != 0 {
+            assert!(!is_mapped, "the tail file has no place for ids");
+            tail.set_id_marks(state.ids_mut(seed).share_marks(id_window));
+        }
+        let is_open = (state.buffers).open_tail(tail, (opening, slot, owner), end, now_ns, cache);
+        if id_window != 0 && !is_open {
+            tail.set_id_marks(None);
+            state.ids_mut(seed).unshare_marks();
+        }
+        is_open
     }
 
     #[inline(always)]

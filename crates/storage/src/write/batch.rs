@@ -272,12 +272,18 @@ impl Batch {
         push_trimmed_section(self.begin_ack(), topic, last);
     }
 
-    /// Adds the id of one of its entries.
-    pub(super) fn push_id(&mut self, topic: TopicKey, sent: SentId) {
+    /// Adds the ids of some of its entries. Returns the growth of the block.
+    #[inline]
+    pub(super) fn push_ids(&mut self, topic: TopicKey, ids: &[SentId]) -> usize {
+        if ids.is_empty() {
+            return 0;
+        }
         let bound = self.bound.get_or_insert_default();
-        SentId::push_section(&mut bound.encoded, topic, &[sent]);
+        SentId::push_section(&mut bound.encoded, topic, ids);
         bound.sections += 1;
-        self.entry_bytes += SentId::LONE_BYTES;
+        let bytes = SentId::HEAD_BYTES + ids.len() * SentId::BYTES;
+        self.entry_bytes += bytes;
+        bytes
     }
 
     /// Adds an ack of an atomic write.

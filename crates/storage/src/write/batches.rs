@@ -37,6 +37,8 @@ pub(super) struct Batches {
     waiting_bytes: u64,
     /// The open batch is committed without waiting for entries or the ack delay.
     urgent: bool,
+    /// Kept between calls for its memory. It takes the ids of at most one block of a shared tail.
+    ids: Vec<SentId>,
 }
 
 impl Batches {
@@ -51,6 +53,7 @@ impl Batches {
             stream_bytes_max: bytes_max,
             waiting_bytes: 0,
             urgent: false,
+            ids: Vec::new(),
         }
     }
 
@@ -179,20 +182,25 @@ impl Batches {
         }
     }
 
-    /// Adds entries that are in the blocks of a topic's tail already.
+    /// Adds entries that are in the blocks of a topic's tail already, and with each its id.
     pub(super) fn append_reconciled(
         &mut self,
         topics: &mut Topics,
         slot: TopicSlot,
         mut ordinals: Range<u64>,
+        has_ids: bool,
     ) {
         let (topic, durability) = (topics.reference(slot), topics.durability(slot));
-        let state = topics.get_or_default(slot);
+        let (key, state) = (topics.key(slot), topics.get_or_default(slot));
+        let (id_bytes, ids_head_bytes) = match has_ids {
+            true => (SentId::BYTES, SentId::HEAD_BYTES),
+            false => (0, 0),
+        };
         while !ordinals.is_empty() {
             let room = (self.stream_bytes_max)
-                .saturating_sub(self.open.encoded_bytes() + GROUP_OVERHEAD_BYTES);
+                .saturating_sub(self.open.encoded_bytes() + GROUP_OVERHEAD_BYTES + ids_head_bytes);
             let least = u32::from(self.open.is_empty());
-            let (count, bytes) = state.index_appended(ordinals.clone(), room, least);
+            let (count, bytes) = state.index_appended(ordinals.clone(), (room, id_bytes), least);
             if count == 0 {
                 self.close();
                 continue;
@@ -200,7 +208,13 @@ impl Batches {
             let (group, entries) = (state.batch_slot_mut(), (ordinals.start, count));
             let bytes = (self.open).push_entries(topic, group, entries, bytes, durability);
             self.waiting_bytes += bytes as u64;
-            ordinals.start += u64::from(count);
+            let added = ordinals.start..ordinals.start + u64::from(count);
+            ordinals.start = added.end;
+            if has_ids {
+                self.ids.clear();
+                (state.buffers()).visit_ids(added, |sent, _| self.ids.push(sent));
+                self.waiting_bytes += self.open.push_ids(key, &self.ids) as u64;
+            }
         }
     }
 
@@ -242,8 +256,7 @@ impl Batches {
                     position: appended.position,
                     publish_ms: entry.publish_ms,
                 };
-                self.open.push_id(topics.key(slot), sent);
-                self.waiting_bytes += SentId::LONE_BYTES as u64;
+                self.waiting_bytes += self.open.push_ids(topics.key(slot), &[sent]) as u64;
                 topics.ids_mut(slot).insert(sent);
             }
             on_appended(appended);

@@ -325,8 +325,10 @@ impl Writer {
         topics: &mut Topics,
         slot: TopicSlot,
         ordinals: Range<u64>,
+        has_ids: bool,
     ) {
-        self.batches.append_reconciled(topics, slot, ordinals);
+        self.batches
+            .append_reconciled(topics, slot, ordinals, has_ids);
     }
 
     pub(crate) fn skip(&mut self, topics: &Topics, slot: TopicSlot, end: u64) {

@@ -121,7 +121,7 @@ impl Subscription {
         if self.info.is_compaction() && self.properties.contains_key(CONTINUOUS_PROPERTY) {
             self.compactor.get_or_insert_default();
             // Only a timed pass looks for a compactor, so that plain ones need no check.
-            self.enable_timing();
+            self.set_timed(true);
             self.register_share(cx);
             self.schedule(cx);
         }

@@ -25,7 +25,7 @@ pub(super) mod tracking;
 use std::ops::Range;
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Judge, Judgement, Messages, Withheld};
-use pelton_storage::{Durability, EntryAt, EntryBuf};
+use pelton_storage::{Durability, EntryAt, EntryBuf, TailRun};
 
 use crate::api::{AckSet, Chunk, Effect, Policy, Run};
 use crate::consumer::Consumer;
@@ -145,11 +145,10 @@ pub(crate) struct Taken {
 
 impl Taken {
     /// Returns the first delivery of entries without properties.
-    pub(crate) fn whole(block: &EntryBuf, slots: Range<u32>) -> Taken {
-        let count = slots.end - slots.start;
-        let (whole_messages, bytes) = block.totals(slots);
+    pub(crate) fn whole(run: &TailRun) -> Taken {
+        let (whole_messages, bytes) = run.totals();
         Taken {
-            count,
+            count: run.count,
             messages: whole_messages as u32,
             whole_messages,
             bytes,

@@ -86,13 +86,6 @@ impl Pools {
         self.all.iter().all(|it| it.last_offered() >= BUSY_OFFERS)
     }
 
-    /// Returns whether any has workers that are threads, for which a wake-up is a system call.
-    pub(crate) fn have_threads(&self) -> bool {
-        self.all
-            .iter()
-            .any(|it| it.workers().wake_ups_max().is_some())
-    }
-
     pub(super) fn are_ready_for_lease(&self) -> bool {
         self.all.iter().all(Pool::is_ready_for_lease)
     }

@@ -87,14 +87,11 @@ impl Timing {
 }
 
 impl Subscription {
-    /// Turns on the checks for delivery times, deadlines, TTL and a reader's key ranges.
-    pub(crate) fn enable_timing(&mut self) {
-        self.is_timed = true;
-    }
-
-    /// Turns them off again, unless the subscription needs them for itself.
-    pub(crate) fn disable_timing(&mut self) {
-        self.is_timed = self.selector.reader_ranges().is_some() || self.compactor.is_some();
+    /// Sets whether the topic's entries may have delivery times, deadlines or a TTL. The same checks also serve a
+    /// reader's key ranges and a compactor, and stay on for those.
+    pub(crate) fn set_timed(&mut self, has_times: bool) {
+        self.is_timed =
+            has_times || self.selector.reader_ranges().is_some() || self.compactor.is_some();
     }
 
     pub(in crate::subscription) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {

@@ -59,7 +59,7 @@ impl Expiry {
     /// Notes that entries before the ordinal `end` have times, and makes the subscriptions check them.
     fn activate(&mut self, end: u64, ids: &[SubId], subs: &mut Subscriptions, cx: &Ctx) {
         if self.activity.on_timed(end, cx.now.mono_ns) {
-            ids.iter().for_each(|&id| subs[id].enable_timing());
+            ids.iter().for_each(|&id| subs[id].set_timed(true));
         }
     }
 
@@ -83,7 +83,7 @@ impl Expiry {
                 compacted_end: self.compacted_end,
                 ..Expiry::default()
             };
-            ids.iter().for_each(|&id| subs[id].disable_timing());
+            ids.iter().for_each(|&id| subs[id].set_timed(false));
         }
     }
 
@@ -305,7 +305,7 @@ impl Topic {
             expiry.track(ordinal, &hints, &self.policy, self.info.slot, &cx.log);
         }
         for &id in &self.subs {
-            subs[id].enable_timing();
+            subs[id].set_timed(true);
             subs[id].restart_sweep();
         }
         self.arm_next_sweep(subs, cx);

@@ -6,7 +6,9 @@ use pelton_storage::{Durability, IdHash, Position};
 use crate::api::{IdWindow, Refusal, RequestError, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
+use crate::subscription::{Subscriptions, TopicInfo};
 use crate::topic::Topic;
+use crate::topic::tail::slot::TailSlot;
 use crate::tracking::Charge;
 
 /// The most old ids that are forgotten in one turn.
@@ -18,7 +20,8 @@ const EXPIRY_STEP_MS: u64 = 1_000;
 /// A topic's share of the shard's memory and timers for ids. The log has the ids themselves.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct Ids {
-    charged: u64,
+    /// The ids that it remembers, which are at most those of its window.
+    charged: u32,
     /// The size of the window, as the shard counts it. Most topics never see an id, so the default
     /// window counts only from the first one on.
     window: u32,
@@ -29,13 +32,41 @@ impl Ids {
     #[cold]
     fn set_window(&mut self, ids: u32, topic: &str, cx: &mut Ctx) {
         let old = std::mem::replace(&mut self.window, ids);
+        let did_fit = cx.tracking.do_windows_fit();
         if cx.tracking.replace_window(old, ids) {
             cx.warn(Warning::IdWindowsTooLarge, 1, (topic, None));
+        }
+        if did_fit && !cx.tracking.do_windows_fit() {
+            // Their credit for ids ends. The topic that needs the memory must not wait for that.
+            cx.scheduler.tails.renew_all();
+        }
+    }
+
+    /// Returns whether the topic has ever had an id, or a window of its own.
+    #[inline(always)]
+    pub(in crate::topic) fn is_used(&self) -> bool {
+        self.window != 0
+    }
+
+    /// Returns the window within which producers may append ids without a check by the shard, or 0.
+    ///
+    /// Such an id cannot be refused for lack of memory, and no id is while the windows of all topics fit in it. The
+    /// tail of a durable topic has to store ids, which a mapped one cannot.
+    pub(in crate::topic) fn credit(
+        &self,
+        topic: &TopicInfo,
+        tail: &impl TailSlot,
+        cx: &Ctx,
+    ) -> u32 {
+        let has_place = !topic.durability.is_stored() || tail.has_watermark();
+        match has_place && self.charged > 0 && cx.tracking.do_windows_fit() {
+            true => self.window,
+            false => 0,
         }
     }
 
     fn charge(&mut self, topic: TopicId, count: u64, expires_ms: u64, cx: &mut Ctx) {
-        let old = std::mem::replace(&mut self.charged, count);
+        let old = u64::from(std::mem::replace(&mut self.charged, count as u32));
         // With a full window, most sends change neither.
         if old != count {
             cx.replace_charge(Charge::of_ids(old), Charge::of_ids(count));
@@ -81,7 +112,7 @@ impl Topic {
             return Err(Refusal::IdUnsupported);
         }
         // Forgetting an id early to make room would let its resend be stored twice.
-        if self.ids.charged >= window.ids.into() || cx.tracking.has_room_for_id(self.ids.charged) {
+        if self.ids.charged >= window.ids || cx.tracking.has_room_for_id(self.ids.charged.into()) {
             return Ok(None);
         }
         cx.warn(Warning::IdMemoryFull, 1, (&self.info.name, None));
@@ -112,9 +143,12 @@ impl Topic {
         }
     }
 
-    pub(in crate::topic) fn on_id_timer(&mut self, cx: &mut Ctx) {
+    pub(in crate::topic) fn on_id_timer(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         (cx.scheduler.wall_timers).cancel(WallTimer::Ids(self.info.id), &mut self.ids.deadline);
         self.apply_id_window(cx);
+        if self.has_open_tail() {
+            self.update_credit(true, subs, cx);
+        }
     }
 
     /// Returns the memory and the timer to the shard, which the topic is leaving.

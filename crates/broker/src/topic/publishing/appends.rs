@@ -17,8 +17,7 @@ pub(in crate::topic) enum Added<'a> {
         entry: &'a NewEntry<'a>,
         has_id: bool,
     },
-    /// Those that it has found in the shared tail. They have no properties or delivery times, and the
-    /// shard has counted their ids when it appended them.
+    /// Those that it has found in the shared tail. They have no properties or delivery times.
     Reconciled(&'a Reconciled),
 }
 
@@ -45,7 +44,7 @@ impl Topic {
                     is_special,
                 )
             }
-            Added::Reconciled(new) => (new.entries, new.messages, new.bytes, false),
+            Added::Reconciled(new) => (new.entries, new.messages, new.bytes, new.has_ids),
         };
         self.entries.messages = self.entries.messages.wrapping_add(messages);
         self.load.count_published(entries, bytes);
@@ -119,6 +118,9 @@ impl Topic {
                     ..Hints::default()
                 };
                 self.track_reconciled(first..first + new.entries, &hints, subs, cx);
+                if new.has_ids {
+                    self.apply_id_window(cx);
+                }
                 (new.bytes, hints.publish_ms)
             }
         };

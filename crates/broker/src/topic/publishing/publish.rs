@@ -189,7 +189,7 @@ impl Producers {
         if !topic.has_open_tail() {
             return Ok(false);
         }
-        let Some(position) = topic.append_to_tail(new, subs, cx)? else {
+        let Some(position) = topic.append_to_tail((new, id), subs, cx)? else {
             return Ok(false);
         };
         // Without a watermark the entry is stored by its append, and its receipt waits behind no other.
@@ -198,10 +198,6 @@ impl Producers {
             // The entry gets its place in a commit only when it is reconciled.
             topic.reconcile_appends(subs, cx);
             durability = topic.info.durability;
-        }
-        if let Some(&id) = id {
-            (cx.log).remember_id(topic.info.slot, id, position, new.publish_ms);
-            topic.apply_id_window(cx);
         }
         let append = Append {
             producer,
@@ -230,9 +226,9 @@ impl Producers {
     ) -> Handled {
         let producer = &mut self.by_port[id];
         let (topic, scope) = (&mut topics[producer.topic()], producer.scope());
-        let may_share = topic.tail.is_some() && is_shareable(entry, topic);
+        let may_share = topic.tail.is_some() && is_shareable(entry, topic, cx);
         match may_share {
-            true => topic.prepare_checks(subs, cx),
+            true => topic.prepare_checks(entry.id, subs, cx),
             false => topic.bypass_tail(subs, cx),
         }
         let checked = topic.check_publish(producer, entry, subs, cx);
@@ -307,6 +303,7 @@ impl Producers {
                 Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
             };
         }
+        let was_open = topic.has_open_tail();
         // A tail stays closed while the topic has a line, so this producer is not in one.
         let is_in_tail =
             match self.append_to_tail(id, entry.sequence, (&new, entry.id), topic, subs, cx) {
@@ -320,6 +317,9 @@ impl Producers {
                 // `credit_sequences` below needs this one.
                 topic.reconcile_appends(subs, cx);
             }
+        } else if was_open && entry.id.is_some() {
+            // The tail has just closed, and a producer may have appended the same id since the check.
+            return self.publish_checked(id, entry, topics, subs, cx);
         } else {
             let appended = self.append(id, entry.sequence, (&new, entry.id), topic, subs, cx);
             if let Err(error) = appended {
@@ -344,9 +344,6 @@ impl Producers {
             topic.gate.refused.remove(scope.key(), numbered);
             self.by_port[id].record_stored(numbered);
             topic.credit_sequences(&mut self.by_port[id], numbered, cx);
-        }
-        if entry.id.is_some() {
-            topic.set_detour(Some(SendFallback::Entry));
         }
         Handled::Taken
     }
@@ -394,7 +391,7 @@ impl Producers {
         cx: &mut Ctx,
     ) -> Result<(), Refused> {
         let slot = topic.info.slot;
-        let position = if let Some(position) = topic.append_to_tail(new, subs, cx)? {
+        let position = if let Some(position) = topic.append_to_tail((new, None), subs, cx)? {
             topic.set_detour(Some(SendFallback::Entry));
             // A sync covers only the entries that have been copied from the tail to the log.
             topic.reconcile_appends(subs, cx);
@@ -404,7 +401,7 @@ impl Producers {
             let added = Added::Entry { entry: new, has_id };
             topic.on_added(appended.ordinal, added, subs, cx);
             topic.leave_line(&mut self.by_port[producer]);
-            if is_shareable(entry, topic) {
+            if is_shareable(entry, topic, cx) {
                 topic.consider_opening_tail(new, subs, cx);
             }
             appended.position
@@ -670,13 +667,13 @@ fn has_valid_count(entry: &Publish<'_>) -> bool {
 }
 
 /// Returns whether the shared tail can take an entry that needs checks, once it has passed them.
-fn is_shareable(entry: &Publish<'_>, topic: &Topic) -> bool {
+fn is_shareable(entry: &Publish<'_>, topic: &Topic, cx: &Ctx) -> bool {
     has_valid_count(entry)
         && entry.deliver_at_ms == 0
         && entry.chunk.is_none()
         && entry.output.is_none()
-        // A block has no place for an id, which must survive a crash with its entry.
-        && (entry.id.is_none() || !topic.is_stored())
+        // The id of a durable topic must survive a crash with its entry, so it has to be in the block too.
+        && (entry.id.is_none() || !topic.is_stored() || topic.ids.credit(&topic.info, &topic.tail, cx) != 0)
 }
 
 #[inline(always)]

@@ -3,8 +3,9 @@
 //! Every check of a publish is either true for all entries within the credit, or keeps the tail
 //! closed. An entry beyond the credit goes through its producer's ring, and is checked there.
 
-use pelton_storage::Credit;
+use pelton_storage::{Credit, TailSize};
 
+use super::state::Needs;
 use crate::api::{Effect, Numbered, SendFallback};
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
@@ -33,7 +34,7 @@ impl Topic {
             quota: _,
             // See `credit_sequences`.
             names: _,
-            // An entry with an id always goes through the shard.
+            // See `Ids::credit`.
             ids: _,
             // Reconciling updates these as publishes would.
             entries: _,
@@ -83,17 +84,37 @@ impl Topic {
             until_ms,
             takes_deadlines,
             deduplicates: restrictions.deduplicates,
+            id_window: self.ids.credit(&self.info, &self.tail, cx),
         })
     }
 
-    /// Opens an open tail anew if its credit no longer suits the entries that the topic gets.
+    /// Opens an open tail anew if its credit no longer suits the entries that the topic gets, or the marks of its
+    /// ids need another table. A smaller one is worth that only if it `may_shrink`, and has no stream.
     #[inline(never)]
-    pub(super) fn update_credit(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        let (mut needs, end) = (self.least_needs(cx), cx.log.end(self.info.slot));
+    pub(in crate::topic) fn update_credit(
+        &mut self,
+        may_shrink: bool,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let (slot, now_ns, mut needs) = (
+            self.info.slot,
+            cx.now.mono_ns,
+            Needs::least(self.info.slot, &cx.log),
+        );
         let expiry = self.expiry.as_mut().filter(|_| needs.has_deadlines);
-        if expiry.is_some_and(|it| it.activity.take_quiet(end, cx.now.mono_ns)) {
-            needs.has_deadlines = false;
-            self.reopen_tail(needs, subs, cx);
+        let ends_deadlines =
+            expiry.is_some_and(|it| it.activity.take_quiet(cx.log.end(slot), now_ns));
+        let id_window = cx.log.tail_view(slot).map_or(0, |it| it.credit.id_window);
+        let (is_crowded, is_oversized) = cx.log.id_marks_misfit(slot);
+        let shrinks =
+            may_shrink && is_oversized && cx.log.tail_size(slot, now_ns) != TailSize::Grown;
+        if ends_deadlines
+            || id_window != self.ids.credit(&self.info, &self.tail, cx)
+            || (id_window != 0 && (is_crowded || shrinks))
+        {
+            needs.has_deadlines &= !ends_deadlines;
+            self.open_tail(needs, subs, cx);
         }
     }
 

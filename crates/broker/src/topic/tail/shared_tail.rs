@@ -26,8 +26,8 @@
 use std::sync::Arc;
 
 use pelton_storage::{
-    Durability, Encoding, Ids, LEASES_MAX, Log, NewEntry, Opening, PlainEntry, Position,
-    Reconciled, Refused, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
+    Durability, Encoding, IdHash, Ids, LEASES_MAX, Log, NewEntry, Opening, PlainEntry, Position,
+    Reconciled, Refused, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, TailView, payload_offset,
 };
 
 use super::slot::{Tail, TailSlot};
@@ -39,9 +39,6 @@ use crate::scheduler::Timer;
 use crate::subscription::{Subscriptions, TokenSource};
 use crate::topic::Topic;
 use crate::topic::publishing::appends::Added;
-
-/// This many entries from the rings between two reconciliations are a burst.
-const BURST_ENTRIES: u64 = 16;
 
 /// How often one turn tries to renew a tail.
 const RENEWAL_ROUNDS_MAX: u32 = 3;
@@ -75,20 +72,11 @@ impl Topic {
     /// Frees the blocks of a topic that has no producer left, unless they are its reserve.
     pub(crate) fn after_last_detach(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         if self.has_open_tail() && !self.has_reserve(&cx.log) {
-            let needs = self.least_needs(cx);
+            let needs = Needs::least(self.info.slot, &cx.log);
             self.close_tail_for(SendFallback::Pending, subs, cx);
             if let Some(tail) = &mut self.tail {
                 tail.state.set_vacated(needs);
             }
-        }
-    }
-
-    /// Returns the needs with which the open tail would start again.
-    pub(super) fn least_needs(&self, cx: &Ctx) -> Needs {
-        let tail = cx.log.tail_view(self.info.slot);
-        Needs {
-            body_bytes: 0,
-            has_deadlines: tail.is_some_and(|it| it.credit.takes_deadlines),
         }
     }
 
@@ -126,18 +114,27 @@ impl Topic {
     /// tail is closed, or had to be closed because it cannot take the entry.
     ///
     /// While the tail is open, its cells decide the order of the topic. So the shard has to append
-    /// like any other producer, or else close the tail before it appends to the log.
+    /// like any other producer, or else close the tail before it appends to the log. That holds for the mark of
+    /// an `id` too. If another producer has one for the same id, closing the tail decides whether that is stored.
     ///
     /// # Errors
     /// Returns `NoMemory` if the entry has to wait for the block that the next write makes room for.
     pub(in crate::topic) fn append_to_tail(
         &mut self,
-        new: &NewEntry<'_>,
+        (new, id): (&NewEntry<'_>, Option<&IdHash>),
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Result<Option<Position>, Refused> {
-        let Some(opening) = cx.log.tail_view(self.info.slot).map(|it| it.opening) else {
+        let Some(TailView {
+            opening, credit, ..
+        }) = cx.log.tail_view(self.info.slot)
+        else {
             return Ok(None);
+        };
+        // A memory topic need not store an id, so without credit the shard can remember that beside the tail.
+        let (marked_id, unmarked_id) = match credit.id_window != 0 || self.is_stored() {
+            true => (id.copied(), None),
+            false => (None, id.copied()),
         };
         let entry = PlainEntry {
             bytes: new.body.len(),
@@ -155,6 +152,7 @@ impl Topic {
                 highest: new.sequence,
                 credit: opening,
             }),
+            id: marked_id,
         };
         let (mut position, mut cause) = (None, SendFallback::Entry);
         let mut has_refilled = false;
@@ -175,6 +173,11 @@ impl Topic {
             }
             self.close_tail_for(cause, subs, cx);
         }
+        if let Some((id, position)) = unmarked_id.zip(position) {
+            (cx.log).remember_id(self.info.slot, id, position, new.publish_ms);
+            self.apply_id_window(cx);
+            self.set_detour(Some(SendFallback::Entry));
+        }
         Ok(position)
     }
 
@@ -182,9 +185,11 @@ impl Topic {
     fn try_append(&mut self, entry: &PlainEntry, body: &[u8], cx: &mut Ctx) -> Option<Position> {
         let tail = self.tail.as_mut()?;
         let position = tail.appender.append(entry, |to| to.copy_from_slice(body));
-        // The result asks for the shard to be notified. This is the shard, and it reconciles the
-        // tail in this turn in any case.
-        let _ = tail.appender.wake();
+        // A worker is done with a short job before the next is appended, and would have to be woken for each. So the
+        // later entries of a burst share one wake-up, when the tail is reconciled in this turn.
+        if position.is_none() || tail.state.opened().is_some_and(|it| it.own.entries == 0) {
+            tail.wake_readers();
+        }
         let own = &mut position.and(tail.state.opened_mut())?.own;
         own.entries += 1;
         own.messages += u64::from(entry.messages);
@@ -211,13 +216,27 @@ impl Topic {
     }
 
     /// Brings the state that the checks of a publish read up to date, without closing the tail.
-    pub(in crate::topic) fn prepare_checks(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(in crate::topic) fn prepare_checks(
+        &mut self,
+        id: Option<&IdHash>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        // The topic does not remember an id without a mark, whatever has been appended.
+        let shared = self
+            .tail
+            .as_ref()
+            .map(|it| it.shared())
+            .filter(|it| it.marks_ids());
+        let is_marked = shared
+            .zip(id)
+            .is_some_and(|(it, &id)| !it.is_id_unmarked(id));
         match cx.log.tail_view(self.info.slot) {
             // The age of the backlog has to be found again, which needs the acks too.
             Some(tail) if cx.now.wall_ms >= tail.credit.until_ms => {
                 self.close_tail_for(SendFallback::Limit, subs, cx)
             }
-            Some(tail) if tail.credit.deduplicates => self.reconcile_appends(subs, cx),
+            Some(tail) if tail.credit.deduplicates || is_marked => self.reconcile_appends(subs, cx),
             _ => {}
         }
     }
@@ -284,8 +303,11 @@ impl Topic {
         }
     }
 
+    /// Opens the tail, after closing it if it is open. Its credit and the size of its blocks last for an opening.
+    ///
     /// If deadlines are among the `needs`, the topic must have had an entry with one.
-    fn open_tail(&mut self, needs: Needs, subs: &Subscriptions, cx: &mut Ctx) {
+    pub(super) fn open_tail(&mut self, needs: Needs, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.close_tail_for(SendFallback::Pending, subs, cx);
         debug_assert!(self.expiry.is_some() || !needs.has_deadlines);
         let Ok(credit) = self.credit(needs.has_deadlines, cx) else {
             return;
@@ -311,12 +333,6 @@ impl Topic {
         cx.scheduler.tails.open.insert(self.info.id);
         self.set_tail_awake(cx);
         self.queue_renewal(cx);
-    }
-
-    /// Closes an open tail and opens it again, since its credit and the size of its blocks last for an opening.
-    pub(super) fn reopen_tail(&mut self, needs: Needs, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.close_tail_for(SendFallback::Pending, subs, cx);
-        self.open_tail(needs, subs, cx);
     }
 
     /// Includes an open tail in the next sweep.
@@ -450,7 +466,9 @@ impl Topic {
     /// could have taken and acked an entry that the log does not know. The three are then applied
     /// in their natural order. What happens after a read is left for the next call.
     fn reconcile(&mut self, closes: bool, subs: &mut Subscriptions, cx: &mut Ctx) {
-        let Some(open) = self.tail.as_mut().and_then(|it| it.state.opened_mut()) else {
+        let Some(tail) = &mut self.tail else { return };
+        tail.wake_readers();
+        let Some(open) = tail.state.opened_mut() else {
             return;
         };
         let mut has_moved = false;
@@ -508,7 +526,6 @@ impl Topic {
         }
         // If the shard has not appended all of them itself, a producer is appending directly again.
         open.detour = open.detour.filter(|_| new.entries <= open.own.entries);
-        let is_burst = open.detour.is_some() && open.own.entries >= BURST_ENTRIES;
         let own = std::mem::take(&mut open.own);
         (cx.metrics).count_appended(new, own);
         if let Some(tail) = (self.tail.as_mut()).filter(|it| it.shared().has_watermark()) {
@@ -518,13 +535,6 @@ impl Topic {
                 first + new.entries,
                 ready,
             );
-        }
-        if is_burst {
-            for &id in &self.subs {
-                if subs[id].deliveries().pools().have_threads() {
-                    subs[id].leases_mut().on_queued_burst();
-                }
-            }
         }
         self.on_added(first, Added::Reconciled(&new), subs, cx);
         self.set_tail_awake(cx);
@@ -588,8 +598,8 @@ impl Topic {
     ) {
         if !self.has_open_tail() {
             self.resume_tail(subs, cx);
-        } else if self.expiry.is_some() {
-            self.update_credit(subs, cx);
+        } else if self.expiry.is_some() || self.ids.is_used() {
+            self.update_credit(false, subs, cx);
         }
         let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {
@@ -711,7 +721,7 @@ impl Topic {
         if self.tail.has_watermark() && size != TailSize::Grown {
             self.close_tail_for(SendFallback::Pending, subs, cx);
         } else if size == TailSize::Oversized {
-            self.reopen_tail(self.least_needs(cx), subs, cx);
+            self.open_tail(Needs::least(slot, &cx.log), subs, cx);
         }
         let may_stall = self
             .tail

@@ -44,6 +44,13 @@ impl Tail {
         })
     }
 
+    /// Wakes the lessees that wait for the entries which the shard has appended.
+    #[inline(always)]
+    pub(super) fn wake_readers(&mut self) {
+        // The result asks for the shard to be notified. This is the shard, and it reconciles the tail in this turn.
+        let _ = self.appender.wake();
+    }
+
     #[inline(always)]
     pub(super) fn shared(&self) -> &Arc<SharedTail> {
         self.appender.tail()

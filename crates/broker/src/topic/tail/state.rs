@@ -24,7 +24,7 @@
 //! Opening and closing cost more than a few appends save. So `backoff` doubles after each short-lived
 //! opening, up to 256, and returns to 1 after one that was worthwhile.
 
-use pelton_storage::Reconciled;
+use pelton_storage::{Log, Reconciled, TopicSlot};
 
 use crate::api::SendFallback;
 use crate::ids::SubId;
@@ -61,6 +61,16 @@ pub(in crate::topic) struct Needs {
     /// The size of the largest body.
     pub(in crate::topic) body_bytes: usize,
     pub(super) has_deadlines: bool,
+}
+
+impl Needs {
+    /// Returns the needs with which a topic's open tail would start again.
+    pub(super) fn least(slot: TopicSlot, log: &Log) -> Needs {
+        Needs {
+            body_bytes: 0,
+            has_deadlines: (log.tail_view(slot)).is_some_and(|it| it.credit.takes_deadlines),
+        }
+    }
 }
 
 /// What lasts for one opening.

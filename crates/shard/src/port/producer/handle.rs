@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Wake, Waker};
 
-use pelton_broker::storage::{Position, SharedTail};
+use pelton_broker::storage::{IdHash, Position, SharedTail};
 use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
@@ -190,6 +190,20 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// Returns whether the shared tail takes this producer's entries with sequence ids.
     pub fn does_tail_take_ids(&self) -> bool {
         (self.tail.as_ref()).is_some_and(|it| it.takes_ids(&self.signal))
+    }
+
+    /// Returns the shared tail, if the handle uses one.
+    #[inline(always)]
+    pub fn shared_tail(&self) -> Option<&SharedTail> {
+        self.tail.as_ref().map(TailSender::shared)
+    }
+
+    /// See [`Appender::prefetch_mark`](pelton_broker::storage::Appender::prefetch_mark).
+    #[inline(always)]
+    pub fn prefetch_mark(&mut self, id: IdHash) {
+        if let Some(tail) = &mut self.tail {
+            tail.appender().prefetch_mark(id);
+        }
     }
 
     /// Returns whether [`ProducerHandle::append`] may be called now.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pelton_broker::producer_number;
-use pelton_broker::storage::{Appender, Ids, PlainEntry, Position, SharedTail};
+use pelton_broker::storage::{Appender, IdHash, Ids, PlainEntry, Position, SharedTail};
 use pelton_sys::Clock;
 
 use crate::port::ProducerSignal;
@@ -27,6 +27,8 @@ pub struct Outline {
     pub deadline_ms: u64,
     /// The lowest and the highest sequence id of its messages.
     pub ids: Option<(u64, u64)>,
+    /// The id of an idempotent send.
+    pub id: Option<IdHash>,
 }
 
 /// The sequence ids that a producer has sent by either route, as one more than the highest.
@@ -83,6 +85,11 @@ impl TailSender {
         &mut self.appender
     }
 
+    #[inline(always)]
+    pub(super) fn shared(&self) -> &SharedTail {
+        self.appender.tail()
+    }
+
     pub(super) fn takes_ids(&self, signal: &ProducerSignal) -> bool {
         (self.appender.tail()).takes_ids(signal.credit.load(Ordering::Relaxed))
     }
@@ -121,6 +128,7 @@ impl TailSender {
             appended_ns: now_ns,
             deadline_ms: outline.deadline_ms,
             ids,
+            id: outline.id,
         };
         let position = self.appender.append(&entry, fill);
         self.appended = self.appended.wrapping_add(position.is_some().into());

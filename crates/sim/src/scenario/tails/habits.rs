@@ -17,7 +17,9 @@ pub(super) struct Habits {
     /// after some undisturbed passes, so such a run also has fewer requests, batches and large entries.
     pub(super) pool: Option<SubscriptionKind>,
     pub(super) has_priorities: bool,
+    /// Whether entries have sequence ids, and whether they have the ids of idempotent sends.
     pub(super) has_ids: bool,
+    pub(super) has_message_ids: bool,
     pub(super) delays_nacks: bool,
     has_rates: bool,
     has_deadlines: bool,
@@ -39,6 +41,7 @@ impl Habits {
             pool: one_of(rng, &[None, None, Some(Shared), Some(KeyShared)]),
             has_priorities: rng.below(3) == 0,
             has_ids: rng.below(4) == 0,
+            has_message_ids: seed % 3 == 1,
             delays_nacks: seed % 4 == 3,
             has_rates: rng.below(3) == 0,
             has_deadlines: rng.below(4) == 0,

@@ -19,7 +19,7 @@ use std::cell::Cell;
 use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Options as LogOptions, RESERVE_STEP_BYTES};
-use pelton_broker::{Now, Policy, Reply, Request, TopicId, TopicOp};
+use pelton_broker::{IdWindow, Now, Policy, Reply, Request, TopicId, TopicOp};
 
 use crate::check::{Check, Violation, ensure, violation};
 use crate::driver::Driver;
@@ -255,6 +255,9 @@ impl World {
 
     fn check_idle(&mut self) -> Check {
         self.producers.iter_mut().for_each(|it| it.appender.leave());
+        if self.habits.has_message_ids {
+            self.pass(IdWindow::default().millis * 1_000_000)?;
+        }
         for _ in 0..2 {
             self.pass(2_000_000_000)?;
             (0..self.consumers.len()).try_for_each(|at| self.receive_all(at))?;

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use pelton_broker::fake::Rng;
-use pelton_broker::storage::{self, Appender, PlainEntry, SHARED_BODY_BYTES_MAX};
+use pelton_broker::storage::{self, Appender, IdHash, PlainEntry, SHARED_BODY_BYTES_MAX};
 use pelton_broker::{
     OpenProducer, Outcome, ProducerId, Publish, Receipts, Refusal, Reply, Request, producer_number,
 };
@@ -34,6 +34,8 @@ pub(super) enum Fate {
     /// It has this ordinal.
     Stored(usize),
     Duplicate,
+    /// It has the id of the entry with this ordinal.
+    DuplicateOf(usize),
     Refused,
 }
 
@@ -42,6 +44,8 @@ pub(super) enum Fate {
 pub(super) struct Draft {
     entry: Entry,
     ids: Option<Ids>,
+    /// The id of an idempotent send.
+    id: Option<IdHash>,
 }
 
 /// What happens while the producer in a slot is preempted in the middle of an append.
@@ -57,6 +61,7 @@ const FILLER: Draft = Draft {
         deadline_ms: 0,
     },
     ids: None,
+    id: None,
 };
 
 impl World {
@@ -110,6 +115,10 @@ impl World {
         Draft {
             entry: self.habits.entry(size, self.now.wall_ms, rng),
             ids: ids.map(|ids| (producer.name, ids)),
+            id: (self.habits.has_message_ids && rng.below(8) > 0).then(|| {
+                let back = if rng.below(8) == 0 { rng.below(6) } else { 0 };
+                IdHash([(self.model.entries.len() as u64).wrapping_sub(back), 1])
+            }),
         }
     }
 
@@ -124,6 +133,7 @@ impl World {
             24..32 if draft.ids.is_some() && !self.model.is_terminated => {
                 Some(World::send_as_namesake)
             }
+            32..48 if draft.id.is_some() => Some(World::send_same_id),
             _ => None,
         };
         if how < 220 {
@@ -150,9 +160,25 @@ impl World {
         if draft.entry.bytes.is_multiple_of(2) {
             self.replace_producer(other, NAMES[other])?;
         }
+        self.reopen_tail(other)
+    }
+
+    /// Has another producer send the id that the one in `at` has marked, and the tail open again.
+    fn send_same_id(&mut self, at: usize, draft: Draft) -> Check {
+        let (other, resend) = ((at + 1) % PRODUCERS, Draft { ids: None, ..draft });
+        let is_appended = self.append(other, resend, None)?;
+        self.wake_readers(other);
+        if !is_appended {
+            self.producers[other].appender.leave();
+            self.publish(other, resend)?;
+        }
+        self.reopen_tail(other)
+    }
+
+    fn reopen_tail(&mut self, at: usize) -> Check {
         for _ in 0..16 {
             if !self.producers[at].appender.tail().is_open() {
-                self.publish(other, FILLER)?;
+                self.publish(at, FILLER)?;
             }
         }
         Ok(())
@@ -166,7 +192,7 @@ impl World {
         draft: Draft,
         meanwhile: Option<Meanwhile>,
     ) -> Result<bool, Violation> {
-        let (Draft { entry, ids }, producer) = (draft, &mut self.producers[at]);
+        let (Draft { entry, ids, id }, producer) = (draft, &mut self.producers[at]);
         let plain = PlainEntry {
             bytes: entry.bytes,
             messages: entry.messages,
@@ -180,6 +206,7 @@ impl World {
                 highest: ids.last,
                 credit: producer.credit * u64::from(Some(ids.first) > producer.highest_id),
             }),
+            id,
             ..PlainEntry::default()
         };
         let idle = Appender::new(Arc::clone(producer.appender.tail()));
@@ -232,20 +259,20 @@ impl World {
             numbered: draft.ids.map(|(_, ids)| ids),
             arrived_ns: self.now.mono_ns,
             deadline_ms: draft.entry.deadline_ms,
+            id: draft.id.as_ref(),
             ..Publish::default()
         };
         if self.core.publish(producer.id, entry, self.now) {
-            producer
-                .pushed
-                .push(match self.model.is_duplicate(draft.ids) {
-                    true => Fate::Duplicate,
-                    false => Fate::Stored(ordinal),
-                });
+            producer.pushed.push(match self.model.original(draft.id) {
+                Some(original) => Fate::DuplicateOf(original),
+                None if self.model.is_duplicate(draft.ids) => Fate::Duplicate,
+                None => Fate::Stored(ordinal),
+            });
             // A refusal is receipted at once.
             self.pump()?;
             match self.producers[at].pushed[sequence] {
                 Fate::Stored(_) => self.accept(draft, false)?,
-                Fate::Duplicate => self.totals.duplicates += 1,
+                Fate::Duplicate | Fate::DuplicateOf(_) => self.totals.duplicates += 1,
                 Fate::Refused => {
                     let knows_acks = !self.consumers.iter().flatten().any(|it| it.has_acked);
                     self.model.refuse(draft.ids, knows_acks)?;
@@ -268,6 +295,9 @@ impl World {
                 (Fate::Stored(ordinal), Outcome::Stored(first)) => {
                     self.model.check_position(ordinal, first.nth(n))?;
                 }
+                (Fate::DuplicateOf(ordinal), Outcome::DuplicateOf(position)) => {
+                    self.model.check_position(ordinal, position)?;
+                }
                 (Fate::Stored(_), Outcome::Refused(Refusal::BacklogQuota)) => *fate = Fate::Refused,
                 (fate, outcome) => {
                     let is_duplicate = (fate, outcome) == (Fate::Duplicate, Outcome::Duplicate);
@@ -283,6 +313,8 @@ impl World {
 
     fn accept(&mut self, draft: Draft, is_direct: bool) -> Check {
         self.model.admit(&draft.entry, draft.ids)?;
+        self.model.remember(draft.id)?;
+        self.totals.marked += u64::from(is_direct && draft.id.is_some());
         self.model.append(draft.entry);
         self.totals.entries += 1;
         self.totals.appended += u64::from(is_direct);

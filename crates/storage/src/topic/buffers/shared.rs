@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 use pelton_flow::LeaseRules;
-use pelton_rings::Found;
+use pelton_rings::{Found, Mark};
 
 use super::Buffers;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::mapped;
 use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
-use crate::cache::record::{Credit, Origin, label_of, set_first};
+use crate::cache::record::{Credit, Origin, id_of, label_of, set_first};
 use crate::cache::{Cache, FrozenBuf, Spare};
 use crate::entry::TopicSlot;
+use crate::format::ids::SentId;
 use crate::format::tail::Owner;
 use crate::page::PAGE_BYTES;
 use crate::position::Position;
@@ -110,6 +111,33 @@ pub struct Reconciled {
     pub bytes: u64,
     /// If any of them may have a deadline, a time before which none does.
     pub deadline_ms: Option<u64>,
+    /// Whether any of them may have an id.
+    pub has_ids: bool,
+}
+
+/// Consecutive entries of one block.
+#[derive(Debug)]
+pub struct TailRun {
+    /// The block.
+    pub block: Arc<EntryBuf>,
+    /// The slot of the first entry.
+    pub first_slot: u32,
+    /// The number of entries.
+    pub count: u32,
+    /// Their totals, if they are a whole block that has a successor.
+    known: Option<Totals>,
+}
+
+impl TailRun {
+    /// Returns the sums of their messages and of their bytes.
+    #[must_use]
+    #[inline]
+    pub fn totals(&self) -> (u64, u64) {
+        let count = || (self.block).totals(self.first_slot..self.first_slot + self.count);
+        let totals = self.known.map_or_else(count, |it| (it.messages, it.bytes));
+        debug_assert_eq!(totals, count());
+        totals
+    }
 }
 
 /// Records the highest sequence id of each producer among the entries in `slots`.
@@ -358,6 +386,7 @@ impl Buffers {
             if start < end && deadline_ms < reconciled.deadline_ms.unwrap_or(u64::MAX) {
                 reconciled.deadline_ms = Some(deadline_ms);
             }
+            reconciled.has_ids |= start < end && block.header().summary.has_ids();
             // If another record has arrived at `end` since the count, the next call finds it.
             let is_sealed = block.find(end) == Found::Seal;
             reconciled.entries += u64::from(end - start);
@@ -384,6 +413,41 @@ impl Buffers {
             tail.shared.set_current(Some(self.current().0));
         }
         reconciled
+    }
+
+    /// See [`crate::Log::tail_run`].
+    #[inline]
+    pub(crate) fn tail_run(&self, ordinal: u64, max_entries: u32) -> Option<TailRun> {
+        let (index, buf) = self.find(ordinal)?;
+        let count = ((buf.end() - ordinal) as u32).min(max_entries);
+        let is_whole = u64::from(count) == buf.end() - buf.first();
+        let next = self.frozen.get(index + 1).filter(|_| is_whole);
+        Some(TailRun {
+            block: Arc::clone(buf.entries()),
+            first_slot: buf.slot_of(ordinal),
+            count,
+            known: next.map(|it| it.before - self.frozen[index].before),
+        })
+    }
+
+    /// Calls `visit` with the ids of reconciled entries that are still in their blocks, and with their marks.
+    #[inline(always)]
+    pub(crate) fn visit_ids(&self, mut ordinals: Range<u64>, mut visit: impl FnMut(SentId, Mark)) {
+        while !ordinals.is_empty() {
+            let buf = self
+                .get(ordinals.start)
+                .expect("the entries were just reconciled");
+            let (block, end) = (buf.entries().shared_block(), buf.end().min(ordinals.end));
+            let slots = buf.slot_of(ordinals.start)..buf.slot_of(end);
+            for slot in slots.take_while(|_| block.header().summary.has_ids()) {
+                // The records are in the cache of another CPU.
+                block.prefetch(slot.wrapping_add(8));
+                if let Some((sent, mark)) = id_of(block, slot) {
+                    visit(sent, mark);
+                }
+            }
+            ordinals.start = end;
+        }
     }
 
     /// Links new spares in place of those that were used, as long as all blocks that producers can
@@ -570,6 +634,7 @@ impl Buffers {
         // One that waits for a watermark sleeps on no cell.
         (tail.shared).wake(if has_watermark { u64::MAX } else { sleepers });
         tail.shared.clear_leases();
+        tail.shared.set_id_marks(None);
         let reconciled = self.reconcile_tail(totals, sequences, cache);
         self.tail = None;
         cache.count_tails(-1, has_watermark);

@@ -36,9 +36,6 @@ use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::members::Members;
 
-/// The passes that precede the next lease of a pool, after a [burst](LeaseState::on_queued_burst).
-const PASSES_AFTER_BURST: u16 = 16;
-
 /// The rate limits, as far as leases need them.
 pub(crate) trait TokenSource {
     /// Debits what a subscription's leases have `spent`, reserves more tokens, and returns what they
@@ -174,17 +171,6 @@ impl LeaseState {
 
     fn each(&self) -> &[Lessee] {
         self.open.as_ref().map_or(&[], |it| &it.each)
-    }
-
-    /// Ends the lease of a pool of threads, after the shard has appended many entries in a turn.
-    ///
-    /// These entries go through the shard anyway, so a lease gains nothing. It would wake a worker
-    /// for each, which takes longer than a short job.
-    pub(crate) fn on_queued_burst(&mut self) {
-        self.passes_left = self.passes_left.max(PASSES_AFTER_BURST);
-        for lessee in self.each() {
-            lessee.lease.terms().report(Need::Pass);
-        }
     }
 
     /// Returns whether a request has ended the leases in this turn, and no new ones are open.

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::{Amounts, Filter, Judge, Judged, Judgement, Need, Unlimited, routing_hash};
-use pelton_storage::{EntryBuf, Log, TopicSlot};
+use pelton_storage::{EntryBuf, Log, TailRun, TopicSlot};
 
 use super::{LeaseGroup, LeftBehind, Lessee, release_tokens};
 use crate::context::Ctx;
@@ -34,7 +34,12 @@ impl Lessee {
         let mut judge = Judge::new(Unlimited).with_filter(&self.lease.rules().filter);
         let mut next = self.reconciled.max(log.first(slot));
         while next < log.ready_end(slot) {
-            let (block, first_slot, count) = run_of(next..log.ready_end(slot), slot, log);
+            let TailRun {
+                block,
+                first_slot,
+                count,
+                ..
+            } = run_of(next..log.ready_end(slot), slot, log);
             let mut entries = block.appended_from(first_slot, next).take(count as usize);
             if entries.any(|entry| judge.judge(&entry) != Judgement::Skip) {
                 return true;
@@ -62,8 +67,8 @@ fn sum_taken(each: &[Lessee]) -> Amounts {
     each.iter().fold(Amounts::default(), add)
 }
 
-/// Returns the block of the first of some taken entries, its slot, and how many of them it has.
-fn run_of(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> (Arc<EntryBuf>, u32, u32) {
+/// Returns those of some taken entries that are in the same block as the first.
+fn run_of(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> TailRun {
     let most = u32::try_from(ordinals.end - ordinals.start).unwrap_or(u32::MAX);
     let run = log.tail_run(slot, ordinals.start, most);
     run.expect("taken entries are reconciled and not trimmed")
@@ -163,9 +168,14 @@ impl Subscription {
     /// Accounts for everything before the observed cursor as delivered, a block at a time.
     fn hold_all(&mut self, lessee: &mut Lessee, cx: &mut Ctx) {
         while lessee.reconciled < lessee.observed {
-            let (block, first_slot, count) =
-                run_of(lessee.reconciled..lessee.observed, self.slot(), &cx.log);
-            let taken = Taken::whole(&block, first_slot..first_slot + count);
+            let run = run_of(lessee.reconciled..lessee.observed, self.slot(), &cx.log);
+            let taken = Taken::whole(&run);
+            let TailRun {
+                block,
+                first_slot,
+                count,
+                ..
+            } = run;
             taken.hold(
                 &mut self.cursor,
                 lessee.reconciled,
@@ -202,8 +212,12 @@ impl Subscription {
             while !new.is_empty() {
                 block.take_if(|(.., ordinals)| !ordinals.contains(&new.start));
                 let (block, first_slot, ordinals) = block.get_or_insert_with(|| {
-                    let (block, first_slot, count) =
-                        run_of(new.start..lessee.observed, self.slot(), &cx.log);
+                    let TailRun {
+                        block,
+                        first_slot,
+                        count,
+                        ..
+                    } = run_of(new.start..lessee.observed, self.slot(), &cx.log);
                     (block, first_slot, new.start..new.start + u64::from(count))
                 });
                 let slot = *first_slot + (new.start - ordinals.start) as u32;
@@ -239,7 +253,12 @@ impl Subscription {
         // A consumer that is behind may have skipped entries that others have acked, and that are gone.
         let mut next = lessee.reconciled.max(self.floor());
         while next < lessee.observed {
-            let (block, first_slot, count) = run_of(next..lessee.observed, self.slot(), &cx.log);
+            let TailRun {
+                block,
+                first_slot,
+                count,
+                ..
+            } = run_of(next..lessee.observed, self.slot(), &cx.log);
             for entry in block.appended_from(first_slot, next).take(count as usize) {
                 if self.cursor.state(entry.ordinal) == State::Unread
                     && judge.judge(&entry) == Judgement::Take

@@ -4,7 +4,7 @@
 //! look-ahead limit, which a pass could not help either. It waits until the others have moved.
 
 use pelton_flow::{Amounts, Filter, Judge, Judgement, LeaseTerms, Spent, Unlimited};
-use pelton_storage::{Log, TopicSlot};
+use pelton_storage::{Log, TailRun, TopicSlot};
 
 use super::{LeaseGroup, Lessee, TokenSource};
 use crate::context::Ctx;
@@ -21,7 +21,9 @@ impl Lessee {
 
     /// Judges the entry at the cursor by the present terms.
     pub(super) fn judge_next(&self, slot: TopicSlot, log: &Log) -> Option<Judgement> {
-        let (block, first_slot, _) = log.tail_run(slot, self.reconciled, 1)?;
+        let TailRun {
+            block, first_slot, ..
+        } = log.tail_run(slot, self.reconciled, 1)?;
         let entry = block.appended_from(first_slot, self.reconciled).next()?;
         let mut judge = Judge::new(Unlimited)
             .with_filter(&self.lease.rules().filter)

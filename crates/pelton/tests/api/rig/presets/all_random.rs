@@ -202,8 +202,8 @@ fn draw(world: &Simulation) -> Plan {
     let usual = world.pick(&[Memory, Written, Synced]);
     let memory_bytes = world.pick(&[256 << 10, 512 << 10, 2 << 20]);
     let tracking_bytes = world.pick(&[4 << 10, 16 << 10, memory_bytes / 8]);
-    // One topic can take all the room for ids.
-    let ids = tracking_bytes as u32 / 256;
+    // One topic can take all the room for ids. With small windows instead, producers append ids themselves.
+    let ids = tracking_bytes as u32 / world.pick(&[256, 2_560]);
     let endings = [Ending::Shutdown, Ending::Kill, Ending::PowerCut];
     let mut plan = Plan {
         memory_bytes,

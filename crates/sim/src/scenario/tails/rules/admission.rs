@@ -1,8 +1,9 @@
-//! The model of the checks of a publish: deduplication and the backlog quota.
+//! The model of the checks of a publish: deduplication, ids and the backlog quota.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pelton_broker::Numbered;
+use pelton_broker::storage::IdHash;
+use pelton_broker::{IdWindow, Numbered};
 
 use super::Entry;
 use super::{Model, Sub};
@@ -39,6 +40,22 @@ impl Model {
             Some(ids.1.first) <= self.sequences.highest(ids.0)
                 && !each(ids).all(|it| self.sequences.refused.contains(&it))
         })
+    }
+
+    /// Returns the ordinal of the entry that has this id, if the topic still remembers it.
+    pub(in super::super) fn original(&self, id: Option<IdHash>) -> Option<usize> {
+        let ordinal = *self.message_ids.get(&id?)?;
+        let forgotten_ms = self.entries[ordinal].publish_ms + IdWindow::default().millis;
+        (self.now.wall_ms < forgotten_ms).then_some(ordinal)
+    }
+
+    /// Checks that the id of the next entry is new, and records it.
+    pub(in super::super) fn remember(&mut self, id: Option<IdHash>) -> Check {
+        let ordinal = self.entries.len();
+        let what = || format!("entry {ordinal} with {id:?}");
+        ensure("stored once", self.original(id).is_none(), what)?;
+        self.message_ids.extend(id.map(|id| (id, ordinal)));
+        Ok(())
     }
 
     /// Returns whether these entries of a backlog leave no room for one that is sent at `now_ms`.

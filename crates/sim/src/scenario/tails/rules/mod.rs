@@ -5,7 +5,7 @@ pub(super) mod order;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{IdHash, Position};
 use pelton_broker::{Now, Policy, SubscriptionKind};
 
 use self::admission::Sequences;
@@ -144,6 +144,8 @@ pub(super) struct Model {
     pub(super) policy: Policy,
     pub(super) pace: Pace,
     pub(super) sequences: Sequences,
+    /// The ordinal of the last entry with each id.
+    message_ids: BTreeMap<IdHash, usize>,
     /// A request does not run the passes of a subscription that has had rate limits.
     pub(super) was_rate_limited: bool,
     pub(super) is_terminated: bool,

@@ -295,5 +295,8 @@ fn feeds(plan: &Plan, from: usize, to: usize) -> bool {
 
 #[test]
 fn every_promise_holds_with_all_features() {
-    campaign(|world, _| draw(world), 5, &Marks::all());
+    // These plans interrupt a stream too often for that mark. `streams_random` has to reach it.
+    let mut required = Marks::all();
+    required.retain(|&it| it != "out: lease with a watermark");
+    campaign(|world, _| draw(world), 5, &required);
 }

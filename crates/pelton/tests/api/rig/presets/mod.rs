@@ -9,3 +9,4 @@ mod late_acks_random;
 mod moves_random;
 mod pools_random;
 mod stages_random;
+mod streams_random;

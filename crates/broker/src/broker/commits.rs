@@ -202,8 +202,12 @@ impl CommitWaiters {
             start,
         };
         self.any = true;
-        self.seeks
-            .push(Waiter::new(id, ticket, info.topic.durability, seek));
+        // A power cut must not undo a seek that has returned, even on a topic whose acks it can undo.
+        let durability = match info.topic.durability {
+            Durability::Written => Durability::Synced,
+            other => other,
+        };
+        self.seeks.push(Waiter::new(id, ticket, durability, seek));
         cx.log.commit_soon();
     }
 

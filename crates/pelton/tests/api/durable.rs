@@ -503,3 +503,15 @@ fn the_last_of_many_subscriptions_releases_an_entry() {
         eventually(&engine, ("t", "s0"), |_| entries() == 0);
     }
 }
+
+#[test]
+fn a_seek_on_a_written_topic_survives_a_power_cut() {
+    for seed in 0..20 {
+        let mut f = crate::fixture::Fixture::open(Engine::simulated(seed), Durability::Written);
+        let _consumer = f.join(pelton::SubscriptionKind::Exclusive, |it| it);
+        let positions = f.send("abc");
+        f.driver.run_for(std::time::Duration::from_secs(5));
+        f.seek(pelton::InitialPosition::At(positions[2]));
+        assert_eq!(f.after_power_cut().stats().backlog_messages, 1, "{seed}");
+    }
+}

@@ -73,6 +73,8 @@ pub(super) enum Step {
     Gather,
     /// Starts to open a topic again, or to create, move or delete one that is otherwise unused.
     Request,
+    /// Asks for the metrics, which show what the campaign has reached.
+    Sample,
 
     ShiftClock,
     Stall,

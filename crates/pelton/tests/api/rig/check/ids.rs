@@ -43,9 +43,14 @@ impl Checker for Ids {
         };
         match *event {
             Event::Placed { .. } => {
-                let earlier = self.originals.insert(name, serial);
+                // The receipts of two producers can arrive in another order than that of their positions.
+                let is_repeat =
+                    |other: usize| match history.entries[other].position > entry.position {
+                        true => is_in_window(serial, other, history),
+                        false => is_in_window(other, serial, history),
+                    };
                 assert!(
-                    !earlier.is_some_and(|it| is_in_window(it, serial, history)),
+                    !self.originals.insert(name, serial).is_some_and(is_repeat),
                     "an id is stored twice: {entry:?}"
                 );
             }

@@ -44,6 +44,7 @@ fn draw(world: &Simulation, _: &mut Vec<Box<dyn Checker>>) -> Plan {
             (20, Step::ReceiveAll),
             (30, Step::Settle),
             (2, Step::Move),
+            (6, Step::Sample),
             (1, Step::Stall),
             (1, Step::FillDisk),
             (20, Step::Turn),
@@ -68,7 +69,7 @@ fn draw(world: &Simulation, _: &mut Vec<Box<dyn Checker>>) -> Plan {
 fn streams_keep_every_promise_on_the_shared_tail() {
     campaign(
         draw,
-        1,
+        3,
         &[
             "in: shared tail",
             "in: tail with a watermark",

@@ -103,6 +103,7 @@ impl Run<'_, '_> {
             Step::Move => self.move_any(shard),
             Step::Gather => self.gather(0..plan.topics.len(), 0),
             Step::Request => self.request(shard),
+            Step::Sample => self.sample(),
 
             Step::ShiftClock => {
                 let ms = world.pick(&[-3_000, 3_000, 60_000]);

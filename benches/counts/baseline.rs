@@ -24,7 +24,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("recorded_lone_message_x1000", 1_097_080),
     ("lone_message_without_idle_turns_x1024", 544_846),
     ("stream_x10000", 3_540_787),
-    ("stream_with_ids_x10000", 22_366_788),
+    ("stream_with_ids_x10000", 11_501_791),
     ("pool_stream_x10000", 5_401_832),
     ("keyed_pool_0_x10000", 35_936_596),
     ("keyed_pool_5000_x10000", 43_629_072),

@@ -114,7 +114,7 @@ impl Scene {
         if let Scale::Threads(_) = scale {
             // With this window, the windows of the shard exceed its memory for ids.
             let other = driver
-                .run_until(engine.topic("ids").begin())
+                .run_until(engine.topic("ids").durability(Durability::Memory).begin())
                 .expect("opens");
             let window = other.begin_set_id_window(Duration::from_secs(60), 262_144);
             driver.run_until(window).expect("it is within the limit");

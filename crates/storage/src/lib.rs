@@ -83,6 +83,7 @@ pub use shared_tail::{
 pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
+pub use topic::id_marks::MarksFit;
 pub use topic::ids::ID_MEMORY_BYTES;
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};

@@ -105,8 +105,9 @@ fallbacks! {
         Limit = "limit"
             "the backlog is near its quota",
         Entry = "entry"
-            "a recent entry was above 16 KiB, delayed, refused, a duplicate, a dead letter, an exactly-once \
-             output or from a Pulsar client, or had an id that only the shard could check",
+            "a recent entry was above 16 KiB, delayed, held, refused, a duplicate, the first with a \
+             deadline, a dead letter, an exactly-once output or from a Pulsar client, or had an id that \
+             only the shard could check",
         Sequence = "sequence"
             "the shard compares the sequence ids, because they do not rise or their producer has no \
              name of its own",
@@ -127,9 +128,9 @@ fallbacks! {
         Sends = "sends"
             "the topic's sends go through the shard",
         Consumer = "consumer"
-            "the subscription has no consumer, more than 8, or one that is a handler, a reader or a \
-             Pulsar client, its pool has company or a topic that waits for writes, or 32 others of the \
-             topic are on the fast path",
+            "the subscription has no consumer, more than 8, a handler, a reader or a Pulsar client, a \
+             pool beside other consumers or a pool on a durable topic without a mapped tail, or 32 other \
+             consumers of the topic are on the fast path",
         Order = "order"
             "something else comes first: a backlog, a redelivery, a seek, a change of the active \
              consumer, or a key that drains or has no owner",

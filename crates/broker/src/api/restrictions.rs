@@ -27,7 +27,7 @@ impl Settings {
             age_quota: _,
             // Only names without a producer are forgotten.
             deduplication_limits: _,
-            // An entry with an id always goes through the shard.
+            // See `Ids::credit`.
             id_window: _,
         } = self;
         let Policy {

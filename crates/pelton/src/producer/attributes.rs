@@ -57,11 +57,11 @@ impl EntryAttributes {
         }
     }
 
-    pub(super) fn has_ids(&self) -> bool {
+    pub(super) fn is_numbered(&self) -> bool {
         self.numbered > 0
     }
 
-    /// Describes the entry for a shared tail, which takes none with a delivery time or an id.
+    /// Describes the entry for a shared tail, which takes none with a delivery time, and no exactly-once output.
     pub(super) fn outline(&self, body: &[u8]) -> Option<Outline> {
         let extras = self.extras.unwrap_or_default();
         (extras.deliver_at_ms == 0 && extras.output.is_none()).then(|| Outline {

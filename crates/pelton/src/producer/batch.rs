@@ -76,7 +76,7 @@ impl Producer {
         if appended.is_none() && may_wait && needs_write {
             appended = self.append_after_block(|this| this.append_batch(attributes));
         }
-        if appended.is_none() && may_wait && self.drain_queue(attributes.has_ids(), None) {
+        if appended.is_none() && may_wait && self.drain_queue(attributes.is_numbered(), None) {
             appended = self.append_batch(attributes);
         }
         if let Some(receipt) = appended {

@@ -126,8 +126,14 @@ impl Burst<'_, '_> {
             &self.run[..std::mem::take(&mut self.gathered)],
             &mut *self.producer,
         );
+        // The iterator has run since the last check, and may have begun a request that the run has to follow.
+        let appendable = if producer.handle.can_append() {
+            run
+        } else {
+            &[]
+        };
         let (count, last) = producer.handle.append_run(
-            (run, framed_bytes(None, 0)),
+            (appendable, framed_bytes(None, 0)),
             &producer.clock,
             #[inline(always)]
             |payload, body| frame_in_place(body, None).copy_from_slice(payload),

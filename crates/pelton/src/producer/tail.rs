@@ -163,7 +163,7 @@ impl Producer {
             return self.append_framed(message);
         }
         let id = message.id_hash()?;
-        // The reading of the clock hides a part of that wait.
+        // The place of its mark is rarely in the cache, so it is loaded while the clock is read.
         self.handle.prefetch_mark(id);
         let position = self.append_with_options(message, Some(id))?;
         Some(self.receipt_of_append(position))
@@ -265,12 +265,12 @@ impl Producer {
     }
 
     /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
-    /// it has drained. `has_ids` says whether the next entry has sequence ids, and `message` is that entry if it can
+    /// it has drained. `is_numbered` says whether the next entry has sequence ids, and `message` is that entry if it can
     /// have an id.
     #[inline(always)]
-    pub(super) fn drain_queue(&mut self, has_ids: bool, message: Option<&Message<'_>>) -> bool {
+    pub(super) fn drain_queue(&mut self, is_numbered: bool, message: Option<&Message<'_>>) -> bool {
         self.handle.is_tail_open()
-            && (!has_ids || self.handle.does_tail_take_ids())
+            && (!is_numbered || self.handle.does_tail_take_sequences())
             && self.drain_long_queue(message)
     }
 

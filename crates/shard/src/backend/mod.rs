@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pelton_broker::storage::{DiskDone, DiskOp, SegmentId};
+use pelton_broker::storage::{DiskDone, DiskOp, Log, SegmentId};
 use pelton_broker::{Letter, MetaDone, MetaOp};
 use pelton_metrics::{Counters, ShardMetrics};
 use pelton_sys::{Clock, Disk, Kv};
@@ -83,10 +83,12 @@ impl Backend {
         }
     }
 
-    /// Sets whether the shard has memory topics, which [no write may hold up](write_route).
-    pub(crate) fn set_has_memory_topics(&mut self, has_any: bool) {
+    /// Notes whether `log` has memory topics, which [no write may hold up](write_route).
+    #[inline(never)]
+    pub(crate) fn follow_topics(&mut self, log: &Log) {
         if let Device::Local(disk) = &mut self.device {
-            disk.write_router.set_has_memory_topics(has_any);
+            disk.write_router
+                .set_has_memory_topics(log.has_memory_topics());
         }
     }
 

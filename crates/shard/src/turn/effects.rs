@@ -177,7 +177,7 @@ impl Shard {
                 if let Some(recorder) = self.observer.recorder() {
                     recorder.begin_disk(&op, self.clock.now_ns());
                 }
-                (self.backend).set_has_memory_topics(self.broker.log().has_memory_topics());
+                self.backend.follow_topics(self.broker.log());
                 let before = self.observer.counters().get(Counter::BytesWritten);
                 self.backend
                     .submit(op, now.mono_ns, self.observer.metrics());

@@ -54,7 +54,8 @@ pub(crate) struct Origin {
     pub(crate) opening: u64,
     pub(crate) credit: Credit,
     pub(crate) summary: Summary,
-    /// What lets further producers keep the block between appends. Those of a file or a reserve are too few for that.
+    /// What lets further producers keep the block between appends. It is `None` in the tail file and in a
+    /// reserve, whose blocks are too scarce for that.
     pub(crate) keeper_budget: Option<Arc<KeeperBudget>>,
 }
 

@@ -5,6 +5,7 @@ use crate::event::{Appended, Refused};
 use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::position::Position;
+use crate::topic::id_marks::MarksFit;
 use crate::topic::ids::SentIds;
 
 impl Log {
@@ -78,11 +79,10 @@ impl Log {
         self.ids(slot).map_or(0, SentIds::len)
     }
 
-    /// Returns whether the marks of a topic's ids need a larger table, and whether a smaller one would do. Either
-    /// takes a new opening of its tail.
+    /// Returns how the table of marks suits a topic's ids.
     #[must_use]
-    pub fn id_marks_misfit(&self, slot: TopicSlot) -> (bool, bool) {
-        self.ids(slot).map_or((false, false), SentIds::marks_misfit)
+    pub fn id_marks_fit(&self, slot: TopicSlot) -> MarksFit {
+        self.ids(slot).map(SentIds::marks_fit).unwrap_or_default()
     }
 
     /// Forgets the oldest ids until at most `count_max` are left. A restart may bring them back.

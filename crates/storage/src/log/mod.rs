@@ -49,7 +49,7 @@ pub struct Log {
     /// `None` in a log without a disk.
     store: Option<Box<Store>>,
     last_erasure: Ticket,
-    /// The commit of the last entry that was copied from the tail file.
+    /// The commit of the last entry that was reconciled or replayed from the tail file.
     last_mapped: Ticket,
     /// It was opened without its last blocks; see [`Options::accept_loss`].
     is_cut: bool,

@@ -43,7 +43,7 @@ pub struct SharedTail {
     current: AtomicArc<EntryBuf>,
     is_open: AtomicBool,
     /// The present opening if the topic deduplicates, or else 0.
-    checks_ids: AtomicU64,
+    checks_sequences: AtomicU64,
     /// The lease that owns each bit of a cell. A grant replaces the whole table, so that a producer
     /// loads it once however many consumers it wakes.
     leases: AtomicArc<Vec<Arc<ReadLease>>>,
@@ -107,8 +107,8 @@ impl SharedTail {
     /// Returns whether a producer with this [credit](crate::Ids::credit) may be able to append entries
     /// with sequence ids.
     #[must_use]
-    pub fn takes_ids(&self, credit: u64) -> bool {
-        [0, credit].contains(&self.checks_ids.load(Ordering::Relaxed))
+    pub fn takes_sequences(&self, credit: u64) -> bool {
+        [0, credit].contains(&self.checks_sequences.load(Ordering::Relaxed))
     }
 
     /// Returns whether entries may have the ids of idempotent sends.
@@ -131,8 +131,9 @@ impl SharedTail {
     }
 
     pub(crate) fn set_opening(&self, opening: u64, credit: &Credit) {
-        let checks_ids = if credit.deduplicates { opening } else { 0 };
-        self.checks_ids.store(checks_ids, Ordering::Relaxed);
+        let checks_sequences = if credit.deduplicates { opening } else { 0 };
+        self.checks_sequences
+            .store(checks_sequences, Ordering::Relaxed);
     }
 
     pub(crate) fn set_current(&self, block: Option<&Arc<EntryBuf>>) {

@@ -15,6 +15,15 @@ const IDS_MIN: usize = 64;
 /// About the most entries that a stream appends between two reconciliations. Their ids need marks too.
 const UNRECONCILED_IDS: usize = 8_192;
 
+/// How a topic's table suits its ids. Another table takes a new opening of the tail.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MarksFit {
+    /// An id has found no room, and the table can still grow.
+    pub is_crowded: bool,
+    /// A much smaller table would do.
+    pub is_oversized: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct MarkTable {
     table: Option<Arc<IdMarks>>,

@@ -17,7 +17,7 @@ use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::topic::TopicState;
 use crate::topic::buffers::Buffers;
-use crate::topic::id_marks::MarkTable;
+use crate::topic::id_marks::{MarkTable, MarksFit};
 
 /// The memory of one id, in a ring, its buckets and the table of marks.
 pub const ID_MEMORY_BYTES: u64 = 128;
@@ -150,12 +150,11 @@ impl SentIds {
         self.marks.unshare(self.ring.len());
     }
 
-    /// Returns whether the table of marks is too small, and whether it is too large.
-    pub(crate) fn marks_misfit(&self) -> (bool, bool) {
-        (
-            self.marks.is_crowded(),
-            self.marks.is_oversized(self.ring.len()),
-        )
+    pub(crate) fn marks_fit(&self) -> MarksFit {
+        MarksFit {
+            is_crowded: self.marks.is_crowded(),
+            is_oversized: self.marks.is_oversized(self.ring.len()),
+        }
     }
 
     /// Remembers the ids of the entries that were appended to the shared tail, which `has_closed` or not.

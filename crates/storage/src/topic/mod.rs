@@ -4,7 +4,7 @@ pub(crate) mod bitmap;
 mod buffers;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
-mod id_marks;
+pub(crate) mod id_marks;
 pub(crate) mod ids;
 pub(crate) mod index;
 pub(crate) mod ledgers;

@@ -6,11 +6,11 @@
 
 use pelton_metrics::Warning;
 use pelton_ordered::OrderedSet;
-use pelton_storage::{Durability, RecentSegments};
+use pelton_storage::{Durability, Log, RecentSegments, TopicSlot};
 
 use crate::api::{Options, Retention, TopicId};
 use crate::context::Ctx;
-use crate::ids::IdMap;
+use crate::ids::{IdMap, SubId};
 use crate::scheduler::{Deadline, WallTimer};
 use crate::subscription::Subscriptions;
 use crate::topic::Topic;
@@ -57,6 +57,19 @@ impl Retained {
     }
 }
 
+/// Lets the log skip the entries of a mapped tail that are acked but not written yet, if all subscriptions keep up.
+#[inline(never)]
+fn skip_acked(slot: TopicSlot, ids: &[SubId], subs: &Subscriptions, log: &mut Log) {
+    // A subscription that seeks or keeps a compacted view has no lease.
+    let acked = ids.iter().map(|&id| &subs[id]).map(|it| {
+        let keeps_up = it.is_leased() && it.info().durable && it.estimates().is_empty();
+        it.kept_from().filter(|_| keeps_up)
+    });
+    if let Some(end) = acked.min().flatten() {
+        log.stored_tails().skip(slot, end);
+    }
+}
+
 /// The trimming state that the topics of a shard share.
 #[derive(Debug)]
 pub(in crate::topic) struct Trimmer {
@@ -96,23 +109,15 @@ impl Trimmer {
         cx: &mut Ctx,
     ) {
         topic.retained.trim_queued = false;
-        // With a mapped tail, subscriptions can ack entries that are not written yet. If they all keep up and
-        // nothing else keeps those entries, the log can skip them. It would defer any other trim of them until they
-        // are written, and by then a seek, a reader or a move may need them.
-        if topic.info.durability == Durability::Written
-            && topic.has_open_tail()
-            && !(self.keeps_tails() || topic.policy.retention.keeps())
-            && (topic.retained.pinned, topic.exported_to()) == (None, u64::MAX)
-        {
-            // A subscription that seeks or keeps a compacted view has no lease.
-            let acked = topic.subs_in(subs).map(|it| {
-                let keeps_up = it.is_leased() && it.info().durable && it.estimates().is_empty();
-                it.kept_from().filter(|_| keeps_up)
-            });
-            if let Some(end) = acked.min().flatten() {
-                cx.log.stored_tails().skip(topic.info.slot, end);
+        if topic.info.durability == Durability::Written && topic.has_open_tail() {
+            let is_kept = self.keeps_tails()
+                || topic.policy.retention.keeps()
+                || (topic.retained.pinned, topic.exported_to()) != (None, u64::MAX);
+            if !is_kept {
+                skip_acked(topic.info.slot, &topic.subs, subs, &mut cx.log);
             }
         }
+        // The log would defer a trim beyond the written entries, and by then a seek, a reader or a move may need them.
         let written = cx.log.written_end(topic.info.slot);
         let (mut lowest, mut has_lagging) = (written, false);
         if let Some(pinned) = topic.retained.pinned {

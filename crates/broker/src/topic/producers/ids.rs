@@ -37,7 +37,7 @@ impl Ids {
             cx.warn(Warning::IdWindowsTooLarge, 1, (topic, None));
         }
         if did_fit && !cx.tracking.do_windows_fit() {
-            // Their credit for ids ends. The topic that needs the memory must not wait for that.
+            // Every open tail loses its credit for ids at the end of this turn.
             cx.scheduler.tails.renew_all();
         }
     }

@@ -44,7 +44,10 @@ impl Topic {
                     is_special,
                 )
             }
-            Added::Reconciled(new) => (new.entries, new.messages, new.bytes, new.has_ids),
+            Added::Reconciled(new) => {
+                let is_special = new.has_ids || new.deadline_ms.is_some();
+                (new.entries, new.messages, new.bytes, is_special)
+            }
         };
         self.entries.messages = self.entries.messages.wrapping_add(messages);
         self.load.count_published(entries, bytes);

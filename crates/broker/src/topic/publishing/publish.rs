@@ -393,7 +393,7 @@ impl Producers {
         let slot = topic.info.slot;
         let position = if let Some(position) = topic.append_to_tail((new, None), subs, cx)? {
             topic.set_detour(Some(SendFallback::Entry));
-            // A sync covers only the entries that have been copied from the tail to the log.
+            // A sync covers only the entries that have been reconciled.
             topic.reconcile_appends(subs, cx);
             position
         } else {

@@ -89,7 +89,8 @@ impl Topic {
     }
 
     /// Opens an open tail anew if its credit no longer suits the entries that the topic gets, or the marks of its
-    /// ids need another table. A smaller one is worth that only if it `may_shrink`, and has no stream.
+    /// ids need another table. It does so for a smaller table only if `may_shrink` is set and the tail has no
+    /// stream.
     #[inline(never)]
     pub(in crate::topic) fn update_credit(
         &mut self,
@@ -106,12 +107,12 @@ impl Topic {
         let ends_deadlines =
             expiry.is_some_and(|it| it.activity.take_quiet(cx.log.end(slot), now_ns));
         let id_window = cx.log.tail_view(slot).map_or(0, |it| it.credit.id_window);
-        let (is_crowded, is_oversized) = cx.log.id_marks_misfit(slot);
+        let marks = cx.log.id_marks_fit(slot);
         let shrinks =
-            may_shrink && is_oversized && cx.log.tail_size(slot, now_ns) != TailSize::Grown;
+            may_shrink && marks.is_oversized && cx.log.tail_size(slot, now_ns) != TailSize::Grown;
         if ends_deadlines
             || id_window != self.ids.credit(&self.info, &self.tail, cx)
-            || (id_window != 0 && (is_crowded || shrinks))
+            || (id_window != 0 && (marks.is_crowded || shrinks))
         {
             needs.has_deadlines &= !ends_deadlines;
             self.open_tail(needs, subs, cx);

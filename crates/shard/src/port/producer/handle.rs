@@ -188,8 +188,8 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     }
 
     /// Returns whether the shared tail takes this producer's entries with sequence ids.
-    pub fn does_tail_take_ids(&self) -> bool {
-        (self.tail.as_ref()).is_some_and(|it| it.takes_ids(&self.signal))
+    pub fn does_tail_take_sequences(&self) -> bool {
+        (self.tail.as_ref()).is_some_and(|it| it.takes_sequences(&self.signal))
     }
 
     /// Returns the shared tail, if the handle uses one.

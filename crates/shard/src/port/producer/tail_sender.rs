@@ -90,8 +90,8 @@ impl TailSender {
         self.appender.tail()
     }
 
-    pub(super) fn takes_ids(&self, signal: &ProducerSignal) -> bool {
-        (self.appender.tail()).takes_ids(signal.credit.load(Ordering::Relaxed))
+    pub(super) fn takes_sequences(&self, signal: &ProducerSignal) -> bool {
+        (self.appender.tail()).takes_sequences(signal.credit.load(Ordering::Relaxed))
     }
 
     /// Appends an entry after `pushed` others have gone through the ring. Returns `None` if the tail did

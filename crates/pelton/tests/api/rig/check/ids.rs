@@ -1,6 +1,7 @@
 //! A topic stores an id once within its window, and a duplicate names the original.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::Checker;
 use crate::rig::event::{Event, Outcome};
@@ -27,7 +28,9 @@ fn is_in_window(first: usize, second: usize, history: &History<'_>) -> bool {
         let may_be_later = it.position.is_none() || it.position > original.position;
         it.id.is_some() && it.partition == original.partition && may_be_stored && may_be_later
     });
-    let is_young = history.now - original.sent.min(history.entries[second].sent) < time;
+    // The engine rounds the time of a send down to a millisecond.
+    let age = history.now - original.sent.min(history.entries[second].sent);
+    let is_young = age + Duration::from_millis(1) <= time;
     is_young && !history.has_clock_steps && !original.may_be_lost && others.count() < ids as usize
 }
 
@@ -44,11 +47,12 @@ impl Checker for Ids {
         match *event {
             Event::Placed { .. } => {
                 // The receipts of two producers can arrive in another order than that of their positions.
-                let is_repeat =
-                    |other: usize| match history.entries[other].position > entry.position {
-                        true => is_in_window(serial, other, history),
-                        false => is_in_window(other, serial, history),
-                    };
+                let is_repeat = |other: usize| match history.is_at_its_position(other)
+                    && history.entries[other].position > entry.position
+                {
+                    true => is_in_window(serial, other, history),
+                    false => is_in_window(other, serial, history),
+                };
                 assert!(
                     !self.originals.insert(name, serial).is_some_and(is_repeat),
                     "an id is stored twice: {entry:?}"

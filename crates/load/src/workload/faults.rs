@@ -99,6 +99,7 @@ impl fmt::Display for Fault {
     }
 }
 
+#[cfg(feature = "scenarios")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -341,6 +341,7 @@ impl Workload {
     }
 }
 
+#[cfg(feature = "scenarios")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -31,7 +31,6 @@ const ALLOWED: [(&str, &[&str]); 23] = [
         &[
             "pelton",
             "pelton-client",
-            "pelton-control",
             "pelton-metrics",
             "pelton-sys",
             "pelton-wire",

@@ -5,11 +5,20 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use pelton_load::channel::tail::Load;
 use pelton_load::channel::{CPU, Reading, Round};
 
+use crate::tail::Load;
+
+/// Returns the round, and a note on what the JVM did meanwhile.
+///
 /// `build` is the output of `jvm/build.sh`. The peer's files go to `dir`, and Aeron's buffers to `shm`.
-pub fn round(build: &Path, shm: &Path, peer: &str, dir: &Path, load: &Load) -> Result<Round> {
+pub fn round(
+    build: &Path,
+    shm: &Path,
+    peer: &str,
+    dir: &Path,
+    load: &Load,
+) -> Result<(Round, String)> {
     let host = fs::read_to_string("/proc/sys/kernel/hostname")?;
     fs::write(dir.join("hosts"), format!("127.0.0.1 localhost {host}"))?;
     let output = Command::new("setpriv")
@@ -52,11 +61,11 @@ pub fn round(build: &Path, shm: &Path, peer: &str, dir: &Path, load: &Load) -> R
         bail!("expected ten numbers from java, but got {text:?}");
     };
     let cpu = |ns| Reading::time(CPU, ns as f64);
-    Ok(Round::new([cpu(cpu_ns)])
+    let round = Round::new([cpu(cpu_ns)])
         .with_percentiles([p50, p99, p999, p9999, max])
         .with_stream(Round::new([
             Reading::rate(per_s as f64),
             cpu(stream_cpu_ns),
-        ]))
-        .with_note(format!("{collections} GC, {compile_ms} ms of JIT")))
+        ]));
+    Ok((round, format!("{collections} GC, {compile_ms} ms of JIT")))
 }

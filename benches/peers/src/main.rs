@@ -7,6 +7,7 @@ mod in_process;
 mod jvm;
 mod options;
 mod report;
+mod tail;
 mod tasks;
 mod workload;
 
@@ -18,7 +19,7 @@ use std::{fs, io, process, thread};
 use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 use nix::sys::signal::{SigSet, Signal};
-use pelton_load::channel::{BusyThreads, Length, Measure, Reading, Round, Setup, tail};
+use pelton_load::channel::{BusyThreads, Length, Measure, Reading, Round, Setup};
 use pelton_load::{Watch, channel};
 use tempfile::TempDir;
 

@@ -12,7 +12,7 @@ const FILL: u8 = 0xA5;
 
 /// Returns a message that starts with its sequence number.
 #[inline(always)]
-pub(super) fn message<const BYTES: usize>(sequence: u64) -> [u8; BYTES] {
+pub fn message<const BYTES: usize>(sequence: u64) -> [u8; BYTES] {
     timed_message(sequence, 0)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn key(message: &[u8]) -> usize {
 }
 
 /// One receiver's record of a round.
-pub(super) trait Record: Default + Send + 'static {
+pub trait Record: Default + Send + 'static {
     /// Records a message or an end marker. Returns false if the receiver is done.
     fn record(&mut self, message: &[u8]) -> bool;
 
@@ -57,7 +57,7 @@ pub(super) trait Record: Default + Send + 'static {
 }
 
 /// A record that shows whether the right messages have arrived.
-pub(super) trait Check: Record {
+pub trait Check: Record {
     /// Returns how many end markers must be sent to stop all receivers.
     fn end_markers(receivers: usize) -> usize {
         receivers
@@ -102,8 +102,8 @@ impl Check for Sum {
 }
 
 /// Checks that every receiver gets every message, whole and in order.
-#[derive(Default)]
-pub(super) struct InOrder<const BYTES: usize> {
+#[derive(Debug, Default)]
+pub struct InOrder<const BYTES: usize> {
     pub(super) received: u64,
     /// The messages that were damaged, or not the next in order.
     pub(super) wrong: u64,
@@ -146,8 +146,8 @@ impl<const BYTES: usize> Check for InOrder<BYTES> {
 }
 
 /// Checks that each message reaches exactly one receiver, in any order.
-#[derive(Default)]
-pub(super) struct OnceEach {
+#[derive(Debug, Default)]
+pub struct OnceEach {
     /// A bit for each sequence number.
     seen: Vec<u64>,
     count: u64,

@@ -1,18 +1,17 @@
 //! One round of each kind of measurement. A topic and its peer run the same loops.
 
-use std::hint;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{fmt, hint};
 
 use pelton::{Clock, Engine};
 use pelton_metrics::Histogram;
 
-use super::blame::Blame;
 use super::callback::Called;
 use super::checks::{Check, END, InOrder, OnceEach, Record, due_ns, message, sequence};
 use super::pace::{Arrivals, Pace};
 use super::peers::{self, Like, Wait};
-use super::probe::{Probe, Step};
+use super::probe::{History, Probe, Step};
 use super::progress::{Counted, Progress};
 use super::queue::{
     CAPACITY, Padded, PerThread, Queue, Receiver, Receivers, Sender, Task, beside, per_thread,
@@ -26,7 +25,8 @@ use crate::DIGITS;
 use crate::report::compare::Figure;
 
 /// What a round has measured, with what its receivers have recorded.
-pub(super) struct Outcome<K> {
+#[derive(Debug)]
+pub struct Outcome<K> {
     pub(super) round: Round,
     /// The number of messages of each sender.
     pub(super) sent: Vec<u64>,
@@ -35,7 +35,7 @@ pub(super) struct Outcome<K> {
 
 impl<K: Check> Outcome<K> {
     /// Returns the round, unless a message was lost, repeated or out of order.
-    pub(super) fn verified(self) -> Result<Round> {
+    pub fn verified(self) -> Result<Round> {
         K::verify(&self.checks, &self.sent).map(|()| self.round)
     }
 }
@@ -65,12 +65,19 @@ impl<K: Check, R: Receivers> Receiving<K> for R {
 ///
 /// Compiling every measure for each pair of types would lengthen the overview's build. The loops
 /// over messages are still compiled for their own types, so no message costs a dynamic call.
-pub(super) struct Ends<'a, K> {
+pub struct Ends<'a, K> {
     senders: Vec<Box<dyn Sending + 'a>>,
     receivers: &'a mut dyn Receiving<K>,
 }
 
-pub(super) fn ends<const BYTES: usize, K: Check>(
+impl<K> fmt::Debug for Ends<'_, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ends").finish_non_exhaustive()
+    }
+}
+
+/// Borrows the ends of a queue for a round that `K` verifies.
+pub fn ends<const BYTES: usize, K: Check>(
     Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
 ) -> Ends<'_, K> {
     let senders = sending::boxed(senders);
@@ -101,7 +108,7 @@ fn send_streams(
 
 /// Measures the messages per second, until the last is received. One that several receivers get
 /// counts once. `length` is that of each sender.
-pub(super) fn stream<K: Check>(ends: Ends<'_, K>, length: Length) -> Result<Outcome<K>> {
+pub fn stream<K: Check>(ends: Ends<'_, K>, length: Length) -> Result<Outcome<K>> {
     streams(ends, None, length)
 }
 
@@ -314,7 +321,7 @@ impl Measure {
                 work,
             } => {
                 let pace = Pace::new(arrivals, per_s, WARM_UP_NS, setup.scaled(messages));
-                paced(ends, pace, work, false)
+                paced(ends, pace, work, false).map(|(round, _)| round)
             }
             Measure::Unpaced { length, work } => {
                 let each = length.of_each(setup, ends.senders.len());
@@ -372,7 +379,9 @@ impl Measure {
 }
 
 /// Runs and verifies a paced round. Only one with a sole receiver can be traced.
-pub(super) fn paced<K: Check>(
+///
+/// A traced round comes with the histories of its sender and its receiver.
+pub fn paced<K: Check>(
     Ends {
         mut senders,
         receivers,
@@ -380,7 +389,7 @@ pub(super) fn paced<K: Check>(
     pace: Pace,
     work: Work,
     is_traced: bool,
-) -> Result<Round> {
+) -> Result<(Round, Option<[History; 2]>)> {
     let sender = &mut senders[0];
     let markers = K::end_markers(receivers.count());
     let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
@@ -396,10 +405,8 @@ pub(super) fn paced<K: Check>(
     sender.check_stored()?;
     let probes = probe.zip(timers[0].0.probe.take());
     let waits = Timer::finish(timers, pace.messages())?;
-    Ok(Round {
-        blame: probes.map(|(sender, receiver)| Blame::new(&sender.finish(), &receiver.finish())),
-        ..Round::latency(waits, [cpu])
-    })
+    let histories = probes.map(|(sender, receiver)| [sender.finish(), receiver.finish()]);
+    Ok((Round::latency(waits, [cpu]), histories))
 }
 
 /// Runs and verifies a round in which each sender starts a send as soon as its last has returned.

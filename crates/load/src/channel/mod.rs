@@ -8,11 +8,10 @@
 //! pair two queues under a [`Measure`] and add it to `list`.
 //!
 //! The other modules present rows. `table` prints scenes, `summary` fits the README's on one
-//! screen below the lines of `mechanisms`, `scenario` and `overview` are parts of `pelton bench`,
-//! and `tail` has the high percentiles of long rounds.
+//! screen below the lines of `mechanisms`, and `scenario` and `overview` are parts of
+//! `pelton bench`. `benches/peers` builds further rows from the public items.
 
 mod atomic;
-mod blame;
 mod callback;
 mod checks;
 mod durable;
@@ -26,12 +25,12 @@ mod mechanisms;
 #[cfg(feature = "scenarios")]
 pub(crate) mod overview;
 mod pace;
-mod peers;
+pub mod peers;
 mod pools;
 mod probe;
 mod progress;
 mod queue;
-mod recipe;
+pub mod recipe;
 #[cfg(feature = "scenarios")]
 pub(crate) mod relay;
 mod row;
@@ -44,28 +43,29 @@ mod sending;
 mod setup;
 mod summary;
 mod table;
-#[cfg(feature = "tail")]
-pub mod tail;
 mod topics;
 mod work;
 
 pub use callback::{Callback, Called, callback};
-pub use checks::is_end_marker;
+pub use checks::{Check, InOrder, OnceEach, Record, is_end_marker, message};
 pub use list::scenes;
-pub use measures::Measure;
-pub use pace::Arrivals;
+pub use measures::{Ends, Measure, Outcome, ends, paced, stream};
+pub use pace::{Arrivals, Pace};
 pub use peers::BACKLOG_BYTES;
 pub use pelton_metrics::Histogram;
-pub use queue::Sender;
-pub use row::{CPU, CpuMeter, RATE, Reading, Round, Row};
+pub use probe::{History, OffCpu, Stall, Step, Totals};
+pub use queue::{Padded, Queue, Receivers, Sender, Task, beside};
+pub use row::{CPU, CpuMeter, PERCENTILES, RATE, Reading, Round, Row, STREAM_CPU};
 pub use runner::{Measured, Plan, measure, verdict};
 pub use scene::{Scene, select};
 pub use sending::Length;
-pub use setup::Setup;
+pub use setup::{Setup, watched};
 pub use summary::summary;
 pub use table::run;
-pub use work::compute;
+pub use topics::{Feature, SUBSCRIPTION};
+pub use work::{NO_WORK, compute};
 
+pub use crate::report::compare::Figure;
 pub use crate::report::screen::host;
 pub use crate::report::spread::Spread;
 pub use crate::workload::busy::BusyThreads;

@@ -14,21 +14,23 @@ pub enum Arrivals {
 }
 
 /// A schedule that is fixed in advance, so a stall counts against every message that it delays.
-#[derive(Clone, Copy)]
-pub(super) struct Pace {
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
     arrivals: Arrivals,
     /// The mean time between two messages.
     interval_ns: u64,
     /// The messages of the warm-up, which come first.
     pub(super) untimed: u64,
-    pub(super) timed: u64,
+    /// The number of messages after the warm-up.
+    pub timed: u64,
     /// The number of timed messages that follow each pause.
     burst: u64,
     pause_ns: u64,
 }
 
 impl Pace {
-    pub(super) fn new(arrivals: Arrivals, per_s: u64, warm_up_ns: u64, timed: u64) -> Pace {
+    /// Creates the schedule of a warm-up and then `timed` messages, at `per_s` a second.
+    pub fn new(arrivals: Arrivals, per_s: u64, warm_up_ns: u64, timed: u64) -> Pace {
         let interval_ns = 1_000_000_000 / per_s;
         Pace {
             arrivals,
@@ -41,7 +43,8 @@ impl Pace {
     }
 
     /// Keeps only the timed messages in the last twentieth of each period.
-    pub(super) fn in_bursts(self, period_ns: u64) -> Pace {
+    #[must_use]
+    pub fn in_bursts(self, period_ns: u64) -> Pace {
         let period = (period_ns / self.interval_ns).min(self.timed);
         let burst = period.div_ceil(20);
         Pace {

@@ -30,7 +30,7 @@ const CROWDED_SPIN_NS: u64 = 2_000;
 
 /// How a receiver waits for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wait {
+pub enum Wait {
     /// It parks as soon as the channel is empty.
     Park,
     /// It calls `recv`, which polls and yields for a few microseconds before it parks.
@@ -42,8 +42,8 @@ pub(super) enum Wait {
 }
 
 /// The wait strategy and the capacity of a peer, which match those of its topic.
-#[derive(Clone, Copy)]
-pub(super) struct Like {
+#[derive(Clone, Copy, Debug)]
+pub struct Like {
     pub(super) wait: Wait,
     /// The bytes that the peer's channels hold together.
     pub(super) bytes: usize,
@@ -63,7 +63,8 @@ impl Like {
         ..Like::topic(Wait::Briefly)
     };
 
-    pub(super) const fn topic(wait: Wait) -> Like {
+    /// Returns the match of a topic with the default capacity.
+    pub const fn topic(wait: Wait) -> Like {
         Like {
             wait,
             bytes: BACKLOG_BYTES,
@@ -115,8 +116,9 @@ impl<const BYTES: usize> Sender<BYTES> for Input<BYTES> {
     }
 }
 
-#[derive(Clone)]
-pub(super) struct Output<const BYTES: usize> {
+/// The receiving end of a channel.
+#[derive(Clone, Debug)]
+pub struct Output<const BYTES: usize> {
     from: crossbeam_channel::Receiver<[u8; BYTES]>,
     wait: Wait,
     /// Whether the receivers can occupy all CPUs. They then yield between polls, as a topic's do.
@@ -165,7 +167,7 @@ impl<const BYTES: usize> Receiver for Output<BYTES> {
 pub(super) type Peer<S, const BYTES: usize> = Queue<S, PerThread<Output<BYTES>>>;
 
 /// Opens one channel, whose receivers compete for the messages.
-pub(super) fn channel<const BYTES: usize>(
+pub fn channel<const BYTES: usize>(
     like: Like,
     senders: usize,
     receivers: usize,
@@ -235,7 +237,7 @@ impl<const BYTES: usize> Sender<BYTES> for Router<BYTES> {
 /// The mapped file is overwritten in a cycle.
 const MAPPED_WORDS: usize = (16 << 20) / 8;
 
-pub(super) struct MappedFile<const BYTES: usize> {
+struct MappedFile<const BYTES: usize> {
     words: MappedWords,
     next: usize,
     channel: Input<BYTES>,
@@ -243,10 +245,10 @@ pub(super) struct MappedFile<const BYTES: usize> {
 
 /// Opens the peer of a mapped tail: a channel whose sender first copies each message into a mapped
 /// file in `dir`, without a sync.
-pub(super) fn mapped<const BYTES: usize>(
+pub fn mapped<const BYTES: usize>(
     like: Like,
     dir: &Path,
-) -> Result<Peer<MappedFile<BYTES>, BYTES>> {
+) -> Result<Peer<impl Sender<BYTES> + use<BYTES>, BYTES>> {
     let create =
         |dir: AnchoredPath| MappedWords::create(&dir.join("mapped"), &vec![0; MAPPED_WORDS * 8]);
     let words = AnchoredPath::open(dir).and_then(create);
@@ -280,17 +282,17 @@ impl<const BYTES: usize> Sender<BYTES> for MappedFile<BYTES> {
     }
 }
 
-pub(super) struct WrittenFile<const BYTES: usize> {
+struct WrittenFile<const BYTES: usize> {
     log: RawLog,
     channel: Input<BYTES>,
 }
 
 /// Opens the peer of a `Written` topic. It is like [`mapped`], with a call of `pwrite` in place of
 /// the copy, so that a disk error is returned instead of killing the process.
-pub(super) fn written<const BYTES: usize>(
+pub fn written<const BYTES: usize>(
     like: Like,
     dir: &Path,
-) -> Result<Peer<WrittenFile<BYTES>, BYTES>> {
+) -> Result<Peer<impl Sender<BYTES> + use<BYTES>, BYTES>> {
     let log = RawLog::create(dir)?;
     let (channel, output) = like.open(1);
     Ok(Queue::new([WrittenFile { log, channel }], [output]))
@@ -304,18 +306,18 @@ impl<const BYTES: usize> Sender<BYTES> for WrittenFile<BYTES> {
 }
 
 #[derive(Clone)]
-pub(super) struct GroupCommit<const BYTES: usize> {
+struct GroupCommit<const BYTES: usize> {
     channel: Input<BYTES>,
     first_error: crossbeam_channel::Receiver<LoadError>,
 }
 
 /// Opens the peer of a `Synced` topic: two channels with a thread between them. It writes all
 /// waiting messages to a file in `dir`, syncs that and passes them on.
-pub(super) fn synced<const BYTES: usize>(
+pub fn synced<const BYTES: usize>(
     like: Like,
     dir: &Path,
     receivers: usize,
-) -> Result<Peer<GroupCommit<BYTES>, BYTES>> {
+) -> Result<Peer<impl Sender<BYTES> + use<BYTES>, BYTES>> {
     let (sender, output) = group_commit(like, dir, receivers, |_| Ok(()))?;
     Ok(Queue::new([sender], repeat_n(output, receivers)))
 }

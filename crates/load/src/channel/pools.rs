@@ -126,7 +126,6 @@ pub(super) fn job_recipe(name: &str, measure: Measure, durability: Durability) -
             let peer = peers::synced::<BYTES>(like, setup.dir()?, recipe::WORKERS)?;
             return measure.run::<BYTES, OnceEach>(setup, features::add(Extra::Ids, peer));
         }
-        let peer = peers::channel::<BYTES>(like, 1, recipe::WORKERS);
-        measure.run::<BYTES, OnceEach>(setup, features::add(Extra::Ids, peer))
+        measure.run::<BYTES, OnceEach>(setup, recipe::peer::<BYTES>(like))
     })
 }

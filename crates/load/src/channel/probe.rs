@@ -24,8 +24,8 @@ const STALL_NS: u64 = 20_000;
 const UNEXPLAINED_NS_MAX: u64 = 500_000;
 
 /// A thread's activity since it last read the clock.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
     /// It ran only the benchmark's own code.
     Own,
     /// It made a call to the queue.
@@ -34,13 +34,13 @@ pub(super) enum Step {
 
 /// The shares of a stall for which a thread was kept off its CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct OffCpu {
+pub struct OffCpu {
     /// It was in a run queue, for no longer than the engine's threads ran.
-    pub(super) engine: f64,
+    pub engine: f64,
     /// The rest of its time in a run queue.
-    pub(super) others: f64,
+    pub others: f64,
     /// The hypervisor did not run its CPU.
-    pub(super) stolen: f64,
+    pub stolen: f64,
 }
 
 impl OffCpu {
@@ -67,21 +67,28 @@ impl OffCpu {
     }
 }
 
-#[derive(Clone)]
-pub(super) struct Stall {
-    pub(super) ns: Range<u64>,
-    pub(super) step: Step,
-    pub(super) off_cpu: OffCpu,
+/// A long gap between two of a thread's readings of the clock.
+#[derive(Clone, Debug)]
+pub struct Stall {
+    /// The two readings.
+    pub ns: Range<u64>,
+    /// What the thread did between them.
+    pub step: Step,
+    /// For how much of the gap it had no CPU.
+    pub off_cpu: OffCpu,
 }
 
 /// The kernel's counters for a thread.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Totals {
-    pub(super) queued_ns: u64,
-    pub(super) preemptions: u64,
-    pub(super) faults: u64,
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    /// Its time in a run queue.
+    pub queued_ns: u64,
+    /// Its involuntary context switches.
+    pub preemptions: u64,
+    /// Its minor and major page faults.
+    pub faults: u64,
     /// The CPU time of the engine's threads.
-    pub(super) engine_ns: u64,
+    pub engine_ns: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -172,13 +179,14 @@ impl Scheduler {
 }
 
 /// The trace of one thread.
-#[derive(Default)]
-pub(super) struct History {
+#[derive(Debug, Default)]
+pub struct History {
     /// For each timed message, the sender's call, or the time from when it was due to its arrival.
-    pub(super) messages: Vec<Range<u64>>,
+    pub messages: Vec<Range<u64>>,
     /// In order of time.
-    pub(super) stalls: Vec<Stall>,
-    pub(super) totals: Totals,
+    pub stalls: Vec<Stall>,
+    /// Counted from shortly before the end of the warm-up.
+    pub totals: Totals,
 }
 
 /// Writes the [`History`] of one thread.

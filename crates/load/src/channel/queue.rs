@@ -40,7 +40,8 @@ pub(super) trait Receiver: Send {
 }
 
 /// All who receive from a queue.
-pub(super) trait Receivers {
+pub trait Receivers {
+    /// Returns their number.
     fn count(&self) -> usize;
 
     /// Returns the work of their threads in one round. There is a record for each receiver.
@@ -49,9 +50,9 @@ pub(super) trait Receivers {
 }
 
 /// Keeps what one thread writes out of the cache lines of another.
-#[derive(Default)]
+#[derive(Debug, Default)]
 #[repr(align(128))]
-pub(super) struct Padded<T>(pub(super) T);
+pub struct Padded<T>(pub T);
 
 /// One value for each of several threads.
 pub(super) type PerThread<T> = Vec<Padded<T>>;
@@ -81,20 +82,24 @@ impl<R: Receiver> Receivers for PerThread<R> {
 }
 
 /// The ends of a topic or of a peer.
-pub(super) struct Queue<S, R> {
+#[derive(Debug)]
+pub struct Queue<S, R> {
     pub(super) senders: PerThread<S>,
-    pub(super) receivers: R,
+    /// Its [`Receivers`].
+    pub receivers: R,
 }
 
 impl<S, R> Queue<S, R> {
-    pub(super) fn from_sender(sender: S, receivers: R) -> Self {
+    /// Creates a queue with one sender.
+    pub fn from_sender(sender: S, receivers: R) -> Self {
         let senders = per_thread([sender]);
         Queue { senders, receivers }
     }
 }
 
 impl<S, R> Queue<S, PerThread<R>> {
-    pub(super) fn new(
+    /// Creates a queue with a thread for each receiver.
+    pub fn new(
         senders: impl IntoIterator<Item = S>,
         receivers: impl IntoIterator<Item = R>,
     ) -> Self {
@@ -157,12 +162,13 @@ impl<R: Receiver> Receiver for InTurn<R> {
     }
 }
 
-pub(super) type Task<'a> = Box<dyn FnOnce() -> Result<()> + Send + 'a>;
+/// The work of one thread.
+pub type Task<'a> = Box<dyn FnOnce() -> Result<()> + Send + 'a>;
 
 /// Starts a thread for each task, calls `main` on this one, and waits for them all.
 ///
 /// It is not generic, so that the code that starts a thread is compiled once for all scenes.
-pub(super) fn beside(tasks: Vec<Task<'_>>, main: &mut dyn FnMut() -> Result<()>) -> Result<()> {
+pub fn beside(tasks: Vec<Task<'_>>, main: &mut dyn FnMut() -> Result<()>) -> Result<()> {
     thread::scope(|scope| {
         let threads = Vec::from_iter(tasks.into_iter().map(|task| scope.spawn(task)));
         let joined = threads

@@ -11,6 +11,8 @@ use pelton::{Engine, InitialPosition, Message, Receipt, Topic};
 
 use super::Result;
 use super::checks::Record;
+use super::features::{self, Extra};
+use super::peers::{self, Like};
 use super::queue::{Padded, Queue, Receivers, Sender, Task, per_thread};
 
 /// The recipe's concurrency, which its peer gets too.
@@ -44,12 +46,18 @@ fn work(
     Ok(())
 }
 
-pub(super) fn open(engine: &Engine) -> Result<Queue<JobSender, JobWorkers>> {
+/// Opens the recipe's topic, with its sender and its workers.
+pub fn open(engine: &Engine) -> Result<Queue<JobSender, JobWorkers>> {
     let (jobs, sender) = open_topic(engine)?;
     Ok(Queue::from_sender(
         JobSender(sender),
         JobWorkers::new(open_workers(&jobs)?, WORKERS),
     ))
+}
+
+/// Opens the recipe's peer in memory: one channel with a locked set of ids.
+pub fn peer<const BYTES: usize>(like: Like) -> Queue<impl Sender<BYTES>, impl Receivers> {
+    features::add(Extra::Ids, peers::channel::<BYTES>(like, 1, WORKERS))
 }
 
 /// Like [`open`], with another concurrency.
@@ -79,7 +87,8 @@ pub(super) fn open_storing(
 }
 
 /// Gives each job its sequence number as its id.
-pub(super) struct JobSender(pelton::Sender);
+#[derive(Debug)]
+pub struct JobSender(pelton::Sender);
 
 impl<const BYTES: usize> Sender<BYTES> for JobSender {
     #[inline(always)]
@@ -98,7 +107,8 @@ impl<const BYTES: usize> Sender<BYTES> for StoringSender {
 }
 
 /// Workers for one round. Jobs start in order, so the first end marker can stop them all.
-pub(super) struct JobWorkers {
+#[derive(Debug)]
+pub struct JobWorkers {
     workers: Option<Workers>,
     count: usize,
 }

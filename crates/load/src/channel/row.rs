@@ -7,7 +7,6 @@ use nix::sys::time::TimeValLike as _;
 use pelton_metrics::Histogram;
 
 use super::Result;
-use super::blame::Blame;
 use super::setup::Setup;
 use crate::DIGITS;
 use crate::report::compare::Figure;
@@ -19,8 +18,9 @@ pub(super) const FIRST_RATE: &str = "first rate";
 /// The CPU time of the whole process for a message.
 pub const CPU: &str = "CPU each";
 /// The same for a stream that follows paced messages.
-pub(super) const STREAM_CPU: &str = "stream CPU";
-pub(super) const PERCENTILES: [&str; 5] = ["p50", "p99", "p99.9", "p99.99", "max"];
+pub const STREAM_CPU: &str = "stream CPU";
+/// The names of the readings of [`Round::with_percentiles`].
+pub const PERCENTILES: [&str; 5] = ["p50", "p99", "p99.9", "p99.99", "max"];
 
 type RunRound<'a> = dyn Fn(&Setup) -> Result<Round> + 'a;
 
@@ -28,7 +28,7 @@ type RunRound<'a> = dyn Fn(&Setup) -> Result<Round> + 'a;
 pub struct Row<'a> {
     pub(super) name: String,
     /// Whether it takes part in the first round only.
-    pub(super) runs_once: bool,
+    pub runs_once: bool,
     pub(super) round: Box<RunRound<'a>>,
 }
 
@@ -109,12 +109,8 @@ pub struct Round {
     pub(super) readings: Vec<Reading>,
     /// The latency of each timed message.
     pub(super) waits: Option<Histogram>,
-    /// A remark on other events during the round.
-    pub(super) note: String,
-    /// What held the slowest messages, if the round was traced.
-    pub(super) blame: Option<Blame>,
     /// The share of all CPUs that went to other processes or was stolen. The runner sets it.
-    pub(super) others: f64,
+    pub others: f64,
 }
 
 impl fmt::Debug for Round {
@@ -171,12 +167,6 @@ impl Round {
         self.readings
             .extend(stream.readings.into_iter().map(rename));
         self
-    }
-
-    /// Sets what else happened during the round.
-    #[must_use]
-    pub fn with_note(self, note: String) -> Round {
-        Round { note, ..self }
     }
 
     /// Returns the value of the reading with this name.

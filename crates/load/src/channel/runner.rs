@@ -102,6 +102,12 @@ pub fn verdict(rows: &[Measured]) -> Result<(), LoadError> {
 }
 
 impl Measured {
+    /// Returns the name of the row.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Returns the rounds in the order in which they ran.
     #[must_use]
     pub fn rounds(&self) -> &[Round] {

@@ -99,7 +99,7 @@ impl Setup {
 ///
 /// The measures wait for each message without a timeout, and ignore receipts. If a message is lost,
 /// or refused by a full disk, only shutting the engine down ends that wait.
-pub(super) fn watched<T>(engine: &Engine, seconds: f64, measure: impl FnOnce() -> T) -> Result<T> {
+pub fn watched<T>(engine: &Engine, seconds: f64, measure: impl FnOnce() -> T) -> Result<T> {
     let patience = Duration::from_nanos((seconds * 2e9) as u64) + OVERTIME;
     thread::scope(|scope| {
         let (running, ended) = crossbeam_channel::bounded::<()>(0);

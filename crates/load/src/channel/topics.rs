@@ -13,7 +13,8 @@ use super::features::{DEADLINE_NS, Extra, RATE_LIMIT_PER_S};
 use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
 use super::setup::Setup;
 
-pub(super) const SUBSCRIPTION: &str = "sub";
+/// The name of a scene's subscription.
+pub const SUBSCRIPTION: &str = "sub";
 
 pub(super) const QUOTA_BYTES: usize = 64 << 20;
 
@@ -148,24 +149,32 @@ pub(super) fn pipeline(
 
 /// How a scene differs from a memory topic with default options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Feature {
+pub enum Feature {
+    /// It does not differ.
     Plain,
     /// A limit that no scene reaches.
     RateLimit,
+    /// A deadline that no message misses.
     Deadline,
+    /// Deduplication by sequence number.
     Dedup,
+    /// A backlog quota.
     Quota,
+    /// Messages with keys, and a Key_Shared subscription.
     KeyShared,
     /// Each consumer has a subscription of its own.
     Fanout,
+    /// A `Written` topic.
     Written,
     /// Like `Written`, on an engine with a mapped tail.
     Mapped,
+    /// A `Synced` topic.
     Synced,
 }
 
 impl Feature {
-    pub(super) fn durability(self) -> Durability {
+    /// Returns the durability of a topic with this feature.
+    pub fn durability(self) -> Durability {
         match self {
             Feature::Written | Feature::Mapped => Durability::Written,
             Feature::Synced => Durability::Synced,

@@ -9,7 +9,8 @@ use pelton_sys::{nanos, thread_cpu_ns};
 /// Does the job with a sequence number.
 pub(super) type Work = fn(u64);
 
-pub(super) const NO_WORK: Work = |_| ();
+/// The work of a receiver that only records its messages.
+pub const NO_WORK: Work = |_| ();
 
 #[expect(
     clippy::disallowed_methods,

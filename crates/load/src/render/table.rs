@@ -103,7 +103,7 @@ impl<const N: usize> Table<N> {
     }
 
     /// Like [`Table::text`], with the rules of a Markdown table.
-    pub(crate) fn markdown(&self) -> String {
+    pub fn markdown(&self) -> String {
         let join = |cells: &[String; N]| format!("| {} |", self.pad(cells).join(" | "));
         let header = styled(self.header_style, &join(&self.header));
         let rule = join(&self.widths.map(|width| "-".repeat(width)));

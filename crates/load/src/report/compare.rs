@@ -29,7 +29,7 @@ impl Figure {
     }
 
     /// Formats the range of a table's cell. A rate has no unit, which the column must name.
-    pub(crate) fn range(self, spread: Spread) -> String {
+    pub fn range(self, spread: Spread) -> String {
         spread.range(|it| {
             self.show(it)
                 .trim_end_matches("msg/s")
@@ -43,7 +43,7 @@ impl Figure {
     }
 
     /// Returns the index of the side that was better in all its rounds than the other was in any.
-    pub(crate) fn leader(self, sides: [Spread; 2]) -> Option<usize> {
+    pub fn leader(self, sides: [Spread; 2]) -> Option<usize> {
         let lower = (0..2).find(|&it| sides[it].is_below(sides[1 - it]))?;
         Some(if self.is_lower_better() {
             lower

@@ -8,12 +8,10 @@ use pelton::{Clock, Engine, InitialPosition, Topic};
 use pelton_control::Client;
 use pelton_control::protocol::Request;
 use pelton_control::report::overview::Overview;
+use pelton_load::channel::{Check as _, InOrder, Record as _, Result, Task, beside, message};
+use pelton_load::units;
 
 use super::spinning::BYTES;
-use crate::channel::Result;
-use crate::channel::checks::{Check as _, InOrder, Record as _, message};
-use crate::channel::queue::{Task, beside};
-use crate::units;
 
 /// The topic that a replay reads, and that gives a backup something to copy.
 const HISTORY: &str = "history";

@@ -1,28 +1,21 @@
 //! One round of one row: a warm-up, paced messages and then a stream.
 
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
 use pelton::{Builder, Engine, Idle};
 use pelton_control::Client;
+use pelton_load::channel::peers::{self, Like, Wait};
+use pelton_load::channel::{
+    Arrivals, Check, Feature, InOrder, Length, NO_WORK, OnceEach, Pace, Queue, Receivers, Result,
+    Round, SUBSCRIPTION, Sender, ends, paced, recipe, stream, watched,
+};
 use pelton_sys::nanos;
 
+use super::blame::Blame;
 use super::disturb::{Disturbance, Disturber};
 use super::names::{Change, Kind, Name, Receive, reserve_bytes};
 use super::spinning::{BYTES, Batches, ring, spinning};
-use crate::channel::checks::{Check, InOrder, OnceEach};
-use crate::channel::features::{self, Extra};
-use crate::channel::measures::{ends, paced, stream};
-use crate::channel::pace::{Arrivals, Pace};
-use crate::channel::peers::{Like, Wait};
-use crate::channel::queue::{Queue, Receivers, Sender};
-use crate::channel::row::Round;
-use crate::channel::sending::Length;
-use crate::channel::setup::watched;
-use crate::channel::topics::{Feature, SUBSCRIPTION};
-use crate::channel::work::NO_WORK;
-use crate::channel::{Result, peers, recipe};
 
 const SOCKET: &str = "control.sock";
 const PER_S: u64 = 100_000;
@@ -31,8 +24,8 @@ const HISTORY_MESSAGES_MAX: u64 = 500_000;
 /// A topic gives up memory after a quiet second, so the pauses between bursts are longer.
 const BURST_PERIOD_NS: u64 = 2_000_000_000;
 
-/// Runs a round of the peer with this name, in an empty directory.
-pub type Jvm<'a> = &'a dyn Fn(&str, &Path, &Load<'_>) -> Result<Round>;
+/// Runs a round of the peer with this name, in an empty directory. Also returns its note.
+pub type Jvm<'a> = &'a dyn Fn(&str, &Path, &Load<'_>) -> Result<(Round, String)>;
 
 /// The load of each row.
 pub struct Load<'a> {
@@ -44,14 +37,6 @@ pub struct Load<'a> {
     pub traces: bool,
     /// Measures the rows that [need Java](Name::needs_java).
     pub jvm: Jvm<'a>,
-}
-
-impl fmt::Debug for Load<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Load")
-            .field("paced", &self.paced)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Load<'_> {
@@ -74,7 +59,16 @@ impl Load<'_> {
     }
 }
 
-pub(super) fn measure(row: &Name, load: &Load<'_>, dir: &Path) -> Result<Round> {
+/// What the tables show of a round besides its readings.
+#[derive(Default)]
+pub(super) struct Remarks {
+    /// What else happened during the round.
+    pub(super) note: String,
+    /// What held the slowest messages, if the round was traced.
+    pub(super) blame: Option<Blame>,
+}
+
+pub(super) fn measure(row: &Name, load: &Load<'_>, dir: &Path) -> Result<(Round, Remarks)> {
     // Messages come within the spin of a topic's blocking receiver, so its peer spins as long.
     let like = Like::topic(match row.changes.contains(&Change::Parked) {
         true => Wait::Park,
@@ -86,7 +80,10 @@ pub(super) fn measure(row: &Name, load: &Load<'_>, dir: &Path) -> Result<Round> 
         Kind::MappedFile => on_queue(row, load, peers::mapped::<BYTES>(like, dir)?),
         Kind::WrittenFile => on_queue(row, load, peers::written::<BYTES>(like, dir)?),
         Kind::GroupCommit => on_queue(row, load, peers::synced::<BYTES>(like, dir, 1)?),
-        Kind::Jvm => (load.jvm)(&row.name, dir, load),
+        Kind::Jvm => {
+            let (round, note) = (load.jvm)(&row.name, dir, load)?;
+            Ok((round, Remarks { note, blame: None }))
+        }
         Kind::Pelton(feature) => with_engine(builder(row, feature, dir), load, |engine| {
             on_engine(row, load, engine, feature, dir)
         }),
@@ -128,7 +125,7 @@ fn on_engine(
     engine: &Engine,
     feature: Feature,
     dir: &Path,
-) -> Result<Round> {
+) -> Result<(Round, Remarks)> {
     let topic = engine
         .topic("topic")
         .durability(feature.durability())
@@ -165,25 +162,25 @@ fn on_engine(
         backup_dir: dir.join("backup"),
         control: Client::new(dir.join(SOCKET)),
     };
-    let mut round = Round::default();
+    let (mut round, mut remarks) = Default::default();
     let note = disturber.beside(&disturbances, &mut || {
         let consumer = topic.subscribe(SUBSCRIPTION).open()?;
         let producer = topic.producer().open()?;
-        round = match receive {
+        (round, remarks) = match receive {
             Receive::Blocking => on_queue(row, load, Queue::new([producer], [consumer])),
             Receive::Spinning => on_queue(row, load, spinning(producer, consumer)),
             Receive::Batches => on_queue(row, load, spinning(producer, Batches(consumer))),
         }?;
         Ok(())
     })?;
-    Ok(round.with_note(note))
+    Ok((round, Remarks { note, ..remarks }))
 }
 
 fn on_queue(
     row: &Name,
     load: &Load<'_>,
     mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
-) -> Result<Round> {
+) -> Result<(Round, Remarks)> {
     let round = latency::<InOrder<BYTES>>(row, load, &mut queue)?;
     with_stream(round, row, load, |length| {
         stream(ends::<BYTES, InOrder<BYTES>>(&mut queue), length)?.verified()
@@ -192,7 +189,7 @@ fn on_queue(
 
 /// The recipe's workers run only once, and its topic would drop the ids of an earlier measure as
 /// duplicates. So each measure opens a new engine.
-fn on_recipe(row: &Name, load: &Load<'_>) -> Result<Round> {
+fn on_recipe(row: &Name, load: &Load<'_>) -> Result<(Round, Remarks)> {
     let round = with_engine(Engine::in_memory(), load, |engine| {
         latency::<OnceEach>(row, load, &mut recipe::open(engine)?)
     })?;
@@ -203,13 +200,8 @@ fn on_recipe(row: &Name, load: &Load<'_>) -> Result<Round> {
     })
 }
 
-fn on_job_channel(row: &Name, load: &Load<'_>, like: Like) -> Result<Round> {
-    let open = || {
-        features::add(
-            Extra::Ids,
-            peers::channel::<BYTES>(like, 1, recipe::WORKERS),
-        )
-    };
+fn on_job_channel(row: &Name, load: &Load<'_>, like: Like) -> Result<(Round, Remarks)> {
+    let open = || recipe::peer::<BYTES>(like);
     let round = latency::<OnceEach>(row, load, &mut open())?;
     with_stream(round, row, load, |length| {
         stream(ends::<BYTES, OnceEach>(&mut open()), length)?.verified()
@@ -220,29 +212,34 @@ fn latency<K: Check>(
     row: &Name,
     load: &Load<'_>,
     queue: &mut Queue<impl Sender<BYTES>, impl Receivers>,
-) -> Result<Round> {
+) -> Result<(Round, Remarks)> {
     let pace = match row.changes.contains(&Change::Bursts) {
         true => load.pace().in_bursts(BURST_PERIOD_NS),
         false => load.pace(),
     };
     // A trace follows one receiver, which must get every message.
     let traces = load.traces && queue.receivers.count() == 1;
-    let round = paced(ends::<BYTES, K>(queue), pace, NO_WORK, traces)?;
+    let (round, histories) = paced(ends::<BYTES, K>(queue), pace, NO_WORK, traces)?;
+    let remarks = Remarks {
+        blame: histories.map(|[sender, receiver]| Blame::new(&sender, &receiver)),
+        ..Remarks::default()
+    };
     let waits = round.waits().expect("it was paced").as_hdr();
     let percentiles = [0.5, 0.99, 0.999, 0.9999, 1.0].map(|it| waits.value_at_quantile(it));
-    Ok(round.with_percentiles(percentiles))
+    Ok((round.with_percentiles(percentiles), remarks))
 }
 
 /// Adds the rate of a stream to `round`, after a shorter one as a warm-up. A disturbed row has none.
 fn with_stream(
-    round: Round,
+    (round, remarks): (Round, Remarks),
     row: &Name,
     load: &Load<'_>,
     mut rate: impl FnMut(Length) -> Result<Round>,
-) -> Result<Round> {
+) -> Result<(Round, Remarks)> {
     if row.is_disturbed() {
-        return Ok(round);
+        return Ok((round, remarks));
     }
     rate(Length::Ns(nanos(load.stream / 10)))?;
-    Ok(round.with_stream(rate(Length::Ns(nanos(load.stream)))?))
+    let stream = rate(Length::Ns(nanos(load.stream)))?;
+    Ok((round.with_stream(stream), remarks))
 }

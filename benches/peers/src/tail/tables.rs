@@ -1,14 +1,12 @@
 //! The results as Markdown.
 
+use pelton_load::channel::{CPU, Figure, Measured, PERCENTILES, RATE, Round, STREAM_CPU, host};
+use pelton_load::render::Table;
+use pelton_load::units::{self, duration};
+
+use super::blame::{Blame, CAUSES};
 use super::names::Name;
-use super::round::Load;
-use crate::channel::blame::{Blame, CAUSES};
-use crate::channel::row::{CPU, PERCENTILES, RATE, Round, STREAM_CPU};
-use crate::channel::runner::Measured;
-use crate::render::Table;
-use crate::report::compare::Figure;
-use crate::report::screen::host;
-use crate::units::{self, duration};
+use super::round::{Load, Remarks};
 
 const P50: &str = PERCENTILES[0];
 const P99: &str = PERCENTILES[1];
@@ -33,8 +31,16 @@ const TARGETS: [(&str, &str, &str, f64); 16] = [
     ("memory+top", "memory", P99, 1.1),
 ];
 
+/// All rounds of a row.
+pub(super) struct Results<'a> {
+    pub(super) name: &'a Name,
+    pub(super) measured: Measured,
+    /// One for each round, in the same order.
+    pub(super) remarks: Vec<Remarks>,
+}
+
 fn name(row: &Measured) -> String {
-    format!("`{}`", row.name)
+    format!("`{}`", row.name())
 }
 
 fn figure(what: &str) -> Figure {
@@ -45,18 +51,18 @@ fn figure(what: &str) -> Figure {
 }
 
 /// Returns the round with the median p99, or the worse of the two in the middle.
-fn typical(row: &Measured) -> &Round {
-    let mut rounds = Vec::from_iter(&row.rounds);
-    rounds.sort_by_key(|it| it.value(P99).map(|ns| ns as u64));
+fn typical<'a>(row: &'a Results<'_>) -> (&'a Round, &'a Remarks) {
+    let mut rounds = Vec::from_iter(row.measured.rounds().iter().zip(&row.remarks));
+    rounds.sort_by_key(|it| it.0.value(P99).map(|ns| ns as u64));
     rounds[rounds.len() / 2]
 }
 
 /// Formats `rows`, which have at least one round each.
-pub(super) fn all(rows: &[(&Name, Measured)], load: &Load<'_>) -> String {
-    let measured = Vec::from_iter(rows.iter().map(|it| &it.1));
-    let traces = measured
+pub(super) fn all(rows: &[Results<'_>], load: &Load<'_>) -> String {
+    let measured = Vec::from_iter(rows.iter().map(|it| &it.measured));
+    let traces = rows
         .iter()
-        .filter_map(|it| Some((name(it), typical(it).blame.as_ref()?)));
+        .filter_map(|it| Some((name(&it.measured), typical(it).1.blame.as_ref()?)));
     let traces = Vec::from_iter(traces);
     [
         figures(rows, load),
@@ -89,18 +95,19 @@ fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
-fn figures(rows: &[(&Name, Measured)], load: &Load<'_>) -> String {
-    let lines = rows.iter().map(|(parsed, row)| {
+fn figures(rows: &[Results<'_>], load: &Load<'_>) -> String {
+    let lines = rows.iter().map(|results| {
+        let row = &results.measured;
         let median = |what| {
             row.spread(what)
                 .map_or_else(String::new, |it| figure(what).show(it.median))
         };
         let [p50, p99, p999, p9999, max] = PERCENTILES.map(median);
-        let each = row.rounds.iter().filter_map(|it| it.value(P99));
+        let each = row.rounds().iter().filter_map(|it| it.value(P99));
         let each = Vec::from_iter(each.map(|ns| duration(ns as u64))).join(", ");
-        let Round { others, note, .. } = typical(row);
+        let (Round { others, .. }, Remarks { note, .. }) = typical(results);
         // A JVM is another process, so it would count as noise.
-        let others = if parsed.needs_java() {
+        let others = if results.name.needs_java() {
             String::new()
         } else {
             percent(*others)
@@ -168,7 +175,7 @@ fn targets(rows: &[&Measured]) -> String {
                 RATE => ("Stream", "least", bound..=f64::MAX),
                 _ => (what, "most", 0.0..=bound),
             };
-            let spread = |name: &str| rows.iter().find(|it| it.name == name)?.spread(what);
+            let spread = |name: &str| rows.iter().find(|it| it.name() == name)?.spread(what);
             let cells = ["", "+prepared"].map(|settings| {
                 // A disturbed scene is compared with itself, so both sides have the settings.
                 let own = if scene.contains('+') { settings } else { "" };
@@ -290,8 +297,12 @@ fn threads(traces: &[(String, &Blame)]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use pelton_load::Watch;
+    use pelton_load::channel::{Plan, Reading, Row, measure};
+
     use super::*;
-    use crate::channel::row::Reading;
 
     #[test]
     fn a_target_bounds_a_latency_from_above_and_a_rate_from_below() {
@@ -301,12 +312,18 @@ mod tests {
             ("memory", [200, 1, 300]),
             ("memory+prepared", [50, 50, 50]),
         ];
-        let rows = rows.map(|(name, values)| Measured {
-            name: name.to_owned(),
-            rounds: values.map(round).into(),
-            failure: None,
+        let rows = rows.map(|(name, values)| {
+            let next = Cell::new(0);
+            Row::new(name, move |_| {
+                Ok(round(values[next.replace(next.get() + 1)]))
+            })
         });
-        let table = targets(&rows.each_ref()).replace(' ', "");
+        let plan = Plan {
+            rounds: 3,
+            ..Plan::default()
+        };
+        let rows = measure(&rows, &plan, &Watch::new(&|_| ()));
+        let table = targets(&Vec::from_iter(&rows)).replace(' ', "");
         let half = units::factor(0.5);
         assert!(
             table.contains(&format!("|p50|2.00(missed)|{half}|Atmost1.2||memory|")),

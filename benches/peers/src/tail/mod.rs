@@ -1,23 +1,24 @@
 //! The tail of the latency in long rounds, beside the host's floor, Aeron and Chronicle Queue.
 //!
-//! `names` says which rows there are, `round` measures one, and `tables` formats the results.
-//! `benches/peers/README.md` describes the method.
+//! `names` says which rows there are, `round` measures one, `blame` explains its slowest messages,
+//! and `tables` formats the results. The README describes the method.
 
+mod blame;
 mod disturb;
 mod names;
 mod round;
 mod spinning;
 mod tables;
 
+use std::cell::RefCell;
 use std::io::Write;
 
-pub use names::{Name, select};
-pub use round::{Jvm, Load};
+use pelton_load::channel::{Plan, Row, measure, verdict};
+use pelton_load::{LoadError, Watch};
 
-use super::row::Row;
-use super::runner::{Plan, measure, verdict};
-use crate::bench::Watch;
-use crate::error::LoadError;
+pub use names::{Name, select};
+pub use round::Load;
+use tables::Results;
 
 /// Measures the rows with these names, and writes Markdown tables to `out`.
 ///
@@ -31,16 +32,25 @@ pub fn run(
     watch: &Watch<'_>,
     out: &mut dyn Write,
 ) -> Result<(), LoadError> {
-    let rows = Vec::from_iter(names.iter().map(|name| Row {
-        runs_once: name.runs_once,
-        ..Row::new(&name.name, move |setup| {
-            round::measure(name, load, setup.dir()?)
-        })
+    let remarks = Vec::from_iter(names.iter().map(|_| RefCell::new(Vec::new())));
+    let rows = Vec::from_iter(names.iter().zip(&remarks).map(|(name, all)| {
+        let mut row = Row::new(&name.name, move |setup| {
+            let (round, remarks) = round::measure(name, load, setup.dir()?)?;
+            all.borrow_mut().push(remarks);
+            Ok(round)
+        });
+        row.runs_once = name.runs_once;
+        row
     }));
     let measured = measure(&rows, plan, watch);
     let verdict = verdict(&measured);
-    let mut rows = Vec::from_iter(names.iter().zip(measured));
-    rows.retain(|it| !it.1.rounds.is_empty());
+    let rows = names.iter().zip(measured).zip(&remarks);
+    let mut rows = Vec::from_iter(rows.map(|((name, measured), remarks)| Results {
+        name,
+        measured,
+        remarks: remarks.take(),
+    }));
+    rows.retain(|it| !it.measured.rounds().is_empty());
     let written = out.write_all(tables::all(&rows, load).as_bytes());
     verdict
         .and(written.map_err(|why| LoadError::Engine(format!("writing the tables failed: {why}"))))

@@ -1,8 +1,9 @@
 //! The names of rows: a scene and any changes to it, as in `mapped+prepared+scrape`.
 
+use pelton_load::LoadError;
+use pelton_load::channel::Feature;
+
 use super::disturb::Disturbance;
-use crate::channel::topics::Feature;
-use crate::error::LoadError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

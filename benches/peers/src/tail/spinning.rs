@@ -5,10 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton::{Consumer, Verdict};
-
-use crate::channel::Result;
-use crate::channel::checks::Record;
-use crate::channel::queue::{Padded, Queue, Receivers, Sender, Task};
+use pelton_load::channel::{Padded, Queue, Receivers, Record, Result, Sender, Task};
 
 pub(super) const BYTES: usize = 128;
 

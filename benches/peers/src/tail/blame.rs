@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use super::probe::{History, Step, Totals};
+use pelton_load::channel::{History, Step, Totals};
 
 #[derive(Clone, Copy)]
 enum Cause {
@@ -145,8 +145,9 @@ impl Blame {
 
 #[cfg(test)]
 mod tests {
+    use pelton_load::channel::{OffCpu, Stall};
+
     use super::*;
-    use crate::channel::probe::{OffCpu, Stall};
 
     #[test]
     fn a_wait_is_put_down_to_the_thread_that_had_the_message() {

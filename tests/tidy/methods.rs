@@ -7,7 +7,7 @@ use crate::{expect_none, sources};
 /// A crate, one of its types, the most methods that it may have, and the most other functions that
 /// may take it. Lower a limit when the count falls, and never raise it.
 const LIMITS: [(&str, &str, usize, usize); 5] = [
-    ("broker", "Subscription", 329, 47),
+    ("broker", "Subscription", 290, 47),
     ("broker", "Topic", 216, 43),
     ("broker", "Broker", 194, 4),
     ("storage", "Log", 198, 3),

@@ -45,7 +45,7 @@ impl DeferredAcks {
         let needs_acks = sub.is_leased() || sub.is_lossy() || sub.backpressure().blocked();
         let is_deferred = is_plain
             && !needs_acks
-            && sub.deliveries().pools().are_busy()
+            && sub.pools().are_busy()
             && now_ns < std::mem::replace(&mut self.quick_until_ns, now_ns + QUICK_NS);
         if is_deferred {
             if self.ports.is_empty() {

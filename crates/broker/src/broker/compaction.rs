@@ -74,7 +74,9 @@ impl Broker {
 
     pub(super) fn on_view_timer(&mut self, view: SubId) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
-        subs[view].end_compaction_wait();
+        if subs[view].is_continuous() {
+            subs[view].compactor_mut().end_wait();
+        }
         // No ack may follow the mark of a closed log.
         if !self.producers.is_closed() {
             self.topics[subs[view].info().topic.id].compact(view, subs, cx);

@@ -63,8 +63,8 @@ impl Broker {
             for sub in topic.subs_in(&self.subs) {
                 state += size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
                 state += sub.key_table_bytes();
-                records = records.max(sub.record_bytes());
-                sum.tracking += sub.tracking_bytes(log);
+                records = records.max(sub.usage().record_bytes());
+                sum.tracking += sub.usage().bytes(log);
             }
             sum.state += state as u64;
             sum.tracking += log.id_count(slot) * ID_MEMORY_BYTES;

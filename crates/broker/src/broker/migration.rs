@@ -128,7 +128,7 @@ impl DetachedTopic {
     pub fn unacked_messages(&self) -> u64 {
         self.subs
             .iter()
-            .map(|it| (it.deliveries().pools()).without_offers(it.backpressure().unacked()))
+            .map(|it| it.pools().without_offers(it.backpressure().unacked()))
             .sum()
     }
 }
@@ -171,7 +171,7 @@ impl Broker {
         self.topics.find(topic).map_or(0, |topic| {
             topic
                 .subs_in(&self.subs)
-                .map(|it| (it.deliveries().pools()).without_offers(it.backpressure().unacked()))
+                .map(|it| it.pools().without_offers(it.backpressure().unacked()))
                 .sum()
         })
     }

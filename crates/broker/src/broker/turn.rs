@@ -258,7 +258,10 @@ impl Broker {
 
     fn nack_timed_out(&mut self, id: SubId) {
         let (topic, now_ns) = (self.subs[id].info().topic.id, self.cx.now.mono_ns);
-        if self.subs[id].deliveries().is_due(now_ns) {
+        if self.subs[id]
+            .deliveries()
+            .is_due(self.subs[id].pools(), now_ns)
+        {
             // The entry has usually been acked without notice, and the leases can go on.
             self.reconcile_topic(topic);
             self.subs.collect_all_acks(id, &mut self.cx);

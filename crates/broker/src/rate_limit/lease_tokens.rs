@@ -10,7 +10,7 @@ use crate::subscription::{Subscription, TokenSource};
 impl TokenSource for RateLimits {
     fn reserve(&mut self, sub: &Subscription, spent: Spent, cx: &mut Ctx) -> Option<Amounts> {
         self.apply_pending(cx);
-        let (id, restrictions) = (sub.info().id, sub.settings().restrictions());
+        let (id, restrictions) = (sub.info().id, sub.policy().restrictions());
         let Some(limit) = self.subs.get(id) else {
             return Some(Amounts::UNLIMITED);
         };

@@ -298,7 +298,7 @@ impl RateLimits {
     ) -> Option<Allowance> {
         self.sample_publish_rate(topic, subs, cx);
         self.apply_pending(cx);
-        self.apply_refunds(id, subs[id].deliveries_mut().pools_mut(), cx);
+        self.apply_refunds(id, subs[id].pools_mut(), cx);
         Some(
             self.limiter(id)?
                 .open(cx.now.mono_ns, subs[id].rate_terms(cx)),
@@ -334,7 +334,7 @@ impl RateLimits {
     /// Withdraws a subscription that cannot use tokens now, so that it does not delay others.
     pub(crate) fn leave(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.apply_pending(cx);
-        self.apply_refunds(id, subs[id].deliveries_mut().pools_mut(), cx);
+        self.apply_refunds(id, subs[id].pools_mut(), cx);
         if let Some(mut limiter) = self.limiter(id) {
             limiter.leave();
             self.rearm(id, subs, cx);

@@ -144,7 +144,7 @@ impl Subscription {
         end: u64,
         cx: &mut Ctx,
     ) -> Result<(), RequestError> {
-        self.check_skippable(cx)?;
+        self.info.check_skippable(self.seeks.is_pending(), cx)?;
         for (position, kept) in entries {
             let ordinal = cx.log.ordinal(self.slot(), *position);
             let is_kept = |&at: &u64| self.cursor.state(at) != State::Acked;
@@ -283,7 +283,7 @@ impl Subscription {
         let mut rest = ordinals.clone();
         while let Some(ordinal) = self.cursor.first_pending(rest.clone()) {
             self.unlist(log, ordinal, self.cursor.state(ordinal));
-            self.redeliveries.forget(ordinal);
+            self.per_entry.history.forget(ordinal);
             rest.start = ordinal + 1;
         }
         self.samples.remove(&ordinals);

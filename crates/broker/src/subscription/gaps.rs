@@ -6,13 +6,13 @@
 use std::ops::Range;
 
 use pelton_metrics::Warning;
-use pelton_storage::Durability;
+use pelton_storage::{Durability, Hints};
 
 use super::Subscription;
 use super::cursor::window::State;
 use super::info::SubInfo;
 use super::redelivery::timing::Lifetime;
-use crate::api::{Effect, InitialPosition, OnGap, RequestError, SeekTo};
+use crate::api::{Effect, InitialPosition, OnGap, Policy, RequestError, SeekTo};
 use crate::context::Ctx;
 use crate::warning::Warner;
 
@@ -76,6 +76,21 @@ impl Gaps {
         if messages > 0 && info.topic.durability != Durability::NonPersistent {
             self.warn(Warning::ReaderOvertaken, messages, info.names(), cx);
         }
+    }
+}
+
+impl Accepted {
+    /// Expired and damaged entries stay in the log, so a seek backwards meets them again.
+    fn was_lost_before(
+        &self,
+        ordinal: u64,
+        state: State,
+        hints: Option<Hints>,
+        policy: &Policy,
+    ) -> bool {
+        let end_ms = hints.map_or(u64::MAX, |it| Lifetime::of(&it, policy).end_ms());
+        (ordinal < self.end && end_ms <= self.wall_ms)
+            || (ordinal < self.found_end && state == State::Damaged)
     }
 }
 
@@ -152,20 +167,19 @@ impl Subscription {
         let is_undelivered = |state| !matches!(state, State::Held(_));
         while !ordinals.is_empty() {
             let ordinal = (self.cursor.window()).find(ordinals.clone(), is_undelivered)?;
-            if !accepted.is_some_and(|it| self.was_lost_before(it, ordinal, cx)) {
+            if !accepted.is_some_and(|it| {
+                it.was_lost_before(
+                    ordinal,
+                    self.cursor.state(ordinal),
+                    cx.log.hints(self.slot(), ordinal),
+                    &self.policy,
+                )
+            }) {
                 return Some(ordinal);
             }
             ordinals.start = ordinal + 1;
         }
         None
-    }
-
-    /// Expired and damaged entries stay in the log, so a seek backwards meets them again.
-    fn was_lost_before(&self, seek: &Accepted, ordinal: u64, cx: &Ctx) -> bool {
-        let hints = cx.log.hints(self.slot(), ordinal);
-        let end_ms = hints.map_or(u64::MAX, |it| Lifetime::of(&it, &self.policy).end_ms());
-        (ordinal < seek.end && end_ms <= seek.wall_ms)
-            || (ordinal < seek.found_end && self.cursor.state(ordinal) == State::Damaged)
     }
 }
 

@@ -113,6 +113,19 @@ impl SubInfo {
         }
     }
 
+    pub(super) fn check_skippable(&self, is_seeking: bool, cx: &Ctx) -> Result<(), RequestError> {
+        if self.topic.durability == Durability::NonPersistent {
+            return Err(self.not_possible("is on a non-persistent topic: it has no backlog"));
+        }
+        if is_seeking {
+            return Err(self.not_possible("is seeking: retry when the seek is durable"));
+        }
+        if self.durable {
+            cx.check_log()?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn check_seekable(&self, cx: &Ctx) -> Result<(), RequestError> {
         if self.topic.durability == Durability::NonPersistent {
             return Err(

@@ -45,7 +45,7 @@ impl Subscription {
     pub(crate) fn set_keep_newest(&mut self, limit: KeepNewest, cx: &mut Ctx) {
         self.keep_newest = limit.if_lossy().map(Box::new);
         if self.is_lossy() {
-            self.deliveries.watch_runs();
+            self.per_entry.deliveries.watch_runs();
         }
         self.register_share(cx);
         self.schedule(cx);
@@ -115,7 +115,7 @@ impl Subscription {
         // A stalled subscription drops as many entries as are sent. Those of which nothing is known
         // yet go at once, and only the others one by one.
         let (slot, floor) = (self.slot(), self.floor());
-        let known_end = match self.cursor.has_partial() || !self.redeliveries.is_empty() {
+        let known_end = match self.cursor.has_partial() || !self.per_entry.history.is_empty() {
             true => end,
             false => self
                 .cursor

@@ -1,9 +1,10 @@
 //! The consumers of a subscription, and the type that the first of them has set.
 
-use crate::api::{Subscribe, SubscriptionKind};
+use crate::api::{Policy, Subscribe, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
+use crate::keys::look_ahead_limit;
 
 #[derive(Debug)]
 pub(crate) struct Members {
@@ -59,6 +60,16 @@ impl Members {
         }
         let each = self.attached(cx).map(Consumer::entries_per_turn);
         each.min().unwrap_or(0)
+    }
+
+    /// Returns how many entries of a Key_Shared subscription may wait in replay before reading stops.
+    pub(super) fn look_ahead(&self, policy: &Policy) -> u64 {
+        look_ahead_limit(
+            self.ports.len() as u64,
+            policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
+            policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
+            policy.max_unacked_messages_per_subscription,
+        )
     }
 
     /// Returns whether a restart has erased how its consumers subscribe.

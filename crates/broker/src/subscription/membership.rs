@@ -82,6 +82,7 @@ impl Subscription {
         if is_first {
             self.retry_unreadable(&cx.log);
             self.selector = self.info.topic.new_selector(&request, &self.policy);
+            self.per_entry.on_selector(&self.selector);
             if self.selector.reader_ranges().is_some() {
                 self.set_timed(true);
             }
@@ -90,7 +91,7 @@ impl Subscription {
             if !self.members.reorders().nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.
                 self.release_redeliveries(u64::MAX, &cx.log);
-                self.redeliveries.end_restored_delays();
+                self.per_entry.history.end_restored_delays();
             }
             self.index_waiting_keys(&cx.log);
         }
@@ -111,29 +112,34 @@ impl Subscription {
             cx.now.mono_ns,
         );
         consumer.set_paused(self.backpressure.is_paused());
-        if self.is_searching() {
+        if (self.probation.as_ref())
+            .is_some_and(|it| it.is_searching(self.replay.first_waiting(&self.cursor)))
+        {
             // The application has no handle yet, so there is nobody to wake.
             consumer.await_demand();
         }
         if consumer.has_ack_timeout() {
-            self.deliveries.watch_runs();
+            self.per_entry.deliveries.watch_runs();
         }
         cx.consumers.insert(port, consumer);
         if let Some(pool) = pool {
-            self.deliveries.pools_mut().add(*pool, port, cx);
+            self.pools.add(*pool, port, cx);
         }
         self.members.add(port);
         if self.ports().len() == 2 {
             // Until now, nobody could have taken over from the first consumer.
             let (all, id) = (self.members.ports(), self.info.id);
-            self.deliveries
+            self.per_entry
+                .deliveries
                 .watch_for_stall(all[0], all, id, &mut self.wakeup, cx);
         }
         self.seeks.end_grace();
         if is_first {
             self.backpressure
                 .apply_caps(&self.members, &self.policy, &mut cx.consumers);
-            self.release_delayed_if_disabled(cx);
+            if !self.honors_delays() {
+                self.release_delayed(cx);
+            }
         }
         let step = self
             .selector
@@ -148,11 +154,11 @@ impl Subscription {
     pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
         self.resume_consumer(port, cx);
         self.take_back(ALL, Some(port), Exit::Stay, cx);
-        let why = match self.deliveries.pools().runs_jobs(port) {
+        let why = match self.pools.runs_jobs(port) {
             true => Return::Unreceived,
             false => Return::Ended,
         };
-        self.deliveries.pools_mut().remove(port);
+        self.pools.remove(port);
         self.missed.add(cx.consumers[port].unreported_at_close());
         self.members.remove(port);
         let is_last = self.ports().is_empty();
@@ -161,7 +167,7 @@ impl Subscription {
             self.replay_left_behind(&cx.log);
         }
         self.selector.remove(port, &mut cx.consumers[port]);
-        self.chunks.unpark_all(port, &mut self.replay);
+        self.per_entry.chunks.unpark_all(port, &mut self.replay);
         let received = cx.consumers[port].received_at_close();
         self.take_back(ALL, Some(port), Exit::Return(why, received), cx);
         if let Selector::Failover(election) = &mut self.selector {
@@ -188,8 +194,8 @@ impl Subscription {
     pub(super) fn wake_consumer(&mut self, port: Port, cx: &mut Ctx) {
         if let Some(consumer) = cx.consumers.get_mut(port) {
             self.selector.list(port, consumer);
-            if self.chunks.parked() > 0 {
-                self.chunks.unpark_first(port, &mut self.replay);
+            if self.per_entry.chunks.parked() > 0 {
+                self.per_entry.chunks.unpark_first(port, &mut self.replay);
             }
             self.schedule(cx);
         }
@@ -318,7 +324,7 @@ impl Subscription {
                 cx.effects.extend(cx.consumers[port].notify_end());
             }
         } else {
-            self.warn_of_missing_chunks(cx);
+            (self.per_entry.chunks).warn_if_missing(self.cursor.window(), &self.info, cx);
         }
     }
 }

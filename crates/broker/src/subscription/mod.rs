@@ -13,6 +13,7 @@
 //! | `deliveries` | whether a held entry has started, its number and timeout, and how it is taken back |
 //! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
 //! | `redelivery` | nacks, timeouts, stored attempts, the replay set, delays, expiry and dead letters |
+//! | `per_entry` | the owner of what `deliveries`, `redelivery` and chunks keep for single entries |
 //! | `pool` | the entries that are on offer to the workers of pools |
 //! | `observe` | counters, latency samples, wait times, explanations and warnings |
 //!
@@ -30,6 +31,7 @@ mod members;
 mod membership;
 mod missed;
 mod observe;
+mod per_entry;
 mod pool;
 mod redelivery;
 mod seek;
@@ -46,7 +48,6 @@ use self::cursor::Cursor;
 use self::cursor::pages::Estimates;
 use self::deliveries::{ALL, Deliveries, Exit};
 use self::dispatch::backpressure::Backpressure;
-use self::dispatch::chunks::Chunks;
 use self::dispatch::drained::Questions;
 use self::dispatch::key_shared::Drains;
 use self::dispatch::lease::LeaseState;
@@ -59,16 +60,16 @@ use self::members::Members;
 use self::missed::Missed;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
-use self::observe::warnings::Warnings;
-use self::redelivery::Redeliveries;
+use self::observe::warnings::{Warnings, warn_of_discarded_backlog};
+use self::per_entry::PerEntry;
 use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::probation::Probation;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
 use crate::api::{
-    Author, KeepNewest, Policy, Settings, SubscriptionProperties, SubscriptionRecord,
-    SubscriptionSettings, Wait,
+    Author, KeepNewest, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings,
+    Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -94,17 +95,16 @@ pub(crate) struct Subscription {
     cursor: Cursor,
     members: Members,
     selector: Selector,
-    chunks: Chunks,
+    per_entry: PerEntry,
+    pools: Pools,
     /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
     /// checks.
     is_timed: bool,
     /// Whether an atomic write has acked one of its entries.
     has_writes: bool,
     lease_state: LeaseState,
-    deliveries: Deliveries,
     backpressure: Backpressure,
     replay: Replay,
-    redeliveries: Redeliveries,
     probation: Option<Box<Probation>>,
     keep_newest: Option<Box<KeepNewest>>,
     missed: Missed,
@@ -132,22 +132,21 @@ pub(crate) struct Subscription {
 impl Subscription {
     /// Creates a subscription whose first unacked entry is `floor`.
     pub(crate) fn new(info: SubInfo, policy: Arc<Settings>, floor: u64, now_ns: u64) -> Self {
-        let mut deliveries = Deliveries::default();
-        deliveries.apply_policy(&policy);
+        let mut per_entry = PerEntry::default();
+        per_entry.deliveries.apply_policy(&policy);
         Self {
             info,
             policy,
             cursor: Cursor::new(floor),
             members: Members::default(),
             selector: Selector::default(),
-            chunks: Chunks::default(),
+            per_entry,
+            pools: Pools::default(),
             is_timed: false,
             has_writes: false,
             lease_state: LeaseState::default(),
-            deliveries,
             backpressure: Backpressure::default(),
             replay: Replay::default(),
-            redeliveries: Redeliveries::default(),
             probation: None,
             keep_newest: None,
             missed: Missed::default(),
@@ -266,7 +265,7 @@ impl Subscription {
 
     #[inline]
     pub(crate) fn deliveries(&self) -> &Deliveries {
-        &self.deliveries
+        &self.per_entry.deliveries
     }
 
     #[inline]
@@ -285,8 +284,13 @@ impl Subscription {
     }
 
     #[inline(always)]
-    pub(crate) fn deliveries_mut(&mut self) -> &mut Deliveries {
-        &mut self.deliveries
+    pub(crate) fn pools(&self) -> &Pools {
+        &self.pools
+    }
+
+    #[inline(always)]
+    pub(crate) fn pools_mut(&mut self) -> &mut Pools {
+        &mut self.pools
     }
 
     pub(crate) fn rate_mut(&mut self) -> &mut RateState {
@@ -302,11 +306,7 @@ impl Subscription {
         self.start_compactor(cx);
     }
 
-    pub(crate) fn policy(&self) -> &Policy {
-        &self.policy
-    }
-
-    pub(crate) fn settings(&self) -> &Settings {
+    pub(crate) fn policy(&self) -> &Settings {
         &self.policy
     }
 
@@ -344,17 +344,19 @@ impl Subscription {
     /// Applies a new policy, also to pending entries.
     pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, author: Author, cx: &mut Ctx) {
         if author == Author::Other {
-            self.deliveries.pools_mut().on_policy(&self.policy, &policy);
+            self.pools.on_policy(&self.policy, &policy);
         }
         // An offer has the expiry time of the old policy.
         self.take_back(ALL, None, Exit::Stay, cx);
-        self.deliveries.apply_policy(&policy);
+        self.per_entry.deliveries.apply_policy(&policy);
         self.policy = policy;
         self.backpressure
             .apply_caps(&self.members, &self.policy, &mut cx.consumers);
         self.selector.set_policy(&self.policy);
         self.update_pause(cx);
-        self.release_delayed_if_disabled(cx);
+        if !self.honors_delays() {
+            self.release_delayed(cx);
+        }
         self.check_ack_ranges(cx);
         self.skip_damaged(cx);
         self.arm_timer(cx);
@@ -383,15 +385,16 @@ impl Subscription {
             _ => None,
         };
         let deadlines = [
-            self.redeliveries.next_due_ns(),
-            self.redeliveries.next_clock_check_ns(cx.now.mono_ns),
+            self.per_entry.history.next_due_ns(),
+            self.per_entry.history.next_clock_check_ns(cx.now.mono_ns),
             // Timeouts that one turn has left are due in the next, not again in this one.
-            self.deliveries
+            self.per_entry
+                .deliveries
                 .next_timeout_ns()
                 .map(|it| it.max(cx.now.mono_ns + 1)),
             self.probation.as_ref().and_then(|it| it.next_deadline_ns()),
-            self.chunks.next_due_ns(),
-            self.deliveries.pools().next_tick_ns(),
+            self.per_entry.chunks.next_due_ns(),
+            self.pools.next_tick_ns(),
             selector,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
@@ -409,12 +412,12 @@ impl Subscription {
         if let Some(pool) = self.selector.keyed_pool_mut() {
             pool.queues.advance(now_ns);
             if pool.queues.has_overruns() {
-                self.deliveries
-                    .pools()
-                    .report_overruns(&mut self.selector, cx);
+                self.pools.report_overruns(&mut self.selector, cx);
             }
         }
-        self.deliveries.tick(&self.info, self.cursor.window(), cx);
+        self.per_entry
+            .deliveries
+            .tick(&mut self.pools, &self.info, self.cursor.window(), cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.tick(now_ns);
             self.apply_election(step, cx);
@@ -422,7 +425,8 @@ impl Subscription {
         self.follow_wall_clock(cx);
         self.release_redeliveries(now_ns, &cx.log);
         self.update_probation(cx);
-        self.chunks
+        self.per_entry
+            .chunks
             .copy_abandoned(&self.info, self.cursor.window(), cx);
         self.arm_timer(cx);
         self.schedule(cx);
@@ -430,7 +434,7 @@ impl Subscription {
 
     /// See [`crate::Broker::follow_wall_clock`].
     pub(crate) fn on_clock_check(&mut self, cx: &mut Ctx) {
-        if !self.redeliveries.is_empty() {
+        if !self.per_entry.history.is_empty() {
             self.follow_wall_clock(cx);
             self.arm_timer(cx);
         }
@@ -440,7 +444,10 @@ impl Subscription {
     /// `appended` messages, and the acks so far must have been collected.
     pub(crate) fn before_shutdown(&mut self, appended: u64, cx: &mut Ctx) {
         self.store_search(cx);
-        self.warn_of_discarded_backlog(appended, cx);
+        if self.keeps_backlog() {
+            let backlog = self.stats.backlog_messages(appended);
+            warn_of_discarded_backlog(backlog, &self.members, &self.info, cx);
+        }
     }
 
     /// Cancels the timers and queued work on this shard.

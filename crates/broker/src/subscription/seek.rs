@@ -205,7 +205,7 @@ impl Subscription {
             let old = consumer.id();
             let granter = consumer.reset(serials.issue(), paused, now_ns);
             let becomes = consumer.id();
-            let pool = self.deliveries.pools_mut().get_mut(port);
+            let pool = self.pools.get_mut(port);
             cx.effects.push_back(match pool {
                 // A pool's permits stay in the core.
                 Some(pool) => {
@@ -223,9 +223,7 @@ impl Subscription {
             });
             self.wake_consumer(port, cx);
         }
-        self.deliveries
-            .pools()
-            .report_overruns(&mut self.selector, cx);
+        self.pools.report_overruns(&mut self.selector, cx);
         if !self.info.durable {
             self.seeks.begin_grace(&self.policy, now_ns);
         }
@@ -263,7 +261,7 @@ impl Subscription {
             pool.restart();
         }
         cx.dead_letters.cancel(self.info.id);
-        self.chunks = Chunks::default();
+        self.per_entry.chunks = Chunks::default();
         self.reset_attempts(cx);
         self.missed = Missed::default();
         self.stats.on_seek(ordinal);
@@ -288,7 +286,7 @@ impl Subscription {
                 Some(view) => view.as_view().last_kept(ordinal)?,
                 None => cx.log.live_before(slot, ordinal)?,
             };
-            let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
+            let is_expired = matches!(self.timings().of(ordinal, cx), Timing::Undeliverable(_));
             let is_discarded = is_expired || self.reads.is_damaged(ordinal);
             if is_discarded && passed >= LOOK_BACK_ENTRIES_MAX && ordinal < self.cursor.read() {
                 // Dispatch has delivered whatever comes before.

@@ -302,7 +302,7 @@ impl Subscriptions {
         if consumer.is_pool() {
             // Its workers have made room, run out of offers or stopped. A pass deals with each of those.
             consumer.report_busy(cx.now.mono_ns);
-            let pools = sub.deliveries.pools_mut();
+            let pools = &mut sub.pools;
             pools.on_notified(Port(id.slot), cx);
             pools.advance_timer(sub.info.id, &mut sub.wakeup, cx);
             sub.schedule(cx);

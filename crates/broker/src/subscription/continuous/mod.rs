@@ -63,6 +63,16 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
+    pub(crate) fn sweeps_mut(&mut self) -> &mut Sweeps {
+        &mut self.sweeps
+    }
+
+    /// Records that the timer has fired. Unless a step follows, the compactor counts as blocked.
+    pub(crate) fn end_wait(&mut self) {
+        (self.due_ns, self.stop) = (None, Stop::Blocked);
+        self.idle_steps = DOUBLINGS_MAX.min(self.idle_steps + 1);
+    }
+
     pub(super) fn due_ns(&self) -> Option<u64> {
         self.due_ns
     }
@@ -111,6 +121,11 @@ impl Subscription {
         self.compactor.as_deref()
     }
 
+    /// Returns the compactor of a view that [is continuous](Subscription::is_continuous).
+    pub(crate) fn compactor_mut(&mut self) -> &mut Compactor {
+        self.compactor.as_mut().expect("it is continuous")
+    }
+
     /// Returns whether this is a view whose continuous compaction has yet to reach `end`.
     pub(crate) fn is_compacting_to(&self, end: u64) -> bool {
         self.compactor().is_some_and(|it| it.applied_end < end)
@@ -125,10 +140,6 @@ impl Subscription {
             self.register_share(cx);
             self.schedule(cx);
         }
-    }
-
-    pub(crate) fn sweeps_mut(&mut self) -> &mut Sweeps {
-        &mut self.compactor.as_mut().expect("it is continuous").sweeps
     }
 
     /// Sets the timer for the next step, if there is work.
@@ -163,14 +174,6 @@ impl Subscription {
         if let Some(it) = &mut self.compactor {
             it.stop = Stop::Budget;
             self.schedule(cx);
-        }
-    }
-
-    /// Records that the timer has fired. Unless a step follows, the compactor counts as blocked.
-    pub(crate) fn end_compaction_wait(&mut self) {
-        if let Some(it) = &mut self.compactor {
-            (it.due_ns, it.stop) = (None, Stop::Blocked);
-            it.idle_steps = DOUBLINGS_MAX.min(it.idle_steps + 1);
         }
     }
 

@@ -9,7 +9,6 @@ use super::window::State;
 use crate::api::{AckSet, Acks, Interruption, RequestError};
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::deliveries::Exit;
 use crate::subscription::observe::stats::Removal;
@@ -75,12 +74,13 @@ impl Subscription {
         mut ordinals: Range<u64>,
         cx: &mut Ctx,
     ) {
-        if !self.tracks_entries(&ordinals)
+        if !self.per_entry.has_any_in(&ordinals)
             && ordinals.start == self.floor()
             && let most @ 1.. = ordinals.end.saturating_sub(ordinals.start)
             && let Some((port, entries, messages)) = self.cursor.ack_held(most)
         {
-            self.release_messages(&mut cx.consumers[port], messages);
+            self.backpressure
+                .release(&mut cx.consumers[port], messages, &mut self.selector);
             self.stats.count_acked(messages);
             ordinals.start = ordinals.start.wrapping_add(entries);
         }
@@ -90,39 +90,31 @@ impl Subscription {
         self.after_acks(cx);
     }
 
-    /// Returns whether a part may keep state for single entries of a run, which then cannot be acked at
-    /// once. A job that has failed or runs for long slows down only the run that it is in.
-    #[inline(always)]
-    fn tracks_entries(&self, ordinals: &Range<u64>) -> bool {
-        self.cursor.has_partial()
-            || self.redeliveries.has_any_in(ordinals)
-            || self.deliveries.has_numbers_in(ordinals)
-            || !self.chunks.is_empty()
-            || matches!(
-                self.selector,
-                Selector::KeyShared(_) | Selector::KeyedPool(_)
-            )
-    }
-
     #[inline(never)]
     fn ack_each(&mut self, acker: Option<Port>, mut ordinals: Range<u64>, cx: &mut Ctx) {
         // An entry that has timed out has a history, so its ack always comes here.
         if let Some(port) = acker.filter(|_| self.has_writes) {
-            self.check_plain_acks(port, ordinals.clone(), cx);
+            self.warnings.check_plain_acks(
+                port,
+                ordinals.clone(),
+                self.cursor.window(),
+                &self.info,
+                cx,
+            );
         }
-        if !self.deliveries.pools().is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
+        if !self.pools.is_empty() && self.per_entry.history.has_retry_in(ordinals.clone()) {
             // The ack may be that of an attempt that has timed out, and the retry need not run.
             self.take_back(ordinals.clone(), None, Exit::Stay, cx);
-            self.deliveries
-                .pools_mut()
+            self.pools
                 .interrupt(ordinals.clone(), Interruption::Cancelled, cx);
         }
         // Competing consumers ack runs, but not in the order of the topic.
         if ordinals.end - ordinals.start > 1
-            && !self.tracks_entries(&ordinals)
+            && !self.per_entry.has_any_in(&ordinals)
             && let Some((port, entries, messages)) = self.cursor.ack_held_ahead(ordinals.clone())
         {
-            self.release_messages(&mut cx.consumers[port], messages);
+            self.backpressure
+                .release(&mut cx.consumers[port], messages, &mut self.selector);
             self.stats.count_acked(messages);
             ordinals.start += entries;
         }
@@ -139,7 +131,6 @@ impl Subscription {
                 }
                 State::Held(port) => {
                     self.release_held(port, ordinal, messages.into(), cx);
-                    self.deliveries.end(ordinal);
                 }
                 State::Committing => self.backpressure.request_pass(),
                 waiting => {
@@ -153,8 +144,7 @@ impl Subscription {
                             self.slot(),
                             &mut cx.log,
                         );
-                        self.redeliveries.forget(ordinal);
-                        self.chunks.forget(ordinal);
+                        self.per_entry.forget(ordinal);
                         self.cursor.ack_unread(ordinal..end);
                         self.stats.count_acked(messages);
                         ordinals.start = end;
@@ -163,8 +153,7 @@ impl Subscription {
                     messages = unacked;
                 }
             }
-            self.redeliveries.forget(ordinal);
-            self.chunks.forget(ordinal);
+            self.per_entry.forget(ordinal);
             self.stats.count_acked(messages.into());
             self.cursor.finish_ack(ordinal);
         }
@@ -181,7 +170,10 @@ impl Subscription {
     pub(in crate::subscription) fn unlist(&mut self, log: &Log, ordinal: u64, state: State) {
         match state {
             State::Replay => self.cancel_replay(log, ordinal),
-            State::RedeliveryDelay => self.cancel_redelivery(log, ordinal),
+            State::RedeliveryDelay => {
+                self.per_entry.history.disarm(ordinal);
+                self.update_key(log, ordinal, None);
+            }
             State::DeliveryDelay => {
                 let due_ms = log.hints(self.slot(), ordinal).map(|it| it.deliver_at_ms);
                 let messages = self.cursor.unacked_in(ordinal, self.slot(), log);
@@ -284,7 +276,10 @@ impl Subscription {
         }
         let whole = unacked.iter().all(|&word| word == 0);
         let end = last + u64::from(whole);
-        if cx.dead_letters.is_empty() && !cx.has_committing_inputs && self.chunks.is_empty() {
+        if cx.dead_letters.is_empty()
+            && !cx.has_committing_inputs
+            && self.per_entry.chunks.is_empty()
+        {
             self.ack(self.floor()..end, cx);
         } else {
             // A dead letter may hold back the floor for a long time, so each entry is visited once.
@@ -346,8 +341,8 @@ impl Subscription {
     #[inline(always)]
     pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
         self.wakeup.dequeue_acks();
-        if !self.deliveries.pools().is_empty() {
-            let pools = self.deliveries.pools_mut();
+        if !self.pools.is_empty() {
+            let pools = &mut self.pools;
             pools.observe(cx);
             // A cancellation is an ack, and may have started a check of the workers.
             pools.advance_timer(self.info.id, &mut self.wakeup, cx);
@@ -416,7 +411,6 @@ impl Subscription {
             match self.cursor.state(ordinal) {
                 State::Held(port) => {
                     self.release_held(port, ordinal, messages, cx);
-                    self.deliveries.end(ordinal);
                 }
                 waiting => {
                     self.stats.count_removed(Removal::Trimmed, messages);
@@ -426,8 +420,7 @@ impl Subscription {
                 }
             }
             self.stats.count_skipped(messages);
-            self.redeliveries.forget(ordinal);
-            self.chunks.forget(ordinal);
+            self.per_entry.forget(ordinal);
             rest.start = end;
         }
         self.gaps.warn_overtaken(missed, &self.info, cx);

@@ -20,7 +20,7 @@ impl Subscription {
     ) -> bool {
         self.collect_acks(port, cx);
         let (chunks, whole) = (
-            self.chunks.entries_with(delivery.ordinal),
+            self.per_entry.chunks.entries_with(delivery.ordinal),
             [delivery.ordinal],
         );
         let (entries, slot, sub) = (
@@ -33,7 +33,8 @@ impl Subscription {
                 .iter()
                 .map(|&ordinal| AtomicAck { slot, sub, ordinal }),
         );
-        self.deliveries
+        self.per_entry
+            .deliveries
             .is_current(delivery, &cx.consumers[port], self.cursor.window())
             && entries
                 .iter()
@@ -48,8 +49,8 @@ impl Subscription {
         if let State::Held(port) = self.cursor.state(ordinal) {
             let messages = self.cursor.begin_commit(ordinal);
             self.release_held(port, ordinal, messages.into(), cx);
-            self.redeliveries.on_returned(ordinal);
-            self.deliveries.end(ordinal);
+            self.per_entry.history.on_returned(ordinal);
+            self.per_entry.deliveries.end(ordinal);
             cx.consumers[port].count_ack(cx.now.mono_ns);
             self.wake_unblocked(cx);
         }
@@ -71,6 +72,7 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         if self
+            .per_entry
             .deliveries
             .is_current(delivery, &cx.consumers[port], self.cursor.window())
         {

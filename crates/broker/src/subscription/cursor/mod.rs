@@ -297,19 +297,19 @@ impl Cursor {
         self.window.ack_range(ordinals);
     }
 
-    /// See [`Window::ack_held`]. There must be no partial acks. The floor records these acks, so
-    /// the journal need not.
+    /// See [`Window::ack_held`]. It acks nothing while a batch is partly acked. The floor records these
+    /// acks, so the journal need not.
     #[inline(always)]
     pub(crate) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
-        if self.backlog.tracks_acks() {
+        if self.backlog.tracks_acks() || self.has_partial() {
             return None;
         }
         self.window.ack_held(most)
     }
 
-    /// See [`Window::ack_held_ahead`]. There must be no partial acks.
+    /// See [`Window::ack_held_ahead`]. It acks nothing while a batch is partly acked.
     pub(crate) fn ack_held_ahead(&mut self, ordinals: Range<u64>) -> Option<(Port, u64, u64)> {
-        let first = ordinals.start;
+        let first = (!self.has_partial()).then_some(ordinals.start)?;
         let acked = self.window.ack_held_ahead(ordinals);
         acked.inspect(|&(_, entries, _)| {
             self.backlog.on_acked(first, entries);

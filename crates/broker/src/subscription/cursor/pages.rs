@@ -5,13 +5,11 @@
 
 use std::ops::Range;
 
-use pelton_storage::{Fetch, Log, TopicSlot};
+use pelton_storage::{Log, TopicSlot};
 
 use super::Cursor;
 use super::window::State;
-use crate::context::Ctx;
 use crate::subscription::Subscription;
-use crate::subscription::dispatch::Candidate;
 use crate::subscription::dispatch::keyed_pool::READING_MAX;
 use crate::subscription::observe::stats::Stats;
 
@@ -96,34 +94,6 @@ impl Subscription {
             || self.selector.keyed_pool().is_some_and(|it| {
                 is_next(it.scan.next) || it.queues.upcoming(1).take(READING_MAX).any(is_next)
             })
-    }
-
-    /// Limits a candidate to its page. If that is not loaded, returns `None` and has a later pass
-    /// continue.
-    #[cold]
-    pub(in crate::subscription) fn with_page(
-        &mut self,
-        candidate: Candidate,
-        cx: &mut Ctx,
-    ) -> Option<Candidate> {
-        let (slot, ordinal) = (self.slot(), candidate.ordinal);
-        if cx.log.unloaded(slot, ordinal).is_none() {
-            let end = candidate.end.min(cx.log.live_from(slot, ordinal).end);
-            return Some(Candidate { end, ..candidate });
-        }
-        if !self.ports().is_empty() {
-            // Redeliveries may be far apart.
-            self.await_page(ordinal, candidate.state == State::Unread, cx);
-        }
-        None
-    }
-
-    /// Loads the page of an entry, and with `ahead` some that follow. That schedules a pass.
-    pub(in crate::subscription) fn await_page(&mut self, ordinal: u64, ahead: bool, cx: &mut Ctx) {
-        self.reads.begin_wait(cx.now.mono_ns);
-        if cx.log.load_page(self.slot(), ordinal, ahead) == Fetch::NoBuffer {
-            self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
-        }
     }
 
     #[inline(always)]

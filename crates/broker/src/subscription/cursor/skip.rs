@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pelton_storage::{Durability, Log, Position, TopicSlot};
+use pelton_storage::{Log, Position, TopicSlot};
 
 use super::Cursor;
 use super::window::State;
@@ -45,23 +45,6 @@ impl Cursor {
 }
 
 impl Subscription {
-    pub(in crate::subscription) fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
-        if self.info.topic.durability == Durability::NonPersistent {
-            return Err(self
-                .info
-                .not_possible("is on a non-persistent topic: it has no backlog"));
-        }
-        if self.seeks.is_pending() {
-            return Err(self
-                .info
-                .not_possible("is seeking: retry when the seek is durable"));
-        }
-        if self.info.durable {
-            cx.check_log()?;
-        }
-        Ok(())
-    }
-
     /// Acks entries that this subscription was not given, and has no use for.
     pub(crate) fn pass_by(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         self.samples.remove(&ordinals);
@@ -74,7 +57,7 @@ impl Subscription {
         after: Option<Position>,
         cx: &Ctx,
     ) -> Result<Reply, RequestError> {
-        self.check_skippable(cx)?;
+        self.info.check_skippable(self.seeks.is_pending(), cx)?;
         let from = self.cursor.unacked_after(after, self.slot(), &cx.log);
         let (end, rest) = self.cursor.skip_end(from, to, self.slot(), &cx.log);
         let last = cx
@@ -113,7 +96,7 @@ impl Subscription {
         position: Position,
         cx: &mut Ctx,
     ) -> Result<Cancellation, RequestError> {
-        self.check_skippable(cx)?;
+        self.info.check_skippable(self.seeks.is_pending(), cx)?;
         let Some(ordinal) = cx.log.ordinal(self.slot(), position) else {
             return Ok(Cancellation::NotFound);
         };
@@ -122,7 +105,7 @@ impl Subscription {
             return Ok(Cancellation::NotFound);
         }
         let mut result = Cancellation::Cancelled;
-        let chunks = self.chunks.entries_with(ordinal);
+        let chunks = self.per_entry.chunks.entries_with(ordinal);
         for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
             let held = self.take_back(at..at + 1, None, Exit::Ack, cx);
             if let State::Held(port) = state
@@ -144,7 +127,7 @@ impl Subscription {
         expires: bool,
         cx: &mut Ctx,
     ) -> Result<Reply, RequestError> {
-        self.check_skippable(cx)?;
+        self.info.check_skippable(self.seeks.is_pending(), cx)?;
         let (floor, before) = (self.floor(), self.stats.acked_or_expired());
         let (target, rest) = self.cursor.skip_end(floor, to, self.slot(), &cx.log);
         // Whole pages are counted exactly even if they are not loaded.

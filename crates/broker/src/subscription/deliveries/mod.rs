@@ -38,7 +38,6 @@ pub(super) use take_back::{ALL, Exit};
 
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
-    pools: Pools,
     numbers: Numbers,
     /// No consumer [stalls](Consumer::stalls_at_ns) before this time.
     stall_ns: Option<u64>,
@@ -47,22 +46,17 @@ pub(crate) struct Deliveries {
 }
 
 impl Deliveries {
-    #[inline(always)]
-    pub(crate) fn pools(&self) -> &Pools {
-        &self.pools
-    }
-
-    #[inline(always)]
-    pub(crate) fn pools_mut(&mut self) -> &mut Pools {
-        &mut self.pools
-    }
-
     /// Returns whether the application may have begun to work on a held entry.
     ///
     /// A ring knows what it has `received` only on its own thread, and says so when it closes or
     /// asks for a redelivery. Pass `None` for one with an ack timeout, which reports each receive.
-    pub(super) fn has_started(&self, ordinal: u64, received: Option<Received>) -> bool {
-        !self.pools.is_on_offer(ordinal)
+    pub(super) fn has_started(
+        &self,
+        ordinal: u64,
+        received: Option<Received>,
+        pools: &Pools,
+    ) -> bool {
+        !pools.is_on_offer(ordinal)
             && match received {
                 Some(received) => received.includes(ordinal, self.numbers.get(ordinal)),
                 None => self.numbers.timed(ordinal).is_some(),
@@ -172,17 +166,22 @@ impl Deliveries {
 
     /// Starts the timeouts of the entries that workers have claimed, and checks the workers, as far as
     /// that is due.
-    pub(super) fn tick(&mut self, info: &SubInfo, window: &Window, cx: &mut Ctx) {
-        self.pools
-            .tick(info, cx, |port, (claimed, first_number), due_ns| {
-                let held = window.runs(claimed.clone(), |it| it == State::Held(port));
-                for ordinal in held.flatten() {
-                    let number = first_number + (ordinal - claimed.start);
-                    if self.numbers.is_latest(ordinal, number) {
-                        self.numbers.set_timeout(ordinal, number, due_ns);
-                    }
+    pub(super) fn tick(
+        &mut self,
+        pools: &mut Pools,
+        info: &SubInfo,
+        window: &Window,
+        cx: &mut Ctx,
+    ) {
+        pools.tick(info, cx, |port, (claimed, first_number), due_ns| {
+            let held = window.runs(claimed.clone(), |it| it == State::Held(port));
+            for ordinal in held.flatten() {
+                let number = first_number + (ordinal - claimed.start);
+                if self.numbers.is_latest(ordinal, number) {
+                    self.numbers.set_timeout(ordinal, number, due_ns);
                 }
-            });
+            }
+        });
     }
 
     /// Returns when a delivery next times out, or a consumer stalls.
@@ -195,8 +194,8 @@ impl Deliveries {
     }
 
     /// Returns whether a delivery has timed out, or a tick may start timeouts.
-    pub(crate) fn is_due(&self, now_ns: u64) -> bool {
-        earlier(self.next_timeout_ns(), self.pools.next_tick_ns()).is_some_and(|it| it <= now_ns)
+    pub(crate) fn is_due(&self, pools: &Pools, now_ns: u64) -> bool {
+        earlier(self.next_timeout_ns(), pools.next_tick_ns()).is_some_and(|it| it <= now_ns)
     }
 
     /// Returns the entry and the number of a delivery whose timeout has passed.

@@ -49,7 +49,7 @@ impl Subscription {
         exit: Exit,
         cx: &mut Ctx,
     ) -> u64 {
-        if !self.deliveries.pools.is_empty() {
+        if !self.pools.is_empty() {
             self.recall(&ordinals, holder, cx);
         }
         let is_held = |it| matches!(it, State::Held(port) if holder.is_none_or(|it| it == port));
@@ -70,33 +70,29 @@ impl Subscription {
             match exit {
                 Exit::Stay => {}
                 Exit::Return(why, received) => {
-                    let has_started = self.deliveries.has_started(first, Some(received));
+                    let has_started =
+                        self.per_entry
+                            .deliveries
+                            .has_started(first, Some(received), &self.pools);
                     let why = if has_started { why } else { Return::Unreceived };
                     self.end_delivery(port, first, cx);
                     if cx.consumers[port].is_pool() {
                         // Only a number tells the next delivery to a pool from this one.
-                        self.redeliveries.track(first);
+                        self.per_entry.history.track(first);
                     }
                     self.retry(port, first, messages as u32, why, cx);
                 }
-                Exit::Ack => (self.deliveries.pools).abort(
-                    run,
-                    Interruption::Cancelled,
-                    &mut self.selector,
-                    cx,
-                ),
+                Exit::Ack => self
+                    .pools
+                    .abort(run, Interruption::Cancelled, &mut self.selector, cx),
                 Exit::Removal => {
                     // A consumer may still receive an entry that it has prefetched, so only it can
                     // count that as missed.
                     let consumer = &mut cx.consumers[port];
                     each.for_each(|it| consumer.count_discarded(it));
                     consumer.account().report_removed(run.clone(), messages);
-                    (self.deliveries.pools).abort(
-                        run,
-                        Interruption::Cancelled,
-                        &mut self.selector,
-                        cx,
-                    );
+                    self.pools
+                        .abort(run, Interruption::Cancelled, &mut self.selector, cx);
                 }
                 Exit::DeadLetter => {
                     self.end_delivery(port, first, cx);
@@ -112,11 +108,11 @@ impl Subscription {
 
     #[inline(never)]
     fn recall(&mut self, ordinals: &Range<u64>, holder: Option<Port>, cx: &mut Ctx) {
-        let Some(offers) = self.deliveries.pools.withdraw(ordinals, holder, cx) else {
+        let Some(offers) = self.pools.withdraw(ordinals, holder, cx) else {
             return;
         };
         // The other offers were withdrawn too, and a pass follows in any case.
-        let _needs_pass = (self.deliveries.pools).publish(self.info.id, &mut self.wakeup, cx);
+        let _needs_pass = self.pools.publish(self.info.id, &mut self.wakeup, cx);
         for (port, offer) in offers {
             self.missed.add(offer.missed.into());
             let chunks = offer.earlier_chunks().iter().map(|it| it.first_ordinal);
@@ -125,7 +121,7 @@ impl Subscription {
                 if self.cursor.state(ordinal) == State::Held(port) {
                     let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), &cx.log);
                     let unstarted = Unstarted::Whole(messages, bytes);
-                    self.deliveries.pools.refund(port, ordinal, unstarted);
+                    self.pools.refund(port, ordinal, unstarted);
                     unstarted.refund_key(ordinal, &mut self.selector, cx.now.mono_ns);
                     self.end_delivery(port, ordinal, cx);
                     self.queue_replay(&cx.log, ordinal);
@@ -142,15 +138,11 @@ impl Subscription {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages.into(), cx);
         self.lease_state.on_returned(ordinal);
-        self.redeliveries.on_returned(ordinal);
-        if self.deliveries.end(ordinal) {
-            // The next delivery needs a number too.
-            self.redeliveries.track(ordinal);
-        }
+        self.per_entry.on_returned(ordinal);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);
-        if self.chunks.message_of(ordinal).is_some() {
-            self.chunks.unpark_all(port, &mut self.replay);
+        if self.per_entry.chunks.message_of(ordinal).is_some() {
+            self.per_entry.chunks.unpark_all(port, &mut self.replay);
         }
     }
 }

@@ -160,6 +160,23 @@ impl Backpressure {
         }
     }
 
+    /// Accounts for messages that a consumer no longer holds, if they are neither chunks nor
+    /// counted under their keys.
+    #[inline(always)]
+    pub(crate) fn release(
+        &mut self,
+        holder: &mut Consumer,
+        messages: u64,
+        selector: &mut Selector,
+    ) {
+        self.remove(holder, messages);
+        if let Selector::Failover(election) = selector {
+            // A new active consumer may be waiting for this one to finish.
+            election.report_unacked(holder.port().0, holder.unacked());
+            self.needs_pass |= holder.unacked() == 0;
+        }
+    }
+
     /// Lifts the caps that are not reached now: the subscription's, and that of this consumer.
     pub(crate) fn forget_peak(&mut self, consumer: &mut Consumer) {
         consumer.forget_peak(&self.consumer_cap);
@@ -313,10 +330,16 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let holder = &mut cx.consumers[port];
-        if !self.chunks.is_empty() {
-            self.on_chunk_released(ordinal, holder);
+        if !self.per_entry.chunks.is_empty() {
+            (self.per_entry.chunks).release(
+                ordinal,
+                holder,
+                &mut self.selector,
+                &mut self.backpressure,
+            );
         }
-        self.release_messages(holder, messages);
+        self.backpressure
+            .release(holder, messages, &mut self.selector);
         if let Selector::KeyShared(order) = &mut self.selector {
             let hash = hash_of(&cx.log, self.info.topic.slot, ordinal);
             if order.release(hash, messages).is_some() {
@@ -326,23 +349,6 @@ impl Subscription {
         } else if let Selector::KeyedPool(pool) = &mut self.selector {
             pool.queues.release(ordinal, messages);
             if pool.needs_pass() {
-                self.backpressure.request_pass();
-            }
-        }
-    }
-
-    /// Like [`Self::release_held`], for a subscription that tracks neither chunks nor keys.
-    #[inline(always)]
-    pub(in crate::subscription) fn release_messages(
-        &mut self,
-        holder: &mut Consumer,
-        messages: u64,
-    ) {
-        self.backpressure.remove(holder, messages);
-        if let Selector::Failover(election) = &mut self.selector {
-            // A new active consumer may be waiting for this one to finish.
-            election.report_unacked(holder.port().0, holder.unacked());
-            if holder.unacked() == 0 {
                 self.backpressure.request_pass();
             }
         }
@@ -374,7 +380,7 @@ impl Subscription {
     pub(crate) fn check_ack_ranges(&mut self, cx: &mut Ctx) {
         let limit = self.policy.managed_ledger_max_unacked_ranges_to_persist;
         let copied = self.compacted.as_ref().map_or(0, |it| it.ranges());
-        let exempt = copied + self.chunks.ack_gaps();
+        let exempt = copied + self.per_entry.chunks.ack_gaps();
         // Unread holes are delivered first, since nothing else would fill them.
         let full = limit > 0
             && self.cursor.ack_ranges() >= limit.saturating_add(exempt)

@@ -5,17 +5,21 @@
 //! with few permits works through a backlog, and would otherwise wait for a read of each entry.
 
 use pelton_flow::{Allowance, Budget, Stop};
-use pelton_storage::Fetch;
+use pelton_storage::{Fetch, TopicSlot};
 
+use super::backpressure::Backpressure;
 use super::key_shared::hash_of;
 use super::{Candidate, Pass};
+use crate::api::Policy;
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
-use crate::subscription::redelivery::timing::Timing;
+use crate::subscription::redelivery::replay::Replay;
+use crate::subscription::redelivery::timing::{Timing, Timings};
 
 /// The most reads in one plan.
 const RANGES_MAX: usize = 8;
@@ -53,9 +57,9 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let slot = self.info.topic.slot;
-        let mut plan = self.plan_for(next, port, allowance, cx);
+        let mut plan = self.planner().plan_for(next, port, allowance, cx);
         if plan.used == 1 && self.reads.is_continued_by(slot, next.ordinal, &cx.log) {
-            plan.ranges[0].1 = self.extend_read(plan.ranges[0], cx);
+            plan.ranges[0].1 = self.planner().extend_read(plan.ranges[0], cx);
         }
         let ahead_bytes = match plan.is_sequential() {
             true => self.policy.dispatcher_read_ahead_bytes,
@@ -81,32 +85,6 @@ impl Subscription {
         }
     }
 
-    /// Returns the last entry of a read that is extended to [`CONTINUED_BYTES_MIN`].
-    ///
-    /// It stops before a batch. Permits count messages, so a few batches can be many times what the
-    /// consumer has asked for, and each of them already shares its read among its messages.
-    fn extend_read(&self, (first, mut last): (u64, u64), cx: &Ctx) -> u64 {
-        let (slot, log) = (self.slot(), &cx.log);
-        let bytes = CONTINUED_BYTES_MIN.min(self.policy.dispatcher_read_ahead_bytes);
-        for ordinal in (last + 1..log.ready_end(slot)).take(EXTRA_EXAMINED_MAX) {
-            let is_short = (log.stored_span(slot, first, last)).is_some_and(|it| it < bytes);
-            if !is_short || !log.can_merge_reads(slot, last, ordinal) {
-                break;
-            }
-            let is_waiting = matches!(self.cursor.state(ordinal), State::Unread | State::Replay);
-            if is_waiting
-                && self.timing(ordinal, cx) == Timing::Due
-                && self.is_key_free(ordinal, cx)
-            {
-                if log.messages(slot, ordinal) != Some(1) {
-                    break;
-                }
-                last = ordinal;
-            }
-        }
-        last
-    }
-
     /// Moves the read-ahead window on when dispatch enters a buffer of `entries` that was read from
     /// disk, so that the disk works while the consumer does.
     #[cold]
@@ -121,13 +99,67 @@ impl Subscription {
     ) {
         // A keyed pool does not take its jobs in the order of the topic, and plans its own reads.
         if self.selector.keyed_pool().is_none()
-            && self.plan_for(next, port, allowance, cx).is_sequential()
+            && self
+                .planner()
+                .plan_for(next, port, allowance, cx)
+                .is_sequential()
         {
             let bytes = self.policy.dispatcher_read_ahead_bytes;
             cx.log
                 .read_ahead(self.slot(), next.ordinal + u64::from(entries), bytes);
             self.reads.advance_to(next.ordinal);
         }
+    }
+
+    fn planner(&self) -> Planner<'_> {
+        Planner {
+            slot: self.slot(),
+            policy: &self.policy,
+            cursor: &self.cursor,
+            replay: &self.replay,
+            selector: &self.selector,
+            backpressure: &self.backpressure,
+            timings: self.timings(),
+        }
+    }
+}
+
+/// The parts of a subscription that tell which entries a pass could deliver.
+struct Planner<'a> {
+    slot: TopicSlot,
+    policy: &'a Policy,
+    cursor: &'a Cursor,
+    replay: &'a Replay,
+    selector: &'a Selector,
+    backpressure: &'a Backpressure,
+    timings: Timings<'a>,
+}
+
+impl Planner<'_> {
+    /// Returns the last entry of a read that is extended to [`CONTINUED_BYTES_MIN`].
+    ///
+    /// It stops before a batch. Permits count messages, so a few batches can be many times what the
+    /// consumer has asked for, and each of them already shares its read among its messages.
+    fn extend_read(&self, (first, mut last): (u64, u64), cx: &Ctx) -> u64 {
+        let (slot, log) = (self.slot, &cx.log);
+        let bytes = CONTINUED_BYTES_MIN.min(self.policy.dispatcher_read_ahead_bytes);
+        for ordinal in (last + 1..log.ready_end(slot)).take(EXTRA_EXAMINED_MAX) {
+            let is_short = (log.stored_span(slot, first, last)).is_some_and(|it| it < bytes);
+            if !is_short || !log.can_merge_reads(slot, last, ordinal) {
+                break;
+            }
+            let is_waiting = matches!(self.cursor.state(ordinal), State::Unread | State::Replay);
+            if is_waiting
+                && self.timings.of(ordinal, cx) == Timing::Due
+                && self.is_key_free(ordinal, cx)
+            {
+                if log.messages(slot, ordinal) != Some(1) {
+                    break;
+                }
+                last = ordinal;
+            }
+        }
+        last
     }
 
     fn plan_for(
@@ -138,7 +170,7 @@ impl Subscription {
         cx: &Ctx,
     ) -> Plan {
         let consumer = &cx.consumers[port];
-        let mut budget = Pass::new(&self.policy)
+        let mut budget = Pass::new(self.policy)
             .budget(consumer.account().available())
             .with_headroom(self.backpressure.headroom(consumer.capped_unacked()));
         if let Some(allowance) = allowance {
@@ -146,12 +178,7 @@ impl Subscription {
         }
         match next.state {
             State::Replay => self.plan(next, self.replay.iter_from(next.ordinal), budget, cx),
-            _ => self.plan(
-                next,
-                next.ordinal..cx.log.ready_end(self.slot()),
-                budget,
-                cx,
-            ),
+            _ => self.plan(next, next.ordinal..cx.log.ready_end(self.slot), budget, cx),
         }
     }
 
@@ -166,20 +193,20 @@ impl Subscription {
     ) -> Plan {
         let is_deliverable = |&ordinal: &u64| {
             self.cursor.state(ordinal) == next.state
-                && self.timing(ordinal, cx) == Timing::Due
+                && self.timings.of(ordinal, cx) == Timing::Due
                 && self.is_key_free(ordinal, cx)
         };
         let examined_max = self.policy.dispatcher_max_read_batch_size as usize + EXTRA_EXAMINED_MAX;
         let mut plan = Plan::default();
         (plan.ranges[0], plan.used) = ((next.ordinal, next.ordinal), 1);
         for ordinal in ordinals.take(examined_max).filter(is_deliverable) {
-            let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), &cx.log);
+            let (messages, bytes) = self.cursor.cost(ordinal, self.slot, &cx.log);
             if let Err(stop) = budget.admit(messages, bytes) {
                 plan.is_full = matches!(stop, Stop::Entries | Stop::Bytes);
                 break;
             }
             let (_, last) = &mut plan.ranges[plan.used - 1];
-            if ordinal <= *last + 1 || cx.log.can_merge_reads(self.slot(), *last, ordinal) {
+            if ordinal <= *last + 1 || cx.log.can_merge_reads(self.slot, *last, ordinal) {
                 *last = ordinal;
             } else if plan.used < RANGES_MAX {
                 plan.ranges[plan.used] = (ordinal, ordinal);
@@ -192,10 +219,10 @@ impl Subscription {
     }
 
     fn is_key_free(&self, ordinal: u64, cx: &Ctx) -> bool {
-        let Selector::KeyShared(order) = &self.selector else {
+        let Selector::KeyShared(order) = self.selector else {
             return true;
         };
-        let owner = order.free_owner(hash_of(&cx.log, self.slot(), ordinal));
+        let owner = order.free_owner(hash_of(&cx.log, self.slot, ordinal));
         let owner = owner.and_then(|port| cx.consumers.get(Port(port)));
         owner.is_some_and(Consumer::is_eligible)
     }

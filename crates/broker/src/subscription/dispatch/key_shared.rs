@@ -10,7 +10,7 @@ use crate::api::KeyStats;
 use crate::consumer::Consumers;
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::keys::{KeyOrder, Owners, Wait, look_ahead_limit};
+use crate::keys::{KeyOrder, Owners, Wait};
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -35,13 +35,18 @@ impl Subscription {
     /// Neighbouring entries usually have different owners, so each is offered on its own.
     #[inline(never)]
     pub(in crate::subscription) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
-        let look_ahead = self.look_ahead();
+        let look_ahead = self.members.look_ahead(&self.policy);
         let ready_end = cx.log.ready_end(self.slot());
         let unpacked_start = cx.log.unpacked_start(self.slot());
         while let Some((next, known_hash)) = self.next_keyed_candidate(ready_end, look_ahead) {
             // The key of an entry in a pack is in an index page, which may have to be loaded first.
             // That schedules another pass.
-            if next.ordinal < unpacked_start && self.with_page(next, cx).is_none() {
+            if next.ordinal < unpacked_start
+                && self
+                    .reads
+                    .with_page(next, &self.info, &self.members, cx)
+                    .is_none()
+            {
                 return;
             }
             // There is more to do, but other subscriptions get their turn first.
@@ -77,7 +82,8 @@ impl Subscription {
                 if next.state == State::Unread {
                     order.insert_replay(next.ordinal, hash);
                     self.cursor.read_to(next.ordinal + 1);
-                    self.mark_for_replay(next.ordinal);
+                    self.cursor.set_state(next.ordinal, State::Replay);
+                    self.replay.insert(next.ordinal);
                     cx.metrics.count(Counter::PlanReturned);
                     // Setting entries aside spends none of the delivery budget, so it has its own.
                     if pass.examine() {
@@ -149,17 +155,6 @@ impl Subscription {
         Some((candidate(ordinal, State::Unread), None))
     }
 
-    /// Returns how many entries may wait in replay before reading stops.
-    pub(in crate::subscription) fn look_ahead(&self) -> u64 {
-        let policy = &self.policy;
-        look_ahead_limit(
-            self.ports().len() as u64,
-            policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
-            policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
-            policy.max_unacked_messages_per_subscription,
-        )
-    }
-
     /// Tells the selector of a Key_Shared subscription what an entry that has been read waits for,
     /// or with `None` that it no longer waits.
     #[inline]
@@ -207,7 +202,7 @@ impl Subscription {
                 // A delayed job that has never started gets its place in its key from the scan.
                 Selector::KeyedPool(_) => {
                     hints.deliver_at_ms > hints.publish_ms
-                        && !self.redeliveries.has_any_in(&(ordinal..next))
+                        && !self.per_entry.history.has_any_in(&(ordinal..next))
                 }
                 // A keyed pool has left earlier entries unread. If this one went first, a cumulative
                 // ack of it would cover them.

@@ -30,7 +30,7 @@ impl Subscription {
                 end: self.cursor.read() + 1,
                 state: State::Unread,
             };
-            if self.is_other_key(next.ordinal, &cx.log) {
+            if self.timings().is_other_key(next.ordinal, &cx.log) {
                 self.advance(1, cx.log.messages(self.slot(), next.ordinal).unwrap_or(0));
                 continue;
             }
@@ -58,7 +58,9 @@ impl Subscription {
                 continue;
             }
             if let Some(allowance) = &pass.allowance
-                && !self.is_allowed(&cx.log, next.ordinal, allowance)
+                && !self
+                    .cursor
+                    .is_allowed(next.ordinal, allowance, self.slot(), &cx.log)
             {
                 if pass.refused.is_none() {
                     pass.refused = Some(self.withheld(pass, cx));

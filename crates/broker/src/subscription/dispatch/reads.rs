@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use pelton_ordered::OrderedSet;
-use pelton_storage::{Log, Place, Position, TopicSlot};
+use pelton_storage::{Fetch, Log, Place, Position, TopicSlot};
 
 use super::{Candidate, OfferOutcome, Pass};
 use crate::api::{Reason, Why};
@@ -15,11 +15,12 @@ use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::keys::Wait;
 use crate::scheduler::Scheduler;
-use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::members::Members;
 use crate::subscription::observe::stats::Removal;
 use crate::subscription::redelivery::history::Redeliveries;
+use crate::subscription::{SubInfo, Subscription};
 
 /// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
 /// waits.
@@ -98,6 +99,36 @@ impl Reads {
         scheduler.starved.push(id);
     }
 
+    /// Limits a candidate to its index page. If that is not loaded, returns `None` and has a later
+    /// pass continue.
+    #[cold]
+    pub(super) fn with_page(
+        &mut self,
+        candidate: Candidate,
+        info: &SubInfo,
+        members: &Members,
+        cx: &mut Ctx,
+    ) -> Option<Candidate> {
+        let (slot, ordinal) = (info.topic.slot, candidate.ordinal);
+        if cx.log.unloaded(slot, ordinal).is_none() {
+            let end = candidate.end.min(cx.log.live_from(slot, ordinal).end);
+            return Some(Candidate { end, ..candidate });
+        }
+        if !members.ports().is_empty() {
+            // Redeliveries may be far apart.
+            self.await_page(ordinal, candidate.state == State::Unread, info, cx);
+        }
+        None
+    }
+
+    /// Loads the page of an entry, and with `ahead` some that follow. That schedules a pass.
+    pub(crate) fn await_page(&mut self, ordinal: u64, ahead: bool, info: &SubInfo, cx: &mut Ctx) {
+        self.begin_wait(cx.now.mono_ns);
+        if cx.log.load_page(info.topic.slot, ordinal, ahead) == Fetch::NoBuffer {
+            self.wait_for_buffer(info.id, &mut cx.scheduler);
+        }
+    }
+
     pub(super) fn advance_to(&mut self, ordinal: u64) {
         self.farthest = self.farthest.max(ordinal);
     }
@@ -151,7 +182,9 @@ impl Reads {
         self.failed.as_mut()?.unreadable.pop_first()
     }
 
-    fn add_damaged(&mut self, ordinal: u64, now_ns: u64) {
+    #[cold]
+    pub(crate) fn mark_damaged(&mut self, ordinal: u64, cursor: &mut Cursor, now_ns: u64) {
+        cursor.set_state(ordinal, State::Damaged);
         let failed = self.failed.get_or_insert_default();
         if failed.damaged.is_empty() {
             failed.damaged_ns = now_ns;
@@ -250,8 +283,9 @@ impl Subscription {
     ) -> OfferOutcome {
         match log.locate(self.slot(), candidate.ordinal) {
             Place::Damaged | Place::Absent => {
-                self.mark_damaged(candidate.ordinal, now_ns);
-                self.pass_over(candidate);
+                self.reads
+                    .mark_damaged(candidate.ordinal, &mut self.cursor, now_ns);
+                candidate.pass_over(&mut self.cursor, &mut self.replay);
                 OfferOutcome::Damaged
             }
             Place::Backoff => self.wait_for_retry(log, candidate.ordinal, now_ns),
@@ -286,12 +320,6 @@ impl Subscription {
         while let Some(ordinal) = self.reads.pop_unreadable() {
             self.queue_replay(log, ordinal);
         }
-    }
-
-    #[cold]
-    pub(in crate::subscription) fn mark_damaged(&mut self, ordinal: u64, now_ns: u64) {
-        self.reads.add_damaged(ordinal, now_ns);
-        self.cursor.set_state(ordinal, State::Damaged);
     }
 
     /// Discards the damaged entries if the policy allows it.

@@ -1,7 +1,7 @@
 //! The subscription's side of rate limiting. The token buckets are in `rate_limit`.
 
 use pelton_flow::{Allowance, Budget, Bytes, DispatchRate, Entries, Terms, Withheld, is_exempt};
-use pelton_storage::{Durability, Log};
+use pelton_storage::{Durability, Log, TopicSlot};
 
 use super::key_shared::hash_of;
 use super::{EXAMINED_MAX, Pass};
@@ -10,6 +10,7 @@ use crate::ids::Port;
 use crate::probe;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::redelivery::timing::Timing;
 
@@ -106,18 +107,6 @@ impl Subscription {
         }
     }
 
-    #[cold]
-    pub(in crate::subscription) fn is_allowed(
-        &self,
-        log: &Log,
-        ordinal: u64,
-        allowance: &Allowance,
-    ) -> bool {
-        let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), log);
-        let mut alone = Budget::new(1, Entries(1), Bytes(1)).with_tokens(allowance);
-        alone.admit(messages, bytes).is_ok()
-    }
-
     /// Returns what the pass would still deliver without rate limits: the next entries that are due
     /// and whose consumers have permits.
     #[cold]
@@ -151,7 +140,7 @@ impl Subscription {
                 }
                 _ => true,
             };
-            owned && self.timing(*ordinal, cx) == Timing::Due
+            owned && self.timings().of(*ordinal, cx) == Timing::Due
         };
         let unread = (self.cursor.read().max(self.floor())..log.ready_end(self.slot()))
             .filter(|&ordinal| self.cursor.state(ordinal) == State::Unread);
@@ -166,5 +155,21 @@ impl Subscription {
                 next.filter(is_deliverable)
                     .map(|ordinal| self.cursor.cost(ordinal, self.slot(), log)),
             )
+    }
+}
+
+impl Cursor {
+    /// Returns whether `allowance` has the tokens for an entry.
+    #[cold]
+    pub(super) fn is_allowed(
+        &self,
+        ordinal: u64,
+        allowance: &Allowance,
+        slot: TopicSlot,
+        log: &Log,
+    ) -> bool {
+        let (messages, bytes) = self.cost(ordinal, slot, log);
+        let mut alone = Budget::new(1, Entries(1), Bytes(1)).with_tokens(allowance);
+        alone.admit(messages, bytes).is_ok()
     }
 }

@@ -4,21 +4,14 @@
 //! that consumers can ack lead to a hold, and those are still redelivered.
 
 use pelton_metrics::Warning;
-use pelton_storage::{INDEX_RECORD_BYTES, Log};
 
-use crate::api::{Policy, SubscriptionKind};
+use super::usage::Usage;
+use crate::api::Policy;
 use crate::context::Ctx;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::redelivery::delayed_index::LISTED_BYTES;
 use crate::tracking::Charge;
-
-// The sizes allow for deques and maps that are half full.
-const STATE_BYTES: u64 = 16;
-/// A run of entries between acked ones. An index record that is pinned alone is twice as large.
-const RUN_BYTES: u64 = 48 + INDEX_RECORD_BYTES;
-/// An ack set, a redelivery count with its timer, or a place in the queue of a key.
-const DETAIL_BYTES: u64 = 80;
 
 /// A subscription keeps room for this many entries, so that light traffic never allocates.
 const KEPT_ENTRIES: u64 = 64;
@@ -95,7 +88,7 @@ impl Subscription {
         self.cursor.shrink(u64::MAX);
         let queues = self.selector.keyed_pool().map_or(0, |it| it.queues.bytes());
         let charge = Charge {
-            active: Some(self.active_bytes())
+            active: Some(self.usage().active_bytes())
                 .filter(|&it| it > cx.tracking.free_bytes())
                 .unwrap_or(0),
             listed: self.delayed.listed_entries() * LISTED_BYTES
@@ -133,55 +126,23 @@ impl Subscription {
         }
     }
 
-    /// Estimates the number of entries that are delivered or wait for redelivery.
-    fn active_entries(&self) -> u64 {
+    pub(crate) fn usage(&self) -> Usage<'_> {
         let window = self.cursor.window();
         let unacked = window.end() - window.floor() - window.acked_entries();
-        // Both are upper bounds. The first is too high for batches, since it counts messages. The
-        // second is too high if there are unread entries between acked ones.
-        (self.backpressure.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
-            .min(unacked - self.delayed.entries())
-    }
-
-    fn active_bytes(&self) -> u64 {
-        let entries = self.active_entries();
-        entries * STATE_BYTES
-            + self.record_bytes()
-            + self.cursor.window().old_runs().min(entries) * RUN_BYTES
-            + self.details().min(3 * entries) * DETAIL_BYTES
-            + self.redeliveries.errors().map_or(0, |it| it.bytes())
-    }
-
-    /// Estimates the memory of the index records that the active entries keep. A time doubles one.
-    pub(crate) fn record_bytes(&self) -> u64 {
-        match self.info.topic.durability.is_stored() {
-            true => self.active_entries() * (INDEX_RECORD_BYTES << u32::from(self.is_timed)),
-            false => 0,
+        let returned = self.replay_entries() + self.per_entry.history.delayed_entries();
+        Usage {
+            // Both are upper bounds. The first is too high for batches, since it counts messages. The
+            // second is too high if there are unread entries between acked ones.
+            active: (self.backpressure.unacked() + returned).min(unacked - self.delayed.entries()),
+            returned,
+            is_timed: self.is_timed,
+            info: &self.info,
+            cursor: &self.cursor,
+            per_entry: &self.per_entry,
+            selector: &self.selector,
+            delayed: &self.delayed,
+            charge: self.tracked.charge,
         }
-    }
-
-    fn details(&self) -> u64 {
-        let keyed = match self.members.kind() {
-            SubscriptionKind::KeyShared => {
-                self.replay_entries() + self.redeliveries.delayed_entries()
-            }
-            _ => 0,
-        };
-        // The history of an entry is larger than the other details, and the log may have a copy.
-        self.cursor.partial_entries()
-            + 2 * self.redeliveries.len()
-            + self.deliveries.numbered()
-            + keyed
-    }
-
-    /// Estimates the memory of all state for single entries: the charge, and what is outside the limit.
-    pub(crate) fn tracking_bytes(&self, log: &Log) -> u64 {
-        let entries =
-            self.cursor.window().bytes() + self.record_bytes() + self.details() * DETAIL_BYTES;
-        entries.max(self.tracked.charge.active)
-            + log.cursor_bytes(self.slot(), self.info.key)
-            + self.delayed.bytes()
-            + self.selector.keyed_pool().map_or(0, |it| it.queues.bytes())
     }
 
     pub(crate) fn key_table_bytes(&self) -> usize {

@@ -4,17 +4,16 @@
 
 use pelton_ordered::CompactSort;
 
-use super::keys::{self, KEYS_LISTED_MAX};
+use super::keys;
 use super::running::Jobs;
-use crate::api::{Explanation, MemoryPart, Reason, SubscriptionKind, Wait, Why};
+use crate::api::{Explanation, MemoryPart, Reason, SubscriptionKind, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::keys::KeyOrder;
 use crate::selector::Selector;
-use crate::subscription::cursor::window::State;
-use crate::subscription::dispatch::key_shared::hash_of;
+use crate::subscription::cursor::window::{State, Window};
 use crate::subscription::dispatch::reads::read_failed;
+use crate::subscription::members::Members;
 use crate::subscription::{SubInfo, Subscription};
 
 /// The order in which reasons are listed.
@@ -59,6 +58,36 @@ impl Selector {
     }
 }
 
+impl Members {
+    /// Names the Shared consumer that has prefetched the entries for which others wait.
+    fn held_backlog(&self, window: &Window, cx: &Ctx) -> Option<Reason> {
+        if self.kind() != SubscriptionKind::Shared {
+            return None;
+        }
+        let consumers = || self.attached(cx);
+        let idle = consumers()
+            .filter(|it| it.unacked() == 0 && it.blocked_by().is_none())
+            .count() as u32;
+        // A consumer that asks for more has started all of its entries.
+        let holder = consumers()
+            .filter(|it| it.accepts_leases() && !it.account().is_asking())
+            .max_by_key(|it| it.unacked())
+            .filter(|it| idle > 0 && it.unacked() > 1)?;
+        // A single batch could not be shared.
+        let is_held = |it| it == State::Held(holder.port());
+        window
+            .runs(window.floor()..u64::MAX, is_held)
+            .flatten()
+            .nth(1)?;
+        let why = Why::BacklogHeld {
+            consumer: holder.name().to_owned(),
+            unacked: holder.unacked(),
+            idle,
+        };
+        Some(holder.reason(why, cx.now))
+    }
+}
+
 impl Subscription {
     pub(crate) fn explanation(&self, reasons: Vec<Reason>) -> Explanation {
         Explanation {
@@ -92,46 +121,17 @@ impl Subscription {
                 .attached(cx)
                 .filter_map(|it| it.explain(cap, cx.now)),
         );
-        if let Some(held) = self.held_backlog(cx) {
+        if let Some(held) = self.members.held_backlog(self.cursor.window(), cx) {
             reasons.retain(|it| !matches!(it.why, Why::CaughtUp { .. }));
             reasons.push(held);
         }
-        self.deliveries.pools().explain(&mut reasons, cx);
-        let jobs = Jobs::new(&self.cursor, self.deliveries.pools());
+        self.pools.explain(&mut reasons, cx);
+        let jobs = Jobs::new(&self.cursor, &self.pools);
         jobs.explain(self.slot(), self.stats.sent_ns(), &mut reasons, cx);
-        reasons.extend(self.dead_letter_reason(cx));
+        reasons.extend(self.letters().reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons.compact_sort_by_key(rank);
         reasons
-    }
-
-    /// Names the Shared consumer that has prefetched the entries for which others wait.
-    fn held_backlog(&self, cx: &Ctx) -> Option<Reason> {
-        if self.members.kind() != SubscriptionKind::Shared {
-            return None;
-        }
-        let consumers = || self.members.attached(cx);
-        let idle = consumers()
-            .filter(|it| it.unacked() == 0 && it.blocked_by().is_none())
-            .count() as u32;
-        // A consumer that asks for more has started all of its entries.
-        let holder = consumers()
-            .filter(|it| it.accepts_leases() && !it.account().is_asking())
-            .max_by_key(|it| it.unacked())
-            .filter(|it| idle > 0 && it.unacked() > 1)?;
-        // A single batch could not be shared.
-        let is_held = |it| it == State::Held(holder.port());
-        self.cursor
-            .window()
-            .runs(self.floor()..u64::MAX, is_held)
-            .flatten()
-            .nth(1)?;
-        let why = Why::BacklogHeld {
-            consumer: holder.name().to_owned(),
-            unacked: holder.unacked(),
-            idle,
-        };
-        Some(holder.reason(why, cx.now))
     }
 
     /// Returns whether there are entries and a ready consumer, but no scheduled pass and no reason.
@@ -141,7 +141,7 @@ impl Subscription {
         let has_entries = || {
             self.replay.entries() > 0
                 || self.cursor.first_unread() < cx.log.ready_end(self.slot())
-                || self.chunks.parked() > 0 && self.members.attached(cx).all(is_free)
+                || self.per_entry.chunks.parked() > 0 && self.members.attached(cx).all(is_free)
         };
         let has_consumer = || match self.selector.active() {
             Some(slot) => self.info.consumer_at(slot, cx).is_some_and(is_free),
@@ -183,12 +183,20 @@ impl Subscription {
         );
         reasons.extend(rate_limits);
         reasons.extend(self.selector.failover_wait(&self.info, cx));
-        reasons.extend(self.probation_reason(cx));
+        if let Some(probation) = self.probation.as_ref().filter(|_| !self.ports().is_empty()) {
+            reasons.extend(probation.reason(
+                self.replay.first_waiting(&self.cursor),
+                &self.info,
+                cx,
+            ));
+        }
         let unreadable = self.reads.first_unreadable();
         reasons.extend(unreadable.and_then(|ordinal| read_failed(ordinal, self.slot(), cx)));
         reasons.extend(self.next_entry_reason(cx));
         if let Selector::KeyShared(order) = &self.selector {
-            reasons.extend(self.key_reasons(order, cx));
+            let limit = self.members.look_ahead(&self.policy);
+            let whys = keys::explain_order(order, limit, self.ports(), &self.info, cx).into_iter();
+            reasons.extend(whys.map(|it| cx.now.reason(self.stats.stalled_ns(), it)));
         } else if let Selector::KeyedPool(pool) = &self.selector
             && !self.ports().is_empty()
         {
@@ -244,7 +252,7 @@ impl Subscription {
     }
 
     fn timer_reasons(&self, cx: &Ctx) -> impl Iterator<Item = Reason> {
-        let redelivery = self.redeliveries.reason(self.stats.sent_ns(), cx.now);
+        let redelivery = self.per_entry.history.reason(self.stats.sent_ns(), cx.now);
         let delayed = self.delayed.next_due_ms().map(|next_due_unix_ms| {
             let why = Why::Delayed {
                 entries: self.delayed.entries(),
@@ -253,51 +261,5 @@ impl Subscription {
             cx.now.reason(self.stats.stalled_ns(), why)
         });
         redelivery.into_iter().chain(delayed)
-    }
-
-    fn key_reasons(&self, order: &KeyOrder, cx: &Ctx) -> Vec<Reason> {
-        let mut whys = Vec::new();
-        let name = |slot| {
-            let consumer = self.info.consumer_at(Port(slot), cx);
-            consumer.map_or_else(String::new, |consumer| consumer.name().to_owned())
-        };
-        let limit = self.look_ahead();
-        // Without consumers the limit is 0, but it is not what entries wait for.
-        if order.in_replay() >= limit && !self.ports().is_empty() {
-            let hottest = order.hottest();
-            let share = |(_, entries)| f64::from(entries) / order.in_replay().max(1) as f64;
-            whys.push(Why::KeyLookAheadFull {
-                in_replay: order.in_replay(),
-                limit,
-                hottest_hash: hottest.map(|(hash, _)| hash),
-                hottest_share: hottest.map_or(0.0, share),
-            });
-        }
-        let drains = order.draining().filter(|drain| drain.waiting > 0);
-        whys.extend(drains.take(KEYS_LISTED_MAX).map(|drain| Why::KeyDraining {
-            hash: drain.hash,
-            old_owner: name(drain.holder),
-            new_owner: drain.owner.map(name),
-            left: drain.left,
-        }));
-        let no_owner = order.without_owner().take(KEYS_LISTED_MAX);
-        whys.extend(no_owner.map(|hash| Why::KeyNoOwner { hash }));
-        for &slot in self.ports() {
-            let ready = order.first_ready(slot.0);
-            let (Some(ordinal), Some(consumer)) = (ready, self.info.consumer_at(slot, cx)) else {
-                continue;
-            };
-            let Some(owner_reason) = consumer.blocked_by().map(Wait::name) else {
-                continue;
-            };
-            whys.push(Why::KeyBlocked {
-                hash: hash_of(&cx.log, self.slot(), ordinal),
-                position: cx.log.position(self.slot(), ordinal),
-                owner: consumer.name().to_owned(),
-                owner_reason,
-            });
-        }
-        let reason = |why| cx.now.reason(self.stats.stalled_ns(), why);
-        whys.into_iter().map(reason).collect()
     }
 }

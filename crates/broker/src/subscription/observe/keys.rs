@@ -1,14 +1,17 @@
-//! Explains what the keys of a keyed pool wait for.
+//! Explains what the keys of a keyed pool or of Key_Shared consumers wait for.
 
 use pelton_storage::TopicSlot;
 
 use crate::api::{Wait, Why};
 use crate::context::Ctx;
-use crate::keys::{KeyReport, KeyWait};
+use crate::ids::Port;
+use crate::keys::{KeyOrder, KeyReport, KeyWait};
 use crate::selector::KeyedPool;
+use crate::subscription::SubInfo;
+use crate::subscription::dispatch::key_shared::hash_of;
 
 /// The most keys listed for one kind of reason.
-pub(super) const KEYS_LISTED_MAX: usize = 16;
+const KEYS_LISTED_MAX: usize = 16;
 
 /// Lists the keys with the longest queues, after the bound on memory if they have reached that.
 pub(super) fn explain(pool: &KeyedPool, slot: TopicSlot, cx: &Ctx) -> Vec<Why> {
@@ -67,4 +70,55 @@ pub(super) fn wait(pool: &KeyedPool, has_backoffs: bool) -> Wait {
     } else {
         Wait::KeyBlocked
     }
+}
+
+/// Lists what the keys of Key_Shared consumers wait for. `limit` is the look-ahead limit.
+pub(super) fn explain_order(
+    order: &KeyOrder,
+    limit: u64,
+    ports: &[Port],
+    info: &SubInfo,
+    cx: &Ctx,
+) -> Vec<Why> {
+    let mut whys = Vec::new();
+    let name = |slot| {
+        let consumer = info.consumer_at(Port(slot), cx);
+        consumer.map_or_else(String::new, |consumer| consumer.name().to_owned())
+    };
+    // Without consumers the limit is 0, but it is not what entries wait for.
+    if order.in_replay() >= limit && !ports.is_empty() {
+        let hottest = order.hottest();
+        let share = |(_, entries)| f64::from(entries) / order.in_replay().max(1) as f64;
+        whys.push(Why::KeyLookAheadFull {
+            in_replay: order.in_replay(),
+            limit,
+            hottest_hash: hottest.map(|(hash, _)| hash),
+            hottest_share: hottest.map_or(0.0, share),
+        });
+    }
+    let drains = order.draining().filter(|drain| drain.waiting > 0);
+    whys.extend(drains.take(KEYS_LISTED_MAX).map(|drain| Why::KeyDraining {
+        hash: drain.hash,
+        old_owner: name(drain.holder),
+        new_owner: drain.owner.map(name),
+        left: drain.left,
+    }));
+    let no_owner = order.without_owner().take(KEYS_LISTED_MAX);
+    whys.extend(no_owner.map(|hash| Why::KeyNoOwner { hash }));
+    for &slot in ports {
+        let ready = order.first_ready(slot.0);
+        let (Some(ordinal), Some(consumer)) = (ready, info.consumer_at(slot, cx)) else {
+            continue;
+        };
+        let Some(owner_reason) = consumer.blocked_by().map(Wait::name) else {
+            continue;
+        };
+        whys.push(Why::KeyBlocked {
+            hash: hash_of(&cx.log, info.topic.slot, ordinal),
+            position: cx.log.position(info.topic.slot, ordinal),
+            owner: consumer.name().to_owned(),
+            owner_reason,
+        });
+    }
+    whys
 }

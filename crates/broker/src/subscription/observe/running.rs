@@ -124,7 +124,7 @@ impl Subscription {
     /// has seen it too.
     pub(crate) fn look_for_slow_entries(&mut self, cx: &mut Ctx) {
         let (floor, now_ns) = (self.floor(), cx.now.mono_ns);
-        let jobs = Jobs::new(&self.cursor, self.deliveries.pools());
+        let jobs = Jobs::new(&self.cursor, &self.pools);
         // The time since the last look belongs to a job only if the entry was running then too.
         let is_taken =
             matches!(self.cursor.state(floor), State::Held(it) if jobs.is_running(it, floor));
@@ -136,11 +136,15 @@ impl Subscription {
         let job = |ordinal, port, started_ns| {
             let mut sample = Sample::new(ordinal, 0, started_ns);
             sample.take(port, started_ns);
-            sample.attempt = self.redeliveries.used_attempts(ordinal).saturating_add(1);
+            sample.attempt = self
+                .per_entry
+                .history
+                .used_attempts(ordinal)
+                .saturating_add(1);
             sample.is_job = true;
             sample
         };
-        let (pools, mut found) = (self.deliveries.pools(), Vec::new());
+        let (pools, mut found) = (&self.pools, Vec::new());
         for (port, workers, _) in pools.each() {
             workers.for_each_job(&mut |ordinal, started_ns| {
                 if started_ns + LONG_JOB_NS <= now_ns && jobs.is_running(port, ordinal) {
@@ -172,7 +176,7 @@ impl Subscription {
     }
 
     pub(crate) fn totals(&self, cx: &Ctx) -> SubscriptionTotals {
-        let pools = self.deliveries.pools().each();
+        let pools = self.pools.each();
         let running =
             pools.map(|(port, _, offered)| cx.consumers[port].unacked().saturating_sub(offered));
         let (next_due_ms, delays) = (self.delayed.next_due_ms(), self.honors_delays());

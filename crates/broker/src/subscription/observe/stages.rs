@@ -415,7 +415,7 @@ impl Subscription {
         let entries = Entries {
             info: &self.info,
             cursor: &self.cursor,
-            history: &self.redeliveries,
+            history: &self.per_entry.history,
             ready_end: cx.log.ready_end(self.slot()),
             refused: None,
         };

@@ -310,7 +310,7 @@ impl Subscription {
             unacked_messages: self.backpressure.unacked(),
             replay_entries: self.replay_entries(),
             draining_keys: keys.as_ref().map_or(0, |keys| keys.draining.len() as u64),
-            delayed_entries: self.delayed.entries() + self.redeliveries.delayed_entries(),
+            delayed_entries: self.delayed.entries() + self.per_entry.history.delayed_entries(),
             delivered_messages: self.stats.delivered,
             delivered_bytes: self.stats.delivered_bytes,
             acked_messages: self.stats.acked,

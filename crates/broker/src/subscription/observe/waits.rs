@@ -94,7 +94,7 @@ impl Subscription {
             // While no consumer can take an entry, a pass sets none aside, and no key is to blame.
             Selector::KeyShared(order) if order.has_eligible() || order.in_replay() > 0 => order,
             Selector::KeyedPool(pool) if !pool.queues.has_turns() => {
-                return keys::wait(pool, self.redeliveries.delayed_entries() > 0);
+                return keys::wait(pool, self.per_entry.history.delayed_entries() > 0);
             }
             _ => {
                 let slot = self.selector.active().unwrap_or(self.ports()[0]);
@@ -105,7 +105,7 @@ impl Subscription {
                     .unwrap_or(Wait::NoPermits);
             }
         };
-        if order.in_replay() >= self.look_ahead() {
+        if order.in_replay() >= self.members.look_ahead(&self.policy) {
             return Wait::KeyLookAheadFull;
         }
         let lowest = self

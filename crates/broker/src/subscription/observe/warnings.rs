@@ -9,8 +9,7 @@ use pelton_storage::Durability;
 use crate::api::{Policy, SubscribeOption, Subscriber, Support};
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::subscription::Subscription;
-use crate::subscription::cursor::window::State;
+use crate::subscription::cursor::window::{State, Window};
 use crate::subscription::info::SubInfo;
 use crate::subscription::members::Members;
 use crate::warning::Warner;
@@ -105,67 +104,79 @@ impl Warnings {
     }
 }
 
-impl Subscription {
+/// The checks that depend on the subscription's consumers.
+impl Warnings {
     /// Warns if an option that has just been used has no effect on the consumer at `port`.
-    pub(in crate::subscription) fn check_option(
+    pub(crate) fn check_option(
         &mut self,
         option: SubscribeOption,
         port: Port,
+        info: &SubInfo,
+        members: &Members,
         cx: &mut Ctx,
     ) {
         let subscriber = Subscriber {
-            kind: self.members.kind(),
-            is_durable: self.info.durable,
-            has_backlog: self.info.topic.durability != Durability::NonPersistent,
+            kind: members.kind(),
+            is_durable: info.durable,
+            has_backlog: info.topic.durability != Durability::NonPersistent,
             is_handler: !cx.consumers[port].is_handle(),
             is_stage: false,
             is_pool: cx.consumers[port].is_pool(),
-            rewinds: !self.members.reorders().nacks,
+            rewinds: !members.reorders().nacks,
         };
         if option.support(subscriber) == Support::Warned {
-            self.warnings.warn_of_option(option, &self.info, cx);
+            self.warn_of_option(option, info, cx);
         }
     }
 
     /// Checks the policies that concern a nack by the consumer at `port`.
-    pub(in crate::subscription) fn check_nack_policies(&mut self, port: Port, cx: &mut Ctx) {
-        if self.policy.limits_attempts() {
-            self.check_option(SubscribeOption::AttemptLimits, port, cx);
+    pub(crate) fn check_nack_policies(
+        &mut self,
+        policy: &Policy,
+        port: Port,
+        info: &SubInfo,
+        members: &Members,
+        cx: &mut Ctx,
+    ) {
+        if policy.limits_attempts() {
+            self.check_option(SubscribeOption::AttemptLimits, port, info, members, cx);
         }
-        if self.policy.redelivery_backoff.initial_ms > 0 {
-            self.check_option(SubscribeOption::PolicyBackoff, port, cx);
+        if policy.redelivery_backoff.initial_ms > 0 {
+            self.check_option(SubscribeOption::PolicyBackoff, port, info, members, cx);
         }
     }
 
     /// Counts the entries among `acked` that the consumer at `port` no longer holds. Others are acked
     /// together with their outputs, which the next attempt at these would have stored.
     #[cold]
-    pub(in crate::subscription) fn check_plain_acks(
+    pub(crate) fn check_plain_acks(
         &mut self,
         port: Port,
         acked: Range<u64>,
+        window: &Window,
+        info: &SubInfo,
         cx: &mut Ctx,
     ) {
         let is_stale =
             |it: &State| *it != State::Held(port) && *it != State::Acked && !it.is_leaving();
-        if let stale @ 1.. = acked
-            .map(|it| self.cursor.state(it))
-            .filter(is_stale)
-            .count()
-        {
-            let names = self.info.names();
-            let warner = &mut self.warnings.warners.get_or_insert_default().stale_ack;
-            warner.warn(Warning::StaleAck, stale as u64, names, cx);
+        if let stale @ 1.. = acked.map(|it| window.get(it)).filter(is_stale).count() {
+            let warner = &mut self.warners.get_or_insert_default().stale_ack;
+            warner.warn(Warning::StaleAck, stale as u64, info.names(), cx);
         }
     }
+}
 
-    /// Counts the messages of a memory topic that the consumers will never get, because of a shutdown.
-    pub(in crate::subscription) fn warn_of_discarded_backlog(&self, appended: u64, cx: &mut Ctx) {
-        if self.keeps_backlog() && self.info.topic.durability == Durability::Memory {
-            let held = self.members.attached(cx).map(|it| it.unacked()).sum();
-            let messages = self.stats.backlog_messages(appended).saturating_sub(held);
-            let names = self.info.names();
-            Warner::default().warn(Warning::BacklogDiscarded, messages, names, cx);
-        }
+/// Counts the messages of a memory topic's `backlog` that the consumers will never get, because of a
+/// shutdown.
+pub(crate) fn warn_of_discarded_backlog(
+    backlog: u64,
+    members: &Members,
+    info: &SubInfo,
+    cx: &mut Ctx,
+) {
+    if info.topic.durability == Durability::Memory {
+        let held = members.attached(cx).map(|it| it.unacked()).sum();
+        let messages = backlog.saturating_sub(held);
+        Warner::default().warn(Warning::BacklogDiscarded, messages, info.names(), cx);
     }
 }

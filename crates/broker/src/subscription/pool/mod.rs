@@ -298,9 +298,9 @@ impl Subscription {
     /// Gives the pools permits for what their workers have claimed.
     #[inline(never)]
     pub(super) fn begin_pool_pass(&mut self, pass: &mut Pass, cx: &mut Ctx) {
-        self.deliveries.pools_mut().observe(cx);
+        self.pools.observe(cx);
         self.limit_pools(cx);
-        for pool in &mut self.deliveries.pools_mut().all {
+        for pool in &mut self.pools.all {
             let consumer = &mut cx.consumers[pool.port()];
             pass.limit_bytes(pool.grant(consumer));
             if cx.log.is_short_for_deliveries() {
@@ -309,7 +309,9 @@ impl Subscription {
             if consumer.is_eligible() {
                 consumer.unpark(cx.now.mono_ns);
                 self.selector.list(pool.port(), consumer);
-                self.chunks.unpark_first(pool.port(), &mut self.replay);
+                self.per_entry
+                    .chunks
+                    .unpark_first(pool.port(), &mut self.replay);
             }
         }
     }
@@ -335,18 +337,18 @@ impl Subscription {
             messages: run.messages,
             was_cached: !run.block.was_read(),
         });
-        let chunk =
-            chunk.and_then(|it| Some((self.chunks.message_of(run.first_ordinal)?, it.is_last())));
+        let chunk = chunk.and_then(|it| {
+            Some((
+                self.per_entry.chunks.message_of(run.first_ordinal)?,
+                it.is_last(),
+            ))
+        });
         let expiry_of = |ordinal| {
             let hints = cx.log.hints(self.info.topic.slot, ordinal);
             hints.map_or(u64::MAX, |it| Lifetime::of(&it, &self.policy).end_ms())
         };
-        let used_attempts = self.redeliveries.used_attempts(run.first_ordinal);
-        let pool = self
-            .deliveries
-            .pools_mut()
-            .get_mut(port)
-            .expect("the consumer is a pool");
+        let used_attempts = self.per_entry.history.used_attempts(run.first_ordinal);
+        let pool = self.pools.get_mut(port).expect("the consumer is a pool");
         if let Some(allowance) = allowance {
             let ordinals = run.first_ordinal..run.first_ordinal + u64::from(run.count);
             let held = cx.consumers[port].unacked();
@@ -368,8 +370,8 @@ impl Subscription {
     pub(crate) fn set_pool_rate(&mut self, limits: Limits, cx: &mut Ctx) {
         let [messages, bytes] = [limits.messages, limits.bytes]
             .map(|it| it.map_or(u64::MAX, |it| it.tokens_in(OFFERED_NS).max(1)));
-        self.deliveries.pools_mut().by_rate = Amount { messages, bytes };
-        if !self.deliveries.pools().is_empty() {
+        self.pools.by_rate = Amount { messages, bytes };
+        if !self.pools.is_empty() {
             self.limit_pools(cx);
             self.schedule(cx);
         }
@@ -377,17 +379,13 @@ impl Subscription {
 
     /// Lets no further entry start, because the engine shuts down.
     pub(crate) fn stop_pools(&mut self, cx: &mut Ctx) {
-        self.deliveries
-            .pools()
-            .all
-            .iter()
-            .for_each(|it| it.workers().stop());
+        self.pools.all.iter().for_each(|it| it.workers().stop());
         self.limit_pools(cx);
     }
 
     fn limit_pools(&mut self, cx: &mut Ctx) {
-        for index in 0..self.deliveries.pools().all.len() {
-            let Pools { all, by_rate, .. } = self.deliveries.pools_mut();
+        for index in 0..self.pools.all.len() {
+            let Pools { all, by_rate, .. } = &mut self.pools;
             if all[index].set_limit(*by_rate) {
                 let port = all[index].port();
                 self.take_back(ALL, Some(port), Exit::Stay, cx);

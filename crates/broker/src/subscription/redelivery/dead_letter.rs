@@ -4,15 +4,12 @@ use std::sync::Arc;
 
 use pelton_storage::{EntryBuf, Place};
 
-use crate::api::{
-    ATTEMPTS_PROPERTY, AckSet, Chunk, ConsumerId, DeliveryId, ERROR_PROPERTY, Effect, Letter,
-    Properties, Reason, SubscribeOption, Why, push_property,
-};
+use super::letters::Letters;
+use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, Effect, SubscribeOption};
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
-use crate::subscription::dispatch::reads::read_failed;
 use crate::subscription::observe::stats::Removal;
 use crate::subscription::table::Subscriptions;
 
@@ -31,10 +28,11 @@ impl Subscriptions {
         };
         let sub = &mut self[consumer.sub()];
         if sub
+            .per_entry
             .deliveries
             .is_current(delivery, consumer, sub.cursor.window())
         {
-            sub.redeliveries.set_error(delivery.ordinal, text);
+            sub.per_entry.history.set_error(delivery.ordinal, text);
         }
     }
 
@@ -116,7 +114,7 @@ impl Subscription {
             policy: Arc::clone(&self.policy),
             chunk: None,
         };
-        match self.chunks.message_of(ordinal) {
+        match self.per_entry.chunks.message_of(ordinal) {
             Some(message) => self.dead_letter_message(message, &entry, cx),
             None => cx.dead_letters.push(entry),
         }
@@ -132,7 +130,8 @@ impl Subscription {
             match cx.log.locate(self.slot(), ordinal) {
                 Place::Absent => return SendOutcome::Obsolete,
                 Place::Damaged => {
-                    self.mark_damaged(ordinal, cx.now.mono_ns);
+                    self.reads
+                        .mark_damaged(ordinal, &mut self.cursor, cx.now.mono_ns);
                     self.skip_damaged(cx);
                     return SendOutcome::Obsolete;
                 }
@@ -150,7 +149,7 @@ impl Subscription {
         };
         // An entry that has missed its deadline may be read here for the first time.
         if let (None, Some(chunk)) = (entry.chunk, Chunk::at(&block, at)) {
-            let message = self.chunks.add(chunk, ordinal);
+            let message = self.per_entry.chunks.add(chunk, ordinal);
             self.dead_letter_message(message, entry, cx);
             return SendOutcome::Obsolete;
         }
@@ -162,7 +161,7 @@ impl Subscription {
         {
             return wait;
         }
-        let letter = self.letter(entry, &block, at);
+        let letter = self.letters().copy_of(entry, &block, at);
         if crate::api::may_be_same_topic(&letter.topic, &self.info.topic.name) {
             return SendOutcome::Refused(
                 "it is the entry's own topic, which would loop: configure another",
@@ -172,62 +171,6 @@ impl Subscription {
         let letter = Box::new(letter);
         cx.effects.push_back(Effect::DeadLetter { token, letter });
         SendOutcome::Sent(bytes)
-    }
-
-    /// Builds the copy, with properties that identify its origin.
-    fn letter(&self, entry: &DeadEntry, block: &EntryBuf, at: u32) -> Letter {
-        let (ordinal, reason) = (entry.ordinal, entry.reason);
-        let (origin_topic, meta) = (&self.info.topic, block.meta(at));
-        let policy = self.policy.dead_letter_policy(&entry.policy);
-        let mut properties = Vec::new();
-        if let Some((chunk, copy)) = Chunk::at(block, at).zip(entry.chunk) {
-            let message = copy.name;
-            properties.extend(Chunk { message, ..chunk }.properties());
-        }
-        let mut add = |name, value: &str| push_property(&mut properties, name, value);
-        add("REAL_TOPIC", &origin_topic.name);
-        add("REAL_SUBSCRIPTION", &self.info.name);
-        let partition = origin_topic
-            .partition()
-            .map_or(-1, |(_, number)| i64::from(number));
-        let origin = format!("{}:{partition}", meta.position);
-        add("ORIGIN_MESSAGE_ID", &origin);
-        add("PELTON_REASON", reason.name());
-        let count = self.redelivery_count(ordinal);
-        add("PELTON_REDELIVERY_COUNT", &count.to_string());
-        let attempts = self.redeliveries.final_attempts(ordinal, reason);
-        if attempts != count.saturating_add(1) {
-            add(ATTEMPTS_PROPERTY, &attempts.to_string());
-        }
-        if let Some(error) = self.redeliveries.errors().and_then(|it| it.get(ordinal)) {
-            add(ERROR_PROPERTY, error);
-        }
-        if let Some(mut set) = self.cursor.partial(ordinal).cloned() {
-            // The batch may have been thinned since its delivery.
-            if let Some(stored) = AckSet::of_letter(meta.messages, block.properties(at)) {
-                set.merge(stored.words());
-            }
-            set.push_to(&mut properties);
-        }
-        // The entry may be a dead letter itself. Its error and attempts would not match the new reason.
-        let own = Properties::of(block.properties(at));
-        for (name, value) in Vec::from_iter(own).into_iter().rev() {
-            if ![ERROR_PROPERTY, ATTEMPTS_PROPERTY].contains(&name)
-                && Properties::of(&properties).get(name).is_none()
-            {
-                push_property(&mut properties, name, value);
-            }
-        }
-        Letter {
-            topic: self.info.dead_letter_topic(&self.policy, &entry.policy),
-            durability: origin_topic.durability,
-            initial_subscription: policy.initial_subscription.clone(),
-            messages: meta.messages,
-            key_hash: meta.key_hash,
-            properties,
-            body: block.body(at).to_vec(),
-            encoding: meta.encoding,
-        }
     }
 
     /// Acks the messages of a dead letter that were acked in its original batch, or the placeholders of a
@@ -257,26 +200,13 @@ impl Subscription {
         true
     }
 
-    /// Describes the oldest copy that could not be read or appended.
-    pub(in crate::subscription) fn dead_letter_reason(&self, cx: &Ctx) -> Option<Reason> {
-        cx.dead_letters
-            .pending(self.info.id)
-            .filter(|(entry, _)| self.cursor.state(entry.ordinal) == State::DeadLettering)
-            .find_map(|(entry, failure)| {
-                let Some(failure) = failure else {
-                    return read_failed(entry.ordinal, self.slot(), cx);
-                };
-                let why = Why::DeadLetterBlocked {
-                    topic: self.info.dead_letter_topic(&self.policy, &entry.policy),
-                    error: failure.error.clone(),
-                    attempt: failure.attempts,
-                    retry_in_ms: cx.now.ms_until(failure.retry_ns),
-                };
-                Some(cx.now.reason(failure.since_ns, why))
-            })
-            .or_else(|| {
-                self.chunks
-                    .dead_letter_reason(|it| self.info.dead_letter_topic(&self.policy, it), cx)
-            })
+    pub(in crate::subscription) fn letters(&self) -> Letters<'_> {
+        Letters {
+            info: &self.info,
+            policy: &self.policy,
+            members: &self.members,
+            cursor: &self.cursor,
+            per_entry: &self.per_entry,
+        }
     }
 }

@@ -7,12 +7,12 @@
 use pelton_metrics::Lapse;
 use pelton_storage::{Log, TopicSlot};
 
-use super::delayed_index::{Delay, group_of};
+use super::delayed_index::{Delay, DelayedIndex, group_of};
 use crate::context::Ctx;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::Cursor;
-use crate::subscription::cursor::window::State;
+use crate::subscription::cursor::window::{State, Window};
 use crate::subscription::dispatch::{Candidate, Screened};
 
 /// No page is read while this many entries can be redelivered, or it would be evicted before its turn.
@@ -85,7 +85,7 @@ impl Subscription {
                     .is_some_and(|it| it.deliver_at_ms != 0)
             };
             if self.delayed.is_in_round() && state == State::Unread && has_time() {
-                self.delay(candidate, Self::is_early, cx);
+                self.delay(candidate, |sub, at, cx| sub.timings().is_early(at, cx), cx);
                 return Screened::Removed;
             }
         } else if self.members.kind().is_single()
@@ -108,12 +108,6 @@ impl Subscription {
         }
     }
 
-    pub(in crate::subscription) fn release_delayed_if_disabled(&mut self, cx: &mut Ctx) {
-        if !self.honors_delays() {
-            self.release_delayed(cx);
-        }
-    }
-
     /// Releases some due entries and sets the timer. Whatever stops it ends with a pass, which calls it
     /// again.
     #[inline(never)]
@@ -122,7 +116,9 @@ impl Subscription {
             return;
         }
         let mut work = 0;
-        while let Some((start, until_ms)) = self.next_due_group(cx.now.wall_ms)
+        while let Some((start, until_ms)) = self
+            .delayed
+            .next_due_group(cx.now.wall_ms, self.honors_delays())
             && work < RELEASE_WORK_MAX
             && self.may_release(cx)
         {
@@ -137,18 +133,10 @@ impl Subscription {
         self.delayed.arm_timer(self.info.id, &mut cx.scheduler);
     }
 
-    pub(in crate::subscription) fn next_due_group(&mut self, now_ms: u64) -> Option<(u64, u64)> {
-        let due = self.delayed.next_in_round(now_ms);
-        match self.honors_delays() {
-            true => due,
-            false => self.delayed.first_group().zip(Some(u64::MAX)),
-        }
-    }
-
     fn may_release(&self, cx: &Ctx) -> bool {
         // Entries that wait for their keys must not hold up the others.
         let waiting = match self.selector {
-            Selector::KeyShared(_) => self.look_ahead(),
+            Selector::KeyShared(_) => self.members.look_ahead(&self.policy),
             _ => 0,
         };
         !self.backpressure.has_memory_hold()
@@ -212,8 +200,9 @@ impl Subscription {
         };
         self.delayed.set_awaited(delays.as_ref().err().copied());
         if may_read && let Err(ordinal) = delays {
-            self.await_page(ordinal, false, cx);
-            self.read_pages_ahead(until_ms, &mut cx.log);
+            self.reads.await_page(ordinal, false, &self.info, cx);
+            self.delayed
+                .read_pages_ahead(until_ms, self.cursor.window(), self.slot(), &mut cx.log);
         }
         let mut delays = delays.ok()?;
         let examined = delays.len();
@@ -230,12 +219,28 @@ impl Subscription {
         }
         Some((examined, delays.into_iter().map(|it| it.ordinal)))
     }
+}
+
+impl DelayedIndex {
+    /// Returns the next group to release, and the time up to which its entries are due. All are due
+    /// unless the subscription `honors_delays`.
+    pub(in crate::subscription) fn next_due_group(
+        &mut self,
+        now_ms: u64,
+        honors_delays: bool,
+    ) -> Option<(u64, u64)> {
+        let due = self.next_in_round(now_ms);
+        match honors_delays {
+            true => due,
+            false => self.first_group().zip(Some(u64::MAX)),
+        }
+    }
 
     /// Starts reading what the next groups of the round need. Most groups lie on two pages.
-    fn read_pages_ahead(&self, until_ms: u64, log: &mut Log) {
-        for start in self.delayed.round().take(READ_AHEAD_GROUPS) {
-            let (window, group) = (self.cursor.window(), group_of(start));
-            let ordinals = match self.delayed.listed_until(start, until_ms) {
+    fn read_pages_ahead(&self, until_ms: u64, window: &Window, slot: TopicSlot, log: &mut Log) {
+        for start in self.round().take(READ_AHEAD_GROUPS) {
+            let group = group_of(start);
+            let ordinals = match self.listed_until(start, until_ms) {
                 Some(mut listed) => [listed.next(), listed.next()],
                 None => [
                     Some(window.next_unacked(start)),
@@ -243,8 +248,8 @@ impl Subscription {
                 ],
             };
             for ordinal in ordinals.into_iter().flatten() {
-                if !log.has_read_failure(self.slot()) && log.reads(self.slot()).0 < READS_MAX {
-                    log.load_page(self.slot(), ordinal, false);
+                if !log.has_read_failure(slot) && log.reads(slot).0 < READS_MAX {
+                    log.load_page(slot, ordinal, false);
                 }
             }
         }

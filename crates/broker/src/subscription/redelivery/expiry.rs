@@ -5,13 +5,14 @@ use std::ops::Range;
 use pelton_metrics::{Counter, Lapse, Warning};
 use pelton_storage::{Hints, TopicSlot};
 
-use super::timing::{Lifetime, Timing, Undeliverable};
+use super::timing::{Lifetime, Timing, Timings, Undeliverable};
 use crate::api::{DeadlineAction, Policy};
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
-use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::observe::stats::Removal;
+use crate::subscription::{SubInfo, Subscription};
 
 /// The most entries that one sweep removes from a subscription. A later turn continues.
 pub(crate) const SWEEP_ENTRIES_MAX: u64 = 10_000;
@@ -62,34 +63,12 @@ impl Subscription {
         let (end, more) = outlived(floor, |it| it.ttl_ms, &self.policy, self.slot(), cx);
         if end > floor {
             if has_delays {
-                self.warn_of_early_expiry(floor..end, cx);
+                self.timings()
+                    .warn_of_early_expiry(floor..end, &self.cursor, &self.info, cx);
             }
             self.discard(floor..end, Removal::Expired, cx);
         }
         more
-    }
-
-    /// Warns of the undelivered entries among `expired` whose TTL has ended before their delivery time.
-    /// Their pages must be loaded.
-    ///
-    /// The TTL can be set or lowered after a delayed send, so the check of the send does not find them all.
-    fn warn_of_early_expiry(&self, expired: Range<u64>, cx: &mut Ctx) {
-        if !self.honors_delays() || self.info.is_compaction() {
-            return;
-        }
-        let (slot, mut next, mut early) = (self.slot(), expired.start, 0);
-        while let ordinal = cx.log.live_from(slot, next).start
-            && expired.contains(&ordinal)
-        {
-            let hints = cx.log.hints(slot, ordinal).unwrap_or_default();
-            if hints.deliver_at_ms >= Lifetime::of(&hints, &self.policy).ttl_ms
-                && let State::Unread | State::DeliveryDelay = self.cursor.state(ordinal)
-            {
-                early += 1;
-            }
-            next = ordinal + 1;
-        }
-        cx.warn(Warning::ExpiredBeforeDue, early, self.info.names());
     }
 
     /// Applies the maximum delivery lag. Held entries are checked if they are returned.
@@ -112,7 +91,7 @@ impl Subscription {
             self.cursor.state(ordinal),
             State::Unread | State::Replay | State::RedeliveryDelay | State::DeliveryDelay
         );
-        if !waits || self.timing(ordinal, cx) != Timing::Undeliverable(Undeliverable::Late) {
+        if !waits || self.timings().of(ordinal, cx) != Timing::Undeliverable(Undeliverable::Late) {
             return;
         }
         // If an entry left the view before the value that it replaces, that value would be the latest again.
@@ -137,7 +116,12 @@ impl Subscription {
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
             Undeliverable::Expired => {
-                self.warn_of_early_expiry(ordinal..ordinal + 1, cx);
+                self.timings().warn_of_early_expiry(
+                    ordinal..ordinal + 1,
+                    &self.cursor,
+                    &self.info,
+                    cx,
+                );
                 self.discard(ordinal..ordinal + 1, Removal::Expired, cx);
             }
             Undeliverable::OtherKey => self.skip_other_key(ordinal, cx),
@@ -168,6 +152,37 @@ impl Subscription {
         self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
         self.cursor.forget(ordinal..ordinal + 1);
         self.after_acks(cx);
+    }
+}
+
+impl Timings<'_> {
+    /// Warns of the undelivered entries among `expired` whose TTL has ended before their delivery time.
+    /// Their pages must be loaded.
+    ///
+    /// The TTL can be set or lowered after a delayed send, so the check of the send does not find them all.
+    fn warn_of_early_expiry(
+        &self,
+        expired: Range<u64>,
+        cursor: &Cursor,
+        info: &SubInfo,
+        cx: &mut Ctx,
+    ) {
+        if !self.honors_delays || info.is_compaction() {
+            return;
+        }
+        let (slot, mut next, mut early) = (self.slot, expired.start, 0);
+        while let ordinal = cx.log.live_from(slot, next).start
+            && expired.contains(&ordinal)
+        {
+            let hints = cx.log.hints(slot, ordinal).unwrap_or_default();
+            if hints.deliver_at_ms >= Lifetime::of(&hints, self.policy).ttl_ms
+                && let State::Unread | State::DeliveryDelay = cursor.state(ordinal)
+            {
+                early += 1;
+            }
+            next = ordinal + 1;
+        }
+        cx.warn(Warning::ExpiredBeforeDue, early, info.names());
     }
 }
 

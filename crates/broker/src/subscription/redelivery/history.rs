@@ -10,6 +10,7 @@ use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
 use crate::ids::has_key_in;
 use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
+use crate::subscription::members::Members;
 
 /// A smaller difference between the clocks is not taken for a step.
 const CLOCK_STEP_MS: u64 = 1_000;
@@ -98,6 +99,15 @@ impl Redeliveries {
             .get(&ordinal)
             .map(|it| it.attempts)
             .unwrap_or_default()
+    }
+
+    /// Returns the redelivery count of an entry. A subscription that rewinds always reports 0.
+    #[inline]
+    pub(crate) fn count(&self, ordinal: u64, members: &Members) -> u32 {
+        match self.is_empty() || !members.reorders().nacks {
+            true => 0,
+            false => self.attempts(ordinal).nacks,
+        }
     }
 
     /// Returns the attempts that an entry has used, under whichever limit counts more.
@@ -227,7 +237,7 @@ impl Redeliveries {
         self.timers.arm(self.entries[&ordinal].due_ns, ordinal);
     }
 
-    pub(super) fn disarm(&mut self, ordinal: u64) {
+    pub(crate) fn disarm(&mut self, ordinal: u64) {
         if let Some(redelivery) = self.entries.get(&ordinal) {
             self.timers.disarm(redelivery.due_ns, ordinal);
         }

@@ -6,6 +6,7 @@ pub(super) mod delayed_index;
 mod errors;
 pub(super) mod expiry;
 pub(super) mod history;
+mod letters;
 pub(super) mod probation;
 pub(super) mod replay;
 mod status;
@@ -31,15 +32,6 @@ use crate::subscription::cursor::window::State;
 pub(crate) use history::{Redeliveries, Return};
 
 impl Subscription {
-    /// A subscription that rewinds always reports 0.
-    #[inline]
-    pub(in crate::subscription) fn redelivery_count(&self, ordinal: u64) -> u32 {
-        if self.redeliveries.is_empty() || !self.members.reorders().nacks {
-            return 0;
-        }
-        self.redeliveries.attempts(ordinal).nacks
-    }
-
     /// Takes an entry back, with the other chunks of its message. Ignored unless the consumer at `port` holds it.
     pub(in crate::subscription) fn nack(
         &mut self,
@@ -54,7 +46,7 @@ impl Subscription {
         if !self.members.reorders().nacks && matches!(why, Return::Nacked { .. }) {
             return self.nack_all(port, Received::ALL, cx);
         }
-        let chunks = self.chunks.entries_with(ordinal);
+        let chunks = self.per_entry.chunks.entries_with(ordinal);
         for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
             let exit = Exit::Return(why, Received::ALL);
             self.take_back(at..at + 1, Some(port), exit, cx);
@@ -85,7 +77,8 @@ impl Subscription {
     pub(in crate::subscription) fn rewind_from(&mut self, port: Port, first: u64, cx: &mut Ctx) {
         self.stats.next_read_epoch();
         self.stats.count_failed(1);
-        self.check_nack_policies(port, cx);
+        self.warnings
+            .check_nack_policies(&self.policy, port, &self.info, &self.members, cx);
         self.take_back(first..u64::MAX, None, Exit::REWIND, cx);
         self.wake_unblocked(cx);
         self.schedule(cx);
@@ -111,8 +104,8 @@ impl Subscription {
             // a nack. That returns all held entries, and not only the one that has failed, so the
             // limits on attempts do not apply to it.
             Some(policy) if self.members.reorders().nacks => {
-                let limits = self.deliveries.pools().limits(Some(port)).unwrap_or(policy);
-                self.redeliveries.check_limits(ordinal, why, limits)
+                let limits = self.pools.limits(Some(port)).unwrap_or(policy);
+                self.per_entry.history.check_limits(ordinal, why, limits)
             }
             _ => None,
         };
@@ -120,11 +113,15 @@ impl Subscription {
             // The entry is acked only once its copy is durable, which a flush of acks does not wait
             // for. This record keeps a crash in between from giving the entry another attempt.
             // For a chunked message it belongs to the first chunk, which dispatch reaches first.
-            let chunks = self.chunks.entries_with(ordinal).unwrap_or_default();
+            let chunks = self
+                .per_entry
+                .chunks
+                .entries_with(ordinal)
+                .unwrap_or_default();
             let first = chunks.first().copied().unwrap_or(ordinal);
             // Without a policy the entry is discarded at once, so there is no copy to wait for.
             if self.policy.dead_letter.is_some() {
-                self.redeliveries.set_dead(first, reason);
+                self.per_entry.history.set_dead(first, reason);
             } else {
                 self.warnings.warn_of_reject(messages, &self.info, cx);
             }
@@ -134,7 +131,7 @@ impl Subscription {
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);
         }
-        self.redeliveries.on_retry(ordinal);
+        self.per_entry.history.on_retry(ordinal);
         cx.metrics.count(match why {
             Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
             Return::Released | Return::Postponed { .. } => Counter::AgainReleased,
@@ -146,7 +143,7 @@ impl Subscription {
         }
         let own = cx.consumers[port].backoff();
         let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
-        let history = &mut self.redeliveries;
+        let history = &mut self.per_entry.history;
         let waits = match why {
             Return::Nacked { delay_ns } => history.nack(ordinal, delay_ns, backoff, cx.now),
             Return::Postponed { delay_ns } => history.postpone(ordinal, delay_ns, backoff, cx.now),
@@ -164,7 +161,7 @@ impl Subscription {
         self.store_attempts(ordinal, cx);
         // The entry may have passed its deadline while it was held. The sweep for deadlines skips
         // held entries and does not return to them, so it is checked here.
-        if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
+        if let Timing::Undeliverable(why) = self.timings().of(ordinal, cx) {
             self.discard_undeliverable(ordinal, why, cx);
         }
     }
@@ -172,39 +169,28 @@ impl Subscription {
     /// Makes an entry wait for the delay in its history, which it has from another chunk or from the log.
     pub(in crate::subscription) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
         self.unlist(log, ordinal, self.cursor.state(ordinal));
-        self.redeliveries.arm(ordinal);
+        self.per_entry.history.arm(ordinal);
         self.cursor.set_state(ordinal, State::RedeliveryDelay);
         self.update_key(log, ordinal, Some(Wait::Delay));
     }
 
     /// Queues the entries whose redelivery delay ends by `until_ns`.
     pub(in crate::subscription) fn release_redeliveries(&mut self, until_ns: u64, log: &Log) {
-        while let Some(ordinal) = self.redeliveries.pop_due(until_ns) {
+        while let Some(ordinal) = self.per_entry.history.pop_due(until_ns) {
             self.queue_replay(log, ordinal);
         }
     }
 
-    pub(in crate::subscription) fn cancel_redelivery(&mut self, log: &Log, ordinal: u64) {
-        self.redeliveries.disarm(ordinal);
-        self.update_key(log, ordinal, None);
-    }
-
     /// Queues an entry for delivery ahead of the unread ones.
     pub(in crate::subscription) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
-        self.mark_for_replay(ordinal);
-        self.update_key(log, ordinal, Some(Wait::Replay));
-    }
-
-    /// Like [`Subscription::queue_replay`], for a caller that tells the key order itself.
-    #[inline]
-    pub(in crate::subscription) fn mark_for_replay(&mut self, ordinal: u64) {
         self.cursor.set_state(ordinal, State::Replay);
         self.replay.insert(ordinal);
+        self.update_key(log, ordinal, Some(Wait::Replay));
     }
 
     pub(in crate::subscription) fn cancel_replay(&mut self, log: &Log, ordinal: u64) {
         self.replay.remove(ordinal);
-        self.chunks.remove(ordinal);
+        self.per_entry.chunks.remove(ordinal);
         if self.reads.forget_unreadable(ordinal) {
             // Later chunks may have been waiting for this entry.
             self.retry_unreadable(log);
@@ -214,6 +200,8 @@ impl Subscription {
 
     /// Counts the entries in [`State::Replay`], including parked ones.
     pub(in crate::subscription) fn replay_entries(&self) -> u64 {
-        self.replay.entries() + self.chunks.parked() + self.reads.unreadable_count() as u64
+        self.replay.entries()
+            + self.per_entry.chunks.parked()
+            + self.reads.unreadable_count() as u64
     }
 }

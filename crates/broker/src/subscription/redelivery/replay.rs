@@ -3,6 +3,7 @@
 use pelton_ordered::OrderedMap;
 
 use crate::selector::Selector;
+use crate::subscription::cursor::Cursor;
 
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
@@ -25,6 +26,12 @@ impl Replay {
         self.ranges
             .first_key_value()
             .map(|(&start, &end)| (start, end))
+    }
+
+    /// Returns the first ordinal that is unread or due for redelivery.
+    pub(crate) fn first_waiting(&self, cursor: &Cursor) -> u64 {
+        let first = self.first().map_or(u64::MAX, |(first, _)| first);
+        cursor.first_unread().min(first)
     }
 
     /// Iterates in ascending order.

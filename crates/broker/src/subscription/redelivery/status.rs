@@ -12,7 +12,7 @@ use crate::subscription::observe::running::Jobs;
 impl Subscription {
     pub(crate) fn read_backlog(&self, from: Option<Position>, most: u32, cx: &mut Ctx) -> Entries {
         let mut entries = self.as_view().read_kept(from, most, &mut cx.log);
-        let jobs = Jobs::new(&self.cursor, self.deliveries.pools()).all();
+        let jobs = Jobs::new(&self.cursor, &self.pools).all();
         for run in &entries.runs {
             let ordinals = run.first_ordinal..run.first_ordinal + u64::from(run.count);
             entries
@@ -26,7 +26,13 @@ impl Subscription {
         let mut consumer = None;
         let state = match self.cursor.state(ordinal) {
             // A pool also holds the entries that none of its workers has taken yet.
-            State::Held(port) if self.deliveries.has_started(ordinal, Some(Received::ALL)) => {
+            State::Held(port)
+                if self.per_entry.deliveries.has_started(
+                    ordinal,
+                    Some(Received::ALL),
+                    &self.pools,
+                ) =>
+            {
                 consumer = Some(cx.consumers[port].name().to_owned());
                 "delivered"
             }
@@ -37,10 +43,14 @@ impl Subscription {
             State::Committing | State::Acked => "committing",
             State::Damaged => "damaged",
         };
-        let error = self.redeliveries.errors().and_then(|it| it.get(ordinal));
+        let error = self
+            .per_entry
+            .history
+            .errors()
+            .and_then(|it| it.get(ordinal));
         let due_ms = match self.cursor.state(ordinal) {
             State::RedeliveryDelay => {
-                (self.redeliveries.due_ns(ordinal)).map(|it| cx.now.wall_ms_at(it))
+                (self.per_entry.history.due_ns(ordinal)).map(|it| cx.now.wall_ms_at(it))
             }
             State::DeliveryDelay | State::Unread | State::Replay => cx
                 .log
@@ -55,7 +65,7 @@ impl Subscription {
             started_unix_ms: job.map(|it| cx.now.wall_ms_at(it.0)),
             due_unix_ms: due_ms.filter(|&it| it > 0),
             consumer,
-            attempts: self.redeliveries.used_attempts(ordinal),
+            attempts: self.per_entry.history.used_attempts(ordinal),
             error: error.map(str::to_owned),
         }
     }

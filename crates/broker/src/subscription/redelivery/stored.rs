@@ -3,6 +3,7 @@
 use pelton_metrics::Warning;
 use pelton_storage::{CursorState, Running};
 
+use super::probation::Probation;
 use crate::api::Chunk;
 use crate::context::Ctx;
 use crate::subscription::Subscription;
@@ -15,7 +16,10 @@ impl Subscription {
         let has_policy = self.policy.dead_letter.is_some();
         if self.info.is_stored()
             && !self.seeks.is_pending()
-            && let Some(attempts) = self.redeliveries.attempts_to_store(ordinal, has_policy)
+            && let Some(attempts) = self
+                .per_entry
+                .history
+                .attempts_to_store(ordinal, has_policy)
         {
             if !cx.log.can_record_attempts() {
                 // A log that has failed or is closing stores no acks either, and reports that itself.
@@ -55,7 +59,7 @@ impl Subscription {
                 attempts.nacks = attempts.nacks.saturating_add(1);
                 attempts.deliveries = attempts.deliveries.saturating_add(1);
             }
-            self.redeliveries.restore(ordinal, attempts, cx.now);
+            self.per_entry.history.restore(ordinal, attempts, cx.now);
             if running != Running::Unrecorded {
                 self.store_attempts(ordinal, cx);
             }
@@ -66,22 +70,25 @@ impl Subscription {
                 suspects_end.get_or_insert(0);
             }
         }
-        self.begin_probation(suspects_end, cx);
+        let end = cx.log.end(self.slot());
+        if self.policy.limits_attempts() && self.floor() < end {
+            self.probation = Some(Box::new(Probation::new(end, suspects_end, cx.now.mono_ns)));
+        }
     }
 
     /// Erases the attempts after a seek, except for the crashes of the entries that are to come again.
     /// A program that seeks at each start could otherwise never find the entry that crashes it.
     pub(in crate::subscription) fn reset_attempts(&mut self, cx: &mut Ctx) {
-        let before = std::mem::take(&mut self.redeliveries);
+        let before = std::mem::take(&mut self.per_entry.history);
         for (ordinal, attempts) in before.crashes_from(self.floor()) {
-            self.redeliveries.restore(ordinal, attempts, cx.now);
+            self.per_entry.history.restore(ordinal, attempts, cx.now);
             self.store_attempts(ordinal, cx);
         }
     }
 
     /// Corrects the delays and their records if the wall clock has stepped.
     pub(in crate::subscription) fn follow_wall_clock(&mut self, cx: &mut Ctx) {
-        for ordinal in self.redeliveries.follow_wall_clock(cx.now) {
+        for ordinal in self.per_entry.history.follow_wall_clock(cx.now) {
             self.store_attempts(ordinal, cx);
         }
     }
@@ -94,18 +101,18 @@ impl Subscription {
         chunk: Option<Chunk>,
         cx: &mut Ctx,
     ) -> bool {
-        let Some(reason) = self.redeliveries.attempts(ordinal).dead else {
+        let Some(reason) = self.per_entry.history.attempts(ordinal).dead else {
             return false;
         };
         if self.policy.dead_letter.is_none() {
             // The policy was removed meanwhile, so the entry has nowhere to go but to a consumer.
-            self.redeliveries.clear_dead(ordinal);
+            self.per_entry.history.clear_dead(ordinal);
             self.store_attempts(ordinal, cx);
             return false;
         }
         if let Some(chunk) = chunk {
             // The later chunks then find their message dead, and are not delivered either.
-            self.chunks.add(chunk, ordinal);
+            self.per_entry.chunks.add(chunk, ordinal);
         }
         self.dead_letter(ordinal, reason, cx);
         true
@@ -118,7 +125,8 @@ impl Subscription {
     pub(in crate::subscription) fn resume_delay(&mut self, ordinal: u64, cx: &mut Ctx) -> bool {
         self.follow_wall_clock(cx);
         let waits = self
-            .redeliveries
+            .per_entry
+            .history
             .take_restored_delay(ordinal, cx.now.mono_ns);
         if waits {
             self.join_redelivery_delay(ordinal, &cx.log);

@@ -25,20 +25,38 @@ impl Subscription {
     ) {
         let (ordinal, now_ns) = (delivery.ordinal, cx.now.mono_ns);
         let (window, consumer) = (self.cursor.window(), &mut cx.consumers[port]);
-        let is_current = || self.deliveries.is_current(delivery, consumer, window);
+        let is_current = || {
+            self.per_entry
+                .deliveries
+                .is_current(delivery, consumer, window)
+        };
         let nacked = |delay_ns| Return::Nacked { delay_ns };
         match op {
             DeliveryOp::Start => {
                 let (all, id) = (self.members.ports(), self.info.id);
-                if let Some(due_ns) = self.deliveries.start(delivery, consumer, window, now_ns) {
+                if let Some(due_ns) = self
+                    .per_entry
+                    .deliveries
+                    .start(delivery, consumer, window, now_ns)
+                {
                     self.wakeup.advance_timer(id, due_ns, &mut cx.scheduler);
                 }
-                self.deliveries
+                self.per_entry
+                    .deliveries
                     .watch_for_stall(port, all, id, &mut self.wakeup, cx);
             }
             DeliveryOp::Extend(_) if !is_current() => {}
-            DeliveryOp::Extend(ms) => self.deliveries.extend(delivery, consumer, ms, now_ns),
-            DeliveryOp::IgnoredDelay => self.check_option(SubscribeOption::NackDelay, port, cx),
+            DeliveryOp::Extend(ms) => self
+                .per_entry
+                .deliveries
+                .extend(delivery, consumer, ms, now_ns),
+            DeliveryOp::IgnoredDelay => self.warnings.check_option(
+                SubscribeOption::NackDelay,
+                port,
+                &self.info,
+                &self.members,
+                cx,
+            ),
             _ if !is_current() => cx.metrics.count(Counter::NacksNotHeld),
             DeliveryOp::Nack => self.nack(port, ordinal, nacked(None), cx),
             DeliveryOp::NackLater(ms) => {
@@ -55,7 +73,7 @@ impl Subscription {
                     DeliveryOp::Unstarted(messages) => messages,
                     _ => u32::MAX,
                 };
-                let chunks = self.chunks.entries_with(ordinal);
+                let chunks = self.per_entry.chunks.entries_with(ordinal);
                 for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
                     let part = Messages(unstarted.into());
                     let whole = cx.log.messages(self.slot(), at);
@@ -64,7 +82,7 @@ impl Subscription {
                         true => Unstarted::Whole(messages, bytes),
                         false => Unstarted::Part(part.min(messages)),
                     };
-                    self.deliveries.pools_mut().refund(port, at, unstarted);
+                    self.pools.refund(port, at, unstarted);
                     unstarted.refund_key(at, &mut self.selector, now_ns);
                 }
                 self.nack(port, ordinal, Return::Unreceived, cx)
@@ -82,27 +100,31 @@ impl Subscription {
     pub(crate) fn nack_timed_out(&mut self, cx: &mut Ctx) {
         let (now_ns, mut hung) = (cx.now.mono_ns, Vec::new());
         for _ in 0..TIMED_OUT_MAX {
-            let Some((ordinal, number)) = self.deliveries.pop_timed_out(now_ns) else {
+            let Some((ordinal, number)) = self.per_entry.deliveries.pop_timed_out(now_ns) else {
                 break;
             };
             if let State::Held(port) = self.cursor.state(ordinal) {
                 let excused_until_ns = cx.consumers[port].excused_until_ns();
                 if now_ns < excused_until_ns {
-                    self.deliveries.excuse(ordinal, number, excused_until_ns);
+                    self.per_entry
+                        .deliveries
+                        .excuse(ordinal, number, excused_until_ns);
                     continue;
                 }
                 if cx.consumers[port].seems_hung(number, now_ns) && !hung.contains(&port) {
                     hung.push(port);
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
-                self.deliveries.pools_mut().abort(
+                self.pools.abort(
                     ordinal..ordinal + 1,
                     Interruption::TimedOut,
                     &mut self.selector,
                     cx,
                 );
                 if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {
-                    self.redeliveries.set_error(ordinal, "the job timed out");
+                    self.per_entry
+                        .history
+                        .set_error(ordinal, "the job timed out");
                 }
                 cx.consumers[port].account().mark_timed_out(number);
                 self.nack(port, ordinal, Return::Nacked { delay_ns: None }, cx);
@@ -120,7 +142,9 @@ impl Subscription {
 
     /// Brings the time of the next stall up to date.
     pub(crate) fn update_stall(&mut self, cx: &Ctx) {
-        self.deliveries.update_stall(self.members.ports(), cx);
+        self.per_entry
+            .deliveries
+            .update_stall(self.members.ports(), cx);
     }
 
     /// Gives the work of a consumer that hangs to the others, until it receives again. Its prefetched
@@ -136,8 +160,9 @@ impl Subscription {
                 (self.cursor.window()).find(next..u64::MAX, |it| it == State::Held(port))
         {
             next = ordinal + 1;
-            let chunks = self.chunks.entries_with(ordinal);
-            let has_started = |&at: &u64| self.deliveries.has_started(at, None);
+            let chunks = self.per_entry.chunks.entries_with(ordinal);
+            let has_started =
+                |&at: &u64| self.per_entry.deliveries.has_started(at, None, &self.pools);
             if !chunks
                 .as_deref()
                 .unwrap_or(&[ordinal])

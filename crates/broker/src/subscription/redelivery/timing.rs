@@ -3,10 +3,11 @@
 //! Only the log's index is consulted, so the decision costs no permits or reads.
 
 use pelton_flow::expires_ms;
-use pelton_storage::{Hints, Log};
+use pelton_storage::{Hints, Log, TopicSlot};
 
 use crate::api::Policy;
 use crate::context::Ctx;
+use crate::keys::KeyRange;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::key_shared::hash_of;
 
@@ -94,30 +95,58 @@ impl Subscription {
             has_times || self.selector.reader_ranges().is_some() || self.compactor.is_some();
     }
 
-    pub(in crate::subscription) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {
-        if !self.is_timed {
-            return Timing::Due;
+    #[inline]
+    pub(in crate::subscription) fn timings(&self) -> Timings<'_> {
+        Timings {
+            is_timed: self.is_timed,
+            honors_delays: self.honors_delays(),
+            slot: self.slot(),
+            policy: &self.policy,
+            ranges: self.selector.reader_ranges(),
         }
+    }
+}
+
+/// The settings of a subscription that decide the [`Timing`] of its entries.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::subscription) struct Timings<'a> {
+    is_timed: bool,
+    pub(super) honors_delays: bool,
+    pub(super) slot: TopicSlot,
+    pub(super) policy: &'a Policy,
+    /// The keys of a reader that wants only some.
+    ranges: Option<&'a [KeyRange]>,
+}
+
+impl Timings<'_> {
+    #[inline]
+    pub(in crate::subscription) fn of(&self, ordinal: u64, cx: &Ctx) -> Timing {
+        match self.is_timed {
+            true => self.look_up(ordinal, cx),
+            false => Timing::Due,
+        }
+    }
+
+    fn look_up(&self, ordinal: u64, cx: &Ctx) -> Timing {
         // Dispatch loads the page of an entry before it acts on the answer.
-        let Some(hints) = cx.log.hints(self.slot(), ordinal) else {
+        let Some(hints) = cx.log.hints(self.slot, ordinal) else {
             return Timing::Due;
         };
         if self.is_other_key(ordinal, &cx.log) {
             return Timing::Undeliverable(Undeliverable::OtherKey);
         }
-        Timing::of(&hints, &self.policy, cx.now.wall_ms, self.honors_delays())
+        Timing::of(&hints, self.policy, cx.now.wall_ms, self.honors_delays)
     }
 
     pub(in crate::subscription) fn is_early(&self, ordinal: u64, cx: &Ctx) -> bool {
-        matches!(self.timing(ordinal, cx), Timing::NotBefore(_))
+        matches!(self.of(ordinal, cx), Timing::NotBefore(_))
     }
 
     /// Returns whether the consumer is a reader whose key ranges exclude the entry.
     #[inline]
     pub(in crate::subscription) fn is_other_key(&self, ordinal: u64, log: &Log) -> bool {
-        let ranges = self.selector.reader_ranges();
-        ranges.is_some_and(|ranges| {
-            let hash = hash_of(log, self.slot(), ordinal);
+        self.ranges.is_some_and(|ranges| {
+            let hash = hash_of(log, self.slot, ordinal);
             !ranges.iter().any(|range| range.contains(hash))
         })
     }
@@ -125,7 +154,7 @@ impl Subscription {
     /// Counts up to `most` consecutive due entries, given that the one at `first` is due.
     #[inline(never)]
     pub(in crate::subscription) fn due_run(&self, first: u64, most: u64, cx: &Ctx) -> u64 {
-        let is_due = |at: &u64| self.timing(first + at, cx) == Timing::Due;
+        let is_due = |at: &u64| self.of(first + at, cx) == Timing::Due;
         1 + (1..most).take_while(is_due).count() as u64
     }
 }

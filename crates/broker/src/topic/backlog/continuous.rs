@@ -113,7 +113,7 @@ impl Topic {
     fn free_superseded(&self, view: SubId, end: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
         let (slot, now_ns) = (self.info.slot, cx.now.mono_ns);
         let (bytes, topic_end) = (cx.log.occupied_bytes(slot), cx.log.end(slot));
-        let sweeps = subs[view].sweeps_mut();
+        let sweeps = subs[view].compactor_mut().sweeps_mut();
         let (gain_divisor, Some(next)) = (sweeps.gain_divisor(), sweeps.resume(bytes, now_ns))
         else {
             return;
@@ -127,7 +127,10 @@ impl Topic {
             overhead: Overhead::Nominal,
         };
         let step = sweep.step(self, next, subs, cx);
-        let (sweeps, size) = (subs[view].sweeps_mut(), cx.log.occupied_bytes(slot));
+        let (sweeps, size) = (
+            subs[view].compactor_mut().sweeps_mut(),
+            cx.log.occupied_bytes(slot),
+        );
         match step.next {
             Some(next) => sweeps.pause_at(next),
             None => sweeps.finish(step.is_held, (size, topic_end), now_ns),

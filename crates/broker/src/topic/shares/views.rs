@@ -155,7 +155,7 @@ impl Topic {
         }
         cx.log.end_buffer(self.info.slot);
         let view = self.view_id(subs);
-        subs[view].sweeps_mut().request_thorough();
+        subs[view].compactor_mut().sweeps_mut().request_thorough();
         subs[view].request_step(cx);
     }
 }

@@ -146,14 +146,15 @@ impl Subscription {
         cause: &DeadEntry,
         cx: &mut Ctx,
     ) {
-        if let Some(entries) = self.chunks.mark_dead(key, cause, cx.now.mono_ns) {
+        if let Some(entries) = self.per_entry.chunks.mark_dead(key, cause, cx.now.mono_ns) {
             for ordinal in entries {
                 self.withdraw(ordinal, cx);
             }
             self.wake_unblocked(cx);
             self.arm_timer(cx);
         }
-        self.chunks
+        self.per_entry
+            .chunks
             .copy_if_final(key, &self.info, self.cursor.window(), cx);
     }
 
@@ -169,7 +170,7 @@ impl Subscription {
 
     /// Counts a chunk that needs no further copying, and acks the message after the last one.
     pub(in crate::subscription) fn on_chunk_copied(&mut self, key: MessageKey, cx: &mut Ctx) {
-        for ordinal in self.chunks.count_copied(key) {
+        for ordinal in self.per_entry.chunks.count_copied(key) {
             if self.cursor.state(ordinal) == State::DeadLettering {
                 self.discard(ordinal..ordinal + 1, Removal::DeadLettered, cx);
             }

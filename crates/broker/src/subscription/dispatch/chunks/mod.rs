@@ -14,10 +14,9 @@ mod messages;
 
 use pelton_metrics::{Counter, Warning};
 use pelton_ordered::{OrderedMap, OrderedSet};
-use pelton_storage::Log;
 
 use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
-use super::key_shared::hash_of;
+use super::backpressure::Backpressure;
 use super::{Candidate, OfferOutcome};
 use crate::api::{Chunk, SubscriptionKind};
 use crate::consumer::Consumer;
@@ -25,9 +24,9 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::scheduler::DueQueue;
 use crate::selector::Selector;
-use crate::subscription::Subscription;
-use crate::subscription::cursor::window::State;
+use crate::subscription::cursor::window::{State, Window};
 use crate::subscription::redelivery::replay::Replay;
+use crate::subscription::{SubInfo, Subscription};
 
 /// The chunked messages of a subscription. `parked_by_owner` is the inverse of `parked`.
 #[derive(Debug, Default)]
@@ -38,13 +37,6 @@ pub(crate) struct Chunks {
     parked_by_owner: OrderedSet<(Port, u64)>,
     /// Dead letters that may still wait for chunks.
     rechecks: DueQueue,
-}
-
-/// The result of releasing a held chunk.
-struct Released {
-    was_uncapped: bool,
-    /// Whether its hash may now go to another consumer.
-    frees_key: bool,
 }
 
 impl Chunks {
@@ -147,7 +139,8 @@ impl Chunks {
 
     /// Records a delivery. On a Key_Shared subscription, the chunk's hash stays with the consumer
     /// until the message is complete. Returns whether the chunk is free of the unacked limits.
-    fn hold(
+    #[cold]
+    pub(super) fn hold(
         &mut self,
         chunk: Chunk,
         ordinal: u64,
@@ -171,22 +164,39 @@ impl Chunks {
     }
 
     /// Undoes [`Self::hold`], if the entry is a chunk.
-    fn release(&mut self, ordinal: u64, selector: &mut Selector) -> Option<Released> {
-        let (key, was_uncapped) = self.messages.release(ordinal)?;
-        let mut frees_key = false;
-        if let Some(hash) = self
-            .messages
-            .get_mut(key)
-            .and_then(|it| it.bound_hash.take())
+    #[cold]
+    #[inline(never)]
+    pub(super) fn release(
+        &mut self,
+        ordinal: u64,
+        holder: &mut Consumer,
+        selector: &mut Selector,
+        backpressure: &mut Backpressure,
+    ) {
+        let Some((key, was_uncapped)) = self.messages.release(ordinal) else {
+            return;
+        };
+        if was_uncapped {
+            backpressure.recap(holder);
+        }
+        if let Some(hash) = (self.messages.get_mut(key)).and_then(|it| it.bound_hash.take())
             && let Selector::KeyShared(order) = selector
         {
+            // The hash may now go to another consumer.
             order.unbind(hash);
-            frees_key = true;
+            backpressure.request_pass();
         }
-        Some(Released {
-            was_uncapped,
-            frees_key,
-        })
+    }
+
+    /// Warns if all that is left of a terminated topic are messages that lack their last chunk.
+    pub(crate) fn warn_if_missing(&self, window: &Window, info: &SubInfo, cx: &mut Ctx) {
+        let (chunks, end) = (
+            self.messages.unfinished_entries(),
+            cx.log.end(info.topic.slot),
+        );
+        if chunks > 0 && window.unacked(end).flatten().nth(chunks as usize).is_none() {
+            cx.warn(Warning::ChunksMissing, 1, info.names());
+        }
     }
 }
 
@@ -210,44 +220,26 @@ impl Subscription {
         if chunk.id > 0 && self.reads.first_unreadable().is_some_and(|it| it < ordinal) {
             return Some(self.wait_for_retry(&cx.log, ordinal, cx.now.mono_ns));
         }
-        let (key, message) = self.chunks.find(chunk, ordinal)?;
+        let (key, message) = self.per_entry.chunks.find(chunk, ordinal)?;
         let (first, holder) = (message.entries().next()?, message.holder());
         let is_live = matches!(message.fate, Fate::Live);
-        self.redeliveries.inherit(ordinal, first);
+        self.per_entry.history.inherit(ordinal, first);
         if !is_live {
-            self.chunks.add(chunk, ordinal);
+            self.per_entry.chunks.add(chunk, ordinal);
             self.withdraw(ordinal, cx);
-            self.chunks
+            self.per_entry
+                .chunks
                 .copy_if_final(key, &self.info, self.cursor.window(), cx);
             return Some(OfferOutcome::Parked);
         }
         if self.cursor.state(first) == State::RedeliveryDelay {
-            self.chunks.add(chunk, ordinal);
+            self.per_entry.chunks.add(chunk, ordinal);
             self.join_redelivery_delay(ordinal, &cx.log);
             return Some(OfferOutcome::Parked);
         }
         let owner = holder.filter(|_| self.members.kind() == SubscriptionKind::Shared)?;
-        (owner != port || self.chunks.follows_parked(ordinal, owner))
+        (owner != port || self.per_entry.chunks.follows_parked(ordinal, owner))
             .then_some(OfferOutcome::ChunkOf(owner))
-    }
-
-    /// Warns if all that is left of a terminated topic are messages that lack their last chunk.
-    pub(in crate::subscription) fn warn_of_missing_chunks(&self, cx: &mut Ctx) {
-        let (chunks, end) = (
-            self.chunks.messages.unfinished_entries() as usize,
-            cx.log.end(self.slot()),
-        );
-        if chunks > 0
-            && self
-                .cursor
-                .window()
-                .unacked(end)
-                .flatten()
-                .nth(chunks)
-                .is_none()
-        {
-            cx.warn(Warning::ChunksMissing, 1, self.info.names());
-        }
     }
 
     /// Returns whether a chunk's owner can have it now, and parks the chunk if not.
@@ -258,7 +250,10 @@ impl Subscription {
         owner: Port,
         cx: &mut Ctx,
     ) -> bool {
-        if !self.chunks.follows_parked(candidate.ordinal, owner)
+        if !self
+            .per_entry
+            .chunks
+            .follows_parked(candidate.ordinal, owner)
             && cx
                 .consumers
                 .get_mut(owner)
@@ -266,50 +261,10 @@ impl Subscription {
         {
             return true;
         }
-        self.pass_over(candidate);
+        candidate.pass_over(&mut self.cursor, &mut self.replay);
         self.cursor.set_state(candidate.ordinal, State::Replay);
-        self.chunks.park(candidate.ordinal, owner);
+        self.per_entry.chunks.park(candidate.ordinal, owner);
         cx.metrics.count(Counter::PlanReturned);
         false
-    }
-
-    /// Records that `consumer` holds a chunk. Returns true if that is free of the unacked limits.
-    #[cold]
-    pub(in crate::subscription) fn on_chunk_delivered(
-        &mut self,
-        chunk: Chunk,
-        ordinal: u64,
-        consumer: &mut Consumer,
-        log: &Log,
-    ) -> bool {
-        let port = consumer.port();
-        let hash = || hash_of(log, self.info.topic.slot, ordinal);
-        let is_uncapped = self
-            .chunks
-            .hold(chunk, ordinal, port, &mut self.selector, hash);
-        if is_uncapped {
-            self.backpressure.add_uncapped(consumer);
-        }
-        self.chunks.unpark_first(port, &mut self.replay);
-        is_uncapped
-    }
-
-    /// Prepares the release of a held entry, if it is a chunk.
-    #[cold]
-    #[inline(never)]
-    pub(in crate::subscription) fn on_chunk_released(
-        &mut self,
-        ordinal: u64,
-        holder: &mut Consumer,
-    ) {
-        let Some(released) = self.chunks.release(ordinal, &mut self.selector) else {
-            return;
-        };
-        if released.was_uncapped {
-            self.backpressure.recap(holder);
-        }
-        if released.frees_key {
-            self.backpressure.request_pass();
-        }
     }
 }

@@ -149,7 +149,7 @@ impl KeyedPass<'_> {
         if self.is_unloaded(ordinal) {
             return Served::OnDisk;
         }
-        if !self.sub.chunks.is_empty() {
+        if !self.sub.per_entry.chunks.is_empty() {
             self.protect_chunks(port);
         }
         match self.sub.offer(job, port, 1, self.pass, self.cx) {
@@ -160,7 +160,7 @@ impl KeyedPass<'_> {
                     port: port.0,
                     messages,
                     bytes,
-                    is_part: self.sub.chunks.is_part(ordinal),
+                    is_part: self.sub.per_entry.chunks.is_part(ordinal),
                 };
                 let keyed = self.pool();
                 keyed.queues.start(turn, offered);
@@ -194,7 +194,7 @@ impl KeyedPass<'_> {
             self.pool().queues.drop_first(turn.key);
             return false;
         }
-        match self.sub.timing(job.ordinal, self.cx) {
+        match self.sub.timings().of(job.ordinal, self.cx) {
             Timing::Undeliverable(why) => self.sub.discard_undeliverable(job.ordinal, why, self.cx),
             // The clock was set back since the job became due. The next scan sets the timer.
             Timing::NotBefore(_) => {
@@ -232,11 +232,11 @@ impl KeyedPass<'_> {
     /// will never come.
     #[cold]
     fn protect_chunks(&mut self, port: Port) {
-        let stored_ms = self
-            .cx
-            .log
-            .publish_ms(self.sub.slot(), self.sub.first_waiting());
-        if let Some(pool) = self.sub.deliveries.pools_mut().get_mut(port) {
+        let stored_ms = self.cx.log.publish_ms(
+            self.sub.slot(),
+            self.sub.replay.first_waiting(&self.sub.cursor),
+        );
+        if let Some(pool) = self.sub.pools.get_mut(port) {
             pool.set_oldest_waiting(stored_ms.unwrap_or(0));
         }
     }

@@ -32,7 +32,10 @@ impl KeyedPass<'_> {
     pub(super) fn read(&mut self, ordinal: u64) {
         self.begin_wait();
         if self.is_unloaded(ordinal) {
-            return self.sub.await_page(ordinal, false, self.cx);
+            return self
+                .sub
+                .reads
+                .await_page(ordinal, false, &self.sub.info, self.cx);
         }
         if self.is_out_of_buffers || self.is_being_read(ordinal) {
             return;

@@ -29,7 +29,9 @@ impl KeyedPass<'_> {
         while scanned < SCANNED_MAX {
             let next = self.next_unscanned(ready_end);
             if let Some(ordinal) = next.filter(|&it| self.is_unloaded(it)) {
-                self.sub.await_page(ordinal, true, self.cx);
+                self.sub
+                    .reads
+                    .await_page(ordinal, true, &self.sub.info, self.cx);
                 return self.begin_wait();
             }
             let due = self.due_before(next.unwrap_or(ready_end));
@@ -76,7 +78,7 @@ impl KeyedPass<'_> {
     #[inline(always)]
     fn scan_entry(&mut self, ordinal: u64, end: u64) -> u64 {
         if self.sub.is_timed {
-            if let Timing::Undeliverable(why) = self.sub.timing(ordinal, self.cx) {
+            if let Timing::Undeliverable(why) = self.sub.timings().of(ordinal, self.cx) {
                 self.sub.discard_undeliverable(ordinal, why, self.cx);
                 return UPDATE_COST;
             }
@@ -114,8 +116,9 @@ impl KeyedPass<'_> {
         let due_ms = self.sub.delayed.next_due_ms()?;
         let stored_ms = self.cx.log.publish_ms(self.sub.slot(), next);
         let until_ms = due_ms.min(self.cx.now.wall_ms);
-        self.sub
-            .next_due_group(until_ms.min(stored_ms.unwrap_or(u64::MAX)))
+        let honors_delays = self.sub.honors_delays();
+        (self.sub.delayed)
+            .next_due_group(until_ms.min(stored_ms.unwrap_or(u64::MAX)), honors_delays)
     }
 
     /// Queues the due jobs of a group. Returns how many it has examined, or `None` without a page.

@@ -61,9 +61,8 @@ impl Subscription {
             replay,
             delayed,
             drains,
-            chunks,
             lease_state,
-            deliveries,
+            pools,
             probation: _, // See `is_on_probation`.
             missed,
             questions,
@@ -80,7 +79,7 @@ impl Subscription {
             // See `LeaseState::on_atomic_write`.
             has_writes: _,
             // An entry that is due again is in `replay`. Key_Shared counts those that still wait.
-            redeliveries: _,
+            per_entry,
             // These concern entries that are not in the tail, or the passes that deliver them.
             reads: _,
             memory: _,
@@ -96,7 +95,7 @@ impl Subscription {
             warnings: _,
             properties: _,
         } = self;
-        let (ports, pools) = (members.ports(), deliveries.pools());
+        let (ports, chunks) = (members.ports(), &per_entry.chunks);
         let mut is_in_order = !self.seeks.is_pending()
             && !self.is_on_probation()
             // Only a pass can report or answer these.
@@ -136,7 +135,8 @@ impl Subscription {
             }
             Selector::KeyShared(order) => {
                 is_in_order &= order.in_delay() == 0 && drains.is_empty() && chunks.is_empty();
-                has_room &= ports.len() == 1 || self.look_ahead() >= LOOK_AHEAD_MIN;
+                has_room &=
+                    ports.len() == 1 || self.members.look_ahead(&self.policy) >= LOOK_AHEAD_MIN;
                 // Entries that a pass has only set aside for their owner can become unread again.
                 has_replay = (replay.first()).is_some_and(|(first, _)| {
                     lease_state.open.is_some() || first < lease_state.returned_end

@@ -14,6 +14,7 @@ use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::key_shared::hash_of;
+use crate::subscription::members::Members;
 
 /// Consumers take turns under leases only while each has this many permits. The terms end where the
 /// permits do, so with fewer the shard would have to widen them every few entries.
@@ -88,7 +89,7 @@ impl Subscription {
         };
         let pool_reader = self.open_leases(plan, &rules, cx);
         self.widen_terms(room, cx);
-        if let Some((pool, reader)) = self.deliveries.pools_mut().lessee().zip(pool_reader) {
+        if let Some((pool, reader)) = self.pools.lessee().zip(pool_reader) {
             pool.start_lease(reader, cx);
         }
         true
@@ -117,13 +118,13 @@ impl Subscription {
         tail: &TailView,
         cx: &Ctx,
     ) -> Result<(), ReceiveFallback> {
-        let first = self.first_waiting();
+        let first = self.replay.first_waiting(&self.cursor);
         let later = self.cursor.window().end().saturating_sub(first);
         let is_next = first >= tail.first.max(cx.log.unpacked_start(self.slot()))
             && match self.selector {
                 Selector::KeyShared(_) => later <= EXAMINED_MAX,
                 // A backlog is cheaper to deliver in the runs of a pass than one entry a turn.
-                _ if self.takes_turns(ports) => {
+                _ if self.selector.takes_turns(ports, &self.members) => {
                     later == 0 && first >= cx.log.ready_end(self.slot())
                 }
                 _ => later == 0,
@@ -132,7 +133,7 @@ impl Subscription {
             let consumer = &cx.consumers[port];
             consumer.listed() && consumer.account().available() >= TURN_PERMITS_MIN
         };
-        let pools = self.deliveries.pools();
+        let pools = &self.pools;
         let can_expire =
             || tail.credit.takes_deadlines || self.policy.restrictions().max_age_ms != 0;
         // The workers of a pool sleep on cells, and check neither a watermark nor rates nor times.
@@ -146,30 +147,19 @@ impl Subscription {
             Err(ReceiveFallback::Consumer)
         } else if !is_next || self.cursor.partials_from(first + later).next().is_some() {
             Err(ReceiveFallback::Order)
-        } else if self.takes_turns(ports) && !ports.iter().all(has_permits) {
+        } else if self.selector.takes_turns(ports, &self.members) && !ports.iter().all(has_permits)
+        {
             Err(ReceiveFallback::Limit)
         } else {
             Ok(())
         }
     }
 
-    /// Returns whether a pass would choose another consumer than the first of `ports` for some
-    /// entries. A sole consumer of the best priority level has to yield when it lacks permits.
-    fn takes_turns(&self, ports: &[Port]) -> bool {
-        matches!(self.selector, Selector::Shared(_)) && ports.len().max(self.ports().len()) > 1
-    }
-
-    /// Returns the first ordinal that is unread or due for redelivery.
-    pub(in crate::subscription) fn first_waiting(&self) -> u64 {
-        let first_replay = self.replay.first().map_or(u64::MAX, |(first, _)| first);
-        self.cursor.first_unread().min(first_replay)
-    }
-
     fn plan_leases(&self, ports: &[Port], cx: &Ctx) -> Option<Plan> {
-        let start = self.first_waiting();
+        let start = self.replay.first_waiting(&self.cursor);
         let filters: Vec<(Port, Filter)> = match &self.selector {
             Selector::KeyShared(order) => return self.plan_by_key(order, ports, cx),
-            Selector::Shared(rotation) if self.takes_turns(ports) => {
+            Selector::Shared(rotation) if self.selector.takes_turns(ports, &self.members) => {
                 // The consumer that a pass would pick next gets the next entry.
                 let (queue, consumers) = (rotation.best_level(), ports.len() as u32);
                 let turns = (start..).map(|ordinal| (ordinal % u64::from(consumers)) as u32);
@@ -194,7 +184,10 @@ impl Subscription {
     /// than with others, so each starts at its own first waiting entry. That works only if none has
     /// received a later one, and every hash has an owner.
     fn plan_by_key(&self, order: &KeyOrder, ports: &[Port], cx: &Ctx) -> Option<Plan> {
-        let (first, ranges) = (self.first_waiting(), order.owners().ranges());
+        let (first, ranges) = (
+            self.replay.first_waiting(&self.cursor),
+            order.owners().ranges(),
+        );
         let front = self.cursor.window().end().max(first);
         // No entry has the hash 0.
         let unowned = (ranges.iter()).try_fold(1, |next, (range, _)| {
@@ -241,7 +234,7 @@ impl Subscription {
     /// Returns the reader of a pool, whose workers must not see it before it has terms.
     fn open_leases(&mut self, plan: Plan, rules: &LeaseRules, cx: &mut Ctx) -> Option<LeaseReader> {
         let mut pool_reader = None;
-        let first = self.first_waiting();
+        let first = self.replay.first_waiting(&self.cursor);
         while let Some((ordinal, _)) = self.replay.first() {
             self.cancel_replay(&cx.log, ordinal);
             self.cursor.set_state(ordinal, State::Unread);
@@ -262,7 +255,7 @@ impl Subscription {
             let rules = LeaseRules { filter, ..*rules };
             let reader = cx.log.grant_lease(self.slot(), start, rules);
             let (lease, consumer) = (Arc::clone(reader.lease()), consumer.id());
-            if self.deliveries.pools().is_empty() {
+            if self.pools.is_empty() {
                 let reader = Box::new(reader);
                 cx.effects.push_back(Effect::Lease { consumer, reader });
             } else {
@@ -294,5 +287,13 @@ impl Subscription {
         leases.update_kept_from(self.slot(), &cx.log);
         self.lease_state.open = Some(leases);
         pool_reader
+    }
+}
+
+impl Selector {
+    /// Returns whether a pass would choose another consumer than the first of `ports` for some
+    /// entries. A sole consumer of the best priority level has to yield when it lacks permits.
+    fn takes_turns(&self, ports: &[Port], members: &Members) -> bool {
+        matches!(self, Selector::Shared(_)) && ports.len().max(members.ports().len()) > 1
     }
 }

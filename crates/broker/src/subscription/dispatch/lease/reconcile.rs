@@ -100,12 +100,7 @@ impl Subscription {
             // A sole consumer has taken everything before its cursor.
             let taken = each[0].reconciled..each[0].observed;
             self.hold_all(&mut each[0], cx);
-            if let Some(tick_ns) = self
-                .deliveries
-                .pools_mut()
-                .lessee()
-                .and_then(|it| it.on_taken(taken, cx))
-            {
+            if let Some(tick_ns) = self.pools.lessee().and_then(|it| it.on_taken(taken, cx)) {
                 self.wakeup
                     .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
             }
@@ -305,18 +300,18 @@ impl Subscription {
         if self.rate.is_limited() {
             release_tokens(self.info.id, leases.spent, cx);
         }
-        if let Some(pool) = self.deliveries.pools_mut().lessee() {
+        if let Some(pool) = self.pools.lessee() {
             pool.end_lease(cx);
         }
         // Delay the next grant if these leases did not pay for themselves.
-        if !leases.each[0].lease.rules().is_plain() || !self.deliveries.pools().is_empty() {
+        if !leases.each[0].lease.rules().is_plain() || !self.pools.is_empty() {
             let taken = sum_taken(&leases.each).entries;
             self.lease_state.back_off(
                 taken.saturating_sub(LEFT_BEHIND_COST * leases.left_behind),
                 cx.now.mono_ns.saturating_sub(leases.granted_ns),
             );
         }
-        if !self.deliveries.pools().is_empty() && leases.each[0].need == Need::Pass {
+        if !self.pools.is_empty() && leases.each[0].need == Need::Pass {
             // The workers have met a batch or a burst, and more are likely to follow.
             self.lease_state.passes_left = BACKOFF_MAX;
         }

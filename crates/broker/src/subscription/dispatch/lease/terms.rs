@@ -127,7 +127,11 @@ impl Subscription {
         let share = room.zip(room, |all, _| divide(all, u64::div_ceil, lessees));
         let minus = |all, part| divide(all, u64::saturating_sub, part);
         let mut free = (leases.each.iter()).fold(room, |free, it| free.zip(it.room(), minus));
-        let end = leases.end(|| self.look_ahead(), &self.backpressure, cx);
+        let end = leases.end(
+            || self.members.look_ahead(&self.policy),
+            &self.backpressure,
+            cx,
+        );
         let tails = cx.scheduler.tails.listed().len();
         for lessee in &leases.each {
             let (consumer, old) = (&cx.consumers[lessee.port], lessee.lease.terms().load());

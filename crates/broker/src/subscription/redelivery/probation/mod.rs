@@ -15,15 +15,13 @@
 
 mod search;
 
-use std::ops::Range;
-
 use pelton_storage::{Running, Ticket};
 
-use self::search::{Record, Search, Step, Suspect};
+use self::search::{Search, Step, Suspect};
 use crate::api::{Reason, Why};
+use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
-use crate::ids::Port;
 use crate::subscription::cursor::window::State;
 use crate::subscription::{SubInfo, Subscription};
 
@@ -61,6 +59,18 @@ pub(crate) enum Clearance {
 }
 
 impl Probation {
+    /// Starts the probation after a restart, for the entries before `end`. With `suspects_end`, an
+    /// earlier crash is still unexplained.
+    pub(super) fn new(end: u64, suspects_end: Option<u64>, now_ns: u64) -> Probation {
+        Probation {
+            search: suspects_end
+                .map_or_else(Search::without_crash, |it| Search::after_crash(end, it)),
+            since_ns: now_ns,
+            written: Written::Nothing,
+            is_suspended: false,
+        }
+    }
+
     pub(crate) fn next_deadline_ns(&self) -> Option<u64> {
         self.search.next_deadline_ns()
     }
@@ -88,6 +98,28 @@ impl Probation {
         self.search.on_seek();
     }
 
+    /// Returns whether an entry that waits for its delivery may be the cause of a crash, given the
+    /// `first` of those. An entry that is held or delayed keeps the probation, but holds up no other.
+    pub(crate) fn is_searching(&self, first: u64) -> bool {
+        !self.is_suspended && self.search.continues_from(first)
+    }
+
+    /// Returns whether a consumer has to ask for more after a run of `entries`, because it has got its
+    /// share or all of the `recorded` ones. Other limits can split a share into several runs.
+    pub(crate) fn count_share(&self, consumer: &mut Consumer, entries: u32, recorded: u32) -> bool {
+        let given = consumer.count_recorded(entries);
+        entries == recorded || self.search.share() <= u64::from(given)
+    }
+
+    /// `first` is as for [`Probation::is_searching`].
+    pub(crate) fn reason(&self, first: u64, info: &SubInfo, cx: &Ctx) -> Option<Reason> {
+        let suspect = (self.search.suspect()).and_then(|it| cx.log.position(info.topic.slot, it));
+        let waits = self.is_searching(first)
+            || self.next_deadline_ns().is_some()
+            || cx.scheduler.awaiting_commit.contains(&info.id);
+        waits.then(|| cx.now.reason(self.since_ns, Why::CrashRecovery { suspect }))
+    }
+
     /// Returns whether the last record would survive a crash. If not, its commit schedules a pass.
     ///
     /// Nothing waits for a log that cannot take records: on a full disk, deliveries are what frees it.
@@ -105,31 +137,11 @@ impl Probation {
 }
 
 impl Subscription {
-    /// Starts the probation after a restart. With `suspects_end`, an earlier crash is still unexplained.
-    pub(super) fn begin_probation(&mut self, suspects_end: Option<u64>, cx: &Ctx) {
-        let end = cx.log.end(self.slot());
-        if self.policy.limits_attempts() && self.floor() < end {
-            self.probation = Some(Box::new(Probation {
-                search: suspects_end
-                    .map_or_else(Search::without_crash, |it| Search::after_crash(end, it)),
-                since_ns: cx.now.mono_ns,
-                written: Written::Nothing,
-                is_suspended: false,
-            }));
-        }
-    }
-
-    /// Returns whether an entry that waits for its delivery may be the cause of a crash. An entry that is
-    /// held or delayed keeps the probation, but holds up no other.
-    pub(in crate::subscription) fn is_searching(&self) -> bool {
-        (self.probation.as_ref())
-            .is_some_and(|it| !it.is_suspended && it.search.continues_from(self.first_waiting()))
-    }
-
     /// Returns whether deliveries need a [`Clearance`].
     pub(in crate::subscription) fn is_on_probation(&self) -> bool {
         self.probation.as_ref().is_some_and(|it| {
-            (!it.is_suspended && it.written != Written::Stored) || self.is_searching()
+            (!it.is_suspended && it.written != Written::Stored)
+                || it.is_searching(self.replay.first_waiting(&self.cursor))
         })
     }
 
@@ -139,11 +151,11 @@ impl Subscription {
     /// that waits for its delivery time or a retry is no reason for one: it could keep the search alive, with
     /// a new end after each restart, for months.
     pub(in crate::subscription) fn store_search(&mut self, cx: &mut Ctx) {
-        let first = self.first_waiting();
+        let first = self.replay.first_waiting(&self.cursor);
         if (self.probation.as_ref()).is_some_and(|it| it.search.continues_from(first))
-            && self.redeliveries.attempts(first).running == Running::Unrecorded
+            && self.per_entry.history.attempts(first).running == Running::Unrecorded
         {
-            self.redeliveries.set_running(first, Running::InGroup);
+            self.per_entry.history.set_running(first, Running::InGroup);
             self.store_attempts(first, cx);
         }
     }
@@ -160,7 +172,7 @@ impl Subscription {
             _ => Suspect::Gone,
         };
         if let Some(record) = probation.search.update(suspect, cx.now.mono_ns) {
-            self.store_record(&mut probation, record, cx);
+            self.store_running(&mut probation, &[record.ordinal], record.running, cx);
         }
         probation.poll_commit(&self.info, cx);
         // Consumers that need no clearance have nothing written for them, but their acks do as well.
@@ -176,13 +188,8 @@ impl Subscription {
         self.arm_timer(cx);
     }
 
-    /// If the entry has been acked, that ack takes the place of the record.
-    fn store_record(&mut self, probation: &mut Probation, record: Record, cx: &mut Ctx) {
-        let unacked = Some(record.ordinal).filter(|&it| self.cursor.state(it) != State::Acked);
-        self.store_running(probation, unacked.as_slice(), record.running, cx);
-    }
-
-    /// Commits the state of these entries together with all acks so far.
+    /// Commits the state of these entries together with all acks so far. For an entry that has been
+    /// acked, that ack takes the place of the record.
     fn store_running(
         &mut self,
         probation: &mut Probation,
@@ -194,8 +201,10 @@ impl Subscription {
             .write_journal(self.info.topic.slot, self.info.key, &mut cx.log);
         self.cursor.clear_journal();
         for &ordinal in ordinals {
-            self.redeliveries.set_running(ordinal, running);
-            self.store_attempts(ordinal, cx);
+            if self.cursor.state(ordinal) != State::Acked {
+                self.per_entry.history.set_running(ordinal, running);
+                self.store_attempts(ordinal, cx);
+            }
         }
         probation.written = Written::Pending(self.cursor.ticket().unwrap_or_default());
         cx.log.commit_soon();
@@ -216,9 +225,8 @@ impl Subscription {
             if !probation.poll_commit(&self.info, cx) {
                 break Clearance::Wait;
             }
-            let entry = (ordinal, self.redeliveries.attempts(ordinal));
-            let limits =
-                (self.deliveries.pools().limits(None)).or(self.policy.dead_letter.as_ref());
+            let entry = (ordinal, self.per_entry.history.attempts(ordinal));
+            let limits = (self.pools.limits(None)).or(self.policy.dead_letter.as_ref());
             match (probation.search).step(entry, limits, &cx.isolation, cx.now.mono_ns) {
                 Step::Free if probation.written == Written::Nothing => {
                     // A run that writes nothing leaves the end of the previous run in place, so its
@@ -231,14 +239,16 @@ impl Subscription {
                 Step::Free => break Clearance::Free,
                 Step::Deliver(most) => {
                     let is_in_group =
-                        |&at: &u64| self.redeliveries.attempts(at).running == Running::InGroup;
+                        |&at: &u64| self.per_entry.history.attempts(at).running == Running::InGroup;
                     let later = self.selector.followers(ordinal, most - 1);
                     let later = later.into_iter().take_while(is_in_group);
                     break Clearance::Recorded(1 + later.count() as u32);
                 }
                 Step::Wait => break Clearance::Wait,
                 Step::Dead(reason) => break Clearance::Dead(reason),
-                Step::Store(record) => self.store_record(&mut probation, record, cx),
+                Step::Store(record) => {
+                    self.store_running(&mut probation, &[record.ordinal], record.running, cx)
+                }
                 Step::StoreGroup => self.store_group(&mut probation, ordinal, cx),
             }
         };
@@ -247,56 +257,24 @@ impl Subscription {
         clearance
     }
 
-    /// Returns whether a consumer has to ask for more after this run, because it has got its share or all
-    /// of the `recorded` entries. Other limits can split a share into several runs.
-    pub(in crate::subscription) fn count_share(
-        &self,
-        port: Port,
-        run: &Range<u64>,
-        recorded: u32,
-        cx: &mut Ctx,
-    ) -> bool {
-        let (entries, share) = (
-            run.end - run.start,
-            self.probation.as_ref().map(|it| it.search.share()),
-        );
-        let given = cx.consumers[port].count_recorded(entries as u32);
-        entries == u64::from(recorded) || share.is_none_or(|it| it <= u64::from(given))
-    }
-
     /// Records the entry `first` as running, with those that are likely to be delivered next.
     fn store_group(&mut self, probation: &mut Probation, first: u64, cx: &mut Ctx) {
         let consumers = self.members.attached(cx);
         let busy_ns = consumers.map(|it| it.account().notices().take_busy_ns());
-        let workers = self.ports().len() as u64 + self.deliveries.pools().extra_waiters();
+        let workers = self.ports().len() as u64 + self.pools.extra_waiters();
         let pace = (workers, busy_ns.max().unwrap_or(0));
         let followers = |count| self.selector.followers(first, count);
         let group = probation
             .search
             .next_group(first, pace, followers, |search, at| {
-                let attempts = self.redeliveries.attempts(at);
+                let attempts = self.per_entry.history.attempts(at);
                 matches!(self.cursor.state(at), State::Unread | State::Replay)
                     && attempts.running == Running::Unrecorded
                     && !search.is_suspect(attempts)
-                    && !self.redeliveries.is_withheld(at)
-                    && !self.is_early(at, cx)
+                    && !self.per_entry.history.is_withheld(at)
+                    && !self.timings().is_early(at, cx)
             });
         self.store_running(probation, &group, Running::InGroup, cx);
-    }
-
-    pub(in crate::subscription) fn probation_reason(&self, cx: &Ctx) -> Option<Reason> {
-        let probation = self
-            .probation
-            .as_ref()
-            .filter(|_| !self.ports().is_empty())?;
-        let suspect = (probation.search.suspect()).and_then(|it| cx.log.position(self.slot(), it));
-        let waits = self.is_searching()
-            || probation.next_deadline_ns().is_some()
-            || cx.scheduler.awaiting_commit.contains(&self.info.id);
-        waits.then(|| {
-            cx.now
-                .reason(probation.since_ns, Why::CrashRecovery { suspect })
-        })
     }
 }
 

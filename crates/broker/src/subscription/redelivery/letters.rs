@@ -1,0 +1,112 @@
+//! Builds the copies that go to a dead-letter topic, and explains why one is not stored.
+
+use pelton_storage::EntryBuf;
+
+use crate::api::{
+    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, Properties, Reason, Settings, Why,
+    push_property,
+};
+use crate::context::Ctx;
+use crate::dead_letter::DeadEntry;
+use crate::subscription::SubInfo;
+use crate::subscription::cursor::Cursor;
+use crate::subscription::cursor::window::State;
+use crate::subscription::dispatch::reads::read_failed;
+use crate::subscription::members::Members;
+use crate::subscription::per_entry::PerEntry;
+
+/// The parts of a subscription that describe its dead letters.
+pub(in crate::subscription) struct Letters<'a> {
+    pub(super) info: &'a SubInfo,
+    pub(super) policy: &'a Settings,
+    pub(super) members: &'a Members,
+    pub(super) cursor: &'a Cursor,
+    pub(super) per_entry: &'a PerEntry,
+}
+
+impl Letters<'_> {
+    /// Builds the copy, with properties that identify its origin.
+    pub(super) fn copy_of(&self, entry: &DeadEntry, block: &EntryBuf, at: u32) -> Letter {
+        let (ordinal, reason) = (entry.ordinal, entry.reason);
+        let (origin_topic, meta) = (&self.info.topic, block.meta(at));
+        let policy = self.policy.dead_letter_policy(&entry.policy);
+        let mut properties = Vec::new();
+        if let Some((chunk, copy)) = Chunk::at(block, at).zip(entry.chunk) {
+            let message = copy.name;
+            properties.extend(Chunk { message, ..chunk }.properties());
+        }
+        let mut add = |name, value: &str| push_property(&mut properties, name, value);
+        add("REAL_TOPIC", &origin_topic.name);
+        add("REAL_SUBSCRIPTION", &self.info.name);
+        let partition = origin_topic
+            .partition()
+            .map_or(-1, |(_, number)| i64::from(number));
+        let origin = format!("{}:{partition}", meta.position);
+        add("ORIGIN_MESSAGE_ID", &origin);
+        add("PELTON_REASON", reason.name());
+        let count = self.per_entry.history.count(ordinal, self.members);
+        add("PELTON_REDELIVERY_COUNT", &count.to_string());
+        let attempts = self.per_entry.history.final_attempts(ordinal, reason);
+        if attempts != count.saturating_add(1) {
+            add(ATTEMPTS_PROPERTY, &attempts.to_string());
+        }
+        if let Some(error) = self
+            .per_entry
+            .history
+            .errors()
+            .and_then(|it| it.get(ordinal))
+        {
+            add(ERROR_PROPERTY, error);
+        }
+        if let Some(mut set) = self.cursor.partial(ordinal).cloned() {
+            // The batch may have been thinned since its delivery.
+            if let Some(stored) = AckSet::of_letter(meta.messages, block.properties(at)) {
+                set.merge(stored.words());
+            }
+            set.push_to(&mut properties);
+        }
+        // The entry may be a dead letter itself. Its error and attempts would not match the new reason.
+        let own = Properties::of(block.properties(at));
+        for (name, value) in Vec::from_iter(own).into_iter().rev() {
+            if ![ERROR_PROPERTY, ATTEMPTS_PROPERTY].contains(&name)
+                && Properties::of(&properties).get(name).is_none()
+            {
+                push_property(&mut properties, name, value);
+            }
+        }
+        Letter {
+            topic: self.info.dead_letter_topic(self.policy, &entry.policy),
+            durability: origin_topic.durability,
+            initial_subscription: policy.initial_subscription.clone(),
+            messages: meta.messages,
+            key_hash: meta.key_hash,
+            properties,
+            body: block.body(at).to_vec(),
+            encoding: meta.encoding,
+        }
+    }
+
+    /// Describes the oldest copy that could not be read or appended.
+    pub(in crate::subscription) fn reason(&self, cx: &Ctx) -> Option<Reason> {
+        cx.dead_letters
+            .pending(self.info.id)
+            .filter(|(entry, _)| self.cursor.state(entry.ordinal) == State::DeadLettering)
+            .find_map(|(entry, failure)| {
+                let Some(failure) = failure else {
+                    return read_failed(entry.ordinal, self.info.topic.slot, cx);
+                };
+                let why = Why::DeadLetterBlocked {
+                    topic: self.info.dead_letter_topic(self.policy, &entry.policy),
+                    error: failure.error.clone(),
+                    attempt: failure.attempts,
+                    retry_in_ms: cx.now.ms_until(failure.retry_ns),
+                };
+                Some(cx.now.reason(failure.since_ns, why))
+            })
+            .or_else(|| {
+                self.per_entry
+                    .chunks
+                    .dead_letter_reason(|it| self.info.dead_letter_topic(self.policy, it), cx)
+            })
+    }
+}

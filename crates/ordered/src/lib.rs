@@ -17,6 +17,7 @@ mod chunks;
 mod entry;
 mod iter;
 mod map;
+mod ordinal_map;
 mod set;
 mod sort;
 
@@ -26,5 +27,6 @@ mod tests;
 pub use entry::{Entry, OccupiedEntry, VacantEntry};
 pub use iter::{IntoIter, IntoKeys, Iter, IterMut, Keys};
 pub use map::OrderedMap;
+pub use ordinal_map::{GROUP_ORDINALS, OrdinalMap};
 pub use set::OrderedSet;
 pub use sort::CompactSort;

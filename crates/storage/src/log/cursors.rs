@@ -77,6 +77,13 @@ impl Log {
         cursor.map_or(0, |it| it.bitmap_bytes() as u64)
     }
 
+    /// Returns the memory of the attempts that were recorded for a cursor's unacked entries.
+    #[must_use]
+    pub fn attempts_bytes(&self, slot: TopicSlot, sub: SubKey) -> u64 {
+        let cursor = self.topics.get(slot).and_then(|it| it.cursors().get(sub));
+        cursor.map_or(0, |it| it.attempts_bytes() as u64)
+    }
+
     /// Records acks and returns the ticket that makes them durable. They are committed with the
     /// next entries, after `ack_delay_ns`, or after [`Log::commit_soon`]. Those of a `Written` topic
     /// are then only written, and are synced within `ack_delay_ns` of this call.

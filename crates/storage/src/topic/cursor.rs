@@ -9,6 +9,7 @@ use crate::format::ack_set::{Fragment, RecoveredSet, merged};
 use crate::format::attempts::Attempts;
 use crate::position::Position;
 use crate::topic::BatchSlot;
+use crate::topic::attempts::AttemptsMap;
 use crate::topic::bitmap::Bitmap;
 use crate::topic::ledgers::LedgerList;
 use crate::topic::positions::Positions;
@@ -78,7 +79,7 @@ pub(crate) struct Cursor {
     acked: Bitmap,
     /// Ack sets of partly acked entries, by ordinal.
     partial: OrderedMap<u64, Box<[u64]>>,
-    attempts: OrderedMap<u64, Attempts>,
+    attempts: AttemptsMap,
     /// Its mark-delete record in the open batch.
     batch_slot: BatchSlot,
     /// The commit with its latest change.
@@ -182,7 +183,7 @@ impl Cursor {
             mark,
             acked: Bitmap::default(),
             partial: OrderedMap::new(),
-            attempts: OrderedMap::new(),
+            attempts: AttemptsMap::default(),
             batch_slot: BatchSlot::default(),
             ticket: Ticket(0),
             opened: false,
@@ -258,7 +259,7 @@ impl Cursor {
         self.mark = mark;
         self.acked = Bitmap::default();
         self.partial.clear();
-        self.attempts.clear();
+        self.attempts = AttemptsMap::default();
     }
 
     /// Acks part of an entry and returns its new ack set, or `None` if nothing changes. If the set
@@ -296,7 +297,7 @@ impl Cursor {
     }
 
     pub(crate) fn attempts_from(&self, from: u64) -> impl Iterator<Item = (u64, Attempts)> {
-        self.attempts.range(from..).map(|(&at, &it)| (at, it))
+        self.attempts.iter_from(from)
     }
 
     /// Returns the partly acked entries from `from` on.
@@ -312,7 +313,7 @@ impl Cursor {
             return;
         }
         remove_range(&mut self.partial, from, to);
-        remove_range(&mut self.attempts, from, to);
+        self.attempts.remove(from..to);
         self.acked.insert(from..to);
         let mark = self.acked.next_clear(self.mark);
         if mark > self.mark {
@@ -324,7 +325,7 @@ impl Cursor {
 
     fn drop_below_mark(&mut self) {
         remove_range(&mut self.partial, 0, self.mark);
-        remove_range(&mut self.attempts, 0, self.mark);
+        self.attempts.remove(0..self.mark);
         if !self.acked.is_empty() {
             self.acked.forget_below(self.mark);
         }
@@ -354,10 +355,14 @@ impl Cursor {
     pub(crate) fn bitmap_bytes(&self) -> usize {
         self.acked.bytes()
     }
+
+    pub(crate) fn attempts_bytes(&self) -> usize {
+        self.attempts.bytes()
+    }
 }
 
 /// Removes the keys `from..to` of a map that is mostly empty.
-fn remove_range<K: Ord + Copy, V>(map: &mut OrderedMap<K, V>, from: K, to: K) {
+pub(super) fn remove_range<K: Ord + Copy, V>(map: &mut OrderedMap<K, V>, from: K, to: K) {
     while !map.is_empty()
         && let Some((&key, _)) = map.range(from..to).next()
     {

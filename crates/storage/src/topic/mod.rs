@@ -1,5 +1,6 @@
 //! Per-topic state: entries in memory, the index of stored entries, cursors and producer sequences.
 
+mod attempts;
 pub(crate) mod bitmap;
 mod buffers;
 pub(crate) mod cursor;

@@ -5,6 +5,8 @@ use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
 
 /// The most that the tracking of one entry is taken to cost.
 const ENTRY_BYTES_MAX: u64 = 384;
+/// What a job of a keyed pool is taken to cost while it waits for a retry.
+const WAITING_JOB_BYTES: u64 = 64;
 /// The queues of a keyed pool may take this much however small the limit is.
 const QUEUE_BYTES_MIN: u64 = 8 << 10;
 
@@ -119,6 +121,12 @@ impl Tracking {
     /// Returns the bytes that the queues of a keyed pool may take.
     pub(crate) fn queue_bytes_max(&self, own: Charge) -> u64 {
         self.listed_max(own).max(self.free_queue_bytes())
+    }
+
+    /// Returns how many jobs without a key may wait for a retry in a keyed pool. They then take about
+    /// half of the memory at which a subscription is held, and leave the rest to the keys.
+    pub(crate) fn keyless_waiting_max(&self) -> u32 {
+        u32::try_from(self.limit / 4 / WAITING_JOB_BYTES).unwrap_or(u32::MAX)
     }
 
     /// Returns how much of the memory of such queues counts towards the limit.

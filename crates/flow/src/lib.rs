@@ -47,7 +47,7 @@ pub use judge::{
 };
 pub use lease_tokens::{LeaseTokens, Spent};
 pub use limiter::{Allowance, Limiter, PassOutcome, Reservation, Terms};
-pub use notices::{FinalCounts, Notices, Received};
+pub use notices::{FinalCounts, Notices, Question, Received};
 pub use permits::{AVAILABLE_MAX, Account, AckSender, Grant, Granter, Permits, Stopwatch};
 pub use picker::{Picker, Stretch};
 pub use rate::{DispatchRate, Limits, PublishRate, Rate, is_exempt};

@@ -30,8 +30,10 @@ pub struct Notices {
     /// See [`Notices::report_busy`].
     busy_us: AtomicU32,
     refuses_acks: AtomicBool,
-    /// One more than the argument of the last [`Notices::confirm_drained`], or 0.
+    /// The [number](Question::number) of the last [`Notices::confirm_drained`], or 0.
     drained: AtomicU64,
+    /// The calls of [`Notices::renew_question`].
+    renewals: AtomicU64,
     removed: OnceBox<Queue<Removed>>,
     final_counts: OnceLock<FinalCounts>,
 }
@@ -52,6 +54,15 @@ pub(crate) struct Removed {
     /// Whether they were cancelled, and must not be received. Otherwise they have expired, or were evicted
     /// or trimmed, and are missed if the consumer skips them.
     pub(crate) is_cancelled: bool,
+}
+
+/// A consumer's question whether anything is ready for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Question {
+    /// The messages that it has received.
+    pub received: u64,
+    /// It grows with those, and with each [renewal](Notices::renew_question).
+    pub(crate) number: u64,
 }
 
 /// The deliveries that an application has taken from its consumer's queue.
@@ -197,15 +208,28 @@ impl Notices {
         received < self.copied.load(Ordering::Acquire)
     }
 
-    /// Tells the consumer that nothing is ready for it after the `delivered` messages. The caller must wake it.
-    pub fn confirm_drained(&self, delivered: u64) {
-        self.drained.store(delivered + 1, Ordering::Release);
+    /// Returns the question to ask by a consumer that has found nothing after `received` messages.
+    #[must_use]
+    pub fn question(&self, received: u64) -> Question {
+        let number = received + self.renewals.load(Ordering::Acquire) + 1;
+        Question { received, number }
+    }
+
+    /// Makes the answers so far obsolete. A worker of a pool calls this after it has settled a job,
+    /// because the next entry may have waited for that. Another worker may have asked meanwhile.
+    pub fn renew_question(&self) {
+        self.renewals.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Tells the consumer that nothing is ready for it. The caller must wake it.
+    pub fn confirm_drained(&self, question: Question) {
+        self.drained.fetch_max(question.number, Ordering::AcqRel);
     }
 
     /// Returns whether the shard has confirmed that nothing follows the `received` messages.
     #[must_use]
     pub fn is_drained(&self, received: u64) -> bool {
-        self.drained.load(Ordering::Acquire) == received + 1
+        self.drained.load(Ordering::Acquire) == self.question(received).number
     }
 
     /// Announces that entries were removed while the consumer held them.

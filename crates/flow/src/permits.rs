@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::Messages;
 use crate::acks::AckCounter;
 use crate::counted::Counted;
-use crate::notices::{Notices, Removed};
+use crate::notices::{Notices, Question, Removed};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use crate::timings::{Timing, Timings};
 
@@ -49,7 +49,7 @@ struct Asked(AtomicU64);
 struct Offered {
     /// See [`AckSender::offered`].
     messages: AtomicU64,
-    /// One more than the highest argument of [`AckSender::ask_once`] whose question has been sent.
+    /// The number of the last question that [`AckSender::ask_once`] has sent, or 0.
     questioned: AtomicU64,
     has_had_question: AtomicBool,
 }
@@ -256,12 +256,14 @@ impl AckSender {
 
     /// Calls `send`, unless a worker of the pool has asked what follows `received` messages. A question counts
     /// only once it is sent, so a worker that is preempted before that holds up no other.
-    pub fn ask_once(&self, received: u64, send: impl FnOnce()) {
-        let offered = &self.0.offered;
-        if offered.questioned.load(Ordering::Acquire) <= received {
+    pub fn ask_once(&self, received: u64, send: impl FnOnce(Question)) {
+        let (offered, question) = (&self.0.offered, self.0.notices.question(received));
+        if offered.questioned.load(Ordering::Acquire) < question.number {
             offered.has_had_question.swap(true, Ordering::AcqRel);
-            send();
-            offered.questioned.fetch_max(received + 1, Ordering::AcqRel);
+            send(question);
+            offered
+                .questioned
+                .fetch_max(question.number, Ordering::AcqRel);
         }
     }
 

@@ -151,6 +151,14 @@ impl TokenBucket {
         self.ready_at_ns(self.capacity())
     }
 
+    /// Lowers the balance of a full bucket, so that it is full again at `full_at_ns`.
+    pub fn drain_until(&mut self, full_at_ns: u64) {
+        if let Some(rate) = self.rate {
+            let missing = level_of(rate.tokens, full_at_ns.saturating_sub(self.refilled_ns));
+            self.level = self.level.saturating_sub(missing);
+        }
+    }
+
     /// Caps the balance at `tokens`, which may be negative.
     pub fn lower_to(&mut self, now_ns: u64, tokens: i64) {
         self.advance(now_ns);

@@ -232,4 +232,25 @@ warnings! {
     }
     /// A compaction threshold was turned off, or has no effect. Counts how often this was found.
     ViewNotCompacted = "view_not_compacted" {}
+    /// A subscription gets no new entries, because too many wait for a retry. Counts how often it began
+    /// to wait, not messages.
+    RetriesFull = "retries_full" {
+        text: "starts no new job, because those that are postponed or in backoff fill the memory \
+            that tracks them",
+        remedy: "send long waits as delayed messages, or raise the memory limit",
+    }
+    /// Later jobs of a keyed pool wait in the topic, because keys that cannot go on fill its memory. Counts how
+    /// often it began to wait, not messages.
+    KeyQueuesFull = "key_queues_full" {
+        text: "starts no job of a further key, because waiting jobs, and keys that have yet to regain \
+            their key_rate, fill the memory for keys",
+        remedy: "add partitions on other shards, or raise the memory limit",
+    }
+    /// Threads that hang in jobs have all places of a key. Counts how often this was found, which is once
+    /// a minute while it lasts.
+    KeyHung = "key_hung" {
+        text: "starts no job of a key, because threads hang in all of its places, in jobs that have \
+            timed out or were cancelled",
+        remedy: "give the calls in those jobs a timeout of their own, and restart the workers",
+    }
 }

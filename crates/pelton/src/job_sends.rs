@@ -1,8 +1,9 @@
-//! Tells the pool of a job in which send that job waits.
+//! Tells the workers of a job in which send that job waits, and whether the engine has refused one.
 //!
 //! A job sends through handles that know nothing of it. So a worker names itself in a thread-local
 //! while its code runs, and a send looks there when it is about to wait. The shard can then tell
-//! jobs that wait for their own topic from jobs that are slow.
+//! jobs that wait for their own topic from jobs that are slow. A send that fails looks there too,
+//! because the error that the job then returns can be of any type and have any text.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ struct Watched {
     watches: Box<[JobWatch]>,
     engine_id: u32,
     is_waiting: bool,
+    on_refusal: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Watched {
@@ -38,11 +40,17 @@ impl Drop for Watched {
 pub(crate) struct JobSends(Option<Watched>);
 
 impl JobSends {
-    pub(crate) fn new(watches: Box<[JobWatch]>, engine_id: u32) -> JobSends {
+    /// `on_refusal` is called by [`note_refusal`].
+    pub(crate) fn new(
+        watches: Box<[JobWatch]>,
+        engine_id: u32,
+        on_refusal: impl Fn() + Send + Sync + 'static,
+    ) -> JobSends {
         JobSends(Some(Watched {
             watches,
             engine_id,
             is_waiting: false,
+            on_refusal: Box::new(on_refusal),
         }))
     }
 
@@ -80,6 +88,13 @@ pub(crate) fn begin_wait(engine_id: u32, producer: &Arc<ProducerSignal>) {
 /// Must follow each blocking wait.
 pub(crate) fn end_wait() {
     with_worker(|current| current.iter_mut().for_each(Watched::end_wait));
+}
+
+/// Records that the job on this thread, if there is one, has learned that an engine could not store a
+/// message, for lack of room or because of a failure of its own.
+#[cold]
+pub(crate) fn note_refusal() {
+    with_worker(|current| current.iter().for_each(|it| (it.on_refusal)()));
 }
 
 /// Returns whether this thread is running a worker.

@@ -10,9 +10,9 @@ pub(crate) use pelton_shard::broker::storage::{
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, Author, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp,
-    Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin, JobRules,
-    KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer,
-    OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId,
+    Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin,
+    JobRules, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered,
+    Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId,
     Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe,
     SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome,
     WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,

@@ -3,6 +3,7 @@
 mod ack_set;
 mod chunk;
 mod chunk_progress;
+mod delay;
 mod event;
 mod fast_path;
 mod keyed_pool;
@@ -33,6 +34,7 @@ mod write;
 pub use ack_set::*;
 pub use chunk::CHUNK_PROPERTY;
 pub use chunk_progress::*;
+pub use delay::Delay;
 pub use event::*;
 pub use fast_path::*;
 pub use keyed_pool::*;

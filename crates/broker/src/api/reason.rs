@@ -466,6 +466,20 @@ pub enum Why {
         /// The bytes of the shard's entries that are not synced.
         unsynced_bytes: u64,
     },
+    /// Entries that wait for a retry have filled the memory for tracking, so only retries are delivered.
+    #[non_exhaustive]
+    RetriesFull {
+        /// The number of those entries.
+        entries: u64,
+    },
+    /// The keys of a keyed pool have filled their memory, so later jobs wait in the topic.
+    #[non_exhaustive]
+    KeyQueuesFull {
+        /// The jobs in the keys' queues.
+        jobs: u64,
+        /// The keys without a job, which are remembered until the burst of their `key_rate` is full again.
+        resting_keys: u64,
+    },
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -799,6 +813,14 @@ impl fmt::Display for Why {
             Why::WorkersHung { consumer, workers } => write!(
                 f,
                 "{workers} worker(s) of pool {consumer:?} have not returned from a job that has timed out or was cancelled"
+            ),
+            Why::RetriesFull { entries } => write!(
+                f,
+                "{entries} entries that are postponed or in backoff fill the memory for tracking, so no new one starts; send long waits as delayed messages, or raise the memory limit"
+            ),
+            Why::KeyQueuesFull { jobs, resting_keys } => write!(
+                f,
+                "{jobs} queued jobs, and {resting_keys} keys that still have to regain their key_rate, fill the memory for keys, so later jobs wait in the topic; add partitions on other shards, or raise the memory limit"
             ),
             Why::WorkersStopped { consumer } => write!(f, "pool {consumer:?} is stopped"),
             Why::JobRunning {

@@ -1,9 +1,9 @@
 //! Every kind of ack and nack.
 
-use pelton_flow::Received;
+use pelton_flow::{Question, Received};
 use pelton_storage::Position;
 
-use super::SubmittedWrite;
+use super::{Delay, SubmittedWrite};
 
 /// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
 /// so that a lane item stays small.
@@ -42,9 +42,9 @@ pub enum Settlement {
     Redeliver(Received),
     /// Like [`Settlement::Redeliver`], except that the consumer keeps the entries before this one.
     RewindFrom(Position),
-    /// Settles nothing, but asks whether anything is ready for a consumer that has received this many
-    /// messages. The answer is a delivery, or else a [confirmation](pelton_flow::Notices::confirm_drained).
-    AskIfDrained(u64),
+    /// Settles nothing, but asks whether anything is ready for a consumer. The answer is a delivery, or
+    /// else a [confirmation](pelton_flow::Notices::confirm_drained).
+    AskIfDrained(Question),
     /// Acks deliveries of any consumers together with sends. Its sender is [`crate::ConsumerId::NOBODY`].
     Write(SubmittedWrite),
     /// Settles nothing, but says why a delivery has failed, for the [`crate::ERROR_PROPERTY`] of its dead
@@ -93,14 +93,14 @@ impl DeliveryId {
 pub enum DeliveryOp {
     /// The application has received the entry, which starts its [timeout](crate::Delays::ack_timeout_ms).
     Start,
-    /// Keeps the entry from timing out for this many milliseconds.
-    Extend(u32),
+    /// Keeps the entry from timing out for this long.
+    Extend(Delay),
     /// See [`Settlement::Nack`].
     Nack,
-    /// Like [`DeliveryOp::Nack`], after this many milliseconds from when the shard receives it.
-    NackLater(u32),
-    /// Redelivers the entry after this many milliseconds, which uses no attempt.
-    Postpone(u32),
+    /// Like [`DeliveryOp::Nack`], after this delay from when the shard receives it.
+    NackLater(Delay),
+    /// Redelivers the entry after this delay, which uses no attempt.
+    Postpone(Delay),
     /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
     NackForRewind,
     /// Reports that a [`DeliveryOp::NackForRewind`] was meant to have a delay.
@@ -158,11 +158,11 @@ impl Settlement {
     #[inline(always)]
     pub fn lengthen_delay(&mut self, extra: impl FnOnce() -> u32) {
         if let Self::OfDelivery {
-            op: DeliveryOp::NackLater(ms @ 1..) | DeliveryOp::Postpone(ms @ 1..),
+            op: DeliveryOp::NackLater(delay @ Delay(1..)) | DeliveryOp::Postpone(delay @ Delay(1..)),
             ..
         } = self
         {
-            *ms = ms.saturating_add(extra());
+            *delay = Delay::from_ms(delay.as_ms().saturating_add(extra().into()));
         }
     }
 

@@ -188,7 +188,7 @@ impl Broker {
             Settlement::Nack(position) => {
                 subs.nack(consumer, position, Return::Nacked { delay_ns: None }, cx);
             }
-            Settlement::AskIfDrained(received) => subs.ask_if_drained(consumer, received, cx),
+            Settlement::AskIfDrained(question) => subs.ask_if_drained(consumer, question, cx),
             Settlement::Write(ref write) => self.on_write(write),
             Settlement::NoteError(ref note) => subs.note_error(consumer, note.0, &note.1, cx),
             Settlement::NackAll => subs.nack_all(consumer, Received::ALL, cx),

@@ -19,7 +19,7 @@ mod tree;
 #[cfg(test)]
 mod order_model;
 
-pub(crate) use fair::{KeyId, KeyQueues, KeyReport, KeyWait, Line, Offered, Turn};
+pub(crate) use fair::{JobWait, KeyId, KeyQueues, KeyReport, KeyWait, Line, Offered, Turn};
 pub use hash::{
     Murmur3, key_hash, murmur3_32, narrow_hash, stored_hash, stored_unkeyed_hash, unkeyed_hash,
 };

@@ -62,6 +62,8 @@ pub(crate) struct Scan {
     pub(crate) next: u64,
     /// Whether the scan has stopped because the queues have filled their memory.
     pub(crate) is_full: bool,
+    /// Whether that has been reported since the scan last reached the end of the topic.
+    pub(crate) has_warned: bool,
     /// No entry before this ordinal is unread, except for those in `due`.
     read: u64,
     /// The delayed entries that became unread again. If they moved `read` back, it would have to

@@ -1,5 +1,6 @@
 //! The consumers of a subscription, and the type that the first of them has set.
 
+use super::pool::Pools;
 use crate::api::{Policy, Subscribe, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -50,6 +51,11 @@ impl Members {
     /// Returns whether every consumer is a handle of the library, to which a pass runs no user code.
     pub(crate) fn has_only_handles(&self, cx: &Ctx) -> bool {
         self.attached(cx).all(|it| it.is_handle())
+    }
+
+    /// Returns whether every consumer is a pool without keys.
+    pub(super) fn are_plain_pools(&self, pools: &Pools) -> bool {
+        self.kind == SubscriptionKind::Shared && self.ports.len() == pools.len()
     }
 
     /// Returns the least [`Consumer::entries_per_turn`], or 0 if there are too many consumers to check

@@ -81,19 +81,17 @@ impl Subscription {
         let (port, is_first) = (Port(request.slot), self.ports().is_empty());
         if is_first {
             self.retry_unreadable(&cx.log);
-            self.selector = self.info.topic.new_selector(&request, &self.policy);
-            self.per_entry.on_selector(&self.selector);
-            if self.selector.reader_ranges().is_some() {
-                self.set_timed(true);
-            }
             self.members.set_type(&request);
             self.compacted = request.read_compacted.then(Box::<Compacted>::default);
             if !self.members.reorders().nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.
-                self.release_redeliveries(u64::MAX, &cx.log);
+                self.release_redeliveries(u64::MAX, cx);
                 self.per_entry.history.end_restored_delays();
             }
-            self.index_waiting_keys(&cx.log);
+            self.set_selector(self.info.topic.new_selector(&request, &self.policy), cx);
+            if self.selector.reader_ranges().is_some() {
+                self.set_timed(true);
+            }
         }
         self.selector.assign_keys(&request, &self.info.topic.name)?;
         if let Some(probation) = self.probation.as_mut().filter(|_| is_first) {
@@ -126,6 +124,11 @@ impl Subscription {
             self.pools.add(*pool, port, cx);
         }
         self.members.add(port);
+        self.replay
+            .set_turns(self.members.are_plain_pools(&self.pools));
+        if self.release.is_behind() {
+            self.release_redeliveries(cx.now.mono_ns, cx);
+        }
         if self.ports().len() == 2 {
             // Until now, nobody could have taken over from the first consumer.
             let (all, id) = (self.members.ports(), self.info.id);
@@ -165,6 +168,9 @@ impl Subscription {
         if is_last {
             self.stats.interrupt(Wait::NoConsumer, cx.now.mono_ns);
             self.replay_left_behind(&cx.log);
+        } else {
+            self.replay
+                .set_turns(self.members.are_plain_pools(&self.pools));
         }
         self.selector.remove(port, &mut cx.consumers[port]);
         self.per_entry.chunks.unpark_all(port, &mut self.replay);
@@ -179,6 +185,9 @@ impl Subscription {
         let balanced = self.stats.end_attachment(&consumer, is_last);
         consumer.close();
         if is_last {
+            if let Some(probation) = &mut self.probation {
+                probation.on_closed(self.selector.first_unblocked(&self.replay, &self.cursor));
+            }
             if let Some(pool) = self.selector.keyed_pool_mut() {
                 pool.restart();
                 self.cursor.set_spread(0);
@@ -210,8 +219,8 @@ impl Subscription {
         }
     }
 
-    /// Gives the keys or the active role of a consumer that holds nothing to the others, as if it had
-    /// closed. Nobody else can own fixed key ranges, and the other types need no change.
+    /// Gives the keys or the active role of a consumer that holds nothing, or of a stopped pool, to
+    /// the others, as if it had closed. Nobody else can own fixed key ranges, and the other types need no change.
     pub(super) fn suspend_consumer(&mut self, port: Port, cx: &mut Ctx) {
         let consumer = &mut cx.consumers[port];
         match &mut self.selector {

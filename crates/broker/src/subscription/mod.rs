@@ -64,6 +64,7 @@ use self::observe::warnings::{Warnings, warn_of_discarded_backlog};
 use self::per_entry::PerEntry;
 use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::probation::Probation;
+use self::redelivery::release::Release;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
@@ -105,6 +106,7 @@ pub(crate) struct Subscription {
     lease_state: LeaseState,
     backpressure: Backpressure,
     replay: Replay,
+    release: Release,
     probation: Option<Box<Probation>>,
     keep_newest: Option<Box<KeepNewest>>,
     missed: Missed,
@@ -147,6 +149,7 @@ impl Subscription {
             lease_state: LeaseState::default(),
             backpressure: Backpressure::default(),
             replay: Replay::default(),
+            release: Release::default(),
             probation: None,
             keep_newest: None,
             missed: Missed::default(),
@@ -385,7 +388,10 @@ impl Subscription {
             _ => None,
         };
         let deadlines = [
-            self.per_entry.history.next_due_ns(),
+            self.per_entry
+                .history
+                .next_due_ns()
+                .filter(|_| !self.release.is_behind()),
             self.per_entry.history.next_clock_check_ns(cx.now.mono_ns),
             // Timeouts that one turn has left are due in the next, not again in this one.
             self.per_entry
@@ -412,7 +418,7 @@ impl Subscription {
         if let Some(pool) = self.selector.keyed_pool_mut() {
             pool.queues.advance(now_ns);
             if pool.queues.has_overruns() {
-                self.pools.report_overruns(&mut self.selector, cx);
+                self.check_overruns(cx);
             }
         }
         self.per_entry
@@ -423,7 +429,7 @@ impl Subscription {
             self.apply_election(step, cx);
         }
         self.follow_wall_clock(cx);
-        self.release_redeliveries(now_ns, &cx.log);
+        self.release_redeliveries(now_ns, cx);
         self.update_probation(cx);
         self.per_entry
             .chunks

@@ -7,14 +7,17 @@
 use pelton_storage::{Log, Position, Ticket, TopicSlot};
 
 use super::Subscription;
+use super::cursor::window::State;
 use super::deliveries::{ALL, Exit};
 use super::dispatch::chunks::Chunks;
 use super::missed::Missed;
+use super::redelivery::release::Release;
 use super::redelivery::timing::{Lifetime, Timing};
 use crate::api::{
     AckSet, ConsumerId, Effect, InitialPosition, LastPosition, Policy, Reason, Reply, SeekTo, Why,
 };
 use crate::context::{Ctx, Serials};
+use crate::selector::Selector;
 
 /// The most undeliverable entries at the end of a topic that one request looks past.
 const LOOK_BACK_ENTRIES_MAX: u64 = 65_536;
@@ -250,14 +253,27 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let mut next = 0;
-        while let Some(waiting) = self.cursor.first_active(next..u64::MAX) {
+        while let Some(waiting) = self
+            .cursor
+            .window()
+            .find(next..u64::MAX, State::is_in_progress)
+        {
             self.unlist(&cx.log, waiting, self.cursor.state(waiting));
             next = waiting + 1;
         }
+        // There can be far more entries that wait for a redelivery, so their timers go at once below.
+        if let Selector::KeyShared(_) = self.selector {
+            let delayed = Vec::from_iter(self.per_entry.history.delayed());
+            delayed
+                .iter()
+                .for_each(|&it| self.update_key(&cx.log, it, None));
+        }
+        self.release = Release::default();
         self.delayed.clear();
         self.lease_state.forget_left_behind();
         self.cursor.reset(ordinal, part);
         if let Some(pool) = self.selector.keyed_pool_mut() {
+            pool.queues.forget_delayed();
             pool.restart();
         }
         cx.dead_letters.cancel(self.info.id);

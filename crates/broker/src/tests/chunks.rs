@@ -307,7 +307,7 @@ fn no_chunk_overtakes_the_backoff_of_an_earlier_one() {
     publish(&mut world, 7, 0, 2);
     world.flow(c[0], 10);
     let (consumer, position, ..) = world.got.remove(0);
-    world.apply(consumer, position, DeliveryOp::NackLater(1));
+    world.apply(consumer, position, DeliveryOp::NackLater(crate::Delay(1)));
     publish(&mut world, 7, 1, 2);
     assert_eq!(world.run_until_idle(), 0);
     world.pass_ns(1_000_000);

@@ -93,7 +93,7 @@ fn run(
                     0 => world.apply(
                         consumer,
                         position,
-                        DeliveryOp::NackLater(rng.below(2) as u32),
+                        DeliveryOp::NackLater(crate::Delay(rng.below(2) as u32)),
                     ),
                     _ => world.send_from(consumer, Settlement::Ack(position)),
                 }

@@ -390,7 +390,7 @@ fn new_jobs_run_while_a_retry_is_read_from_disk() {
         run_until_durable(&mut pool.world);
         let job = pool.expect(&[entry], 0);
         match entry {
-            0 => pool.apply(&job, DeliveryOp::NackLater(100)),
+            0 => pool.apply(&job, DeliveryOp::NackLater(crate::Delay(100))),
             _ => pool.ack(&job),
         }
     }

@@ -204,7 +204,7 @@ fn exclusive_consumer_replays_shared_nacks_immediately_in_order() {
     world.publish(3, 1);
     world.flow(shared, 10);
     let first = world.got[0].1;
-    world.apply(shared, first, DeliveryOp::NackLater(60_000));
+    world.apply(shared, first, DeliveryOp::NackLater(crate::Delay(60_000)));
     world.close(shared);
     world.got.clear();
     world.config.kind = SubscriptionKind::Exclusive;

@@ -82,7 +82,7 @@ fn forward_seek_skips_unacked_and_replay_entries() {
     world.flow(a, 12);
     let positions: Vec<Position> = world.got.iter().map(|got| got.1).collect();
     world.nack(a, positions[0]);
-    world.apply(a, positions[1], DeliveryOp::NackLater(1));
+    world.apply(a, positions[1], DeliveryOp::NackLater(crate::Delay(1)));
     world.run_until_idle();
     assert_eq!(world.stats().replay_entries, 1);
     let last = Position {

@@ -394,7 +394,7 @@ fn nack_redelivery_follows_delay_and_backoff() {
     world.flow(c, 100);
     let (e1, e2) = (entry(&world, 0), entry(&world, 1));
     for (position, delay_ms) in [(e1, 5), (e2, 3)] {
-        world.apply(c, position, DeliveryOp::NackLater(delay_ms));
+        world.apply(c, position, DeliveryOp::NackLater(crate::Delay(delay_ms)));
     }
     world.got.clear();
     let start = world.now.mono_ns;
@@ -406,7 +406,7 @@ fn nack_redelivery_follows_delay_and_backoff() {
     assert_eq!(entries(&mut world), [1]);
     assert_eq!(world.pass_ns(2_000_000), 1);
     // An ack cancels the delayed redelivery.
-    world.apply(c, e1, DeliveryOp::NackLater(5));
+    world.apply(c, e1, DeliveryOp::NackLater(crate::Delay(5)));
     world.ack(c, e1);
     assert_eq!(world.pass_ns(10_000_000), 0);
     assert_eq!(world.stats().backlog_messages, 1);

@@ -266,7 +266,11 @@ fn nacked_entries_that_wait_hold_a_subscription_until_they_are_acked() {
     let held = world.flow(consumer, 1 << 20);
     for (_, entry) in world.take_entries() {
         match entry % 2 {
-            0 => world.apply(consumer, at(entry), DeliveryOp::NackLater(1_000)),
+            0 => world.apply(
+                consumer,
+                at(entry),
+                DeliveryOp::NackLater(crate::Delay(1_000)),
+            ),
             _ => world.ack(consumer, at(entry)),
         }
     }

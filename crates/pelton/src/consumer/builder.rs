@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::Consumer;
 use super::deliveries::acks::{AckOptions, Acker, OnDrop};
-use super::deliveries::delivery::delay_ms;
 use super::receive::pacer::Pacer;
 use super::receive::window::Window;
 use super::stages::handler::{HandlerDelivery, HandlerGuard, wrap};
@@ -275,7 +274,8 @@ impl SubscribeBuilder {
     /// Exclusive or Failover subscription, it gives up strict order as a
     /// [backoff](SubscribeBuilder::redelivery_backoff) does. Handlers and stages cannot have one.
     pub fn ack_timeout(mut self, timeout: Duration) -> SubscribeBuilder {
-        (self.has_ack_timeout, self.delays.ack_timeout_ms) = (true, delay_ms(timeout));
+        let ms = u32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
+        (self.has_ack_timeout, self.delays.ack_timeout_ms) = (true, ms);
         self
     }
 

@@ -192,7 +192,10 @@ impl SendError {
             ProducerError::Forked { topic } => SendError::Forked { topic },
             ProducerError::Fenced { topic } => SendError::ProducerFenced { topic },
             ProducerError::Terminated { topic } => SendError::Terminated { topic },
-            ProducerError::Poisoned { topic, error } => SendError::Poisoned { topic, error },
+            ProducerError::Poisoned { topic, error } => {
+                crate::job_sends::note_refusal();
+                SendError::Poisoned { topic, error }
+            }
             error => SendError::NotOpened(Box::new(error)),
         }
     }
@@ -237,12 +240,14 @@ impl<T> TrySendError<T> {
     }
 }
 
+/// The text of [`TrySendError::Full`].
+pub(crate) const QUEUE_FULL: &str =
+    "sending failed: the producer's queue is full; wait for ready(), or send()";
+
 impl<T> fmt::Display for TrySendError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TrySendError::Full(_) => f.write_str(
-                "sending failed: the producer's queue is full; wait for ready(), or send()",
-            ),
+            TrySendError::Full(_) => f.write_str(QUEUE_FULL),
             TrySendError::Failed { error, .. } => error.fmt(f),
         }
     }

@@ -23,6 +23,7 @@ mod topic;
 mod workers;
 mod write;
 
+pub(crate) use data::QUEUE_FULL;
 pub use data::{
     AckError, ForwardError, GrantError, ReceiptError, RecvError, SelectError, SendError,
     TrySendError,

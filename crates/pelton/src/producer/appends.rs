@@ -73,7 +73,7 @@ impl Appends {
             Passage::Pending | Passage::Never => {
                 let cause = self.watermark.cause().unwrap_or_default();
                 let error = self.wait.forked_or(FORKED, cause).to_owned();
-                Some(Err(ReceiptError::Unknown { error }))
+                Some(Err(ReceiptError::Unknown { error }.noted()))
             }
         }
     }

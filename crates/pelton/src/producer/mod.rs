@@ -589,6 +589,10 @@ impl Producer {
             Some(Loss::Fenced) => return SendError::Fenced { topic },
             None => {}
         }
+        if let ProducerState::DiskFull | ProducerState::NoSegment | ProducerState::Poisoned = state
+        {
+            crate::job_sends::note_refusal();
+        }
         match state {
             ProducerState::DiskFull => SendError::DiskFull {
                 topic,

@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::appends::Appends;
 use crate::Position;
 use crate::error::{FORKED, ReceiptError};
+use crate::job_sends;
 use crate::port::{
     OnceBox, ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
     WakerSeat, Watermark,
@@ -290,14 +291,15 @@ fn outcome(
                 .reason()
                 .unwrap_or("the engine stopped before the write completed")
                 .to_owned(),
-        }),
+        }
+        .noted()),
         ReceiptState::Refused(refusal) => Err(refusal_error(refusal, reason)),
     })
 }
 
 /// Converts a refusal to its public form. `reason` describes the failure of the log.
 pub(crate) fn refusal_error(refusal: Refusal, reason: impl FnOnce() -> String) -> ReceiptError {
-    match refusal {
+    let error = match refusal {
         Refusal::DiskFull => ReceiptError::DiskFull,
         Refusal::NoSegment => ReceiptError::NoSegment,
         Refusal::Poisoned => ReceiptError::Poisoned { error: reason() },
@@ -311,6 +313,33 @@ pub(crate) fn refusal_error(refusal: Refusal, reason: impl FnOnce() -> String) -
         Refusal::ViewFull => ReceiptError::ViewFull,
         Refusal::IdUnsupported => ReceiptError::IdUnsupported,
         Refusal::PartlyDuplicate => ReceiptError::PartlyDuplicate,
+    };
+    error.noted()
+}
+
+impl ReceiptError {
+    /// Returns whether the engine lacks room or has failed, so that the same message can succeed later.
+    pub(crate) fn is_fault_of_engine(&self) -> bool {
+        use ReceiptError::*;
+        matches!(
+            self,
+            DiskFull
+                | NoSegment
+                | Poisoned { .. }
+                | Unknown { .. }
+                | BacklogQuota
+                | IdMemoryFull
+                | ViewFull
+        )
+    }
+
+    /// Passes the error on, and [tells](job_sends::note_refusal) the job that gets it whose fault it is.
+    #[cold]
+    pub(super) fn noted(self) -> ReceiptError {
+        if self.is_fault_of_engine() {
+            job_sends::note_refusal();
+        }
+        self
     }
 }
 
@@ -385,7 +414,10 @@ impl ReceiptTracker {
             .pages
             .iter()
             .filter_map(|page| first_failure(page, start..end));
-        self.failure.take().or_else(|| failures.next())
+        self.failure
+            .take()
+            .map(ReceiptError::noted)
+            .or_else(|| failures.next())
     }
 
     /// Returns the receipt of `sequence`, which must be the last one pushed.

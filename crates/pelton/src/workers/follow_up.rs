@@ -66,9 +66,12 @@ impl Job {
 }
 
 impl Worker {
-    /// Returns the means by which the pool learns that this worker's job waits in a send.
+    /// Returns the means by which the pool and this worker learn what happens to its jobs' sends.
     pub(super) fn sends(&self) -> JobSends {
         let engine = self.run().workers.topic.wait_policy();
-        JobSends::new(self.pools.watches(), engine.engine_id())
+        let progress = self.shared_progress();
+        JobSends::new(self.pools.watches(), engine.engine_id(), move || {
+            progress.excuse()
+        })
     }
 }

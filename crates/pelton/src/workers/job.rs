@@ -271,7 +271,7 @@ impl JobError {
     /// Creates an error after which the job waits for `delay` instead of the backoff. It uses an attempt
     /// like any other error, so after the last one the job becomes a dead letter at once.
     ///
-    /// The delay is capped at about 49 days, and is stored like that of
+    /// The delay is rounded and stored like that of
     /// [`Delivery::postpone`](crate::Delivery::postpone).
     pub fn retry_after(delay: Duration, error: impl fmt::Display) -> JobError {
         JobError {

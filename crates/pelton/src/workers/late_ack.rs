@@ -16,8 +16,9 @@ use super::outstanding::{Outstanding, push_shedding};
 use super::progress::{Abandon, Outcome, Unfinished};
 use super::replacements::{Replacements, is_outstanding, sync};
 use super::run::Run;
+use crate::error::ReceiptError;
 use crate::unsynced::Unsynced;
-use crate::{Receipt, ReceivedMessage, eager};
+use crate::{Receipt, ReceivedMessage, eager, job_sends};
 
 impl Job {
     /// Makes the job's ack wait for `receipt`, such as that of a [follow-up](Job::send_follow_up).
@@ -63,7 +64,9 @@ impl Job {
             receipt.await?;
         }
         if is_keyed && self.is_in_batch() {
-            sync(unsynced).await?;
+            sync(unsynced)
+                .await
+                .inspect_err(|_| job_sends::note_refusal())?;
         } else if !unsynced.is_empty() {
             self.replacements().add(|it| it.unsynced.merge(unsynced));
         }
@@ -135,10 +138,10 @@ impl LateAck {
     }
 
     /// Returns `None` if a receipt is pending, which then has `waker`.
-    fn outcome(&self, waker: &Waker) -> Option<Result<(), JobError>> {
+    fn outcome(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
         for (index, receipt) in self.receipts.iter().enumerate().skip(self.stored.load()) {
             if let Err(error) = receipt.poll_detached(waker)? {
-                return Some(Err(error.into()));
+                return Some(Err(error));
             }
             self.stored.store(index + 1);
         }
@@ -148,7 +151,10 @@ impl LateAck {
     fn poll(self: &Arc<Self>, waker: &Waker) {
         match self.outcome(waker) {
             Some(Ok(())) if self.needs_sync => self.begin_sync(),
-            Some(result) => self.settle(result),
+            Some(result) => {
+                let is_excused = result.as_ref().is_err_and(ReceiptError::is_fault_of_engine);
+                self.settle(result.map_err(JobError::from), is_excused);
+            }
             None => {}
         }
     }
@@ -158,21 +164,25 @@ impl LateAck {
             let late = Arc::downgrade(self);
             eager::detach(async move {
                 let result = sync(*topics).await.map_err(JobError::from);
-                late.upgrade().inspect(|it| it.settle(result));
+                late.upgrade().inspect(|it| it.settle(result, true));
             });
         }
     }
 
-    fn settle(&self, result: Result<(), JobError>) {
+    /// `is_excused` is as in [`Run::fail`].
+    fn settle(&self, result: Result<(), JobError>, is_excused: bool) {
         if let Some(unsettled) = self.unsettled.take() {
             let outcome = match result {
                 Ok(()) => {
                     unsettled.message.ack();
                     Outcome::Succeeded
                 }
-                Err(error) => self
-                    .run
-                    .fail(unsettled.message, (self.job, self.attempt), &error),
+                Err(error) => self.run.fail(
+                    unsettled.message,
+                    (self.job, self.attempt),
+                    &error,
+                    is_excused,
+                ),
             };
             self.run.late_counts.add_shared(outcome);
             // This follows the ack, so that the last flush covers every job that is not unfinished.

@@ -104,6 +104,8 @@ pub(super) struct Progress {
     partition: AtomicUsize,
     ledger: AtomicU64,
     entry: AtomicU64,
+    /// The state during the last job of which the engine has refused a message.
+    excused: AtomicU64,
     waker: UserWaker,
     /// Its earlier jobs whose acks may still wait for receipts.
     late_acks: Outstanding<Vec<Weak<dyn Abandon>>>,
@@ -136,6 +138,20 @@ impl Progress {
             partition: self.partition.load(Relaxed),
             position: Position { ledger, entry },
         }
+    }
+
+    /// Records that a failure of the running job is not its own fault.
+    pub(super) fn excuse(&self) {
+        self.excused.store(self.job_count(), Relaxed);
+    }
+
+    /// Returns whether [`Progress::excuse`] was called during the running job.
+    pub(super) fn is_excused(&self) -> bool {
+        self.excused.load(Relaxed) == self.job_count()
+    }
+
+    fn job_count(&self) -> u64 {
+        self.state.load(Relaxed) & !(ABANDONED | REPLACED | ENDED)
     }
 
     pub(super) fn late_acks(&self) -> &Outstanding<Vec<Weak<dyn Abandon>>> {

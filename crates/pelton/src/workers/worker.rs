@@ -13,7 +13,7 @@ use super::progress::{Outcome, Progress, Unfinished};
 use super::replacements::Replacements;
 use super::run::Run;
 use crate::consumer::RankedPools;
-use crate::error::RecvError;
+use crate::error::{QUEUE_FULL, RecvError};
 use crate::port::murmur3_32;
 use crate::{Position, ReceivedMessage};
 
@@ -65,6 +65,10 @@ impl Worker {
     #[inline]
     pub(super) fn progress(&self) -> &Progress {
         &self.progress
+    }
+
+    pub(super) fn shared_progress(&self) -> Arc<CachePadded<Progress>> {
+        Arc::clone(&self.progress)
     }
 
     pub(super) fn new_job(&self) -> Job {
@@ -159,7 +163,9 @@ impl Worker {
             self.pools.reject_rest_of_batch();
         }
         let claim = self.identify(&message);
-        self.run().fail(message, claim, error)
+        // Jobs that send in a loop see `Full` all the time, so it only counts if they return it.
+        let is_excused = self.progress.is_excused() || error.text().contains(QUEUE_FULL);
+        self.run().fail(message, claim, error, is_excused)
     }
 
     /// Handles a failed receive, and returns whether the worker ends.
@@ -186,11 +192,13 @@ impl Worker {
 
 /// Failed attempts, which a [`LateAck`] also reports.
 impl Run {
+    /// `is_excused` means that the engine has refused a message of the job, which then uses no attempt.
     pub(super) fn fail(
         &self,
         message: ReceivedMessage,
         (job, attempt): (Unfinished, u32),
         error: &JobError,
+        is_excused: bool,
     ) -> Outcome {
         let position = job.position;
         let delay = match error.retry() {
@@ -209,6 +217,7 @@ impl Run {
         );
         message.note_error(error.text());
         match delay {
+            Some(delay) if is_excused => message.postpone(delay),
             Some(delay) => message.nack_after(delay),
             None => message.reject(),
         }

@@ -456,8 +456,8 @@ impl Oracle {
             {
                 match op {
                     DeliveryOp::Nack => sub.nack((at, index), None, ack, now),
-                    DeliveryOp::NackLater(ms) => {
-                        sub.nack((at, index), Some(u64::from(ms) * 1_000_000), ack, now);
+                    DeliveryOp::NackLater(delay) => {
+                        sub.nack((at, index), Some(delay.as_ms() * 1_000_000), ack, now);
                     }
                     DeliveryOp::NackForRewind => _ = sub.wants_rewind.insert(at),
                     DeliveryOp::Release => _ = sub.states.insert(index, State::Replay),

@@ -83,6 +83,13 @@ impl BacklogLimit {
         self.0 - self.reserve()
     }
 
+    /// The part that follow-ups may fill. It includes half of the reserve, so that jobs can still end
+    /// once plain sends have filled the rest.
+    #[must_use]
+    pub fn follow_ups(self) -> u64 {
+        self.0 - self.reserve() / 2
+    }
+
     /// The rule for a topic that adds to a lossless backlog.
     #[must_use]
     pub fn shared(self) -> SharedMemoryLimit {

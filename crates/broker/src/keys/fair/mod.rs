@@ -1,7 +1,10 @@
 //! The keys of a keyed pool: a queue of jobs for each, their limits, and whose turn it is.
 //!
-//! A job is *queued* until it is first offered. It then is *active* until it is acked or removed: a
-//! pool holds it, or it has returned. A returned job goes before the queued ones of its key.
+//! A job is *queued* until it is first offered. It is *active* while a pool holds it or it is ready to
+//! be offered again, and [*delayed*](delayed) while it waits for a retry.
+//!
+//! With a limit of 1, a key's ready jobs go before its queued ones. Otherwise a job that is postponed
+//! again and again would starve them, so its *retries* take turns with its other jobs.
 //!
 //! A key that may start a job is in a [`Line`]. A pass offers the next job of the first key in a
 //! pool's ring, and that key then goes to the end. Every change to a key is followed by
@@ -10,11 +13,14 @@
 //! This module knows neither the log nor the consumers.
 
 mod by_ordinal;
+mod delayed;
 mod ordinals;
 mod overruns;
 mod rates;
 mod removal;
 mod report;
+mod resting;
+mod returns;
 mod table;
 mod turns;
 
@@ -24,21 +30,22 @@ mod tests;
 use pelton_flow::Limits;
 
 use self::by_ordinal::ByOrdinal;
+use self::delayed::Delayed;
 use self::ordinals::ORDINAL_BYTES;
 use self::overruns::Overruns;
 use self::rates::{KeyRates, RATE_BYTES};
-use self::table::{KEY_BYTES, KeyTable};
+use self::table::{KEY_BYTES, Key, KeyTable};
 use self::turns::Turns;
 use crate::keys::hash::narrow_hash;
-use crate::keys::order::Wait;
 use crate::keys::tree::Tree;
 use crate::keys::{AssignError, Owners};
 
 pub(crate) use report::{KeyReport, KeyWait};
+pub(crate) use returns::JobWait;
 pub(crate) use turns::Line;
 
-/// A key with this many jobs in backoff starts only retries. Otherwise a key whose jobs all fail
-/// would turn its whole queue into active jobs, which take far more memory.
+/// A key with this many jobs that wait for a retry starts only retries. Otherwise a key whose jobs all
+/// fail would fill the memory for those, and stop the other keys.
 const BACKING_OFF_MAX: u32 = 100;
 
 /// The length from which a queue lets its key fall far behind others, or get far ahead.
@@ -73,7 +80,9 @@ enum Phase {
     Running(u32),
     /// It is a held chunk that cannot run without later ones, and so must not hold those back.
     Part,
-    Returned(Wait),
+    /// It has returned, and has this place among the ready jobs of its key. That is 0 unless it is a
+    /// retry that takes turns.
+    Ready(u64),
 }
 
 #[derive(Debug)]
@@ -88,8 +97,15 @@ pub(crate) struct KeyQueues {
     rates: Option<Box<KeyRates>>,
     /// The active jobs.
     active: ByOrdinal<(KeyId, Phase)>,
-    /// Those of them that have returned.
-    returned: Tree<(KeyId, Wait, u64)>,
+    /// The key, the place and the ordinal of those that are ready.
+    ready: Tree<(KeyId, u64, u64)>,
+    /// The place of the last retry that became ready.
+    last_place: u64,
+    delayed: Delayed,
+    /// The keys in the table that have a delayed job.
+    keys_backing_off: u64,
+    /// Like [`BACKING_OFF_MAX`], for the jobs without a key.
+    keyless_waiting_max: u32,
     overruns: Overruns,
     /// The total length of the queues, and how many of those jobs are known to be gone.
     queued: u64,
@@ -110,13 +126,21 @@ impl KeyQueues {
             turns: Turns::default(),
             rates: rate.map(|it| Box::new(KeyRates::new(it))),
             active: ByOrdinal::default(),
-            returned: Tree::new(),
+            ready: Tree::new(),
+            last_place: 0,
+            delayed: Delayed::default(),
+            keys_backing_off: 0,
+            keyless_waiting_max: u32::MAX,
             overruns: Overruns::default(),
             long_queues: 0,
             queued: 0,
             stale: 0,
             untrimmed: 0,
         }
+    }
+
+    pub(crate) fn set_keyless_waiting_max(&mut self, jobs: u32) {
+        self.keyless_waiting_max = jobs.max(BACKING_OFF_MAX);
     }
 
     // Pools.
@@ -170,7 +194,7 @@ impl KeyQueues {
 
     // Turns.
 
-    /// Adds a job to the end of its key's queue. Returns the key if that existed before.
+    /// Adds a job to the end of its key's queue. Returns the key if that has an earlier job.
     #[inline]
     pub(crate) fn push(&mut self, ordinal: u64, hash: u32) -> Option<KeyId> {
         let known = self.keys.for_new_job(hash);
@@ -182,12 +206,17 @@ impl KeyQueues {
         if queue.len() == 1 {
             self.update(id);
         }
-        known
+        (known.is_some() || self.keys[id].backing_off > 0).then_some(id)
     }
 
     fn add_key(&mut self, hash: u32) -> KeyId {
         let id = self.keys.add(hash);
-        self.rates.iter_mut().for_each(|it| it.add(id));
+        let key = &mut self.keys[id];
+        self.rates.iter_mut().for_each(|it| it.add(id, key.hash));
+        if !self.delayed.is_empty() {
+            key.backing_off = self.delayed.of(key.hash).count() as u32;
+            self.keys_backing_off += u64::from(key.backing_off > 0);
+        }
         id
     }
 
@@ -214,6 +243,14 @@ impl KeyQueues {
         self.turns.push(line, id);
     }
 
+    /// Passes over the queued job of a key, because the subscription delivers only those that have returned.
+    pub(crate) fn hold_back(&mut self, id: KeyId) {
+        match self.keys[id].retries {
+            0 => self.turns.push(Line::HeldBack, id),
+            _ => self.keys[id].is_turn_of_retry = true,
+        }
+    }
+
     /// Returns the keys of [`Line::HeldBack`] to their rings.
     #[inline]
     pub(crate) fn end_hold(&mut self) {
@@ -226,29 +263,42 @@ impl KeyQueues {
     #[inline(always)]
     fn next_job(&self, id: KeyId) -> Option<Turn> {
         let key = &self.keys[id];
-        let is_limited = !key.is_keyless();
-        if is_limited && (key.running >= self.concurrency || self.keys.follows_wide_keys(key)) {
+        if !key.is_keyless()
+            && (key.running >= self.concurrency || self.keys.follows_wide_keys(key, &self.delayed))
+        {
             return None;
         }
-        let turn = self.front_of(id)?;
-        if is_limited && key.backing_off > 0 {
-            let returned = turn.is_returned.then_some(turn.ordinal);
-            let must_wait = match self.concurrency {
-                1 => returned.is_none_or(|it| it > self.first_returned(id, Wait::Delay)),
-                _ => returned.is_none() && key.backing_off >= BACKING_OFF_MAX,
-            };
-            if must_wait {
-                return None;
-            }
+        self.front_of(id)
+            .filter(|it| key.backing_off == 0 || !self.follows_delayed(it))
+    }
+
+    /// Returns whether a job has to wait for the delayed ones of its key.
+    fn follows_delayed(&self, turn: &Turn) -> bool {
+        let key = &self.keys[turn.key];
+        match self.keeps_order(key) {
+            true => !turn.is_returned || self.delayed.of(key.hash).next() < Some(turn.ordinal),
+            false => !turn.is_returned && self.starts_only_retries(key),
         }
-        Some(turn)
+    }
+
+    fn keeps_order(&self, key: &Key) -> bool {
+        self.concurrency == 1 && !key.is_keyless()
+    }
+
+    fn starts_only_retries(&self, key: &Key) -> bool {
+        let most = if key.is_keyless() {
+            self.keyless_waiting_max
+        } else {
+            BACKING_OFF_MAX
+        };
+        key.backing_off + key.retries >= most
     }
 
     /// Returns the job that is first in a key's order, whether or not its limits let that start.
     #[inline(always)]
     fn front_of(&self, id: KeyId) -> Option<Turn> {
         let key = &self.keys[id];
-        let returned = (key.ready > 0).then(|| self.first_returned(id, Wait::Replay));
+        let returned = (key.ready > 0).then(|| self.next_ready(id)).flatten();
         Some(Turn {
             key: id,
             ordinal: returned.or(key.queue.front())?,
@@ -256,32 +306,41 @@ impl KeyQueues {
         })
     }
 
-    /// Returns the oldest of a key's returned jobs in a state. There must be one.
-    fn first_returned(&self, id: KeyId, wait: Wait) -> u64 {
-        let first = self.returned.first_from((id, wait, 0));
-        first.expect("the key counts such a job").0.2
+    /// Returns the next of a key's ready jobs, unless it is the turn of a queued one.
+    fn next_ready(&self, id: KeyId) -> Option<u64> {
+        let key = &self.keys[id];
+        let place = match key.ready > key.retries {
+            true => u64::from(key.retries > 0 && key.is_turn_of_retry),
+            false
+                if key.is_turn_of_retry
+                    || key.queue.len() == 0
+                    || self.starts_only_retries(key) =>
+            {
+                1
+            }
+            false => return None,
+        };
+        Some(self.ready.first_from((id, place, 0))?.0.2)
     }
 
-    /// Puts a key into a line or takes it out, after a change. Removes it if it has no job left.
+    /// Puts a key into a line or takes it out, after a change. Removes it if it needs no entry any more.
     fn update(&mut self, id: KeyId) {
         let turn = self
             .next_job(id)
             .filter(|_| self.throttled_until_ns(id).is_none());
         match (turn, self.turns.line_of(id)) {
             (None, _) => self.turns.remove(id),
-            (Some(_), None)
-            | (
-                Some(Turn {
-                    is_returned: true, ..
-                }),
-                Some(Line::HeldBack),
-            ) => {
+            (Some(_), None) => self.turns.push(self.ring_of(id), id),
+            (Some(_), Some(Line::HeldBack)) if self.keys[id].ready > 0 => {
                 self.turns.push(self.ring_of(id), id);
             }
             (Some(_), Some(_)) => {}
         }
-        let narrow = self.keys.narrow_key(self.keys[id].hash);
-        if self.keys[id].is_idle() && self.rates.as_mut().is_none_or(|it| it.retire(id)) {
+        let key = &self.keys[id];
+        let narrow = self.keys.narrow_key(key.hash);
+        if key.may_leave() {
+            self.rates.iter_mut().for_each(|it| it.retire(id, key.hash));
+            self.keys_backing_off -= u64::from(key.backing_off > 0);
             self.keys.remove(id);
         }
         if let Some(narrow) = narrow.filter(|&it| it != id) {
@@ -295,10 +354,13 @@ impl KeyQueues {
     #[inline]
     pub(crate) fn start(&mut self, turn: Turn, offered: Offered) {
         let (id, ordinal) = (turn.key, turn.ordinal);
-        match turn.is_returned {
-            true => _ = self.deactivate(ordinal),
-            false => self.pop(id, false),
-        }
+        let was_retry = match turn.is_returned {
+            true => matches!(self.deactivate(ordinal), Some((_, Phase::Ready(1..)))),
+            false => {
+                self.pop(id, false);
+                false
+            }
+        };
         let phase = match offered.is_part {
             true => Phase::Part,
             false => Phase::Running(offered.messages),
@@ -312,6 +374,7 @@ impl KeyQueues {
             }
         }
         // The chunks of a message share one turn. A pool can hold only so many incomplete messages.
+        self.keys[id].is_turn_of_retry = was_retry == offered.is_part;
         if !offered.is_part {
             self.turns.remove(id);
         }
@@ -330,29 +393,12 @@ impl KeyQueues {
         }
     }
 
-    /// Sets what a job that has returned waits for, or with `None` removes it.
-    pub(crate) fn set_wait(&mut self, ordinal: u64, hash: u32, wait: Option<Wait>) {
-        let mut known = self.deactivate(ordinal).map(|it| it.0);
-        if let Some(wait) = wait {
-            known = known.or_else(|| self.keys.for_known_job(hash));
-            let id = *known.get_or_insert_with(|| self.add_key(hash));
-            self.activate(ordinal, id, Phase::Returned(wait));
-        }
-        known.into_iter().for_each(|it| self.update(it));
-    }
-
-    /// Adds a job that has returned from earlier consumers. Such jobs must be added oldest first.
-    pub(crate) fn adopt(&mut self, ordinal: u64, hash: u32, wait: Wait) {
-        let id = (self.keys.for_new_job(hash)).unwrap_or_else(|| self.add_key(hash));
-        self.activate(ordinal, id, Phase::Returned(wait));
-        self.update(id);
-    }
-
     #[inline]
     fn activate(&mut self, ordinal: u64, id: KeyId, phase: Phase) {
         self.active.insert(ordinal, (id, phase));
-        if let Phase::Returned(wait) = phase {
-            self.returned.insert((id, wait, ordinal), ());
+        if let Phase::Ready(place) = phase {
+            self.ready.insert((id, place, ordinal), ());
+            self.keys[id].retries += u32::from(place > 0);
         }
         *self.count_of(id, phase) += 1;
     }
@@ -360,8 +406,9 @@ impl KeyQueues {
     #[inline]
     fn deactivate(&mut self, ordinal: u64) -> Option<(KeyId, Phase)> {
         let (id, phase) = self.active.remove(&ordinal)?;
-        if let Phase::Returned(wait) = phase {
-            self.returned.remove((id, wait, ordinal));
+        if let Phase::Ready(place) = phase {
+            self.ready.remove((id, place, ordinal));
+            self.keys[id].retries -= u32::from(place > 0);
         }
         *self.count_of(id, phase) -= 1;
         Some((id, phase))
@@ -373,8 +420,7 @@ impl KeyQueues {
         match phase {
             Phase::Running(_) => &mut key.running,
             Phase::Part => &mut key.parts,
-            Phase::Returned(Wait::Replay) => &mut key.ready,
-            Phase::Returned(Wait::Delay) => &mut key.backing_off,
+            Phase::Ready(_) => &mut key.ready,
         }
     }
 
@@ -435,13 +481,25 @@ impl KeyQueues {
 
     /// Estimates the memory of the queues and keys.
     ///
-    /// It leaves out a key for each active job. The limit on the tracking of such jobs bounds
-    /// those, and keys that only wait for a retry must not keep new jobs from being queued.
+    /// It leaves out a key for each active job, and the keys that have a delayed one. The limit on the
+    /// tracking of such jobs bounds those, and they must not keep new jobs from being queued.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        let key_bytes = KEY_BYTES + self.rates.as_ref().map_or(0, |_| RATE_BYTES);
+        let keys =
+            (self.keys.len()).saturating_sub(self.active.len() as u64 + self.keys_backing_off);
         self.queued * ORDINAL_BYTES
-            + self.keys.len().saturating_sub(self.active.len() as u64) * key_bytes
+            + keys * self.key_bytes()
+            + self.rates.as_ref().map_or(0, |it| it.resting().bytes())
+    }
+
+    /// Estimates the memory of the delayed jobs, and of the keys whose other jobs wait beside those.
+    pub(crate) fn delayed_bytes(&self) -> u64 {
+        self.delayed.bytes() + self.keys_backing_off * self.key_bytes()
+    }
+
+    #[inline]
+    fn key_bytes(&self) -> u64 {
+        KEY_BYTES + self.rates.as_ref().map_or(0, |_| RATE_BYTES)
     }
 
     /// Estimates the number of ordinals over which the keys' next jobs are spread, if many keys have a
@@ -456,7 +514,7 @@ impl KeyQueues {
         if self.active.capacity() / 4 > expected.max(self.active.len()) {
             self.active.shrink_to(expected);
         }
-        self.returned.shrink(expected);
+        self.ready.shrink(expected);
         if self.keys.shrink(expected) {
             let end = self.keys.end() as usize;
             self.turns.truncate(end);

@@ -3,10 +3,10 @@
 use pelton_flow::{Limits, TokenBucket};
 
 use super::KeyId;
+use super::resting::Resting;
+use crate::api::earlier;
+use crate::keys::hash::narrow_hash;
 use crate::keys::tree::Tree;
-
-/// Idle keys are removed at multiples of this, so that many share one timer.
-const IDLE_GRAIN_NS: u64 = 100_000_000;
 
 /// The memory that a rate adds to a key.
 pub(super) const RATE_BYTES: u64 = size_of::<KeyRate>() as u64 + 32;
@@ -16,8 +16,11 @@ pub(super) struct KeyRates {
     limits: Limits,
     /// By key.
     keys: Vec<KeyRate>,
-    /// When throttled keys have a token again, and when the buckets of idle ones are full.
+    /// When throttled keys have a token again.
     timers: Tree<(u64, KeyId)>,
+    resting: Resting,
+    /// Whether a key with a [narrow hash](super::table) has rested.
+    has_narrow_keys: bool,
     now_ns: u64,
     throttled_keys: u64,
     events: u64,
@@ -31,8 +34,8 @@ struct KeyRate {
     buckets: [TokenBucket; 2],
     /// The bytes of the chunks that were offered since the last whole job.
     deferred_bytes: u64,
+    /// When it has a token again, if it is throttled.
     timer_ns: Option<u64>,
-    is_throttled: bool,
 }
 
 impl KeyRates {
@@ -41,6 +44,8 @@ impl KeyRates {
             limits,
             keys: Vec::new(),
             timers: Tree::new(),
+            resting: Resting::default(),
+            has_narrow_keys: false,
             now_ns: 0,
             throttled_keys: 0,
             events: 0,
@@ -48,35 +53,53 @@ impl KeyRates {
         }
     }
 
-    /// Gives a new key full buckets.
-    pub(super) fn add(&mut self, key: KeyId) {
+    /// Gives a new key its buckets, which are full unless it has had jobs lately.
+    pub(super) fn add(&mut self, key: KeyId, hash: u32) {
         let len = self.keys.len().max(key as usize + 1);
         self.keys.resize(len, KeyRate::default());
         let mut rate = KeyRate::default();
-        rate.buckets[0].set(self.now_ns, self.limits.messages);
-        rate.buckets[1].set(self.now_ns, self.limits.bytes);
+        let limits = [self.limits.messages, self.limits.bytes];
+        for ((index, bucket), limit) in (0..).zip(&mut rate.buckets).zip(limits) {
+            if limit.is_some() {
+                bucket.set(self.now_ns, limit);
+                let narrow = self
+                    .has_narrow_keys
+                    .then(|| self.resting.take((narrow_hash(hash).into(), index)));
+                bucket.drain_until(
+                    self.resting
+                        .take((hash, index))
+                        .max(narrow.flatten())
+                        .unwrap_or(0),
+                );
+            }
+        }
         self.keys[key as usize] = rate;
     }
 
-    /// Advances the time, and returns a key whose timer has expired.
+    /// Advances the time, and returns a key that has a token again.
     pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<KeyId> {
         (self.throttled_ns, self.now_ns) = (self.throttled_ns_at(now_ns), now_ns);
+        self.resting.sweep(now_ns);
         let ((_, key), ()) = self
             .timers
             .first_from((0, 0))
             .filter(|it| it.0.0 <= now_ns)?;
-        self.set_timer(key, None, false);
+        self.set_timer(key, None);
         Some(key)
     }
 
     pub(super) fn next_due_ns(&self) -> Option<u64> {
-        Some(self.timers.first_from((0, 0))?.0.0)
+        let token_ns = self.timers.first_from((0, 0)).map(|it| it.0.0);
+        earlier(token_ns, self.resting.next_sweep_ns())
+    }
+
+    pub(super) fn resting(&self) -> &Resting {
+        &self.resting
     }
 
     /// Returns when a throttled key has its next token.
     pub(super) fn throttled_until_ns(&self, key: KeyId) -> Option<u64> {
-        let rate = &self.keys[key as usize];
-        rate.timer_ns.filter(|_| rate.is_throttled)
+        self.keys[key as usize].timer_ns
     }
 
     /// Returns whether a key has a token. If not, it is throttled until it has.
@@ -87,7 +110,7 @@ impl KeyRates {
         let until_ns = empty.map(|it| it.ready_at_ns(1)).max();
         if until_ns.is_some() {
             self.events += 1;
-            self.set_timer(key, until_ns, true);
+            self.set_timer(key, until_ns);
         }
         until_ns.is_none()
     }
@@ -116,29 +139,28 @@ impl KeyRates {
         buckets
             .zip(tokens)
             .for_each(|(it, tokens)| it.refund(tokens));
-        self.set_timer(key, None, false);
+        self.set_timer(key, None);
     }
 
-    /// Returns whether a key without jobs may be removed. If it were removed before its buckets are
-    /// full, its next job would get a new burst. So it gets a timer for that time instead.
-    pub(super) fn retire(&mut self, key: KeyId) -> bool {
-        let buckets = self.keys[key as usize].buckets.iter();
-        let full_ns = buckets.map(TokenBucket::full_at_ns).max();
-        let until_ns = full_ns.filter(|&it| it > self.now_ns);
-        let rounded = |ns: u64| ns.checked_next_multiple_of(IDLE_GRAIN_NS).unwrap_or(ns);
-        self.set_timer(key, until_ns.map(rounded), false);
-        until_ns.is_none()
+    /// Removes a key that leaves the table, but remembers its buckets until they are full.
+    pub(super) fn retire(&mut self, key: KeyId, hash: u32) {
+        self.set_timer(key, None);
+        for (index, bucket) in (0..).zip(&self.keys[key as usize].buckets) {
+            if let Some(full_ns) = Some(bucket.full_at_ns()).filter(|&it| it > self.now_ns) {
+                self.resting.insert((hash, index), full_ns);
+                self.has_narrow_keys |= hash == u32::from(narrow_hash(hash));
+            }
+        }
     }
 
-    fn set_timer(&mut self, key: KeyId, at_ns: Option<u64>, is_throttled: bool) {
-        let rate = &mut self.keys[key as usize];
-        self.throttled_keys += u64::from(is_throttled);
-        self.throttled_keys -= u64::from(std::mem::replace(&mut rate.is_throttled, is_throttled));
-        if let Some(old_ns) = std::mem::replace(&mut rate.timer_ns, at_ns) {
+    fn set_timer(&mut self, key: KeyId, at_ns: Option<u64>) {
+        if let Some(old_ns) = std::mem::replace(&mut self.keys[key as usize].timer_ns, at_ns) {
             self.timers.remove((old_ns, key));
+            self.throttled_keys -= 1;
         }
         if let Some(at_ns) = at_ns {
             self.timers.insert((at_ns, key), ());
+            self.throttled_keys += 1;
         }
     }
 

@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 
 use pelton_ordered::CompactSort;
 
-use super::{KeyId, KeyQueues, Phase};
+use super::{KeyId, KeyQueues, Phase, Turn};
 use crate::keys::hash::{key_hash, narrow_hash};
-use crate::keys::order::Wait;
 
 /// A longer key is reported by its start.
 const NAME_BYTES_MAX: usize = 64;
@@ -53,6 +52,31 @@ impl KeyQueues {
         self.rates.as_ref().map_or(0, |it| it.throttled_keys())
     }
 
+    /// Returns the keys without a job whose rate is remembered. One with two limits can count twice.
+    pub(crate) fn resting_keys(&self) -> u64 {
+        self.rates.as_ref().map_or(0, |it| it.resting().buckets())
+    }
+
+    /// Returns the oldest waiting job whose key waits neither for a retry nor for its rate. Linear in
+    /// the keys.
+    pub(crate) fn first_unblocked(&self) -> Option<u64> {
+        let keys = self
+            .keys
+            .iter()
+            .filter(|it| self.throttled_until_ns(it.0).is_none());
+        let is_unblocked =
+            |it: &Turn| self.keys[it.key].backing_off == 0 || !self.follows_delayed(it);
+        let fronts = keys
+            .filter_map(|(id, _)| self.front_of(id))
+            .filter(is_unblocked);
+        fronts
+            .map(|it| {
+                it.ordinal
+                    .min(self.keys[it.key].queue.front().unwrap_or(u64::MAX))
+            })
+            .min()
+    }
+
     /// Returns how often a key has run out of tokens, and the sum of the keys' waits in microseconds.
     pub(crate) fn throttled(&self, now_ns: u64) -> (u64, u64) {
         let rates = self.rates.as_ref();
@@ -85,12 +109,16 @@ impl KeyQueues {
         (self.turns.all()).flat_map(move |id| self.jobs_of(id).take(each))
     }
 
-    /// Returns the waiting jobs of a key in their order. Some may be stale.
+    /// Returns the ready jobs of a key, and then its queued ones. Some may be stale.
     fn jobs_of(&self, id: KeyId) -> impl Iterator<Item = u64> {
-        let from = move |ordinal| Some(self.returned.first_from((id, Wait::Replay, ordinal))?.0.2);
-        let returned = std::iter::successors(from(0), move |it| from(it + 1));
+        let from = move |(_, place, ordinal)| Some(self.ready.first_from((id, place, ordinal))?.0);
+        let returned =
+            std::iter::successors(from((id, 0, 0)), move |it| from((id, it.1, it.2 + 1)));
         let key = &self.keys[id];
-        returned.take(key.ready as usize).chain(key.queue.iter())
+        returned
+            .take(key.ready as usize)
+            .map(|it| it.2)
+            .chain(key.queue.iter())
     }
 
     /// Returns whether a key has queued jobs, and nobody has looked for its name yet.
@@ -114,14 +142,23 @@ impl KeyQueues {
 
     /// Describes the `most` keys with the most waiting jobs. Linear in the keys and the active jobs.
     pub(crate) fn longest(&self, most: usize) -> Vec<KeyReport> {
-        let waiting = self.keys.iter().filter(|it| it.1.waiting() > 0);
-        let mut all = Vec::from_iter(waiting.map(|(id, it)| (Reverse(it.waiting()), it.hash, id)));
+        let keys = self
+            .keys
+            .iter()
+            .map(|(id, it)| (Reverse(self.waiting_of(id)), it.hash, id));
+        let mut all = Vec::from_iter(keys.filter(|it| it.0.0 > 0));
         if all.len() > most {
             all.select_nth_unstable(most);
             all.truncate(most);
         }
         all.compact_sort();
         all.into_iter().map(|(.., id)| self.report(id)).collect()
+    }
+
+    fn waiting_of(&self, id: KeyId) -> u64 {
+        let key = &self.keys[id];
+        let held = (key.running > 0).then(|| self.overruns.held_of(key.hash));
+        key.waiting() + held.unwrap_or(0)
     }
 
     fn report(&self, id: KeyId) -> KeyReport {
@@ -144,7 +181,7 @@ impl KeyQueues {
                 Ok(text) => text.to_owned(),
                 Err(_) => key.name.escape_ascii().to_string(),
             }),
-            waiting: key.waiting(),
+            waiting: self.waiting_of(id),
             ordinal,
             wait,
         }
@@ -153,8 +190,8 @@ impl KeyQueues {
     /// Returns the oldest of the jobs that keep a key from starting another.
     fn blocking_job(&self, id: KeyId) -> Option<u64> {
         let key = &self.keys[id];
-        if key.running < self.concurrency {
-            return (key.backing_off > 0).then(|| self.first_returned(id, Wait::Delay));
+        if key.running < self.concurrency || key.is_keyless() {
+            return self.delayed.of(key.hash).next();
         }
         let own = self
             .active

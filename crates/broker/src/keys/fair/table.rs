@@ -10,6 +10,7 @@ use std::ops::{Index, IndexMut};
 use slab::Slab;
 
 use super::KeyId;
+use super::delayed::Delayed;
 use super::ordinals::OrdinalQueue;
 use crate::keys::hash::{is_keyless, narrow_hash};
 
@@ -17,6 +18,8 @@ use crate::keys::hash::{is_keyless, narrow_hash};
 pub(super) const KEY_BYTES: u64 = size_of::<Key>() as u64 + 32;
 /// The most removed keys whose buffers are kept for new ones.
 const SPARES_MAX: usize = 1_024;
+/// A key with more delayed jobs stays in the table, because they are counted when it returns.
+const RECOUNTED_MAX: u32 = 128;
 const BUCKETS_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
@@ -30,6 +33,10 @@ pub(super) struct Key {
     pub(super) running: u32,
     pub(super) parts: u32,
     pub(super) ready: u32,
+    /// Those of the ready ones that take turns with its other jobs, and whose turn it is.
+    pub(super) retries: u32,
+    pub(super) is_turn_of_retry: bool,
+    /// The number of its [delayed](super::delayed) jobs.
     pub(super) backing_off: u32,
     /// The port of the pool that got its last job.
     pub(super) last_pool: Option<u32>,
@@ -45,8 +52,20 @@ impl Key {
         self.hash == 0
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.queue.len() == 0 && self.running | self.parts | self.ready | self.backing_off == 0
+    fn is_idle(&self) -> bool {
+        self.has_only_delayed_jobs() && self.backing_off == 0
+    }
+
+    fn has_only_delayed_jobs(&self) -> bool {
+        self.queue.len() == 0 && self.running | self.parts | self.ready == 0
+    }
+
+    /// Returns whether it can leave the table. A narrow key stays with its delayed jobs, so that later
+    /// jobs join it.
+    #[inline]
+    pub(super) fn may_leave(&self) -> bool {
+        let delayed_max = if self.is_narrow() { 0 } else { RECOUNTED_MAX };
+        self.has_only_delayed_jobs() && self.backing_off <= delayed_max
     }
 
     /// Returns the jobs that wait for nothing but their key or its turn.
@@ -69,7 +88,7 @@ pub(super) struct KeyTable {
     spares: Vec<(OrdinalQueue, Vec<u8>)>,
 }
 
-fn normalized(hash: u32) -> u32 {
+pub(super) fn normalized(hash: u32) -> u32 {
     if is_keyless(hash) { 0 } else { hash }
 }
 
@@ -87,6 +106,10 @@ impl KeyTable {
         self.keys.len() as u64
     }
 
+    pub(super) fn has_narrow_keys(&self) -> bool {
+        self.narrow_keys > 0
+    }
+
     /// Returns a bound on the ids in use.
     pub(super) fn end(&self) -> KeyId {
         self.keys.capacity() as KeyId
@@ -101,7 +124,7 @@ impl KeyTable {
     }
 
     #[inline]
-    fn find(&self, hash: u32) -> Option<KeyId> {
+    pub(super) fn find(&self, hash: u32) -> Option<KeyId> {
         let hash = normalized(hash);
         self.chain(hash).find(|&it| self[it].hash == hash)
     }
@@ -147,8 +170,10 @@ impl KeyTable {
 
     /// Returns whether a key is narrow, and has to wait for the earlier jobs of wide keys.
     #[inline]
-    pub(super) fn follows_wide_keys(&self, key: &Key) -> bool {
-        key.is_narrow() && key.last_pool.is_none() && self.has_busy_wide_key(key.hash)
+    pub(super) fn follows_wide_keys(&self, key: &Key, delayed: &Delayed) -> bool {
+        key.is_narrow()
+            && key.last_pool.is_none()
+            && (self.has_busy_wide_key(key.hash) || delayed.has_wide_key(key.hash))
     }
 
     #[cold]
@@ -175,7 +200,7 @@ impl KeyTable {
         id
     }
 
-    /// Removes an idle key.
+    /// Removes a key that [may leave](Key::may_leave).
     pub(super) fn remove(&mut self, id: KeyId) {
         let previous = self.chain(self[id].hash).take_while(|&it| it != id).last();
         let mut key = self.keys.remove(id as usize);

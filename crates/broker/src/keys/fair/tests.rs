@@ -89,7 +89,7 @@ proptest! {
                 model.0.push((key, hash, State::Queued));
             } else if step == 10 {
                 model.1.retain(|&it| (it as usize + random).is_multiple_of(2));
-                queues.set_overruns(model.1.clone(), 0);
+                queues.set_overruns(model.1.clone(), None, 0);
             } else if step < 6 {
                 while let Some(turn) = queues.turn(RING, 0)
                     && model.0[turn.ordinal as usize].2 == State::Gone
@@ -114,13 +114,13 @@ proptest! {
                 let job = live[random % live.len()];
                 let (ordinal, (key, hash, before)) = (job as u64, model.0[job]);
                 let (after, wait) = match (before, step) {
-                    (State::Running, 6) => (State::BackingOff, Some(Wait::Delay)),
-                    (State::Running | State::BackingOff, 6 | 7) => (State::Ready, Some(Wait::Replay)),
+                    (State::Running, 6) => (State::BackingOff, Some(JobWait::Delay)),
+                    (State::Running | State::BackingOff, 6 | 7) => (State::Ready, Some(JobWait::Turn)),
                     _ => (State::Gone, None),
                 };
                 if before == State::Running && random % 3 == 0 {
                     model.1.push(ordinal);
-                    queues.set_overruns(model.1.clone(), 0);
+                    queues.set_overruns(model.1.clone(), None, 0);
                     // For a moment the job counts twice, which can cost its key its place.
                     ahead.remove(&key);
                 }
@@ -139,10 +139,10 @@ proptest! {
             let queued = model.0.iter().filter(|it| it.2 == State::Queued).count();
             prop_assert!(has_narrow_hashes || queues.queued() == queued as u64);
         }
-        (0..model.0.len()).for_each(|it| queues.set_wait(it as u64, 0, None));
-        queues.set_overruns(Vec::new(), 0);
+        (0..model.0.len()).for_each(|it| queues.set_wait(it as u64, model.0[it].1, None));
+        queues.set_overruns(Vec::new(), None, 0);
         queues.clear();
-        prop_assert_eq!((queues.keys.len(), queues.bytes(), queues.has_turns()), (0, 0, false));
+        prop_assert_eq!((queues.keys.len(), queues.bytes() + queues.delayed_bytes(), queues.has_turns()), (0, 0, false));
     }
 }
 
@@ -174,4 +174,77 @@ fn the_queue_of_a_stuck_key_is_trimmed_in_steps() {
     assert!(queues.trim(9_000));
     while queues.trim(9_000) {}
     assert_eq!(queues.queued(), 1_000);
+}
+
+const KEY: u32 = 0x7_0007;
+
+/// Starts the next job, and has it return at once.
+fn run_and_return(queues: &mut KeyQueues, wait: Option<JobWait>) -> Option<u64> {
+    let turn = queues.turn(RING, 0)?;
+    queues.start(turn, OFFERED);
+    queues.release(turn.ordinal, 1);
+    queues.set_wait(turn.ordinal, KEY, wait);
+    Some(turn.ordinal)
+}
+
+#[test]
+fn retries_take_turns_with_queued_jobs_and_with_each_other_unless_the_key_keeps_its_order() {
+    for (limit, expected) in [(4, [0, 0, 1, 0, 2, 1, 0, 2]), (1, [0; 8])] {
+        let mut queues = open(limit, None);
+        (0..3).for_each(|it| _ = queues.push(it, KEY));
+        let order =
+            [(); 8].map(|()| run_and_return(&mut queues, Some(JobWait::TurnOfRetry)).unwrap());
+        assert_eq!(order, expected);
+    }
+}
+
+#[test]
+fn a_key_with_too_many_retries_starts_no_other_job_and_so_do_jobs_without_a_key() {
+    for (hash, most) in [(KEY, BACKING_OFF_MAX), (0, 300)] {
+        let mut queues = open(4, None);
+        queues.set_keyless_waiting_max(300);
+        (0..1_000).for_each(|it| _ = queues.push(it, hash));
+        while let Some(turn) = queues.turn(RING, 0) {
+            queues.start(turn, OFFERED);
+            queues.release(turn.ordinal, 1);
+            queues.set_wait(turn.ordinal, hash, Some(JobWait::Delay));
+        }
+        assert_eq!(queues.queued(), u64::from(1_000 - most));
+        queues.set_wait(5, hash, None);
+        assert_eq!(start_all(&mut queues)[0], u64::from(most));
+    }
+}
+
+#[test]
+fn a_key_with_only_a_delayed_job_leaves_the_table_and_keeps_its_order_in_the_next_pool() {
+    let (mut closed, mut queues) = (open(1, None), open(1, None));
+    closed.push(0, KEY);
+    run_and_return(&mut closed, Some(JobWait::Delay));
+    assert_eq!((closed.keys.len(), closed.bytes()), (0, 0));
+    assert!(queues.inherit(&mut closed));
+    queues.push(1, KEY);
+    assert!(start_all(&mut queues).is_empty());
+    assert_eq!(queues.first_unblocked(), None);
+    queues.set_wait(0, KEY, Some(JobWait::TurnOfRetry));
+    assert_eq!(start_all(&mut queues), [0]);
+}
+
+#[test]
+fn a_retry_is_held_while_its_own_thread_and_half_of_the_places_hang() {
+    let (mut queues, timeout_ns) = (open(4, None), Some(SECOND_NS));
+    queues.push(0, KEY);
+    for threads in 1..=2 {
+        assert_eq!(start_all(&mut queues), [0]);
+        queues.set_overruns(vec![0; threads], timeout_ns, 0);
+        queues.release(0, 1);
+        queues.set_wait(0, KEY, Some(JobWait::TurnOfRetry));
+    }
+    queues.push(1, KEY);
+    assert_eq!(start_all(&mut queues), [1]);
+    queues.set_overruns([0, 0], timeout_ns, 1);
+    assert!(queues.overdue_retries(SECOND_NS).is_empty() && !queues.poll_hung_key(SECOND_NS));
+    assert_eq!(queues.overdue_retries(SECOND_NS + 1), [0]);
+    queues.set_overruns([0], timeout_ns, 2);
+    assert_eq!(start_all(&mut queues), [0]);
+    assert!(queues.overdue_retries(u64::MAX).is_empty());
 }

@@ -102,7 +102,7 @@ impl Subscription {
                 cx,
             );
         }
-        if !self.pools.is_empty() && self.per_entry.history.has_retry_in(ordinals.clone()) {
+        if !self.pools.is_empty() && self.per_entry.history.has_nacked_in(ordinals.clone()) {
             // The ack may be that of an attempt that has timed out, and the retry need not run.
             self.take_back(ordinals.clone(), None, Exit::Stay, cx);
             self.pools

@@ -13,6 +13,7 @@ use super::Cursor;
 use super::window::{State, Window};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
+use crate::subscription::redelivery::Redeliveries;
 
 /// The most delayed entries that one search for the oldest entry passes.
 const PASSED_MAX: u64 = 10_000;
@@ -74,18 +75,6 @@ impl Backlog {
         if let Some(size) = &mut *self.size.borrow_mut() {
             size.correct(window, slot, log);
         }
-    }
-
-    fn oldest(
-        &self,
-        window: &Window,
-        (is_old, now_ms): (impl Fn(u64) -> bool, u64),
-        slot: TopicSlot,
-        log: &Log,
-    ) -> Result<Aging, u64> {
-        let mut ages = self.ages.borrow_mut();
-        ages.get_or_insert_default()
-            .oldest(window, (is_old, now_ms), slot, log)
     }
 }
 
@@ -228,36 +217,64 @@ pub(crate) struct Aging {
     pub(crate) ordinal: u64,
 }
 
-/// The progress of the search for the oldest entry. Entries age in topic order, except that a delayed
-/// one starts at its delivery time.
+/// The progress of the search for the oldest entry. Entries age in topic order, except that one with
+/// a delivery time or a redelivery delay starts when that is due.
 #[derive(Debug, Default)]
 struct Ages {
     /// Every unacked entry before this ordinal is in `delayed`, or no older than `forgotten`.
     next: u64,
-    /// May still list entries that have been acked.
+    /// May still list entries that have been acked, or that have had a later delay since.
     delayed: OrderedSet<Aging>,
     /// The oldest entry that did not fit. Once that may be too old, the search starts again.
     forgotten: Option<Aging>,
     /// The last entry found to have no delay, which spares loading its page again.
     undelayed: Option<Aging>,
+    has_delivery_times: bool,
+}
+
+/// What the search for the oldest entry has to know.
+struct Search<'a> {
+    window: &'a Window,
+    history: &'a Redeliveries,
+    /// Whether the policy lets delivery times apply.
+    has_delivery_times: bool,
+    is_old: &'a dyn Fn(u64) -> bool,
+    slot: TopicSlot,
 }
 
 impl Ages {
-    fn oldest(
-        &mut self,
-        window: &Window,
-        (is_old, now_ms): (impl Fn(u64) -> bool, u64),
-        slot: TopicSlot,
-        log: &Log,
-    ) -> Result<Aging, u64> {
-        while (self.delayed.first()).is_some_and(|it| window.get(it.ordinal) == State::Acked) {
+    fn oldest(&mut self, search: &Search<'_>, cx: &Ctx) -> Result<Aging, u64> {
+        let &Search {
+            window,
+            history,
+            has_delivery_times,
+            is_old,
+            slot,
+        } = search;
+        let (log, now_ms) = (&cx.log, cx.now.wall_ms);
+        if self.has_delivery_times != has_delivery_times {
+            *self = Self {
+                has_delivery_times,
+                ..Self::default()
+            };
+        }
+        while let Some(&Aging { since_ms, ordinal }) = self.delayed.first() {
+            let later_ms = history.due_ms(ordinal, cx.now).filter(|&it| it > since_ms);
+            if later_ms.is_none() && window.get(ordinal) != State::Acked {
+                break;
+            }
             self.delayed.pop_first();
+            self.delayed
+                .extend(later_ms.map(|since_ms| Aging { since_ms, ordinal }));
         }
         if self.forgotten.is_some() || self.delayed.len() > REMEMBERED_MAX {
             match self.delayed.first().filter(|it| is_old(it.since_ms)) {
                 Some(&old) => return Ok(old),
                 None if self.forgotten.is_some_and(|it| is_old(it.since_ms)) => {
-                    *self = Self::default()
+                    *self = Self {
+                        has_delivery_times,
+                        ..Self::default()
+                    };
                 }
                 None => {}
             }
@@ -265,18 +282,20 @@ impl Ages {
         for _ in 0..PASSED_MAX {
             let ordinal = window.next_unacked(self.next);
             self.next = ordinal;
-            let next = match (self.undelayed)
-                .filter(|it| it.ordinal == ordinal && it.since_ms <= now_ms)
-            {
+            let retry_ms = history.due_ms(ordinal, cx.now);
+            let known = self
+                .undelayed
+                .filter(|it| it.ordinal == ordinal && it.since_ms <= now_ms);
+            let next = match known.filter(|_| retry_ms.is_none()) {
                 Some(known) => known,
-                None if log.unloaded(slot, ordinal).is_some() => break,
+                None if retry_ms.is_none() && log.unloaded(slot, ordinal).is_some() => break,
                 None => {
-                    let hints = log.hints(slot, ordinal);
-                    let since_ms = log
-                        .aging_since_ms(slot, ordinal, now_ms)
-                        .unwrap_or(u64::MAX);
+                    let since_ms = (log.aging_since_ms(slot, ordinal, now_ms)).unwrap_or(u64::MAX);
                     let next = Aging { since_ms, ordinal };
-                    match hints.map(|it| it.deliver_at_ms) {
+                    let hints = log.hints(slot, ordinal);
+                    let delivery_ms =
+                        hints.map(|it| it.deliver_at_ms * u64::from(has_delivery_times));
+                    match retry_ms.or(delivery_ms) {
                         Some(due_ms) if due_ms <= since_ms => self.undelayed = Some(next),
                         Some(since_ms) if is_old(next.since_ms) => {
                             self.delayed.insert(Aging { since_ms, ordinal });
@@ -326,16 +345,6 @@ impl Cursor {
         }
     }
 
-    fn oldest(
-        &self,
-        (is_old, now_ms): (impl Fn(u64) -> bool, u64),
-        slot: TopicSlot,
-        log: &Log,
-    ) -> Result<Aging, u64> {
-        self.backlog
-            .oldest(&self.window, (is_old, now_ms), slot, log)
-    }
-
     /// Returns whether most entries after the floor are acked.
     pub(crate) fn is_sparse(&self, slot: TopicSlot, log: &Log) -> bool {
         self.window.acked_entries() > self.backlog_entries(log.end(slot), u64::MAX)
@@ -365,12 +374,21 @@ impl Subscription {
     /// none begins to age: `u64::MAX` for an empty backlog. The error is the entry at which a later
     /// call continues the search, once its page is loaded.
     pub(crate) fn oldest(&self, is_old: impl Fn(u64) -> bool, cx: &Ctx) -> Result<Aging, u64> {
-        let (slot, ordinal, log, now_ms) = (self.slot(), self.floor(), &cx.log, cx.now.wall_ms);
-        // The kind of subscription plays no part, since it is unknown until a consumer attaches.
-        if self.policy.delayed_delivery_enabled {
-            return self.cursor.oldest((is_old, now_ms), slot, log);
+        let search = Search {
+            window: self.cursor.window(),
+            history: &self.per_entry.history,
+            // The kind of subscription plays no part, since it is unknown until a consumer attaches.
+            has_delivery_times: self.policy.delayed_delivery_enabled,
+            is_old: &is_old,
+            slot: self.slot(),
+        };
+        let ordinal = self.floor();
+        if search.has_delivery_times || search.history.due_ms(ordinal, cx.now).is_some() {
+            let mut ages = self.cursor.backlog.ages.borrow_mut();
+            return ages.get_or_insert_default().oldest(&search, cx);
         }
-        let since_ms = (log.aging_since_ms(slot, ordinal, now_ms)).unwrap_or(u64::MAX);
+        let since_ms =
+            (cx.log.aging_since_ms(search.slot, ordinal, cx.now.wall_ms)).unwrap_or(u64::MAX);
         Ok(Aging { since_ms, ordinal })
     }
 }

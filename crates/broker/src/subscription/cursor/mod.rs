@@ -111,9 +111,9 @@ impl Cursor {
         messages
     }
 
-    /// Makes an entry that no consumer holds wait for its delivery time.
-    pub(crate) fn delay(&mut self, ordinal: u64) {
-        self.window.delay(ordinal);
+    /// Makes an entry that no consumer holds wait for a time. See [`Window::delay`].
+    pub(crate) fn delay(&mut self, ordinal: u64, state: State) {
+        self.window.delay(ordinal, state);
     }
 
     /// Frees the capacity that a burst has left behind, if it is far more than `expected` entries in
@@ -194,7 +194,7 @@ impl Cursor {
             .partial
             .range(ordinals.clone())
             .map(|(&at, _)| at..at + 1);
-        partial.chain(self.window.runs(ordinals, State::is_active))
+        partial.chain(self.window.runs(ordinals, State::is_in_progress))
     }
 
     pub(crate) fn partial_entries(&self) -> u64 {

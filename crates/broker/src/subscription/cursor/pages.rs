@@ -1,7 +1,7 @@
 //! The subscription's side of packed entries, whose index pages are not always in memory.
 //!
-//! An entry is read only with its page, and keeps its own record until it is acked. An unread or delayed
-//! entry can be acked without that; its messages are then estimated until the page has been read.
+//! An entry is read only with its page, and keeps its own record until it is acked or waits for a
+//! time. Any other entry can be acked without that; its messages are then estimated until the page has been read.
 
 use std::ops::Range;
 

@@ -5,22 +5,22 @@ use std::ops::Range;
 use pelton_ordered::OrderedMap;
 use pelton_storage::Bitmap;
 
-/// Runs do not overlap. The ordinals with the words `A` and `B` are kept as bits, so that any number
+/// Runs do not overlap. The ordinals with the words `A`, `B` and `C` are kept as bits, so that any number
 /// of them can be scattered.
 #[derive(Debug, Default)]
-pub(crate) struct Runs<const A: u64, const B: u64> {
+pub(crate) struct Runs<const A: u64, const B: u64, const C: u64> {
     /// The start and word of each other run, by its end.
     by_end: OrderedMap<u64, (u64, u64)>,
-    bits: Option<Box<[Bitmap; 2]>>,
+    bits: Option<Box<[Bitmap; 3]>>,
 }
 
-impl<const A: u64, const B: u64> Runs<A, B> {
+impl<const A: u64, const B: u64, const C: u64> Runs<A, B, C> {
     fn bits(&self) -> impl Iterator<Item = (&Bitmap, u64)> {
         self.bits
             .as_deref()
             .map_or(&[][..], |it| it)
             .iter()
-            .zip([A, B])
+            .zip([A, B, C])
     }
 
     pub(crate) fn get(&self, ordinal: u64) -> Option<u64> {
@@ -62,8 +62,8 @@ impl<const A: u64, const B: u64> Runs<A, B> {
 
     /// Adds ordinals that are not in the map.
     pub(crate) fn insert(&mut self, Range { mut start, end }: Range<u64>, word: u64) {
-        if word == A || word == B {
-            return self.bits.get_or_insert_default()[usize::from(word == B)].insert(start..end);
+        if let Some(index) = [A, B, C].iter().position(|&it| it == word) {
+            return self.bits.get_or_insert_default()[index].insert(start..end);
         }
         if let Some(&(earlier, _)) = self.by_end.get(&start).filter(|it| it.1 == word) {
             self.by_end.remove(&start);

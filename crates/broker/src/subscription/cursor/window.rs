@@ -4,8 +4,8 @@
 //! no lookup. Nothing is allocated once the deque has grown to the range in flight.
 //!
 //! Entries that acks have left far behind move to a map of runs, where acked ones take no space. One
-//! old entry therefore does not make the window grow with all that follow it. Delayed entries move
-//! there too, and take at most a few bits each.
+//! old entry therefore does not make the window grow with all that follow it. Entries that wait
+//! for a time move there too, and take at most a few bits each.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -61,9 +61,15 @@ impl State {
         matches!(self, State::DeadLettering | State::Committing)
     }
 
-    /// Returns whether the entry is pending and needs its index record, which a delayed one does not.
+    /// Returns whether the entry is pending, and does not wait for its delivery time.
     pub(crate) fn is_active(self) -> bool {
         self.is_pending() && self != State::DeliveryDelay
+    }
+
+    /// Returns whether the entry is pending and waits for no time. Only such an entry keeps its
+    /// index record in memory.
+    pub(crate) fn is_in_progress(self) -> bool {
+        self.is_active() && self != State::RedeliveryDelay
     }
 
     #[inline]
@@ -106,7 +112,7 @@ pub(crate) struct Window {
     /// First entry that is not acked: one past the mark-delete.
     floor: u64,
     /// The unacked entries of `floor..base`.
-    old: Runs<UNREAD, { DELIVERY_DELAY << STATE_SHIFT }>,
+    old: Runs<UNREAD, { DELIVERY_DELAY << STATE_SHIFT }, { REDELIVERY_DELAY << STATE_SHIFT }>,
     /// The ordinal of the first of `states`. It is usually the floor.
     base: u64,
     states: VecDeque<u64>,
@@ -147,7 +153,7 @@ impl Window {
         self.ranges
     }
 
-    /// Returns the number of runs of active entries that have left the deque.
+    /// Returns the number of runs of entries in progress that have left the deque.
     pub(crate) fn old_runs(&self) -> u64 {
         self.old.len() as u64
     }
@@ -302,9 +308,9 @@ impl Window {
         self.put(ordinal, state.pack(messages));
     }
 
-    /// Puts an unacked entry in [`State::DeliveryDelay`].
-    pub(crate) fn delay(&mut self, ordinal: u64) {
-        self.set(ordinal, State::DeliveryDelay, 0);
+    /// Puts an unacked entry in [`State::DeliveryDelay`] or [`State::RedeliveryDelay`].
+    pub(crate) fn delay(&mut self, ordinal: u64, state: State) {
+        self.set(ordinal, state, 0);
         self.spill_behind(ordinal.max(self.base));
     }
 
@@ -624,8 +630,9 @@ mod tests {
                     model.extend((ordinal..ordinal + acked).map(|at| (at, State::Acked)));
                 } else if op >= 7 {
                     if model.get(&ordinal) != Some(&State::Acked) {
-                        window.delay(ordinal);
-                        model.insert(ordinal, State::DeliveryDelay);
+                        let state = [State::DeliveryDelay, State::RedeliveryDelay][op as usize - 7];
+                        window.delay(ordinal, state);
+                        model.insert(ordinal, state);
                     }
                 } else if op == 6 {
                     for at in ordinal..(ordinal + 4).min(40) {

@@ -29,7 +29,7 @@ use super::missed::Missed;
 use super::pool::Pools;
 use super::redelivery::history::Redeliveries;
 use super::wakeup::Wakeup;
-use crate::api::{DeliveryId, NS_PER_MS, Policy, earlier};
+use crate::api::{DeliveryId, Policy, earlier};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
@@ -153,13 +153,19 @@ impl Deliveries {
         })
     }
 
-    /// Keeps a current delivery from timing out for `ms`.
-    pub(super) fn extend(&mut self, delivery: DeliveryId, of: &Consumer, ms: u32, now_ns: u64) {
+    /// Keeps a current delivery from timing out for `time_ns`.
+    pub(super) fn extend(
+        &mut self,
+        delivery: DeliveryId,
+        of: &Consumer,
+        time_ns: u64,
+        now_ns: u64,
+    ) {
         if let Some(timeout_ns) = of.ack_timeout_ns() {
             let (ordinal, number) = (delivery.ordinal, of.delivery_number(delivery.number));
             // In a pool the timeout may not have started yet, and must not become shorter.
             let least_ns = self.numbers.timed(ordinal).map_or(timeout_ns, |_| 0);
-            let due_ns = now_ns + least_ns.max(u64::from(ms) * NS_PER_MS);
+            let due_ns = now_ns.saturating_add(least_ns.max(time_ns));
             self.numbers.set_timeout(ordinal, number, due_ns);
         }
     }

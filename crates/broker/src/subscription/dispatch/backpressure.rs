@@ -267,6 +267,10 @@ impl Backpressure {
         self.holds.memory_ns.is_some()
     }
 
+    pub(crate) fn memory_hold_ns(&self) -> Option<u64> {
+        self.holds.memory_ns
+    }
+
     pub(super) fn set_memory_hold(&mut self, held: bool, now_ns: u64) -> bool {
         self.set_hold(|it| &mut it.memory_ns, held.then_some(now_ns))
     }

@@ -10,7 +10,7 @@ use crate::api::KeyStats;
 use crate::consumer::Consumers;
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::keys::{KeyOrder, Owners, Wait};
+use crate::keys::{JobWait, KeyOrder, Owners, Wait};
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -164,10 +164,16 @@ impl Subscription {
         ordinal: u64,
         wait: Option<Wait>,
     ) {
-        let slot = self.slot();
+        let (slot, history) = (self.info.topic.slot, &self.per_entry.history);
+        let key_hash = || {
+            (history
+                .key_hash(ordinal)
+                .or_else(|| log.key_hash(slot, ordinal)))
+            .unwrap_or(0)
+        };
         match &mut self.selector {
             Selector::KeyShared(order) => {
-                let hash = hash_of(log, slot, ordinal);
+                let hash = routing_hash(key_hash(), ordinal);
                 match wait {
                     Some(Wait::Replay) => order.insert_replay(ordinal, hash),
                     Some(Wait::Delay) => order.insert_delayed(ordinal, hash),
@@ -175,34 +181,48 @@ impl Subscription {
                 }
             }
             Selector::KeyedPool(pool) => {
-                let hash = log.key_hash(slot, ordinal).unwrap_or(0);
-                pool.queues.set_wait(ordinal, hash, wait);
+                let wait = wait.map(|it| JobWait::of(it, history.is_retry(ordinal)));
+                pool.queues.set_wait(ordinal, key_hash(), wait);
             }
             _ => {}
         }
     }
 
-    /// Registers the waiting entries with a new selector.
-    pub(in crate::subscription) fn index_waiting_keys(&mut self, log: &Log) {
+    /// Replaces the selector, and registers the waiting entries with the new one.
+    pub(in crate::subscription) fn set_selector(&mut self, selector: Selector, cx: &mut Ctx) {
+        let mut old = std::mem::replace(&mut self.selector, selector);
+        self.per_entry.on_selector(&self.selector);
+        // Workers that are opened again would otherwise spend a long turn on the jobs in backoff.
+        let mut has_delayed = false;
+        if let Some(new) = self.selector.keyed_pool_mut() {
+            new.queues
+                .set_keyless_waiting_max(cx.tracking.keyless_waiting_max());
+            has_delayed =
+                (old.keyed_pool_mut()).is_some_and(|old| new.queues.inherit(&mut old.queues));
+        }
+        let (log, selects) = (&cx.log, |it: State| {
+            it == State::Replay || (it == State::RedeliveryDelay && !has_delayed)
+        });
         let mut next = match self.selector {
             Selector::KeyShared(_) | Selector::KeyedPool(_) => 0,
             Selector::Exclusive(_) | Selector::Failover(_) => self.cursor.first_unread(),
             Selector::Shared(_) => return,
         };
-        while let Some(ordinal) = self.cursor.first_active(next..u64::MAX) {
+        while let Some(ordinal) = self.cursor.window().find(next..u64::MAX, selects) {
             next = ordinal + 1;
             let wait = match self.cursor.state(ordinal) {
                 State::Replay => Wait::Replay,
-                State::RedeliveryDelay => Wait::Delay,
-                _ => continue,
+                _ => Wait::Delay,
             };
-            let hints = log.hints(self.slot(), ordinal).unwrap_or_default();
+            let (hints, history) = (
+                log.hints(self.slot(), ordinal).unwrap_or_default(),
+                &self.per_entry.history,
+            );
             let must_be_unread = match self.selector {
                 Selector::KeyShared(_) => false,
                 // A delayed job that has never started gets its place in its key from the scan.
                 Selector::KeyedPool(_) => {
-                    hints.deliver_at_ms > hints.publish_ms
-                        && !self.per_entry.history.has_any_in(&(ordinal..next))
+                    hints.deliver_at_ms > hints.publish_ms && !history.has_any_in(&(ordinal..next))
                 }
                 // A keyed pool has left earlier entries unread. If this one went first, a cumulative
                 // ack of it would cover them.
@@ -212,7 +232,12 @@ impl Subscription {
                 self.cancel_replay(log, ordinal);
                 self.cursor.mark_unread(ordinal);
             } else if let Some(pool) = self.selector.keyed_pool_mut() {
-                pool.queues.adopt(ordinal, hints.key_hash, wait);
+                let key_hash = history.key_hash(ordinal).unwrap_or(hints.key_hash);
+                (pool.queues).adopt(
+                    ordinal,
+                    key_hash,
+                    JobWait::of(wait, history.is_retry(ordinal)),
+                );
             } else {
                 self.update_key(log, ordinal, Some(wait));
             }

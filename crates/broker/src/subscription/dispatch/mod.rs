@@ -1,8 +1,9 @@
 //! A dispatch pass: pick an entry and a consumer, then deliver a run.
 //!
-//! Replay entries go first, oldest first, then unread ones. Entries in memory are delivered as runs
-//! of consecutive slots of one block. Others are fetched, and the completed read schedules another
-//! pass. Unread entries overtake the replay set only while the retry of a pool's job is being read.
+//! [Replay entries](super::redelivery::replay) go first, then unread ones, except that the retries of
+//! a pool take turns with the others. Entries in memory are delivered as runs of consecutive slots of
+//! one block. Others are fetched, and the completed read schedules another pass. While the retry of a
+//! pool's job is being read, unread entries go on.
 //! Permits are debited on delivery, by the exact message count of each entry.
 //!
 //! Key_Shared consumers and keyed pools choose their entries differently, in [`key_shared`] and
@@ -53,6 +54,18 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
+    #[inline(always)]
+    fn unread(cursor: &mut Cursor, ready_end: u64, is_blocked: bool) -> Option<Candidate> {
+        if is_blocked {
+            return None;
+        }
+        cursor.next_unread(ready_end).map(|ordinal| Candidate {
+            ordinal,
+            end: ready_end,
+            state: State::Unread,
+        })
+    }
+
     /// Moves on without delivering it.
     fn pass_over(self, cursor: &mut Cursor, replay: &mut Replay) {
         match self.state {
@@ -161,6 +174,10 @@ impl Subscription {
             _ => self.dispatch_in_turn(pass, cx),
         }
         cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
+        if self.release.is_behind() {
+            self.release.on_delivered(entries_max - pass.entries_left);
+            self.release_redeliveries(cx.now.mono_ns, cx);
+        }
         if self.is_timed {
             self.release_delayed(cx);
             if self.is_continuous() {
@@ -281,7 +298,7 @@ impl Subscription {
         }
     }
 
-    /// Returns the oldest entry that is due for redelivery, or else the next unread one.
+    /// Returns an entry that is due for redelivery, or else the next unread one.
     ///
     /// A blocked subscription still redelivers, as long as its cap has room. Those entries may be
     /// the very ones whose acks would unblock it.
@@ -290,23 +307,14 @@ impl Subscription {
         if self.backpressure.is_full() {
             return None;
         }
-        if let Some((ordinal, end)) = self.replay.first()
-            && pass.overtaken_ns.is_none()
-        {
-            return Some(Candidate {
-                ordinal,
-                end,
-                state: State::Replay,
-            });
+        let (is_blocked, cursor) = (self.backpressure.blocked(), &mut self.cursor);
+        if self.replay.entries() > 0 && pass.overtaken_ns.is_none() {
+            let (delivered, has_chunks) =
+                (self.stats.delivered().0, !self.per_entry.chunks.is_empty());
+            let unread = || Candidate::unread(cursor, ready_end, is_blocked);
+            return self.replay.next(delivered.0, has_chunks, unread);
         }
-        if self.backpressure.blocked() {
-            return None;
-        }
-        self.cursor.next_unread(ready_end).map(|ordinal| Candidate {
-            ordinal,
-            end: ready_end,
-            state: State::Unread,
-        })
+        Candidate::unread(cursor, ready_end, is_blocked)
     }
 
     /// Parks a candidate that is early, and discards one that has expired.

@@ -2,7 +2,7 @@
 //!
 //! | Stage | Decides |
 //! |---|---|
-//! | `check_limits` | Whether the rate limits and the memory allow a delivery |
+//! | `check_limits` | Whether a delay from before a restart, the rate limits and the memory allow a delivery |
 //! | `find_run` | Which entries are due, and in one block in memory |
 //! | `check_first` | Whether the history of the first entry, or its being a chunk, lets it go now |
 //! | `take` | How many entries the permits, caps and tokens cover. Those are held from then on. |
@@ -139,6 +139,10 @@ impl Subscription {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> Result<(), OfferOutcome> {
+        if self.per_entry.history.has_restored_delay(ordinal) && self.resume_delay(ordinal, cx) {
+            pass.examine();
+            return Err(OfferOutcome::Parked);
+        }
         if let Some(allowance) = &pass.allowance
             && !self
                 .cursor
@@ -242,7 +246,7 @@ impl Subscription {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> Result<Option<u32>, OfferOutcome> {
-        if self.resume_dead_letter(ordinal, chunk, cx) || self.resume_delay(ordinal, cx) {
+        if self.resume_dead_letter(ordinal, chunk, cx) {
             pass.examine();
             return Err(OfferOutcome::Parked);
         }
@@ -338,7 +342,9 @@ impl Subscription {
             State::Unread => self
                 .cursor
                 .read_past(ordinal..ordinal + u64::from(taken.count)),
-            _ => self.replay.remove_run(ordinal, u64::from(taken.count)),
+            _ => self
+                .replay
+                .take_run(ordinal, taken.count.into(), self.stats.delivered().0.0),
         }
         debug_assert!(
             taken.count > 0,

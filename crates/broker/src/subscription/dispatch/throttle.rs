@@ -146,7 +146,7 @@ impl Subscription {
             .filter(|&ordinal| self.cursor.state(ordinal) == State::Unread);
         let next: &mut dyn Iterator<Item = u64> = match self.selector.keyed_pool() {
             Some(pool) => &mut pool.queues.startable(),
-            None => &mut self.replay.iter().chain(unread),
+            None => &mut self.replay.iter_from(0).chain(unread),
         };
         let next = next.take(EXAMINED_MAX as usize);
         pass.budget(permits)

@@ -88,7 +88,7 @@ impl Subscription {
         self.cursor.shrink(u64::MAX);
         let queues = self.selector.keyed_pool().map_or(0, |it| it.queues.bytes());
         let charge = Charge {
-            active: Some(self.usage().active_bytes())
+            active: Some(self.usage().active_bytes(&cx.log))
                 .filter(|&it| it > cx.tracking.free_bytes())
                 .unwrap_or(0),
             listed: self.delayed.listed_entries() * LISTED_BYTES
@@ -102,6 +102,9 @@ impl Subscription {
         let held = !is_exempt && !cx.tracking.admit(charge, self.slot());
         if held && !self.backpressure.has_memory_hold() {
             cx.warn(Warning::TrackingFull, 1, self.info.names());
+            if self.usage().waiting_in_excess(&cx.log).is_some() {
+                cx.warn(Warning::RetriesFull, 1, self.info.names());
+            }
         }
         if self.backpressure.set_memory_hold(held, cx.now.mono_ns) {
             self.schedule(cx);
@@ -129,12 +132,13 @@ impl Subscription {
     pub(crate) fn usage(&self) -> Usage<'_> {
         let window = self.cursor.window();
         let unacked = window.end() - window.floor() - window.acked_entries();
-        let returned = self.replay_entries() + self.per_entry.history.delayed_entries();
+        let delayed = self.delayed.entries() + self.per_entry.history.delayed_entries();
+        let queued = self.replay_entries();
         Usage {
             // Both are upper bounds. The first is too high for batches, since it counts messages. The
             // second is too high if there are unread entries between acked ones.
-            active: (self.backpressure.unacked() + returned).min(unacked - self.delayed.entries()),
-            returned,
+            active: (self.backpressure.unacked() + queued).min(unacked.saturating_sub(delayed)),
+            queued,
             is_timed: self.is_timed,
             info: &self.info,
             cursor: &self.cursor,

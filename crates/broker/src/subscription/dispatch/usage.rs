@@ -13,15 +13,15 @@ use crate::tracking::Charge;
 const STATE_BYTES: u64 = 16;
 /// A run of entries between acked ones. An index record that is pinned alone is twice as large.
 const RUN_BYTES: u64 = 48 + INDEX_RECORD_BYTES;
-/// An ack set, a redelivery count with its timer, or a place in the queue of a key.
+/// An ack set, the number of a delivery, or a place among the returned entries of a key.
 const DETAIL_BYTES: u64 = 80;
 
 /// The parts of a subscription whose memory grows with its unacked entries.
 pub(crate) struct Usage<'a> {
-    /// The entries that are delivered or wait for redelivery.
+    /// The entries that are delivered, or queued for redelivery.
     pub(super) active: u64,
-    /// Those of them that wait.
-    pub(super) returned: u64,
+    /// Those of them that are queued.
+    pub(super) queued: u64,
     pub(super) is_timed: bool,
     pub(super) info: &'a SubInfo,
     pub(super) cursor: &'a Cursor,
@@ -32,12 +32,46 @@ pub(crate) struct Usage<'a> {
 }
 
 impl Usage<'_> {
-    pub(super) fn active_bytes(&self) -> u64 {
+    pub(super) fn active_bytes(&self, log: &Log) -> u64 {
         self.active * STATE_BYTES
             + self.record_bytes()
             + self.cursor.window().old_runs().min(self.active) * RUN_BYTES
             + self.details().min(3 * self.active) * DETAIL_BYTES
-            + self.per_entry.history.errors().map_or(0, |it| it.bytes())
+            + self.retry_bytes(log)
+    }
+
+    /// Estimates the memory of the entries that have returned.
+    ///
+    /// After a restart, entries can have a history and yet be unread. A hold does not let those be
+    /// delivered, so it could never end if they counted.
+    fn retry_bytes(&self, log: &Log) -> u64 {
+        let history = &self.per_entry.history;
+        let counted = history.len().min(history.delayed_entries() + self.active);
+        let keys = match self.selector {
+            Selector::KeyShared(_) => history.delayed_entries() * DETAIL_BYTES,
+            Selector::KeyedPool(pool) => pool.queues.delayed_bytes(),
+            _ => 0,
+        };
+        self.history_bytes(log) * counted / history.len().max(1)
+            + keys
+            + history.errors().map_or(0, |it| it.bytes())
+    }
+
+    /// Returns the entries that wait for a retry, if those take most of the memory.
+    pub(in crate::subscription) fn waiting_in_excess(&self, log: &Log) -> Option<u64> {
+        let waiting = self.per_entry.history.delayed_entries();
+        (waiting > self.active && 2 * self.retry_bytes(log) > self.active_bytes(log))
+            .then_some(waiting)
+    }
+
+    fn history_bytes(&self, log: &Log) -> u64 {
+        match self.per_entry.history.is_empty() {
+            true => 0,
+            false => {
+                self.per_entry.history.bytes()
+                    + log.attempts_bytes(self.info.topic.slot, self.info.key)
+            }
+        }
     }
 
     /// Estimates the memory of the index records that the active entries keep. A time doubles one.
@@ -50,20 +84,18 @@ impl Usage<'_> {
 
     fn details(&self) -> u64 {
         let keyed = match self.selector {
-            Selector::KeyShared(_) | Selector::KeyedPool(_) => self.returned,
+            Selector::KeyShared(_) | Selector::KeyedPool(_) => self.queued,
             _ => 0,
         };
-        // The history of an entry is larger than the other details, and the log may have a copy.
-        self.cursor.partial_entries()
-            + 2 * self.per_entry.history.len()
-            + self.per_entry.deliveries.numbered()
-            + keyed
+        self.cursor.partial_entries() + self.per_entry.deliveries.numbered() + keyed
     }
 
     /// Estimates the memory of all state for single entries: the charge, and what is outside the limit.
     pub(crate) fn bytes(&self, log: &Log) -> u64 {
-        let entries =
-            self.cursor.window().bytes() + self.record_bytes() + self.details() * DETAIL_BYTES;
+        let entries = self.cursor.window().bytes()
+            + self.record_bytes()
+            + self.details() * DETAIL_BYTES
+            + self.history_bytes(log).max(self.retry_bytes(log));
         entries.max(self.charge.active)
             + log.cursor_bytes(self.info.topic.slot, self.info.key)
             + self.delayed.bytes()

@@ -181,11 +181,16 @@ impl Subscription {
             self.backpressure
                 .reasons(engine_cap, ranges, memory, sent_ns, cx.now),
         );
+        if let Some(since_ns) = self.backpressure.memory_hold_ns()
+            && let Some(entries) = self.usage().waiting_in_excess(&cx.log)
+        {
+            reasons.push(cx.now.reason(since_ns, Why::RetriesFull { entries }));
+        }
         reasons.extend(rate_limits);
         reasons.extend(self.selector.failover_wait(&self.info, cx));
         if let Some(probation) = self.probation.as_ref().filter(|_| !self.ports().is_empty()) {
             reasons.extend(probation.reason(
-                self.replay.first_waiting(&self.cursor),
+                self.selector.first_unblocked(&self.replay, &self.cursor),
                 &self.info,
                 cx,
             ));

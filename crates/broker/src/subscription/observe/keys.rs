@@ -54,7 +54,12 @@ pub(super) fn explain(pool: &KeyedPool, slot: TopicSlot, cx: &Ctx) -> Vec<Why> {
             },
         }
     };
+    let remedy = pool.scan.is_full.then(|| Why::KeyQueuesFull {
+        jobs: queued,
+        resting_keys: pool.queues.resting_keys(),
+    });
     full.into_iter()
+        .chain(remedy)
         .chain(longest.into_iter().map(describe))
         .collect()
 }

@@ -11,6 +11,7 @@ use crate::subscription::Subscription;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::pool::Pools;
+use crate::subscription::redelivery::Redeliveries;
 
 /// A look follows the jobs that have run for this long.
 const LONG_JOB_NS: u64 = 10_000_000;
@@ -96,19 +97,24 @@ impl Cursor {
         slot: TopicSlot,
         next_due_ms: Option<u64>,
         honors_delays: bool,
+        history: &Redeliveries,
         cx: &Ctx,
     ) -> u64 {
         let (window, now_ms) = (self.window(), cx.now.wall_ms);
-        let mut oldest_ms = next_due_ms.map_or(now_ms, |it| it.min(now_ms));
-        let next = |from| window.find(from..cx.log.end(slot), |it| it != State::DeliveryDelay);
+        let retry_ms = history.next_due_ns().map(|it| cx.now.wall_ms_at(it));
+        let mut oldest_ms = (next_due_ms.into_iter().chain(retry_ms)).fold(now_ms, u64::min);
+        let is_due = |it| !matches!(it, State::DeliveryDelay | State::RedeliveryDelay);
+        let next = |from| window.find(from..cx.log.end(slot), is_due);
         let unacked = std::iter::successors(next(window.floor()), |it| next(it + 1));
         for ordinal in unacked.take(TIMED_ENTRIES_MAX) {
             let Some(publish_ms) = cx.log.publish_ms(slot, ordinal) else {
                 continue;
             };
             let hints = cx.log.hints(slot, ordinal).filter(|_| honors_delays);
-            let deliver_at_ms = hints.map_or(0, |it| it.deliver_at_ms);
-            oldest_ms = oldest_ms.min(publish_ms.max(deliver_at_ms));
+            let due_ms = history
+                .due_ms(ordinal, cx.now)
+                .or(hints.map(|it| it.deliver_at_ms));
+            oldest_ms = oldest_ms.min(publish_ms.max(due_ms.unwrap_or(0)));
             // Later entries were published later.
             if oldest_ms <= publish_ms {
                 break;
@@ -180,7 +186,13 @@ impl Subscription {
         let running =
             pools.map(|(port, _, offered)| cx.consumers[port].unacked().saturating_sub(offered));
         let (next_due_ms, delays) = (self.delayed.next_due_ms(), self.honors_delays());
-        let due_ms = (self.cursor).oldest_due_ms(self.slot(), next_due_ms, delays, cx);
+        let due_ms = (self.cursor).oldest_due_ms(
+            self.slot(),
+            next_due_ms,
+            delays,
+            &self.per_entry.history,
+            cx,
+        );
         SubscriptionTotals {
             name: self.info.name.clone(),
             failed_attempts: self.stats.failed_attempts(),

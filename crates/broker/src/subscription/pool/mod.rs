@@ -71,6 +71,10 @@ impl Pools {
         self.all.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
     /// Returns the pool of a subscription that has, or may get, a lease. That is its only consumer.
     #[inline]
     pub(super) fn lessee(&mut self) -> Option<&mut Pool> {
@@ -150,7 +154,11 @@ impl Pools {
     pub(super) fn report_overruns(&self, selector: &mut Selector, cx: &Ctx) {
         if let Some(keyed) = selector.keyed_pool_mut() {
             let jobs = self.all.iter().flat_map(|it| it.workers().overruns());
-            keyed.queues.set_overruns(jobs, cx.now.mono_ns);
+            let timeouts = self
+                .all
+                .iter()
+                .map(|it| cx.consumers[it.port()].ack_timeout_ns());
+            (keyed.queues).set_overruns(jobs, timeouts.flatten().max(), cx.now.mono_ns);
         }
     }
 
@@ -386,9 +394,13 @@ impl Subscription {
     fn limit_pools(&mut self, cx: &mut Ctx) {
         for index in 0..self.pools.all.len() {
             let Pools { all, by_rate, .. } = &mut self.pools;
+            let (port, is_stopped) = (all[index].port(), all[index].workers().is_stopped());
             if all[index].set_limit(*by_rate) {
-                let port = all[index].port();
                 self.take_back(ALL, Some(port), Exit::Stay, cx);
+            }
+            if is_stopped {
+                // It stays attached until its last job has ended, and must not keep its keys that long.
+                self.suspend_consumer(port, cx);
             }
         }
     }

@@ -63,7 +63,7 @@ impl Subscription {
             self.cursor.read_past(first..end);
         }
         let delays = (first..end).map(|ordinal| {
-            self.cursor.delay(ordinal);
+            self.cursor.delay(ordinal, State::DeliveryDelay);
             delay_of(ordinal, &self.cursor, slot, &cx.log).expect("its time was just read")
         });
         self.delayed.insert(group.start, delays, listed_max);

@@ -2,18 +2,14 @@
 
 use std::ops::Range;
 
-use pelton_ordered::OrderedMap;
 use pelton_storage::{Attempts, Running};
 
 use super::errors::LastErrors;
-use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why};
+use super::records::{Due, Record, Records};
+use super::timers::Timers;
+use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
-use crate::ids::has_key_in;
-use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
 use crate::subscription::members::Members;
-
-/// A smaller difference between the clocks is not taken for a step.
-const CLOCK_STEP_MS: u64 = 1_000;
 
 /// Why an entry returns from its consumer unacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,70 +31,40 @@ pub(crate) enum Return {
     Rewound,
 }
 
-/// The history of entries that were returned. An entry with a timer always has a history.
+/// The history of entries that were returned.
 #[derive(Debug, Default)]
 pub(crate) struct Redeliveries {
-    entries: OrderedMap<u64, Redelivery>,
+    records: Records,
     /// Only entries with a history have an error.
     errors: Option<Box<LastErrors>>,
-    /// Entries that wait for their redelivery delay.
-    timers: DueQueue,
-    /// When `timers` last became non-empty.
-    since_ns: u64,
-    /// The wall clock minus the monotonic one, when the two were last compared.
-    clock_offset_ms: u64,
-    /// No delay from before the restart ends after this time.
-    restored_until_ns: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Redelivery {
-    attempts: Attempts,
-    /// The time of its entry in `timers`.
-    due_ns: u64,
-    /// Whether the log has a record of its attempts, which must then be kept up to date.
-    is_stored: bool,
-    /// Whether its delay is from before a restart, and dispatch has not reached the entry since.
-    has_restored_delay: bool,
-    /// Whether `due_ns` was computed from the stored wall-clock time, and not the other way round.
-    follows_wall_clock: bool,
+    /// Present once an entry has had a delay.
+    timers: Option<Box<Timers>>,
 }
 
 impl Redeliveries {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.records.is_empty()
     }
 
     /// Returns whether any of these entries has a history.
     #[inline(always)]
     pub(crate) fn has_any_in(&self, ordinals: &Range<u64>) -> bool {
-        !self.is_empty() && has_key_in(&self.entries, ordinals)
+        self.records.has_any_in(ordinals)
     }
 
     /// Returns the number of entries that have a history.
     pub(crate) fn len(&self) -> u64 {
-        self.entries.len() as u64
+        self.records.len()
     }
 
-    pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        self.timers.next_due()
-    }
-
-    pub(crate) fn delayed_entries(&self) -> u64 {
-        self.timers.len()
-    }
-
-    /// Returns when the delay of an entry that backs off ends.
-    pub(super) fn due_ns(&self, ordinal: u64) -> Option<u64> {
-        Some(self.entries.get(&ordinal)?.due_ns)
+    /// Returns the memory of the histories and their timers, without the errors.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.records.bytes() + self.timers.as_ref().map_or(0, |it| it.bytes())
     }
 
     pub(super) fn attempts(&self, ordinal: u64) -> Attempts {
-        self.entries
-            .get(&ordinal)
-            .map(|it| it.attempts)
-            .unwrap_or_default()
+        (self.records.get(ordinal)).map_or_else(Attempts::default, |it| it.attempts)
     }
 
     /// Returns the redelivery count of an entry. A subscription that rewinds always reports 0.
@@ -126,6 +92,18 @@ impl Redeliveries {
         counted.saturating_add(is_last_uncounted.into())
     }
 
+    /// Returns the stored hash of the key of an entry that has waited for a delay.
+    #[inline]
+    pub(crate) fn key_hash(&self, ordinal: u64) -> Option<u32> {
+        self.records.get(ordinal)?.key_hash
+    }
+
+    /// Returns whether an entry has run and returned.
+    #[inline]
+    pub(crate) fn is_retry(&self, ordinal: u64) -> bool {
+        self.records.get(ordinal).is_some_and(|it| it.is_retry)
+    }
+
     #[inline(always)]
     pub(crate) fn forget(&mut self, ordinal: u64) {
         if !self.is_empty() {
@@ -135,70 +113,61 @@ impl Redeliveries {
 
     #[inline(never)]
     fn remove(&mut self, ordinal: u64) {
-        if let Some(errors) = &mut self.errors {
-            errors.remove(ordinal);
+        if self.has_any_in(&(ordinal..ordinal + 1)) {
+            self.errors.iter_mut().for_each(|it| it.remove(ordinal));
+            self.disarm(ordinal);
+            self.records.remove(ordinal);
         }
-        self.entries.remove(&ordinal);
     }
 
-    /// Gives a chunk without a timer the counts and the delay of the first chunk of its message.
+    /// Gives a chunk that does not wait the counts and the delay of the first chunk of its message.
     pub(crate) fn inherit(&mut self, ordinal: u64, first: u64) {
-        if let Some(&first) = self.entries.get(&first) {
-            let own = self.entries.entry(ordinal).or_default();
-            // Crashes count against the last chunk only, so that can be ahead.
-            own.attempts.nacks = own.attempts.nacks.max(first.attempts.nacks);
-            own.attempts.deliveries = own.attempts.deliveries.max(first.attempts.deliveries);
-            own.due_ns = first.due_ns;
+        if let Some(first) = self.records.get(first) {
+            self.records.change(ordinal, |own| {
+                // Crashes count against the last chunk only, so that can be ahead.
+                own.attempts.nacks = own.attempts.nacks.max(first.attempts.nacks);
+                own.attempts.deliveries = own.attempts.deliveries.max(first.attempts.deliveries);
+                (own.due, own.is_retry) = (first.due, first.is_retry);
+            });
         }
     }
 
-    /// Counts a nack and starts its delay. Returns false if there is no delay.
-    pub(super) fn nack(
+    /// Records how an entry that becomes no dead letter has returned. Returns whether it has a delay,
+    /// for which it must then be [armed](Redeliveries::arm).
+    pub(super) fn on_retry(
         &mut self,
         ordinal: u64,
-        delay_ns: Option<u64>,
+        why: Return,
         backoff: &Backoff,
         now: Now,
     ) -> bool {
-        let redelivery = self.entries.entry(ordinal).or_default();
-        let nacks = redelivery.attempts.nacks.saturating_add(1);
-        redelivery.attempts.nacks = nacks;
-        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(nacks));
-        self.start_delay(ordinal, delay_ns, now)
-    }
-
-    /// Starts the delay that a nack would, without counting one. Returns false if there is no delay.
-    pub(super) fn postpone(
-        &mut self,
-        ordinal: u64,
-        delay_ns: Option<u64>,
-        backoff: &Backoff,
-        now: Now,
-    ) -> bool {
-        let next = self.attempts(ordinal).nacks.saturating_add(1);
-        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(next));
-        self.start_delay(ordinal, delay_ns, now)
-    }
-
-    fn start_delay(&mut self, ordinal: u64, delay_ns: u64, now: Now) -> bool {
-        let redelivery = self.entries.entry(ordinal).or_default();
-        // The process has survived this attempt, so earlier crashes had another cause.
-        redelivery.attempts = Attempts {
-            nacks: redelivery.attempts.nacks,
-            deliveries: redelivery.attempts.deliveries,
-            ..Attempts::default()
+        self.errors.iter_mut().for_each(|it| it.on_retry(ordinal));
+        let (delay_ns, is_nack) = match why {
+            Return::Nacked { delay_ns } => (delay_ns, true),
+            Return::Postponed { delay_ns } => (delay_ns, false),
+            Return::Released if self.has_any_in(&(ordinal..ordinal + 1)) => {
+                self.records.change(ordinal, |it| it.is_retry = true);
+                return false;
+            }
+            _ => return false,
         };
-        redelivery.follows_wall_clock = false;
-        if delay_ns == 0 {
-            return false;
-        }
-        redelivery.due_ns = now.mono_ns.saturating_add(delay_ns);
-        redelivery.attempts.due_ms = stored_ms_at(redelivery.due_ns, now);
-        if self.timers.len() == 0 {
-            self.since_ns = now.mono_ns;
-        }
-        self.arm(ordinal);
-        true
+        let timers = self.timers.as_deref();
+        self.records.change(ordinal, |record| {
+            let next = record.attempts.nacks.saturating_add(1);
+            // The process has survived this attempt, so earlier crashes had another cause.
+            record.attempts = Attempts {
+                nacks: if is_nack { next } else { record.attempts.nacks },
+                deliveries: record.attempts.deliveries,
+                ..Attempts::default()
+            };
+            record.is_retry = true;
+            let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(next));
+            // Without a new delay, its age goes on counting from the end of the last one.
+            if delay_ns > 0 || timers.is_some_and(|it| it.ns_of(record.due) > now.mono_ns) {
+                record.due = Due::MonoNs(now.mono_ns.saturating_add(delay_ns));
+            }
+            delay_ns > 0
+        })
     }
 
     /// Counts a finished delivery and returns the dead-letter limit that it reached, if any.
@@ -219,62 +188,37 @@ impl Redeliveries {
         if policy.max_deliveries == 0 || is_free {
             return None;
         }
-        let attempts = &mut self.entries.entry(ordinal).or_default().attempts;
-        attempts.deliveries = attempts.deliveries.saturating_add(1);
-        (attempts.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
-    }
-
-    pub(crate) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
-        let why = Why::RedeliveryDelay {
-            entries: self.timers.len(),
-            next_due_unix_ms: now.wall_ms_at(self.next_due_ns()?),
-        };
-        Some(now.reason(sent_ns.max(self.since_ns), why))
-    }
-
-    /// Starts the timer for the delay in an entry's history.
-    pub(super) fn arm(&mut self, ordinal: u64) {
-        self.timers.arm(self.entries[&ordinal].due_ns, ordinal);
-    }
-
-    pub(crate) fn disarm(&mut self, ordinal: u64) {
-        if let Some(redelivery) = self.entries.get(&ordinal) {
-            self.timers.disarm(redelivery.due_ns, ordinal);
-        }
-    }
-
-    pub(super) fn pop_due(&mut self, until_ns: u64) -> Option<u64> {
-        self.timers.pop_due(until_ns)
+        self.records.change(ordinal, |Record { attempts, .. }| {
+            attempts.deliveries = attempts.deliveries.saturating_add(1);
+            (attempts.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
+        })
     }
 
     /// Returns the entries among `ordinals` that have a history.
     pub(crate) fn ordinals_in(&self, ordinals: Range<u64>) -> impl Iterator<Item = u64> {
-        self.entries.range(ordinals).map(|(&ordinal, _)| ordinal)
+        self.records.range(ordinals).map(|it| it.0)
     }
 
     /// Gives an entry a history, so that its later deliveries are numbered.
     pub(crate) fn track(&mut self, ordinal: u64) {
-        self.entries.entry(ordinal).or_default();
+        self.records.change(ordinal, |_| ());
     }
 
-    pub(crate) fn has_retry_in(&self, ordinals: Range<u64>) -> bool {
+    pub(crate) fn has_nacked_in(&self, ordinals: Range<u64>) -> bool {
         self.has_any_in(&ordinals)
             && self
-                .entries
+                .records
                 .range(ordinals)
                 .any(|it| it.1.attempts.nacks > 0)
     }
 
     /// Ends the attempt at an entry that its consumer no longer holds.
     pub(crate) fn on_returned(&mut self, ordinal: u64) {
-        if let Some(redelivery) = self.entries.get_mut(&ordinal) {
-            redelivery.attempts.running = Running::Unrecorded;
+        if self.attempts(ordinal).running != Running::Unrecorded {
+            self.set_running(ordinal, Running::Unrecorded);
         }
     }
-}
 
-/// The errors of failed attempts.
-impl Redeliveries {
     pub(crate) fn errors(&self) -> Option<&LastErrors> {
         self.errors.as_deref()
     }
@@ -284,87 +228,119 @@ impl Redeliveries {
         self.track(ordinal);
         self.errors.get_or_insert_default().set(ordinal, text);
     }
+}
 
-    pub(super) fn on_retry(&mut self, ordinal: u64) {
-        if let Some(errors) = &mut self.errors {
-            errors.on_retry(ordinal);
+/// The entries that wait for their delay.
+impl Redeliveries {
+    #[inline]
+    pub(crate) fn next_due_ns(&self) -> Option<u64> {
+        self.timers.as_ref()?.next_due_ns()
+    }
+
+    pub(crate) fn delayed_entries(&self) -> u64 {
+        self.timers.as_ref().map_or(0, |it| it.waiting())
+    }
+
+    /// Returns them in the order of the topic.
+    pub(crate) fn delayed(&self) -> impl Iterator<Item = u64> {
+        self.records.waiting(0..u64::MAX).map(|it| it.0)
+    }
+
+    /// Returns the Unix millisecond at which the last delay of an entry ends, or has ended.
+    pub(crate) fn due_ms(&self, ordinal: u64, now: Now) -> Option<u64> {
+        let due = self.records.get(ordinal)?.due;
+        match (due, self.timers.as_ref()?.ns_of(due)) {
+            (Due::Never, _) => None,
+            (Due::WallMs(ms), due_ns) if due_ns <= now.mono_ns => Some(ms.min(now.wall_ms)),
+            (_, due_ns) => Some(now.wall_ms_at(due_ns)),
         }
     }
-}
 
-/// Returns the wall-clock time to store for the end of a delay. `now.wall_ms` is rounded down, so one more
-/// millisecond keeps the delay from ending early after a restart.
-fn stored_ms_at(due_ns: u64, now: Now) -> u64 {
-    now.wall_ms_at(due_ns).saturating_add(1)
-}
+    pub(crate) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
+        let timers = self.timers.as_ref()?;
+        let why = Why::RedeliveryDelay {
+            entries: timers.waiting(),
+            next_due_unix_ms: now.wall_ms_at(timers.next_due_ns()?),
+        };
+        Some(now.reason(sent_ns.max(timers.since_ns()), why))
+    }
 
-/// Returns the monotonic time of a wall-clock time, or the present if that has passed.
-fn mono_ns_at(wall_ms: u64, now: Now) -> u64 {
-    let left_ms = wall_ms.saturating_sub(now.wall_ms);
-    (now.mono_ns).saturating_add(left_ms.saturating_mul(NS_PER_MS))
+    /// Makes an entry wait for the delay in its history.
+    pub(super) fn arm(&mut self, ordinal: u64, key_hash: Option<u32>, now: Now) {
+        let due = self.records.change(ordinal, |it| {
+            (it.is_waiting, it.key_hash) = (true, it.key_hash.or(key_hash));
+            it.due
+        });
+        let timers = (self.timers).get_or_insert_with(|| Box::new(Timers::new(now)));
+        timers.add(ordinal, due, now.mono_ns);
+    }
+
+    /// Ends the wait of an entry, if it waits.
+    pub(crate) fn disarm(&mut self, ordinal: u64) {
+        if let Some(timers) = &mut self.timers
+            && let Some(mut record) = self.records.get(ordinal)
+            && std::mem::take(&mut record.is_waiting)
+        {
+            self.records.set(ordinal, &record);
+            timers.remove(ordinal, record.due, &self.records);
+        }
+    }
+
+    /// Ends the wait of the earliest entry and of its neighbours, as far as those are due by `until_ns`.
+    /// Adds them to `due`.
+    pub(super) fn pop_due(&mut self, until_ns: u64, due: &mut Vec<u64>) {
+        if let Some(timers) = &mut self.timers {
+            timers.pop_group(until_ns, &mut self.records, due);
+        }
+    }
 }
 
 /// The part of a history that survives a restart.
 impl Redeliveries {
-    pub(super) fn restore(&mut self, ordinal: u64, attempts: Attempts, now: Now) {
-        let due_ns = mono_ns_at(attempts.due_ms, now);
-        let restored = Redelivery {
+    pub(super) fn restore(&mut self, ordinal: u64, mut attempts: Attempts, now: Now) {
+        let due_ms = std::mem::take(&mut attempts.due_ms);
+        let mut record = Record {
             attempts,
-            due_ns,
+            is_retry: attempts.nacks > 0 || due_ms > 0,
             is_stored: true,
-            has_restored_delay: due_ns > now.mono_ns,
-            follows_wall_clock: due_ns > now.mono_ns,
+            has_restored_delay: due_ms > now.wall_ms,
+            ..Record::default()
         };
-        self.restored_until_ns = self.restored_until_ns.max(due_ns);
-        self.entries.insert(ordinal, restored);
+        if due_ms > 0 {
+            record.due = Due::WallMs(due_ms);
+            (self
+                .timers
+                .get_or_insert_with(|| Box::new(Timers::new(now))))
+            .on_restored(due_ms);
+        }
+        self.records.set(ordinal, &record);
     }
 
     /// Returns when to look for a step of the wall clock.
     pub(crate) fn next_clock_check_ns(&self, now_ns: u64) -> Option<u64> {
-        // A multiple of the interval, so that asking again does not postpone it.
-        let at_ns = (now_ns + 1).next_multiple_of(WALL_CLOCK_POLL_MS * NS_PER_MS);
-        (at_ns < self.restored_until_ns && self.timers.len() > 0).then_some(at_ns)
+        self.timers.as_ref()?.next_clock_check_ns(now_ns)
     }
 
     /// Deals with a step of the wall clock, if there has been one. Returns the entries whose stored time
-    /// has changed.
-    ///
-    /// A delay runs on the monotonic clock, and is stored as a wall-clock time. If the clock was behind at
-    /// the restart, a restored delay is too long, and shrinks when the clock is corrected. Any other delay
-    /// is right, but its record is not.
+    /// has changed: a delay runs on the monotonic clock, and is stored as a wall-clock time.
     pub(super) fn follow_wall_clock(&mut self, now: Now) -> Vec<u64> {
-        let offset_ms = now.wall_ms.wrapping_sub(now.mono_ns / NS_PER_MS);
-        let step_ms = offset_ms.wrapping_sub(self.clock_offset_ms).cast_signed();
-        if step_ms.unsigned_abs() < CLOCK_STEP_MS {
+        let timers = self.timers.as_mut();
+        if !timers.is_some_and(|it| it.follow_wall_clock(now, &self.records)) {
             return Vec::new();
         }
-        (self.clock_offset_ms, self.restored_until_ns) = (offset_ms, 0);
-        let mut changed = Vec::new();
-        for (&ordinal, it) in &mut self.entries {
-            let is_armed = self.timers.disarm(it.due_ns, ordinal);
-            if it.follows_wall_clock && (is_armed || it.has_restored_delay) {
-                it.due_ns = it.due_ns.min(mono_ns_at(it.attempts.due_ms, now));
-                self.restored_until_ns = self.restored_until_ns.max(it.due_ns);
-            } else if is_armed && it.due_ns > now.mono_ns {
-                it.attempts.due_ms = stored_ms_at(it.due_ns, now);
-                changed.push(ordinal);
-            }
-            if is_armed {
-                self.timers.arm(it.due_ns, ordinal);
-            }
-        }
-        changed
+        let is_ahead = |due| matches!(due, Due::MonoNs(ns) if ns > now.mono_ns);
+        let waiting = self.records.waiting(0..u64::MAX);
+        waiting.filter(|it| is_ahead(it.1)).map(|it| it.0).collect()
     }
 
     /// Returns the crashes of the entries from the ordinal `first` on, without their other attempts.
     pub(super) fn crashes_from(&self, first: u64) -> impl Iterator<Item = (u64, Attempts)> {
-        let crashed = (self.entries.range(first..)).filter(|(_, it)| it.attempts.crashes > 0);
-        crashed.map(|(&ordinal, it)| {
+        self.records.crashed(first).map(|(ordinal, it)| {
             let attempts = Attempts {
-                nacks: it.attempts.lone_crashes.into(),
-                deliveries: it.attempts.lone_crashes.into(),
-                crashes: it.attempts.crashes,
-                lone_crashes: it.attempts.lone_crashes,
+                nacks: it.lone_crashes.into(),
+                deliveries: it.lone_crashes.into(),
+                crashes: it.crashes,
+                lone_crashes: it.lone_crashes,
                 ..Attempts::default()
             };
             (ordinal, attempts)
@@ -374,51 +350,87 @@ impl Redeliveries {
     /// Returns whether an entry must not be delivered because of what was stored before a restart: it
     /// has to wait for the rest of a delay, or to become a dead letter.
     pub(crate) fn is_withheld(&self, ordinal: u64) -> bool {
-        self.entries
-            .get(&ordinal)
+        (self.records.get(ordinal))
             .is_some_and(|it| it.has_restored_delay || it.attempts.dead.is_some())
     }
 
-    pub(super) fn set_dead(&mut self, ordinal: u64, reason: DeadReason) {
-        self.entries.entry(ordinal).or_default().attempts.dead = Some(reason);
+    #[inline]
+    pub(crate) fn has_restored_delay(&self, ordinal: u64) -> bool {
+        self.records
+            .get(ordinal)
+            .is_some_and(|it| it.has_restored_delay)
     }
 
-    pub(super) fn clear_dead(&mut self, ordinal: u64) {
-        if let Some(redelivery) = self.entries.get_mut(&ordinal) {
-            redelivery.attempts.dead = None;
-        }
+    pub(super) fn set_dead(&mut self, ordinal: u64, reason: Option<DeadReason>) {
+        self.records.change(ordinal, |it| it.attempts.dead = reason);
     }
 
     pub(crate) fn end_restored_delays(&mut self) {
-        self.entries
-            .values_mut()
-            .for_each(|it| it.has_restored_delay = false);
+        let restored = self
+            .records
+            .range(0..u64::MAX)
+            .filter(|it| it.1.has_restored_delay);
+        for ordinal in Vec::from_iter(restored.map(|it| it.0)) {
+            self.end_restored_delay(ordinal, 0);
+        }
     }
 
-    /// Returns once whether an entry still has to wait for a delay from before the restart.
-    pub(super) fn take_restored_delay(&mut self, ordinal: u64, now_ns: u64) -> bool {
-        let redelivery = self.entries.get_mut(&ordinal);
-        redelivery
-            .is_some_and(|it| std::mem::take(&mut it.has_restored_delay) && it.due_ns > now_ns)
+    /// Records that dispatch has reached an entry with a delay from before the restart. Returns whether
+    /// some of that is left.
+    pub(super) fn end_restored_delay(&mut self, ordinal: u64, now_ns: u64) -> bool {
+        let due = self.records.change(ordinal, |it| {
+            it.has_restored_delay = false;
+            it.due
+        });
+        self.timers
+            .as_ref()
+            .is_some_and(|it| it.ns_of(due) > now_ns)
     }
 
     pub(super) fn set_running(&mut self, ordinal: u64, running: Running) {
-        self.entries.entry(ordinal).or_default().attempts.running = running;
+        self.records
+            .change(ordinal, |it| it.attempts.running = running);
     }
 
     /// Returns the attempts at an entry if the log needs them: for a dead-letter policy, for a delay,
     /// or to replace an earlier record.
-    pub(super) fn attempts_to_store(&mut self, ordinal: u64, has_policy: bool) -> Option<Attempts> {
-        let redelivery = self.entries.get_mut(&ordinal)?;
-        redelivery.is_stored |= (has_policy && redelivery.attempts != Attempts::default())
-            || redelivery.attempts.due_ms != 0;
-        redelivery.is_stored.then_some(redelivery.attempts)
+    pub(super) fn attempts_to_store(
+        &mut self,
+        ordinal: u64,
+        has_policy: bool,
+        now: Now,
+    ) -> Option<Attempts> {
+        let mut record = self.records.get(ordinal)?;
+        let due_ms = match record.due {
+            Due::Never => 0,
+            // `now.wall_ms` is rounded down, so one more millisecond keeps the delay from ending early
+            // after a restart.
+            Due::MonoNs(ns) => now.wall_ms_at(ns).saturating_add((ns > now.mono_ns).into()),
+            Due::WallMs(ms) => ms,
+        };
+        let is_needed = due_ms != 0 || (has_policy && record.attempts != Attempts::default());
+        if is_needed && !std::mem::replace(&mut record.is_stored, true) {
+            self.records.set(ordinal, &record);
+        }
+        record.is_stored.then_some(Attempts {
+            due_ms,
+            ..record.attempts
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn at(mono_ns: u64) -> Now {
+        let wall_ms = 1_000 + mono_ns / 1_000_000;
+        Now { mono_ns, wall_ms }
+    }
+
+    fn nacked(delay_ns: Option<u64>) -> Return {
+        Return::Nacked { delay_ns }
+    }
 
     #[test]
     fn an_explicit_delay_overrides_the_backoff_and_still_counts() {
@@ -427,27 +439,33 @@ mod tests {
             initial_ms: 1,
             ..Backoff::default()
         };
-        assert!(!state.nack(
-            7,
-            Some(0),
-            &backoff,
-            Now {
-                mono_ns: 0,
-                wall_ms: 0
-            }
-        ));
-        assert!(state.nack(
-            7,
-            None,
-            &backoff,
-            Now {
-                mono_ns: 5,
-                wall_ms: 0
-            }
-        ));
+        assert!(!state.on_retry(7, nacked(Some(0)), &backoff, at(0)));
+        assert!(state.on_retry(7, nacked(None), &backoff, at(5)));
+        state.arm(7, None, at(5));
         assert_eq!(
             (state.attempts(7).nacks, state.next_due_ns()),
             (2, Some(2_000_005))
         );
+    }
+
+    #[test]
+    fn the_next_time_is_that_of_the_earliest_entry_that_still_waits() {
+        let mut state = Redeliveries::default();
+        for (ordinal, delay_ns) in [(1, 30), (2, 10), (3, 20), (5_000, 25), (5_001, 25)] {
+            assert!(state.on_retry(ordinal, nacked(Some(delay_ns)), &Backoff::default(), at(0)));
+            state.arm(ordinal, Some(9), at(0));
+        }
+        state.forget(2);
+        let mut due = Vec::new();
+        for (next_ns, popped) in [
+            (20, &[3][..]),
+            (25, &[3, 5_000, 5_001]),
+            (30, &[3, 5_000, 5_001]),
+        ] {
+            assert_eq!(state.next_due_ns(), Some(next_ns));
+            state.pop_due(29, &mut due);
+            assert_eq!(due, popped);
+        }
+        assert_eq!((state.delayed_entries(), state.key_hash(3)), (1, Some(9)));
     }
 }

@@ -8,10 +8,14 @@ pub(super) mod expiry;
 pub(super) mod history;
 mod letters;
 pub(super) mod probation;
+mod ranges;
+mod records;
+pub(super) mod release;
 pub(super) mod replay;
 mod status;
 mod stored;
 mod timeout;
+mod timers;
 pub(super) mod timing;
 
 use pelton_flow::Received;
@@ -121,7 +125,7 @@ impl Subscription {
             let first = chunks.first().copied().unwrap_or(ordinal);
             // Without a policy the entry is discarded at once, so there is no copy to wait for.
             if self.policy.dead_letter.is_some() {
-                self.per_entry.history.set_dead(first, reason);
+                self.per_entry.history.set_dead(first, Some(reason));
             } else {
                 self.warnings.warn_of_reject(messages, &self.info, cx);
             }
@@ -131,7 +135,6 @@ impl Subscription {
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);
         }
-        self.per_entry.history.on_retry(ordinal);
         cx.metrics.count(match why {
             Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
             Return::Released | Return::Postponed { .. } => Counter::AgainReleased,
@@ -143,16 +146,12 @@ impl Subscription {
         }
         let own = cx.consumers[port].backoff();
         let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
-        let history = &mut self.per_entry.history;
-        let waits = match why {
-            Return::Nacked { delay_ns } => history.nack(ordinal, delay_ns, backoff, cx.now),
-            Return::Postponed { delay_ns } => history.postpone(ordinal, delay_ns, backoff, cx.now),
-            _ => false,
-        };
-        if waits {
-            self.cursor.set_state(ordinal, State::RedeliveryDelay);
-            self.update_key(&cx.log, ordinal, Some(Wait::Delay));
-            self.arm_timer(cx);
+        if self
+            .per_entry
+            .history
+            .on_retry(ordinal, why, backoff, cx.now)
+        {
+            self.await_redelivery(ordinal, cx);
         } else {
             self.queue_replay(&cx.log, ordinal);
             self.warnings
@@ -166,25 +165,26 @@ impl Subscription {
         }
     }
 
-    /// Makes an entry wait for the delay in its history, which it has from another chunk or from the log.
-    pub(in crate::subscription) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
-        self.unlist(log, ordinal, self.cursor.state(ordinal));
-        self.per_entry.history.arm(ordinal);
-        self.cursor.set_state(ordinal, State::RedeliveryDelay);
-        self.update_key(log, ordinal, Some(Wait::Delay));
+    /// Makes an entry that is in no other index wait for the delay in its history.
+    pub(in crate::subscription) fn await_redelivery(&mut self, ordinal: u64, cx: &mut Ctx) {
+        let key_hash = cx.log.key_hash(self.slot(), ordinal);
+        self.per_entry.history.arm(ordinal, key_hash, cx.now);
+        self.cursor.delay(ordinal, State::RedeliveryDelay);
+        self.update_key(&cx.log, ordinal, Some(Wait::Delay));
+        self.arm_timer(cx);
     }
 
-    /// Queues the entries whose redelivery delay ends by `until_ns`.
-    pub(in crate::subscription) fn release_redeliveries(&mut self, until_ns: u64, log: &Log) {
-        while let Some(ordinal) = self.per_entry.history.pop_due(until_ns) {
-            self.queue_replay(log, ordinal);
-        }
-    }
-
-    /// Queues an entry for delivery ahead of the unread ones.
+    /// Queues an entry for delivery ahead of the unread ones, or in turns with them.
     pub(in crate::subscription) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
         self.cursor.set_state(ordinal, State::Replay);
-        self.replay.insert(ordinal);
+        // The unread chunks of a message must not overtake its earlier ones.
+        let takes_turns = self.replay.has_turns()
+            && self.per_entry.history.is_retry(ordinal)
+            && !self.per_entry.chunks.lacks_last(ordinal);
+        match takes_turns {
+            true => self.replay.insert_retry(ordinal),
+            false => self.replay.insert(ordinal),
+        }
         self.update_key(log, ordinal, Some(Wait::Replay));
     }
 

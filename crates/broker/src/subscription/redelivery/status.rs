@@ -49,9 +49,7 @@ impl Subscription {
             .errors()
             .and_then(|it| it.get(ordinal));
         let due_ms = match self.cursor.state(ordinal) {
-            State::RedeliveryDelay => {
-                (self.per_entry.history.due_ns(ordinal)).map(|it| cx.now.wall_ms_at(it))
-            }
+            State::RedeliveryDelay => self.per_entry.history.due_ms(ordinal, cx.now),
             State::DeliveryDelay | State::Unread | State::Replay => cx
                 .log
                 .hints(self.slot(), ordinal)

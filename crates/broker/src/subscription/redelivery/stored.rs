@@ -19,7 +19,7 @@ impl Subscription {
             && let Some(attempts) = self
                 .per_entry
                 .history
-                .attempts_to_store(ordinal, has_policy)
+                .attempts_to_store(ordinal, has_policy, cx.now)
         {
             if !cx.log.can_record_attempts() {
                 // A log that has failed or is closing stores no acks either, and reports that itself.
@@ -106,7 +106,7 @@ impl Subscription {
         };
         if self.policy.dead_letter.is_none() {
             // The policy was removed meanwhile, so the entry has nowhere to go but to a consumer.
-            self.per_entry.history.clear_dead(ordinal);
+            self.per_entry.history.set_dead(ordinal, None);
             self.store_attempts(ordinal, cx);
             return false;
         }
@@ -118,19 +118,18 @@ impl Subscription {
         true
     }
 
-    /// Makes an entry wait for the rest of a delay from before the restart. Returns whether it does.
+    /// Makes an entry with a delay from before the restart wait for the rest of it. Returns whether
+    /// some is left.
     ///
-    /// This is left until a pass reaches the entry, because a waiting entry needs its index record,
-    /// which may be on disk until then.
+    /// This is left until a pass reaches the entry, because it needs the hash of its key, which may be
+    /// on disk until then.
+    #[cold]
     pub(in crate::subscription) fn resume_delay(&mut self, ordinal: u64, cx: &mut Ctx) -> bool {
         self.follow_wall_clock(cx);
-        let waits = self
-            .per_entry
-            .history
-            .take_restored_delay(ordinal, cx.now.mono_ns);
+        let waits = (self.per_entry.history).end_restored_delay(ordinal, cx.now.mono_ns);
         if waits {
-            self.join_redelivery_delay(ordinal, &cx.log);
-            self.arm_timer(cx);
+            self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
+            self.await_redelivery(ordinal, cx);
         }
         waits
     }

@@ -1,16 +1,17 @@
 //! Actions on single deliveries, and their ack timeouts.
 
 use pelton_flow::Messages;
-use pelton_metrics::{Counter, ShardCounter};
+use pelton_metrics::{Counter, ShardCounter, Warning};
 
 use super::history::Return;
-use crate::api::{DeliveryId, DeliveryOp, Interruption, NS_PER_MS, SubscribeOption};
+use crate::api::{DeliveryId, DeliveryOp, Interruption, SubscribeOption};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::deliveries::{ALL, Exit, stalls_at_ns};
 use crate::subscription::pool::Unstarted;
+use crate::warning::Warner;
 
 /// The most entries that time out in one turn.
 const TIMED_OUT_MAX: usize = 1_024;
@@ -46,10 +47,11 @@ impl Subscription {
                     .watch_for_stall(port, all, id, &mut self.wakeup, cx);
             }
             DeliveryOp::Extend(_) if !is_current() => {}
-            DeliveryOp::Extend(ms) => self
-                .per_entry
-                .deliveries
-                .extend(delivery, consumer, ms, now_ns),
+            DeliveryOp::Extend(time) => {
+                self.per_entry
+                    .deliveries
+                    .extend(delivery, consumer, time.as_ns(), now_ns)
+            }
             DeliveryOp::IgnoredDelay => self.warnings.check_option(
                 SubscribeOption::NackDelay,
                 port,
@@ -59,11 +61,11 @@ impl Subscription {
             ),
             _ if !is_current() => cx.metrics.count(Counter::NacksNotHeld),
             DeliveryOp::Nack => self.nack(port, ordinal, nacked(None), cx),
-            DeliveryOp::NackLater(ms) => {
-                self.nack(port, ordinal, nacked(Some(u64::from(ms) * NS_PER_MS)), cx)
+            DeliveryOp::NackLater(delay) => {
+                self.nack(port, ordinal, nacked(Some(delay.as_ns())), cx)
             }
-            DeliveryOp::Postpone(ms) => {
-                let delay_ns = Some(u64::from(ms) * NS_PER_MS);
+            DeliveryOp::Postpone(delay) => {
+                let delay_ns = Some(delay.as_ns());
                 self.nack(port, ordinal, Return::Postponed { delay_ns }, cx)
             }
             DeliveryOp::NackForRewind => cx.consumers[port].want_rewind(),
@@ -138,6 +140,31 @@ impl Subscription {
             }
         }
         self.update_stall(cx);
+    }
+
+    /// Looks for the threads of a keyed pool that hang in jobs. A retry that has waited for its own
+    /// thread for a whole timeout fails, as it would have if it had run.
+    #[cold]
+    pub(in crate::subscription) fn check_overruns(&mut self, cx: &mut Ctx) {
+        self.pools.report_overruns(&mut self.selector, cx);
+        let (now_ns, why) = (cx.now.mono_ns, Return::Nacked { delay_ns: None });
+        let Some(pool) = self.selector.keyed_pool_mut() else {
+            return;
+        };
+        if pool.queues.poll_hung_key(now_ns) {
+            Warner::default().warn(Warning::KeyHung, 1, self.info.names(), cx);
+        }
+        for job in pool.queues.overdue_retries(now_ns) {
+            let chunks = self.per_entry.chunks.entries_with(job);
+            for &ordinal in chunks.as_deref().unwrap_or(&[job]) {
+                self.take_back(ordinal..ordinal + 1, None, Exit::REWIND, cx);
+                if self.cursor.state(ordinal) == State::Replay {
+                    let messages = self.cursor.unacked_in(ordinal, self.slot(), &cx.log);
+                    self.cancel_replay(&cx.log, ordinal);
+                    self.retry(self.ports()[0], ordinal, messages.unwrap_or(1), why, cx);
+                }
+            }
+        }
     }
 
     /// Brings the time of the next stall up to date.

@@ -32,6 +32,8 @@ impl Topic {
         let room = self.gate.turns.as_ref()?.is_behind(producer.id())?;
         let may_pass = match room {
             Room::Quota => !producer.waits_at_quota(),
+            // The first in line may be waiting for the job that has sent this follow-up.
+            Room::Memory if producer.passes_quota() => true,
             // The first in line is too large for the reserve, and waits for the acks of another topic. This
             // entry may be the reply or the output that has to precede those acks.
             Room::Memory => self.is_empty(&cx.log),

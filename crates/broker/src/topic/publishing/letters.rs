@@ -8,7 +8,7 @@ use crate::api::{AckSet, Chunk, Letter, Properties, RequestError, Resource, Topi
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
 use crate::topic::Topics;
-use crate::topic::shares::Verdict;
+use crate::topic::shares::{Origin, Verdict};
 
 impl Topics {
     /// Appends a letter from another topic to the topic `id`. Returns the commit that will contain it, and
@@ -59,7 +59,7 @@ impl Topics {
             appended = cx.log.append_except(slot, &entry, skipping, cx.now.mono_ns);
         }
         if appended == Err(Refused::NoMemory) && !topic.is_stored() {
-            match self.make_room(id, &entry, true, subs, cx) {
+            match self.make_room(id, &entry, Origin::Output, subs, cx) {
                 Verdict::ViewFull => {
                     return refuse("has a full compacted view: the append will be retried");
                 }

@@ -29,7 +29,7 @@ use crate::topic::producers::dedup::Duplicates;
 use crate::topic::producers::producer::Producer;
 use crate::topic::producers::refusals::Barrier;
 use crate::topic::producers::turns::Room;
-use crate::topic::shares::Verdict;
+use crate::topic::shares::{Origin, Verdict};
 use crate::topic::table::Topics;
 use crate::topic::tail::slot::TailSlot;
 
@@ -472,7 +472,12 @@ impl Producers {
             ..new_entry(entry, producer, cx.now.wall_ms)
         };
         let (topic, is_forwarder) = (producer.topic(), producer.is_forwarder());
-        match topics.make_room(topic, &new, is_forwarder, subs, cx) {
+        let origin = match producer.passes_quota() {
+            _ if is_forwarder => Origin::Output,
+            true => Origin::FollowUp,
+            false => Origin::Send,
+        };
+        match topics.make_room(topic, &new, origin, subs, cx) {
             Verdict::Passes => {
                 cx.log
                     .overdraw(topics[topic].info.slot, new.payload_bytes());

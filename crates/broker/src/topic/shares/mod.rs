@@ -35,6 +35,17 @@ pub(super) enum Verdict {
     ViewFull,
 }
 
+/// What waits for an entry to be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// Only its producer.
+    Send,
+    /// The ack of another topic's entry, as with a stage's output or a dead letter.
+    Output,
+    /// The ack of a job, whose workers also serve the entry's topic.
+    FollowUp,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Shares {
     /// What was left of the lossy share at the last census, less what feeds have overdrawn since. It spares
@@ -73,7 +84,12 @@ impl Census {
     }
 
     /// Returns whether a lossless backlog that has `held` may take a buffer of `bytes`.
-    fn admits_lossless(&self, entry: &NewEntry<'_>, held: u64, bytes: u64) -> bool {
+    fn admits_lossless(
+        &self,
+        (entry, origin): (&NewEntry<'_>, Origin),
+        held: u64,
+        bytes: u64,
+    ) -> bool {
         // No consumer can ack the first chunks of a message, so the others must not wait for memory that
         // no ack frees either.
         if let Some(Chunk { id: 1.., .. }) = Chunk::read(entry.properties) {
@@ -86,24 +102,26 @@ impl Census {
         let unackable = others + self.lossy_bytes().min(room);
         let used = self.lossless + unackable.min(self.limit.unackable_max());
         self.limit.shared().has_room(used, held, bytes)
+            || (origin == Origin::FollowUp && used + bytes <= self.limit.follow_ups())
     }
 }
 
 impl Topics {
     /// Frees what memory it can for an entry of the memory topic `id`, and decides what becomes of that.
     ///
-    /// With `is_output`, another topic's entry is acked once this one is stored, as with a stage's output or
-    /// a dead letter. If such inputs fill the backlog, holding the output would be a deadlock. So a
-    /// destination that has nothing left to ack may exceed the limit by one entry.
+    /// If the entries whose acks wait for this one fill the backlog, holding it would be a deadlock. So an
+    /// output may exceed the limit by one entry if its destination has nothing left to ack. The topic of
+    /// a follow-up is never empty, so that may use a part of the reserve instead.
     #[cold]
     pub(super) fn make_room(
         &mut self,
         id: TopicId,
         entry: &NewEntry<'_>,
-        is_output: bool,
+        origin: Origin,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Verdict {
+        let is_output = origin == Origin::Output;
         if is_output && self[id].is_empty(&cx.log) {
             return Verdict::Passes;
         }
@@ -121,7 +139,13 @@ impl Topics {
         let has_share = |topic: &Topic| topic.has_share(subs);
         (cx.scheduler.share_holders).retain(|&id| self.get(id).is_some_and(has_share));
         if cx.scheduler.share_holders.is_empty() {
-            return Verdict::Waits(Room::Memory);
+            let (used, limit) = cx.log.backlog_memory();
+            return match origin == Origin::FollowUp
+                && used + bytes <= BacklogLimit(limit).follow_ups()
+            {
+                true => Verdict::Passes,
+                false => Verdict::Waits(Room::Memory),
+            };
         }
 
         let census = self.cut_lossy_backlogs(id, bytes, subs, cx);
@@ -134,7 +158,9 @@ impl Topics {
         // A topic with a view or a lossy subscription is not empty even when all is acked.
         let is_drained = topic.has_share(subs)
             && topic.lossless_start(subs, &cx.log) == cx.log.end(topic.info.slot);
-        if is_lossless && !(is_output && is_drained) && !census.admits_lossless(entry, held, bytes)
+        if is_lossless
+            && !(is_output && is_drained)
+            && !census.admits_lossless((entry, origin), held, bytes)
         {
             Verdict::Waits(Room::Memory)
         } else if census.view_topics.contains(&id) {

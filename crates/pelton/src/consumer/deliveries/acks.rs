@@ -10,7 +10,7 @@ use crate::Position;
 use crate::Warning;
 use crate::port::{
     AckCoalescer, AckSender, Attachment, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
-    DeliveryId, DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
+    Delay, DeliveryId, DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
 };
 use crate::shards::Shards;
 
@@ -235,14 +235,12 @@ impl Acker {
         self.options.timeout_ms > 0
     }
 
-    /// Keeps a delivery from timing out for `ms`, or else for another whole timeout.
+    /// Keeps a delivery from timing out for `time`, or else for another whole timeout.
     #[inline(never)]
-    pub(in crate::consumer) fn extend(&self, delivery: DeliveryId, ms: Option<u32>) {
+    pub(in crate::consumer) fn extend(&self, delivery: DeliveryId, time: Option<Delay>) {
         if self.has_timeout() {
-            self.apply(
-                delivery,
-                DeliveryOp::Extend(ms.unwrap_or(self.options.timeout_ms)),
-            );
+            let timeout = Delay::from_ms(self.options.timeout_ms.into());
+            self.apply(delivery, DeliveryOp::Extend(time.unwrap_or(timeout)));
         }
     }
 
@@ -250,16 +248,16 @@ impl Acker {
     pub(in crate::consumer) fn nack(
         &self,
         delivery: DeliveryId,
-        delay_ms: Option<u32>,
+        delay: Option<Delay>,
         is_alone: bool,
     ) {
         if !self.rewinds.is_enabled() {
             return self.apply(
                 delivery,
-                delay_ms.map_or(DeliveryOp::Nack, DeliveryOp::NackLater),
+                delay.map_or(DeliveryOp::Nack, DeliveryOp::NackLater),
             );
         }
-        if delay_ms.is_some_and(|it| it > 0) {
+        if delay.is_some_and(|it| it > Delay(0)) {
             self.apply(delivery, DeliveryOp::IgnoredDelay);
         }
         self.apply_again_if_moved(delivery, DeliveryOp::NackForRewind);
@@ -275,15 +273,10 @@ impl Acker {
     }
 
     /// A subscription that rewinds has neither delays nor attempts, so there this is a nack.
-    pub(in crate::consumer) fn postpone(
-        &self,
-        delivery: DeliveryId,
-        delay_ms: u32,
-        is_alone: bool,
-    ) {
+    pub(in crate::consumer) fn postpone(&self, delivery: DeliveryId, delay: Delay, is_alone: bool) {
         match self.rewinds.is_enabled() {
-            true => self.nack(delivery, Some(delay_ms), is_alone),
-            false => self.apply(delivery, DeliveryOp::Postpone(delay_ms)),
+            true => self.nack(delivery, Some(delay), is_alone),
+            false => self.apply(delivery, DeliveryOp::Postpone(delay)),
         }
     }
 

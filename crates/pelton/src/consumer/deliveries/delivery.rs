@@ -149,10 +149,10 @@ impl Delivery {
     /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
     /// policy.
     ///
-    /// The delay is rounded up to milliseconds and capped at about 49 days. A subscription that
+    /// The delay is rounded up to milliseconds, or beyond 24 days to seconds. A subscription that
     /// rewinds ignores it. On a durable topic it is stored like an ack, and so survives a restart.
     pub fn nack_after(self, delay: Duration) {
-        self.into_parts().0.nack(Some(delay_ms(delay)));
+        self.into_parts().0.nack(Some(delay.into()));
     }
 
     /// Like [`Delivery::nack_after`], but uses no attempt: the entry's redelivery count stays as it is,
@@ -176,7 +176,7 @@ impl Delivery {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn postpone(self, delay: Duration) {
-        self.into_parts().0.postpone(delay_ms(delay));
+        self.into_parts().0.postpone(delay.into());
     }
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
@@ -223,9 +223,9 @@ impl Delivery {
     /// A long job can call this whenever it makes progress.
     ///
     /// It never shortens the timeout, and does nothing if that has passed or the consumer has none. The
-    /// time is rounded up to milliseconds and capped at about 49 days.
+    /// time is rounded up like the delay of [`Delivery::nack_after`].
     pub fn extend_ack_timeout(&self, time: Duration) {
-        self.acker().extend(self.held().id(), Some(delay_ms(time)));
+        self.acker().extend(self.held().id(), Some(time.into()));
     }
 
     /// See [`Entry::missed`].
@@ -356,11 +356,6 @@ impl Delivery {
     pub(in crate::consumer) fn acker(&self) -> &Acker {
         self.held().acker()
     }
-}
-
-/// Rounds a redelivery delay up to milliseconds, saturating.
-pub(in crate::consumer) fn delay_ms(delay: Duration) -> u32 {
-    u32::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
 impl Drop for Delivery {

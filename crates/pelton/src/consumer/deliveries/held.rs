@@ -7,7 +7,7 @@ use super::acks::Acker;
 use super::converted::Converted;
 use super::entry::{Entry, Meta};
 use crate::Position;
-use crate::port::{DeliveryId, DeliveryOp, EntryBuf, Lender, Loan};
+use crate::port::{Delay, DeliveryId, DeliveryOp, EntryBuf, Lender, Loan};
 
 /// The part that a delivery and a message have in common. Dropping it settles nothing.
 ///
@@ -113,12 +113,12 @@ impl Held {
         self.with_positions(|all| all.iter().for_each(|&it| self.acker().ack(it)));
     }
 
-    pub(in crate::consumer) fn nack(self, delay_ms: Option<u32>) {
-        self.acker().nack(self.id(), delay_ms, self.is_alone());
+    pub(in crate::consumer) fn nack(self, delay: Option<Delay>) {
+        self.acker().nack(self.id(), delay, self.is_alone());
     }
 
-    pub(in crate::consumer) fn postpone(self, delay_ms: u32) {
-        self.acker().postpone(self.id(), delay_ms, self.is_alone());
+    pub(in crate::consumer) fn postpone(self, delay: Delay) {
+        self.acker().postpone(self.id(), delay, self.is_alone());
     }
 
     pub(in crate::consumer) fn release(self) {

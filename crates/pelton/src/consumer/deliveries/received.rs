@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use pelton_codec::native::Frame;
 
-use super::delivery::delay_ms;
 use super::held::Held;
 use crate::Position;
 use crate::consumer::{Delivery, Entry};
 use crate::message::Message;
-use crate::port::{AckSet, Data, DeliveryOp, Settlement};
+use crate::port::{AckSet, Data, Delay, DeliveryOp, Settlement};
 
 /// One received message. Returned by [`Consumer::recv_message`](crate::Consumer::recv_message).
 ///
@@ -60,32 +59,32 @@ const NACK_AFTER: Outcome = 7;
 pub(in crate::consumer) struct Tally {
     unsettled: AtomicU32,
     outcome: AtomicU32,
-    /// The longest delay of a postponement or a nack.
-    delay_ms: AtomicU32,
+    /// The bits of the longest [`Delay`] of a postponement or a nack.
+    delay: AtomicU32,
     /// The messages that were returned before the application saw them.
     unstarted: AtomicU32,
 }
 
 impl Tally {
     /// Returns the outcome and the delay of the batch if these were its last `messages`.
-    fn record(&self, outcome: Outcome, delay_ms: u32, messages: u32) -> Option<(Outcome, u32)> {
+    fn record(&self, outcome: Outcome, delay: Delay, messages: u32) -> Option<(Outcome, Delay)> {
         if outcome != ACK {
             self.outcome.fetch_max(outcome, Ordering::Relaxed);
-            self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed);
+            self.delay.fetch_max(delay.0, Ordering::Relaxed);
             if outcome == UNSTARTED {
                 self.unstarted.fetch_add(messages, Ordering::Relaxed);
             }
         }
         let is_last = self.unsettled.fetch_sub(messages, Ordering::AcqRel) == messages;
         let load = |it: &AtomicU32| it.load(Ordering::Relaxed);
-        is_last.then(|| (load(&self.outcome), load(&self.delay_ms)))
+        is_last.then(|| (load(&self.outcome), Delay(load(&self.delay))))
     }
 }
 
 /// Settles `messages` of an entry, and the entry itself if they are its last.
-fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay_ms: u32, messages: u32) {
-    let own = Some((outcome, delay_ms));
-    let Some(settled) = tally.map_or(own, |it| it.record(outcome, delay_ms, messages)) else {
+fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay: Delay, messages: u32) {
+    let own = Some((outcome, delay));
+    let Some(settled) = tally.map_or(own, |it| it.record(outcome, delay, messages)) else {
         return;
     };
     match settled {
@@ -100,9 +99,9 @@ fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay_ms: u32, me
         }
         (DROP, _) => held.abandon(),
         (RELEASE, _) => held.release(),
-        (POSTPONE, delay_ms) => held.postpone(delay_ms),
-        (NACK, 0) => held.nack(None),
-        (_, delay_ms) => held.nack(Some(delay_ms)),
+        (POSTPONE, delay) => held.postpone(delay),
+        (NACK, Delay(0)) => held.nack(None),
+        (_, delay) => held.nack(Some(delay)),
     }
 }
 
@@ -112,7 +111,7 @@ fn ack_in_batch(held: Held, tally: Arc<Tally>, index: u32) {
     // message and nack the entry. If that nack reached the shard first, this message would be
     // redelivered.
     held.acker().ack_message(held.position(), index);
-    settle(held, Some(&tally), ACK, 0, 1);
+    settle(held, Some(&tally), ACK, Delay(0), 1);
 }
 
 impl ReceivedMessage {
@@ -215,7 +214,7 @@ impl ReceivedMessage {
     /// See [`Delivery::extend_ack_timeout`]. The messages of a batch share one timeout.
     pub fn extend_ack_timeout(&self, time: Duration) {
         let held = &self.unsettled().held;
-        held.acker().extend(held.id(), Some(delay_ms(time)));
+        held.acker().extend(held.id(), Some(time.into()));
     }
 
     /// Borrows the entry that contains the message, for its times and sequence number.
@@ -281,7 +280,7 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn nack(mut self) {
-        self.settle(NACK, 0);
+        self.settle(NACK, Delay(0));
     }
 
     /// Has this message redelivered after `delay`. See [`Delivery::nack_after`]. A batch uses its
@@ -305,18 +304,18 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn nack_after(mut self, delay: Duration) {
-        self.settle(NACK_AFTER, delay_ms(delay));
+        self.settle(NACK_AFTER, delay.into());
     }
 
     /// Has this message redelivered after `delay`, without using an attempt. See [`Delivery::postpone`].
     /// A batch uses an attempt if another of its messages is nacked.
     pub fn postpone(mut self, delay: Duration) {
-        self.settle(POSTPONE, delay_ms(delay));
+        self.settle(POSTPONE, delay.into());
     }
 
     /// Has this message redelivered without raising its redelivery count. See [`Delivery::release`].
     pub fn release(mut self) {
-        self.settle(RELEASE, 0);
+        self.settle(RELEASE, Delay(0));
     }
 
     /// Sends this message to the dead-letter topic. See [`Delivery::reject`].
@@ -338,12 +337,12 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reject(mut self) {
-        self.settle(REJECT, 0);
+        self.settle(REJECT, Delay(0));
     }
 
-    fn settle(&mut self, outcome: Outcome, delay_ms: u32) {
+    fn settle(&mut self, outcome: Outcome, delay: Delay) {
         if let Some(Unsettled { held, tally, .. }) = self.0.take() {
-            settle(held, tally.as_deref(), outcome, delay_ms, 1);
+            settle(held, tally.as_deref(), outcome, delay, 1);
         }
     }
 }
@@ -371,7 +370,7 @@ impl ReceivedMessage {
 
     /// Returns a message that the application has not seen, without counting an attempt.
     pub(crate) fn give_back(mut self) {
-        self.settle(UNSTARTED, 0);
+        self.settle(UNSTARTED, Delay(0));
     }
 
     /// See [`Settlement::NoteError`].
@@ -384,7 +383,7 @@ impl ReceivedMessage {
 
 impl Drop for ReceivedMessage {
     fn drop(&mut self) {
-        self.settle(DROP, 0);
+        self.settle(DROP, Delay(0));
     }
 }
 
@@ -450,7 +449,7 @@ impl IntoMessages {
     /// Returns the messages that have not been yielded, without counting an attempt.
     pub(in crate::consumer) fn give_back(&mut self) {
         if let Some(held) = self.held.take() {
-            settle(held, self.tally.as_deref(), UNSTARTED, 0, self.left);
+            settle(held, self.tally.as_deref(), UNSTARTED, Delay(0), self.left);
         }
     }
 
@@ -515,7 +514,7 @@ impl Drop for IntoMessages {
     #[inline]
     fn drop(&mut self) {
         if let Some(held) = self.held.take() {
-            settle(held, self.tally.as_deref(), DROP, 0, self.left);
+            settle(held, self.tally.as_deref(), DROP, Delay(0), self.left);
         }
     }
 }

@@ -181,7 +181,7 @@ impl Consumer {
         if !is_drained && self.screen.asked_at.replace(received) != Some(received) {
             self.acker.push(Data::new(
                 self.acker.id(),
-                Settlement::AskIfDrained(received),
+                Settlement::AskIfDrained(self.handle.notices().question(received)),
             ));
         }
         is_drained

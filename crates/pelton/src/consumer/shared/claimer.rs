@@ -287,6 +287,11 @@ impl Claimer {
         self.is_caught_up || self.acker.as_ref().is_none_or(is_confirmed)
     }
 
+    /// See [`Notices::renew_question`](pelton_shard::broker::flow::Notices::renew_question).
+    pub(super) fn renew_question(&self) {
+        (self.acker.iter()).for_each(|it| it.counter().notices().renew_question());
+    }
+
     /// Like [`Claimer::is_known_drained`]. If it is not known, asks the shard, whose answer wakes the askers.
     pub(super) fn is_drained(&self) -> bool {
         let Some(acker) = &self.acker else {
@@ -294,8 +299,8 @@ impl Claimer {
         };
         let is_drained = self.is_known_drained();
         if !is_drained {
-            let question = Data::new(acker.id(), Settlement::AskIfDrained(self.received));
-            (acker.counter()).ask_once(self.received, || acker.push(question));
+            let send = |it| acker.push(Data::new(acker.id(), Settlement::AskIfDrained(it)));
+            acker.counter().ask_once(self.received, send);
         }
         is_drained
     }

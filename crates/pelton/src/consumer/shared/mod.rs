@@ -100,6 +100,8 @@ pub struct SharedConsumer {
     seat: WorkerSeat,
     /// The entries that this clone has claimed, wrapping.
     pub(super) claimed: u32,
+    /// What `claimed` was when it last wanted to know whether the pool is drained.
+    claimed_at_question: u32,
     is_waiting: bool,
     /// Whether it has been used for a blocking receive.
     is_blocking: bool,
@@ -126,6 +128,7 @@ impl SharedConsumer {
             is_ranked: false,
             seat: parts.workers.join(),
             claimed: 0,
+            claimed_at_question: 0,
             is_waiting: false,
             is_blocking: false,
             will_sleep: false,

@@ -255,6 +255,9 @@ impl SharedConsumer {
 
     /// See [`Claimer::is_drained`]. All partitions are asked at once. `waker` is that of the last look.
     pub(in crate::consumer) fn is_drained(&mut self, waker: Option<&Waker>) -> bool {
+        if std::mem::replace(&mut self.claimed_at_question, self.claimed) != self.claimed {
+            self.claimers[self.last].renew_question();
+        }
         let looked_at = self.empty.iter().chain([&self.last]);
         let is_drained = looked_at
             .filter(|&&it| !self.claimers[it].is_drained())

@@ -2,7 +2,7 @@
 //! delivery of it, which is ignored once it is stale.
 
 use pelton_broker::storage::Position;
-use pelton_broker::{DeliveryOp, Settlement};
+use pelton_broker::{Delay, DeliveryOp, Settlement};
 
 use crate::check::{Check, ensure};
 use crate::scenario::general::World;
@@ -14,7 +14,7 @@ impl World {
             return self.nack_as_server(consumer, &Settlement::Nack(at));
         }
         if !self.rewinds(consumer) {
-            let op = delay_ms.map_or(DeliveryOp::Nack, DeliveryOp::NackLater);
+            let op = delay_ms.map_or(DeliveryOp::Nack, |ms| DeliveryOp::NackLater(Delay(ms)));
             return self.give_back(consumer, at, op);
         }
         self.give_back(consumer, at, DeliveryOp::NackForRewind)?;
@@ -55,7 +55,10 @@ impl World {
                 self.rewind(consumer, &Settlement::Rewind)
             }
             1 => self.send(consumer, &stale.with(DeliveryOp::Nack)),
-            _ => self.send(consumer, &stale.with(DeliveryOp::NackLater(pick.into()))),
+            _ => self.send(
+                consumer,
+                &stale.with(DeliveryOp::NackLater(Delay(pick.into()))),
+            ),
         }
     }
 

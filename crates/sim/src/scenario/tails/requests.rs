@@ -3,8 +3,8 @@
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::ReserveBlocks;
 use pelton_broker::{
-    ConsumerOp, DeliveryOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement, SkipTo,
-    SubscriptionKind, SubscriptionOp, TopicOp,
+    ConsumerOp, Delay, DeliveryOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement,
+    SkipTo, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 use super::clients::Consumer;
@@ -171,7 +171,7 @@ impl World {
         let command = match step {
             Step::AckCumulative { .. } if is_single => Settlement::AckCumulative(position),
             Step::Nack { .. } if self.habits.delays_nacks && !is_single => {
-                of_delivery(DeliveryOp::NackLater(NACK_DELAY_MS))
+                of_delivery(DeliveryOp::NackLater(Delay(NACK_DELAY_MS)))
             }
             // The model could not tell whether the nack of an expired entry has any effect.
             Step::Nack { .. } if !may_be_gone => match consumer.accepts_leases && !is_single {
@@ -194,7 +194,7 @@ impl World {
                 sub.reassign(self.now);
             }
             Settlement::OfDelivery {
-                op: DeliveryOp::NackLater(delay_ms),
+                op: DeliveryOp::NackLater(Delay(delay_ms)),
                 ..
             } => {
                 let due_ns = self.now.mono_ns + u64::from(delay_ms) * 1_000_000;

@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::storage::{Durability, Encoding, Options as LogOptions, Position};
 use pelton_broker::{
-    Backoff, ConsumerOp, DeadLetter, DeadlineAction, DeliveryId, DeliveryOp, InitialPosition,
-    KeyShared, Letter, Now, OpenProducer, Outcome, Policy, ProducerId, Publish, Refusal, Reply,
-    Request, RequestError, Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
+    Backoff, ConsumerOp, DeadLetter, DeadlineAction, Delay, DeliveryId, DeliveryOp,
+    InitialPosition, KeyShared, Letter, Now, OpenProducer, Outcome, Policy, ProducerId, Publish,
+    Refusal, Reply, Request, RequestError, Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
 };
 
 use crate::check::{Check, Violation, ensure, violation};
@@ -184,7 +184,7 @@ impl World {
             } => self.send(consumer, pick, &|at, id| match delay {
                 0..100 => Settlement::Nack(at),
                 100..=200 => id.with(DeliveryOp::Nack),
-                _ => id.with(DeliveryOp::NackLater(delay.into())),
+                _ => id.with(DeliveryOp::NackLater(Delay(delay.into()))),
             }),
             Step::MetaFault { .. } => {
                 self.refused += 1;

@@ -4,7 +4,8 @@
 
 use pelton_broker::storage::{Attempts, CursorState, DeadReason, Position};
 use pelton_broker::{
-    DeadlineAction, DeliveryOp, Letter, Now, Policy, Properties, Settlement, SubscriptionStats,
+    DeadlineAction, Delay, DeliveryOp, Letter, Now, Policy, Properties, Settlement,
+    SubscriptionStats,
 };
 
 use crate::check::{Check, ensure};
@@ -142,7 +143,7 @@ impl TimingModel {
                 ..
             } => (true, None),
             Settlement::OfDelivery {
-                op: DeliveryOp::NackLater(ms),
+                op: DeliveryOp::NackLater(Delay(ms)),
                 ..
             } => (true, Some(u64::from(ms) * 1_000_000)),
             _ => (false, None),

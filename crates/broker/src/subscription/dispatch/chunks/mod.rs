@@ -113,6 +113,14 @@ impl Chunks {
         self.messages.key_at(ordinal)
     }
 
+    /// Returns whether an entry is a chunk of a message whose last one has not been read.
+    pub(crate) fn lacks_last(&self, ordinal: u64) -> bool {
+        let message = self
+            .message_of(ordinal)
+            .and_then(|it| self.messages.get(it));
+        message.is_some_and(|it| !it.has_last())
+    }
+
     /// Returns whether an entry is a held chunk that counts towards no limit, because it completes no
     /// message.
     #[inline]
@@ -234,7 +242,8 @@ impl Subscription {
         }
         if self.cursor.state(first) == State::RedeliveryDelay {
             self.per_entry.chunks.add(chunk, ordinal);
-            self.join_redelivery_delay(ordinal, &cx.log);
+            self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
+            self.await_redelivery(ordinal, cx);
             return Some(OfferOutcome::Parked);
         }
         let owner = holder.filter(|_| self.members.kind() == SubscriptionKind::Shared)?;

@@ -203,7 +203,7 @@ impl KeyedPass<'_> {
             }
             // A blocked subscription still redelivers, since those acks may be what unblocks it.
             Timing::Due if self.sub.backpressure.blocked() && !turn.is_returned => {
-                self.pool().queues.set_aside(turn.key, Line::HeldBack);
+                self.pool().queues.hold_back(turn.key);
             }
             Timing::Due => return self.pool().queues.admit(turn.key),
         }

@@ -8,6 +8,7 @@
 //! even one that is due by now, and releases them by the publish time of the entry that it has
 //! reached. The order is then the same whenever the scan runs.
 
+use pelton_metrics::Warning;
 use pelton_storage::TopicSlot;
 
 use super::KeyedPass;
@@ -37,6 +38,12 @@ impl KeyedPass<'_> {
             let due = self.due_before(next.unwrap_or(ready_end));
             if (next.is_some() || due.is_some()) && self.pool().queues.bytes() >= bytes_max {
                 self.pool().scan.is_full = true;
+                // Any large backlog fills the queues. That holds up nothing while a key can go on.
+                let pool = self.pool();
+                if !pool.queues.has_turns() && !std::mem::replace(&mut pool.scan.has_warned, true) {
+                    self.cx
+                        .warn(Warning::KeyQueuesFull, 1, self.sub.info.names());
+                }
                 return self.cx.tracking.wait_for_room(slot);
             }
             scanned += match (due, next) {
@@ -45,7 +52,10 @@ impl KeyedPass<'_> {
                     None => return self.begin_wait(),
                 },
                 (None, Some(ordinal)) => self.scan_entry(ordinal, ready_end),
-                (None, None) => return self.arm_delivery_timer(),
+                (None, None) => {
+                    self.pool().scan.has_warned = false;
+                    return self.arm_delivery_timer();
+                }
             };
         }
         self.sub.schedule(self.cx);

@@ -59,6 +59,7 @@ impl Subscription {
             rate,
             seeks: _, // See `Seeks::is_pending`.
             replay,
+            release,
             delayed,
             drains,
             lease_state,
@@ -103,6 +104,7 @@ impl Subscription {
             && questions.is_empty() && pools.are_ready_for_lease()
             // A round of due entries has no timer, and only passes continue it.
             && !delayed.is_in_round()
+            && !release.is_behind()
             // Otherwise the delayed entries are delivered first.
             && (delayed.entries() == 0 || self.honors_delays());
         let mut has_room =

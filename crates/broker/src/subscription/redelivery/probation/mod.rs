@@ -18,10 +18,13 @@ mod search;
 use pelton_storage::{Running, Ticket};
 
 use self::search::{Search, Step, Suspect};
+use super::replay::Replay;
 use crate::api::{Reason, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
+use crate::selector::Selector;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::{SubInfo, Subscription};
 
@@ -32,6 +35,8 @@ pub(crate) struct Probation {
     written: Written,
     /// Whether the consumers are remote or rewind. The search then waits for others.
     is_suspended: bool,
+    /// See [`Selector::first_unblocked`], as it was when the last consumer closed.
+    first_at_close: u64,
 }
 
 /// The status of the subscription's log writes since the engine started.
@@ -68,6 +73,7 @@ impl Probation {
             since_ns: now_ns,
             written: Written::Nothing,
             is_suspended: false,
+            first_at_close: 0,
         }
     }
 
@@ -96,6 +102,11 @@ impl Probation {
 
     pub(crate) fn on_seek(&mut self) {
         self.search.on_seek();
+        self.first_at_close = 0;
+    }
+
+    pub(crate) fn on_closed(&mut self, first_unblocked: u64) {
+        self.first_at_close = first_unblocked;
     }
 
     /// Returns whether an entry that waits for its delivery may be the cause of a crash, given the
@@ -136,6 +147,20 @@ impl Probation {
     }
 }
 
+impl Selector {
+    /// Like [`Replay::first_waiting`], without the jobs of a keyed pool whose key waits for a retry or
+    /// for its rate. It takes time for each key.
+    pub(in crate::subscription) fn first_unblocked(&self, replay: &Replay, cursor: &Cursor) -> u64 {
+        let Some(pool) = self.keyed_pool() else {
+            return replay.first_waiting(cursor);
+        };
+        let unscanned = cursor.first_unread_from(pool.scan.next);
+        pool.queues
+            .first_unblocked()
+            .map_or(unscanned, |it| it.min(unscanned))
+    }
+}
+
 impl Subscription {
     /// Returns whether deliveries need a [`Clearance`].
     pub(in crate::subscription) fn is_on_probation(&self) -> bool {
@@ -148,11 +173,19 @@ impl Subscription {
     /// Makes the search go on after a clean shutdown, which would otherwise hide the crash before it.
     ///
     /// The mark is a record that an entry is running, which no clean shutdown leaves otherwise. An entry
-    /// that waits for its delivery time or a retry is no reason for one: it could keep the search alive, with
-    /// a new end after each restart, for months.
+    /// that waits for its delivery time, a retry or its key is no reason for one: it could keep the search
+    /// alive, with a new end after each restart, for months.
     pub(in crate::subscription) fn store_search(&mut self, cx: &mut Ctx) {
         let first = self.replay.first_waiting(&self.cursor);
-        if (self.probation.as_ref()).is_some_and(|it| it.search.continues_from(first))
+        let goes_on = |it: &Probation| {
+            it.search.continues_from(
+                match self.ports().is_empty() && self.selector.keyed_pool().is_some() {
+                    true => it.first_at_close.max(first),
+                    false => self.selector.first_unblocked(&self.replay, &self.cursor),
+                },
+            )
+        };
+        if self.probation.as_deref().is_some_and(goes_on)
             && self.per_entry.history.attempts(first).running == Running::Unrecorded
         {
             self.per_entry.history.set_running(first, Running::InGroup);
@@ -301,6 +334,7 @@ mod tests {
             since_ns: 0,
             written: Written::Pending(Ticket::default()),
             is_suspended: false,
+            first_at_close: 0,
         };
         probation.on_moved();
         assert!(!isolation.is_taken() && !probation.has_trial());

@@ -57,7 +57,11 @@ fn extend(atomic: &AtomicU64, first: u64, entries: u64) -> Counted {
 
 #[inline(always)]
 fn take_range(atomic: &AtomicU64) -> Range<u64> {
-    let word = atomic.fetch_and(QUIET, Ordering::AcqRel);
+    range_of(atomic.fetch_and(QUIET, Ordering::AcqRel))
+}
+
+#[inline(always)]
+fn range_of(word: u64) -> Range<u64> {
     let end = word >> END_SHIFT;
     end.wrapping_sub(word & COUNT_MAX)..end
 }
@@ -151,6 +155,14 @@ impl AckCounter {
         if let Some(scattered) = self.scattered.get() {
             scattered.take(ranges);
         }
+    }
+
+    /// Returns all ranges without removing them.
+    pub(crate) fn peek(&self) -> Vec<Range<u64>> {
+        let words = self.extras.iter().chain([&self.first]);
+        let mut ranges = Vec::from_iter(words.map(|it| range_of(it.load(Ordering::Relaxed))));
+        self.scattered.get().inspect(|it| it.peek(&mut ranges));
+        ranges
     }
 
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.

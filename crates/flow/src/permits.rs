@@ -348,6 +348,12 @@ impl Account {
         self.permits.acks.take()
     }
 
+    /// Returns the ranges that [`Account::take_acks`] would, and leaves them in place.
+    #[must_use]
+    pub fn peek_acks(&self) -> Vec<Range<u64>> {
+        self.permits.acks.peek()
+    }
+
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.
     pub fn set_quiet_acks(&self, is_quiet: bool) -> bool {
         self.permits.acks.set_quiet(is_quiet)

@@ -37,6 +37,23 @@ pub(crate) struct ScatteredAcks {
     rounds: u8,
 }
 
+/// Appends the ordinals in the word at `index`.
+#[inline(always)]
+fn push_ranges(index: usize, word: u64, ranges: &mut Vec<Range<u64>>) {
+    let base = (word >> WORD_ENTRIES) * ROUND_ENTRIES + index as u64 * WORD_ENTRIES;
+    let mut bits = word & BITS;
+    while bits != 0 {
+        let low = bits.trailing_zeros();
+        let high = low + (bits >> low).trailing_ones();
+        bits &= u64::MAX << high;
+        let (start, end) = (base + u64::from(low), base + u64::from(high));
+        match ranges.last_mut() {
+            Some(last) if last.end == start => last.end = end,
+            _ => ranges.push(start..end),
+        }
+    }
+}
+
 impl ScatteredAcks {
     pub(crate) fn new() -> ScatteredAcks {
         ScatteredAcks::for_rounds(ROUNDS_MAX)
@@ -108,20 +125,16 @@ impl ScatteredAcks {
             if self.words[index].load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            let word = self.words[index].swap(0, Ordering::AcqRel);
-            let base = (word >> WORD_ENTRIES) * ROUND_ENTRIES + index as u64 * WORD_ENTRIES;
-            let mut bits = word & BITS;
-            while bits != 0 {
-                let low = bits.trailing_zeros();
-                let high = low + (bits >> low).trailing_ones();
-                bits &= u64::MAX << high;
-                let (start, end) = (base + u64::from(low), base + u64::from(high));
-                match ranges.last_mut() {
-                    Some(last) if last.end == start => last.end = end,
-                    _ => ranges.push(start..end),
-                }
-            }
+            push_ranges(index, self.words[index].swap(0, Ordering::AcqRel), ranges);
         }
+    }
+
+    /// Appends the acks to `ranges` without removing them.
+    pub(crate) fn peek(&self, ranges: &mut Vec<Range<u64>>) {
+        for (index, word) in self.words.iter().enumerate() {
+            push_ranges(index, word.load(Ordering::Relaxed), ranges);
+        }
+        self.next.get().inspect(|it| it.peek(ranges));
     }
 
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.

@@ -219,8 +219,8 @@ impl Subscription {
         }
     }
 
-    /// Gives the keys or the active role of a consumer that holds nothing, or of a stopped pool, to
-    /// the others, as if it had closed. Nobody else can own fixed key ranges, and the other types need no change.
+    /// Gives the keys or the active role of a consumer that holds nothing to the others, as if it had
+    /// closed. Nobody else can own fixed key ranges, and the other types need no change.
     pub(super) fn suspend_consumer(&mut self, port: Port, cx: &mut Ctx) {
         let consumer = &mut cx.consumers[port];
         match &mut self.selector {

@@ -263,19 +263,23 @@ fn a_held_subscription_redelivers_and_does_not_stop_another() {
 #[test]
 fn nacked_entries_that_wait_hold_a_subscription_until_they_are_acked() {
     let (mut world, consumer) = packed(SubscriptionKind::Shared, |_, _| {});
-    let held = world.flow(consumer, 1 << 20);
-    for (_, entry) in world.take_entries() {
-        match entry % 2 {
-            0 => world.apply(
-                consumer,
-                at(entry),
-                DeliveryOp::NackLater(crate::Delay(1_000)),
-            ),
-            _ => world.ack(consumer, at(entry)),
+    let (held, mut nacked) = (world.flow(consumer, 1 << 20), 0);
+    while !world.got.is_empty() {
+        for (_, entry) in world.take_entries() {
+            nacked += usize::from(entry % 2 == 0);
+            match entry % 2 {
+                0 => world.apply(
+                    consumer,
+                    at(entry),
+                    DeliveryOp::NackLater(crate::Delay(1_000)),
+                ),
+                _ => world.ack(consumer, at(entry)),
+            }
         }
+        world.run_until_idle();
     }
-    assert!(world.run_until_idle() == 0 && is_held(&mut world));
-    assert_eq!(world.pass_ns(SECOND_NS), held.div_ceil(2));
+    assert!(nacked > held / 2 && is_held(&mut world));
+    assert_eq!(world.pass_ns(SECOND_NS), nacked);
     consume(&mut world);
     assert_eq!(world.stats().backlog_entries, 0);
 }

@@ -327,7 +327,7 @@ fn at_the_bound_on_memory_later_jobs_wait_and_cancellations_make_room() {
     assert_eq!(words(&scene.start()), "a");
     let whys = scene.whys();
     assert!(
-        matches!(&whys[..], [Why::KeyLookAheadFull { .. }, Why::KeyBusy { key: Some(key), .. }, ..] if key == "a"),
+        matches!(&whys[..], [Why::KeyLookAheadFull { .. }, Why::KeyQueuesFull { .. }, Why::KeyBusy { key: Some(key), .. }, ..] if key == "a"),
         "{whys:?}"
     );
     positions[10..1_000].iter().for_each(|&it| scene.cancel(it));

@@ -1,5 +1,6 @@
 //! The memory limit.
 
+mod capacity;
 mod waiting_jobs;
 
 use std::task::{Context, Waker};

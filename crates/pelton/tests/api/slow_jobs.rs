@@ -224,10 +224,64 @@ fn peek_and_the_series_follow_a_job_from_its_delay_to_its_dead_letter() {
     job.nack_after(Duration::from_secs(4));
     assert_eq!(
         (series(&mut f), peek(&mut f)),
-        ([1, 0, 0, 5], vec![[None, Some(19)]])
+        ([1, 0, 0, 0], vec![[None, Some(19)]])
     );
     f.driver.run_until(worker.recv_async()).unwrap().nack();
     f.driver.run_for(Duration::from_secs(1));
     assert_eq!((series(&mut f), peek(&mut f)), ([2, 1, 0, 0], vec![]));
     assert_eq!(f.warnings(pelton::Warning::DeadLetter), 1);
+}
+
+#[test]
+fn running_jobs_counts_no_job_whose_ack_the_shard_has_yet_to_collect() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        let mut f = Fixture::new(durability);
+        let pool = f.topic.subscribe("s").begin_shared();
+        let mut worker = f.driver.run_until(pool).unwrap();
+        for _ in 0..20 {
+            let receipts = Vec::from_iter((0..250).map(|_| f.producer.send("j").unwrap()));
+            receipts
+                .into_iter()
+                .for_each(|it| _ = f.driver.run_until(it));
+        }
+        let _running = f.driver.run_until(worker.recv_async()).unwrap();
+        for _ in 0..40 {
+            (0..100).for_each(|_| f.driver.run_until(worker.recv_async()).unwrap().ack());
+            let mut all = f.driver.run_until(f.engine.begin_explain()).unwrap();
+            for reason in all.remove(0).reasons {
+                if let Why::JobRunning { running, .. } | Why::WorkersBusy { running, .. } =
+                    reason.why
+                {
+                    assert_eq!(running, 1, "{reason:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn running_jobs_stays_within_the_number_of_workers_in_a_stream() {
+    let engine = crate::common::memory();
+    let (topic, stop) = (
+        engine.topic("t").open().unwrap(),
+        pelton::workers::Stop::new(),
+    );
+    let workers = topic.workers("s").concurrency(4).open().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| workers.run(stop.clone(), |_| Ok::<(), String>(())).unwrap());
+        let sending = scope.spawn(|| {
+            let mut producer = topic.producer().open().unwrap();
+            (0..200_000).for_each(|_| drop(producer.send("j").unwrap()));
+        });
+        let mut most = 0;
+        while !sending.is_finished() {
+            let page = engine.metrics().unwrap().to_prometheus();
+            let line = page
+                .lines()
+                .find(|it| it.starts_with("pelton_subscription_running_jobs"));
+            most = most.max(line.unwrap().rsplit(' ').next().unwrap().parse().unwrap());
+        }
+        stop.stop();
+        assert!(most <= 4, "{most}");
+    });
 }

@@ -7,6 +7,7 @@ mod limits;
 mod priorities;
 mod slow_jobs;
 mod stops;
+mod waiting;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -26,11 +26,14 @@ fn spawn<S: 'static, T: 'static>(
 #[test]
 fn an_atomic_arc_counts_exactly_while_a_value_is_replaced_and_restored() {
     check(3, || {
-        let cell = StdArc::new(AtomicArc::new(Some(Arc::new(1))));
+        // The cell compares addresses. If the last value could get that of a freed one, the allocator
+        // would decide which steps the model takes, and loom could not repeat them.
+        let [first, second, third] = [1, 2, 3].map(|it| Some(Arc::new(it)));
+        let cell = StdArc::new(AtomicArc::new(first));
         let loaders = [(); 2].map(|()| spawn(&cell, |it| *it.load().unwrap()));
-        let first = cell.swap(Some(Arc::new(2)));
+        let first = cell.swap(second);
         cell.store(first);
-        cell.store(Some(Arc::new(3)));
+        cell.store(third);
         assert!(
             loaders
                 .map(|it| it.join().unwrap())

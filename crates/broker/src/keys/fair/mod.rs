@@ -164,9 +164,11 @@ impl KeyQueues {
     }
 
     pub(crate) fn leave(&mut self, port: u32) {
-        self.owners.leave(port);
-        self.pools.retain(|&it| it != port);
-        self.reassign();
+        if self.pools.contains(&port) {
+            self.owners.leave(port);
+            self.pools.retain(|&it| it != port);
+            self.reassign();
+        }
     }
 
     fn reassign(&mut self) {
@@ -277,7 +279,7 @@ impl KeyQueues {
         let key = &self.keys[turn.key];
         match self.keeps_order(key) {
             true => !turn.is_returned || self.delayed.of(key.hash).next() < Some(turn.ordinal),
-            false => !turn.is_returned && self.starts_only_retries(key),
+            false => !turn.is_returned && key.backing_off + key.retries >= self.retries_max(key),
         }
     }
 
@@ -285,13 +287,12 @@ impl KeyQueues {
         self.concurrency == 1 && !key.is_keyless()
     }
 
-    fn starts_only_retries(&self, key: &Key) -> bool {
-        let most = if key.is_keyless() {
-            self.keyless_waiting_max
-        } else {
-            BACKING_OFF_MAX
-        };
-        key.backing_off + key.retries >= most
+    /// Returns the number of jobs that may wait for a retry before a key starts only retries.
+    fn retries_max(&self, key: &Key) -> u32 {
+        match key.is_keyless() {
+            true => self.keyless_waiting_max,
+            false => BACKING_OFF_MAX,
+        }
     }
 
     /// Returns the job that is first in a key's order, whether or not its limits let that start.
@@ -309,15 +310,11 @@ impl KeyQueues {
     /// Returns the next of a key's ready jobs, unless it is the turn of a queued one.
     fn next_ready(&self, id: KeyId) -> Option<u64> {
         let key = &self.keys[id];
+        // Running jobs may fail too, so near its cap a key takes no turns.
+        let is_near_cap = key.backing_off + key.retries + key.running >= self.retries_max(key);
         let place = match key.ready > key.retries {
             true => u64::from(key.retries > 0 && key.is_turn_of_retry),
-            false
-                if key.is_turn_of_retry
-                    || key.queue.len() == 0
-                    || self.starts_only_retries(key) =>
-            {
-                1
-            }
+            false if key.is_turn_of_retry || key.queue.len() == 0 || is_near_cap => 1,
             false => return None,
         };
         Some(self.ready.first_from((id, place, 0))?.0.2)

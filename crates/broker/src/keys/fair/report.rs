@@ -121,11 +121,13 @@ impl KeyQueues {
             .chain(key.queue.iter())
     }
 
-    /// Returns whether a key has queued jobs, and nobody has looked for its name yet.
+    /// Returns whether nobody has looked for the name of a key yet, and `explain` may list it. That is
+    /// so if it has queued jobs, or if its job `may_hang`.
     #[inline]
-    pub(crate) fn needs_name(&self, id: KeyId) -> bool {
+    pub(crate) fn needs_name(&self, id: KeyId, may_hang: bool) -> bool {
         let key = &self.keys[id];
-        !key.was_name_read && key.queue.len() > 0 && !key.is_keyless()
+        let may_wait = key.queue.len() > 0 || (may_hang && self.concurrency > 1);
+        !key.was_name_read && may_wait && !key.is_keyless()
     }
 
     /// Sets the name of a key, unless it has another hash. That is so for the partition key of a

@@ -309,10 +309,14 @@ impl Subscription {
         }
         let (is_blocked, cursor) = (self.backpressure.blocked(), &mut self.cursor);
         if self.replay.entries() > 0 && pass.overtaken_ns.is_none() {
-            let (delivered, has_chunks) =
-                (self.stats.delivered().0, !self.per_entry.chunks.is_empty());
             let unread = || Candidate::unread(cursor, ready_end, is_blocked);
-            return self.replay.next(delivered.0, has_chunks, unread);
+            let next = self.replay.next(self.stats.delivered().0.0, unread)?;
+            return Some(
+                match self.per_entry.chunks.is_empty() || !self.replay.has_turns() {
+                    true => next,
+                    false => self.per_entry.chunks.in_order(next, self.cursor.window()),
+                },
+            );
         }
         Candidate::unread(cursor, ready_end, is_blocked)
     }

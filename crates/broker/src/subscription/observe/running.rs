@@ -44,6 +44,26 @@ impl<'a> Jobs<'a> {
         self.cursor.state(ordinal) == State::Held(port) && !self.pools.is_on_offer(ordinal)
     }
 
+    /// Counts the running messages of a pool that has `offered` more.
+    ///
+    /// A busy pool's acks are collected late, so those that wait are looked at too. `offered` was read
+    /// before them, so jobs that start and end meanwhile make the count too low, never too high.
+    /// It is then at least one for each worker in a job.
+    fn count(&self, port: Port, workers: &dyn PoolWorkers, offered: u64, cx: &Ctx) -> u64 {
+        let (consumer, window) = (&cx.consumers[port], self.cursor.window());
+        let acks = consumer.account().peek_acks();
+        let held =
+            (acks.iter().cloned().flatten()).filter(|&it| window.get(it) == State::Held(port));
+        let acked = held.map(|it| u64::from(window.messages(it))).sum();
+        // Several workers can have had the same entry last.
+        let mut last = Vec::from_iter(self.of_pool(port, workers).into_iter().map(|it| it.1));
+        last.retain(|ordinal| !acks.iter().any(|it| it.contains(ordinal)));
+        last.sort_unstable();
+        last.dedup();
+        let count = consumer.unacked().saturating_sub(offered);
+        count.saturating_sub(acked).max(last.len() as u64)
+    }
+
     /// Returns the start and the ordinal of the running jobs of all pools.
     pub(in crate::subscription) fn all(&self) -> Vec<(u64, u64)> {
         let pools = self.pools.each();
@@ -61,9 +81,18 @@ impl<'a> Jobs<'a> {
     ) {
         for (port, workers, offered) in self.pools.each() {
             let consumer = &cx.consumers[port];
-            let running @ 1.. = consumer.unacked().saturating_sub(offered) else {
+            let running = self.count(port, workers, offered, cx);
+            for reason in reasons
+                .iter_mut()
+                .filter(|it| it.consumer == Some(consumer.id()))
+            {
+                if let Why::WorkersBusy { running: shown, .. } = &mut reason.why {
+                    *shown = running;
+                }
+            }
+            if running == 0 {
                 continue;
-            };
+            }
             let jobs = self.of_pool(port, workers);
             let window = self.cursor.window();
             let held = window.runs(window.floor()..u64::MAX, |it| it == State::Held(port));
@@ -182,9 +211,8 @@ impl Subscription {
     }
 
     pub(crate) fn totals(&self, cx: &Ctx) -> SubscriptionTotals {
-        let pools = self.pools.each();
-        let running =
-            pools.map(|(port, _, offered)| cx.consumers[port].unacked().saturating_sub(offered));
+        let (jobs, pools) = (Jobs::new(&self.cursor, &self.pools), self.pools.each());
+        let running = pools.map(|(port, workers, offered)| jobs.count(port, workers, offered, cx));
         let (next_due_ms, delays) = (self.delayed.next_due_ms(), self.honors_delays());
         let due_ms = (self.cursor).oldest_due_ms(
             self.slot(),

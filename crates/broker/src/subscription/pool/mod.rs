@@ -398,9 +398,9 @@ impl Subscription {
             if all[index].set_limit(*by_rate) {
                 self.take_back(ALL, Some(port), Exit::Stay, cx);
             }
-            if is_stopped {
-                // It stays attached until its last job has ended, and must not keep its keys that long.
-                self.suspend_consumer(port, cx);
+            // It stays attached until its last job has ended, and must not keep its keys that long.
+            if let Some(keyed) = self.selector.keyed_pool_mut().filter(|_| is_stopped) {
+                keyed.queues.leave(port.0);
             }
         }
     }

@@ -139,14 +139,10 @@ impl Replay {
 
     /// Returns the candidate that follows the `delivered` entries of the subscription, unless nothing is
     /// queued. `unread` returns the next unread entries.
-    ///
-    /// A chunk that was parked for its pool is among the other entries, while the later chunks of its
-    /// message can be retries. So those entries go first if the subscription `has_chunks`.
     #[inline(never)]
     pub(crate) fn next(
         &self,
         delivered: u64,
-        has_chunks: bool,
         unread: impl FnOnce() -> Option<Candidate>,
     ) -> Option<Candidate> {
         let candidate = |(ordinal, end)| Candidate {
@@ -159,7 +155,7 @@ impl Replay {
             return other;
         };
         let other = match retries.others_until.saturating_sub(delivered) {
-            0 => other.filter(|_| has_chunks),
+            0 => None,
             turn => other.or_else(unread).map(|it| Candidate {
                 end: it.end.min(it.ordinal + turn),
                 ..it
@@ -189,7 +185,7 @@ mod tests {
     fn deliver(replay: &mut Replay, most: u64) -> Vec<u64> {
         let (mut order, mut ordinal) = (Vec::new(), 100);
         let (end, state) = (200, State::Unread);
-        while let Some(run) = replay.next(order.len() as u64, false, || {
+        while let Some(run) = replay.next(order.len() as u64, || {
             Some(Candidate {
                 ordinal,
                 end,

@@ -101,8 +101,10 @@ impl Census {
         let room = self.limit.open().saturating_sub(self.lossless + others);
         let unackable = others + self.lossy_bytes().min(room);
         let used = self.lossless + unackable.min(self.limit.unackable_max());
+        // What is lent may be held by the very jobs that wait for their follow-ups.
+        let kept = self.lossless + (unackable - self.lent).min(self.limit.unackable_max());
         self.limit.shared().has_room(used, held, bytes)
-            || (origin == Origin::FollowUp && used + bytes <= self.limit.follow_ups())
+            || (origin == Origin::FollowUp && kept + bytes <= self.limit.follow_ups())
     }
 }
 
@@ -138,14 +140,8 @@ impl Topics {
         self.request_sweeps(id, subs, cx);
         let has_share = |topic: &Topic| topic.has_share(subs);
         (cx.scheduler.share_holders).retain(|&id| self.get(id).is_some_and(has_share));
-        if cx.scheduler.share_holders.is_empty() {
-            let (used, limit) = cx.log.backlog_memory();
-            return match origin == Origin::FollowUp
-                && used + bytes <= BacklogLimit(limit).follow_ups()
-            {
-                true => Verdict::Passes,
-                false => Verdict::Waits(Room::Memory),
-            };
+        if cx.scheduler.share_holders.is_empty() && origin != Origin::FollowUp {
+            return Verdict::Waits(Room::Memory);
         }
 
         let census = self.cut_lossy_backlogs(id, bytes, subs, cx);

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pelton::workers::{Job, JobError};
-use pelton::{Clock, Forwarder, HandlerDelivery, Message, Verdict};
+use pelton::{Clock, Forwarder, HandlerDelivery, Message, SendError, Verdict};
 
 use super::event::{How, Receiver, Seen};
 use super::label::Label;
@@ -91,7 +91,7 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    async fn send(&self, job: &Job, number: u64) -> Result<(), JobError> {
+    async fn send(&self, job: &Job, number: u64) -> Result<(), SendError> {
         let original = job.message();
         let mut copy = Message::new(original.payload);
         (copy.key, copy.event_time_ms) = (original.key, original.event_time_ms);
@@ -129,7 +129,13 @@ pub(super) async fn job(
             None => (How::Ack, Ok(())),
             Some(to) => match to.send(&job, number).await {
                 Ok(()) => (How::AckLater, Ok(())),
-                failed => (How::Error, failed),
+                // The job's error does not show the cause.
+                Err(
+                    SendError::DiskFull { .. }
+                    | SendError::NoSegment { .. }
+                    | SendError::Poisoned { .. },
+                ) => (How::Refused, Err("it cannot send".into())),
+                Err(error) => (How::Error, Err(error.into())),
             },
         },
         Fate::FailsForLater => (

@@ -155,6 +155,8 @@ pub(super) enum How {
     Postpone(Duration),
     /// An error in `Workers`, after which the backoff is up to a half shorter.
     Error,
+    /// Like [`How::Error`], after the engine has refused a send of the job. It uses no attempt.
+    Refused,
     Release,
     Reject,
     Extend(Duration),

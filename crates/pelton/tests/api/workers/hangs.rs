@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pelton::Durability::Memory;
 use pelton::workers::{Report, Stop, WorkersBuilder};
-use pelton::{Engine, Topic, Warning, Why};
+use pelton::{Engine, Message, Topic, Warning, Why};
 
 use super::{OK, SECOND, counts, letter, send};
 use crate::common::{LONG, memory, stats_of, until};
@@ -76,8 +76,28 @@ impl Running {
     }
 
     fn warnings(&self) -> u64 {
-        let metrics = self.engine.metrics().unwrap().merged();
-        metrics.counters.warnings(Warning::WorkersHung)
+        self.warnings_of(Warning::WorkersHung)
+    }
+
+    fn warnings_of(&self, kind: Warning) -> u64 {
+        self.engine
+            .metrics()
+            .unwrap()
+            .merged()
+            .counters
+            .warnings(kind)
+    }
+
+    /// Sends a job with the key of those that hang, and waits until it has run.
+    fn run_a_job_of_the_same_key(&self) {
+        let (sender, before) = (
+            self.topic.sender().open().unwrap(),
+            self.counts.sound.load(SeqCst),
+        );
+        sender.store(Message::new(b"a").key(b"h")).unwrap();
+        until("the key's job runs", || {
+            self.counts.sound.load(SeqCst) > before
+        });
     }
 
     fn hung_workers(&self) -> Option<u32> {
@@ -255,4 +275,42 @@ fn a_thread_that_has_acked_a_retry_keeps_no_place_of_its_key() {
         receive().ack();
         clone.flush_acks().unwrap();
     }
+}
+
+#[test]
+fn a_job_that_never_returns_becomes_a_dead_letter_and_leaves_its_key_places() {
+    let gate = Arc::<Gate>::default();
+    let _closed = gate.write().unwrap();
+    let running = Running::start(&gate, |it| {
+        (it.concurrency(8).key_concurrency(4).attempts(8)).spare_threads(8)
+    });
+    let backlog = || stats_of(&running.engine, "t", "s").backlog_messages;
+    send(&running.topic, "h");
+    until("it is a dead letter", || {
+        for reason in running
+            .engine
+            .explain()
+            .unwrap()
+            .into_iter()
+            .flat_map(|it| it.reasons)
+        {
+            if let Why::KeyBusy { key, .. } = reason.why {
+                assert_eq!(key.as_deref(), Some("h"));
+            }
+        }
+        backlog() == 0
+    });
+    assert_eq!(
+        stats_of(&running.engine, "t-s-DLQ", "dlq").backlog_messages,
+        1
+    );
+    running.wait_for_hanging(2);
+    running.run_a_job_of_the_same_key();
+    assert_eq!(running.warnings_of(Warning::KeyHung), 0);
+
+    send(&running.topic, "hhh");
+    until("it warns", || running.warnings_of(Warning::KeyHung) > 0);
+    running.wait_for_hanging(4);
+    running.run_a_sound_job();
+    running.stop();
 }

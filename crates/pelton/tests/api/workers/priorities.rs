@@ -373,3 +373,30 @@ fn a_refusal_names_its_topic_and_cause_and_changes_no_topic() {
         assert_eq!((kept.backlog_messages, kept.consumers.len()), (1, 0));
     }
 }
+
+#[test]
+fn no_later_job_starts_between_urgent_ones_that_wait_only_for_an_ack() {
+    for (is_keyed, unacked_max) in [(true, 0), (false, 10)] {
+        for durability in [Memory, Synced] {
+            let (mut f, bulk) = two_topics(durability);
+            let limit = (f.topic)
+                .update_policy_async(|it| it.max_unacked_messages_per_subscription = unacked_max);
+            f.driver.run_until(limit).unwrap();
+            let workers = f.workers(|it| {
+                if is_keyed {
+                    it.then(&bulk).by_key()
+                } else {
+                    it.then(&bulk)
+                }
+            });
+            f.flood(200, b'U', Some(b"k"));
+            (f.driver).run_until(super::waiting::flood(&bulk, 1_000, Message::new(b"b")));
+            let (starts, _) = f.starts(workers, async |_| OK);
+            assert_eq!(
+                starts,
+                "U".repeat(200) + &"b".repeat(1_000),
+                "{is_keyed} {durability:?}"
+            );
+        }
+    }
+}

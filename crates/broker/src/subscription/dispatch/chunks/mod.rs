@@ -59,6 +59,24 @@ impl Chunks {
         Some(message.entries().collect())
     }
 
+    /// Retries are not queued in the order of the topic, but a message's chunks have to be delivered in
+    /// it. Returns the first queued chunk of the candidate's message, or else that one entry.
+    #[cold]
+    pub(super) fn in_order(&self, candidate: Candidate, window: &Window) -> Candidate {
+        let is_queued =
+            |it: &u64| window.get(*it) == State::Replay && !self.parked.contains_key(it);
+        let chunks = self.entries_with(candidate.ordinal).unwrap_or_default();
+        let (ordinal, state) = match chunks.into_iter().find(is_queued) {
+            Some(first) => (first, State::Replay),
+            None => (candidate.ordinal, candidate.state),
+        };
+        Candidate {
+            ordinal,
+            end: ordinal + 1,
+            state,
+        }
+    }
+
     fn park(&mut self, ordinal: u64, owner: Port) {
         self.parked.insert(ordinal, owner);
         self.parked_by_owner.insert((owner, ordinal));

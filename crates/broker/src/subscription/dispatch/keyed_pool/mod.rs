@@ -166,7 +166,8 @@ impl KeyedPass<'_> {
                 keyed.queues.start(turn, offered);
                 keyed.read_ahead.on_job();
                 keyed.first_pool = pool + 1;
-                self.read_name(turn.key, ordinal);
+                let has_timeout = self.cx.consumers[port].ack_timeout_ns().is_some();
+                self.read_name(turn.key, ordinal, has_timeout);
             }
             OfferOutcome::Damaged => {
                 // It can never be delivered, so later jobs of its key must not wait for it.
@@ -241,11 +242,11 @@ impl KeyedPass<'_> {
         }
     }
 
-    /// Keeps the key of a job for `explain`, if other jobs wait for it. The index has only hashes,
+    /// Keeps the key of a job for `explain`, if jobs can come to wait for it. The index has only hashes,
     /// and by the time that someone asks, no job of a stuck key may be in memory.
     #[inline(always)]
-    fn read_name(&mut self, key: KeyId, ordinal: u64) {
-        if self.pool().queues.needs_name(key)
+    fn read_name(&mut self, key: KeyId, ordinal: u64, may_hang: bool) {
+        if self.pool().queues.needs_name(key, may_hang)
             && let Some(read_keys) = self.cx.format.read_keys
             && let Some((block, at, _)) = self.cx.log.run(self.sub.slot(), ordinal, 1)
         {

@@ -109,7 +109,7 @@ impl KeyedPass<'_> {
     fn enqueue(&mut self, ordinal: u64) {
         let hash = self.cx.log.key_hash(self.sub.slot(), ordinal).unwrap_or(0);
         if let Some(key) = self.pool().queues.push(ordinal, hash) {
-            self.read_name(key, ordinal);
+            self.read_name(key, ordinal, false);
         }
     }
 

@@ -28,7 +28,7 @@ impl Checker for BadJobs {
             Event::Started { attempt, .. } => self.unlucky.extend(name(attempt)),
             Event::Settled {
                 attempt,
-                how: How::Ack | How::Postpone(_),
+                how: How::Ack | How::Postpone(_) | How::Refused,
             } if history.is_current(attempt) => {
                 name(attempt).inspect(|it| _ = self.unlucky.remove(it));
             }

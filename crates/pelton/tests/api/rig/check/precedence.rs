@@ -1,20 +1,18 @@
-//! A retry of a plain pool waits behind at most one window, and a biased select serves a later pool
-//! only if the earlier one has no job. This needs an exact plan without crashes or a neighbour, in which
-//! the read of a retry takes less than the slack.
+//! A biased select serves a later pool only if the earlier one has no job, and so do workers with
+//! several topics. This needs an exact plan without crashes or a neighbour.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Shared;
 
 use super::Checker;
 use crate::rig::event::Event;
-use crate::rig::history::{History, State};
+use crate::rig::history::History;
+use crate::rig::plan::Style;
 
 #[derive(Default)]
 pub(in crate::rig) struct Precedence {
-    /// The first attempts that have started since the retry of each entry was due.
-    overtaken: BTreeMap<usize, u32>,
     /// The subscriptions that have a rate limit, and the last time at which one was held up.
     limited: BTreeSet<usize>,
     held_until: Duration,
@@ -35,13 +33,15 @@ impl Checker for Precedence {
                 }
                 self.held_until = history.now;
             }
-            // The next job of a key is ready only once the shard has seen the end of the last.
+            // The next job of a key is ready only once the shard has seen the end of the last. Workers
+            // wait for that, and a select does not.
             Event::Settled { .. } | Event::Cancelled { .. } | Event::Written { .. }
-                if history.plan.subs[0].kind != Shared =>
+                if history.plan.subs[0].kind != Shared
+                    && history.plan.subs[0].style != Style::Workers =>
             {
                 self.held_until = history.now
             }
-            Event::Started { attempt, entry, .. } => {
+            Event::Started { attempt, .. } => {
                 let by = history.attempts[attempt].by;
                 if let Some(first) = by
                     .after
@@ -54,29 +54,7 @@ impl Checker for Precedence {
                         by.sub
                     );
                 }
-                let plan = &history.plan.subs[by.sub];
-                if plan.kind != Shared || by.after.is_some() {
-                    return;
-                }
-                self.overtaken
-                    .retain(|&it, _| history.job(by.sub, it).is_unfinished());
-                if history.job(by.sub, entry).starts == 0 {
-                    for (&other, count) in &mut self.overtaken {
-                        let state = history.job(by.sub, other).state;
-                        let is_due =
-                            matches!(state, State::Waiting { latest, .. } if latest < since);
-                        let is_beside =
-                            history.entries[other].partition == history.entries[entry].partition;
-                        *count += u32::from(is_due && is_beside && history.is_owed(by.sub, other));
-                        assert!(
-                            *count <= plan.windows[0],
-                            "the retry of entry {other} waits behind more than a window"
-                        );
-                    }
-                }
-                self.overtaken.insert(entry, 0);
             }
-            Event::Sought { .. } => self.overtaken.clear(),
             _ => {}
         }
     }

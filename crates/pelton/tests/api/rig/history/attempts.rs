@@ -183,6 +183,9 @@ impl History<'_> {
             How::Nack => (backoff, 1),
             How::NackAfter(delay) => ([delay; 2], 1),
             How::Error => ([backoff[0] / 2, backoff[1]], 1),
+            How::Refused => {
+                return self.fail(attempt, [backoff[0] / 2, backoff[1]], [0; 2], [0; 2]);
+            }
             How::Release => ([Duration::ZERO; 2], 0),
             How::Postpone(delay) => return self.fail(attempt, [delay; 2], [0; 2], [0; 2]),
             How::Extend(time) => {

@@ -16,11 +16,19 @@ impl Run<'_, '_> {
         }
     }
 
+    fn running_jobs(&self) -> usize {
+        let crews = self.groups.iter().filter_map(|it| it.crew.as_ref());
+        crews.map(|it| it.running()).sum()
+    }
+
     pub(super) fn rest(&mut self) {
         let mut since = self.process.now();
         while self.process.now() < since + self.plan.slack {
+            let running = self.running_jobs();
             self.run_for(self.plan.slack / 12);
-            if self.poll_all() {
+            // A worker that drops a job at its timeout reports nothing, and may have to ask the shard
+            // before it starts the next.
+            if self.poll_all() || self.running_jobs() != running {
                 since = self.process.now();
             }
         }

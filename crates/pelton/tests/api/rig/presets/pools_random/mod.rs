@@ -11,7 +11,7 @@ use pelton::SubscriptionKind::{KeyShared, Shared};
 
 use crate::common::check_seeds;
 use crate::rig::campaign;
-use crate::rig::check::{Backlog, Checker, Precedence, Timers, Turns};
+use crate::rig::check::{Backlog, Checker, Precedence, Reports, Retries, Timers, Turns};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::plan::{Plan, Rate, Style, SubPlan, TopicPlan};
 use crate::rig::step::{Ending, Fate, Form, Settle, Step};
@@ -70,9 +70,14 @@ fn draw(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>, has_leases: bo
         windows: vec![1_000],
         ..SubPlan::new(1, Style::Pool, Shared, 0)
     };
-    checkers.extend([Box::new(Backlog) as Box<dyn Checker>, Box::new(Timers)]);
+    checkers.extend([
+        Box::new(Backlog) as Box<dyn Checker>,
+        Box::new(Timers),
+        Box::new(Reports),
+    ]);
     if !has_neighbour && !has_crashes {
         checkers.push(Box::new(Precedence::default()));
+        checkers.push(Box::new(Retries::default()));
     }
     let crash = if durability == Synced && world.one_in(2) {
         Ending::PowerCut
@@ -170,6 +175,8 @@ fn draw_priorities(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> 
     checkers.extend([
         Box::new(Precedence::default()) as Box<dyn Checker>,
         Box::new(Timers),
+        Box::new(Retries::default()),
+        Box::new(Reports),
     ]);
     let mut plan = Plan {
         topics: vec![topic(), topic()],

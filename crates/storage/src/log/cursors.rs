@@ -70,18 +70,13 @@ impl Log {
         self.topics.cursor_snapshot(slot, sub)
     }
 
-    /// Returns the memory of the acks above a cursor's mark.
+    /// Returns the memory of the acks above a cursor's mark, and that of the attempts at its entries.
     #[must_use]
-    pub fn cursor_bytes(&self, slot: TopicSlot, sub: SubKey) -> u64 {
+    pub fn cursor_bytes(&self, slot: TopicSlot, sub: SubKey) -> (u64, u64) {
         let cursor = self.topics.get(slot).and_then(|it| it.cursors().get(sub));
-        cursor.map_or(0, |it| it.bitmap_bytes() as u64)
-    }
-
-    /// Returns the memory of the attempts that were recorded for a cursor's unacked entries.
-    #[must_use]
-    pub fn attempts_bytes(&self, slot: TopicSlot, sub: SubKey) -> u64 {
-        let cursor = self.topics.get(slot).and_then(|it| it.cursors().get(sub));
-        cursor.map_or(0, |it| it.attempts_bytes() as u64)
+        cursor.map_or((0, 0), |it| {
+            (it.bitmap_bytes() as u64, it.attempts_bytes() as u64)
+        })
     }
 
     /// Records acks and returns the ticket that makes them durable. They are committed with the

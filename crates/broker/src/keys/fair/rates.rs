@@ -4,7 +4,6 @@ use pelton_flow::{Limits, TokenBucket};
 
 use super::KeyId;
 use super::resting::Resting;
-use crate::api::earlier;
 use crate::keys::hash::narrow_hash;
 use crate::keys::tree::Tree;
 
@@ -90,7 +89,10 @@ impl KeyRates {
 
     pub(super) fn next_due_ns(&self) -> Option<u64> {
         let token_ns = self.timers.first_from((0, 0)).map(|it| it.0.0);
-        earlier(token_ns, self.resting.next_sweep_ns())
+        token_ns
+            .into_iter()
+            .chain(self.resting.next_sweep_ns())
+            .min()
     }
 
     pub(super) fn resting(&self) -> &Resting {

@@ -69,7 +69,7 @@ impl Usage<'_> {
             true => 0,
             false => {
                 self.per_entry.history.bytes()
-                    + log.attempts_bytes(self.info.topic.slot, self.info.key)
+                    + log.cursor_bytes(self.info.topic.slot, self.info.key).1
             }
         }
     }
@@ -97,7 +97,7 @@ impl Usage<'_> {
             + self.details() * DETAIL_BYTES
             + self.history_bytes(log).max(self.retry_bytes(log));
         entries.max(self.charge.active)
-            + log.cursor_bytes(self.info.topic.slot, self.info.key)
+            + log.cursor_bytes(self.info.topic.slot, self.info.key).0
             + self.delayed.bytes()
             + self.selector.keyed_pool().map_or(0, |it| it.queues.bytes())
     }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use pelton::Durability::Synced;
+use pelton::metrics::Counter;
 use pelton::{
     Delivery, DispatchRate, Engine, InitialPosition, Message, OnDrop, SharedConsumer,
     SubscribeBuilder, Warning, Why,
@@ -170,4 +171,39 @@ fn queued_jobs() {
             "{row}: {count}"
         );
     }
+}
+
+/// The sizes of the segments and of the log are divided like the number of jobs.
+#[test]
+fn waiting_jobs_add_little_to_what_a_light_load_writes() {
+    const DIVISOR: u64 = 64;
+    let [alone, beside] = [0, 500_000 / DIVISOR].map(|waiting| {
+        let directory = tempfile::tempdir().unwrap();
+        let builder = Engine::builder(directory.path()).segment_bytes((64 << 20) / DIVISOR);
+        let engine = builder.log_bytes((128 << 20) / DIVISOR).open().unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        let mut pool = topic.subscribe("s").open_shared().unwrap();
+        let sender = topic.sender().open().unwrap();
+        (0..waiting).for_each(|_| drop(sender.send("job").unwrap()));
+        (0..waiting).for_each(|_| pool.recv().unwrap().postpone(DAY));
+        pool.flush_acks().unwrap();
+        let written = || {
+            engine
+                .metrics()
+                .unwrap()
+                .merged()
+                .counters
+                .get(Counter::BytesWritten)
+        };
+        let before = written();
+        for _ in 0..1_500 {
+            sender.store("job").unwrap();
+            pool.recv().unwrap().ack();
+        }
+        written() - before
+    });
+    assert!(
+        (alone / 2..=3 * alone).contains(&beside),
+        "{beside} bytes, and {alone} alone"
+    );
 }

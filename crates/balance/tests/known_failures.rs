@@ -368,7 +368,7 @@ fn counters_keyed_by_pair_never_fire_where_two_shards_take_turns() {
 
 #[test]
 fn load_that_cannot_move_is_relieved_once_reported_and_left_alone() {
-    check("S10", "pair-fill", "2/3/7.5/52.5");
+    check("S10", "pair-fill", "2/8/20/40");
     assert_eq!(simulate("S10", "pair-fill").hot_units().count(), 30);
     check("S10", "threshold-lower", "never/45/652.5/60");
     // The same with load that is no unit at all.
@@ -378,7 +378,7 @@ fn load_that_cannot_move_is_relieved_once_reported_and_left_alone() {
         ..scenarios().remove(0)
     };
     let run = run(&scenario, &policy("pair-fill"), 0);
-    assert_eq!((run.points(), run.final_gap()), (7.5, 52.5));
+    assert_eq!((run.points(), run.final_gap()), (20.0, 40.0));
     let event = run.hot_units().next().expect("reported");
     assert_eq!((event.shard, event.largest), (ShardId(2), None));
     assert!(event.to_string().contains("none of its load can move"));

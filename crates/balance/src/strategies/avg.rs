@@ -34,7 +34,7 @@ impl Avg {
         // An odd middle shard is paired with itself, which resets its hit counts.
         for i in 0..order.len().div_ceil(2) {
             let ends = [order[i], order[order.len() - 1 - i]];
-            if self.counters.count(ends, gap(ends)) {
+            if self.counters.count(&ends, gap(ends)) {
                 apart.push(ends);
             }
         }
@@ -43,11 +43,11 @@ impl Avg {
         }
         let mut picks = Vec::new();
         for ends in apart {
-            if !self.counters.reached(ends) {
+            if !self.counters.reached(&ends) {
                 continue;
             }
             // The hits are reset even if nothing can move, and no event reports that.
-            self.counters.clear(ends);
+            self.counters.clear(&ends);
             let target = gap(ends) * self.params.share;
             if target > self.params.min_target {
                 let [to, from] = ends;

@@ -27,13 +27,13 @@ impl HitCounters {
         }
     }
 
-    /// Records a pair's gap and returns whether it is a hit. A miss resets the counts.
-    pub(crate) fn count(&mut self, ends: [usize; 2], gap: f64) -> bool {
+    /// Records a gap for the shards at its `ends` and returns whether it is a hit. A miss resets the counts.
+    pub(crate) fn count(&mut self, ends: &[usize], gap: f64) -> bool {
         if gap < self.limits.low {
             self.clear(ends);
             return false;
         }
-        for shard in ends {
+        for &shard in ends {
             self.low_hits[shard] += 1;
             if gap < self.limits.high {
                 self.high_hits[shard] = 0;
@@ -44,16 +44,16 @@ impl HitCounters {
         true
     }
 
-    /// Returns whether either shard has enough hits.
-    pub(crate) fn reached(&self, ends: [usize; 2]) -> bool {
-        ends.into_iter().any(|shard| {
+    /// Returns whether any of the shards has enough hits.
+    pub(crate) fn reached(&self, ends: &[usize]) -> bool {
+        ends.iter().any(|&shard| {
             self.high_hits[shard] >= self.limits.hits_high
                 || self.low_hits[shard] >= self.limits.hits_low
         })
     }
 
-    pub(crate) fn clear(&mut self, ends: [usize; 2]) {
-        for shard in ends {
+    pub(crate) fn clear(&mut self, ends: &[usize]) {
+        for &shard in ends {
             self.low_hits[shard] = 0;
             self.high_hits[shard] = 0;
         }

@@ -100,7 +100,7 @@ impl Watchdog {
 
 /// True means a lost wake-up, or a reason that is missing from the explanations.
 fn is_stuck(sub: &Subscription, limits: &RateLimits, cx: &Ctx) -> bool {
-    !sub.is_leased() && sub.looks_stuck(cx) && limits.reasons(sub, cx.now).is_empty()
+    !sub.is_leased() && sub.looks_stuck(cx) && limits.reasons(sub, cx).is_empty()
 }
 
 /// Returns the timer for the second check, if the subscription is a suspect.

@@ -14,6 +14,7 @@ mod acks;
 mod admission;
 mod allotment;
 mod average;
+mod bottleneck;
 mod counted;
 mod judge;
 mod lease_tokens;
@@ -40,6 +41,7 @@ mod wake_request;
 pub use admission::{Admission, CONTROL_BURST, CONTROL_PER_S, ControlQuota};
 pub use allotment::{Allotment, AllotmentRequest, Coordinator, Requester};
 pub use average::Average;
+pub use bottleneck::{Bottleneck, Totals};
 pub use counted::Counted;
 pub use judge::{
     Admit, Filter, Halt, HashSet16, Judge, Judged, Judgement, PermitsLeft, Unlimited, expires_ms,

@@ -5,6 +5,7 @@
 //! compare-exchange, and `granted = delivered + available + revoked` can be checked at any time.
 //! Source: CommandFlow of the Pulsar protocol; apache/pulsar#10396 on debt, #6054 on sums.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -109,6 +110,7 @@ impl Granter {
             revoked: 0,
             accepts_leases: false,
             accepts_removals: false,
+            window: None,
         };
         (
             Granter {
@@ -314,6 +316,7 @@ pub struct Account {
     revoked: i64,
     accepts_leases: bool,
     accepts_removals: bool,
+    window: Option<NonZeroU32>,
 }
 
 impl Account {
@@ -402,12 +405,24 @@ impl Account {
         self.accepts_removals = true;
     }
 
+    /// Declares that the consumer renews a window of this size by itself, as it receives.
+    pub fn set_window(&mut self, messages: u32) {
+        self.window = NonZeroU32::new(messages);
+    }
+
+    /// Returns the size from [`Account::set_window`].
+    #[must_use]
+    pub fn window(&self) -> Option<u32> {
+        self.window.map(NonZeroU32::get)
+    }
+
     /// Creates a pair without permits for the same consumer, as a seek needs.
     #[must_use]
     pub fn renewed(&self) -> (Granter, Account) {
         let (granter, mut account) = Granter::pair();
         account.accepts_leases = self.accepts_leases;
         account.accepts_removals = self.accepts_removals;
+        account.window = self.window;
         (granter, account)
     }
 

@@ -20,7 +20,8 @@ const COUNT_MAX: u64 = i64::MAX.unsigned_abs();
 pub struct ThrottleCounts {
     /// Passes that ended because a bucket had less than one token, once per bucket.
     pub events: [[u64; 2]; 3],
-    /// Nanoseconds from such an event to the first pass that the bucket did not refuse.
+    /// Nanoseconds in which the bucket has set the pace: from such an event to the first pass that
+    /// it did not refuse, as corrected by [`crate::Bottleneck`].
     pub throttled_ns: [[u64; 2]; 3],
     /// Messages that passes would have delivered without rate limits.
     pub withheld_messages: u64,
@@ -45,6 +46,9 @@ pub struct Throttle {
     counted: Buckets,
     /// When each bucket's present refusal began, by `scope * 2 + unit`.
     since_ns: [Option<u64>; 6],
+    /// Whether the consumers are slower than the limits, so that the time of a refusal does not
+    /// count.
+    is_excused: bool,
     /// The scope in whose queue the dispatcher waits. It is in at most one queue at a time.
     pub(crate) queued: Option<ScopeKind>,
     /// The scopes at which the dispatcher reached the front of the queue, but could not use its
@@ -71,12 +75,29 @@ impl Throttle {
     pub fn counts(&self, now_ns: u64) -> ThrottleCounts {
         let mut counts = self.counts;
         for (index, since_ns) in self.since_ns.iter().enumerate() {
-            if let Some(since_ns) = since_ns {
-                let spent_ns = now_ns.saturating_sub(*since_ns);
+            if let Some(since_ns) = since_ns.filter(|_| !self.is_excused) {
+                let spent_ns = now_ns.saturating_sub(since_ns);
                 add(&mut counts.throttled_ns[index / 2][index % 2], spent_ns);
             }
         }
         counts
+    }
+
+    /// Sets whether refusals from `now_ns` on are left out of the throttled time.
+    pub fn excuse(&mut self, now_ns: u64, is_excused: bool) {
+        if is_excused != self.is_excused {
+            self.counts = self.counts(now_ns);
+            self.since_ns = self.since_ns.map(|it| it.and(Some(now_ns)));
+            self.is_excused = is_excused;
+        }
+    }
+
+    /// Counts time in which a bucket has set the pace without refusing a pass.
+    pub(crate) fn add_time(&mut self, scope: ScopeKind, unit: Unit, ns: u64) {
+        add(
+            &mut self.counts.throttled_ns[scope as usize][unit as usize],
+            ns,
+        );
     }
 
     /// Returns the buckets that currently refuse the dispatcher, with the start of each refusal.
@@ -128,6 +149,7 @@ impl Throttle {
         for (index, since_ns) in self.since_ns.iter_mut().enumerate() {
             if !lasting.has(index)
                 && let Some(since_ns) = since_ns.take()
+                && !self.is_excused
             {
                 let spent_ns = now_ns.saturating_sub(since_ns);
                 add(

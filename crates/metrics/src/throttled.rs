@@ -13,7 +13,8 @@ use crate::text::{Kind, Page};
 pub struct Throttled {
     /// Passes that ended because a limit had no token.
     pub events: [[u64; 2]; 3],
-    /// Time spent throttled, in nanoseconds.
+    /// The time in which a limit has set the pace, in nanoseconds. It does not count while the
+    /// consumers ack less than the limit lets through.
     pub throttled_ns: [[u64; 2]; 3],
     /// Messages withheld by rate limits.
     pub withheld_messages: u64,
@@ -117,7 +118,7 @@ pub const THROTTLED_FAMILIES: &[(&str, &str, ThrottledSeries)] = &[
     ),
     (
         "pelton_subscription_dispatch_throttled_seconds_total",
-        "Time the subscription was throttled, by scope and unit.",
+        "Time in which a rate limit, and not the consumers, set the pace of the subscription.",
         seconds,
     ),
 ];

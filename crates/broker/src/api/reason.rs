@@ -69,7 +69,8 @@ pub enum Why {
         /// The queue size at which the connection becomes unwritable.
         high_water_mark: Option<u64>,
     },
-    /// The consumer has no permits. Ends with its next grant.
+    /// A consumer that grants its own permits, or a Pulsar client, has none. Ends with its next
+    /// grant.
     NoPermits {
         /// The consumer's name.
         consumer: String,
@@ -480,6 +481,18 @@ pub enum Why {
         /// The keys without a job, which are remembered until the burst of their `key_rate` is full again.
         resting_keys: u64,
     },
+    /// The consumer has messages left to work on, so neither permits nor a higher rate limit would
+    /// help. Ends when it catches up.
+    #[non_exhaustive]
+    ConsumerSlow {
+        /// The consumer's name.
+        consumer: String,
+        /// Messages delivered to it and not acked.
+        unacked: u64,
+        /// The size of its automatic window, if that is full. Otherwise it acks less than a rate
+        /// limit lets through.
+        full_window: Option<u32>,
+    },
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -586,10 +599,25 @@ impl fmt::Display for Why {
         match self {
             Why::CaughtUp { .. } => f.write_str("all messages were delivered"),
             Why::NoConsumer => f.write_str("no consumer is attached"),
+            Why::ConsumerSlow {
+                consumer,
+                unacked,
+                full_window,
+            } => {
+                write!(f, "{} is slow: ", named("consumer", consumer))?;
+                match full_window {
+                    Some(window) => write!(f, "its window of {window} is full"),
+                    None => write!(
+                        f,
+                        "it acks less than the rate limit lets through, and holds {unacked} messages"
+                    ),
+                }
+            }
             Why::NoPermits { consumer, owed, .. } => {
                 write!(
                     f,
-                    "consumer {consumer} must ask for {owed} more messages before dispatch resumes"
+                    "{} must ask for {owed} more messages before dispatch resumes",
+                    named("consumer", consumer)
                 )
             }
             Why::UnackedCap {
@@ -599,7 +627,7 @@ impl fmt::Display for Why {
                 resume_at,
             } => {
                 match scope {
-                    CapScope::Consumer(name) => write!(f, "consumer {name} holds")?,
+                    CapScope::Consumer(name) => write!(f, "{} holds", named("consumer", name))?,
                     CapScope::Broker => f.write_str("the consumers of the engine hold")?,
                     CapScope::Subscription => f.write_str("its consumers hold")?,
                 }
@@ -701,7 +729,11 @@ impl fmt::Display for Why {
                 PausedBy::Operator => "paused by an operator",
             }),
             Why::Unwritable { consumer, .. } => {
-                write!(f, "consumer {consumer} is not reading its messages")
+                write!(
+                    f,
+                    "{} is not reading its messages",
+                    named("consumer", consumer)
+                )
             }
             Why::ReadFailed {
                 error, retry_in_ms, ..
@@ -752,7 +784,11 @@ impl fmt::Display for Why {
                 topic,
                 cause,
             } => {
-                write!(f, "consumer {consumer} cannot forward to {topic}: {cause}")
+                write!(
+                    f,
+                    "{} cannot forward to {topic}: {cause}",
+                    named("consumer", consumer)
+                )
             }
             Why::BacklogQuota => {
                 f.write_str("sends wait: its backlog has reached the topic's quota")
@@ -765,7 +801,8 @@ impl fmt::Display for Why {
                 let topics = topics.join(", which waits for ");
                 write!(
                     f,
-                    "consumer {consumer} is in a cycle: it waits for {topics}"
+                    "{} is in a cycle: it waits for {topics}",
+                    named("consumer", consumer)
                 )?;
                 f.write_str(match needs_follow_ups {
                     true => {
@@ -778,7 +815,8 @@ impl fmt::Display for Why {
             Why::ConnectionBlocked { consumer } => {
                 write!(
                     f,
-                    "the acks of consumer {consumer} are not read, because a send on its connection waits"
+                    "the acks of {} are not read, because a send on its connection waits",
+                    named("consumer", consumer)
                 )
             }
             Why::Postponed {
@@ -787,14 +825,19 @@ impl fmt::Display for Why {
             } => {
                 write!(
                     f,
-                    "handler {consumer} has postponed its next entry for up to {retry_in_ms} ms"
+                    "{} has postponed its next entry for up to {retry_in_ms} ms",
+                    named("handler", consumer)
                 )
             }
             Why::Gap => {
                 f.write_str("entries were removed before the reader got them; seek past them")
             }
             Why::NotReceiving { consumer } => {
-                write!(f, "consumer {consumer:?} gets more when it next receives")
+                write!(
+                    f,
+                    "{} gets more when it next receives",
+                    named("consumer", consumer)
+                )
             }
             Why::CrashRecovery { suspect: Some(at) } => {
                 write!(f, "entry {at} may have caused a crash, and runs alone")
@@ -923,6 +966,14 @@ impl fmt::Display for Why {
                 Ok(())
             }
         }
+    }
+}
+
+/// Names a consumer or a handler. Those of the library have no name unless they are given one.
+fn named(kind: &str, name: &str) -> String {
+    match name {
+        "" => format!("the {kind}"),
+        _ => format!("{kind} {name}"),
     }
 }
 

@@ -47,6 +47,7 @@ waits! {
     LogPoisoned = "log_poisoned",
     ShardBehind = "shard_behind",
     MemoryFull = "memory_full",
+    ConsumerSlow = "consumer_slow",
 }
 
 /// Time waited since the subscription's creation or the engine's start, by the `kind` of
@@ -58,6 +59,10 @@ impl Waited {
     /// Returns every kind with its time in nanoseconds.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
         NAMES.iter().copied().zip(self.0)
+    }
+
+    pub(crate) fn sum(&self, kinds: &[Wait]) -> u64 {
+        kinds.iter().map(|&it| self.0[it as usize]).sum()
     }
 }
 

@@ -133,7 +133,7 @@ impl Broker {
                 .subs_in(&self.subs)
                 .filter(|it| !it.info().is_compaction())
             {
-                let rate_limits = self.rate_limits.reasons(sub, now);
+                let rate_limits = self.rate_limits.reasons(sub, &self.cx);
                 let mut reasons = sub.reasons(self.unacked_limit.why(), rate_limits, &self.cx);
                 reasons.extend(topic.hot_reason(now));
                 explanations.push(sub.explanation(reasons));

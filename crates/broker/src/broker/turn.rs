@@ -186,10 +186,15 @@ impl Broker {
         let mut pass = Pass::new(topic.policy());
         pass.allowance = self.rate_limits.open(id, topic, subs, cx);
         subs[id].dispatch(&mut pass, cx);
-        let lacks_tokens = pass.refused.is_some() && pass.allowance.is_some_and(|it| it.is_spent());
-        if lacks_tokens && self.recall_tokens(id) {
-            pass.refused = None;
-            self.subs[id].schedule(&mut self.cx);
+        if pass.refused.is_some()
+            && let Some(allowance) = pass.allowance.as_ref().filter(|it| it.is_spent())
+        {
+            if self.recall_tokens(id) {
+                pass.refused = None;
+                self.subs[id].schedule(&mut self.cx);
+            } else {
+                (self.rate_limits).judge(id, allowance, &self.subs, self.cx.now);
+            }
         }
         let (subs, limits, cx) = (&mut self.subs, &mut self.rate_limits, &mut self.cx);
         limits.close(id, &pass, subs, cx);

@@ -141,6 +141,9 @@ impl Consumer {
                 self.sent_ns,
                 cap.why(CapScope::Consumer(consumer), self.unacked),
             ),
+            _ if self.account.window().is_some() => {
+                (self.sent_ns, self.slow(self.account.window()))
+            }
             _ => {
                 let (available, flow_ns) = (self.account.available(), self.activity().flow_ns);
                 let why = Why::NoPermits {
@@ -158,6 +161,15 @@ impl Consumer {
             consumer: Some(self.first_id()),
             ..now.reason(since_ns, why)
         })
+    }
+
+    /// Says that it is slow, and has filled `full_window` if that is given.
+    pub(crate) fn slow(&self, full_window: Option<u32>) -> Why {
+        Why::ConsumerSlow {
+            consumer: self.name.clone(),
+            unacked: self.unacked(),
+            full_window,
+        }
     }
 
     /// Returns a reason that has applied to this consumer since its last delivery.
@@ -196,7 +208,9 @@ impl Consumer {
         };
         reasons.retain(|it| match it.why {
             Why::CaughtUp { .. } => false,
-            Why::Unwritable { .. } | Why::NoPermits { .. } => it.consumer != id,
+            Why::Unwritable { .. } | Why::NoPermits { .. } | Why::ConsumerSlow { .. } => {
+                it.consumer != id
+            }
             _ => true,
         });
         reasons.push(Reason {

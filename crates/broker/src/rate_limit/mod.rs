@@ -5,6 +5,7 @@
 //! in advance, and a pool gets back those of the jobs that it never starts. The
 //! arithmetic is in `pelton_flow`.
 
+mod bottleneck;
 mod lease_tokens;
 mod refunds;
 mod shared;
@@ -13,7 +14,8 @@ mod stats;
 use std::sync::Arc;
 
 use pelton_flow::{
-    Allowance, DispatchRate, LeaseTokens, Limiter, Limits, PublishRate, Scope, Throttle, Unit, Wake,
+    Allowance, Bottleneck, DispatchRate, LeaseTokens, Limiter, Limits, PublishRate, Scope,
+    Throttle, Unit, Wake,
 };
 use pelton_ordered::OrderedMap;
 use pelton_storage::Durability;
@@ -58,6 +60,7 @@ struct SubLimit {
     topic: TopicId,
     local: LocalLimit,
     throttle: Throttle,
+    bottleneck: Bottleneck,
 }
 
 #[derive(Debug, Default)]
@@ -163,6 +166,7 @@ impl RateLimits {
                 topic: topic.info().id,
                 local: LocalLimit::default(),
                 throttle: Throttle::default(),
+                bottleneck: Bottleneck::default(),
             })
         });
         self.set_rate(topic, Some(id), rate, subs, cx);

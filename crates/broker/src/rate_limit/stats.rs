@@ -5,6 +5,7 @@ use pelton_metrics::Throttled;
 
 use super::RateLimits;
 use crate::api::{Now, Reason, Tokens, Wait, Why};
+use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::subscription::{Subscription, Subscriptions};
 use crate::topic::Topic;
@@ -28,8 +29,9 @@ impl RateLimits {
     }
 
     /// Lists the limits that refuse a subscription, or the one at which it waits behind others.
-    pub(crate) fn reasons(&self, sub: &Subscription, now: Now) -> Vec<Reason> {
-        let id = sub.info().id;
+    /// If its consumers are slower than those, it names the one that holds most instead.
+    pub(crate) fn reasons(&self, sub: &Subscription, cx: &Ctx) -> Vec<Reason> {
+        let (id, now) = (sub.info().id, cx.now);
         let Some(limits) = self.subs.get(id) else {
             return Vec::new();
         };
@@ -45,6 +47,22 @@ impl RateLimits {
                 unit.unwrap_or(Unit::Messages),
                 sub.counters().sent_ns(),
             ));
+        }
+        if refusals.is_empty() {
+            let hidden = limits
+                .bottleneck
+                .hidden_limit(now.mono_ns)
+                .filter(|&(scope, unit)| {
+                    let ready_ns = self.scope(id, scope).bucket(unit).ready_at_ns(1);
+                    ready_ns > now.mono_ns && !sub.counters().is_caught_up()
+                });
+            refusals.extend(hidden.map(|(scope, unit)| (scope, unit, sub.counters().sent_ns())));
+        } else if limits.bottleneck.is_consumers()
+            && let Some(slowest) = (sub.members().attached(cx))
+                .filter(|it| it.unacked() > 0)
+                .max_by_key(|it| it.unacked())
+        {
+            return vec![slowest.reason(slowest.slow(None), now)];
         }
         let reasons = refusals.into_iter().map(|(scope, unit, since_ns)| {
             let bucket = self.scope(id, scope).bucket(unit);
@@ -104,9 +122,14 @@ impl RateLimits {
         all
     }
 
-    /// Returns whether a throttled subscription waits for time to pass or for an allotment.
+    /// Returns whether a subscription without tokens waits for time to pass or for an allotment, or
+    /// is really held up by its consumers.
     pub(crate) fn wait(&self, id: SubId) -> Wait {
-        let at = self.subs.get(id).and_then(|it| it.throttle.waits_at());
+        let limits = self.subs.get(id);
+        if limits.is_some_and(|it| it.bottleneck.is_consumers()) {
+            return Wait::ConsumerSlow;
+        }
+        let at = limits.and_then(|it| it.throttle.waits_at());
         let needs_allotment = |scope: &Scope| {
             Unit::ALL
                 .iter()

@@ -12,6 +12,7 @@ use crate::{
 
 mod admin;
 mod atomic;
+mod bottleneck;
 mod chunks;
 mod counted_acks;
 mod dead_letters;

@@ -37,6 +37,7 @@ fn deterministic_scenes_pass_and_match_the_docs() {
         "idle",
         "wake",
         "backlog",
+        "bottleneck",
         "leased-rates",
         "leased-permits",
         "pool-permits",

@@ -5,6 +5,7 @@
 //! and deterministic. Scenes that need several shards or sustained rates run in real time.
 
 mod backlog;
+mod bottleneck;
 mod bursts;
 mod collector;
 mod dispatches;
@@ -55,6 +56,8 @@ pub enum Scene {
     Wake,
     /// Backlog caused by throttling versus slow consumers.
     Backlog,
+    /// Consumers that are a little slower or faster than a limit, with several windows.
+    Bottleneck,
     /// A rate limit for a consumer that has a read lease.
     LeasedRates,
     /// Permits and round robin for consumers that have read leases.
@@ -114,7 +117,7 @@ pub struct FlowReport {
 
 impl Scene {
     /// All scenes, in execution order.
-    pub const ALL: [Scene; 18] = [
+    pub const ALL: [Scene; 19] = [
         Scene::Permits,
         Scene::Debt,
         Scene::Mixed,
@@ -125,6 +128,7 @@ impl Scene {
         Scene::Idle,
         Scene::Wake,
         Scene::Backlog,
+        Scene::Bottleneck,
         Scene::LeasedRates,
         Scene::LeasedPermits,
         Scene::PoolPermits,
@@ -149,6 +153,7 @@ impl Scene {
             Scene::Idle => "idle",
             Scene::Wake => "wake",
             Scene::Backlog => "backlog",
+            Scene::Bottleneck => "bottleneck",
             Scene::LeasedRates => "leased-rates",
             Scene::LeasedPermits => "leased-permits",
             Scene::PoolPermits => "pool-permits",
@@ -174,6 +179,7 @@ impl Scene {
             Scene::Idle => "Idle for 8.6 s to 400 days at 1 GiB/s; wall clock jumps",
             Scene::Wake => "New permits, a nack and an unblocked key while throttled",
             Scene::Backlog => "Backlog caused by throttling versus slow consumers",
+            Scene::Bottleneck => "Consumers at 50 to 110% of a limit, with windows of 1 to 10,000",
             Scene::LeasedRates => "Half and twice a limit of 1,000 messages/s, with a read lease",
             Scene::LeasedPermits => "Permits and round robin with read leases",
             Scene::PoolPermits => "The window of a pool of 4 workers, with mixed batches",
@@ -205,6 +211,7 @@ impl Scene {
             Scene::Idle => limits::idle(),
             Scene::Wake => wake::wake(),
             Scene::Backlog => backlog::backlogs(),
+            Scene::Bottleneck => bottleneck::bottlenecks(),
             Scene::LeasedRates => leases::rates(),
             Scene::LeasedPermits => leases::permits(),
             Scene::PoolPermits => pools::permits(),

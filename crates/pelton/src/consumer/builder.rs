@@ -388,10 +388,14 @@ impl SubscribeBuilder {
         }
         // Every entry costs at least one permit, so a ring as large as the window never overflows.
         let runs = self.window as usize;
-        let window = Window::new(self.window, self.auto || self.is_exactly_once);
+        let is_automatic = self.auto || self.is_exactly_once;
+        let window = Window::new(self.window, is_automatic);
         let (unattached, mut account, ports) =
             UnattachedConsumer::new(runs, window.initial_permits(0));
         account.accept_leases();
+        if is_automatic {
+            account.set_window(self.window);
+        }
         self.subscribe(account, ports, None, move |builder, id| {
             let shards = builder.topic.shards();
             let handle = unattached.attach(id, shards.clone());

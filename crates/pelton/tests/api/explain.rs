@@ -9,6 +9,24 @@ use crate::fixture::Fixture;
 
 /// Distinguishes a consumer without permits from one that has caught up.
 #[test]
+fn a_full_automatic_window_is_blamed_on_the_consumer_and_not_on_its_permits() {
+    let engine = pelton::Engine::in_memory().open().unwrap();
+    let topic = engine.topic("orders").open().unwrap();
+    let _slow = topic.subscribe("billing").window(4).open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    for _ in 0..10 {
+        producer.send("a").unwrap().wait().unwrap();
+    }
+    eventually(&engine, ("orders", "billing"), |s| {
+        s.delivered_messages == 4
+    });
+    assert_eq!(
+        engine.explain().unwrap()[0].to_string(),
+        "orders/billing (Exclusive): the consumer is slow: its window of 4 is full"
+    );
+}
+
+#[test]
 fn explain_distinguishes_missing_permits_from_being_caught_up() {
     let engine = memory();
     let topic = engine.topic("orders").open().unwrap();

@@ -67,7 +67,7 @@ impl Default for Pools {
 
 impl Pools {
     #[inline(always)]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 

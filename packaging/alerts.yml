@@ -28,13 +28,15 @@ groups:
         annotations:
           summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} acks nothing. Run pelton explain.
       - alert: PeltonSubscriptionThrottled
-        # A pool's key_rate is left out, because holding back one busy key is its ordinary work.
-        # PeltonSubscriptionLate reports a key whose jobs wait too long.
-        expr: max without (reason, unit) (rate(pelton_subscription_dispatch_throttled_seconds_total[5m])) > 0.5
+        # Neither series counts while the consumers are slower than the limit. The second is that of a
+        # pool's key_rate, summed over its keys.
+        expr: >-
+          max without (reason, unit) (rate(pelton_subscription_dispatch_throttled_seconds_total[5m])) > 0.5
+          or rate(pelton_subscription_key_throttled_seconds_total[5m]) > 0.5
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: A dispatch rate holds back subscription {{ $labels.subscription }} of {{ $labels.topic }}.
+          summary: A rate limit holds back subscription {{ $labels.subscription }} of {{ $labels.topic }}. Run pelton explain.
       - alert: PeltonSubscriptionLate
         expr: pelton_subscription_oldest_due_age_seconds{subscription!="__compaction"} > 900
         for: 10m

@@ -41,6 +41,7 @@ FAULTS = {
     "PeltonJetStreamFull": ("pelton_cluster_jetstream_refusals_total", "3x30 3+1x30"),
     "PeltonObjectStoreFailing": ("pelton_cluster_object_store_failing", "0x30 1x30"),
 }
+KEY_RATE = ("PeltonSubscriptionThrottled", ("pelton_subscription_key_throttled_seconds_total", "0+6x30 180+60x30"))
 # The alerts that also fire for a counter which is above zero in the first scrape of a target.
 FROM_THE_START = ("PeltonFailures", "PeltonDeadLetters")
 
@@ -150,7 +151,7 @@ def check_rules():
             "input_series": [{"series": series, "values": values}],
             "promql_expr_test": [firing("30m", []), firing("60m", [alert])],
         }
-        for alert, (series, values) in FAULTS.items()
+        for alert, (series, values) in [*FAULTS.items(), KEY_RATE]
     ]
     # An embedded engine with a steady backlog, whose acks stop after 30 minutes.
     stuck = {"pulsar_subscription_back_log_no_delayed": "5x60", "pelton_subscription_acked_messages_total": "0+9x30 270x29"}

@@ -35,6 +35,7 @@ struct TopicCounts {
 struct SubscriptionCounts {
     name: String,
     delivered: u64,
+    acked: u64,
     /// Changes with every ack, skip and expiry. It has no time, because each report converts that to the
     /// wall clock again, and can round it differently.
     progress: (u64, Option<Position>),
@@ -90,6 +91,7 @@ impl Snapshots {
             SubscriptionCounts {
                 name: sub.name.clone(),
                 delivered: sub.delivered_messages,
+                acked: sub.acked_messages,
                 progress,
                 stalled_ns: is_due.then(|| continued().unwrap_or_else(begun)),
             }
@@ -137,6 +139,8 @@ pub struct Activity {
 pub(super) struct Flow {
     /// Messages delivered per second.
     pub(super) rate_out: f64,
+    /// Messages acked per second.
+    pub(super) rate_acked: f64,
     pub(super) is_stuck: bool,
 }
 
@@ -163,6 +167,7 @@ impl Activity {
         let was_stalled = before.is_some_and(|it| it.stalled_ns.is_some());
         Flow {
             rate_out: self.rate(before.map_or(0, |it| it.delivered), now.delivered),
+            rate_acked: self.rate(before.map_or(0, |it| it.acked), now.acked),
             is_stuck: was_stalled && now.stalled_ns >= Some(STUCK_NS),
         }
     }
@@ -225,6 +230,16 @@ mod tests {
         assert_eq!(rate(60_000, 9_000), None, "too old");
         assert_eq!(rate(60_500, 9_005), Some(10.0));
         assert_eq!(rate(61_500, 1), Some(0.0), "it was recreated");
+    }
+
+    #[test]
+    fn acks_have_a_rate_while_nothing_is_delivered() {
+        let (mut all, mut sub) = (Snapshots::default(), SubscriptionStats::default());
+        sub.delivered_messages = 1_000;
+        record(&mut all, 1_000, &sub);
+        sub.acked_messages = 83;
+        let flow = record(&mut all, 2_000, &sub).unwrap().flow("t", "");
+        assert_eq!((flow.rate_out, flow.rate_acked), (0.0, 83.0));
     }
 
     #[test]

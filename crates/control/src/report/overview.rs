@@ -107,6 +107,7 @@ pub struct Subscription {
     pub backlog_messages: u64,
     pub unacked_messages: u64,
     pub rate_out: f64,
+    pub rate_acked: f64,
     pub stuck: bool,
     pub waits_total: u64,
     pub waits: Vec<Wait>,
@@ -240,6 +241,7 @@ impl Topic {
             backlog_messages: sub.backlog_messages,
             unacked_messages: sub.unacked_messages,
             rate_out: flow.rate_out,
+            rate_acked: flow.rate_acked,
             stuck: flow.is_stuck,
             ..Subscription::default()
         });

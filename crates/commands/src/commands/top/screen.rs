@@ -236,6 +236,7 @@ impl Screen {
                     text(&it.name),
                     rate(topic.rate_in),
                     rate(it.rate_out),
+                    rate(it.rate_acked),
                     backlog,
                     waits,
                 ];
@@ -253,10 +254,19 @@ impl Screen {
             text("SUBSCRIPTION"),
             number("IN/S"),
             number("OUT/S"),
+            number("ACK/S"),
             number("BACKLOG"),
             text("WAITS FOR"),
         ];
-        let columns = [Fill(4), Fill(3), Length(9), Length(9), Length(10), Fill(4)];
+        let columns = [
+            Fill(4),
+            Fill(3),
+            Length(7),
+            Length(7),
+            Length(7),
+            Length(9),
+            Fill(4),
+        ];
         table(header, columns, rows.collect(), width).row_highlight_style(Style::new().reversed())
     }
 

@@ -56,6 +56,7 @@ interface Subscription {
   backlogMessages: number;
   unackedMessages: number;
   rateOut: number;
+  rateAcked: number;
   stuck: boolean;
   waitsTotal: number;
   waits: { why: string; sinceUnixMs: number }[];

@@ -18,6 +18,7 @@ const SUBSCRIPTION_COLUMNS = [
   ["Backlog", "number", it => count(it.backlogMessages)],
   ["Unacked", "number", it => count(it.unackedMessages)],
   ["Out msg/s", "number", it => rate(it.rateOut)],
+  ["Acked msg/s", "number", it => rate(it.rateAcked)],
   ["Why it waits", "prose", whyItWaits],
 ];
 

@@ -4,7 +4,6 @@ use pelton_shard::balance::Policy;
 use pelton_shard::{Balancer, Outlook, Rounds, TopicMoved};
 
 use super::Engine;
-use crate::MoveError;
 use crate::error::BalanceError;
 use crate::pending::{Pending, poll_reply};
 use crate::port::ReplyFrom;
@@ -130,10 +129,8 @@ impl<'e> Balance<'e> {
         self.pin(topic)?;
         // A round trip ensures that the pin is applied and any earlier plan has finished.
         self.history()?;
-        match self.engine.move_topic(topic, shard, "pinned") {
-            Ok(_) | Err(MoveError::AlreadyThere { .. }) => Ok(()),
-            Err(error) => Err(BalanceError::NotMoved(error)),
-        }
+        let moved = self.engine.move_topic(topic, shard, "pinned");
+        moved.map(drop).map_err(BalanceError::NotMoved)
     }
 
     /// Allows the balancer to move a pinned topic again.

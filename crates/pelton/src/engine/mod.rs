@@ -395,7 +395,8 @@ impl Engine {
     /// Migrates a live topic to another shard. Blocks until the migration is complete.
     ///
     /// Producers and consumers keep working, and no message is lost, duplicated or reordered.
-    /// `reason` is copied to the returned record.
+    /// `reason` is copied to the returned record. If the topic is on that shard already, nothing
+    /// happens, and the record's `from` equals its `to`.
     ///
     /// # Errors
     /// Fails if the topic or shard does not exist, or the topic cannot move now. It then stays on
@@ -420,12 +421,12 @@ impl Engine {
         to_shard: u32,
         reason: &str,
     ) -> Pending<Result<MoveRecord, MoveError>> {
-        let topic = name.to_owned();
+        let (topic, reason) = (name.to_owned(), reason.to_owned());
         let (to, from) = reply();
         let request = Control::Move(MoveTopic {
             topic: topic.clone(),
             to: to_shard,
-            reason: reason.to_owned(),
+            reason: reason.clone(),
             reply: to,
         });
         self.owner(name).send_control(request);
@@ -439,7 +440,16 @@ impl Engine {
                     false => Err(MoveError::EngineClosed { topic }),
                 }
             };
-            Some(result.unwrap_or_else(closed))
+            Some(match result.unwrap_or_else(closed) {
+                Err(MoveError::AlreadyThere { topic, to }) => Ok(MoveRecord {
+                    topic,
+                    from: to,
+                    to,
+                    reason: reason.clone(),
+                    ..MoveRecord::default()
+                }),
+                result => result,
+            })
         })
     }
 

@@ -245,17 +245,19 @@ fn concurrent_and_invalid_migrations_are_refused() {
         refused("t", 2),
         MoveError::NoShard { to: 2, shards: 2 }
     ));
-    assert!(matches!(refused("t", here), MoveError::AlreadyThere { .. }));
+    let stayed = engine.move_topic("t", here, "test").unwrap();
+    assert_eq!((stayed.from, stayed.to, stayed.pause_ns), (here, here, 0));
+    assert_eq!((&*stayed.topic, &*stayed.reason), ("t", "test"));
     for to in [here, there] {
         assert!(matches!(refused("u", to), MoveError::NotFound { .. }));
     }
     let both = [0, 1].map(|_| engine.begin_move_topic("t", there, "test"));
     let [first, second] = both.map(|pending| pending.wait().unwrap());
     assert_eq!(first.unwrap().to, there);
-    assert!(matches!(
-        second,
-        Err(MoveError::OwnerChanging { .. } | MoveError::AlreadyThere { .. })
-    ));
+    match second {
+        Ok(record) => assert_eq!((record.from, record.to), (there, there)),
+        Err(error) => assert!(matches!(error, MoveError::OwnerChanging { .. })),
+    }
     let mut producer = topic.producer().open().unwrap();
     producer.send("still there").unwrap().wait().unwrap();
 }

@@ -130,6 +130,14 @@ for (cause, times) in engine.metrics()?.send_fallbacks() {
 }
 }
 
+("docs/embedding/LATENCY.md", 2) => {
+let engine = Engine::builder(dir).shards(2).pin(true).open()?;
+let orders = engine.topic("orders").open()?;
+let journal = engine.topic("journal").open()?;
+engine.move_topic(orders.name(), 0, "placement")?;
+engine.move_topic(journal.name(), 1, "placement")?;
+}
+
 ("docs/embedding/PIPELINES.md", 1) => {
 let mut to = checked.forwarder()?;
 let guard = orders.subscribe("risk").exactly_once().handler(move |entry| {

@@ -94,7 +94,8 @@ pub enum MoveError {
         /// The number of shards.
         shards: u32,
     },
-    /// The topic is already on that shard.
+    /// The topic is already on that shard. The library does not return this, because such a move
+    /// succeeds.
     #[error("moving topic {topic:?} to shard {to} failed: it is already on that shard")]
     AlreadyThere {
         /// The topic.

@@ -303,16 +303,14 @@ impl Run<'_, '_> {
             .begin_move_topic(part.name(), to as u32, "test");
         let has = |it: &SubPlan| it.topic == topic || it.destinations.contains(&topic);
         if self.writers.iter().any(|it| has(&self.plan.subs[it.sub])) {
-            let is_there = part.shard() == to;
             let is_refusal = |it: &MoveError| {
-                is_there
-                    || matches!(
-                        it,
-                        MoveError::HandlesStay { .. } | MoveError::OwnerChanging { .. }
-                    )
+                matches!(
+                    it,
+                    MoveError::HandlesStay { .. } | MoveError::OwnerChanging { .. }
+                )
             };
             assert!(
-                self.ask_unless(moved, is_refusal).is_none(),
+                (self.ask_unless(moved, is_refusal)).is_none_or(|it| it.from == it.to),
                 "a topic moves away from its writer"
             );
         } else if self.plan.is_tight() || self.plan.subs.iter().any(SubPlan::writes) {
@@ -323,10 +321,7 @@ impl Run<'_, '_> {
         } else {
             self.leave(moved, |it| match it {
                 Ok(record) => record.redelivered_messages == 0,
-                Err(error) => matches!(
-                    error,
-                    MoveError::AlreadyThere { .. } | MoveError::OwnerChanging { .. }
-                ),
+                Err(error) => matches!(error, MoveError::OwnerChanging { .. }),
             });
         }
     }

@@ -611,10 +611,7 @@ impl AckError {
 #[non_exhaustive]
 pub enum GrantError {
     /// The outstanding permits would exceed the consumer's window.
-    #[error(
-        "granting {asked} messages failed: {outstanding} are outstanding and the window is \
-         {window}; receive first, or subscribe with a larger window"
-    )]
+    #[error("granting {asked} messages failed: {}", beyond_window(*asked, *outstanding, *window))]
     Window {
         /// The number of permits requested.
         asked: u32,
@@ -623,6 +620,17 @@ pub enum GrantError {
         /// The window size.
         window: u32,
     },
+}
+
+/// Names the remedy for a grant. Receiving makes no room for one that exceeds the whole window.
+fn beyond_window(asked: u32, outstanding: i64, window: u32) -> String {
+    match asked > window {
+        true => format!("the window is {window}; subscribe with a larger window"),
+        false => format!(
+            "{outstanding} are outstanding and the window is {window}; receive first, or \
+             subscribe with a larger window"
+        ),
+    }
 }
 
 /// An error forwarding from a handler or a stage. Nothing was sent.

@@ -138,6 +138,11 @@ fn a_grant_beyond_the_window_is_refused() {
         window: 10,
     };
     assert_eq!(consumer.grant(1), Err(refused));
+    assert!(refused.to_string().contains("receive first"));
+    assert_eq!(
+        consumer.grant(11).unwrap_err().to_string(),
+        "granting 11 messages failed: the window is 10; subscribe with a larger window"
+    );
     let mut producer = topic.producer().open().unwrap();
     producer.send("x").unwrap();
     consumer.recv_timeout(LONG).unwrap().unwrap().ack();

@@ -104,7 +104,8 @@ pub(crate) fn merge_into<T: Args>(
 /// Describes what becomes of a value that is not of the type of its key. Such files have worked, so
 /// they are not refused.
 fn doubt(key: &clap::Arg, value: &Value) -> Option<String> {
-    let is_list = key.get_value_delimiter().is_some() || key.get_id() == "cpus";
+    let is_list =
+        key.get_value_delimiter().is_some() || ["cpus", "work"].contains(&key.get_id().as_str());
     let is_boolean = key.get_value_parser().type_id() == TypeId::of::<bool>();
     match value {
         Value::Array(items) if is_list || items.len() == 1 => None,
@@ -168,7 +169,9 @@ fn to_argument(key: &str, value: &Value) -> Result<String, String> {
         Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => Ok(value.to_string()),
         Value::Array(items) if items.iter().all(|it| it.is_str() || it.is_integer()) => {
             let items = items.iter().map(|item| to_argument(key, item));
-            Ok(items.collect::<Result<Vec<_>, _>>()?.join(","))
+            // In a duration, a comma between digits would be a decimal point.
+            let separator = if key == "work" { ", " } else { "," };
+            Ok(items.collect::<Result<Vec<_>, _>>()?.join(separator))
         }
         other => Err(format!(
             "key {key}: a value of type {} is not supported; expected a string, a number, a boolean or a list of strings or integers",

@@ -231,6 +231,8 @@ pub struct Options {
     pub rate: Option<u64>,
     /// Shards, 1 to 64.
     pub shards: usize,
+    /// Whether to pin each shard to a CPU of its own. `cpus` overrides it.
+    pub pin: bool,
     /// The CPUs to pin the shards to.
     pub cpus: Option<Vec<usize>>,
     /// How idle shards wait.
@@ -270,6 +272,7 @@ impl Options {
             seconds: None,
             rate: None,
             shards: 1,
+            pin: false,
             cpus: None,
             idle: None,
             durability: None,
@@ -360,10 +363,14 @@ impl Options {
                 "a server has its own shards and disk driver".into(),
                 "pass --shards and --disk to the server instead",
             ),
-            () if self.server.is_some() && (self.cpus.is_some() || self.idle.is_some()) => invalid(
-                "a server has its own CPUs and idle strategy".into(),
-                "pass --cpus and --idle to the server instead",
-            ),
+            () if self.server.is_some()
+                && (self.pin || self.cpus.is_some() || self.idle.is_some()) =>
+            {
+                invalid(
+                    "a server has its own CPUs and idle strategy".into(),
+                    "pass --pin, --cpus and --idle to the server instead",
+                )
+            }
             () if self.server.is_some() && self.trace => invalid(
                 "a server has its own flight recorder".into(),
                 "use `pelton trace` instead of --trace",

@@ -34,8 +34,14 @@ fn a_workload_warns_of_values_that_are_read_in_a_surprising_way() {
     let run = "bench run FILE --quiet --duration 0.1 --rate 100 --durability memory";
     assert_warns(
         run,
-        "work = [\"0\", \"2ms\"]",
-        &["line 1: key work takes one value"],
+        "warm_up = [\"0\", \"2ms\"]",
+        &["line 1: key warm_up takes one value"],
+    );
+    assert_warns(run, "work = [\"0\", \"2ms\"]", &[]);
+    assert_warns(
+        run,
+        "work = \"0,2ms\"\nsubscriptions = 2",
+        &["--work is 200µs for all subscriptions"],
     );
     assert_warns(run, "work = \"1,500us\"", &["1,500us is taken as 1.5"]);
     assert_warns(

@@ -30,6 +30,24 @@ fn report(dir: &TempDir, line: &str) -> Value {
 }
 
 #[test]
+fn each_subscription_can_have_its_own_work() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("two.toml"), "work = [0, \"10s\"]").unwrap();
+    let run = "--durability memory --rate 100 --warm-up 0 --duration 1s --pin";
+    for work in ["two.toml", "--work 0s,10s", "--work 10s,0s --workers 1"] {
+        // The slow subscription finishes nothing in time, so only the other has a rate.
+        let report = report(&dir, &format!("run {run} {work}"));
+        let rate = report["rate"]["achieved_per_s"].as_f64().unwrap();
+        assert!(0.0 < rate && rate <= 110.0, "{work}: {report}");
+        let described = report.to_string();
+        assert!(described.contains("subscriptions of 1"), "{work}: {report}");
+    }
+    let refused = bench(&dir, "run --work 0s,1ms --subscriptions 3");
+    assert!(!refused.status.success());
+    assert!(text(&refused.stderr).contains("one for each"));
+}
+
+#[test]
 fn every_subscription_type_survives_faults() {
     let dir = tempfile::tempdir().unwrap();
     let common = "--topics 2 --partitions 2 --producers 2 --subscriptions 2 --duration 1s \

@@ -181,7 +181,11 @@ pub(crate) struct Setup {
     #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
     pub(crate) shards: Shards,
 
-    /// Pins the shards to these CPUs in order, e.g. 0,2-3
+    /// Pins each shard to a CPU of its own, if there are enough
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
+    pin: bool,
+
+    /// Pins the shards to these CPUs in order, e.g. 0,2-3; overrides --pin
     #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
     cpus: Option<Cpus>,
 
@@ -278,6 +282,7 @@ impl Setup {
                 (Scenario::Rtt, Shards::Auto) => 1,
                 (_, shards) => shards.count(self.cpus.as_ref(), None),
             },
+            pin: self.pin,
             cpus: self.cpus.clone().map(|cpus| cpus.0),
             idle: self.idle.map(Into::into),
             durability: self.durability.map(Into::into),

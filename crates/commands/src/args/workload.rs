@@ -35,6 +35,31 @@ enum Arrivals {
     Burst,
 }
 
+/// The work time of all subscriptions, or of each.
+#[derive(Clone, Debug)]
+struct Work {
+    times: Vec<Duration>,
+    has_decimal_comma: bool,
+}
+
+impl Work {
+    /// Splits `text` at each comma that is not between two digits, where it is a decimal point.
+    fn parse(text: &str) -> Result<Work, String> {
+        let is_digit = |at: usize| text.as_bytes().get(at).is_some_and(u8::is_ascii_digit);
+        let commas = text.match_indices(',').map(|it| it.0);
+        let ends = commas.filter(|&at| !(is_digit(at.wrapping_sub(1)) && is_digit(at + 1)));
+        let (mut times, mut start) = (Vec::new(), 0);
+        for end in ends.chain([text.len()]) {
+            times.push(duration(&text[start..end])?);
+            start = end + 1;
+        }
+        Ok(Work {
+            has_decimal_comma: times.len() == 1 && text.contains(','),
+            times,
+        })
+    }
+}
+
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Workload")]
 pub(crate) struct WorkloadArgs {
@@ -50,9 +75,9 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
     producers: usize,
 
-    /// Subscriptions of each topic
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
-    subscriptions: usize,
+    /// Subscriptions of each topic (default: 1, or one for each value of --work)
+    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>)]
+    subscriptions: Option<usize>,
 
     /// Consumers of each subscription
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
@@ -103,9 +128,10 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = positive_duration)]
     burst_period: Duration,
 
-    /// Time for each message, e.g. 1ms. A consumer's is simulated. A worker sleeps, or below 200us spins
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
-    work: Duration,
+    /// Time for each message, e.g. 1ms, or 0s,2ms for each of two subscriptions. A consumer's is
+    /// simulated. A worker sleeps, or below 200us spins
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = Work::parse)]
+    work: Work,
 
     /// Share of deliveries that consumers nack or workers fail, e.g. 1%
     #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::share)]
@@ -133,6 +159,14 @@ impl WorkloadArgs {
         if self.arrivals != Arrivals::Burst && self.burst_period != Duration::from_millis(100) {
             crate::outcome::warn("--burst-period has no effect without --arrivals burst");
         }
+        let subscriptions = self.subscriptions.unwrap_or(self.work.times.len());
+        if self.work.has_decimal_comma && subscriptions > 1 {
+            crate::outcome::warn(&format!(
+                "--work is {:?} for all subscriptions, because a comma between digits is a decimal \
+                 point; give each value a unit, as in 0s,2ms",
+                self.work.times[0]
+            ));
+        }
         let kind = match self.r#type {
             Some(SubscriptionType::Exclusive) => SubscriptionKind::Exclusive,
             Some(SubscriptionType::Failover) => SubscriptionKind::Failover,
@@ -148,7 +182,7 @@ impl WorkloadArgs {
             topics: self.topics,
             partitions: self.partitions as usize,
             producers: self.producers,
-            subscriptions: self.subscriptions,
+            subscriptions,
             consumers: self.consumers,
             workers: self.workers,
             key_concurrency: self.key_concurrency.or(is_keyed_pool.then_some(1)),
@@ -166,7 +200,7 @@ impl WorkloadArgs {
                 Arrivals::Poisson => pelton_load::Arrivals::Poisson,
                 Arrivals::Burst => pelton_load::Arrivals::Burst(self.burst_period),
             },
-            work: self.work,
+            work: self.work.times.clone(),
             nack: self.nack,
             window: self.window,
             connections: self.connections,

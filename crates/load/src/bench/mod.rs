@@ -247,6 +247,7 @@ impl<'a> Bench<'a> {
         let idle = self.options.idle.unwrap_or_default();
         let builder = builder.flight_recorder(self.options.trace);
         let builder = builder.mapped_tail(self.options.workload.mapped_tail);
+        let builder = builder.pin(self.options.pin);
         let mut builder = builder.shards(self.options.shards()).idle(idle);
         if let Some(cpus) = &self.options.cpus {
             builder = builder.cpus(cpus.iter().copied());

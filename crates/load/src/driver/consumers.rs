@@ -92,13 +92,15 @@ impl Consumers {
     /// Makes the consumers work and nack as the workload says.
     pub(super) fn start_work(&mut self, now_ns: u64) {
         self.nack = self.workload.nack;
-        self.workers.restart(nanos(self.workload.work), now_ns);
+        let workload = &self.workload;
+        let work_ns = |worker| nanos(workload.work_of(worker / workload.consumers));
+        self.workers.restart(work_ns, now_ns);
     }
 
     /// Makes them ack everything at once.
     pub(super) fn stop_work(&mut self, now_ns: u64) {
         self.nack = 0.0;
-        self.workers.restart(0, now_ns);
+        self.workers.restart(|_| 0, now_ns);
     }
 
     pub(super) fn receive(

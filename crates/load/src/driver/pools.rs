@@ -64,11 +64,11 @@ impl Pools {
         message_bytes: usize,
     ) -> Option<Pools> {
         let workers = workload.workers?;
-        let configure = |builder: WorkersBuilder| {
+        let configure = |(pool, builder): (usize, WorkersBuilder)| {
             let builder = builder
                 .concurrency(workers)
                 .attempts(u32::MAX)
-                .timeout(workload.work + TIMEOUT_MARGIN);
+                .timeout(workload.work_of(pool) + TIMEOUT_MARGIN);
             match workload.key_concurrency {
                 Some(jobs) => builder.key_concurrency(jobs),
                 None => builder,
@@ -90,7 +90,7 @@ impl Pools {
             driver: thread::current(),
         };
         Some(Pools {
-            builders: builders.into_iter().map(configure).collect(),
+            builders: builders.into_iter().enumerate().map(configure).collect(),
             shared: Arc::new(shared),
             finished,
             ended: unbounded(),
@@ -171,7 +171,7 @@ impl Shared {
             .and_then(|it| (it.key as usize).checked_rem(keys));
         let counter = key.and_then(|key| self.running.get(pool * keys + key));
         let running = counter.map_or(0, |it| it.fetch_add(1, Relaxed) as usize + 1);
-        self.work(started_ns);
+        self.work(pool, started_ns);
         if let Some(counter) = counter {
             counter.fetch_sub(1, Relaxed);
         }
@@ -200,8 +200,8 @@ impl Shared {
         }
     }
 
-    fn work(&self, started_ns: u64) {
-        let time = self.workload.work;
+    fn work(&self, pool: usize, started_ns: u64) {
+        let time = self.workload.work_of(pool);
         let end_ns = started_ns + nanos(time);
         while self.is_limited.load(Relaxed)
             && let left_ns @ 1.. = end_ns.saturating_sub(Clock::new().now_ns())

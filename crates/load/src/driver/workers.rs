@@ -24,6 +24,8 @@ struct Worker {
     /// When that work or a stall ends.
     free_ns: u64,
     has_timer: bool,
+    /// The work time of a message.
+    work_ns: u64,
 }
 
 #[derive(Debug)]
@@ -31,8 +33,6 @@ pub(super) struct Workers {
     workers: Vec<Worker>,
     /// When to look at a worker again.
     timers: BinaryHeap<Reverse<(u64, usize)>>,
-    /// The work time of a message.
-    work_ns: u64,
 }
 
 impl Workers {
@@ -40,15 +40,14 @@ impl Workers {
         Workers {
             workers: (0..count).map(|_| Worker::default()).collect(),
             timers: BinaryHeap::new(),
-            work_ns: 0,
         }
     }
 
-    /// Sets the work time, and ends the current work and stalls at `now_ns`.
-    pub(super) fn restart(&mut self, work_ns: u64, now_ns: u64) {
-        self.work_ns = work_ns;
+    /// Sets the work time of each worker, and ends the current work and stalls at `now_ns`.
+    pub(super) fn restart(&mut self, work_ns: impl Fn(usize) -> u64, now_ns: u64) {
         self.timers.clear();
         for (index, worker) in self.workers.iter_mut().enumerate() {
+            worker.work_ns = work_ns(index);
             (worker.free_ns, worker.has_timer) = (now_ns, !worker.queue.is_empty());
             self.timers
                 .extend(worker.has_timer.then_some(Reverse((now_ns, index))));
@@ -109,7 +108,7 @@ impl Workers {
             } else {
                 // Not `now_ns`: a generator that looks late must not lower the worker's capacity.
                 job.started_ns = job.started_ns.max(worker.free_ns);
-                let work_ns = self.work_ns.saturating_mul(job.received.messages.into());
+                let work_ns = worker.work_ns.saturating_mul(job.received.messages.into());
                 worker.free_ns = job.started_ns.saturating_add(work_ns);
             }
             worker.is_working = !worker.is_working;
@@ -139,7 +138,7 @@ mod tests {
     fn jobs_wait_for_earlier_work_and_for_a_stall() {
         let mut workers = Workers::new(1);
         let mut done = Vec::new();
-        workers.restart(10, 0);
+        workers.restart(|_| 10, 0);
         [100, 101, 102]
             .into_iter()
             .for_each(|ns| workers.push(0, job(ns), &mut done));

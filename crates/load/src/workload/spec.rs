@@ -64,7 +64,8 @@ pub struct Workload {
     /// The spread of sends.
     pub arrivals: Arrivals,
     /// The time that a consumer or a worker takes for each message. That of a consumer is simulated.
-    pub work: Duration,
+    /// There is one value for all subscriptions of a topic, or one for each.
+    pub work: Vec<Duration>,
     /// The share of entries that consumers nack.
     pub nack: f64,
     /// The permits of a consumer on each partition.
@@ -97,7 +98,7 @@ impl Default for Workload {
             keys: 0,
             key_skew: 0.0,
             arrivals: Arrivals::Uniform,
-            work: Duration::ZERO,
+            work: vec![Duration::ZERO],
             nack: 0.0,
             window: 1_000,
             connections: 1,
@@ -127,6 +128,11 @@ impl Workload {
     /// Returns how many entries of one subscription can be worked on at once.
     pub(crate) fn concurrency(&self) -> usize {
         self.workers.unwrap_or(self.consumers)
+    }
+
+    /// Returns the work time of a subscription. They are numbered by topic.
+    pub(crate) fn work_of(&self, subscription: usize) -> Duration {
+        self.work[subscription % self.work.len()]
     }
 
     pub(crate) fn moves_topics(&self) -> bool {
@@ -184,6 +190,10 @@ impl Workload {
             () if self.kind == SubscriptionKind::Exclusive && self.consumers > 1 => invalid(
                 "an exclusive subscription has one consumer".into(),
                 "use another --type, or omit --consumers",
+            ),
+            () if ![1, self.subscriptions].contains(&self.work.len()) => invalid(
+                format!("--work has {} values, but --subscriptions is {}", self.work.len(), self.subscriptions),
+                "give one value for all subscriptions, or one for each",
             ),
             () if self.keys > KEYS_MAX => invalid(
                 format!("{} keys are too many", units::count(self.keys as u64)),
@@ -301,12 +311,13 @@ impl Workload {
             ),
             if self.topics > 1 { " each" } else { "" },
         ));
+        let work = Vec::from_iter(self.work.iter().map(|it| units::duration(nanos(*it))));
         let optional = [
             (self.keys > 0, many(self.keys, "key")),
             (self.key_skew > 0.0, format!("skew {}", self.key_skew)),
             (
-                !self.work.is_zero(),
-                format!("{} of work a message", units::duration(nanos(self.work))),
+                self.work.iter().any(|it| !it.is_zero()),
+                format!("{} of work a message", work.join(" / ")),
             ),
             (
                 self.nack > 0.0,
@@ -356,6 +367,7 @@ mod tests {
         assert!(error(&|it| it.consumers = 2).contains("--type"));
         assert!(error(&|it| (it.topics, it.partitions) = (usize::MAX, 2)).contains("100,000"));
         assert!(error(&|it| it.kind = SubscriptionKind::KeyShared).contains("--keys"));
+        assert!(error(&|it| it.work = vec![Duration::ZERO; 2]).contains("one for each"));
         assert!(error(&|it| it.nack = 0.1).contains("--type shared"));
         for (faults, expected) in [
             ("stall:1@1s", "there are only 1"),

@@ -2,6 +2,7 @@
 
 pub(super) mod progress;
 
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use pelton_load::{Changes, Options, Scenario, Workload};
@@ -117,7 +118,12 @@ fn sweep(args: &Sweep) -> Result<(), CliError> {
     let mut options = args.setup.options(Scenario::Run)?;
     options.workload = args.workload.workload();
     options.seconds.get_or_insert(SWEEP_STEP_S);
-    let sweep = watch(Progress::Steps, None, |watch| {
+    // The table repeats each step, so lines for them would show twice on its terminal.
+    let progress = match io::stdout().is_terminal() && io::stderr().is_terminal() {
+        true => Progress::Status,
+        false => Progress::Steps,
+    };
+    let sweep = watch(progress, None, |watch| {
         pelton_load::sweep(&options, &args.slo, watch)
     })?;
     print_results(args.json.as_deref(), &sweep.table(), &sweep.json())?;

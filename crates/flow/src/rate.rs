@@ -117,19 +117,27 @@ pub struct DispatchRate {
 
 impl DispatchRate {
     /// Creates a limit in messages per second with a one-second burst.
+    ///
+    /// **A rate of 0 is no limit, and does not halt delivery,** so setting it gives the warning
+    /// `option_ignored`. To remove a limit, use [`DispatchRate::default`].
     #[must_use]
     pub fn messages_per_second(messages: i64) -> Self {
         Self {
             messages,
+            // The default has neither a rate nor a period. A period of 1 means the same as none, and
+            // lets the engine tell that this zero was asked for.
+            period_s: u32::from(messages == 0),
             ..Self::default()
         }
     }
 
-    /// Creates a limit in stored bytes per second with a one-second burst.
+    /// Creates a limit in stored bytes per second with a one-second burst. A rate of 0 is no limit,
+    /// as in [`DispatchRate::messages_per_second`].
     #[must_use]
     pub fn bytes_per_second(bytes: i64) -> Self {
         Self {
             bytes,
+            period_s: u32::from(bytes == 0),
             ..Self::default()
         }
     }

@@ -25,8 +25,14 @@ pub(crate) fn is_reversed(backoff: Backoff) -> bool {
     (1..backoff.initial_ms).contains(&backoff.max_ms)
 }
 
-pub(crate) fn in_rate(rate: &DispatchRate) -> Checks<3> {
+pub(crate) fn in_rate(rate: &DispatchRate) -> Checks<4> {
     [
+        (
+            // The default is 0 too, but has no period.
+            rate.messages.max(rate.bytes) == 0 && rate.period_s > 0,
+            "a rate of 0, which is no limit; halt delivery with set_paused or a Stop, or remove the \
+             limit with DispatchRate::default()",
+        ),
         (
             rate.burst_messages.is_some() && rate.messages <= 0 && rate.bytes > 0,
             "burst_messages, because its rate limits only bytes; set burst_bytes",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pelton::Durability::{Memory, NonPersistent};
 use pelton::SubscriptionKind::Shared;
 use pelton::policy::DeadlineAction;
-use pelton::{DispatchRate, Durability, Engine, Idle, Message, OnDrop, Policy, Verdict};
+use pelton::{Delivery, DispatchRate, Durability, Engine, Idle, Message, OnDrop, Policy, Verdict};
 
 use crate::fixture::Fixture;
 use crate::silent_losses::{assert_logged, logged};
@@ -110,6 +110,34 @@ fn policies_and_rates_warn_of_values_without_effect() {
             .run_until(f.engine.begin_set_dispatch_rate(rate))
             .unwrap();
     });
+}
+
+#[test]
+fn a_rate_of_zero_is_warned_of_and_the_default_is_not() {
+    for (rate, expected) in [
+        (DispatchRate::messages_per_second(0), &["a rate of 0"][..]),
+        (DispatchRate::bytes_per_second(0), &["a rate of 0"]),
+        (DispatchRate::messages_per_second(-1), &[]),
+        (DispatchRate::default(), &[]),
+    ] {
+        assert_ignores(Memory, expected, |f| {
+            let mut consumer = f.join(Shared, |it| it);
+            let setting = (f.topic).begin_set_subscription_dispatch_rate("s", Some(rate));
+            f.driver.run_until(setting).unwrap();
+            f.send("abc");
+            let all = f.take(&mut consumer);
+            assert_eq!(all.len(), 3);
+            all.into_iter().for_each(Delivery::ack);
+        });
+        assert_ignores(Memory, expected, |f| {
+            let updating = f.topic.update_policy_async(|it| it.dispatch_rate = rate);
+            f.driver.run_until(updating).unwrap();
+        });
+        assert_ignores(Memory, expected, |f| {
+            let setting = f.engine.begin_set_dispatch_rate(rate);
+            f.driver.run_until(setting).unwrap();
+        });
+    }
 }
 
 #[test]

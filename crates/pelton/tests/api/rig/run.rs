@@ -95,7 +95,10 @@ impl<'r, 'w> Run<'r, 'w> {
 
     fn open(&mut self, is_first: bool) {
         let plan = self.plan;
-        let rate = DispatchRate::messages_per_second(plan.engine_rate);
+        let rate = match plan.engine_rate {
+            0 => DispatchRate::default(),
+            per_second => DispatchRate::messages_per_second(per_second),
+        };
         self.ask(self.process.engine.begin_set_dispatch_rate(rate));
         for (topic, limit) in plan.topics.iter().map(|it| it.limits[0]).enumerate() {
             self.record(Event::Limited { topic, limit });

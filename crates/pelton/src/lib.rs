@@ -68,6 +68,7 @@
 //! | set an engine's shards, memory and disk | [`Builder`] |
 //! | set a topic's retention, rates, quotas and dead letters | [`Policy`] |
 //! | set a consumer's [subscription type](SubscriptionKind) and backoff | [`SubscribeBuilder`] |
+//! | end a loop that receives, at once | [`SubscribeBuilder::stop_on`] |
 //! | send and receive in async code | [the async methods](threading#blocking-and-async-calls) |
 //! | send batches or requests, or write a message in place | [`producers`] |
 //! | wait on several consumers, or share one between threads | [`consumers`] |
@@ -128,6 +129,8 @@ mod port;
 mod producer;
 mod reply;
 mod shards;
+mod shed;
+mod stop;
 mod topic;
 mod unsynced;
 mod wait;

@@ -19,7 +19,8 @@
 //!
 //! A shard has a separate queue for requests, such as opening a topic or changing a limit, and
 //! serves it first. So a request can overtake queued sends: [flush](Sender::flush) before it if the
-//! order matters.
+//! order matters. It does not overtake the messages that a consumer has prefetched, which only a
+//! [stop](SubscribeBuilder::stop_on) holds back.
 //!
 //! ## Forks
 //!

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::Consumer;
 use super::deliveries::acks::{AckOptions, Acker, OnDrop};
 use super::receive::pacer::Pacer;
+use super::receive::stop_link::StopLink;
 use super::receive::window::Window;
 use super::stages::handler::{HandlerDelivery, HandlerGuard, wrap};
 use super::stages::numbering::Numbering;
@@ -22,6 +23,7 @@ use crate::port::{
     KeepNewest, KeyShared, NewPool, OnGap, Ports, ShardCall, Subscribe, SubscribeOption,
     Subscriber, Support, UnattachedConsumer, nanos,
 };
+use crate::stop::Stop;
 use crate::wait::Waiter;
 use crate::{
     Backoff, DispatchRate, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict,
@@ -49,6 +51,7 @@ pub struct SubscribeBuilder {
     window: u32,
     auto: bool,
     on_drop: Option<OnDrop>,
+    stops: Vec<Stop>,
     priority_level: i32,
     key_shared: KeyShared,
     delays: Delays,
@@ -80,6 +83,7 @@ impl SubscribeBuilder {
             window: WINDOW_MESSAGES,
             auto: true,
             on_drop: None,
+            stops: Vec::new(),
             priority_level: 0,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
@@ -215,6 +219,38 @@ impl SubscribeBuilder {
     /// Sets the action for deliveries that are dropped unsettled. The default is [`OnDrop::Nack`].
     pub fn on_drop(mut self, on_drop: OnDrop) -> SubscribeBuilder {
         self.on_drop = Some(on_drop);
+        self
+    }
+
+    /// Lets `stop` end the receives of this consumer, pool or stage. From then on they return
+    /// [`RecvError::Stopped`](crate::error::RecvError::Stopped), also those that are waiting, and
+    /// iterators and streams end.
+    ///
+    /// Messages that were received before can still be settled, and [`Consumer::close`] stores their
+    /// acks. Those that are only prefetched use no attempt, and go to another consumer once this one
+    /// is closed.
+    ///
+    /// If this is called with several signals, any of them ends the receives. A
+    /// [handler](SubscribeBuilder::handler) does not open with one.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let stop = pelton::workers::Stop::new();
+    /// let mut consumer = topic.subscribe("billing").stop_on(&stop).open()?;
+    /// topic.producer().open()?.send_batch(["a", "b", "c"])?;
+    ///
+    /// for message in consumer.messages() {
+    ///     stop.stop(); // usually on another thread
+    ///     message?.ack();
+    /// }
+    /// consumer.close()?;
+    /// assert_eq!(topic.subscribe("billing").open()?.recv_message()?.payload(), b"b");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn stop_on(mut self, stop: &Stop) -> SubscribeBuilder {
+        self.stops.push(stop.clone());
         self
     }
 
@@ -407,6 +443,7 @@ impl SubscribeBuilder {
                     shards,
                     (&builder.topic.name, builder.ack_options()),
                 ),
+                stop_link: StopLink::new(&builder.stops, &handle),
                 handle,
                 window,
                 current: None,
@@ -623,6 +660,9 @@ impl SubscribeBuilder {
             }
             _ if self.is_pool && self.topic.durability == Durability::NonPersistent => Some(
                 "a non-persistent topic keeps no message until a worker of a pool is free; use a memory topic",
+            ),
+            _ if self.is_handler && !self.stops.is_empty() => Some(
+                "a handler has no receive for stop_on to end; close its guard, or use a consumer",
             ),
             _ if self.has_ack_timeout && self.delays.ack_timeout_ms == 0 => {
                 Some("ack_timeout is zero; leave it out for no timeout")

@@ -22,6 +22,7 @@ use self::receive::convert::Converter;
 use self::receive::key_check::KeyCheck;
 use self::receive::pacer::Pacer;
 use self::receive::screen::Screen;
+use self::receive::stop_link::StopLink;
 use self::receive::take::{Next, PREFETCH_ENTRIES, count_received};
 use self::receive::window::Window;
 use crate::context::TopicContext;
@@ -59,7 +60,8 @@ pub use stages::stage_builder::StageBuilder;
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
 /// control](crate::receiving#flow-control). To process entries in parallel, use a [pool](SharedConsumer).
 ///
-/// When a consumer is closed or dropped, its unacknowledged entries are redelivered.
+/// When a consumer is closed or dropped, its unacknowledged entries are redelivered. To end its
+/// loop from another thread, open it with [`stop_on`](SubscribeBuilder::stop_on).
 ///
 /// # Examples
 /// ```
@@ -98,6 +100,8 @@ pub struct Consumer {
     waiter: Waiter,
     pacer: Pacer,
     coop: Coop,
+    /// Present if it has a [`SubscribeBuilder::stop_on`].
+    stop_link: Option<Arc<StopLink>>,
     topic: Arc<TopicContext>,
     subscription: String,
     /// Whether no entry overtakes another, which cumulative acks rely on.
@@ -131,6 +135,7 @@ impl Consumer {
     /// [messages](Delivery::messages). [`Consumer::recv_message`] returns them one at a time instead.
     ///
     /// # Errors
+    /// - [`RecvError::Stopped`] once its [stop](SubscribeBuilder::stop_on) is given.
     /// - [`RecvError::Closed`] if the engine has shut down and no queued entries remain.
     /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
     /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. Later ones can still be
@@ -623,17 +628,34 @@ impl Consumer {
         // report the gap. The shard sets the gap flag before the end flag, so read them in the
         // opposite order: if the end is visible, so is the gap.
         let is_at_end = self.handle.signal().at_end();
-        if self.handle.signal().at_gap() {
-            return Some(self.gap());
+        if self.handle.signal().is_halted() {
+            return Some(self.halted());
         }
         is_at_end.then(|| self.end_of_topic())
     }
 
+    /// Returns whether its [stop](SubscribeBuilder::stop_on) has been given.
+    #[inline]
+    fn is_stopped(&self) -> bool {
+        self.handle.signal().is_stopped()
+    }
+
+    /// Returns the error of a consumer that has stopped, or else is at a gap.
     #[cold]
-    fn gap(&self) -> RecvError {
-        RecvError::Gap {
-            topic: self.topic().to_owned(),
-            subscription: self.subscription().to_owned(),
+    fn halted(&self) -> RecvError {
+        let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
+        if !self.is_stopped() {
+            return RecvError::Gap {
+                topic,
+                subscription,
+            };
+        }
+        // The thread that gives the signal may have yet to raise the flag. The next receive would
+        // then get a message after this error.
+        self.handle.notices().raise_attention();
+        RecvError::Stopped {
+            topic,
+            subscription,
         }
     }
 
@@ -645,6 +667,7 @@ impl Consumer {
                 topic,
                 subscription,
             },
+            false if self.is_stopped() => self.halted(),
             false => RecvError::Closed {
                 topic,
                 subscription,
@@ -671,6 +694,10 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
+        // The application may have left its loop without another receive.
+        if self.is_stopped() && !self.topic.wait_policy().is_forked() {
+            self.batch.give_back();
+        }
         self.acker.close();
         self.set_final_counts();
         let request = || self.handle.close_request();

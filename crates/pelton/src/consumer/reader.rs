@@ -13,6 +13,7 @@ use crate::context::TopicContext;
 use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
 use crate::port::OnGap;
+use crate::stop::Stop;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
 
 /// Configures and opens a [`Reader`]. Created by [`Topic::reader`](crate::Topic::reader).
@@ -43,6 +44,12 @@ impl ReaderBuilder {
     /// Sets the number of messages to prefetch. See [`SubscribeBuilder::window`].
     pub fn window(mut self, messages: u32) -> ReaderBuilder {
         self.subscribe = self.subscribe.window(messages);
+        self
+    }
+
+    /// Lets `stop` end the reads. See [`SubscribeBuilder::stop_on`].
+    pub fn stop_on(mut self, stop: &Stop) -> ReaderBuilder {
+        self.subscribe = self.subscribe.stop_on(stop);
         self
     }
 

@@ -466,6 +466,19 @@ pub enum RecvError {
         /// The entry.
         position: crate::Position,
     },
+    /// The signal of [`stop_on`](crate::SubscribeBuilder::stop_on) has been given, and cannot be
+    /// taken back. Messages that were received before can still be settled.
+    #[error(
+        "receiving from subscription {subscription:?} of {topic:?} ended: its stop was given; \
+         settle the messages that you hold, and close the consumer"
+    )]
+    #[non_exhaustive]
+    Stopped {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+    },
 }
 
 impl RecvError {

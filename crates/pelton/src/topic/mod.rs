@@ -299,7 +299,9 @@ impl Topic {
     /// Pauses or resumes dispatch for a subscription. Blocks until the change is durable.
     ///
     /// Consumers stay attached, keep their permits, and can receive and acknowledge entries that
-    /// were already dispatched. A paused subscription of a non-persistent topic drops new entries.
+    /// were already dispatched, which is up to a [window](crate::SubscribeBuilder::window) each. To
+    /// withhold those too, use a [stop](crate::SubscribeBuilder::stop_on). A pool starts no further
+    /// message. A paused subscription of a non-persistent topic drops new entries.
     ///
     /// # Errors
     /// Fails if the subscription does not exist or the change cannot be stored.

@@ -346,6 +346,8 @@ impl PartitionedConsumer {
                         self.last = index;
                         return Some(found.map(|item| (index, item)));
                     }
+                    // A stop does not wait for a partition that is still being attached.
+                    Some(Err(error @ RecvError::Stopped { .. })) => return Some(Err(error)),
                     Some(Err(error)) => (end, ended) = (Some(Err(error)), ended + 1),
                     None => any_open = true,
                 }

@@ -12,11 +12,12 @@ use std::task::{Wake, Waker};
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::job::{Job, JobError};
-use super::outstanding::{Outstanding, push_shedding};
+use super::outstanding::Outstanding;
 use super::progress::{Abandon, Outcome, Unfinished};
 use super::replacements::{Replacements, is_outstanding, sync};
 use super::run::Run;
 use crate::error::ReceiptError;
+use crate::shed::push_shedding;
 use crate::unsynced::Unsynced;
 use crate::{Receipt, ReceivedMessage, eager, job_sends};
 

@@ -49,7 +49,6 @@ mod run;
 mod sleep;
 mod slow_jobs;
 mod spares;
-mod stop;
 mod tasks;
 mod threads;
 mod worker;
@@ -60,13 +59,13 @@ use self::options::Options;
 use crate::SharedConsumer;
 use crate::context::TopicContext;
 
+pub use crate::stop::Stop;
 pub use builder::WorkersBuilder;
 pub use job::{Job, JobError};
 pub use job_topic::JobTopic;
 #[doc(inline)]
 pub use pelton_shard::broker::ERROR_PROPERTY;
 pub use progress::{Report, Unfinished};
-pub use stop::Stop;
 pub use tasks::Task;
 
 /// Workers that are attached to their subscription, and ready to run. Opened with

@@ -42,20 +42,12 @@ impl<L: Default> Outstanding<L> {
     }
 }
 
-/// Adds an item. A list that is full first sheds those that no longer matter, so it grows only with the others.
-pub(super) fn push_shedding<T>(items: &mut Vec<T>, item: T, matters: fn(&T) -> bool) {
-    if items.len() == items.capacity() {
-        items.retain(matters);
-        items.reserve(items.len());
-    }
-    items.push(item);
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Weak};
 
     use super::*;
+    use crate::shed::push_shedding;
 
     #[test]
     fn a_list_keeps_only_what_matters() {

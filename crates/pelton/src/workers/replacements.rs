@@ -1,8 +1,8 @@
 //! The messages that a job has passed to [`Job::ack_after`](super::Job::ack_after).
 
-use super::outstanding::push_shedding;
 use crate::Receipt;
 use crate::error::Failure;
+use crate::shed::push_shedding;
 use crate::unsynced::{Unsynced, WrittenTopic};
 
 /// The pending receipts and syncs of one attempt. Its ack waits for them in that order.

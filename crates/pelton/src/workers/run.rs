@@ -16,6 +16,7 @@ use super::slow_jobs::{SlowJob, SlowJobs};
 use crate::error::WorkersError;
 use crate::pending::Pending;
 use crate::port::UserWaker;
+use crate::stop::Stoppable;
 use crate::{Durability, SharedConsumer};
 
 /// How long a stop waits for the acks to be stored. A disk that is stalled, or so full that even the space
@@ -108,6 +109,12 @@ impl Run {
         self.progress.iter().for_each(|it| it.abandon(&mut report));
         self.late_counts.report(&mut report);
         report
+    }
+}
+
+impl Stoppable for Run {
+    fn on_stop(&self) {
+        self.stop(Ok(()));
     }
 }
 

@@ -13,10 +13,10 @@ use super::progress::Report;
 use super::run::{Run, RunGuard};
 use super::slow_jobs::CHECK_INTERVAL;
 use super::spares::Spares;
-use super::stop::Stop;
 use super::worker::Worker;
 use crate::error::WorkersError;
 use crate::port::{block_on, nanos};
+use crate::stop::Stop;
 use crate::wait::{WaitPolicy, Waiter};
 use crate::{Clock, job_sends};
 

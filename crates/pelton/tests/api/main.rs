@@ -100,6 +100,7 @@ mod slow_jobs;
 mod stages;
 mod stages_memory;
 mod stalled_consumers;
+mod stops;
 mod stress_random;
 mod subscription_types;
 mod turn_quota;

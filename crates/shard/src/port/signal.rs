@@ -241,6 +241,11 @@ impl CloseReason {
 /// Dispatch to a held-back consumer resumes when its ring holds at most this many runs.
 pub(crate) const RUNS_WAITING_FEW: usize = 8;
 
+/// A bit of `ConsumerSignal::halts`: the subscription has stopped at a gap. A seek clears it.
+const AT_GAP: u8 = 1;
+/// Another: the application has ended the consumer's receives for good.
+const STOPPED: u8 = 2;
+
 /// A topic that a consumer forwards to, and its producer.
 #[derive(Debug)]
 pub struct Awaited {
@@ -259,8 +264,8 @@ pub struct ConsumerSignal {
     active: AtomicU32,
     /// Whether the end of a terminated topic was reached. Cleared by a seek.
     at_end: AtomicBool,
-    /// Whether the subscription has stopped at a gap. Cleared by a seek.
-    at_gap: AtomicBool,
+    /// [`AT_GAP`] and [`STOPPED`]. They share a byte, so that an empty receive tests both at once.
+    halts: AtomicU8,
     /// The number of seeks. Each also pushes an `Arrival::Reset`.
     resets: AtomicU32,
     /// Whether dispatch is waiting for the ring to drain.
@@ -333,7 +338,26 @@ impl ConsumerSignal {
     #[inline]
     #[must_use]
     pub fn at_gap(&self) -> bool {
-        self.at_gap.load(Ordering::Acquire)
+        self.halts.load(Ordering::Acquire) & AT_GAP != 0
+    }
+
+    /// Whether [`ConsumerSignal::set_stopped`] was called.
+    #[inline]
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.halts.load(Ordering::Acquire) & STOPPED != 0
+    }
+
+    /// Whether it is [at a gap](ConsumerSignal::at_gap) or [stopped](ConsumerSignal::is_stopped).
+    #[inline]
+    #[must_use]
+    pub fn is_halted(&self) -> bool {
+        self.halts.load(Ordering::Acquire) != 0
+    }
+
+    /// Records that the application has ended the consumer's receives. The caller must wake it.
+    pub fn set_stopped(&self) {
+        self.halts.fetch_or(STOPPED, Ordering::AcqRel);
     }
 
     /// Returns the wrapping seek count. Runs are stale until as many resets have been popped.
@@ -405,14 +429,14 @@ impl ConsumerSignal {
     }
 
     pub(crate) fn set_at_gap(&self) {
-        self.at_gap.store(true, Ordering::Release);
+        self.halts.fetch_or(AT_GAP, Ordering::AcqRel);
         self.notify();
     }
 
     /// Counts a seek. Must precede the push of its `Arrival::Reset`.
     pub(crate) fn reset(&self) {
         self.at_end.store(false, Ordering::Release);
-        self.at_gap.store(false, Ordering::Release);
+        self.halts.fetch_and(!AT_GAP, Ordering::AcqRel);
         self.resets.fetch_add(1, Ordering::AcqRel);
     }
 

@@ -94,7 +94,7 @@ impl SubscribeBuilder {
     /// Attaches a pool to this builder's topic, as its next partition.
     pub(crate) fn begin_part<T: 'static>(
         mut self,
-        parts: &Parts,
+        parts: &Arc<Parts>,
         convert: impl FnOnce(Attached) -> T + Send + 'static,
     ) -> Pending<Result<T, SubscribeError>> {
         self.is_pool = true;
@@ -123,6 +123,7 @@ impl SubscribeBuilder {
             }
         });
         parts.push(Arc::clone(&part));
+        self.stops.iter().for_each(|it| it.attach(parts));
         let ports = Ports::Pool {
             port: Arc::clone(&part.port),
             signal: Arc::clone(&part.signal),

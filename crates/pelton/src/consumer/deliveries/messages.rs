@@ -14,7 +14,7 @@ pub(crate) type Received = Result<ReceivedMessage, RecvError>;
 pub(crate) fn to_item(received: Received, is_over: &mut bool) -> Option<Received> {
     *is_over = !matches!(received, Ok(_) | Err(RecvError::Undecodable { .. }));
     match received {
-        Err(RecvError::EndOfTopic { .. }) => None,
+        Err(RecvError::EndOfTopic { .. } | RecvError::Stopped { .. }) => None,
         item => Some(item),
     }
 }

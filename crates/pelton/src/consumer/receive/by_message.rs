@@ -24,6 +24,13 @@ pub(in crate::consumer) struct OpenBatch {
     awaited: Option<ReceivedMessage>,
 }
 
+impl OpenBatch {
+    /// Returns the messages that have not been received to the subscription, without an attempt.
+    pub(in crate::consumer) fn give_back(&mut self) {
+        self.rest.iter_mut().for_each(IntoMessages::give_back);
+    }
+}
+
 /// What a poll for a message has found.
 enum Found {
     Nothing,
@@ -35,7 +42,8 @@ enum Found {
 impl Consumer {
     /// Returns an iterator that blocks for each [message](Consumer::recv_message).
     ///
-    /// It ends when the topic is [terminated](crate::Topic::terminate) and every message is acknowledged, so
+    /// It ends at a [stop](crate::SubscribeBuilder::stop_on), and when the topic is
+    /// [terminated](crate::Topic::terminate) and every message is acknowledged, so
     /// settle messages as they come. An error is its last item, except for [`RecvError::Undecodable`]. If you
     /// leave the loop early, the next one continues with the next message, also within a batch.
     ///
@@ -268,7 +276,7 @@ impl Consumer {
                 let open = self.open_batch().filter(|it| is_held(it));
                 if let Some(ordinal) = open.map(|it| it.ordinal)
                     && !(self.handle.notices().needs_attention()
-                        && self.is_batch_cancelled(ordinal))
+                        && self.is_batch_cut_short(ordinal))
                     && let Some(message) = self.batch.rest.as_mut().and_then(Iterator::next)
                 {
                     return Ok(Some(message));

@@ -238,8 +238,9 @@ impl Consumer {
 
     #[inline(never)]
     fn pop_failure(&mut self) -> Option<RecvError> {
-        // A seek has revoked the entry, although the reset has yet to arrive in the ring.
-        if self.handle.is_reset_pending() {
+        // A seek has revoked the entry, although the reset has yet to arrive in the ring. Or the
+        // consumer has stopped, and the entry is for the next one.
+        if self.handle.is_reset_pending() || self.is_stopped() {
             return None;
         }
         let is_failure = |ready: &mut Ready| matches!(ready, Ready::Failure(..));

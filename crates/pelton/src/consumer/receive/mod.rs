@@ -6,5 +6,6 @@ mod each;
 pub(super) mod key_check;
 pub(super) mod pacer;
 pub(super) mod screen;
+pub(super) mod stop_link;
 pub(super) mod take;
 pub(super) mod window;

@@ -1,9 +1,9 @@
 //! The slow path of a receive, which examines each prefetched entry before the application gets it.
 //!
 //! It skips the entries that the shard has taken back, dropped or cancelled since their dispatch. It also
-//! reports missed messages, starts ack timeouts, and copies entries while memory is short. A receive comes
-//! here only while the attention flag of the consumer's notices is set, so none of this costs other
-//! consumers anything.
+//! reports missed messages, starts ack timeouts, copies entries while memory is short, and holds back
+//! all entries after a stop. A receive comes here only while the attention flag of the consumer's
+//! notices is set, so none of this costs other consumers anything.
 
 use crate::Durability;
 use crate::consumer::{Consumer, Delivery, Next};
@@ -90,16 +90,22 @@ impl Consumer {
     /// have dropped them. The shard cannot take them out of the queue, so it leaves a notice and
     /// sets the flag.
     ///
-    /// Returns [`Next::Screened`] if a valid entry is next, and `None` if there is none or a rewind
-    /// is outstanding. On return, the flag is set if the next receive has to come here too.
+    /// Returns [`Next::Screened`] if a valid entry is next, and `None` if there is none, a rewind
+    /// is outstanding or the consumer has stopped. On return, the flag is set if the next receive
+    /// has to come here too.
     #[cold]
     #[inline(never)]
     pub(super) fn next_screened(&mut self) -> Option<Next> {
         // Clear the flag before reading the notices. One that is posted meanwhile is then either
         // seen below, or sets the flag again. A consumer with an ack timeout never clears it,
         // because each of its receives has to start a timer in `take_screened`.
-        if !self.acker.has_timeout() {
+        let clears_flag = !self.acker.has_timeout();
+        if clears_flag {
             self.handle.notices().clear_attention();
+        }
+        if self.is_stopped() {
+            self.handle.notices().raise_attention();
+            return None;
         }
         if self.screen.spared > 0 && self.busy_ns().is_some_and(|it| it >= SPARED_NS_MAX) {
             self.screen.spared = 0;
@@ -141,6 +147,9 @@ impl Consumer {
             }
         };
         self.screen.removals().update(self.handle.granter());
+        if !clears_flag {
+            return next;
+        }
         // The shard sets the flag only once for a notice, but some take several receives to deal
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
@@ -160,9 +169,14 @@ impl Consumer {
         next
     }
 
-    /// Returns whether the batch that the consumer is in the middle of has been cancelled.
+    /// Returns whether the batch that the consumer is in the middle of ends early, because it has
+    /// been cancelled or the consumer has stopped.
     #[inline(never)]
-    pub(super) fn is_batch_cancelled(&mut self, ordinal: u64) -> bool {
+    pub(super) fn is_batch_cut_short(&mut self, ordinal: u64) -> bool {
+        if self.is_stopped() {
+            self.batch.give_back();
+            return true;
+        }
         (self.screen.removals()).update_within(self.handle.granter(), ordinal)
     }
 

@@ -293,6 +293,9 @@ impl Consumer {
     #[cold]
     fn restart(&mut self) {
         self.acker = self.acker.after_reset(&self.handle);
+        if let Some(link) = &self.stop_link {
+            link.follow_reset(&self.handle);
+        }
         self.converter = Converter::default();
         self.screen = Screen::default();
         let permits = self.window.reset(self.handle.resets());

@@ -176,7 +176,8 @@ impl SharedConsumer {
     /// with those that receive whole entries.
     ///
     /// # Errors
-    /// - [`RecvError::Closed`] if the pool has stopped or the engine has shut down.
+    /// - [`RecvError::Stopped`] once its [signal](crate::SubscribeBuilder::stop_on) is given.
+    /// - [`RecvError::Closed`] after [`SharedConsumer::stop`], or if the engine has shut down.
     /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
     /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. It becomes a dead letter if the topic
     ///   has a policy for those, and otherwise stays unacknowledged. Later ones can still be received.

@@ -1,7 +1,7 @@
 //! The state that all clones of a pool share.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Wake, Waker};
 
@@ -12,6 +12,7 @@ use crate::error::{RecvError, SubscribeError};
 use crate::port::{
     Claim, ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
 };
+use crate::stop::Stoppable;
 
 /// The pool's consumer on one topic or partition.
 #[derive(Debug)]
@@ -92,6 +93,8 @@ pub(crate) struct Parts {
     count: AtomicUsize,
     /// Why a partition that was added could not be attached.
     failure: OnceLock<SubscribeError>,
+    /// Whether it has stopped for a `Stop`, which has an error of its own.
+    is_signalled: AtomicBool,
 }
 
 impl Parts {
@@ -108,6 +111,7 @@ impl Parts {
             first: OnceLock::new(),
             count: AtomicUsize::new(0),
             failure: OnceLock::new(),
+            is_signalled: AtomicBool::new(false),
         })
     }
 
@@ -155,6 +159,10 @@ impl Parts {
                 subscription,
             },
             Some(cause) => RecvError::NewPartition { cause },
+            None if self.is_signalled.load(Ordering::Acquire) => RecvError::Stopped {
+                topic,
+                subscription,
+            },
             None => RecvError::Closed {
                 topic,
                 subscription,
@@ -164,5 +172,14 @@ impl Parts {
 
     pub(super) fn names(&self) -> (String, String) {
         (self.topic.clone(), self.subscription.clone())
+    }
+}
+
+impl Stoppable for Parts {
+    fn on_stop(&self) {
+        if !self.first().topic.wait_policy().is_forked() {
+            self.is_signalled.store(true, Ordering::Release);
+            self.stop();
+        }
     }
 }

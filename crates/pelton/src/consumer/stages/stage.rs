@@ -25,6 +25,9 @@ use crate::wait::Waiter;
 /// Outputs that had no room are sent, and entries acknowledged, only within the stage's calls. So call
 /// [`Stage::flush`] before it pauses. Dropping it loses no entry and repeats no output.
 ///
+/// A [stop](crate::SubscribeBuilder::stop_on) ends its receives, also one that waits for a
+/// destination. The outputs of the entries that were acknowledged before are still sent.
+///
 /// # Examples
 /// ```
 /// # let engine = pelton::Engine::in_memory().open()?;
@@ -176,11 +179,22 @@ impl Stage {
             return Some(Err(self.consumer.closed().into()));
         }
         if self.outbox.advance(waker, Delivery::ack).is_blocked {
-            return self.outbox.check_failure().err().map(Err);
+            return self.end_while_blocked(waker).map(Err);
         }
-        let again = (self.again.take()).filter(|it| self.consumer.is_current(it.acker()));
+        let again = (self.again.take())
+            .filter(|it| self.consumer.is_current(it.acker()) && !self.consumer.is_stopped());
         let found = again.map(Ok).or_else(|| self.consumer.take_or_end(waker))?;
         Some(found.map_err(StageError::from))
+    }
+
+    /// Returns the error that ends a wait for a destination, after registering `waker` for a stop.
+    fn end_while_blocked(&self, waker: Option<&Waker>) -> Option<StageError> {
+        let (consumer, failure) = (&self.consumer, self.outbox.check_failure().err());
+        if failure.is_some() || consumer.stop_link.is_none() {
+            return failure;
+        }
+        waker.inspect(|it| consumer.handle.signal().wait_for_delivery(it));
+        consumer.is_stopped().then(|| consumer.halted().into())
     }
 
     fn poll_stored(&mut self, waker: Option<&Waker>) -> Option<Result<(), StageError>> {

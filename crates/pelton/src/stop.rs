@@ -1,4 +1,4 @@
-//! The signal that stops workers.
+//! The signal that stops workers and ends receives.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 
-use super::outstanding::push_shedding;
-use super::run::Run;
 use crate::port::UserWaker;
+use crate::shed::push_shedding;
 
-/// Stops [`Workers::run`](super::Workers::run) from another thread, or from a job.
+/// Stops [workers](crate::workers::Workers::run), and ends the receives of
+/// [consumers](crate::SubscribeBuilder::stop_on), from any thread or from a job.
 ///
-/// Its clones are the same signal, which can stop any number of runs. Dropping it stops nothing.
+/// Its clones are the same signal, which can stop any number of both. Dropping it stops nothing.
 ///
 /// It is also a future that completes once the signal is given. So a clone can be the stop of
-/// [`Workers::run_async`](super::Workers::run_async), or end a wait within a job.
+/// [`Workers::run_async`](crate::workers::Workers::run_async), or end a wait within a job.
 ///
 /// # Examples
 /// ```
@@ -40,19 +40,28 @@ pub struct Stop {
 
 #[derive(Default)]
 struct Signal {
-    /// It is set while `listeners` is locked.
+    /// It is set while `listeners` is locked, once all of their targets have stopped.
     is_given: AtomicBool,
     #[expect(
         clippy::disallowed_types,
-        reason = "locked only at a stop, and when a run or a wait for it begins"
+        reason = "locked only at a stop, and when a target or a wait for it is added"
     )]
     listeners: std::sync::Mutex<Listeners>,
 }
 
 #[derive(Default)]
 struct Listeners {
-    runs: Vec<Weak<Run>>,
+    /// Whether a call of [`Stop::stop`] has begun, and will miss the targets that are added later.
+    has_begun: bool,
+    targets: Vec<Weak<dyn Stoppable>>,
     tasks: Vec<Weak<UserWaker>>,
+}
+
+/// What a [`Stop`] acts on: a run of workers, a pool or a consumer.
+pub(crate) trait Stoppable: Send + Sync {
+    /// Keeps any further message from starting, and wakes those who wait for one. It must not
+    /// block, and may be called again, also by several threads at once.
+    fn on_stop(&self);
 }
 
 impl Stop {
@@ -62,31 +71,37 @@ impl Stop {
         Stop::default()
     }
 
-    /// Stops the workers, also those that are run later. It does not wait for running jobs. Once this
-    /// returns, no thread takes another job. Async workers stop when their run is next polled.
+    /// Gives the signal, also to the workers and consumers that get it later. Once this returns, no
+    /// thread takes another job, and no receive that begins gets a message. Async workers stop when
+    /// their run is next polled. It does not wait for running jobs.
     ///
     /// It takes a lock, so do not call it within a signal handler.
     pub fn stop(&self) {
+        // An executor may poll a task within its waker, and that task may use this signal. So
+        // nothing is woken under the lock. The targets stay listed, because a concurrent call must
+        // not return before they have stopped.
+        let mut listeners = self.lock();
+        listeners.has_begun = true;
+        let targets = listeners.targets.clone();
+        drop(listeners);
+        (targets.iter().filter_map(Weak::upgrade)).for_each(|it| it.on_stop());
+
         let mut listeners = self.lock();
         self.signal.is_given.store(true, Ordering::Release);
-        for run in listeners.runs.drain(..).filter_map(|it| it.upgrade()) {
-            run.stop(Ok(()));
-        }
-        // An executor may poll a task within its waker, and that task may use this signal.
+        listeners.targets = Vec::new();
         let tasks = std::mem::take(&mut listeners.tasks);
         drop(listeners);
-        tasks
-            .iter()
-            .filter_map(Weak::upgrade)
-            .for_each(|it| it.wake());
+        (tasks.iter().filter_map(Weak::upgrade)).for_each(|it| it.wake());
     }
 
-    pub(super) fn attach(&self, run: &Arc<Run>) {
+    /// Makes the signal stop `target`, at once if it has been given. It does not keep it alive.
+    pub(crate) fn attach(&self, target: &Arc<impl Stoppable + 'static>) {
         let mut listeners = self.lock();
-        match self.is_given() {
-            true => run.stop(Ok(())),
-            false => add(&mut listeners.runs, run),
+        if listeners.has_begun {
+            drop(listeners);
+            return target.on_stop();
         }
+        add(&mut listeners.targets, Arc::downgrade(target) as _);
     }
 
     fn is_given(&self) -> bool {
@@ -99,8 +114,8 @@ impl Stop {
 }
 
 /// Adds a listener. Every job may await a clone of its own, so those that are gone must not pile up.
-fn add<T>(listeners: &mut Vec<Weak<T>>, new: &Arc<T>) {
-    push_shedding(listeners, Arc::downgrade(new), |it| it.strong_count() > 0);
+fn add<T: ?Sized>(listeners: &mut Vec<Weak<T>>, new: Weak<T>) {
+    push_shedding(listeners, new, |it| it.strong_count() > 0);
 }
 
 impl Future for Stop {
@@ -109,7 +124,7 @@ impl Future for Stop {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.task.is_none() && !self.is_given() {
             let task = Arc::default();
-            add(&mut self.lock().tasks, &task);
+            add(&mut self.lock().tasks, Arc::downgrade(&task));
             *self.task = Some(task);
         }
         if let Some(task) = &*self.task {

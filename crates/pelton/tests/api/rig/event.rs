@@ -44,6 +44,10 @@ pub(super) enum Event {
         members: Vec<usize>,
         is_nack: bool,
     },
+    /// The `Stop` of these members has been given.
+    Signalled {
+        members: Vec<usize>,
+    },
     /// All acks and nacks of the subscription's members are stored.
     Flushed {
         sub: usize,

@@ -159,6 +159,10 @@ const SAMPLED: &[(&str, Evidence)] = &[
 const SEEN: &[&str] = &[
     "ack: data lane",
     "returned letter",
+    "stop: consumer",
+    "stop: pool",
+    "stop: stage",
+    "stop: wake-up",
     "the end of a topic",
     "the end of workers",
 ];

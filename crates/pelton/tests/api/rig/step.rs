@@ -36,6 +36,8 @@ pub(super) enum Step {
     Replace,
     /// Closes all members of a subscription, and opens new ones.
     Reopen,
+    /// Gives the `Stop` of a subscription's members, lets them try to go on, and then reopens it.
+    Stop,
     /// Opens or closes a further consumer beside a pool. Beside a keyed pool, that is another pool.
     ToggleNeighbour,
     /// Replaces the consumers by an Exclusive one for a moment, which acks cumulatively.

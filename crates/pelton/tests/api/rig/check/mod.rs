@@ -24,6 +24,7 @@ mod rate;
 mod reports;
 mod retries;
 mod starts;
+mod stops;
 mod timers;
 mod turns;
 mod view;
@@ -58,6 +59,7 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(ids::Ids::default()),
         Box::new(cancel::Cancel),
         Box::new(starts::Starts),
+        Box::new(stops::Stops::default()),
         Box::new(attempts::Attempts),
         Box::new(backoff::Backoff),
         Box::new(order::Order::default()),

@@ -292,7 +292,7 @@ impl<'p> History<'p> {
             Event::Placed { entry } => self.entries[entry].placed = self.count,
             Event::SeekBegun { sub } => self.subs[sub].seek_began = self.count,
             Event::RateSet { sub, rate, .. } => self.subs[sub].has_rate = rate.is_some(),
-            Event::Fenced | Event::Resumed { .. } => {}
+            Event::Fenced | Event::Resumed { .. } | Event::Signalled { .. } => {}
             Event::Started {
                 attempt, ref seen, ..
             } => self.start(attempt, seen),

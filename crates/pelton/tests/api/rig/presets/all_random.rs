@@ -30,6 +30,7 @@ const STEPS: &[(usize, Step)] = &[
     (2, Step::RedeliverUnacked),
     (3, Step::Replace),
     (4, Step::Reopen),
+    (4, Step::Stop),
     (2, Step::CloseWriter),
     (10, Step::Cancel),
     (2, Step::Seek),

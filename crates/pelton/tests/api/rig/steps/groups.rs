@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use pelton::SubscriptionKind::KeyShared;
 use pelton::error::WorkersError;
-use pelton::workers::{Job, Report};
+use pelton::workers::{Job, Report, Stop};
 use pelton::{Forwarder, HandlerGuard, SharedConsumer, Stage, SubscribeBuilder, Topic};
 
 use crate::rig::callback::{self, Destination, Reporter};
@@ -31,6 +31,8 @@ pub(in crate::rig) struct Group {
     pub(super) pool: Option<(Receiver, SharedConsumer)>,
     pub(super) stages: Vec<(Reporter, Stage, Vec<Forwarder>)>,
     pub(super) crew: Option<Crew>,
+    /// Ends the receives of its members and stages.
+    pub(super) stop: Stop,
     handlers: Vec<HandlerGuard>,
     /// The numbers of all its receivers.
     numbers: BTreeSet<usize>,
@@ -84,7 +86,11 @@ impl Run<'_, '_> {
     ) -> impl Fn(SubscribeBuilder) -> SubscribeBuilder + use<> {
         let plan = self.plan.subs[by.sub].clone();
         let (name, window) = (self.world.index(1 << 30), self.world.pick(&plan.windows));
+        let stop = self.groups[by.sub].stop.clone();
         move |mut builder| {
+            if plan.can_stop() {
+                builder = builder.stop_on(&stop);
+            }
             if let Some(timeout) = by.timeout {
                 builder = builder.ack_timeout(timeout);
             }

@@ -4,6 +4,7 @@ mod groups;
 mod operating;
 mod receiving;
 mod sending;
+mod stopping;
 mod waiting;
 mod writing;
 
@@ -58,6 +59,7 @@ impl Run<'_, '_> {
                 self.close_group(sub);
                 self.open_group(sub, false)?;
             }
+            Step::Stop => self.stop_group()?,
             Step::ToggleNeighbour => {
                 self.toggle_neighbour(self.pick_sub(|it| it.style == Style::Pool)?)?
             }

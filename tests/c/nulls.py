@@ -38,6 +38,7 @@ VALID = {
     "pelton_sender *": opened(lib.pelton_sender_open, topic, None),
     "pelton_partitioned_topic *": opened(lib.pelton_partitioned_topic_open, engine, b"parts", 2, None),
     "pelton_notifier *": notifier,
+    "pelton_stop *": opened(lib.pelton_stop_open),
     "pelton_receipt *": receipt,
     "pelton_message *": byref(message),
     "pelton_server *": None,

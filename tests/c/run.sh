@@ -72,7 +72,7 @@ abi() {
 c_tests() {
   local name debug_only=misuse
   [[ $build_type == Debug ]] || debug_only=
-  for name in ${TESTS:-bad_arguments sending senders receiving pools operating lifetimes allocations event_loop $debug_only}; do
+  for name in ${TESTS:-bad_arguments sending senders receiving pools stops operating lifetimes allocations event_loop $debug_only}; do
     cc "${c_flags[@]}" "${sanitize[@]}" "$here/$name.c" "${link[@]}" -o "$work/$name"
     prints '' "$work/$name"
   done

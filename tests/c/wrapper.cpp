@@ -190,6 +190,23 @@ void a_prepared_engine_takes_a_reserve() {
     assert(throws(PELTON_INVALID, "reserv", [&] { topic.reserve(1ULL << 40); }));
 }
 
+void a_stop_ends_a_consumer_and_a_pool(const pelton::Topic &topic) {
+    const auto stop = pelton::Stop::open();
+    auto consumer = topic.subscribe("one", {.stop = &stop});
+    auto pool = topic.pool("many", {.window = 10, .stop = &stop});
+    topic.sender().store("a");
+    topic.sender().store("b");
+    auto held = consumer.recv();
+    stop.signal();
+    assert(throws(PELTON_STOPPED, "its stop was given", [&] { return consumer.recv(); }));
+    assert(throws(PELTON_STOPPED, "its stop was given", [&] { return pool.recv(); }));
+    held.ack();
+    consumer.flush_acks();
+    consumer.reset();
+    consumer = topic.subscribe("one");
+    assert(consume(consumer) == "b");
+}
+
 } // namespace
 
 int main() try {
@@ -201,6 +218,7 @@ int main() try {
     a_deadline_that_has_passed_is_still_a_deadline(engine.topic("deadlines"));
     a_late_subscriber_gets_the_latest_value(engine);
     a_keyed_pool_keeps_the_order_across_a_retry(engine.topic("keyed"));
+    a_stop_ends_a_consumer_and_a_pool(engine.topic("stopped"));
     a_sender_reaches_every_partition(engine);
     a_prepared_engine_takes_a_reserve();
     topics_are_managed(engine);

@@ -96,6 +96,8 @@ enum pelton_status
     PELTON_UNSUPPORTED = 10,
     // A panic was caught. Close the handle, and do nothing else with it.
     PELTON_INTERNAL = 11,
+    // The `pelton_stop` of the consumer or pool has been given.
+    PELTON_STOPPED = 12,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -136,6 +138,10 @@ typedef struct pelton_sender pelton_sender;
 
 // Serves an engine to Pulsar clients and over HTTP. Threads can share it.
 typedef struct pelton_server pelton_server;
+
+// A signal that ends the receives of the consumers and pools that were opened with it. Threads can
+// share it.
+typedef struct pelton_stop pelton_stop;
 
 // An ordered log of messages with its subscriptions. Threads can share it.
 typedef struct pelton_topic pelton_topic;
@@ -297,6 +303,14 @@ pelton_status pelton_consumer_open(const pelton_topic *topic,
                                    const char *const *options,
                                    pelton_consumer **consumer,
                                    pelton_error **error);
+
+// Like `pelton_consumer_open`, for a consumer whose receives `stop` ends.
+pelton_status pelton_consumer_open_with_stop(const pelton_topic *topic,
+                                             const char *subscription,
+                                             const char *const *options,
+                                             const pelton_stop *stop,
+                                             pelton_consumer **consumer,
+                                             pelton_error **error);
 
 // Frees the handle without waiting. Its unacknowledged messages are redelivered. Those that the
 // program holds stay readable, and must still be settled.
@@ -547,6 +561,14 @@ pelton_status pelton_pool_open(const pelton_topic *topic,
                                pelton_pool **pool,
                                pelton_error **error);
 
+// Like `pelton_pool_open`, for a pool whose receives `stop` ends.
+pelton_status pelton_pool_open_with_stop(const pelton_topic *topic,
+                                         const char *subscription,
+                                         const char *const *options,
+                                         const pelton_stop *stop,
+                                         pelton_pool **pool,
+                                         pelton_error **error);
+
 // Creates another handle of the same pool. It does not block.
 pelton_status pelton_pool_clone(const pelton_pool *pool,
                                 pelton_pool **clone,
@@ -768,6 +790,19 @@ void pelton_server_close(pelton_server *server);
 
 // Describes a status in a static string. The text of a `pelton_error` is more specific.
 const char *pelton_status_text(int32_t status);
+
+// Creates a signal that has not been given.
+pelton_status pelton_stop_open(pelton_stop **stop, pelton_error **error);
+
+// Gives the signal. Receives return `PELTON_STOPPED` from now on, also those that are waiting and
+// those of handles that are opened later. Messages that the program holds can still be settled.
+// Prefetched ones use no attempt, and go to another consumer once theirs is closed.
+//
+// It takes a lock, so do not call it within a signal handler.
+pelton_status pelton_stop_signal(const pelton_stop *stop, pelton_error **error);
+
+// Frees the handle. That neither gives the signal nor takes it back.
+void pelton_stop_close(pelton_stop *stop);
 
 // Frees a string.
 //

@@ -133,6 +133,8 @@ struct ProducerOptions {
     Options more{};
 };
 
+class Stop;
+
 struct ConsumerOptions {
     std::optional<Kind> kind{};
     std::optional<std::string> initial{};
@@ -141,6 +143,8 @@ struct ConsumerOptions {
     std::optional<Backoff> redelivery_backoff{};
     std::optional<std::uint64_t> keep_newest{};
     Options more{};
+    // Ends the receives. The pointer is used only while the consumer or pool is being opened.
+    const Stop *stop = nullptr;
 };
 
 // See pelton_attributes. It borrows its strings.
@@ -403,6 +407,42 @@ class Notifier : public detail::Handle<pelton_notifier, pelton_notifier_close> {
     int fd() const noexcept { return pelton_notifier_fd(get()); }
     void clear() const noexcept { pelton_notifier_clear(get()); }
 };
+
+// A signal for ConsumerOptions::stop. Once it is given, receives fail with PELTON_STOPPED.
+class Stop : public detail::Handle<pelton_stop, pelton_stop_close> {
+  public:
+    static Stop open() {
+        Stop out;
+        Error error;
+        detail::check(open(out, error), error);
+        return out;
+    }
+    [[nodiscard]] static Status open(Stop &out, Error &error) noexcept {
+        return detail::open(out, error, pelton_stop_open);
+    }
+
+    void signal() const { detail::run(pelton_stop_signal, get()); }
+};
+
+namespace detail {
+
+// Opens a consumer or a pool with `plain`, or with `with_stop` if the options have a stop.
+template <class Out, class Plain, class WithStop>
+Status subscribe(const pelton_topic *topic, const std::string &subscription,
+                 const ConsumerOptions &options, Out &out, Error &error, Plain plain,
+                 WithStop with_stop) {
+    if (!is_c_string(subscription, error)) {
+        return error.status();
+    }
+    const auto function = [&](const char *const *list, auto handle, pelton_error **cause) {
+        return options.stop == nullptr ? plain(topic, subscription.c_str(), list, handle, cause)
+                                       : with_stop(topic, subscription.c_str(), list,
+                                                   options.stop->get(), handle, cause);
+    };
+    return open_with(by_name(options), out, error, function);
+}
+
+} // namespace detail
 
 // A received message. Its destructor nacks it unless it is settled. Its views end when it is
 // settled.
@@ -791,11 +831,8 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
     }
     [[nodiscard]] Status subscribe(const std::string &subscription, const ConsumerOptions &options,
                                    Consumer &out, Error &error) const noexcept {
-        if (!detail::is_c_string(subscription, error)) {
-            return error.status();
-        }
-        return detail::open_with(detail::by_name(options), out, error, pelton_consumer_open, get(),
-                                 subscription.c_str());
+        return detail::subscribe(get(), subscription, options, out, error, pelton_consumer_open,
+                                 pelton_consumer_open_with_stop);
     }
 
     Pool pool(const std::string &subscription, const ConsumerOptions &options = {}) const {
@@ -806,11 +843,8 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
     }
     [[nodiscard]] Status pool(const std::string &subscription, const ConsumerOptions &options,
                               Pool &out, Error &error) const noexcept {
-        if (!detail::is_c_string(subscription, error)) {
-            return error.status();
-        }
-        return detail::open_with(detail::by_name(options), out, error, pelton_pool_open, get(),
-                                 subscription.c_str());
+        return detail::subscribe(get(), subscription, options, out, error, pelton_pool_open,
+                                 pelton_pool_open_with_stop);
     }
 
     void create_subscription(const std::string &subscription, const std::string &initial) const {

@@ -120,6 +120,7 @@ classify! {
     }
     RecvError {
         EndOfTopic { .. } => PELTON_END,
+        Stopped { .. } => PELTON_STOPPED,
         Gap { .. } => PELTON_NOT_FOUND,
         Undecodable { .. } | ForeignEntry { .. } => PELTON_UNSUPPORTED,
         Closed { .. } | Forked { .. } => PELTON_CLOSED,

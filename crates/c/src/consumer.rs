@@ -4,7 +4,7 @@ use std::hint::cold_path;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use pelton::{Consumer, RecvError};
+use pelton::{Consumer, RecvError, SubscribeBuilder};
 
 use crate::arguments::{FOREVER, Pairs, Text, array_mut, required};
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
@@ -13,6 +13,7 @@ use crate::notifier::pelton_notifier;
 use crate::options;
 use crate::position::{parse_target, pelton_position};
 use crate::status::pelton_status;
+use crate::stop::pelton_stop;
 use crate::topic::pelton_topic;
 
 /// Receives the messages of a subscription. One thread at a time may use it.
@@ -72,18 +73,45 @@ pub extern "C" fn pelton_consumer_open(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let topic = &required(topic, "topic")?.0;
-        let builder = topic.subscribe(subscription.utf8("subscription")?);
-        let out = required(consumer, "consumer")?;
-        let builder = options::apply(options::CONSUMER, builder, options)?;
-        options::check_consumer(&builder)?;
-        out.write(Box::new(pelton_consumer {
-            inner: builder.open()?,
-            deferred: Deferred::new(None),
-            notifier: None,
-        }));
-        Ok(())
+        open(subscribe(topic, subscription)?, options, consumer)
     })
+}
+
+/// Like `pelton_consumer_open`, for a consumer whose receives `stop` ends.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_consumer_open_with_stop(
+    topic: Option<&pelton_topic>,
+    subscription: Text,
+    options: Pairs,
+    stop: Option<&pelton_stop>,
+    consumer: Option<&mut MaybeUninit<Box<pelton_consumer>>>,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let builder = subscribe(topic, subscription)?.stop_on(&required(stop, "stop")?.0);
+        open(builder, options, consumer)
+    })
+}
+
+pub(crate) fn subscribe(topic: Option<&pelton_topic>, name: Text) -> Outcome<SubscribeBuilder> {
+    let topic = &required(topic, "topic")?.0;
+    Ok(topic.subscribe(name.utf8("subscription")?))
+}
+
+fn open(
+    builder: SubscribeBuilder,
+    options: Pairs,
+    consumer: Option<&mut MaybeUninit<Box<pelton_consumer>>>,
+) -> Outcome {
+    let out = required(consumer, "consumer")?;
+    let builder = options::apply(options::CONSUMER, builder, options)?;
+    options::check_consumer(&builder)?;
+    out.write(Box::new(pelton_consumer {
+        inner: builder.open()?,
+        deferred: Deferred::new(None),
+        notifier: None,
+    }));
+    Ok(())
 }
 
 /// Frees the handle without waiting. Its unacknowledged messages are redelivered. Those that the
@@ -169,7 +197,12 @@ pub unsafe extern "C" fn pelton_recv_many(
             match consumer.inner.try_recv_message() {
                 Ok(Some(message)) => out.fill(message),
                 // The next receive finds these again.
-                Ok(None) | Err(RecvError::EndOfTopic { .. } | RecvError::Closed { .. }) => break,
+                Ok(None)
+                | Err(
+                    RecvError::EndOfTopic { .. }
+                    | RecvError::Closed { .. }
+                    | RecvError::Stopped { .. },
+                ) => break,
                 Err(error) => {
                     consumer.deferred = Deferred::new(Some(error.into()));
                     break;

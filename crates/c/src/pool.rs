@@ -3,14 +3,16 @@
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use pelton::SharedConsumer;
+use pelton::{SharedConsumer, SubscribeBuilder};
 
 use crate::arguments::{FOREVER, Pairs, Text, required};
-use crate::error::{ErrorOut, Failure, call, release};
+use crate::consumer::subscribe;
+use crate::error::{ErrorOut, Failure, Outcome, call, release};
 use crate::message::pelton_message;
 use crate::options;
 use crate::position::parse_target;
 use crate::status::pelton_status;
+use crate::stop::pelton_stop;
 use crate::topic::pelton_topic;
 
 /// A handle of a pool: one consumer whose messages go to whichever worker is free. One thread at a time
@@ -31,14 +33,35 @@ pub extern "C" fn pelton_pool_open(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let builder = required(topic, "topic")?
-            .0
-            .subscribe(subscription.utf8("subscription")?);
-        let out = required(pool, "pool")?;
-        let builder = options::apply(options::CONSUMER, builder, options)?;
-        out.write(Box::new(pelton_pool(builder.open_shared()?)));
-        Ok(())
+        open(subscribe(topic, subscription)?, options, pool)
     })
+}
+
+/// Like `pelton_pool_open`, for a pool whose receives `stop` ends.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_pool_open_with_stop(
+    topic: Option<&pelton_topic>,
+    subscription: Text,
+    options: Pairs,
+    stop: Option<&pelton_stop>,
+    pool: Option<&mut MaybeUninit<Box<pelton_pool>>>,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let builder = subscribe(topic, subscription)?.stop_on(&required(stop, "stop")?.0);
+        open(builder, options, pool)
+    })
+}
+
+fn open(
+    builder: SubscribeBuilder,
+    options: Pairs,
+    pool: Option<&mut MaybeUninit<Box<pelton_pool>>>,
+) -> Outcome {
+    let out = required(pool, "pool")?;
+    let builder = options::apply(options::CONSUMER, builder, options)?;
+    out.write(Box::new(pelton_pool(builder.open_shared()?)));
+    Ok(())
 }
 
 /// Creates another handle of the same pool. It does not block.

@@ -30,10 +30,12 @@ pub enum pelton_status {
     PELTON_UNSUPPORTED = 10,
     /// A panic was caught. Close the handle, and do nothing else with it.
     PELTON_INTERNAL = 11,
+    /// The `pelton_stop` of the consumer or pool has been given.
+    PELTON_STOPPED = 12,
 }
 
 /// By the value of the status.
-const TEXTS: [&CStr; pelton_status::PELTON_INTERNAL as usize + 1] = [
+const TEXTS: [&CStr; pelton_status::PELTON_STOPPED as usize + 1] = [
     c"success",
     c"the queue is full, nothing has arrived, or the time is up",
     c"the topic is terminated and read to its end",
@@ -46,6 +48,7 @@ const TEXTS: [&CStr; pelton_status::PELTON_INTERNAL as usize + 1] = [
     c"the disk or the operating system has failed",
     c"not supported by this library",
     c"internal error",
+    c"the stop was given",
 ];
 
 /// Describes a status in a static string. The text of a `pelton_error` is more specific.

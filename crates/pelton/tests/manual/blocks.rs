@@ -110,6 +110,15 @@ while let Some(message) = messages.next().await {
 }
 
 ("docs/embedding/EMBEDDING.md", 5) => {
+let stop = pelton::workers::Stop::new(); // another thread calls stop() on a clone
+let mut consumer = topic.subscribe("billing").stop_on(&stop).open()?;
+for message in consumer.messages() {
+    process(message?);
+}
+consumer.close()?; // stores the acks
+}
+
+("docs/embedding/EMBEDDING.md", 6) => {
 let metrics = engine.metrics()?;
 let page = metrics.to_prometheus(); // serve it as pelton::stats::PROMETHEUS_CONTENT_TYPE
 let interval = metrics.merged().since(&earlier);
@@ -149,15 +158,19 @@ let guard = orders.subscribe("risk").exactly_once().handler(move |entry| {
 }
 
 ("docs/embedding/PIPELINES.md", 2) => {
-let mut stage = checked.subscribe("price").exactly_once().open()?;
+let mut stage = checked.subscribe("price").stop_on(&stop).exactly_once().open()?;
 let mut to = priced.forwarder()?;
 loop {
-    let entry = stage.recv()?; // or recv_async().await?
+    let entry = match stage.recv() { // or recv_async().await
+        Err(StageError::Recv(RecvError::Stopped { .. })) => break,
+        entry => entry?,
+    };
     for message in entry.messages() {
         entry.forward(&mut to, message.payload(&price(message.payload)))?; // keeps key and properties
     }
     entry.ack();
 }
+stage.close()?;
 }
 
 ("docs/embedding/RECIPES.md", 1) => {
@@ -254,11 +267,53 @@ loop {
 }
 
 ("docs/embedding/RECIPES.md", 11) => {
+let engine = Engine::builder(dir).shards(2).open()?;
+let (orders, journal) = (engine.topic("orders").open()?, engine.topic("journal").open()?); // both are synced
+for (topic, shard) in [(&orders, 0), (&journal, 1)] {
+    if topic.shard() != shard as usize { engine.move_topic(topic.name(), shard, "placement")?; }
+}
+
+let (kill, stop) = (Stop::new(), Stop::new());
+let venue = journal.subscribe("venue").stop_on(&kill).open()?; // the fast subscriber
+let audit = journal.subscribe("audit").stop_on(&stop).open()?; // the slow one
+let mut risk = orders.subscribe("risk").window(100).stop_on(&kill).exactly_once().open()?;
+orders.set_subscription_dispatch_rate("risk", Some(DispatchRate::messages_per_second(5_000)))?;
+let (sender, mut to) = (orders.sender().open()?, journal.forwarder()?);
+
+type Done = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+let check = move || -> Done {
+    while let Ok(entry) = risk.recv() {
+        for order in entry.messages().filter(|order| is_safe(order.payload)) {
+            entry.forward(&mut to, order)?;
+        }
+        entry.ack(); // takes effect once the journal has stored the orders
+    }
+    Ok(risk.close()?) // fails if the journal or the engine has
+};
+let serve = |mut consumer: Consumer, handle: fn(&[u8])| -> Done {
+    for order in consumer.messages() {
+        let order = order?;
+        handle(order.payload());
+        order.ack();
+    }
+    Ok(consumer.close()?) // stores the acks
+};
+std::thread::scope(|scope| {
+    let threads = [scope.spawn(check), scope.spawn(|| serve(venue, route)), scope.spawn(|| serve(audit, archive))];
+    take_orders(&sender, &kill); // calls sender.store(order) until the program is to end
+    kill.stop();
+    stop.stop();
+    threads.into_iter().try_for_each(|thread| thread.join().unwrap().map_err(|error| error.to_string()))
+})?;
+assert!(engine.shutdown(Duration::from_secs(5)).clean);
+}
+
+("docs/embedding/RECIPES.md", 12) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/embedding/RECIPES.md", 12) => {
+("docs/embedding/RECIPES.md", 13) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).fail_on_gap().open()?;
@@ -271,14 +326,14 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/embedding/RECIPES.md", 13) => {
+("docs/embedding/RECIPES.md", 14) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;
 }
 }
 
-("docs/embedding/RECIPES.md", 14) => {
+("docs/embedding/RECIPES.md", 15) => {
 let topic = engine.topic("work").durability(Durability::Memory).open()?;
 topic.update_policy(|policy| policy.backlog_quota.limit_size = 1 << 20)?;
 let mut consumer = topic.subscribe("main").open()?;
@@ -299,13 +354,13 @@ for message in consumer.messages() {
 }
 }
 
-("docs/embedding/RECIPES.md", 15) => {
+("docs/embedding/RECIPES.md", 16) => {
 let jobs = engine.topic("jobs").open_partitioned(1)?;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 let sender = jobs.sender().open()?;
 }
 
-("docs/embedding/RECIPES.md", 16) => {
+("docs/embedding/RECIPES.md", 17) => {
 let sender = engine.topic("jobs").open_partitioned(4)?.sender().open()?;
 }
 
@@ -403,11 +458,16 @@ topic.terminate()?;
 }
 
 ("docs/reference/DISPATCH.md", 5) => {
+let mut both = [engine.topic("commands").open()?.subscribe("risk").open()?, orders.subscribe("risk").open()?];
+let (index, message) = Select::biased().recv_message(&mut both)?; // an order only if no command is ready
+}
+
+("docs/reference/DISPATCH.md", 6) => {
 let engine = Engine::builder(dir).shards(4).open()?;
 engine.balance().act()?;
 }
 
-("docs/reference/DISPATCH.md", 6) => {
+("docs/reference/DISPATCH.md", 7) => {
 let workers = jobs.workers("callers").concurrency(16)
     .key_concurrency(4)
     .key_rate(DispatchRate::messages_per_second(10));

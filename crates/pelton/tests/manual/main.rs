@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token, unix::SourceFd};
+use pelton::workers::Stop;
 use pelton::*;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
@@ -55,7 +56,7 @@ async fn blocks() -> Outcome {
     let (mut board, state, last): (Board, State, Option<Position>) = given();
     let (payload, id): (&[u8], &[u8]) = given();
     let earlier = engine.metrics()?.merged();
-    let stop = workers::Stop::new();
+    let stop = Stop::new();
     let sigterm = async {};
 
     let encode: fn(&Order, &mut [u8]) -> usize = given();
@@ -66,6 +67,9 @@ async fn blocks() -> Outcome {
     let show: fn(&[u8], &str) = given();
     let price: fn(&[u8]) -> Vec<u8> = given();
     let price_of = price;
+    let is_safe: fn(&[u8]) -> bool = given();
+    let [route, archive]: [fn(&[u8]); 2] = given();
+    let take_orders: fn(&Sender, &Stop) = given();
     let load_snapshot = given::<Outcome<(State, Option<Position>)>>;
     let save_snapshot: fn(&State, Position) -> Outcome = given();
 

@@ -4,13 +4,16 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use pelton::policy::{BacklogPolicy, Letters};
 use pelton::workers::{JobError, Stop};
-use pelton::{DispatchRate, Durability, Engine, InitialPosition, Message, Position, Topic};
+use pelton::{
+    Consumer, DispatchRate, Durability, Engine, InitialPosition, Message, Position, Sender, Topic,
+};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -82,6 +85,13 @@ fn the_recipes_work_and_warn_only_of_jobs_that_fail() {
         warnings("jobs", &mut growing),
     ];
     assert!(unexpected.iter().all(Vec::is_empty), "{unexpected:#?}");
+
+    // The router opens an engine of its own.
+    let dir = tempfile::tempdir().unwrap();
+    for (topic, run) in [("orders", 0), ("journal", 1)] {
+        let lines = warnings(topic, &mut |_| order_router(dir.path(), run));
+        assert!(lines.is_empty(), "{lines:#?}");
+    }
 
     let mut job = String::new();
     let lines = warnings("jobs", &mut |engine| {
@@ -282,6 +292,80 @@ fn channel(engine: &Engine) -> Outcome {
         message.ack();
     }
     assert_eq!(received, [payload]);
+    Ok(())
+}
+
+/// The first run sends ten safe orders, and pulls the kill switch while the fourth is being routed.
+/// The second run routes the rest.
+#[rustfmt::skip]
+fn order_router(dir: &Path, run: usize) -> Outcome {
+    static ROUTED: AtomicUsize = AtomicUsize::new(0);
+    static ARCHIVED: AtomicUsize = AtomicUsize::new(0);
+    static KILLS: AtomicUsize = AtomicUsize::new(0);
+    fn wait_for(count: &AtomicUsize, least: usize) {
+        while count.load(Relaxed) < least {
+            std::thread::yield_now();
+        }
+    }
+    let is_safe = |order: &[u8]| order.len() == 1;
+    let archive = |order: &[u8]| assert_eq!(order, [ARCHIVED.fetch_add(1, Relaxed) as u8]);
+    let route = |order: &[u8]| {
+        assert_eq!(order, [ROUTED.fetch_add(1, Relaxed) as u8]);
+        wait_for(&KILLS, usize::from(order == [3]));
+    };
+    let take_orders = |sender: &Sender, kill: &Stop| {
+        for order in (0..10).filter(|_| run == 0) {
+            sender.store("too large").unwrap();
+            sender.store(&[order][..]).unwrap();
+        }
+        wait_for(&ARCHIVED, 10);
+        wait_for(&ROUTED, [4, 10][run]);
+        kill.stop();
+        KILLS.fetch_add(1, Relaxed);
+    };
+
+    let engine = Engine::builder(dir).shards(2).open()?;
+    let (orders, journal) = (engine.topic("orders").open()?, engine.topic("journal").open()?); // both are synced
+    for (topic, shard) in [(&orders, 0), (&journal, 1)] {
+        if topic.shard() != shard as usize { engine.move_topic(topic.name(), shard, "placement")?; }
+    }
+
+    let (kill, stop) = (Stop::new(), Stop::new());
+    let venue = journal.subscribe("venue").stop_on(&kill).open()?; // the fast subscriber
+    let audit = journal.subscribe("audit").stop_on(&stop).open()?; // the slow one
+    let mut risk = orders.subscribe("risk").window(100).stop_on(&kill).exactly_once().open()?;
+    orders.set_subscription_dispatch_rate("risk", Some(DispatchRate::messages_per_second(5_000)))?;
+    let (sender, mut to) = (orders.sender().open()?, journal.forwarder()?);
+
+    type Done = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+    let check = move || -> Done {
+        while let Ok(entry) = risk.recv() {
+            for order in entry.messages().filter(|order| is_safe(order.payload)) {
+                entry.forward(&mut to, order)?;
+            }
+            entry.ack(); // takes effect once the journal has stored the orders
+        }
+        Ok(risk.close()?) // fails if the journal or the engine has
+    };
+    let serve = |mut consumer: Consumer, handle: fn(&[u8])| -> Done {
+        for order in consumer.messages() {
+            let order = order?;
+            handle(order.payload());
+            order.ack();
+        }
+        Ok(consumer.close()?) // stores the acks
+    };
+    std::thread::scope(|scope| {
+        let threads = [scope.spawn(check), scope.spawn(|| serve(venue, route)), scope.spawn(|| serve(audit, archive))];
+        take_orders(&sender, &kill); // calls sender.store(order) until the program is to end
+        kill.stop();
+        stop.stop();
+        threads.into_iter().try_for_each(|thread| thread.join().unwrap().map_err(|error| error.to_string()))
+    })?;
+    assert!(engine.shutdown(Duration::from_secs(5)).clean);
+
+    assert_eq!((orders.shard(), journal.shard()), (0, 1));
+    assert_eq!((ROUTED.load(Relaxed), ARCHIVED.load(Relaxed)), ([4, 10][run], 10));
     Ok(())
 }
 

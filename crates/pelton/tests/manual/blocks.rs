@@ -288,7 +288,7 @@ let check = move || -> Done {
         }
         entry.ack(); // takes effect once the journal has stored the orders
     }
-    Ok(risk.close()?) // fails if the journal or the engine has
+    Ok(risk.close()?) // stores the rest, or reports a failure
 };
 let serve = |mut consumer: Consumer, handle: fn(&[u8])| -> Done {
     for order in consumer.messages() {

@@ -124,8 +124,8 @@ impl DispatchRate {
     pub fn messages_per_second(messages: i64) -> Self {
         Self {
             messages,
-            // The default has neither a rate nor a period. A period of 1 means the same as none, and
-            // lets the engine tell that this zero was asked for.
+            // The default has neither a rate nor a period. A period of 1 means the same as none,
+            // and lets the engine tell that this zero was asked for.
             period_s: u32::from(messages == 0),
             ..Self::default()
         }

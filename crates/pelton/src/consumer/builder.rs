@@ -226,9 +226,9 @@ impl SubscribeBuilder {
     /// [`RecvError::Stopped`](crate::error::RecvError::Stopped), also those that are waiting, and
     /// iterators and streams end.
     ///
-    /// Messages that were received before can still be settled, and [`Consumer::close`] stores their
-    /// acks. Those that are only prefetched use no attempt, and go to another consumer once this one
-    /// is closed.
+    /// Messages that were received before can still be settled, and [`Consumer::close`] stores
+    /// their acks. Those that are only prefetched use no attempt, and go to another consumer once
+    /// this one is closed.
     ///
     /// If this is called with several signals, any of them ends the receives. A
     /// [handler](SubscribeBuilder::handler) does not open with one.

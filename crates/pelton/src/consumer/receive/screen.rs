@@ -1,9 +1,9 @@
 //! The slow path of a receive, which examines each prefetched entry before the application gets it.
 //!
 //! It skips the entries that the shard has taken back, dropped or cancelled since their dispatch. It also
-//! reports missed messages, starts ack timeouts, copies entries while memory is short, and holds back
-//! all entries after a stop. A receive comes here only while the attention flag of the consumer's
-//! notices is set, so none of this costs other consumers anything.
+//! reports missed messages, starts ack timeouts, copies entries while memory is short, and holds
+//! back all entries after a stop. A receive comes here only while the attention flag of the
+//! consumer's notices is set, so none of this costs other consumers anything.
 
 use crate::Durability;
 use crate::consumer::{Consumer, Delivery, Next};

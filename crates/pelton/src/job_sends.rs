@@ -14,12 +14,22 @@ thread_local! {
     static WORKER: RefCell<Option<Watched>> = const { RefCell::new(None) };
 }
 
+/// How a job has learned that an engine lacks room or has failed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Refusal {
+    /// From an error of a send, a receipt or the open of a producer.
+    Error,
+    /// From a `Full`, while the topic held the sends or memory was short. Jobs that send in a loop
+    /// get over this, and so do the sends that wait.
+    Full,
+}
+
 struct Watched {
     /// One for each pool of the worker.
     watches: Box<[JobWatch]>,
     engine_id: u32,
     is_waiting: bool,
-    on_refusal: Box<dyn Fn() + Send + Sync>,
+    on_refusal: Box<dyn Fn(Refusal) + Send + Sync>,
 }
 
 impl Watched {
@@ -44,7 +54,7 @@ impl JobSends {
     pub(crate) fn new(
         watches: Box<[JobWatch]>,
         engine_id: u32,
-        on_refusal: impl Fn() + Send + Sync + 'static,
+        on_refusal: impl Fn(Refusal) + Send + Sync + 'static,
     ) -> JobSends {
         JobSends(Some(Watched {
             watches,
@@ -93,8 +103,8 @@ pub(crate) fn end_wait() {
 /// Records that the job on this thread, if there is one, has learned that an engine could not store a
 /// message, for lack of room or because of a failure of its own.
 #[cold]
-pub(crate) fn note_refusal() {
-    with_worker(|current| current.iter().for_each(|it| (it.on_refusal)()));
+pub(crate) fn note_refusal(how: Refusal) {
+    with_worker(|current| current.iter().for_each(|it| (it.on_refusal)(how)));
 }
 
 /// Returns whether this thread is running a worker.

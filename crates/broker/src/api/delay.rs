@@ -6,7 +6,7 @@ use std::time::Duration;
 const SECONDS: u32 = 1 << 31;
 
 /// The delay of a retry. It counts milliseconds up to 24 days, and seconds beyond that, and is always
-/// rounded up. One of more than 68 years never ends. The bits of a longer one compare as higher.
+/// rounded up. One of more than 68 years never ends. Delays compare as their bits do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delay(pub u32);
 

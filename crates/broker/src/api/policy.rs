@@ -150,7 +150,7 @@ pub struct BacklogQuota {
     /// while the backlog is below this.
     pub limit_size: i64,
     /// The age in seconds of the oldest unacked entry; -1 means unlimited. The age of a delayed entry
-    /// counts from its delivery time.
+    /// counts from its delivery time, and that of one which is postponed or in backoff from when it is due.
     pub limit_time: i64,
     /// The action on reaching a limit.
     pub policy: BacklogPolicy,

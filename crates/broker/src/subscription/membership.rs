@@ -110,9 +110,9 @@ impl Subscription {
             cx.now.mono_ns,
         );
         consumer.set_paused(self.backpressure.is_paused());
-        if (self.probation.as_ref())
-            .is_some_and(|it| it.is_searching(self.replay.first_waiting(&self.cursor)))
-        {
+        if (self.probation.as_ref()).is_some_and(|it| {
+            it.is_searching(self.replay.first_waiting(self.cursor.first_unread()))
+        }) {
             // The application has no handle yet, so there is nobody to wake.
             consumer.await_demand();
         }

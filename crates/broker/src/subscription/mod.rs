@@ -19,6 +19,7 @@
 //!
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
 
+mod candidate;
 mod compaction;
 mod continuous;
 mod cursor;

@@ -485,3 +485,21 @@ fn all_threads_are_woken_if_the_first_ones_leave_a_burst_unclaimed() {
     pool.world.pass_ns(2_000_000);
     assert_eq!(pool.workers.waiting(), 0);
 }
+
+#[test]
+fn a_retried_message_is_not_abandoned_while_newer_jobs_go_between_its_chunks() {
+    let mut pool = Pool::open(Shared, 1);
+    (0..3).for_each(|id| pool.publish_chunk(KEY, 7, id, 3));
+    let job = pool.expect(&[0, 1, 2], 0);
+    pool.apply(&job, DeliveryOp::Postpone(crate::Delay(3_600_000)));
+    pool.world.pass_ns(3_599_000_000_000);
+    (0..6).for_each(|_| pool.world.publish_keyed(KEY, 1));
+    let mut started = Vec::new();
+    for _ in 0..7 {
+        pool.world.pass_ns(120_000_000_000);
+        let job = pool.claim().unwrap();
+        started.push(job.entries());
+        pool.ack(&job);
+    }
+    assert!(started.contains(&vec![0, 1, 2]), "{started:?}");
+}

@@ -192,10 +192,7 @@ impl SendError {
             ProducerError::Forked { topic } => SendError::Forked { topic },
             ProducerError::Fenced { topic } => SendError::ProducerFenced { topic },
             ProducerError::Terminated { topic } => SendError::Terminated { topic },
-            ProducerError::Poisoned { topic, error } => {
-                crate::job_sends::note_refusal();
-                SendError::Poisoned { topic, error }
-            }
+            ProducerError::Poisoned { topic, error } => SendError::Poisoned { topic, error },
             error => SendError::NotOpened(Box::new(error)),
         }
     }

@@ -327,10 +327,16 @@ request_error! {
     }
     from {
         RequestError::NotFound { .. } => Self::TopicGone { topic },
-        RequestError::Poisoned { error } => Self::Poisoned { topic, error },
+        RequestError::Poisoned { error } => refused(Self::Poisoned { topic, error }),
         RequestError::Terminated { .. } => Self::Terminated { topic },
         RequestError::ProducerBusy { .. } => Self::Busy { topic },
         RequestError::ProducerFenced { .. } => Self::Fenced { topic },
-        RequestError::BacklogQuota { .. } => Self::BacklogQuota { topic },
+        RequestError::BacklogQuota { .. } => refused(Self::BacklogQuota { topic }),
     }
+}
+
+/// Tells a job that opens a producer that this error is not its own fault.
+fn refused(error: ProducerError) -> ProducerError {
+    crate::job_sends::note_refusal(crate::job_sends::Refusal::Error);
+    error
 }

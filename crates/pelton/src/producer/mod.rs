@@ -39,6 +39,7 @@ use self::watermarked::Watermarked;
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
+use crate::job_sends;
 use crate::message::{
     ID_BYTES_MAX, KEY_BYTES_MAX, Message, Timestamp, frame, frame_in_place, framed_bytes,
 };
@@ -329,7 +330,10 @@ impl Producer {
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
         match room {
             Ok(true) => Ok(self.queue_reserved(&message)),
-            Ok(false) => Err(TrySendError::Full(message)),
+            Ok(false) => {
+                self.note_full();
+                Err(TrySendError::Full(message))
+            }
             Err(error) => Err(TrySendError::Failed {
                 payload: message,
                 error,
@@ -577,6 +581,16 @@ impl Producer {
         Ok(self.handle.has_room())
     }
 
+    /// Tells a job about a `Full`, unless it has merely outrun the shard.
+    #[cold]
+    fn note_full(&mut self) {
+        if job_sends::is_watched()
+            && (self.handle.signal().obstacle().is_some() || self.handle.has_room())
+        {
+            job_sends::note_refusal(job_sends::Refusal::Full);
+        }
+    }
+
     #[cold]
     fn state_error(&self, state: ProducerState) -> SendError {
         self.handle.signal().report_failure(self.handle.sent());
@@ -591,7 +605,7 @@ impl Producer {
         }
         if let ProducerState::DiskFull | ProducerState::NoSegment | ProducerState::Poisoned = state
         {
-            crate::job_sends::note_refusal();
+            job_sends::note_refusal(job_sends::Refusal::Error);
         }
         match state {
             ProducerState::DiskFull => SendError::DiskFull {

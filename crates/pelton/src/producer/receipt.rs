@@ -337,7 +337,7 @@ impl ReceiptError {
     #[cold]
     pub(super) fn noted(self) -> ReceiptError {
         if self.is_fault_of_engine() {
-            job_sends::note_refusal();
+            job_sends::note_refusal(job_sends::Refusal::Error);
         }
         self
     }

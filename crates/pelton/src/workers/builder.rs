@@ -117,6 +117,10 @@ impl WorkersBuilder {
     /// An async job is then dropped. A thread cannot be stopped, so it may overlap the next attempt,
     /// and its worker is lost until it returns, unless there are [spares](WorkersBuilder::spare_threads).
     /// It can check [`Job::has_timed_out`](super::Job::has_timed_out).
+    ///
+    /// With a [`key_concurrency`](WorkersBuilder::key_concurrency) above 1, such a job runs again only
+    /// while fewer than half of its key's places hang. Otherwise each further `timeout` uses an
+    /// attempt although the job does not run, so one that is very slow can become a dead letter.
     pub fn timeout(mut self, timeout: Duration) -> WorkersBuilder {
         self.options.timeout = Some(timeout);
         self

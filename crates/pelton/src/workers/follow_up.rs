@@ -70,8 +70,8 @@ impl Worker {
     pub(super) fn sends(&self) -> JobSends {
         let engine = self.run().workers.topic.wait_policy();
         let progress = self.shared_progress();
-        JobSends::new(self.pools.watches(), engine.engine_id(), move || {
-            progress.excuse()
+        JobSends::new(self.pools.watches(), engine.engine_id(), move |how| {
+            progress.on_refusal(how)
         })
     }
 }

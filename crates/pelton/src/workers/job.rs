@@ -261,6 +261,7 @@ pub(super) enum Retry {
 
 impl JobError {
     /// Creates an error that no retry can cure, so that the job becomes a dead letter at once.
+    /// An attempt in which the engine has refused a send for lack of room is retried all the same.
     pub fn permanent(error: impl fmt::Display) -> JobError {
         JobError {
             retry: Retry::Never,

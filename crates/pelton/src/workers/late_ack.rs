@@ -67,7 +67,7 @@ impl Job {
         if is_keyed && self.is_in_batch() {
             sync(unsynced)
                 .await
-                .inspect_err(|_| job_sends::note_refusal())?;
+                .inspect_err(|_| job_sends::note_refusal(job_sends::Refusal::Error))?;
         } else if !unsynced.is_empty() {
             self.replacements().add(|it| it.unsynced.merge(unsynced));
         }

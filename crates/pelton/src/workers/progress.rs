@@ -7,6 +7,7 @@ use std::task::Waker;
 
 use super::outstanding::Outstanding;
 use crate::Position;
+use crate::job_sends::Refusal;
 use crate::port::UserWaker;
 
 /// What [`Workers`](super::Workers) have done until they stopped.
@@ -104,8 +105,8 @@ pub(super) struct Progress {
     partition: AtomicUsize,
     ledger: AtomicU64,
     entry: AtomicU64,
-    /// The state during the last job of which the engine has refused a message.
-    excused: AtomicU64,
+    /// What `job_count` was at the last [`Refusal`] of each kind.
+    refused: [AtomicU64; 2],
     waker: UserWaker,
     /// Its earlier jobs whose acks may still wait for receipts.
     late_acks: Outstanding<Vec<Weak<dyn Abandon>>>,
@@ -140,14 +141,13 @@ impl Progress {
         }
     }
 
-    /// Records that a failure of the running job is not its own fault.
-    pub(super) fn excuse(&self) {
-        self.excused.store(self.job_count(), Relaxed);
+    pub(super) fn on_refusal(&self, how: Refusal) {
+        self.refused[how as usize].store(self.job_count(), Relaxed);
     }
 
-    /// Returns whether [`Progress::excuse`] was called during the running job.
-    pub(super) fn is_excused(&self) -> bool {
-        self.excused.load(Relaxed) == self.job_count()
+    /// Returns whether the running job has had such a refusal.
+    pub(super) fn was_refused(&self, how: Refusal) -> bool {
+        self.refused[how as usize].load(Relaxed) == self.job_count()
     }
 
     fn job_count(&self) -> u64 {

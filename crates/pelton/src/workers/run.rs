@@ -1,5 +1,6 @@
 //! The state that running workers share with the call that waits for them.
 
+use std::collections::BTreeSet;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -108,6 +109,9 @@ impl Run {
         let mut report = Report::default();
         self.progress.iter().for_each(|it| it.abandon(&mut report));
         self.late_counts.report(&mut report);
+        // Several threads can hang in one job.
+        let mut seen = BTreeSet::new();
+        (report.unfinished).retain(|it| seen.insert((it.topic, it.partition, it.position)));
         report
     }
 }

@@ -14,6 +14,7 @@ use super::replacements::Replacements;
 use super::run::Run;
 use crate::consumer::RankedPools;
 use crate::error::{QUEUE_FULL, RecvError};
+use crate::job_sends::Refusal;
 use crate::port::murmur3_32;
 use crate::{Position, ReceivedMessage};
 
@@ -157,14 +158,14 @@ impl Worker {
 
     #[cold]
     fn fail(&mut self, message: ReceivedMessage, error: &JobError) -> Outcome {
+        let is_excused = self.progress.was_refused(Refusal::Error)
+            || (self.progress.was_refused(Refusal::Full) && error.text().contains(QUEUE_FULL));
         // A batch has one dead letter. If a later job of it were retried, this one would return with
         // that, out of order.
-        if error.is_permanent() && self.is_keyed() {
+        if error.is_permanent() && !is_excused && self.is_keyed() {
             self.pools.reject_rest_of_batch();
         }
         let claim = self.identify(&message);
-        // Jobs that send in a loop see `Full` all the time, so it only counts if they return it.
-        let is_excused = self.progress.is_excused() || error.text().contains(QUEUE_FULL);
         self.run().fail(message, claim, error, is_excused)
     }
 
@@ -208,7 +209,7 @@ impl Run {
             }
             Retry::After(delay) => Some(delay),
             Retry::AfterBackoff => Some(self.backoff(attempt, position)),
-            Retry::Never => None,
+            Retry::Never => is_excused.then(|| self.backoff(attempt, position)),
         };
         self.log_failure(
             format_args!("attempt {attempt} at job {position}"),

@@ -90,6 +90,12 @@ impl BacklogLimit {
         self.0 - self.reserve() / 2
     }
 
+    /// The least size of a buffer in that half, so that follow-ups share it and waste little.
+    #[must_use]
+    pub fn follow_up_buffer(self) -> u64 {
+        (self.reserve() / 32).min(32 << 10)
+    }
+
     /// The rule for a topic that adds to a lossless backlog.
     #[must_use]
     pub fn shared(self) -> SharedMemoryLimit {

@@ -106,6 +106,7 @@ pub(crate) struct KeyQueues {
     keys_backing_off: u64,
     /// Like [`BACKING_OFF_MAX`], for the jobs without a key.
     keyless_waiting_max: u32,
+    has_keyless_wait: bool,
     overruns: Overruns,
     /// The total length of the queues, and how many of those jobs are known to be gone.
     queued: u64,
@@ -131,6 +132,7 @@ impl KeyQueues {
             delayed: Delayed::default(),
             keys_backing_off: 0,
             keyless_waiting_max: u32::MAX,
+            has_keyless_wait: false,
             overruns: Overruns::default(),
             long_queues: 0,
             queued: 0,
@@ -226,6 +228,19 @@ impl KeyQueues {
     #[inline]
     pub(crate) fn has_turns(&self) -> bool {
         !self.turns.is_empty()
+    }
+
+    /// Returns whether no key may start a job while the subscription delivers only retries.
+    pub(crate) fn has_no_turn_but_held_back(&self) -> bool {
+        let held_back = self.len_of(Line::HeldBack) as usize;
+        self.turns.all().nth(held_back).is_none()
+    }
+
+    /// Returns whether a job without a key has had to wait for the retries of such jobs, since the
+    /// last call.
+    #[inline]
+    pub(crate) fn take_keyless_wait(&mut self) -> bool {
+        std::mem::take(&mut self.has_keyless_wait)
     }
 
     #[inline]
@@ -326,6 +341,10 @@ impl KeyQueues {
             .next_job(id)
             .filter(|_| self.throttled_until_ns(id).is_none());
         match (turn, self.turns.line_of(id)) {
+            (None, _) if self.keys[id].is_keyless() => {
+                self.has_keyless_wait |= self.keys[id].queue.len() > 0;
+                self.turns.remove(id);
+            }
             (None, _) => self.turns.remove(id),
             (Some(_), None) => self.turns.push(self.ring_of(id), id),
             (Some(_), Some(Line::HeldBack)) if self.keys[id].ready > 0 => {

@@ -16,6 +16,7 @@ pub(crate) struct KeyReport {
     /// The routing hash, or 0 for the jobs without a key.
     pub(crate) hash: u16,
     pub(crate) name: Option<String>,
+    pub(crate) is_keyless: bool,
     pub(crate) waiting: u64,
     /// The job that a busy key waits for, or else the key's next job.
     pub(crate) ordinal: Option<u64>,
@@ -179,6 +180,7 @@ impl KeyQueues {
         };
         KeyReport {
             hash: narrow_hash(key.hash),
+            is_keyless: key.is_keyless(),
             name: (!key.name.is_empty()).then(|| match std::str::from_utf8(&key.name) {
                 Ok(text) => text.to_owned(),
                 Err(_) => key.name.escape_ascii().to_string(),

@@ -1,7 +1,8 @@
 //! The subscription's side of packed entries, whose index pages are not always in memory.
 //!
 //! An entry is read only with its page, and keeps its own record until it is acked or waits for a
-//! time. Any other entry can be acked without that; its messages are then estimated until the page has been read.
+//! time. An entry that has no record in memory can be acked too. The number of its messages is then
+//! estimated until the page has been read.
 
 use std::ops::Range;
 

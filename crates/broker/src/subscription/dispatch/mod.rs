@@ -34,6 +34,7 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+pub(crate) use crate::subscription::candidate::Candidate;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::redelivery::replay::Replay;
@@ -43,15 +44,6 @@ pub(crate) use offer::Taken;
 
 /// The most undeliverable entries that one pass examines. The next turn continues.
 pub(crate) const EXAMINED_MAX: u64 = 400;
-
-/// The next entry to consider.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Candidate {
-    pub(crate) ordinal: u64,
-    /// One past the last ordinal that may be in the same run.
-    pub(crate) end: u64,
-    pub(crate) state: State,
-}
 
 impl Candidate {
     #[inline(always)]
@@ -298,7 +290,7 @@ impl Subscription {
         }
     }
 
-    /// Returns an entry that is due for redelivery, or else the next unread one.
+    /// Returns an entry that is due for redelivery, unless it is the turn of the next unread one.
     ///
     /// A blocked subscription still redelivers, as long as its cap has room. Those entries may be
     /// the very ones whose acks would unblock it.

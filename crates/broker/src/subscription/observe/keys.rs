@@ -58,8 +58,16 @@ pub(super) fn explain(pool: &KeyedPool, slot: TopicSlot, cx: &Ctx) -> Vec<Why> {
         jobs: queued,
         resting_keys: pool.queues.resting_keys(),
     });
+    // Only their retries keep jobs without a key from starting.
+    let keyless = longest.iter().find_map(|it| match it.wait {
+        KeyWait::Busy { backing_off, .. } if it.is_keyless => Some(Why::RetriesFull {
+            entries: backing_off.into(),
+        }),
+        _ => None,
+    });
     full.into_iter()
         .chain(remedy)
+        .chain(keyless)
         .chain(longest.into_iter().map(describe))
         .collect()
 }

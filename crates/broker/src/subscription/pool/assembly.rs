@@ -16,6 +16,9 @@ const ABANDONED_AFTER_MS: u64 = 10 * 60_000;
 /// It must also have waited this long, because new entries can overtake redelivered chunks.
 const WAIT_MIN_NS: u64 = 60_000_000_000;
 
+/// Returns whether the last chunk of a message has been read.
+pub(super) type IsWhole<'a> = &'a dyn Fn(u64) -> bool;
+
 /// The incomplete messages of a pool, in the order of their latest chunks.
 #[derive(Debug, Default)]
 pub(super) struct Assembly(VecDeque<Incomplete>);
@@ -76,11 +79,12 @@ impl Assembly {
 
     /// Removes a message that the dispatch of `later` shows to be abandoned. It is offered as it is, and
     /// its worker reports that it cannot be decoded. Entries that were stored from `oldest_waiting_ms` on
-    /// may have yet to be dispatched, and its next chunk could be one of them.
+    /// may have yet to be dispatched, and its next chunk could be one of them. A message that
+    /// `is_whole` in the topic only waits for the turn of its next chunk.
     pub(super) fn pop_abandoned(
         &mut self,
         later: &Offer,
-        oldest_waiting_ms: u64,
+        (oldest_waiting_ms, is_whole): (u64, IsWhole<'_>),
         now_ns: u64,
     ) -> Option<Offer> {
         let stored_ms = |it: &Offer| it.block.meta(it.first_slot).publish_ms;
@@ -89,7 +93,8 @@ impl Assembly {
             is_full
                 || (now_ns >= it.since_ns + WAIT_MIN_NS
                     && stored_ms(later).min(oldest_waiting_ms)
-                        >= stored_ms(&it.latest) + ABANDONED_AFTER_MS)
+                        >= stored_ms(&it.latest) + ABANDONED_AFTER_MS
+                    && !is_whole(it.message))
         };
         self.0
             .pop_front_if(is_abandoned)

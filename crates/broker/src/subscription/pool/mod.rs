@@ -367,7 +367,7 @@ impl Subscription {
         pool.push(
             (run, bytes),
             used_attempts,
-            chunk,
+            (chunk, &|message| self.per_entry.chunks.has_last(message)),
             expiry_of,
             &cx.consumers[port],
             cx.now.mono_ns,

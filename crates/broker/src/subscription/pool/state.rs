@@ -7,7 +7,7 @@ use pelton_flow::Granter;
 use pelton_rings::OFFER_ITEMS_MAX;
 use pelton_storage::{LeaseReader, PoolLease};
 
-use super::assembly::Assembly;
+use super::assembly::{Assembly, IsWhole};
 use super::charges::Charges;
 use super::hang::HangCheck;
 use super::queue::{Amount, Queue, bytes_of, skip};
@@ -268,7 +268,7 @@ impl Pool {
         &mut self,
         (run, bytes): (Run, u64),
         used_attempts: u32,
-        mut chunk: Option<(u64, bool)>,
+        (mut chunk, is_whole): (Option<(u64, bool)>, IsWhole<'_>),
         expiry_of: Option<impl Fn(u64) -> u64>,
         consumer: &Consumer,
         now_ns: u64,
@@ -290,7 +290,7 @@ impl Pool {
         };
         while let Some(abandoned) =
             self.assembly
-                .pop_abandoned(&rest, self.oldest_waiting_ms, now_ns)
+                .pop_abandoned(&rest, (self.oldest_waiting_ms, is_whole), now_ns)
         {
             self.push_offer(abandoned);
         }

@@ -260,7 +260,7 @@ impl Redeliveries {
         let timers = self.timers.as_ref()?;
         let why = Why::RedeliveryDelay {
             entries: timers.waiting(),
-            next_due_unix_ms: now.wall_ms_at(timers.next_due_ns()?),
+            next_due_unix_ms: now.wall_ms_at(timers.exact_next_due_ns(&self.records)?),
         };
         Some(now.reason(sent_ns.max(timers.since_ns()), why))
     }
@@ -446,6 +446,31 @@ mod tests {
             (state.attempts(7).nacks, state.next_due_ns()),
             (2, Some(2_000_005))
         );
+    }
+
+    #[test]
+    fn a_large_group_that_is_removed_in_order_reports_its_exact_time_and_releases_nothing_early() {
+        let mut state = Redeliveries::default();
+        for ordinal in 0..2_000 {
+            let delay_ns = Some((ordinal + 1) * 1_000_000);
+            state.on_retry(ordinal, nacked(delay_ns), &Backoff::default(), at(0));
+            state.arm(ordinal, None, at(0));
+        }
+        (0..1_500).for_each(|it| state.forget(it));
+        let why = state.reason(0, at(0)).unwrap().why;
+        assert!(
+            matches!(
+                why,
+                Why::RedeliveryDelay {
+                    entries: 500,
+                    next_due_unix_ms: 2_501
+                }
+            ),
+            "{why:?}"
+        );
+        let mut due = Vec::new();
+        state.pop_due(1_500_000_000, &mut due);
+        assert_eq!((due.len(), state.next_due_ns()), (0, Some(1_501_000_000)));
     }
 
     #[test]

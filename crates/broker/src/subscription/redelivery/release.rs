@@ -40,6 +40,8 @@ impl Subscription {
     #[inline(never)]
     pub(in crate::subscription) fn release_redeliveries(&mut self, until_ns: u64, cx: &mut Ctx) {
         let is_paced = self.ports().len() == self.pools.len() && until_ns < u64::MAX;
+        let is_stuck =
+            (self.selector.keyed_pool()).is_some_and(|it| it.queues.has_no_turn_but_held_back());
         let (history, release, mut due) =
             (&mut self.per_entry.history, &mut self.release, Vec::new());
         let was_behind = std::mem::take(&mut release.is_behind);
@@ -47,7 +49,7 @@ impl Subscription {
             let before = due.len() as u64;
             let has_room = !is_paced
                 || self.replay.entries() + before < QUEUED_MAX
-                || (before == 0 && self.replay.next_for(&self.selector).is_none());
+                || (before == 0 && is_stuck);
             if !has_room && release.credit <= 0 {
                 release.is_behind = true;
                 break;

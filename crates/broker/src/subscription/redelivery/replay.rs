@@ -2,15 +2,14 @@
 //!
 //! They go before unread entries, in the order of the topic. The exception are the *retries* of pools:
 //! jobs that have run and returned. A job can be postponed again and again, so those would starve all
-//! others. They therefore go in the order in which they became due, and take turns with the rest.
+//! others. They therefore go in the order in which they were released, and take turns with the rest.
 
 use std::collections::VecDeque;
 
 use super::ranges::Ranges;
 use crate::selector::Selector;
-use crate::subscription::cursor::Cursor;
+use crate::subscription::candidate::Candidate;
 use crate::subscription::cursor::window::State;
-use crate::subscription::dispatch::Candidate;
 
 /// The most retries in one run.
 const RETRIES_PER_RUN_MAX: usize = 128;
@@ -68,9 +67,9 @@ impl Replay {
     }
 
     /// Returns the first ordinal that is unread or due for redelivery.
-    pub(crate) fn first_waiting(&self, cursor: &Cursor) -> u64 {
+    pub(crate) fn first_waiting(&self, first_unread: u64) -> u64 {
         let first = self.first().map_or(u64::MAX, |(first, _)| first);
-        cursor.first_unread().min(first)
+        first_unread.min(first)
     }
 
     /// Iterates in ascending order.

@@ -13,6 +13,8 @@ use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
 
 /// A smaller difference between the clocks is not taken for a step.
 const CLOCK_STEP_MS: u64 = 1_000;
+/// A group with more waiting entries than this is searched late.
+const SEARCHED_AT_ONCE_MAX: usize = 8;
 /// The memory of a group, in two maps that are two thirds full.
 const GROUP_BYTES: u64 = 48;
 
@@ -21,6 +23,9 @@ pub(super) struct Timers {
     /// The earliest time of each group that has a waiting entry, by its first ordinal.
     earliest: OrderedMap<u64, u64>,
     queue: DueQueue,
+    /// The group whose time may be too early, because that entry was removed. When a group expires entry
+    /// by entry, it is thus searched only once.
+    outdated: Option<u64>,
     waiting: u64,
     /// When an entry last began to wait while no other did.
     since_ns: u64,
@@ -48,6 +53,7 @@ impl Timers {
         Timers {
             earliest: OrderedMap::new(),
             queue: DueQueue::default(),
+            outdated: None,
             waiting: 0,
             since_ns: now.mono_ns,
             compared: now,
@@ -104,9 +110,33 @@ impl Timers {
     pub(super) fn remove(&mut self, ordinal: u64, due: Due, records: &Records) {
         self.waiting -= 1;
         let group = group_of(ordinal);
-        if self.earliest.get(&group.start) == Some(&self.ns_of(due)) {
-            self.search(group, records);
+        let is_earliest = self.earliest.get(&group.start) == Some(&self.ns_of(due));
+        if !is_earliest && self.outdated != Some(group.start) {
+            return;
         }
+        if let Some(other) = self.outdated.take().filter(|&it| it != group.start) {
+            self.search(group_of(other), records);
+        }
+        match records.waiting(group.clone()).nth(SEARCHED_AT_ONCE_MAX) {
+            Some(_) => self.outdated = Some(group.start),
+            None => self.search(group, records),
+        }
+    }
+
+    /// Like [`Timers::next_due_ns`], which can be too early.
+    pub(super) fn exact_next_due_ns(&self, records: &Records) -> Option<u64> {
+        let others = self
+            .earliest
+            .iter()
+            .filter(|it| Some(*it.0) != self.outdated);
+        let outdated = self
+            .outdated
+            .into_iter()
+            .flat_map(|it| records.waiting(group_of(it)));
+        others
+            .map(|it| *it.1)
+            .chain(outdated.map(|it| self.ns_of(it.1)))
+            .min()
     }
 
     /// Ends the wait of the entries that are due by `until_ns` in the group with the earliest time, and

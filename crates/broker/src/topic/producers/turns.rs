@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use pelton_storage::{BacklogLimit, Log, TopicSlot};
+
 use crate::api::ProducerId;
 
 /// What a topic has no more of.
@@ -28,6 +30,8 @@ pub(in crate::topic) struct Turns {
     shortage: Option<(Room, u64)>,
     /// The end of the topic when it last had no room for a dead letter.
     letter_refused_at: Option<u64>,
+    /// Whether the topic's open buffer was taken beyond the limit, for follow-ups.
+    is_buffer_of_follow_ups: bool,
 }
 
 impl Turns {
@@ -71,6 +75,21 @@ impl Turns {
     /// the room would stay unused.
     pub(in crate::topic) fn owes_letter(&self, end: u64) -> bool {
         self.letter_refused_at.is_some_and(|it| it < end)
+    }
+
+    pub(in crate::topic) fn on_overdraft(&mut self, is_follow_up: bool) {
+        self.is_buffer_of_follow_ups = is_follow_up;
+    }
+
+    /// Returns whether other entries must leave the room in the open buffer to follow-ups. If they took
+    /// it, they would use up the memory that lets the jobs of a full topic end.
+    pub(in crate::topic) fn is_room_reserved(&mut self, slot: TopicSlot, log: &Log) -> bool {
+        if self.is_buffer_of_follow_ups {
+            let ((used, limit), held) = (log.backlog_memory(), log.memory_bytes_of(slot));
+            self.is_buffer_of_follow_ups = log.first(slot) < log.end(slot)
+                && !BacklogLimit(limit).shared().has_room(used, held, 0);
+        }
+        self.is_buffer_of_follow_ups
     }
 
     pub(in crate::topic) fn on_letter(&mut self, is_stored: bool, end: u64) {

@@ -279,6 +279,12 @@ impl Producers {
                 return Handled::Taken;
             }
         };
+        if let Some(turns) = &mut topic.gate.turns
+            && !producer.passes_quota()
+            && turns.is_room_reserved(topic.info.slot, &cx.log)
+        {
+            return self.on_backlog_full(id, entry, topics, subs, cx);
+        }
         let properties = entry.chunk.map(Chunk::properties).unwrap_or_default();
         let mut new = NewEntry {
             properties: &properties,
@@ -479,8 +485,11 @@ impl Producers {
         };
         match topics.make_room(topic, &new, origin, subs, cx) {
             Verdict::Passes => {
+                let (is_follow_up, state) = (origin == Origin::FollowUp, &mut topics[topic]);
+                let least = u64::from(is_follow_up) * cx.log.backlog_max().follow_up_buffer();
                 cx.log
-                    .overdraw(topics[topic].info.slot, new.payload_bytes());
+                    .overdraw(state.info.slot, new.payload_bytes().max(least as usize));
+                (state.gate.turns.iter_mut()).for_each(|it| it.on_overdraft(is_follow_up));
                 let handled = self.publish_checked(id, entry, topics, subs, cx);
                 topics[topic].after_overdraft(subs, cx);
                 handled

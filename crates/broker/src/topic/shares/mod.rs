@@ -35,6 +35,9 @@ pub(super) enum Verdict {
     ViewFull,
 }
 
+/// The size of the buffers of a busy topic.
+const OLDEST_BUFFER_BYTES: u64 = 256 << 10;
+
 /// What waits for an entry to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
@@ -84,12 +87,7 @@ impl Census {
     }
 
     /// Returns whether a lossless backlog that has `held` may take a buffer of `bytes`.
-    fn admits_lossless(
-        &self,
-        (entry, origin): (&NewEntry<'_>, Origin),
-        held: u64,
-        bytes: u64,
-    ) -> bool {
+    fn admits_lossless(&self, entry: &NewEntry<'_>, held: u64, bytes: u64) -> bool {
         // No consumer can ack the first chunks of a message, so the others must not wait for memory that
         // no ack frees either.
         if let Some(Chunk { id: 1.., .. }) = Chunk::read(entry.properties) {
@@ -101,10 +99,16 @@ impl Census {
         let room = self.limit.open().saturating_sub(self.lossless + others);
         let unackable = others + self.lossy_bytes().min(room);
         let used = self.lossless + unackable.min(self.limit.unackable_max());
-        // What is lent may be held by the very jobs that wait for their follow-ups.
-        let kept = self.lossless + (unackable - self.lent).min(self.limit.unackable_max());
         self.limit.shared().has_room(used, held, bytes)
-            || (origin == Origin::FollowUp && kept + bytes <= self.limit.follow_ups())
+    }
+
+    /// Returns whether a follow-up may take a buffer of `bytes`. What is lent does not count, because
+    /// it may be held by the very jobs that wait for their follow-ups. Nor does the buffer that those
+    /// jobs are in, which is freed only with the last of them.
+    fn admits_follow_up(&self, bytes: u64) -> bool {
+        let unackable = (self.views + self.lossy_bytes()).min(self.limit.unackable_max());
+        self.lossless - OLDEST_BUFFER_BYTES.min(self.lossless / 8) + unackable + bytes
+            <= self.limit.follow_ups()
     }
 }
 
@@ -154,10 +158,13 @@ impl Topics {
         // A topic with a view or a lossy subscription is not empty even when all is acked.
         let is_drained = topic.has_share(subs)
             && topic.lossless_start(subs, &cx.log) == cx.log.end(topic.info.slot);
-        if is_lossless
-            && !(is_output && is_drained)
-            && !census.admits_lossless((entry, origin), held, bytes)
-        {
+        let is_admitted = census.admits_lossless(entry, held, bytes)
+            || match origin {
+                Origin::Send => false,
+                Origin::Output => is_drained,
+                Origin::FollowUp => census.admits_follow_up(bytes),
+            };
+        if is_lossless && !is_admitted {
             Verdict::Waits(Room::Memory)
         } else if census.view_topics.contains(&id) {
             self.admit_to_view(id, (entry, is_output), census, subs, cx)

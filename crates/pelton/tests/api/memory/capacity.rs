@@ -15,6 +15,7 @@ use crate::fixture::Fixture;
 use crate::volume::volume;
 
 const DEFAULT_TRACKING_BYTES: u64 = 64 << 20;
+const NO_KEY: u64 = u64::MAX;
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn divisor() -> u64 {
@@ -49,7 +50,9 @@ impl Scene {
     fn round(&mut self, key_of: impl Fn(u64) -> u64, settle: impl Fn(Delivery)) -> u64 {
         let mut receipts = Vec::from_iter((self.sent..self.sent + 100).map(|it| {
             let key = key_of(it).to_le_bytes();
-            self.f.producer.send_message(Message::new(b"job").key(&key))
+            let mut message = Message::new(b"job");
+            message.key = (key_of(it) != NO_KEY).then_some(&key);
+            self.f.producer.send_message(message)
         }));
         self.sent += 100;
         let last = receipts.pop().unwrap().unwrap();
@@ -114,6 +117,21 @@ fn postponed_jobs() {
             "{whys:?}"
         );
     }
+}
+
+#[test]
+fn postponed_jobs_without_a_key() {
+    let mut scene = Scene::new(|it| it.key_concurrency(4).window(100));
+    let round = |it: &mut Scene| it.round(|_| NO_KEY, |it| it.postpone(DAY));
+    let whys = scene.fill(
+        "The same, for jobs without a key",
+        Warning::RetriesFull,
+        round,
+    );
+    assert!(
+        whys.iter().any(|it| matches!(it, Why::RetriesFull { .. })),
+        "{whys:?}"
+    );
 }
 
 #[test]

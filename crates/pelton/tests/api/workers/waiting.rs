@@ -1,5 +1,7 @@
 //! A job that is postponed, in backoff or refused by the engine holds up no other.
 
+use std::pin::{Pin, pin};
+
 use pelton::BacklogPolicy::{ConsumerBacklogEviction, ProducerRequestHold};
 use pelton::metrics::Counter;
 use pelton::{DispatchRate, Durability, Engine, Fault, Sender, Simulation};
@@ -41,6 +43,16 @@ impl Fixture {
         f.run_briefly();
         f
     }
+}
+
+/// Waits for `future`, and meanwhile runs `workers`, which must not end.
+async fn beside<T>(mut workers: Pin<&mut impl Future>, future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    poll_fn(|context| {
+        assert!(workers.as_mut().poll(context).is_pending());
+        future.as_mut().poll(context)
+    })
+    .await
 }
 
 pub(super) async fn flood(topic: &Topic, count: usize, message: Message<'_>) {
@@ -168,15 +180,17 @@ enum Pass {
     AckAfter,
     Store,
     OwnError,
+    Permanent,
     TrySend,
 }
 
 impl Pass {
-    const ALL: [Pass; 5] = [
+    const ALL: [Pass; 6] = [
         Pass::FollowUp,
         Pass::AckAfter,
         Pass::Store,
         Pass::OwnError,
+        Pass::Permanent,
         Pass::TrySend,
     ];
 
@@ -186,6 +200,7 @@ impl Pass {
             Pass::AckAfter => job.ack_after(sender.send_async("r").await?),
             Pass::Store => drop(sender.store_async("r").await?),
             Pass::OwnError => drop(sender.store_async("r").await.map_err(|_| "no")?),
+            Pass::Permanent => drop(sender.store_async("r").await.map_err(JobError::permanent)?),
             Pass::TrySend => drop(sender.try_send("r")?.await?),
         }
         OK
@@ -260,29 +275,78 @@ fn a_refusal_excuses_only_the_attempt_that_has_seen_it() {
 
 #[test]
 fn jobs_with_follow_ups_drain_a_full_memory_topic() {
-    for (concurrency, bytes, follow_ups) in
-        [(1, 1_000, 1), (16, 1_000, 3), (4, 100, 1), (4, 50_000, 2)]
-    {
-        let mut f = Fixture::subscribed(Engine::simulated(1).memory_backlog_bytes(2 << 20), Memory);
-        let (workers, sender) = (f.workers(|it| it.concurrency(concurrency)), f.sender());
+    // The workers, the keys, the size of a job, and the number and the size of its follow-ups.
+    for case @ (concurrency, keys, bytes, follow_ups, follow_up_bytes) in [
+        (1, 0, 1_000, 1, 1),
+        (16, 0, 1_000, 3, 1),
+        (4, 0, 50_000, 2, 1),
+        (1, 0, 2_000, 1, 1_500),
+        (4, 50, 2_000, 1, 1_500),
+        (4, 3, 200, 1, 200),
+    ] {
+        let mut f = Fixture::subscribed(Engine::simulated(1).memory_backlog_bytes(4 << 20), Memory);
+        let workers = f.workers(|it| match keys {
+            0 => it.concurrency(concurrency),
+            _ => it.concurrency(concurrency).by_key(),
+        });
+        let (sender, result) = (f.sender(), vec![b'r'; follow_up_bytes]);
         let (payload, mut sent) = (vec![b'j'; bytes], 0);
         while f.stats().backlog_messages == sent {
-            sent += std::iter::from_fn(|| sender.try_send(&payload).ok())
-                .take(500)
-                .count() as u64;
+            let key = |number: u64| (number % keys.max(1)).to_le_bytes();
+            let send = |&it: &u64| {
+                sender
+                    .try_send(Message::new(&payload).key(&key(it)))
+                    .is_ok()
+            };
+            sent += (sent..sent + 500).take_while(send).count() as u64;
         }
         let report = f.work_for(workers, MINUTE, async |job, _| {
             for _ in (0..follow_ups).filter(|_| letter(job) == 'j') {
-                Pass::FollowUp.on(job, &sender).await?;
+                let message = Message::new(&result).key(job.key().unwrap());
+                let receipt = job.send_follow_up_async(&sender, message).await?;
+                match concurrency {
+                    1 => drop(receipt.await?),
+                    _ => job.ack_after(receipt),
+                }
             }
             OK
         });
         assert_eq!(
             counts(&report),
             ((1 + follow_ups) * sent, 0, 0),
-            "{bytes} bytes: {:?}",
+            "{case:?}: {:?}",
             f.driver.run_until(f.engine.begin_explain())
         );
+    }
+}
+
+#[test]
+fn a_full_queue_uses_no_attempt_only_if_its_topic_holds_the_sends() {
+    for is_held in [false, true] {
+        let mut f = Fixture::new(Memory);
+        let workers = f.workers(|it| it.attempts(2).backoff(SECOND, SECOND));
+        let results = f
+            .driver
+            .run_until(f.engine.topic("results").durability(Memory).begin())
+            .unwrap();
+        let sender = f.driver.run_until(results.sender().begin()).unwrap();
+        if is_held {
+            let subscription = results.begin_create_subscription("s", InitialPosition::Earliest);
+            f.driver.run_until(subscription).unwrap();
+            let quota = results.update_policy_async(|it| it.backlog_quota.limit_size = 1);
+            f.driver.run_until(quota).unwrap();
+            for _ in 0..5 {
+                while sender.try_send("r").is_ok() {}
+                f.run_briefly();
+            }
+        }
+        f.send("j");
+        f.work_for(workers, MINUTE, async |_, _| {
+            loop {
+                sender.try_send("r")?;
+            }
+        });
+        assert_eq!(f.dead_letters(), if is_held { "" } else { "j" });
     }
 }
 
@@ -303,6 +367,7 @@ fn failing_jobs_without_a_key_stop_no_key() {
     };
     let running = workers.run_async(later, async |job| by_letter(&job));
     let report = f.driver.run_until(running).unwrap();
+    assert!(f.warnings(pelton::Warning::RetriesFull) > 0);
     assert!(
         report.succeeded == 1 && report.failed >= 25_500,
         "{report:?}"
@@ -331,8 +396,9 @@ fn stopped_workers_keep_only_the_keys_of_their_running_jobs() {
         }
         workers.run_async(world.sleep(SECOND), work).await.unwrap()
     };
-    let both = async { tokio::join!(old.run_async(world.sleep(SECOND), work), new) };
-    let (old, new) = f.driver.run_until(both);
+    let mut old = pin!(old.run_async(world.sleep(SECOND), work));
+    let new = f.driver.run_until(beside(old.as_mut(), new));
+    let old = f.driver.run_until(old);
     assert_eq!(
         (old.unwrap().succeeded, new.succeeded),
         (1, 11),
@@ -352,10 +418,8 @@ fn crash_recovery_ends_although_a_job_waits_behind_a_postponed_one() {
             _ => OK,
         };
         let mut running = Box::pin(workers.run_async(pending::<()>(), async |it| work(&it).await));
-        let ran = async {
-            tokio::select! { biased; _ = &mut running => {}, () = f.world.sleep(5 * SECOND) => {} }
-        };
-        f.driver.run_until(ran);
+        f.driver
+            .run_until(beside(running.as_mut(), f.world.sleep(5 * SECOND)));
         let mut f = restart(f);
         drop(running);
 

@@ -131,6 +131,11 @@ impl Chunks {
         self.messages.key_at(ordinal)
     }
 
+    /// Returns whether the last chunk of a message has been read.
+    pub(crate) fn has_last(&self, message: MessageKey) -> bool {
+        self.messages.get(message).is_some_and(Message::has_last)
+    }
+
     /// Returns whether an entry is a chunk of a message whose last one has not been read.
     pub(crate) fn lacks_last(&self, ordinal: u64) -> bool {
         let message = self

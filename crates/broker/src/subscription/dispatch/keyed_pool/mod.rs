@@ -12,6 +12,7 @@ mod reads;
 mod scan;
 
 use pelton_flow::{Bytes, Entries, Messages};
+use pelton_metrics::Warning;
 
 use super::{Candidate, OfferOutcome, Pass};
 use crate::context::Ctx;
@@ -235,7 +236,9 @@ impl KeyedPass<'_> {
     fn protect_chunks(&mut self, port: Port) {
         let stored_ms = self.cx.log.publish_ms(
             self.sub.slot(),
-            self.sub.replay.first_waiting(&self.sub.cursor),
+            self.sub
+                .replay
+                .first_waiting(self.sub.cursor.first_unread()),
         );
         if let Some(pool) = self.sub.pools.get_mut(port) {
             pool.set_oldest_waiting(stored_ms.unwrap_or(0));
@@ -278,6 +281,9 @@ impl KeyedPass<'_> {
             if let Some(due_ns) = pool.queues.next_due_ns() {
                 sub.wakeup
                     .advance_timer(sub.info.id, due_ns, &mut cx.scheduler);
+            }
+            if pool.queues.take_keyless_wait() {
+                cx.warn(Warning::RetriesFull, 1, sub.info.names());
             }
             if cx.tracking.charge_of_queues(pool.queues.bytes()) > 0 {
                 sub.tracked.invalidate();

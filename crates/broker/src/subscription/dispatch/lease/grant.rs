@@ -118,7 +118,7 @@ impl Subscription {
         tail: &TailView,
         cx: &Ctx,
     ) -> Result<(), ReceiveFallback> {
-        let first = self.replay.first_waiting(&self.cursor);
+        let first = self.replay.first_waiting(self.cursor.first_unread());
         let later = self.cursor.window().end().saturating_sub(first);
         let is_next = first >= tail.first.max(cx.log.unpacked_start(self.slot()))
             && match self.selector {
@@ -156,7 +156,7 @@ impl Subscription {
     }
 
     fn plan_leases(&self, ports: &[Port], cx: &Ctx) -> Option<Plan> {
-        let start = self.replay.first_waiting(&self.cursor);
+        let start = self.replay.first_waiting(self.cursor.first_unread());
         let filters: Vec<(Port, Filter)> = match &self.selector {
             Selector::KeyShared(order) => return self.plan_by_key(order, ports, cx),
             Selector::Shared(rotation) if self.selector.takes_turns(ports, &self.members) => {
@@ -185,7 +185,7 @@ impl Subscription {
     /// received a later one, and every hash has an owner.
     fn plan_by_key(&self, order: &KeyOrder, ports: &[Port], cx: &Ctx) -> Option<Plan> {
         let (first, ranges) = (
-            self.replay.first_waiting(&self.cursor),
+            self.replay.first_waiting(self.cursor.first_unread()),
             order.owners().ranges(),
         );
         let front = self.cursor.window().end().max(first);
@@ -234,7 +234,7 @@ impl Subscription {
     /// Returns the reader of a pool, whose workers must not see it before it has terms.
     fn open_leases(&mut self, plan: Plan, rules: &LeaseRules, cx: &mut Ctx) -> Option<LeaseReader> {
         let mut pool_reader = None;
-        let first = self.replay.first_waiting(&self.cursor);
+        let first = self.replay.first_waiting(self.cursor.first_unread());
         while let Some((ordinal, _)) = self.replay.first() {
             self.cancel_replay(&cx.log, ordinal);
             self.cursor.set_state(ordinal, State::Unread);

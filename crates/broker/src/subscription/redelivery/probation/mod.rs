@@ -152,7 +152,7 @@ impl Selector {
     /// for its rate. It takes time for each key.
     pub(in crate::subscription) fn first_unblocked(&self, replay: &Replay, cursor: &Cursor) -> u64 {
         let Some(pool) = self.keyed_pool() else {
-            return replay.first_waiting(cursor);
+            return replay.first_waiting(cursor.first_unread());
         };
         let unscanned = cursor.first_unread_from(pool.scan.next);
         pool.queues
@@ -166,7 +166,7 @@ impl Subscription {
     pub(in crate::subscription) fn is_on_probation(&self) -> bool {
         self.probation.as_ref().is_some_and(|it| {
             (!it.is_suspended && it.written != Written::Stored)
-                || it.is_searching(self.replay.first_waiting(&self.cursor))
+                || it.is_searching(self.replay.first_waiting(self.cursor.first_unread()))
         })
     }
 
@@ -176,7 +176,7 @@ impl Subscription {
     /// that waits for its delivery time, a retry or its key is no reason for one: it could keep the search
     /// alive, with a new end after each restart, for months.
     pub(in crate::subscription) fn store_search(&mut self, cx: &mut Ctx) {
-        let first = self.replay.first_waiting(&self.cursor);
+        let first = self.replay.first_waiting(self.cursor.first_unread());
         let goes_on = |it: &Probation| {
             it.search.continues_from(
                 match self.ports().is_empty() && self.selector.keyed_pool().is_some() {

@@ -104,6 +104,7 @@ pub(crate) const CONSUMER: &Table<SubscribeBuilder> = &[
     ("key_ranges", |b, v| Ok(b.key_ranges(list(v, key_range)?))),
     ("key_rate", |b, v| Ok(b.key_rate(rate(v)?))),
     ("kind", |b, v| Ok(b.kind(one_of(v, KINDS)?))),
+    ("latency_histograms", |b, v| flag(b, v, SubscribeBuilder::latency_histograms)),
     ("manual_permits", |b, v| flag(b, v, SubscribeBuilder::manual_permits)),
     ("name", |b, v| Ok(b.name(v))),
     ("non_durable", |b, v| flag(b, v, SubscribeBuilder::non_durable)),

@@ -16,6 +16,7 @@ mod allotment;
 mod average;
 mod bottleneck;
 mod counted;
+mod job_timer;
 mod judge;
 mod lease_tokens;
 mod limiter;
@@ -43,6 +44,7 @@ pub use allotment::{Allotment, AllotmentRequest, Coordinator, Requester};
 pub use average::Average;
 pub use bottleneck::{Bottleneck, Totals};
 pub use counted::Counted;
+pub use job_timer::{JobTimer, RunningJob, SLOW_NS};
 pub use judge::{
     Admit, Filter, Halt, HashSet16, Judge, Judged, Judgement, PermitsLeft, Unlimited, expires_ms,
     routing_hash,

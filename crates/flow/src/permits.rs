@@ -294,6 +294,12 @@ impl Stopwatch {
         self.0.timings.acked_ns(self.1)
     }
 
+    /// Returns whether that ack has covered other entries too, so that any of them may have taken the time.
+    #[must_use]
+    pub fn was_acked_with_others(&self) -> bool {
+        self.0.timings.was_acked_with_others(self.1)
+    }
+
     /// Returns whether enough others are left for a lessee.
     #[must_use]
     pub fn may_be_kept(&self) -> bool {
@@ -386,11 +392,35 @@ impl Account {
     /// Has a handle, a pool or a handler time an entry that it holds, if it has a stopwatch to spare.
     #[must_use]
     pub fn start_stopwatch(&self, ordinal: u64, is_pool: bool) -> Option<Stopwatch> {
-        let Permits { timings, asked, .. } = &*self.permits;
-        let is_local =
-            is_pool || self.accepts_leases || asked.0.load(Ordering::Relaxed) == u64::MAX;
+        let timings = &self.permits.timings;
+        let is_local = is_pool || self.accepts_leases || self.is_handler();
         let index =
             (is_local && timings.has_room()).then(|| timings.start_delivered(ordinal))??;
+        Some(Stopwatch(Arc::clone(&self.permits), index))
+    }
+
+    /// Returns whether the application takes every message at once, as only a handler does.
+    #[must_use]
+    pub fn is_handler(&self) -> bool {
+        self.permits.asked.0.load(Ordering::Relaxed) == u64::MAX
+    }
+
+    /// Has a handle or a handler time its jobs, for the flight recorder.
+    pub fn time_jobs(&self) {
+        self.permits.timings.add_job_timer();
+        if self.accepts_leases {
+            self.permits.notices.raise_attention();
+        }
+    }
+
+    /// Has a handle time an entry that it holds, and also the receive if that is yet to come. The
+    /// stopwatch can be one of those that are left to a lessee.
+    #[must_use]
+    pub fn watch_receive(&self, ordinal: u64, now_ns: u64) -> Option<Stopwatch> {
+        let timings = &self.permits.timings;
+        let index = timings.start_delivered(ordinal)?;
+        let _is_raised_anyway = timings.job_timer().map(|it| it.resume(now_ns));
+        self.permits.notices.raise_attention();
         Some(Stopwatch(Arc::clone(&self.permits), index))
     }
 
@@ -423,6 +453,9 @@ impl Account {
         account.accepts_leases = self.accepts_leases;
         account.accepts_removals = self.accepts_removals;
         account.window = self.window;
+        if self.permits.timings.job_timer().is_some() {
+            account.time_jobs();
+        }
         (granter, account)
     }
 

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use pelton_rings::OnceBox;
 
+use crate::job_timer::{JobTimer, RunningJob};
+
 const SLOTS: usize = u64::BITS as usize;
 /// A quiet consumer needs no more than these. The others are allocated on first use.
 const INLINE_SLOTS: usize = 4;
@@ -23,6 +25,8 @@ const MARKS_READ_MAX: u32 = 16;
 
 /// A slot's state is this bit with the ordinal, and then the time of the ack.
 const RUNNING: u64 = 1 << 63;
+/// Is set beside that time if the ack has covered other entries too.
+const TOGETHER: u64 = 1 << 62;
 const NONE: u64 = u64::MAX;
 
 /// An entry that a lessee has picked. Times are in monotonic nanoseconds.
@@ -60,6 +64,8 @@ pub struct Timings {
     uncollected: AtomicU64,
     inline: [Slot; INLINE_SLOTS],
     more: OnceBox<[Slot; SLOTS - INLINE_SLOTS]>,
+    /// Present if the flight recorder is on, for a handle or a handler.
+    job_timer: OnceBox<JobTimer>,
 }
 
 fn indexes(mut bits: u64) -> impl Iterator<Item = usize> {
@@ -78,6 +84,7 @@ impl Timings {
             uncollected: AtomicU64::new(0),
             inline: Default::default(),
             more: OnceBox::default(),
+            job_timer: OnceBox::default(),
         }
     }
 
@@ -155,7 +162,7 @@ impl Timings {
         next.map_or(entries, |state| (state - (RUNNING | first)) as u32 + 1)
     }
 
-    /// Records that a worker of a pool starts an entry.
+    /// Records that the application starts on an entry that was delivered earlier.
     #[inline(always)]
     pub fn on_claim(&self, ordinal: u64, now_ns: impl FnOnce() -> u64) {
         if self.may_time(ordinal, 1) {
@@ -172,21 +179,52 @@ impl Timings {
     #[inline(always)]
     pub fn on_ack(&self, first: u64, entries: u32, now_ns: impl Fn() -> u64) {
         if self.may_time(first, entries) {
-            self.stop(first, entries, now_ns);
+            let _ = self.stop(first, entries, now_ns);
         }
     }
 
+    /// The part of [`Timings::on_ack`] that follows [`Timings::may_time`]. Returns the time, if it has
+    /// read that.
     #[cold]
     #[inline(never)]
-    fn stop(&self, first: u64, entries: u32, now_ns: impl Fn() -> u64) {
+    pub fn stop(&self, first: u64, entries: u32, now_ns: impl Fn() -> u64) -> Option<u64> {
+        let mut read_ns = None;
         for (slot, state) in self.running(first, entries) {
+            let acked_ns = *read_ns.insert(now_ns()) & !(RUNNING | TOGETHER);
+            let next = acked_ns | if entries > 1 { TOGETHER } else { 0 };
             // The exchange fails if the shard has freed the slot meanwhile.
-            let stopped =
-                (slot.state).compare_exchange(state, now_ns() & !RUNNING, AcqRel, Relaxed);
-            if stopped.is_ok() {
+            if (slot.state)
+                .compare_exchange(state, next, AcqRel, Relaxed)
+                .is_ok()
+            {
                 self.mark(state).fetch_sub(1, Relaxed);
             }
         }
+        read_ns
+    }
+
+    /// Returns the timer of single jobs, if the flight recorder has asked for one.
+    #[inline]
+    #[must_use]
+    pub fn job_timer(&self) -> Option<&JobTimer> {
+        self.job_timer.get()
+    }
+
+    /// Gives the job timer its next job, which [`Timings::may_time`] then reports too. The previous one
+    /// must have ended.
+    pub fn begin_job(&self, job: RunningJob) {
+        if let Some(timer) = self.job_timer() {
+            self.mark(job.ordinal).fetch_add(1, Relaxed);
+            timer.begin(job);
+        }
+    }
+
+    /// Ends the job timer's job, if there is one and `is_it` accepts its ordinal.
+    #[inline]
+    pub fn end_job(&self, is_it: impl FnOnce(u64) -> bool) -> Option<RunningJob> {
+        let job = self.job_timer()?.end(is_it)?;
+        self.mark(job.ordinal).fetch_sub(1, Relaxed);
+        Some(job)
     }
 }
 
@@ -195,6 +233,10 @@ impl Timings {
     /// Returns whether the shard may hold another stopwatch for as long as its entry is unacked.
     pub(crate) fn has_room(&self) -> bool {
         (self.used.load(Relaxed) & !self.uncollected.load(Relaxed)).count_ones() < SHARD_SLOTS
+    }
+
+    pub(crate) fn add_job_timer(&self) {
+        self.job_timer.get_or_init(JobTimer::new);
     }
 
     pub(crate) fn start_delivered(&self, ordinal: u64) -> Option<usize> {
@@ -226,7 +268,12 @@ impl Timings {
     }
 
     pub(crate) fn acked_ns(&self, index: usize) -> Option<u64> {
-        Some(self.slot(index).state.load(Acquire)).filter(|it| it & RUNNING == 0)
+        let state = self.slot(index).state.load(Acquire);
+        (state & RUNNING == 0).then_some(state & !TOGETHER)
+    }
+
+    pub(crate) fn was_acked_with_others(&self, index: usize) -> bool {
+        self.slot(index).state.load(Acquire) & (RUNNING | TOGETHER) == TOGETHER
     }
 
     pub(crate) fn free(&self, index: usize) {

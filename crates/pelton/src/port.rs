@@ -1,7 +1,7 @@
 //! The items of the lower crates that the handles use.
 
 pub(crate) use pelton_shard::broker::flow::{
-    Account, AckSender, Counted, Granter, Received, Removals,
+    Account, AckSender, Counted, Granter, JobTimer, Received, Removals, RunningJob, SLOW_NS,
 };
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32, narrow_hash, stored_hash};
 pub(crate) use pelton_shard::broker::storage::{
@@ -10,12 +10,12 @@ pub(crate) use pelton_shard::broker::storage::{
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, Author, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp,
-    Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobOrigin,
-    JobRules, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered,
-    Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId,
-    Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe,
-    SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome,
-    WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
+    Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobEnd,
+    JobOrigin, JobRules, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp,
+    NewPool, Numbered, Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId,
+    Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, SlowJob, StopOn,
+    SubmittedWrite, Subscribe, SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId,
+    TopicOp, WriteOutcome, WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,

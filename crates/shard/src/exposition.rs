@@ -4,10 +4,10 @@
 //! Pulsar's names.
 
 use pelton_broker::{
-    ConsumerStats, Delivered, FastPath, StorageStats, SubscriptionStats, SubscriptionTotals,
-    Tokens, TopicStats,
+    ConsumerStats, Delivered, FastPath, StorageStats, SubscriptionLatency, SubscriptionStats,
+    SubscriptionTotals, Tokens, TopicStats,
 };
-use pelton_metrics::{Kind, Page};
+use pelton_metrics::{Histogram, Kind, Page};
 use pelton_sys::{Kv, logging};
 
 use crate::health::{FailureKind, ShardHealth};
@@ -222,6 +222,46 @@ pub fn jobs(page: &mut Page, labels: &[(&str, &str)], subs: &[SubscriptionTotals
     for sub in subs {
         if let Some(value) = get(sub) {
             page.decimal(&[labels, &[("subscription", &sub.name)]].concat(), value);
+        }
+    }
+}
+
+/// Selects one of a subscription's histograms.
+pub type GetHistogram = fn(&SubscriptionLatency) -> &Histogram;
+
+/// The name, help text and histogram of the families that a subscription has if it asks for them.
+pub const LATENCY_FAMILIES: [(&str, &str, GetHistogram); 3] = [
+    (
+        "pelton_subscription_end_to_end_seconds",
+        "Time from arrival to ack, sampled.",
+        |it| &it.end_to_end,
+    ),
+    (
+        "pelton_subscription_delivery_seconds",
+        "Time from arrival to delivery, sampled.",
+        |it| &it.delivery,
+    ),
+    (
+        "pelton_subscription_ack_seconds",
+        "Time from delivery to ack, sampled.",
+        |it| &it.ack,
+    ),
+];
+
+/// Writes a histogram of the current family for each subscription of the topic that has `labels`, if
+/// it has its own.
+pub fn latencies(
+    page: &mut Page,
+    labels: &[(&str, &str)],
+    subs: &[SubscriptionTotals],
+    get: GetHistogram,
+) {
+    for sub in subs {
+        if let Some(latency) = &sub.latency {
+            page.histogram(
+                &[labels, &[("subscription", &sub.name)]].concat(),
+                get(latency),
+            );
         }
     }
 }

@@ -3,7 +3,7 @@
 use pelton_flow::{Question, Received};
 use pelton_storage::Position;
 
-use super::{Delay, SubmittedWrite};
+use super::{Delay, SlowJob, SubmittedWrite};
 
 /// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
 /// so that a lane item stays small.
@@ -50,6 +50,8 @@ pub enum Settlement {
     /// Settles nothing, but says why a delivery has failed, for the [`crate::ERROR_PROPERTY`] of its dead
     /// letter. It must precede the nack or reject.
     NoteError(Box<(DeliveryId, String)>),
+    /// Settles nothing, but gives the flight recorder a job that has taken long.
+    NoteSlow(Box<SlowJob>),
     /// An action on one delivery of an entry. It is ignored if the entry has been taken back since, even
     /// if the same consumer holds it again.
     ///
@@ -183,18 +185,19 @@ impl Settlement {
             | Self::RewindFrom(_)
             | Self::AskIfDrained(_)
             | Self::NoteError(_)
+            | Self::NoteSlow(_)
             | Self::Write(_) => None,
         }
     }
 
-    /// Returns whether it only starts or extends an ack timeout, and so leaves the entry where it is.
+    /// Returns whether it only concerns an ack timeout or a time taken, and so leaves the entry where it is.
     pub(crate) fn is_timing(&self) -> bool {
         matches!(
             self,
             Self::OfDelivery {
                 op: DeliveryOp::Start | DeliveryOp::Extend(_),
                 ..
-            }
+            } | Self::NoteSlow(_)
         )
     }
 

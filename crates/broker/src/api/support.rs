@@ -39,6 +39,8 @@ pub enum SubscribeOption {
     MessageTimes,
     /// The `deadline_action` `DeadLetter`, on a topic without a dead-letter policy.
     LateLetters,
+    /// Latency histograms for the subscription.
+    LatencyHistograms,
 }
 
 /// The properties of a consumer that determine which options it supports.
@@ -119,6 +121,7 @@ impl SubscribeOption {
             }
             Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout => true,
             Self::RedeliveryBackoff | Self::DelayedDelivery | Self::MessageTimes => of.has_backlog,
+            Self::LatencyHistograms => of.has_backlog,
             Self::LongFirstDelay | Self::LateLetters => false,
             Self::KeyRanges => of.kind == KeyShared || (of.kind == Exclusive && !of.is_durable),
             Self::OutOfOrder => of.kind == KeyShared,
@@ -154,6 +157,7 @@ impl SubscribeOption {
             Self::OnDrop => "on_drop",
             Self::MessageTimes => "deliver_at",
             Self::LateLetters => "deadline_action",
+            Self::LatencyHistograms => "latency_histograms",
         }
     }
 
@@ -188,6 +192,10 @@ impl SubscribeOption {
             }
             Self::LateLetters => {
                 "discards late messages although its deadline_action is DeadLetter; set the dead_letter policy"
+            }
+            Self::LatencyHistograms => {
+                "ignores latency_histograms, because a non-persistent topic has no acks to time; use a \
+                 memory topic"
             }
             Self::ViewName => {
                 "is taken for the topic's compacted view, so it cannot seek, and quotas and expiry ignore \

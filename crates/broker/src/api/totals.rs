@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pelton_metrics::{Histogram, SHARD_DIGITS, Stage, StageTimes};
+
 use super::{FastPath, KeyedPoolStats};
 
 /// The inclusive upper bounds of all but the last of [`WriteCounts::by_size`].
@@ -40,7 +42,58 @@ pub struct SubscriptionTotals {
     pub oldest_due_age_ms: u64,
     /// Present if its consumers are keyed pools, or its last ones were.
     pub keys: Option<KeyedPoolStats>,
+    /// Present if one of its consumers has asked for [histograms](crate::Subscribe::has_histograms).
+    pub latency: Option<Arc<SubscriptionLatency>>,
 }
+
+/// The sampled latencies of one subscription's messages.
+#[derive(Clone, Debug)]
+pub struct SubscriptionLatency {
+    /// From the arrival to the ack.
+    pub end_to_end: Histogram,
+    /// From the arrival to the delivery, which is all stages before [`Stage::Acked`].
+    pub delivery: Histogram,
+    /// From the delivery to the ack.
+    pub ack: Histogram,
+}
+
+impl SubscriptionLatency {
+    pub(crate) fn new() -> SubscriptionLatency {
+        let [end_to_end, delivery, ack] = [SHARD_DIGITS; 3].map(Histogram::new);
+        SubscriptionLatency {
+            end_to_end,
+            delivery,
+            ack,
+        }
+    }
+
+    pub(crate) fn record(&mut self, spent_ns: &StageTimes, samples: u64) {
+        let (all_ns, ack_ns) = (
+            spent_ns.iter().sum::<u64>(),
+            spent_ns[Stage::Acked as usize],
+        );
+        self.end_to_end.record_n(all_ns, samples);
+        self.delivery.record_n(all_ns - ack_ns, samples);
+        self.ack.record_n(ack_ns, samples);
+    }
+
+    fn all(&self) -> [&pelton_metrics::hdrhistogram::Histogram<u64>; 3] {
+        [&self.end_to_end, &self.delivery, &self.ack].map(Histogram::as_hdr)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let buckets = self.all().into_iter().map(|it| it.distinct_values());
+        size_of::<Self>() + buckets.sum::<usize>() * size_of::<u64>()
+    }
+}
+
+impl PartialEq for SubscriptionLatency {
+    fn eq(&self, other: &Self) -> bool {
+        self.all() == other.all()
+    }
+}
+
+impl Eq for SubscriptionLatency {}
 
 /// A topic's delivery totals since the engine was opened, including subscriptions that have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

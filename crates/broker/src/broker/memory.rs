@@ -62,7 +62,7 @@ impl Broker {
             let mut records = 0;
             for sub in topic.subs_in(&self.subs) {
                 state += size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
-                state += sub.key_table_bytes();
+                state += sub.key_table_bytes() + self.subs.histogram_bytes(sub.info().id);
                 records = records.max(sub.usage().record_bytes());
                 sum.tracking += sub.usage().bytes(log);
             }

@@ -191,6 +191,7 @@ impl Broker {
             Settlement::AskIfDrained(question) => subs.ask_if_drained(consumer, question, cx),
             Settlement::Write(ref write) => self.on_write(write),
             Settlement::NoteError(ref note) => subs.note_error(consumer, note.0, &note.1, cx),
+            Settlement::NoteSlow(ref job) => subs.note_slow(consumer, job, cx),
             Settlement::NackAll => subs.nack_all(consumer, Received::ALL, cx),
             Settlement::Reject(position) => subs.nack(consumer, position, Return::Rejected, cx),
             Settlement::OfDelivery {

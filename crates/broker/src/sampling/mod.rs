@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use pelton_flow::Picker;
 
-pub(crate) use self::sample::{Phase, QueueClock, Sample};
+pub(crate) use self::sample::{Origin, Phase, QueueClock, Sample};
 pub(crate) use self::slowest::Slowest;
 use crate::ids::SubId;
 

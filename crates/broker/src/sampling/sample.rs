@@ -14,10 +14,26 @@ pub(crate) enum Phase {
     New,
     /// It waits for whatever its subscription waits for. The [`QueueClock`] runs for it.
     Queued,
+    /// Its key waits for a token of a keyed pool's rate, while other keys may wait for other things.
+    Throttled,
     /// It waits for the delivery time that its sender has set.
     Delayed,
     BackingOff,
     Held(Port),
+}
+
+/// How the shard has learned that a consumer holds a sampled entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A pass has delivered it, or will.
+    Pass,
+    /// The consumer has taken it.
+    Taken,
+    /// One look has found it to be the oldest that a plain consumer holds. A lessee may have acked it
+    /// meanwhile, so its time is unknown.
+    Glimpsed,
+    /// A later look has found it too.
+    Seen,
 }
 
 const QUEUE_STAGES: [Stage; 4] = [
@@ -64,6 +80,7 @@ pub(crate) struct Sample {
     pub(crate) is_job: bool,
     /// Whether a pool holds it, and no worker is known to have claimed it.
     pub(crate) is_offered: bool,
+    pub(crate) origin: Origin,
     pub(crate) stopwatch: Option<Stopwatch>,
     /// A stage that was passed in this turn and has no duration yet.
     pub(crate) untimed: Option<Stage>,
@@ -85,6 +102,7 @@ impl Sample {
             attempt: 1,
             is_job: false,
             is_offered: false,
+            origin: Origin::Pass,
             stopwatch: None,
             untimed: None,
             phase: Phase::New,
@@ -125,7 +143,30 @@ impl Sample {
     #[inline]
     pub(crate) fn take(&mut self, port: Port, taken_ns: u64) {
         self.enter(Stage::Acked, taken_ns);
-        self.phase = Phase::Held(port);
+        (self.phase, self.origin) = (Phase::Held(port), Origin::Taken);
+    }
+
+    /// Returns whether a look has picked it as the oldest entry of a plain consumer.
+    pub(crate) fn is_oldest(&self) -> bool {
+        matches!(self.origin, Origin::Glimpsed | Origin::Seen)
+    }
+
+    /// Returns the time in each stage, without the current one. It must not be queued.
+    pub(crate) fn spent_ns(&self) -> &StageTimes {
+        &self.spent_ns
+    }
+
+    /// Takes from the job of a consumer's oldest entry what may not be its own: the time before its
+    /// receive, or all of it if the application has neither received nor settled this entry by itself.
+    pub(crate) fn keep_own_time(&mut self, is_settled: bool) {
+        let stopwatch = self.stopwatch.as_ref();
+        let is_alone = !stopwatch.is_some_and(Stopwatch::was_acked_with_others);
+        let received_ns = stopwatch.and_then(Stopwatch::taken_ns);
+        self.is_job &= is_alone && (is_settled || received_ns.is_some());
+        if let Some(received_ns) = received_ns {
+            self.stage = Stage::HandedOver;
+            self.enter(Stage::Acked, received_ns);
+        }
     }
 
     pub(crate) fn change_phase(&mut self, next: Phase, clock: &QueueClock) {
@@ -137,6 +178,7 @@ impl Sample {
         let stage = match next {
             Phase::New => Stage::Durable,
             Phase::Queued | Phase::Delayed | Phase::BackingOff => Stage::Planned,
+            Phase::Throttled => Stage::LimiterWait,
             Phase::Held(_) => Stage::Acked,
         };
         self.enter(stage, clock.now_ns);

@@ -101,6 +101,12 @@ impl Subscription {
         for &option in &request.ignored {
             self.warnings.warn_of_option(option, &self.info, cx);
         }
+        if request.has_histograms {
+            self.samples.add_histograms(&self.info, cx);
+        }
+        if cx.sampler.slowest.is_some() && request.is_embedded && request.pool.is_none() {
+            request.account.time_jobs();
+        }
         let (rank, pool) = (request.failover_rank, request.pool.take());
         let mut consumer = Consumer::new(
             request,

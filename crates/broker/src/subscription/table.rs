@@ -10,8 +10,9 @@ use slab::Slab;
 
 use super::Subscription;
 
+use super::observe::slow::keep_job;
 use super::redelivery::Return;
-use crate::api::{ConsumerId, DeliveryId, DeliveryOp, Effect, TopicId, fnv1a};
+use crate::api::{ConsumerId, DeliveryId, DeliveryOp, Effect, SlowJob, TopicId, fnv1a};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 
@@ -348,6 +349,20 @@ impl Subscriptions {
     /// Returns the number of these subscriptions plus that of their consumers.
     pub(crate) fn count_with_consumers(&self, ids: &[SubId]) -> usize {
         ids.iter().map(|&id| 1 + self[id].ports().len()).sum()
+    }
+
+    /// Returns the memory of a subscription's own histograms.
+    pub(crate) fn histogram_bytes(&self, id: SubId) -> usize {
+        self[id].samples.histograms().map_or(0, |it| it.bytes())
+    }
+
+    /// Passes a job that its consumer has timed to the flight recorder.
+    #[cold]
+    pub(crate) fn note_slow(&self, consumer: ConsumerId, job: &SlowJob, cx: &mut Ctx) {
+        if let Some(consumer) = cx.consumers.attached(consumer) {
+            let (sub, acked_ns) = (&self[consumer.sub()], consumer.last_active_ns().1);
+            keep_job(job, acked_ns, sub.cursor(), sub.info(), cx);
+        }
     }
 }
 

@@ -67,6 +67,7 @@ pub struct SubscribeBuilder {
     keep_newest: Option<KeepNewest>,
     /// Whether an ack timeout was given. That in `delays` is 0 both without one and for an invalid one.
     has_ack_timeout: bool,
+    has_histograms: bool,
 }
 
 impl SubscribeBuilder {
@@ -96,6 +97,7 @@ impl SubscribeBuilder {
             has_kind: false,
             keep_newest: None,
             has_ack_timeout: false,
+            has_histograms: false,
         }
     }
 
@@ -352,6 +354,27 @@ impl SubscribeBuilder {
     /// messages. With both, the smaller limit applies. A consumer that sets either replaces both.
     pub fn keep_newest_bytes(mut self, bytes: u64) -> SubscribeBuilder {
         self.keep_newest.get_or_insert(KeepNewest::ALL).bytes = bytes;
+        self
+    }
+
+    /// Gives the subscription latency histograms of its own, which the [metrics](crate::Engine::metrics),
+    /// `pelton top` and `pelton topics stats --json` show. Otherwise its latencies are mixed with all
+    /// others of its shard.
+    ///
+    /// They cover all of its consumers from now on, and last until it is deleted or the engine stops.
+    /// Each partition has its own, of about 90 KiB.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let consumer = topic.subscribe("router").latency_histograms().open()?;
+    /// let page = engine.metrics()?.to_prometheus();
+    /// assert!(page.contains("pelton_subscription_end_to_end_seconds_bucket"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn latency_histograms(mut self) -> SubscribeBuilder {
+        self.has_histograms = true;
         self
     }
 
@@ -633,6 +656,7 @@ impl SubscribeBuilder {
             (PriorityLevel, self.priority_level != 0),
             (ManualPermits, !self.auto),
             (OnDrop, self.on_drop.is_some()),
+            (LatencyHistograms, self.has_histograms),
             (
                 LongFirstDelay,
                 self.delays.redelivery.is_some_and(is_reversed),
@@ -725,6 +749,7 @@ impl SubscribeBuilder {
             key_shared: self.key_shared.clone(),
             delays: self.delays,
             keep_newest: self.keep_newest,
+            has_histograms: self.has_histograms,
             is_embedded: true,
             pool,
             ignored: self.ignored().collect(),

@@ -3,8 +3,8 @@
 use pelton_ordered::OrderedMap;
 use pelton_shard::broker::{KeyedPoolStats, TopicTotals};
 use pelton_shard::exposition::{
-    self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, SUBSCRIPTION_COUNTERS,
-    SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
+    self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, LATENCY_FAMILIES,
+    SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
 };
 
 use super::Engine;
@@ -184,6 +184,13 @@ impl EngineMetrics {
                     &totals.subscriptions,
                     get,
                 );
+            }
+        }
+        for (name, help, get) in LATENCY_FAMILIES {
+            page.family(name, Kind::Histogram, help);
+            for (topic, totals) in self.topics.values() {
+                let labels = [("topic", &*topic.name)];
+                exposition::latencies(&mut page, &labels, &totals.subscriptions, get);
             }
         }
         for (name, help, series) in FAST_PATH_FAMILIES {

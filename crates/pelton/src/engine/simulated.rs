@@ -46,6 +46,7 @@ pub struct Simulation {
     tracking_bytes: Option<u64>,
     max_unacked_messages: u64,
     is_prepared: bool,
+    has_recorder: bool,
     stream_entries: Option<u64>,
 }
 
@@ -59,6 +60,7 @@ impl Engine {
             tracking_bytes: None,
             max_unacked_messages: 0,
             is_prepared: false,
+            has_recorder: false,
             stream_entries: None,
         }
     }
@@ -95,6 +97,14 @@ impl Simulation {
     #[must_use]
     pub fn prepare(mut self, is_prepared: bool) -> Simulation {
         self.is_prepared = is_prepared;
+        self
+    }
+
+    /// Sets [`Builder::flight_recorder`](crate::Builder::flight_recorder) for the engines that it opens.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flight_recorder(mut self, is_on: bool) -> Simulation {
+        self.has_recorder = is_on;
         self
     }
 
@@ -135,6 +145,7 @@ impl Simulation {
         let mut builder = Engine::in_memory()
             .segment_bytes(SEGMENT_BYTES)
             .max_unacked_messages(self.max_unacked_messages)
+            .flight_recorder(self.has_recorder)
             .prepare(self.is_prepared);
         if let Some(bytes) = self.memory_backlog_bytes {
             builder = builder.memory_backlog_bytes(bytes);

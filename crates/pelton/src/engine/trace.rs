@@ -19,6 +19,9 @@ impl Engine {
     /// engine.topic("orders").open()?;
     /// if let Some(trace) = engine.trace()? {
     ///     std::fs::write(path, trace.to_json())?;
+    ///     for it in trace.of_topic("orders").of_subscription("router").slow_messages() {
+    ///         println!("{}: {} ns, {}", it.position, it.took_ns, it.cause());
+    ///     }
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```

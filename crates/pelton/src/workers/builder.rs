@@ -175,6 +175,13 @@ impl WorkersBuilder {
         self
     }
 
+    /// Gives the subscription of each topic latency histograms of its own.
+    /// [`SubscribeBuilder::latency_histograms`](crate::SubscribeBuilder::latency_histograms) has the details.
+    pub fn latency_histograms(mut self) -> WorkersBuilder {
+        self.options.has_histograms = true;
+        self
+    }
+
     /// Opens the workers. Blocks until the subscription and the limit of attempts are durable.
     ///
     /// # Errors

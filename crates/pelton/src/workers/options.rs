@@ -22,6 +22,7 @@ pub(super) struct Options {
     pub(super) is_keyed: bool,
     pub(super) key_concurrency: usize,
     pub(super) key_rate: Option<DispatchRate>,
+    pub(super) has_histograms: bool,
 }
 
 impl Options {
@@ -37,6 +38,7 @@ impl Options {
         is_keyed: false,
         key_concurrency: 1,
         key_rate: None,
+        has_histograms: false,
     };
 
     pub(super) fn check(&self) -> Result<(), &'static str> {
@@ -71,6 +73,9 @@ impl Options {
         };
         if let Some(rate) = self.key_rate {
             builder = builder.key_rate(rate);
+        }
+        if self.has_histograms {
+            builder = builder.latency_histograms();
         }
         // A worker chooses the delay after an error. This backoff is for timeouts, which the shard nacks.
         let builder = (builder.initial(InitialPosition::Earliest))

@@ -32,6 +32,11 @@ fn check_trace(pool: Option<SubscriptionKind>) {
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     let mut slow = BTreeSet::new();
     for number in 0..30_000 {
+        if number % 12_000 == 0 {
+            // A trace keeps five jobs of a subscription for each minute.
+            while driver.run_once().items > 0 {}
+            manual.set_ns(clock.now_ns() + 60_000 * MS);
+        }
         for key in (0..if number % 500 == 0 { 500 } else { 0 }).map(u32::to_le_bytes) {
             producer
                 .send_message(Message::new(b"job").key(&key))

@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use pelton_broker::Run;
-use pelton_broker::flow::{Grant, Granter};
+use pelton_broker::flow::{Grant, Granter, RunningJob, SLOW_NS};
+use pelton_broker::{JobEnd, Run, SlowJob};
 use pelton_sys::Clock;
 
 use crate::endpoint::skipped::{Skipped, next_ordinal};
@@ -25,6 +26,8 @@ const LARGE_RUN_ENTRIES: u32 = 64;
 /// A handler gets larger passes than the policy's as far as it is expected to finish them in this time.
 /// A request that arrives meanwhile waits for the whole turn.
 const SHORT_TURN_NS: u64 = 20_000;
+/// The calls that are timed together for the flight recorder, while they are too frequent to time each.
+const CALLS_PER_READING: u32 = 64;
 /// How long a close waits for the outputs that have been sent.
 const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 
@@ -210,9 +213,14 @@ impl HandlerPort {
         self.untimed += u32::from(!is_large);
         let start_ns = (is_large || self.untimed >= self.time_every).then(|| clock.now_ns());
         if !self.is_waiting() {
-            self.handle_run(clock, is_stopping, verdicts);
+            match start_ns.filter(|_| self.granter.timings().job_timer().is_some()) {
+                Some(start_ns) => self.handle_timed_run(start_ns, clock, is_stopping, verdicts),
+                None => self.handle_run(None, clock, is_stopping, verdicts),
+            }
         }
         if verdicts.panicked {
+            // The run has no time, so these would be left for the next handler's verdicts.
+            verdicts.slow.clear();
             return false;
         }
         let ack = &mut |position| verdicts.ack(position);
@@ -228,7 +236,8 @@ impl HandlerPort {
                 mem::take(&mut self.untimed)
             };
             verdicts.took_ns = took_ns * u64::from(runs);
-            self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
+            let times_all = took_ns >= LONG_RUN_NS || self.granter.timings().job_timer().is_some();
+            self.time_every = if times_all { 1 } else { TIME_EVERY };
             if verdicts.entries > 0 {
                 let entries = (SHORT_TURN_NS * u64::from(verdicts.entries)).checked_div(took_ns);
                 self.entries_per_turn = entries.map_or(0, |it| it.min(u32::MAX.into()) as u32);
@@ -238,8 +247,26 @@ impl HandlerPort {
         !self.runs.is_empty() && !self.is_waiting()
     }
 
+    #[inline(never)]
+    fn handle_timed_run(
+        &mut self,
+        start_ns: u64,
+        clock: &Clock,
+        is_stopping: bool,
+        verdicts: &mut Verdicts,
+    ) {
+        self.handle_run(Some(start_ns), clock, is_stopping, verdicts);
+    }
+
+    /// With `read_ns`, which is the time, it also finds the slow calls for the flight recorder.
     #[inline(always)]
-    fn handle_run(&mut self, clock: &Clock, is_stopping: bool, verdicts: &mut Verdicts) {
+    fn handle_run(
+        &mut self,
+        mut read_ns: Option<u64>,
+        clock: &Clock,
+        is_stopping: bool,
+        verdicts: &mut Verdicts,
+    ) {
         let Some(run) = self.runs.front_mut() else {
             return;
         };
@@ -255,12 +282,28 @@ impl HandlerPort {
         while run.count > 0 && !self.forwarding.is_blocked {
             // The calls pause after a sampled entry, so that its ack is timed.
             let (first, count) = (end - u64::from(run.count), run.count);
-            run.count = timings.through_next(first, count);
+            let most = match read_ns.and_then(|ns| Some(timings.job_timer()?.admits_call(ns))) {
+                Some(true) => 1,
+                Some(false) => count.min(CALLS_PER_READING),
+                None => count,
+            };
+            run.count = timings.through_next(first, most);
             let mut delivery = HandlerDelivery::new(run, &self.waker, is_stopping, is_short);
             let called = self.handler.with(|it| it.call_while_acked(&mut delivery));
             let (slot, settled) = (delivery.place().1, delivery.into_settled());
             verdicts.ack_slots(&run.block, run.first_slot..slot);
             timings.on_ack(first, slot - run.first_slot, || clock.now_ns());
+            if let Some(read_ns) = &mut read_ns {
+                let (started_ns, ended_ns) = (*read_ns, clock.now_ns());
+                *read_ns = ended_ns;
+                if ended_ns - started_ns >= SLOW_NS {
+                    // Unless all were acked, the last call was for the entry at `slot`.
+                    let calls = slot - run.first_slot + u32::from(!matches!(called, Some(None)));
+                    verdicts
+                        .slow
+                        .push(slow_calls(run, first, calls, started_ns..ended_ns));
+                }
+            }
             if slot > run.first_slot {
                 run.missed = 0;
             }
@@ -296,5 +339,21 @@ impl HandlerPort {
             self.granter.received(run.messages);
             verdicts.granted |= self.granter.grant(run.messages) == Grant::Ring;
         }
+    }
+}
+
+/// Describes the `calls` for the next entries of a run, of which the first has the ordinal `first`.
+#[cold]
+fn slow_calls(run: &Run, first: u64, calls: u32, time_ns: Range<u64>) -> SlowJob {
+    let position = run.block.position(run.first_slot + calls - 1);
+    SlowJob {
+        job: RunningJob {
+            ordinal: first + u64::from(calls - 1),
+            position: [position.ledger, position.entry],
+            redeliveries: run.redeliveries,
+            started_ns: time_ns.start,
+        },
+        ended_ns: time_ns.end,
+        end: JobEnd::Calls(calls),
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use pelton_broker::flow::Received;
 use pelton_broker::storage::{EntryBuf, Position};
-use pelton_broker::{Broker, ConsumerId, Event, Now, Settlement};
+use pelton_broker::{Broker, ConsumerId, Event, Now, Settlement, SlowJob};
 
 use crate::port::Verdict;
 
@@ -27,6 +27,8 @@ pub(crate) struct Verdicts {
     pub(super) took_ns: u64,
     /// How many entries the handler takes in a short turn, if this run was timed.
     pub(super) entries_per_turn: u32,
+    /// The slow calls for the flight recorder, if this run was timed.
+    pub(super) slow: Vec<SlowJob>,
 }
 
 /// The handler panicked and must be detached.
@@ -91,6 +93,9 @@ impl Verdicts {
         if self.took_ns > 0 {
             let took_ns = mem::take(&mut self.took_ns);
             broker.record_handler_time(consumer, took_ns, self.entries_per_turn);
+            while let Some(job) = self.slow.pop() {
+                settle(broker, consumer, &Settlement::NoteSlow(Box::new(job)), now);
+            }
         }
         for &(first, entries) in &self.acked {
             match entries {

@@ -11,6 +11,8 @@ use pelton_ordered::CompactSort;
 pub use stalls::StallTraces;
 pub(crate) use stalls::{StallAlarm, StallWriter};
 
+use crate::names::short;
+use crate::partition;
 use crate::port::{Control, NoReply, ShardHandle};
 use crate::stats::{Activity, RECENT_SPANS, SLOW_SPANS, Span};
 
@@ -68,11 +70,34 @@ impl Trace {
         &self.shards
     }
 
-    /// Returns the slowest messages of the last ten minutes, longest first. Each shard keeps 16 for each
-    /// [cause](SlowMessage::cause) and minute.
+    /// Returns the slowest messages of the last ten minutes, longest first. Each shard keeps five for each
+    /// subscription, [cause](SlowMessage::cause) and minute, and at most 1,000 for each minute.
     #[must_use]
     pub fn slow_messages(&self) -> &[SlowMessage] {
         &self.slow_messages
+    }
+
+    /// Keeps only the slow messages of a topic, or of its partitions. The spans stay, because they
+    /// belong to whole shards.
+    #[must_use]
+    pub fn of_topic(self, topic: &str) -> Trace {
+        let is_it = |name: &str| short(name) == short(topic);
+        self.of_topics(|name| is_it(name) || partition::parse(name).is_some_and(|it| is_it(it.0)))
+    }
+
+    /// Keeps only the slow messages of the topics whose names `is_kept` accepts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_topics(mut self, is_kept: impl Fn(&str) -> bool) -> Trace {
+        self.slow_messages.retain(|it| is_kept(&it.topic));
+        self
+    }
+
+    /// Keeps only the slow messages of the subscriptions that have this name.
+    #[must_use]
+    pub fn of_subscription(mut self, name: &str) -> Trace {
+        self.slow_messages.retain(|it| &*it.subscription == name);
+        self
     }
 
     /// Renders the trace in the Trace Event Format, which Perfetto and `chrome://tracing` open.

@@ -129,6 +129,8 @@ pub struct Subscribe {
     /// Whether the subscription skips what compaction has removed, when its first consumer attaches
     /// and after each seek. Must match the attached consumers.
     pub read_compacted: bool,
+    /// Whether the subscription keeps latency histograms of its own from now on. That is not stored.
+    pub has_histograms: bool,
     /// The properties of a new subscription. An existing one keeps its own.
     pub properties: SubscriptionProperties,
     /// The options that were set although they have no effect, each of which gets a warning.
@@ -170,6 +172,7 @@ impl Subscribe {
             keep_newest: None,
             is_embedded: false,
             read_compacted: false,
+            has_histograms: false,
             properties: SubscriptionProperties::new(),
             ignored: Vec::new(),
             pool: None,

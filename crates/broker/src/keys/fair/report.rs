@@ -53,6 +53,16 @@ impl KeyQueues {
         self.rates.as_ref().map_or(0, |it| it.throttled_keys())
     }
 
+    pub(crate) fn has_rate(&self) -> bool {
+        self.rates.is_some()
+    }
+
+    /// Returns whether the key of a waiting job waits for a token.
+    pub(crate) fn is_throttled(&self, hash: u32) -> bool {
+        let key = self.keys.for_known_job(hash);
+        key.is_some_and(|it| self.throttled_until_ns(it).is_some())
+    }
+
     /// Returns the keys without a job whose rate is remembered. One with two limits can count twice.
     pub(crate) fn resting_keys(&self) -> u64 {
         self.rates.as_ref().map_or(0, |it| it.resting().buckets())

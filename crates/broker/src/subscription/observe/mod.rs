@@ -2,7 +2,9 @@
 
 pub(super) mod explain;
 mod keys;
+mod latency;
 pub(super) mod running;
+pub(super) mod slow;
 pub(super) mod stages;
 pub(super) mod stats;
 pub(super) mod waits;

@@ -6,7 +6,7 @@ use pelton_storage::TopicSlot;
 use crate::api::{NS_PER_MS, PoolWorkers, Reason, SubscriptionTotals, Why};
 use crate::context::Ctx;
 use crate::ids::Port;
-use crate::sampling::Sample;
+use crate::sampling::{Origin, Sample};
 use crate::subscription::Subscription;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
@@ -15,6 +15,8 @@ use crate::subscription::redelivery::Redeliveries;
 
 /// A look follows the jobs that have run for this long.
 const LONG_JOB_NS: u64 = 10_000_000;
+/// A look passes over this many entries that wait for a time, to find the oldest that is held.
+const PASSED_ENTRIES_MAX: u64 = 1 << 16;
 /// The entries with a delivery time that the search for the oldest due one examines.
 const TIMED_ENTRIES_MAX: usize = 1_024;
 
@@ -119,6 +121,21 @@ impl<'a> Jobs<'a> {
 }
 
 impl Cursor {
+    /// Returns the oldest unacked entry, or else the oldest held one if that waits for a time.
+    fn oldest_not_waiting(&self) -> u64 {
+        let (window, floor) = (self.window(), self.window().floor());
+        let waits = matches!(
+            self.state(floor),
+            State::DeliveryDelay | State::RedeliveryDelay
+        );
+        let held = || {
+            window.find(floor..floor + PASSED_ENTRIES_MAX, |it| {
+                matches!(it, State::Held(_))
+            })
+        };
+        waits.then(held).flatten().unwrap_or(floor)
+    }
+
     /// Returns the Unix millisecond since which the oldest unacked entry has been due, or the
     /// present. `next_due_ms` is the earliest time in the index of delayed entries.
     fn oldest_due_ms(
@@ -155,10 +172,14 @@ impl Cursor {
 
 impl Subscription {
     /// Looks for slow entries that sampling may have missed, and follows them for the flight
-    /// recorder. These are the long jobs of pools, and the oldest unacked entry if the last look
-    /// has seen it too.
+    /// recorder. These are the long jobs of pools, and the oldest unacked entry if two looks
+    /// see it.
     pub(crate) fn look_for_slow_entries(&mut self, cx: &mut Ctx) {
-        let (floor, now_ns) = (self.floor(), cx.now.mono_ns);
+        let floor = match self.pools.is_empty() && self.backpressure.unacked() > 0 {
+            true => self.cursor.oldest_not_waiting(),
+            false => self.floor(),
+        };
+        let now_ns = cx.now.mono_ns;
         let jobs = Jobs::new(&self.cursor, &self.pools);
         // The time since the last look belongs to a job only if the entry was running then too.
         let is_taken =
@@ -179,16 +200,34 @@ impl Subscription {
             sample.is_job = true;
             sample
         };
-        let (pools, mut found) = (&self.pools, Vec::new());
+        let (pools, mut found, mut has_start) = (&self.pools, Vec::new(), false);
         for (port, workers, _) in pools.each() {
             workers.for_each_job(&mut |ordinal, started_ns| {
+                has_start |= ordinal == floor;
                 if started_ns + LONG_JOB_NS <= now_ns && jobs.is_running(port, ordinal) {
                     found.push(job(ordinal, port, started_ns));
                 }
             });
         }
+        let mut needs_look = before.is_none();
         match (before, self.cursor.state(floor)) {
-            (Some((_, seen_ns)), State::Held(port)) if is_taken => {
+            (_, State::Held(port)) if !cx.consumers[port].is_pool() => {
+                if !self.samples.confirm_oldest(floor) {
+                    let (account, mut sample) =
+                        (cx.consumers[port].account(), job(floor, port, now_ns));
+                    // A handler is not running now, so its entry waits for something else.
+                    (sample.origin, sample.is_job) = (Origin::Glimpsed, !account.is_handler());
+                    // The entry may still be in the window of a handle, which then tells when it leaves.
+                    if account.accepts_leases() {
+                        sample.stopwatch = account.watch_receive(floor, now_ns);
+                        sample.is_job = sample.stopwatch.is_some();
+                    }
+                    found.push(sample);
+                    needs_look = true;
+                }
+            }
+            // Its worker has passed it on and received another.
+            (Some((_, seen_ns)), State::Held(port)) if is_taken && !has_start => {
                 found.push(job(floor, port, seen_ns));
             }
             // A lessee takes entries without notice, and a timed entry may not be due.
@@ -200,7 +239,7 @@ impl Subscription {
             _ => {}
         }
         // Workers claim without notice. For other consumers, the next pass or ack plans a look.
-        if before.is_none() || (!pools.is_empty() && self.backpressure.unacked() > 0) {
+        if needs_look || (!pools.is_empty() && self.backpressure.unacked() > 0) {
             self.samples.plan_look(self.info.id, cx);
         }
         self.samples.oldest = Some((oldest, now_ns));
@@ -230,6 +269,7 @@ impl Subscription {
                 .selector
                 .keyed_pool()
                 .map(|it| it.stats(cx.now.mono_ns)),
+            latency: self.samples.histograms().cloned(),
         }
     }
 }

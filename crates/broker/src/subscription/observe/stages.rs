@@ -7,14 +7,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::Picker;
-use pelton_metrics::{Stage, StageTimes};
-use pelton_storage::TopicSlot;
+use pelton_metrics::Stage;
+use pelton_storage::{Durability, TopicSlot};
 
-use crate::api::{Effect, NS_PER_MS, Now, SlowMessage};
+use super::latency::{OwnLatency, spread};
+use super::slow::Attempt;
+use crate::api::{Effect, NS_PER_MS, Now, SubscriptionLatency};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
+use crate::keys::KeyQueues;
 use crate::sampling::{
-    LONG_LIST, LOOK_INTERVAL_NS, ListPermit, Phase, QueueClock, SHORT_LIST, Sample, Slowest,
+    LONG_LIST, LOOK_INTERVAL_NS, ListPermit, Origin, Phase, QueueClock, SHORT_LIST, Sample,
 };
 use crate::scheduler::Timer;
 use crate::subscription::cursor::Cursor;
@@ -25,7 +28,7 @@ use crate::subscription::{SubInfo, Subscription};
 /// The entries that looks can have found at a time.
 const FOUND_MAX: usize = 256;
 /// See [`Samples::limit_work`].
-const DEBT_MAX: u64 = 4_096;
+const DEBT_MAX: u32 = 4_096;
 
 /// An entry that the shard has picked.
 #[derive(Clone, Copy, Debug)]
@@ -47,16 +50,17 @@ pub(crate) struct Samples {
     list: Vec<Sample>,
     /// Its own list, while it uses a long one.
     borrowed: Option<(Vec<Sample>, ListPermit)>,
-    /// The slow entries that looks have found. They have no weight.
+    /// The slow entries that looks have found, until their attempts end. They have no weight.
     found: Vec<Sample>,
-    /// Whether either list may have a sample.
+    own: Option<Box<OwnLatency>>,
+    /// Whether either list may have a sample, or it picks its own.
     is_active: bool,
     clock: QueueClock,
     /// No sample before this ordinal is [`Phase::New`].
     new_from: u64,
     /// [`Samples::add_untaken`] has covered the entries before this ordinal.
     untaken_end: u64,
-    debt: u64,
+    debt: u32,
     /// The acked messages at the last update.
     acked: u64,
     next_look_ns: u64,
@@ -68,6 +72,19 @@ impl Samples {
     /// Returns whether a sample ends when the shard sees its ack, which must then not be quiet.
     pub(crate) fn awaits_ack(&self) -> bool {
         (self.list.iter()).any(|it| matches!(it.phase(), Phase::Held(_)) && it.stopwatch.is_none())
+    }
+
+    /// Gives the subscription histograms of its own, unless it has them or no acks to time.
+    pub(crate) fn add_histograms(&mut self, info: &SubInfo, cx: &Ctx) {
+        if self.own.is_none() && info.topic.durability != Durability::NonPersistent {
+            // The shard has picked among the entries so far.
+            self.own = Some(Box::new(OwnLatency::new(cx.log.end(info.topic.slot))));
+            self.is_active = true;
+        }
+    }
+
+    pub(crate) fn histograms(&self) -> Option<&Arc<SubscriptionLatency>> {
+        self.own.as_deref().map(OwnLatency::histograms)
     }
 
     pub(crate) fn remove(&mut self, ordinals: &Range<u64>) {
@@ -120,8 +137,11 @@ impl Samples {
         self.list.insert(self.index_of(sample.ordinal), sample);
     }
 
-    /// Starts tracking a new entry.
+    /// Starts tracking a new entry, unless the subscription picks its own.
     pub(crate) fn start(&mut self, id: SubId, picked: Picked, cx: &mut Ctx) {
+        if self.own.is_some() {
+            return;
+        }
         let mut sample = Sample::new(picked.ordinal, picked.weight, picked.arrived_ns);
         sample.spend(Stage::Durable, picked.sync_wait_ns);
         match picked.appended_ns {
@@ -160,7 +180,7 @@ impl Samples {
             sample.take(port, timing.taken_ns);
             if stopwatch.acked_ns().is_some() {
                 sample.stopwatch = Some(stopwatch);
-                report(&mut sample, &self.clock, info, cx);
+                report(&mut sample, &self.clock, &mut self.own, info, cx);
             } else {
                 sample.stopwatch = stopwatch.may_be_kept().then_some(stopwatch);
                 self.insert(sample, cx);
@@ -171,27 +191,79 @@ impl Samples {
     /// Samples the entries that read leases have left untaken. Their consumers would
     /// have done that, and they are the ones that wait longest.
     pub(crate) fn add_untaken(&mut self, cursor: &Cursor, slot: TopicSlot, cx: &mut Ctx) {
-        let (first, end) = (cursor.first_unread(), cx.log.ready_end(slot));
-        let entries = end.saturating_sub(first);
-        let strata = entries.isqrt().min(LONG_LIST as u64);
-        for index in 0..strata {
-            let [from, to] = [index, index + 1].map(|it| first + entries * it / strata);
-            let ordinal = from + cx.sampler.picker.below(to - from);
+        let (end, mut picks) = (
+            cx.log.ready_end(slot),
+            std::mem::take(&mut cx.sampler.picks),
+        );
+        picks.extend(spread(cursor.first_unread()..end, &mut cx.sampler.picker));
+        for (ordinal, entries) in picks.drain(..) {
             if cursor.state(ordinal) == State::Unread
                 && let Some(meta) = cx.log.meta(slot, ordinal).filter(|it| it.appended_ns > 0)
             {
-                let weight = meta.messages.saturating_mul((to - from) as u32);
+                let weight = meta.messages.saturating_mul(entries);
                 let mut sample = Sample::new(ordinal, weight, meta.arrived_ns);
                 sample.enter(Stage::PermitWait, meta.appended_ns);
                 self.insert(sample, cx);
             }
         }
+        cx.sampler.picks = picks;
         self.untaken_end = end;
+    }
+
+    /// Samples the entries that have become ready, for a subscription with histograms of its own. The
+    /// pass that their commit or append has scheduled has just ended, so their next stage begins now.
+    #[cold]
+    fn pick_own(&mut self, entries: &Entries<'_>, cx: &mut Ctx) {
+        let (topic, mut picks) = (&entries.info.topic, std::mem::take(&mut cx.sampler.picks));
+        let first = self.untaken_end.max(entries.cursor.window().floor());
+        if let Some(own) = self.own.as_mut().filter(|_| !entries.is_leased) {
+            own.pick(first..entries.ready_end, topic.slot, &mut picks, cx);
+        }
+        for (ordinal, weight) in picks.drain(..) {
+            let Some(meta) = cx
+                .log
+                .meta(topic.slot, ordinal)
+                .filter(|it| it.appended_ns > 0)
+            else {
+                continue;
+            };
+            let mut sample = Sample::new(ordinal, weight, meta.arrived_ns);
+            if topic.durability == Durability::Synced {
+                let queued_ns = meta.appended_ns.saturating_sub(meta.arrived_ns);
+                let slept_ns = cx.sampler.sync_wait_since(meta.arrived_ns);
+                sample.spend(Stage::Durable, slept_ns.min(queued_ns));
+            }
+            let stage = match topic.durability.is_stored() {
+                true => Stage::Durable,
+                false => Stage::Planned,
+            };
+            sample.enter(stage, meta.appended_ns);
+            if let Some(hints) = cx
+                .log
+                .hints(topic.slot, ordinal)
+                .filter(|it| it.deliver_at_ms > 0)
+            {
+                sample.set_due(mono_ns_at(hints.deliver_at_ms, cx.now));
+            }
+            self.insert(sample, cx);
+        }
+        cx.sampler.picks = picks;
+    }
+
+    /// Records that a look has found a consumer's oldest entry again. Returns `false` if it is not followed.
+    pub(super) fn confirm_oldest(&mut self, ordinal: u64) -> bool {
+        let mut all = self.found.iter_mut();
+        let sample = all.find(|it| it.ordinal == ordinal && it.is_oldest());
+        sample.map(|it| it.origin = Origin::Seen).is_some()
     }
 
     /// Follows an entry that a look has found, unless an earlier one has.
     pub(super) fn add_found(&mut self, sample: Sample) {
-        let is_new = self.found.iter().all(|it| it.ordinal != sample.ordinal);
+        let identity = |it: &Sample| (it.ordinal, it.is_oldest());
+        let is_new = self
+            .found
+            .iter()
+            .all(|it| identity(it) != identity(&sample));
         if is_new && self.found.len() < FOUND_MAX {
             self.found.push(sample);
             self.is_active = true;
@@ -246,18 +318,25 @@ impl Samples {
         if all == 0 {
             return 0;
         }
-        let has_ended = |it: &mut Sample| !entries.update(it, &self.clock, cx);
+        let has_ended = |it: &mut Sample| !entries.update(it, &self.clock, &mut self.own, cx);
         all - self.list.extract_if(indexes, has_ended).count()
     }
 
     fn advance(&mut self, mut entries: Entries<'_>, waiting: Stage, acked: u64, cx: &mut Ctx) {
         let elapsed_us = cx.now.us_since(self.clock.now_ns());
         self.clock.advance(waiting, cx.now.mono_ns);
-        if !self.found.is_empty() {
-            (self.found).retain_mut(|it| entries.update(it, &self.clock, cx));
+        if cx.sampler.slowest.is_some() {
+            self.end_attempts(&entries, cx);
+            (self.found).retain_mut(|it| entries.update(it, &self.clock, &mut self.own, cx));
         }
-        // Entries after the window are unread, and can only have become durable.
-        let in_window = self.index_of(entries.cursor.window().end());
+        if self.own.is_some() {
+            self.pick_own(&entries, cx);
+        }
+        // Entries after the window are unread. They can only have become durable, unless keys have a rate.
+        let in_window = match entries.rated_keys {
+            Some(_) => self.list.len(),
+            None => self.index_of(entries.cursor.window().end()),
+        };
         let in_window = self.update(0..in_window, &mut entries, cx);
         if in_window < self.list.len() && self.new_from < entries.ready_end {
             let ready =
@@ -268,11 +347,29 @@ impl Samples {
         let acked = acked.saturating_sub(std::mem::replace(&mut self.acked, acked));
         self.limit_work(in_window, elapsed_us + acked, &mut cx.sampler.picker);
         if self.list.is_empty() {
-            self.is_active = !self.found.is_empty();
+            self.is_active = !self.found.is_empty() || self.own.is_some();
             if let Some((own, permit)) = self.borrowed.take() {
                 (cx.sampler).return_list(std::mem::replace(&mut self.list, own), permit);
             }
         }
+    }
+
+    /// Passes the attempts that have ended without an ack to the flight recorder. Their retries may
+    /// wait for hours, so the entries that looks have found are not followed further.
+    fn end_attempts(&mut self, entries: &Entries<'_>, cx: &mut Ctx) {
+        let mut end = |sample: &mut Sample, stages: &[Stage]| {
+            let Some(has_failed) = entries.has_returned(sample) else {
+                return false;
+            };
+            let attempt = Attempt::ending(sample, has_failed);
+            sample.change_phase(Phase::BackingOff, &self.clock);
+            attempt.keep(sample, stages, self.clock.now_ns(), entries.info, cx);
+            true
+        };
+        for sample in (self.list.iter_mut()).filter(|it| matches!(it.phase(), Phase::Held(_))) {
+            end(sample, &[Stage::Acked]);
+        }
+        self.found.retain_mut(|it| !end(it, &Stage::ALL));
     }
 
     /// Every update visits the samples of entries that stay unacked, which would slow down a fast stream
@@ -280,7 +377,7 @@ impl Samples {
     /// microsecond and each acked message.
     fn limit_work(&mut self, visited: usize, credit: u64, picker: &mut Picker) {
         let excess = visited.saturating_sub(SHORT_LIST) as u64;
-        self.debt = (self.debt + excess).saturating_sub(credit);
+        self.debt = (u64::from(self.debt) + excess).saturating_sub(credit) as u32;
         if self.debt > DEBT_MAX {
             self.debt = DEBT_MAX;
             self.merge_before(visited, picker);
@@ -300,27 +397,61 @@ struct Entries<'a> {
     info: &'a SubInfo,
     cursor: &'a Cursor,
     history: &'a Redeliveries,
+    /// The keys of a keyed pool, if they have a rate.
+    rated_keys: Option<&'a KeyQueues>,
     ready_end: u64,
+    is_leased: bool,
     /// The last consumer that had no stopwatch to spare.
     refused: Option<Port>,
 }
 
 impl Entries<'_> {
+    /// Returns `Some` if an entry has been taken back since its sample was updated, or waits for a time.
+    /// The value is whether that has cost it an attempt.
+    fn has_returned(&self, sample: &Sample) -> Option<bool> {
+        let has_failed = || self.history.used_attempts(sample.ordinal) >= sample.attempt;
+        match (sample.phase(), self.cursor.state(sample.ordinal)) {
+            // A retry without a delay can be delivered before the next update.
+            (Phase::Held(old), State::Held(new)) if old == new => has_failed().then_some(true),
+            (Phase::Held(_), State::Held(_) | State::Unread | State::Replay)
+            | (_, State::DeliveryDelay | State::RedeliveryDelay) => Some(has_failed()),
+            _ => None,
+        }
+    }
+
+    #[cold]
+    fn phase_of_keyed(&self, keys: &KeyQueues, ordinal: u64, cx: &Ctx) -> Phase {
+        let hash = cx.log.key_hash(self.info.topic.slot, ordinal);
+        match hash.is_some_and(|it| keys.is_throttled(it)) {
+            true => Phase::Throttled,
+            false => Phase::Queued,
+        }
+    }
+
     /// Moves a sample to the phase of its entry. Returns `false` if it has ended.
     #[inline]
-    fn update(&mut self, sample: &mut Sample, clock: &QueueClock, cx: &mut Ctx) -> bool {
+    fn update(
+        &mut self,
+        sample: &mut Sample,
+        clock: &QueueClock,
+        own: &mut Option<Box<OwnLatency>>,
+        cx: &mut Ctx,
+    ) -> bool {
         let phase = match self.cursor.state(sample.ordinal) {
             State::Held(port) => Phase::Held(port),
             State::Committing => return true,
             State::Unread if sample.ordinal >= self.ready_end => return true,
-            State::Unread | State::Replay => Phase::Queued,
+            State::Unread | State::Replay => match self.rated_keys {
+                Some(keys) => self.phase_of_keyed(keys, sample.ordinal, cx),
+                None => Phase::Queued,
+            },
             State::DeliveryDelay => Phase::Delayed,
             State::RedeliveryDelay => Phase::BackingOff,
             state @ (State::Acked | State::DeadLettering | State::Damaged) => {
                 if matches!(sample.phase(), Phase::Held(_)) {
                     // The histograms cover only the entries that were acked after a delivery.
                     sample.weight *= u32::from(state == State::Acked);
-                    report(sample, clock, self.info, cx);
+                    report(sample, clock, own, self.info, cx);
                 }
                 return false;
             }
@@ -363,41 +494,23 @@ impl Entries<'_> {
 
 /// Passes a sample that has ended to the histograms and to the flight recorder.
 #[inline(never)]
-fn report(sample: &mut Sample, clock: &QueueClock, info: &SubInfo, cx: &mut Ctx) {
-    let (ended_ns, spent_ns) = sample.finish(clock);
-    if let samples @ 1.. = sample.weight {
-        cx.effects.push_back(Effect::Stages { spent_ns, samples });
-    }
-    if cx.sampler.slowest.is_some() {
-        keep_if_slow(sample, (ended_ns, &spent_ns), info, cx);
-    }
-}
-
-#[inline(never)]
-fn keep_if_slow(
-    sample: &Sample,
-    (ended_ns, spent_ns): (u64, &StageTimes),
+fn report(
+    sample: &mut Sample,
+    clock: &QueueClock,
+    own: &mut Option<Box<OwnLatency>>,
     info: &SubInfo,
     cx: &mut Ctx,
 ) {
-    for (stage, &took_ns) in Stage::ALL.into_iter().zip(spent_ns) {
-        if took_ns >= Slowest::SLOW_NS
-            && let Some(slowest) = &mut cx.sampler.slowest
-            && let Some(position) = cx.log.position(info.topic.slot, sample.ordinal)
-        {
-            let message = SlowMessage {
-                topic: Arc::clone(&info.topic.name),
-                subscription: Arc::clone(&info.name),
-                position,
-                attempt: sample.attempt,
-                stage,
-                took_ns,
-                is_job: sample.is_job && stage == Stage::Acked,
-                stages_ns: *spent_ns,
-                ended_ns,
-            };
-            slowest.add(message, cx.now.mono_ns);
+    let attempt = (cx.sampler.slowest.is_some()).then(|| Attempt::ending(sample, true));
+    let (ended_ns, spent_ns) = sample.finish(clock);
+    if let samples @ 1.. = sample.weight {
+        cx.effects.push_back(Effect::Stages { spent_ns, samples });
+        if let Some(own) = own {
+            own.record(&spent_ns, samples);
         }
+    }
+    if let Some(attempt) = attempt {
+        attempt.keep(sample, &Stage::ALL, ended_ns, info, cx);
     }
 }
 
@@ -416,18 +529,20 @@ impl Subscription {
             info: &self.info,
             cursor: &self.cursor,
             history: &self.per_entry.history,
+            rated_keys: (self.selector.keyed_pool().map(|it| &it.queues))
+                .filter(|it| it.has_rate()),
             ready_end: cx.log.ready_end(self.slot()),
+            is_leased: self.is_leased(),
             refused: None,
         };
         let waiting = self.waiting_stage();
         (self.samples).advance(entries, waiting, self.stats.acked(), cx);
     }
 
-    /// Returns the stage of entries that are durable and due but not yet delivered.
+    /// Returns the stage of entries that are durable and due but not yet delivered, unless their own key
+    /// is throttled.
     fn waiting_stage(&self) -> Stage {
-        let keys = self.selector.keyed_pool().map(|it| &it.queues);
-        let are_keys_throttled = keys.is_some_and(|it| it.throttled_keys() > 0 && !it.has_turns());
-        if self.rate.waits_for_tokens() || are_keys_throttled {
+        if self.rate.waits_for_tokens() {
             Stage::LimiterWait
         } else if self.is_scheduled() {
             Stage::Planned

@@ -10,7 +10,8 @@ use crate::Position;
 use crate::Warning;
 use crate::port::{
     AckCoalescer, AckSender, Attachment, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
-    Delay, DeliveryId, DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
+    Delay, DeliveryId, DeliveryOp, EntryBuf, Granter, JobEnd, Lender, SLOW_NS, Settlement, SlowJob,
+    TopicId,
 };
 use crate::shards::Shards;
 
@@ -174,9 +175,9 @@ impl Acker {
             return self.ack_positions(count, &position);
         }
         let shard = move || self.shards.at(self.signal.home());
-        self.counter
-            .timings()
-            .on_ack(first, count, move || shard().now_ns());
+        if self.counter.timings().may_time(first, count) {
+            self.time_ack(first, count);
+        }
         match self.counter.add(first, count) {
             Counted::Quiet => {}
             // If the topic has just moved, this may reach its old shard, which passes the
@@ -186,6 +187,37 @@ impl Acker {
                 shard().acked(self.id.slot)
             }
             Counted::Refused => self.ack_positions(count, &position),
+        }
+    }
+
+    /// Stops the stopwatches of entries that are about to be acked, and ends their job.
+    #[cold]
+    #[inline(never)]
+    fn time_ack(&self, first: u64, count: u32) {
+        let timings = self.counter.timings();
+        let read_ns = timings.stop(first, count, || self.now_ns());
+        if let Some(timer) = timings.job_timer() {
+            self.end_job(|it| it.wrapping_sub(first) < count.into(), JobEnd::Settled);
+            // Receives that are not timed never read the clock, so a sample has to resume the timer.
+            if read_ns.is_some_and(|it| timer.resume(it)) {
+                self.counter.notices().raise_attention();
+            }
+        }
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.shards.at(self.signal.home()).now_ns()
+    }
+
+    /// Ends the job that is being timed if `is_it` accepts its ordinal, and tells the shard if it was slow.
+    #[inline]
+    pub(in crate::consumer) fn end_job(&self, is_it: impl FnOnce(u64) -> bool, end: JobEnd) {
+        if let Some(job) = self.counter.timings().end_job(is_it)
+            && let ended_ns = self.now_ns()
+            && ended_ns.saturating_sub(job.started_ns) >= SLOW_NS
+        {
+            let slow = Box::new(SlowJob { job, ended_ns, end });
+            self.push(Data::new(self.id, Settlement::NoteSlow(slow)));
         }
     }
 
@@ -222,6 +254,9 @@ impl Acker {
     }
 
     pub(in crate::consumer) fn apply(&self, delivery: DeliveryId, op: DeliveryOp) {
+        if !matches!(op, DeliveryOp::Extend(_)) {
+            self.end_job(|it| it == delivery.ordinal, JobEnd::Settled);
+        }
         self.push(Data::new(self.id, delivery.with(op)));
     }
 
@@ -260,6 +295,7 @@ impl Acker {
         if delay.is_some_and(|it| it > Delay(0)) {
             self.apply(delivery, DeliveryOp::IgnoredDelay);
         }
+        self.end_job(|it| it == delivery.ordinal, JobEnd::Settled);
         self.apply_again_if_moved(delivery, DeliveryOp::NackForRewind);
         // A rewind redelivers every unacked entry. If the application holds no other, rewind now.
         // Otherwise put it off until the next receive, so that the entries it acks before then are

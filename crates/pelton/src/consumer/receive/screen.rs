@@ -1,13 +1,16 @@
 //! The slow path of a receive, which examines each prefetched entry before the application gets it.
 //!
 //! It skips the entries that the shard has taken back, dropped or cancelled since their dispatch. It also
-//! reports missed messages, starts ack timeouts, copies entries while memory is short, and holds
-//! back all entries after a stop. A receive comes here only while the attention flag of the
-//! consumer's notices is set, so none of this costs other consumers anything.
+//! reports missed messages, starts ack timeouts, times jobs for the flight recorder, copies entries
+//! while memory is short, and holds back all entries after a stop. A receive comes here only while the
+//! attention flag of the consumer's notices is set, so none of this costs other consumers anything.
 
 use crate::Durability;
+use crate::consumer::deliveries::held::Held;
 use crate::consumer::{Consumer, Delivery, Next};
-use crate::port::{Data, DeliveryOp, Popped, Removals, Run, Settlement};
+use crate::port::{
+    Data, DeliveryOp, JobEnd, JobTimer, Popped, Removals, Run, RunningJob, Settlement,
+};
 
 /// Dropped entries are spared for at most this long after the first of them. A program that takes one entry
 /// with each poll would otherwise work through a whole window of values that get older and older.
@@ -96,10 +99,15 @@ impl Consumer {
     #[cold]
     #[inline(never)]
     pub(super) fn next_screened(&mut self) -> Option<Next> {
+        let timer = self.handle.granter().timings().job_timer();
+        if timer.is_some() {
+            self.acker.end_job(|_| true, JobEnd::NextReceive);
+        }
         // Clear the flag before reading the notices. One that is posted meanwhile is then either
         // seen below, or sets the flag again. A consumer with an ack timeout never clears it,
-        // because each of its receives has to start a timer in `take_screened`.
-        let clears_flag = !self.acker.has_timeout();
+        // because each of its receives has to start a timer in `take_screened`. The same holds
+        // while it times its jobs.
+        let clears_flag = !self.acker.has_timeout() && !timer.is_some_and(JobTimer::is_armed);
         if clears_flag {
             self.handle.notices().clear_attention();
         }
@@ -154,13 +162,15 @@ impl Consumer {
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
         // missed messages are yet to be reported, an exemption is being counted down, entries are
-        // to be copied, or a cancelled entry may be queued.
+        // to be copied, a cancelled entry may be queued, or jobs are timed.
         let (screen, notices) = (&mut self.screen, self.handle.notices());
+        let timer = self.handle.granter().timings().job_timer();
         let is_needed = awaits_rewind
             || self.handle.granter().is_next_stale()
             || notices.awaits_demand()
             || screen.unreported > 0
             || screen.spared > 0
+            || (!notices.needs_attention() && timer.is_some_and(JobTimer::is_armed))
             || notices.wants_copy(self.handle.granter().received_total())
             || (screen.removals()).has_cancelled_from(self.handle.granter().received_total());
         if is_needed {
@@ -292,7 +302,33 @@ impl Consumer {
             self.acker
                 .apply_again_if_moved(held.id(), DeliveryOp::Start);
         }
+        if let Some(timer) = self.handle.granter().timings().job_timer() {
+            self.begin_job(&held, timer);
+        }
         Some(Delivery::new(held, part))
+    }
+
+    /// Starts to time an entry that the application is about to get, if the timer's budget allows that.
+    fn begin_job(&self, held: &Held, timer: &JobTimer) {
+        let (timings, started_ns) = (
+            self.handle.granter().timings(),
+            self.handle.shard().now_ns(),
+        );
+        // A converted entry comes here without `next_screened`.
+        self.acker.end_job(|_| true, JobEnd::NextReceive);
+        timings.on_claim(held.ordinal, || started_ns);
+        if timer.resume(started_ns) {
+            self.handle.notices().raise_attention();
+        }
+        if timer.is_armed() && timer.admits_receive(started_ns) {
+            let position = held.position();
+            timings.begin_job(RunningJob {
+                ordinal: held.ordinal,
+                position: [position.ledger, position.entry],
+                redeliveries: held.redeliveries,
+                started_ns,
+            });
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use super::outbox::{Committed, Outbox};
 use crate::consumer::{Consumer, Delivery};
 use crate::error::{AckError, Failure, ForwardError, StageError};
 use crate::message::Message;
+use crate::port::JobEnd;
 use crate::producer::Forwarder;
 use crate::wait::Waiter;
 
@@ -179,6 +180,8 @@ impl Stage {
             return Some(Err(self.consumer.closed().into()));
         }
         if self.outbox.advance(waker, Delivery::ack).is_blocked {
+            // The wait for a destination is not part of the last entry's job.
+            self.consumer.acker.end_job(|_| true, JobEnd::NextReceive);
             return self.end_while_blocked(waker).map(Err);
         }
         let again = (self.again.take())

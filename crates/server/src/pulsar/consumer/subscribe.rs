@@ -144,6 +144,7 @@ impl Opening {
             keep_newest: None,
             pool: None,
             is_embedded: false,
+            has_histograms: false,
             ignored: Vec::new(),
             topic,
             subscription: self.claim.name().to_owned(),

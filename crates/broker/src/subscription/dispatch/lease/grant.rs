@@ -240,6 +240,8 @@ impl Subscription {
             self.cursor.set_state(ordinal, State::Unread);
         }
         self.cursor.read_to(first);
+        // The leases can replace the pass that follows a nack, which would have ended that attempt.
+        self.update_samples(cx);
         // The consumers take the samples of these entries.
         self.samples.remove_unread(&self.cursor);
         self.stats.enter_wait(Wait::CaughtUp, cx.now.mono_ns);

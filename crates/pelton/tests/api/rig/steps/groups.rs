@@ -109,6 +109,9 @@ impl Run<'_, '_> {
             if plan.has_manual_permits {
                 builder = builder.manual_permits();
             }
+            if name % 4 == 0 {
+                builder = builder.latency_histograms();
+            }
             builder
                 .kind(plan.kind)
                 .name(name.to_string())

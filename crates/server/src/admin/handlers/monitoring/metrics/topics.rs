@@ -11,8 +11,8 @@ use pelton_control::report::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES};
 use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{
-    CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, JOB_FAMILIES, SUBSCRIPTION_COUNTERS,
-    SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers, jobs,
+    CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, JOB_FAMILIES, LATENCY_FAMILIES,
+    SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers, jobs, latencies,
 };
 
 use super::{Label, storage};
@@ -240,6 +240,12 @@ impl Writer<'_> {
         for (name, kind, help, get) in JOB_FAMILIES {
             self.per_topic((name, kind, help), |page, labels, topic| {
                 jobs(page, labels, topic.subscription_totals(), get);
+            })
+            .await?;
+        }
+        for (name, help, get) in LATENCY_FAMILIES {
+            self.per_topic((name, Kind::Histogram, help), |page, labels, topic| {
+                latencies(page, labels, topic.subscription_totals(), get);
             })
             .await?;
         }

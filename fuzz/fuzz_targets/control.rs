@@ -38,7 +38,10 @@ fn valid(kind: u8) -> Option<Vec<u8>> {
             subscription: Some(name),
             count: u32::MAX,
         },
-        6 => Request::Trace,
+        6 => Request::Trace {
+            topic: Some(topic),
+            subscription: Some(name),
+        },
         7 => Request::Backup { path: name },
         8 => Request::ReturnDeadLetters {
             topic,

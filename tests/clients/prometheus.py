@@ -197,6 +197,9 @@ def check_dashboard(traffic, prometheus, job):
             query, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]).groups()
             traffic.until(f"variable {label}", prometheus.labels, query, label)
     queries = {it["title"]: [target["expr"] for target in it["targets"]] for it in dashboard["panels"]}
+    if job != "embedded":
+        # Only a consumer of the library can ask for these histograms.
+        del queries["Latency by subscription, p50"], queries["Latency by subscription, p99"]
     for title, own in queries.items():
         for query in own:
             traffic.until(f"panel {title}", prometheus.query, query)

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts a consumer that takes `time` for each message.
 fn consume(topic: &Topic, name: &str, time: Duration) -> Result<()> {
-    let mut consumer = topic.subscribe(name).open()?;
+    let mut consumer = topic.subscribe(name).latency_histograms().open()?;
     thread::spawn(move || {
         while let Ok(message) = consumer.recv_message() {
             thread::sleep(time);

@@ -95,12 +95,10 @@ impl<'a> Answers<'a> {
                     peek::backlogs(target, &topic, subscription.as_deref(), entry, count).await?,
                 )
             }
-            Request::Trace => match Trace::take(target.shards()).await.map_err(stopped)? {
-                Some(trace) => Ok(trace.to_json()),
-                None => Err(
-                    "the flight recorder is off; turn it on with Builder::flight_recorder".into(),
-                ),
-            },
+            Request::Trace {
+                topic,
+                subscription,
+            } => Ok(self.trace(topic, subscription).await?.to_json()),
             Request::Backup { path } => to_json(Backup::from(target.backup(path.into()).await?)),
             Request::ReturnDeadLetters {
                 topic,
@@ -184,7 +182,36 @@ impl<'a> Answers<'a> {
                 .record_shard(self.timer.now_ns(), &totals.stats);
             shards.push(totals.stats);
         }
+        let all = topics
+            .iter()
+            .map(|(name, (_, (_, it)))| (&**name, &*it.subscriptions));
+        (self.collector.borrow_mut()).record_latencies(self.timer.now_ns(), all);
         Ok((shards, topics))
+    }
+
+    async fn trace(&self, topic: Option<String>, only: Option<String>) -> Result<Trace, String> {
+        let trace = Trace::take(self.target.shards()).await.map_err(stopped)?;
+        let mut trace =
+            trace.ok_or("the flight recorder is off; turn it on with Builder::flight_recorder")?;
+        if let Some(name) = &only {
+            trace = trace.of_subscription(name);
+        }
+        let Some(topic) = topic else {
+            return Ok(trace);
+        };
+        let trace = trace.of_topic(&topic);
+        // What was slow may have been deleted since, so the names are checked only if nothing was.
+        let mut exists = !trace.slow_messages().is_empty();
+        for member in self.target.members(&topic) {
+            if !exists {
+                let all = self.target.report(&member).await?.1.stats.subscriptions;
+                exists = (only.as_ref()).is_none_or(|name| all.iter().any(|it| it.name == *name));
+            }
+        }
+        match only.filter(|_| !exists) {
+            Some(name) => Err(format!("topic {topic:?} has no subscription {name:?}")),
+            None => Ok(trace),
+        }
     }
 
     async fn explain(

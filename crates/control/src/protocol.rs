@@ -54,8 +54,11 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<[u64; 2]>,
     },
-    /// The contents of the flight recorder.
-    Trace,
+    /// The contents of the flight recorder, with the slow messages of all subscriptions or of some.
+    Trace {
+        topic: Option<String>,
+        subscription: Option<String>,
+    },
     /// Writes a backup to an absolute path.
     Backup { path: String },
     /// Returns all dead letters, or `only` those with these ledgers and entries.

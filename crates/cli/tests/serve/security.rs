@@ -648,16 +648,25 @@ fn restrict_metrics_hides_other_namespaces() {
             assert_eq!(body.contains("hidden"), !restricted, "{path}: {body}");
             assert!(get(path, &root).1.contains("hidden"), "{path}");
         }
-        let statuses = ["granted/t", "hidden/t", "hidden/missing"]
-            .map(|topic| get(&format!("/pelton/explain?topic=acme/{topic}"), &reader).0);
+        // This message of `hidden/ns/t` has waited for permits during the requests above.
+        client.flow(13, 1);
+        let id = client.receive_id();
+        client.ack(13, id);
+        assert!(get("/pelton/trace", &root).1.contains("hidden"));
         assert_eq!(
-            statuses,
-            if restricted {
+            get("/pelton/trace", &reader).1.contains("hidden"),
+            !restricted
+        );
+        for route in ["explain", "trace"] {
+            let statuses = ["granted/t", "hidden/t", "hidden/missing"]
+                .map(|topic| get(&format!("/pelton/{route}?topic=acme/{topic}"), &reader).0);
+            let expected = if restricted {
                 [200, 403, 403]
             } else {
                 [200, 200, 404]
-            }
-        );
+            };
+            assert_eq!(statuses, expected, "{route}");
+        }
         assert_eq!(fixture.request("DELETE", grant, &root, "").0, 204);
         assert_eq!(get("/metrics", &reader).1.contains("acme"), !restricted);
     }

@@ -298,6 +298,14 @@ pub(crate) struct Trace {
     #[arg(value_name = "FILE", default_value = "pelton-trace.json")]
     pub(crate) file: PathBuf,
 
+    /// Topic whose slow messages to list (default: all)
+    #[arg(long, value_name = "TOPIC")]
+    pub(crate) topic: Option<String>,
+
+    /// Subscription whose slow messages to list (default: all)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) subscription: Option<String>,
+
     #[command(flatten)]
     pub(crate) source: SourceArgs,
 }

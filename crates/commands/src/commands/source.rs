@@ -120,7 +120,18 @@ fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
             let only = parameter("&subscription", subscription);
             get(&format!("{}/peek?count={count}{only}{id}", path_of(topic)?))?
         }
-        Request::Trace => get("/pelton/trace")?,
+        Request::Trace {
+            topic,
+            subscription,
+        } => {
+            let start = if topic.is_some() {
+                "&subscription"
+            } else {
+                "?subscription"
+            };
+            let query = parameter("?topic", topic) + &parameter(start, subscription);
+            get(&format!("/pelton/trace{query}"))?
+        }
         Request::Backup { path } => post("/pelton/backup", &json!({ "path": path }).to_string())?,
         Request::ReturnDeadLetters {
             topic,

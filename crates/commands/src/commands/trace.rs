@@ -14,9 +14,9 @@ use crate::files::{check_output, is_stdout, write};
 use crate::outcome::{CliError, print};
 
 const DELAYS_SHOWN: usize = 10;
-/// Each slow job has a cause of its own, while the messages that waited for one thing are alike.
-const JOBS_SHOWN: usize = 10;
-const WAITS_SHOWN: usize = 3;
+/// The most rows of one subscription and cause, and of all.
+const GROUP_ROWS_MAX: usize = 5;
+const ROWS_MAX: usize = 50;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -64,7 +64,10 @@ pub(crate) fn run(args: &Trace) -> Result<(), CliError> {
         check_output(&args.file, None)?;
     }
     let source = Source::new(&args.source)?;
-    let text = source.call(&Request::Trace)?;
+    let text = source.call(&Request::Trace {
+        topic: args.topic.clone(),
+        subscription: args.subscription.clone(),
+    })?;
     let TraceFile {
         other_data,
         trace_events: mut delays,
@@ -90,7 +93,7 @@ pub(crate) fn run(args: &Trace) -> Result<(), CliError> {
     };
     print(&format!(
         "{}{delays}wrote {}; open it at https://ui.perfetto.dev\n",
-        slow_messages(&other_data),
+        slow_messages(&other_data, args.subscription.is_some()),
         args.file.display()
     ))
 }
@@ -99,31 +102,57 @@ fn time(us: f64) -> String {
     units::duration((us * 1e3) as u64)
 }
 
-/// Returns a table with the slowest messages of each cause, or nothing.
-fn slow_messages(data: &OtherData) -> String {
+/// Returns the rows to show, longest first, and the number of those that there is no room for.
+///
+/// Each slow job has a cause of its own, while the messages that waited for one thing are alike. So only
+/// the worst of those is shown, unless the list `is_narrow`.
+fn select(all: &[SlowMessage], is_narrow: bool) -> (Vec<&SlowMessage>, usize) {
     let (mut counts, mut rows) = (BTreeMap::new(), Vec::new());
-    for it in &data.slow_messages {
-        let count = counts.entry(&it.cause).or_insert(0);
-        *count += 1;
-        if *count <= WAITS_SHOWN || (it.cause == "slow job" && *count <= JOBS_SHOWN) {
-            let (took, ago) = (time(it.took_us), time(data.taken_us - it.ended_us));
-            let attempt = it.attempt.to_string();
-            let cells = [
-                &took,
-                &it.cause,
-                &it.stage,
-                &it.topic,
-                &it.subscription,
-                &it.position,
-                &attempt,
-                &ago,
-            ];
-            rows.push(cells.map(|it| printable(it).to_string()));
+    for (index, it) in all.iter().enumerate() {
+        let rank = counts
+            .entry((&it.topic, &it.subscription, &it.cause))
+            .or_insert(0);
+        *rank += 1;
+        let is_wait = !matches!(&*it.cause, "slow job" | "slow handler");
+        if *rank
+            <= if is_wait && !is_narrow {
+                1
+            } else {
+                GROUP_ROWS_MAX
+            }
+        {
+            rows.push((*rank, is_wait, index));
         }
     }
-    if rows.is_empty() {
+    // Without room for all, each subscription and cause gets its worst row first.
+    rows.sort_unstable();
+    let omitted = rows.len().saturating_sub(ROWS_MAX);
+    rows.truncate(ROWS_MAX);
+    rows.sort_unstable_by_key(|it| it.2);
+    (rows.iter().map(|it| &all[it.2]).collect(), omitted)
+}
+
+/// Returns a table with the slowest messages of each subscription and cause, or nothing.
+fn slow_messages(data: &OtherData, is_narrow: bool) -> String {
+    let (shown, omitted) = select(&data.slow_messages, is_narrow);
+    if shown.is_empty() {
         return String::new();
     }
+    let rows = shown.into_iter().map(|it| {
+        let (took, ago) = (time(it.took_us), time(data.taken_us - it.ended_us));
+        let attempt = it.attempt.to_string();
+        let cells = [
+            &took,
+            &it.cause,
+            &it.stage,
+            &it.topic,
+            &it.subscription,
+            &it.position,
+            &attempt,
+            &ago,
+        ];
+        cells.map(|it| printable(it).to_string())
+    });
     let header = [
         ">SLOWEST",
         "CAUSE",
@@ -134,5 +163,40 @@ fn slow_messages(data: &OtherData) -> String {
         ">ATTEMPT",
         ">AGO",
     ];
-    table(header, rows) + "\n"
+    let more = match omitted {
+        0 => String::new(),
+        _ => format!("and {omitted} more; choose among them with --topic and --subscription\n"),
+    };
+    table(header, rows) + &more + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(subscription: &str, cause: &str) -> SlowMessage {
+        SlowMessage {
+            topic: "t".into(),
+            subscription: subscription.into(),
+            position: String::new(),
+            attempt: 1,
+            stage: String::new(),
+            cause: cause.into(),
+            took_us: 0.0,
+            ended_us: 0.0,
+        }
+    }
+
+    #[test]
+    fn the_shortest_job_is_shown_however_many_others_are_longer() {
+        let jobs = (0..120).map(|it| message(&(it % 20).to_string(), "slow job"));
+        let waits = (0..120).map(|it| message(&(it % 60).to_string(), "no free worker"));
+        let all = Vec::from_iter(waits.chain(jobs).chain([message("fast", "slow handler")]));
+        let (shown, omitted) = select(&all, false);
+        assert_eq!(
+            (shown.len(), omitted),
+            (ROWS_MAX, 60 + 20 * 5 + 1 - ROWS_MAX)
+        );
+        assert_eq!(shown[ROWS_MAX - 1].subscription, "fast");
+    }
 }

@@ -5,9 +5,10 @@
 
 use pelton_ordered::OrderedMap;
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{TopicStats, TopicTotals};
-use pelton_shard::metrics::{Histogram, ShardMetrics};
+use pelton_shard::broker::{SubscriptionTotals, TopicStats, TopicTotals};
+use pelton_shard::metrics::{Histogram, ShardMetrics, Summary};
 
+use super::latencies::Latencies;
 use super::measured::{Measured, Sample};
 
 /// The minimum time between samples. Rates are measured from the second newest one.
@@ -49,6 +50,7 @@ impl Timing {
 pub struct Collector {
     shards: OrderedMap<u32, ShardHistory>,
     topics: OrderedMap<String, History>,
+    latencies: Latencies,
     /// When all topics were last recorded. A topic without a history was created since.
     scanned_ns: Option<u64>,
     pruned_ns: u64,
@@ -96,10 +98,29 @@ impl Collector {
             history.was_scanned = true;
             history.measure(now_ns, shard, topic)
         };
-        let measured = topics.map(measure).collect();
+        let measured = Vec::from_iter(topics.map(measure));
+        let all = measured.iter();
+        self.record_latencies(
+            now_ns,
+            all.map(|it| (&*it.stats().name, it.subscription_totals())),
+        );
         self.topics.retain(|_, history| history.was_scanned);
         self.scanned_ns = Some(now_ns);
         measured
+    }
+
+    /// Records the histograms of the subscriptions of every topic, for the overview.
+    pub(crate) fn record_latencies<'a>(
+        &mut self,
+        now_ns: u64,
+        topics: impl Iterator<Item = (&'a str, &'a [SubscriptionTotals])>,
+    ) {
+        self.latencies.record(now_ns, SAMPLE_NS, topics);
+    }
+
+    /// Like [`Collector::recent`], for the time from arrival to ack of a subscription with histograms.
+    pub(super) fn recent_latency(&self, topic: &str, subscription: &str) -> Option<Summary> {
+        self.latencies.recent(topic, subscription)
     }
 
     /// Records one topic, after discarding its samples that are too old for a current rate.

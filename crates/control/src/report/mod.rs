@@ -9,6 +9,7 @@ pub mod total;
 mod activity;
 mod backup;
 mod collector;
+mod latencies;
 mod listing;
 mod measured;
 

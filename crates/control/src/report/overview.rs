@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_shard::ShardStats;
 use pelton_shard::broker::{Explanation, Reason, TopicStats, Why};
+use pelton_shard::metrics::Summary;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -112,6 +113,7 @@ pub struct Subscription {
     pub waits_total: u64,
     pub waits: Vec<Wait>,
     pub oldest_job: Option<Job>,
+    pub end_to_end: Option<Latency>,
 }
 
 /// A running job of a pool.
@@ -154,7 +156,7 @@ impl Overview {
             topics_matched,
             totals,
             shards,
-            topics: rows.iter().map(Topic::new).collect(),
+            topics: rows.iter().map(|it| Topic::new(it, collector)).collect(),
             ..Overview::default()
         }
     }
@@ -202,18 +204,21 @@ impl Overview {
     }
 }
 
+impl From<Summary> for Latency {
+    fn from(summary: Summary) -> Latency {
+        Latency {
+            count: summary.count,
+            p50_ns: summary.p50,
+            p99_ns: summary.p99,
+            p999_ns: summary.p999,
+            max_ns: summary.max,
+        }
+    }
+}
+
 impl Shard {
     fn new(stats: &ShardStats, activity: &Activity, collector: &Collector) -> Shard {
-        let latency = |timing| {
-            let summary = collector.recent(stats, timing).summary();
-            Latency {
-                count: summary.count,
-                p50_ns: summary.p50,
-                p99_ns: summary.p99,
-                p999_ns: summary.p999,
-                max_ns: summary.max,
-            }
-        };
+        let latency = |timing| Latency::from(collector.recent(stats, timing).summary());
         Shard {
             shard: stats.shard,
             topics: 0,
@@ -233,7 +238,7 @@ impl Shard {
 }
 
 impl Topic {
-    fn new(row: &Row<'_>) -> Topic {
+    fn new(row: &Row<'_>, collector: &Collector) -> Topic {
         let subscriptions = row.subscriptions.iter().map(|(sub, flow)| Subscription {
             name: sub.name.clone(),
             r#type: json!(sub.kind).as_str().unwrap_or_default().to_owned(),
@@ -243,6 +248,9 @@ impl Topic {
             rate_out: flow.rate_out,
             rate_acked: flow.rate_acked,
             stuck: flow.is_stuck,
+            end_to_end: collector
+                .recent_latency(&row.stats.name, &sub.name)
+                .map(Latency::from),
             ..Subscription::default()
         });
         Topic {

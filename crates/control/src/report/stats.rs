@@ -7,9 +7,11 @@ use pelton_shard::broker::{
     COMPACTION_SUBSCRIPTION, ConsumerStats, Explanation, FoundTopic, Reason, SubscriptionStats,
     Timestamps,
 };
+use pelton_shard::metrics::Histogram;
 use serde_json::{Map, Value, json};
 
 use super::measured::Measured;
+use super::overview::Latency;
 
 /// A counter reported as a rate: its JSON key, its metric name and help if it has a metric, and its
 /// getter.
@@ -50,6 +52,9 @@ pub fn topic(
     with_client: &dyn Fn(Value, &str, u32) -> Value,
 ) -> Value {
     let (topic, times) = (measured.stats(), &found.times);
+    let totals = measured.subscription_totals().iter();
+    let latencies =
+        OrderedMap::from_iter(totals.filter_map(|it| Some((&*it.name, it.latency.as_ref()?))));
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let explanation = explanations.iter().find(|it| it.subscription == sub.name);
         let reasons = explanation.map_or(&[][..], |it| &it.reasons);
@@ -58,6 +63,14 @@ pub fn topic(
         value["subscriptionProperties"] = properties.map_or_else(|| json!({}), |it| json!(it));
         value["earliestMsgPublishTimeInBacklog"] = 0.into();
         value["lastExpireTimestamp"] = json!(times.expired_ms.get(&sub.name).unwrap_or(&0));
+        if let Some(latency) = latencies.get(&*sub.name) {
+            let summary = |it: &Histogram| Latency::from(it.summary());
+            value["pelton"]["latencies"] = json!({
+                "endToEnd": summary(&latency.end_to_end),
+                "delivery": summary(&latency.delivery),
+                "ack": summary(&latency.ack),
+            });
+        }
         let details = by_consumer(sub, reasons);
         let consumers = sub.consumers.iter().map(|it| {
             let value = consumer(measured, sub, it, &details[&it.id.slot]);

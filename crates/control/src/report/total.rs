@@ -6,7 +6,13 @@ use serde_json::{Map, Value, json};
 use super::stats::as_i32;
 
 /// Fields that describe one log, and have no total.
-const OMITTED: [&str; 4] = ["markDeletePosition", "ownerBroker", "shard", "topicEpoch"];
+const OMITTED: [&str; 5] = [
+    "latencies",
+    "markDeletePosition",
+    "ownerBroker",
+    "shard",
+    "topicEpoch",
+];
 
 /// Returns the statistics of a topic with `count` partitions, given those of each by name.
 #[must_use]

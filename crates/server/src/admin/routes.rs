@@ -52,7 +52,7 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
             .put(move |cx| placement::drain(cx, node))
             .delete(move |cx| placement::resume(cx, node)),
         ["pelton", "cluster", "upgrade"] => server_wide().post(cluster::upgrade),
-        ["pelton", "trace"] => server_wide().get(trace::get),
+        ["pelton", "trace"] => server_wide().get(trace::get).handled_by(Owner::OfParameter),
         ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
         ["pelton", ..] => server_wide().fail(unknown(path)),
         ["lookup", "v2", "topic", domain, tenant, name, local] => {

@@ -209,6 +209,17 @@ impl<'a> Topic<'a> {
         Ok(found.ok_or_else(|| self.not_found())?.1)
     }
 
+    /// Call it before any lookup, so that the status does not reveal whether a hidden topic exists.
+    pub(super) fn check_visible(&self) -> Result<()> {
+        match self.cx.is_visible(&self.path.name) {
+            true => Ok(()),
+            false => Err(HttpError::forbidden(format!(
+                "this role has no permission on the namespace of {:?}",
+                self.path.name
+            ))),
+        }
+    }
+
     pub(super) fn not_found(&self) -> HttpError {
         HttpError::not_found(format!("no topic {:?}", self.path.name))
     }

@@ -204,7 +204,15 @@ fn slow_and_dead_clients_hold_up_nothing() {
 fn a_request_that_waits_for_its_shard_delays_neither_others_nor_the_shutdown() {
     let (_home, path) = socket_path();
     let (engine, driver) = Engine::in_memory().control(&path).open_driven().unwrap();
-    let mut waiting = send(&path, &Request::Trace.encode());
+    let (topic, subscription) = (None, None);
+    let mut waiting = send(
+        &path,
+        &Request::Trace {
+            topic,
+            subscription,
+        }
+        .encode(),
+    );
     assert_has(&refusal(&send(&path, b"?")), &["control socket"]);
     drop((engine, driver));
     assert!(!path.exists());

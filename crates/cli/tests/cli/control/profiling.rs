@@ -10,9 +10,10 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use pelton::{DispatchRate, Durability, Engine, Topic};
+use pelton::server::Server;
+use pelton::{DispatchRate, Durability, Engine, Topic, Verdict};
 use pelton_sys::HeldSyncs;
-use pelton_testkit::{binary, wait_until};
+use pelton_testkit::{TIMEOUT, binary, wait_until};
 
 use super::fixture::{Cli, assert_has, backlog, output_of, small};
 
@@ -186,4 +187,84 @@ fn top_explain_and_peek_name_a_job_that_hangs() {
     assert_has(&cli.ok(&format!("peek jobs --id {id}")), &[&id, "started"]);
     assert_has(&cli.ok("peek jobs --id 0:99"), &["no unacked message"]);
     cli.fails("peek jobs --id 7", "LEDGER:ENTRY");
+}
+
+#[test]
+fn one_command_names_the_stalls_of_fast_subscribers_beside_a_slow_one() {
+    const STALLED: u8 = 100;
+    let dir = tempfile::tempdir().unwrap();
+    let builder = small(&dir.path().join("data")).control(true);
+    let engine = builder.flight_recorder(true).open().unwrap();
+    let topic = engine.topic("orders").durability(Durability::Memory);
+    let topic = topic.open().unwrap();
+    let work = |payload: &[u8]| {
+        if payload == [STALLED] {
+            thread::sleep(Duration::from_millis(20));
+        }
+        Verdict::Ack
+    };
+    let _risk = (topic.subscribe("risk"))
+        .handler(move |it| work(it.messages().next().unwrap().payload))
+        .unwrap();
+    let [mut fast, mut slow] =
+        ["fast", "slow\u{202e}"].map(|it| topic.subscribe(it).latency_histograms().open().unwrap());
+    let (mut producer, mut stalled) = (topic.producer().open().unwrap(), String::new());
+    for order in 0..=u8::MAX {
+        let position = producer.send([order]).unwrap().wait().unwrap();
+        if order == STALLED {
+            stalled = format!(" {position} ");
+        }
+        let delivery = fast.recv_timeout(TIMEOUT).unwrap().unwrap();
+        let _ = work(delivery.payload());
+        delivery.ack();
+    }
+    for _ in 0..8 {
+        let delivery = slow.recv_timeout(TIMEOUT).unwrap().unwrap();
+        thread::sleep(Duration::from_millis(60));
+        delivery.ack();
+    }
+    let server = Server::builder()
+        .admin("127.0.0.1:0")
+        .start(&engine)
+        .unwrap();
+    let trace = format!("trace {}", dir.path().join("trace.json").display());
+    for cli in [
+        Cli::dir(&dir.path().join("data")),
+        Cli::url(server.admin_addr().unwrap()),
+    ] {
+        let has_row = |text: &str, parts: [&str; 3]| {
+            text.lines()
+                .any(|row| parts.iter().all(|it| row.contains(it)))
+        };
+        let all = cli.ok(&trace);
+        println!("{all}");
+        assert!(has_row(&all, ["slow job", " fast ", &stalled]), "{all}");
+        assert!(has_row(&all, ["slow handler", " risk ", &stalled]), "{all}");
+        assert!(
+            has_row(&all, ["slow job", "orders", r"slow\u{202e}"]),
+            "{all}"
+        );
+        for filter in ["--topic orders --subscription fast", "--subscription fast"] {
+            let own = cli.ok(&format!("{trace} {filter}"));
+            assert!(has_row(&own, ["slow job", " fast ", &stalled]), "{own}");
+            assert!(!own.contains(" risk ") && !own.contains("202e"), "{own}");
+        }
+        cli.fails(&format!("{trace} --topic order"), "order");
+        cli.fails(
+            &format!("{trace} --topic orders --subscription fat"),
+            "no subscription",
+        );
+
+        let top = cli.ok("top");
+        println!("{top}");
+        assert_has(&top, &["orders/fast: p50 ", r"orders/slow\u{202e}: p50 "]);
+        assert!(!top.contains("orders/risk"), "{top}");
+        let all = &cli.json("topics stats orders")["subscriptions"];
+        let latencies = |name: &str| &all[name]["pelton"]["latencies"];
+        assert!(
+            latencies("fast")["endToEnd"]["count"].as_u64() > Some(0),
+            "{all}"
+        );
+        assert!(latencies("risk").is_null());
+    }
 }

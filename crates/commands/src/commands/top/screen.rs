@@ -110,7 +110,7 @@ impl Screen {
     /// Returns the lines that show everything but the details and the keys.
     pub(super) fn full_height(&self) -> u16 {
         u16::try_from(
-            6 + self.overview.shards.len() + self.overview.rows().len() + self.key_queues(0).len(),
+            6 + self.overview.shards.len() + self.overview.rows().len() + self.notes(0).len(),
         )
         .unwrap_or(u16::MAX)
     }
@@ -127,7 +127,7 @@ impl Screen {
         let [top, bottom, keys] =
             Layout::vertical([Fill(1), Length(extra * DETAIL_LINES), Length(extra)]).areas(area);
         let [header, shards, topics] = Layout::vertical(lines).spacing(1).areas(top);
-        let queues = self.key_queues(area.width);
+        let queues = self.notes(area.width);
         let most = if is_interactive {
             topics.height / 2
         } else {
@@ -268,6 +268,32 @@ impl Screen {
             Fill(4),
         ];
         table(header, columns, rows.collect(), width).row_highlight_style(Style::new().reversed())
+    }
+
+    /// Returns the lines below the subscriptions.
+    fn notes(&self, width: u16) -> Vec<Line<'static>> {
+        [self.key_queues(width), self.latencies(width)].concat()
+    }
+
+    /// Returns a line for each subscription that has histograms of its own, after a heading.
+    fn latencies(&self, width: u16) -> Vec<Line<'static>> {
+        let time = |ns: Option<u64>| ns.map_or_else(|| "-".into(), units::duration);
+        let lines = self.overview.rows().into_iter().filter_map(|(topic, it)| {
+            let (name, latency) = (&it?.name, it?.end_to_end.as_ref()?);
+            let topic = topic
+                .name
+                .strip_prefix(DEFAULT_NAMESPACE)
+                .unwrap_or(&topic.name);
+            let max_ns = (latency.count > 0).then_some(latency.max_ns);
+            let [p50, p99, max] = [latency.p50_ns, latency.p99_ns, max_ns].map(time);
+            Some(clipped(
+                &format!("{topic}/{name}: p50 {p50}, p99 {p99}, max {max}"),
+                width,
+            ))
+        });
+        let mut lines = lines.peekable();
+        let heading = (lines.peek()).map(|_| [text(""), text("FROM ARRIVAL TO ACK").bold()]);
+        heading.into_iter().flatten().chain(lines).collect()
     }
 
     /// Returns the lines about the keys with the longest queues, or none if no key waits.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::admin::context::Context;
 use crate::admin::handlers::cluster::ownership;
-use crate::admin::response::{self, HttpError, Result};
+use crate::admin::response::{self, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::call::Visit;
 use crate::topic::TopicPath;
@@ -78,13 +78,7 @@ pub(in crate::admin) async fn partitions_here(topic: &Topic<'_>) -> Result<Vec<V
 }
 
 async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
-    // Checked first, so that the status does not reveal whether a hidden topic exists.
-    if !topic.cx.is_visible(&topic.path.name) {
-        return Err(HttpError::forbidden(format!(
-            "this role has no permission on the namespace of {:?}",
-            topic.path.name
-        )));
-    }
+    topic.check_visible()?;
     let partitions = topic.partitions().await?;
     if partitions.is_empty() {
         let (shard, found) = topic.find().await?;

@@ -58,6 +58,7 @@ interface Subscription {
   rateOut: number;
   rateAcked: number;
   stuck: boolean;
+  endToEnd: Latencies | null;
   waitsTotal: number;
   waits: { why: string; sinceUnixMs: number }[];
 }

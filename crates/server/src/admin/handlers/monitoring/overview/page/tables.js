@@ -19,6 +19,8 @@ const SUBSCRIPTION_COLUMNS = [
   ["Unacked", "number", it => count(it.unackedMessages)],
   ["Out msg/s", "number", it => rate(it.rateOut)],
   ["Acked msg/s", "number", it => rate(it.rateAcked)],
+  ["Ack p50", "number", it => latency(it.endToEnd?.p50Ns ?? null)],
+  ["Ack p99", "number", it => latency(it.endToEnd?.p99Ns ?? null)],
   ["Why it waits", "prose", whyItWaits],
 ];
 

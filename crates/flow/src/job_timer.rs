@@ -1,7 +1,8 @@
 //! Times each job of a consumer or a handler, for the flight recorder.
 //!
-//! Samples miss most single stalls, and the shard cannot see when an application receives. So the thread
-//! that runs a job reads the clock itself. A budget keeps that from slowing down a fast stream.
+//! Samples miss most single stalls, and the shard cannot see when an application receives. So the
+//! thread that runs a job reads the clock itself. A budget keeps that from slowing down a fast
+//! stream.
 
 // No delivery depends on these, so they are not part of the loom models.
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
@@ -122,7 +123,8 @@ impl JobTimer {
             redeliveries: self.redeliveries.load(Relaxed),
             started_ns: self.started_ns.load(Relaxed),
         };
-        // The exchange fails if another thread has ended it, and the fields may then be of the next job.
+        // The exchange fails if another thread has ended it, and the fields may then be of the next
+        // job.
         let ended = (self.ordinal).compare_exchange(ordinal, NONE, AcqRel, Relaxed);
         ended.is_ok().then_some(job)
     }

@@ -294,7 +294,8 @@ impl Stopwatch {
         self.0.timings.acked_ns(self.1)
     }
 
-    /// Returns whether that ack has covered other entries too, so that any of them may have taken the time.
+    /// Returns whether that ack has covered other entries too, so that any of them may have taken
+    /// the time.
     #[must_use]
     pub fn was_acked_with_others(&self) -> bool {
         self.0.timings.was_acked_with_others(self.1)

@@ -183,8 +183,8 @@ impl Timings {
         }
     }
 
-    /// The part of [`Timings::on_ack`] that follows [`Timings::may_time`]. Returns the time, if it has
-    /// read that.
+    /// The part of [`Timings::on_ack`] that follows [`Timings::may_time`]. Returns the time, if it
+    /// has read that.
     #[cold]
     #[inline(never)]
     pub fn stop(&self, first: u64, entries: u32, now_ns: impl Fn() -> u64) -> Option<u64> {
@@ -210,8 +210,8 @@ impl Timings {
         self.job_timer.get()
     }
 
-    /// Gives the job timer its next job, which [`Timings::may_time`] then reports too. The previous one
-    /// must have ended.
+    /// Gives the job timer its next job, which [`Timings::may_time`] then reports too. The previous
+    /// one must have ended.
     pub fn begin_job(&self, job: RunningJob) {
         if let Some(timer) = self.job_timer() {
             self.mark(job.ordinal).fetch_add(1, Relaxed);

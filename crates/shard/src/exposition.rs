@@ -248,8 +248,8 @@ pub const LATENCY_FAMILIES: [(&str, &str, GetHistogram); 3] = [
     ),
 ];
 
-/// Writes a histogram of the current family for each subscription of the topic that has `labels`, if
-/// it has its own.
+/// Writes a histogram of the current family for each subscription of the topic that has `labels`,
+/// if it has its own.
 pub fn latencies(
     page: &mut Page,
     labels: &[(&str, &str)],

@@ -190,7 +190,8 @@ impl Settlement {
         }
     }
 
-    /// Returns whether it only concerns an ack timeout or a time taken, and so leaves the entry where it is.
+    /// Returns whether it only concerns an ack timeout or a time taken, and so leaves the entry
+    /// where it is.
     pub(crate) fn is_timing(&self) -> bool {
         matches!(
             self,

@@ -43,7 +43,8 @@ pub(crate) enum Runner {
     Turn,
 }
 
-/// A job that a consumer or a handler has timed itself, and that took [`pelton_flow::SLOW_NS`] or more.
+/// A job that a consumer or a handler has timed itself, and that took [`pelton_flow::SLOW_NS`] or
+/// more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowJob {
     /// The entry and its start.
@@ -59,7 +60,8 @@ pub struct SlowJob {
 pub enum JobEnd {
     /// The application has settled its delivery.
     Settled,
-    /// The application has asked for another entry. It may have acked this one by its position before.
+    /// The application has asked for another entry. It may have acked this one by its position
+    /// before.
     NextReceive,
     /// A handler has returned from this many calls, of which the job was the last.
     Calls(u32),

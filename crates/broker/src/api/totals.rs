@@ -42,7 +42,8 @@ pub struct SubscriptionTotals {
     pub oldest_due_age_ms: u64,
     /// Present if its consumers are keyed pools, or its last ones were.
     pub keys: Option<KeyedPoolStats>,
-    /// Present if one of its consumers has asked for [histograms](crate::Subscribe::has_histograms).
+    /// Present if one of its consumers has asked for
+    /// [histograms](crate::Subscribe::has_histograms).
     pub latency: Option<Arc<SubscriptionLatency>>,
 }
 

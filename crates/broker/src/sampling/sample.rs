@@ -14,7 +14,8 @@ pub(crate) enum Phase {
     New,
     /// It waits for whatever its subscription waits for. The [`QueueClock`] runs for it.
     Queued,
-    /// Its key waits for a token of a keyed pool's rate, while other keys may wait for other things.
+    /// Its key waits for a token of a keyed pool's rate, while other keys may wait for other
+    /// things.
     Throttled,
     /// It waits for the delivery time that its sender has set.
     Delayed,
@@ -29,8 +30,8 @@ pub(crate) enum Origin {
     Pass,
     /// The consumer has taken it.
     Taken,
-    /// One look has found it to be the oldest that a plain consumer holds. A lessee may have acked it
-    /// meanwhile, so its time is unknown.
+    /// One look has found it to be the oldest that a plain consumer holds. A lessee may have acked
+    /// it meanwhile, so its time is unknown.
     Glimpsed,
     /// A later look has found it too.
     Seen,
@@ -157,7 +158,8 @@ impl Sample {
     }
 
     /// Takes from the job of a consumer's oldest entry what may not be its own: the time before its
-    /// receive, or all of it if the application has neither received nor settled this entry by itself.
+    /// receive, or all of it if the application has neither received nor settled this entry by
+    /// itself.
     pub(crate) fn keep_own_time(&mut self, is_settled: bool) {
         let stopwatch = self.stopwatch.as_ref();
         let is_alone = !stopwatch.is_some_and(Stopwatch::was_acked_with_others);

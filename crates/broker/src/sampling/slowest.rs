@@ -1,8 +1,8 @@
 //! The slowest recent messages of a shard, for the flight recorder.
 //!
-//! Messages compete only with those of the same subscription, cause and minute, which form a *group*. So
-//! neither a slow subscription nor the many messages behind a slow job displace that job, and one
-//! incident does not hide the next.
+//! Messages compete only with those of the same subscription, cause and minute, which form a
+//! *group*. So neither a slow subscription nor the many messages behind a slow job displace that
+//! job, and one incident does not hide the next.
 
 use std::cmp::{Ordering, Reverse};
 use std::ops::Range;
@@ -15,14 +15,14 @@ const KEPT_PER_GROUP: usize = 5;
 /// This bounds the memory of a shard with thousands of slow subscriptions.
 const KEPT_PER_MINUTE: usize = 1_000;
 
-/// Orders the last messages of groups for a full minute, which drops the least. Every group keeps its
-/// worst before any keeps a second, and work goes before the waits that it causes.
+/// Orders the last messages of groups for a full minute, which drops the least. Every group keeps
+/// its worst before any keeps a second, and work goes before the waits that it causes.
 type Worth = (Reverse<usize>, bool, u64);
 
 #[derive(Debug)]
 pub(crate) struct Slowest {
-    /// Each with the minute in which it was added. They are ordered by minute, topic, subscription and
-    /// cause, and then longest first.
+    /// Each with the minute in which it was added. They are ordered by minute, topic, subscription
+    /// and cause, and then longest first.
     all: Vec<(u64, SlowMessage)>,
     /// The worth of the last message for which this minute had no room.
     bar: Option<Worth>,

@@ -104,8 +104,8 @@ fn time(us: f64) -> String {
 
 /// Returns the rows to show, longest first, and the number of those that there is no room for.
 ///
-/// Each slow job has a cause of its own, while the messages that waited for one thing are alike. So only
-/// the worst of those is shown, unless the list `is_narrow`.
+/// Each slow job has a cause of its own, while the messages that waited for one thing are alike. So
+/// only the worst of those is shown, unless the list `is_narrow`.
 fn select(all: &[SlowMessage], is_narrow: bool) -> (Vec<&SlowMessage>, usize) {
     let (mut counts, mut rows) = (BTreeMap::new(), Vec::new());
     for (index, it) in all.iter().enumerate() {

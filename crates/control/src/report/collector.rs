@@ -118,7 +118,8 @@ impl Collector {
         self.latencies.record(now_ns, SAMPLE_NS, topics);
     }
 
-    /// Like [`Collector::recent`], for the time from arrival to ack of a subscription with histograms.
+    /// Like [`Collector::recent`], for the time from arrival to ack of a subscription with
+    /// histograms.
     pub(super) fn recent_latency(&self, topic: &str, subscription: &str) -> Option<Summary> {
         self.latencies.recent(topic, subscription)
     }

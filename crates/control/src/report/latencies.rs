@@ -21,8 +21,8 @@ struct History {
 pub(super) struct Latencies(OrderedMap<(String, Arc<str>), History>);
 
 impl Latencies {
-    /// Records the subscriptions of all topics, and forgets those that no longer exist. It keeps a sample
-    /// of each for every `interval_ns`.
+    /// Records the subscriptions of all topics, and forgets those that no longer exist. It keeps a
+    /// sample of each for every `interval_ns`.
     pub(super) fn record<'a>(
         &mut self,
         now_ns: u64,

@@ -357,12 +357,12 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Gives the subscription latency histograms of its own, which the [metrics](crate::Engine::metrics),
-    /// `pelton top` and `pelton topics stats --json` show. Otherwise its latencies are mixed with all
-    /// others of its shard.
+    /// Gives the subscription latency histograms of its own, which the
+    /// [metrics](crate::Engine::metrics), `pelton top` and `pelton topics stats --json` show.
+    /// Otherwise its latencies are mixed with all others of its shard.
     ///
-    /// They cover all of its consumers from now on, and last until it is deleted or the engine stops.
-    /// Each partition has its own, of about 90 KiB.
+    /// They cover all of its consumers from now on, and last until it is deleted or the engine
+    /// stops. Each partition has its own, of about 90 KiB.
     ///
     /// # Examples
     /// ```

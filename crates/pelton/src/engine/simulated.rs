@@ -100,7 +100,8 @@ impl Simulation {
         self
     }
 
-    /// Sets [`Builder::flight_recorder`](crate::Builder::flight_recorder) for the engines that it opens.
+    /// Sets [`Builder::flight_recorder`](crate::Builder::flight_recorder) for the engines that it
+    /// opens.
     #[doc(hidden)]
     #[must_use]
     pub fn flight_recorder(mut self, is_on: bool) -> Simulation {

@@ -176,7 +176,8 @@ impl WorkersBuilder {
     }
 
     /// Gives the subscription of each topic latency histograms of its own.
-    /// [`SubscribeBuilder::latency_histograms`](crate::SubscribeBuilder::latency_histograms) has the details.
+    /// [`SubscribeBuilder::latency_histograms`](crate::SubscribeBuilder::latency_histograms) has
+    /// the details.
     pub fn latency_histograms(mut self) -> WorkersBuilder {
         self.options.has_histograms = true;
         self

@@ -1,4 +1,5 @@
-//! A trace names short stalls beside a slow subscriber, and blames each message only for its own time.
+//! A trace names short stalls beside a slow subscriber, and blames each message only for its own
+//! time.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -296,4 +297,33 @@ fn a_topic_selects_the_slow_messages_of_its_partitions() {
         ["p", "p-partition-3", "p-partition-1", "t"].map(jobs),
         [1, 1, 0, 0]
     );
+}
+
+#[test]
+fn a_pause_of_a_consumer_between_two_messages_is_named_by_the_waits_that_it_causes() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        let mut f = recording(durability);
+        let mut fast = f.join(Exclusive, |it| it);
+        let slow = f.driver.run_until(f.topic.subscribe("slow").begin());
+        let mut slow = Slow(slow.unwrap(), None);
+        for order in 0..2_000_u32 {
+            f.producer.send(order.to_le_bytes()).unwrap();
+            f.driver.run_for(Duration::from_micros(100));
+            slow.poll(f.engine.clock().now_ns());
+            if !(1_000..1_200).contains(&order) {
+                fast.try_for_each(1_000, |_| Verdict::Ack).unwrap();
+            }
+        }
+        let trace = trace(&f.engine, &mut f.driver).of_subscription("s");
+        let worst = &trace.slow_messages()[0];
+        assert!(
+            matches!(worst.cause(), "late receive" | "held by consumer"),
+            "{worst:?}"
+        );
+        assert!(
+            (STALL_NS / 2..=STALL_NS + MS).contains(&worst.took_ns),
+            "{worst:?}"
+        );
+        assert_eq!(rows(&trace, "s", "slow job"), []);
+    }
 }

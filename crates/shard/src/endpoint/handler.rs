@@ -26,7 +26,8 @@ const LARGE_RUN_ENTRIES: u32 = 64;
 /// A handler gets larger passes than the policy's as far as it is expected to finish them in this time.
 /// A request that arrives meanwhile waits for the whole turn.
 const SHORT_TURN_NS: u64 = 20_000;
-/// The calls that are timed together for the flight recorder, while they are too frequent to time each.
+/// The calls that are timed together for the flight recorder, while they are too frequent to time
+/// each.
 const CALLS_PER_READING: u32 = 64;
 /// How long a close waits for the outputs that have been sent.
 const CLOSE_WAIT_NS: u64 = 1_000_000_000;

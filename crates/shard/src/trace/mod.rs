@@ -70,8 +70,9 @@ impl Trace {
         &self.shards
     }
 
-    /// Returns the slowest messages of the last ten minutes, longest first. Each shard keeps five for each
-    /// subscription, [cause](SlowMessage::cause) and minute, and at most 1,000 for each minute.
+    /// Returns the slowest messages of the last ten minutes, longest first. Each shard keeps five
+    /// for each subscription, [cause](SlowMessage::cause) and minute, and at most 1,000 for each
+    /// minute.
     #[must_use]
     pub fn slow_messages(&self) -> &[SlowMessage] {
         &self.slow_messages

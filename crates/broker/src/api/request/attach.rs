@@ -129,7 +129,8 @@ pub struct Subscribe {
     /// Whether the subscription skips what compaction has removed, when its first consumer attaches
     /// and after each seek. Must match the attached consumers.
     pub read_compacted: bool,
-    /// Whether the subscription keeps latency histograms of its own from now on. That is not stored.
+    /// Whether the subscription keeps latency histograms of its own from now on. That is not
+    /// stored.
     pub has_histograms: bool,
     /// The properties of a new subscription. An existing one keeps its own.
     pub properties: SubscriptionProperties,

@@ -1,7 +1,7 @@
 //! The histograms of a subscription that has asked for its own, and the picks that feed them.
 //!
-//! The shard picks among the entries of all topics, which leaves few samples to a quiet topic beside a
-//! busy one. So such a subscription picks for itself, when it first finds entries ready.
+//! The shard picks among the entries of all topics, which leaves few samples to a quiet topic
+//! beside a busy one. So such a subscription picks for itself, when it first finds entries ready.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ impl OwnLatency {
         Arc::make_mut(&mut self.histograms).record(spent_ns, samples.into());
     }
 
-    /// Adds the ordinal and the weight of some of the `ready` entries to `picks`. Those of earlier calls
-    /// are left out.
+    /// Adds the ordinal and the weight of some of the `ready` entries to `picks`. Those of earlier
+    /// calls are left out.
     pub(super) fn pick(
         &mut self,
         ready: Range<u64>,

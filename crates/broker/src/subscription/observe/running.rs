@@ -212,18 +212,20 @@ impl Subscription {
         let mut needs_look = before.is_none();
         match (before, self.cursor.state(floor)) {
             (_, State::Held(port)) if !cx.consumers[port].is_pool() => {
-                if !self.samples.confirm_oldest(floor) {
+                let is_new = !self.samples.confirm_oldest(floor);
+                needs_look |= is_new;
+                if is_new {
                     let (account, mut sample) =
                         (cx.consumers[port].account(), job(floor, port, now_ns));
                     // A handler is not running now, so its entry waits for something else.
                     (sample.origin, sample.is_job) = (Origin::Glimpsed, !account.is_handler());
-                    // The entry may still be in the window of a handle, which then tells when it leaves.
+                    // The entry may still be in the window of a handle, which then tells when it
+                    // leaves.
                     if account.accepts_leases() {
                         sample.stopwatch = account.watch_receive(floor, now_ns);
                         sample.is_job = sample.stopwatch.is_some();
                     }
                     found.push(sample);
-                    needs_look = true;
                 }
             }
             // Its worker has passed it on and received another.

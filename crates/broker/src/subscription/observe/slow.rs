@@ -1,4 +1,5 @@
-//! Passes the slow stages of samples, and the jobs that consumers have timed, to the flight recorder.
+//! Passes the slow stages of samples, and the jobs that consumers have timed, to the flight
+//! recorder.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// Prepares the end of a sample's attempt. `is_settled` if the application has acked or failed it.
+    /// Prepares the end of a sample's attempt. `is_settled` if the application has acked or failed
+    /// it.
     #[cold]
     pub(super) fn ending(sample: &mut Sample, is_settled: bool) -> Attempt {
         if sample.is_oldest() {

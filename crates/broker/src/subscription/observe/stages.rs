@@ -210,8 +210,9 @@ impl Samples {
         self.untaken_end = end;
     }
 
-    /// Samples the entries that have become ready, for a subscription with histograms of its own. The
-    /// pass that their commit or append has scheduled has just ended, so their next stage begins now.
+    /// Samples the entries that have become ready, for a subscription with histograms of its own.
+    /// The pass that their commit or append has scheduled has just ended, so their next stage
+    /// begins now.
     #[cold]
     fn pick_own(&mut self, entries: &Entries<'_>, cx: &mut Ctx) {
         let (topic, mut picks) = (&entries.info.topic, std::mem::take(&mut cx.sampler.picks));
@@ -250,7 +251,8 @@ impl Samples {
         cx.sampler.picks = picks;
     }
 
-    /// Records that a look has found a consumer's oldest entry again. Returns `false` if it is not followed.
+    /// Records that a look has found a consumer's oldest entry again. Returns `false` if it is not
+    /// followed.
     pub(super) fn confirm_oldest(&mut self, ordinal: u64) -> bool {
         let mut all = self.found.iter_mut();
         let sample = all.find(|it| it.ordinal == ordinal && it.is_oldest());
@@ -332,7 +334,8 @@ impl Samples {
         if self.own.is_some() {
             self.pick_own(&entries, cx);
         }
-        // Entries after the window are unread. They can only have become durable, unless keys have a rate.
+        // Entries after the window are unread. They can only have become durable, unless keys have
+        // a rate.
         let in_window = match entries.rated_keys {
             Some(_) => self.list.len(),
             None => self.index_of(entries.cursor.window().end()),
@@ -406,8 +409,8 @@ struct Entries<'a> {
 }
 
 impl Entries<'_> {
-    /// Returns `Some` if an entry has been taken back since its sample was updated, or waits for a time.
-    /// The value is whether that has cost it an attempt.
+    /// Returns `Some` if an entry has been taken back since its sample was updated, or waits for a
+    /// time. The value is whether that has cost it an attempt.
     fn has_returned(&self, sample: &Sample) -> Option<bool> {
         let has_failed = || self.history.used_attempts(sample.ordinal) >= sample.attempt;
         match (sample.phase(), self.cursor.state(sample.ordinal)) {
@@ -539,8 +542,8 @@ impl Subscription {
         (self.samples).advance(entries, waiting, self.stats.acked(), cx);
     }
 
-    /// Returns the stage of entries that are durable and due but not yet delivered, unless their own key
-    /// is throttled.
+    /// Returns the stage of entries that are durable and due but not yet delivered, unless their
+    /// own key is throttled.
     fn waiting_stage(&self) -> Stage {
         if self.rate.waits_for_tokens() {
             Stage::LimiterWait

@@ -198,7 +198,8 @@ impl Acker {
         let read_ns = timings.stop(first, count, || self.now_ns());
         if let Some(timer) = timings.job_timer() {
             self.end_job(|it| it.wrapping_sub(first) < count.into(), JobEnd::Settled);
-            // Receives that are not timed never read the clock, so a sample has to resume the timer.
+            // Receives that are not timed never read the clock, so a sample has to resume the
+            // timer.
             if read_ns.is_some_and(|it| timer.resume(it)) {
                 self.counter.notices().raise_attention();
             }
@@ -209,7 +210,8 @@ impl Acker {
         self.shards.at(self.signal.home()).now_ns()
     }
 
-    /// Ends the job that is being timed if `is_it` accepts its ordinal, and tells the shard if it was slow.
+    /// Ends the job that is being timed if `is_it` accepts its ordinal, and tells the shard if it
+    /// was slow.
     #[inline]
     pub(in crate::consumer) fn end_job(&self, is_it: impl FnOnce(u64) -> bool, end: JobEnd) {
         if let Some(job) = self.counter.timings().end_job(is_it)

@@ -308,7 +308,8 @@ impl Consumer {
         Some(Delivery::new(held, part))
     }
 
-    /// Starts to time an entry that the application is about to get, if the timer's budget allows that.
+    /// Starts to time an entry that the application is about to get, if the timer's budget allows
+    /// that.
     fn begin_job(&self, held: &Held, timer: &JobTimer) {
         let (timings, started_ns) = (
             self.handle.granter().timings(),

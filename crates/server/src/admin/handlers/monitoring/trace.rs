@@ -7,7 +7,8 @@ use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
 use crate::topic::TopicPath;
 
-/// Responds with a trace, whose slow messages are optionally filtered by `topic` and `subscription`.
+/// Responds with a trace, whose slow messages are optionally filtered by `topic` and
+/// `subscription`.
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
     let (name, only) = (
         cx.request().query("topic")?,

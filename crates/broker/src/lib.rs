@@ -21,7 +21,7 @@
 //! | [`fake`] | the in-memory metadata store of simulations and tests |
 //! | `api` | events, requests, policies and statistics |
 //! | [`probes`] | USDT probes, with the feature `usdt` |
-//! | [`keys`] | Key_Shared hash ownership and ordering |
+//! | [`keys`] | Key_Shared hash ownership and ordering; the fair queue of keyed pools |
 #![forbid(unsafe_code)]
 
 mod api;

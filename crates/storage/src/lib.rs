@@ -4,6 +4,24 @@
 //! The crate does no I/O and uses no threads, clocks or randomness. The caller supplies entries and
 //! the time, executes the [`DiskOp`]s that [`Log`] returns, and reports their results.
 //!
+//! Each module imports only from the rows below its own:
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `fake` | the in-memory disk of simulations, tests and fuzz targets |
+//! | `log` | [`Log`], the crate's interface |
+//! | `salvage` | finds the intact entries and records of a damaged log |
+//! | `recovery` | scans segments, tells a torn tail from damage and rebuilds state |
+//! | `store` | the durable half of a log; routes disk completions |
+//! | `collect`, `links` | writes and merges packs; adopts the packs of a moved topic |
+//! | `write` | group commit, sync tracking, rolls and checkpoints |
+//! | `read` | read planning, verification and retries |
+//! | `topic` | each topic's index, ledgers, cursors and deduplication state |
+//! | `segment` | the life cycle of segments and packs; the full-disk state |
+//! | `shared_tail` | what producers and leased consumers share with the log |
+//! | `cache` | entry buffers, eviction and memory limits |
+//! | `format` | byte layouts |
+//!
 //! # Terms
 //!
 //! - An *entry* holds one or more messages. It is *live* until it is trimmed.

@@ -67,6 +67,7 @@ impl MappedBlocks {
 
     /// Returns whether a topic may keep a block of `class` whose entries are in the log. Only the large blocks
     /// of a stream are worth that, and a topic that stays idle afterwards must leave enough for the others.
+    /// So up to a third of them are kept, which lets a consumer that is a little behind still get a lease.
     pub(crate) fn can_spare(&self, class: u8) -> bool {
         let large = BLOCKS.len() - 1;
         index_of(class) == Some(large) && self.released[large].len() > BLOCKS[large].1 / 3 * 2

@@ -86,7 +86,8 @@ impl Cache {
         self.pinning_tails
     }
 
-    /// Returns whether pinned blocks leave too little of the tail cache to other topics.
+    /// Returns whether pinned blocks leave too little of the tail cache to other topics, which is
+    /// less than a quarter. A lessee that lags then loses its lease.
     pub(crate) fn has_too_many_pinned(&self) -> bool {
         self.pinned_bytes > self.tail_limit.own_bytes / 4 * 3
     }

@@ -1,4 +1,6 @@
 //! Kills the gateway while orders are in flight, and finds each order exactly once.
+//!
+//! `PELTON_GATEWAY_SEED` chooses other points for the kills.
 
 use std::collections::BTreeMap;
 

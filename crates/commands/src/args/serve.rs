@@ -29,6 +29,8 @@ use crate::outcome::warn;
 #[command(args_override_self = true)]
 pub(crate) struct Serve {
     /// TOML file with values for these flags, e.g. shards = 2
+    ///
+    /// The file may be UTF-8, or UTF-16 with a byte order mark, with any line ending.
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(crate) config: Option<PathBuf>,
@@ -56,6 +58,8 @@ pub(crate) struct Serve {
     pub(crate) listen_tls: SocketAddr,
 
     /// Host returned to clients by lookups, if it differs from that of --listen
+    ///
+    /// If --listen is a wildcard address, the default is the name of the machine.
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub(crate) advertised_host: Option<String>,
 
@@ -126,14 +130,25 @@ pub(crate) struct Serve {
     pub(crate) shards: Shards,
 
     /// Pins each shard to a CPU of its own, if there are enough
+    ///
+    /// It uses the lowest allowed CPUs. With too few, no shard is pinned and `pin_failed` is
+    /// logged.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) pin: bool,
 
     /// Pins the shards to these CPUs in order, e.g. 0,2-3; overrides --pin
+    ///
+    /// This adds no shards; --shards auto does. The start fails if the list is shorter than the
+    /// shards, or if a CPU is offline or outside the cpuset. Isolated CPUs can be listed. In the
+    /// configuration file, the value is a string or a list of numbers, and an empty list means
+    /// unset.
     #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
     pub(crate) cpus: Option<Cpus>,
 
     /// How a shard waits for work
+    ///
+    /// An adaptive shard spins for up to 20 us while work arrives often, and for up to 1 ms after
+    /// sustained work. With fewer CPUs than busy shards, `too_few_cpus` is logged.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Idle::Adaptive)]
     pub(crate) idle: Idle,
 
@@ -154,6 +169,8 @@ pub(crate) struct Serve {
     pub(crate) require_namespaces: bool,
 
     /// Name of the cluster in the admin API and in the labels of metrics. With --cluster it also selects the streams
+    ///
+    /// A single server can change it at any start.
     #[arg(long, value_name = "NAME", default_value_t = ClusterName::default(), value_parser = ClusterName::parse)]
     pub(crate) cluster_name: ClusterName,
 
@@ -163,6 +180,8 @@ pub(crate) struct Serve {
 
     /// Memory limit for all shards together, bytes or e.g. 512MiB; if unset, 400 MiB a shard and at most
     /// three quarters of the cgroup's limit
+    ///
+    /// With less than 400 MiB a shard, the server also turns off transparent huge pages.
     #[arg(long, value_name = "BYTES", value_parser = parse::bytes, allow_negative_numbers = true)]
     pub(crate) memory_limit: Option<u64>,
 
@@ -173,6 +192,9 @@ pub(crate) struct Serve {
 
     /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; unless it is
     /// given, it follows --memory-limit
+    ///
+    /// If --memory-limit is set too, the other parts of the memory share what is left of it.
+    /// Otherwise they keep their sizes, and the total changes.
     #[arg(long, value_name = "BYTES", default_value_t = 256 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
     pub(crate) memory_backlog_bytes: u64,
 

@@ -1,4 +1,6 @@
 //! `pelton check`: reports whether the host is suitable for an engine.
+//!
+//! `--json` prints `{"verdict", "facts": [{"name", "value", "verdict", "remedy"}]}`.
 
 use std::{
     fmt::Write as _,

@@ -1,4 +1,8 @@
 //! Decodes the path of a request, whose names each client escapes in its own way.
+//!
+//! Pulsar's Java and Go admin clients are recognized by their `User-Agent`. From other clients, `+`
+//! means a space only if a topic or subscription with the space exists and one with the `+` does
+//! not.
 
 use std::borrow::Cow;
 

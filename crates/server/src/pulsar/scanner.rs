@@ -3,6 +3,9 @@
 //! Clients choose the patterns, so they are compiled and matched on a thread of their own. While there
 //! are watchers, it lists the topics once for all of them and compares, which also finds those that
 //! the library or a dead letter creates.
+//!
+//! A topic that is deleted and created again between two scans is reported as both deleted and new,
+//! if it is among the last 1,024 deletions.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,9 @@
 //! A message, and its JSON form.
+//!
+//! `consume --json` prints `payload`, `key`, `properties` and `event_time_ms`, and also `topic`,
+//! `id`, `publish_time_ms` and `redeliveries`, which `produce --from-json` ignores. In its input,
+//! the payload, the key and the properties must be strings. `produce --json` prints the `index`,
+//! `topic` and `id` of each stored message.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,11 @@
 //!
 //! A job reads the entries that are new to it, and then removes what they supersede. Every step leaves
 //! a valid view, so a job can stop anywhere.
+//!
+//! A job keeps the tombstones that a `readCompacted` subscription needs. For a durable one, these
+//! are all from its oldest unacked message on, even while it has no consumer; after a restart, that
+//! holds for every durable subscription until a consumer attaches. For a connected reader, they are
+//! those that it has not been sent yet.
 
 use std::io;
 

@@ -16,6 +16,7 @@ use super::table::{KeyTable, superseded_filter};
 use super::updates::Parser;
 
 /// The records that a sorter has in memory, at 64 bytes each. Half of them exceed any batch.
+/// A job has three sorters, which the memory limit does not count.
 const SORTED_MAX: usize = 1 << 18;
 
 /// The most chunks of incomplete messages that stay in memory between jobs.

@@ -1,4 +1,8 @@
 //! Blocks of records in a temporary file.
+//!
+//! All key tables share one file, which reuses its space and does not shrink while any table is
+//! left. If it cannot be written, a job with more than 131,072 keys to sort can fail; a smaller one
+//! only loses its table.
 #![expect(
     clippy::disallowed_types,
     reason = "only the threads of jobs use the file, and they may block"

@@ -1,4 +1,6 @@
 //! Backups of the data directory.
+//!
+//! The response has `path`, `files`, `bytes`, `pauseNs` and `tookNs`.
 
 use std::path::PathBuf;
 

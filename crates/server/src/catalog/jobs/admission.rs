@@ -4,6 +4,13 @@
 //! catalog has admitted. So [`Catalog::admit`] only checks the client's schema and subscription, before
 //! the topic is created. It reserves the place of a new schema, which [`Catalog::admit_schema`] registers
 //! once the client has attached.
+//!
+//! A refused client can still leave something behind after a failure or a race.
+//! If its schema cannot be stored, or a conflicting one arrives while it attaches to a partition in
+//! another logical shard than the topic's schemas, the topic and the subscription that it created
+//! remain, and producers that it fenced stay fenced. They also stay fenced if another client takes
+//! the last place for its initial subscription. If its schema or initial subscription becomes
+//! unacceptable while it waits for exclusive access, the topic's epoch has advanced.
 
 use std::sync::Weak;
 

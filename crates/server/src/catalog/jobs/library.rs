@@ -2,6 +2,11 @@
 //!
 //! The library stores no partition count: a topic has the partitions that exist. The catalog reads
 //! that count from the shards at startup, and again whenever a [`Link`](crate::catalog::Link) reports a change.
+//!
+//! A count that the admin API has set is stored in the catalog, so only a running server can remove
+//! it. It remains if the library deletes the topic while no server runs, or crashes before that
+//! call returns. With such a count, a single partition that the library deletes is created again,
+//! empty.
 
 use pelton_shard::broker::FoundTopic;
 

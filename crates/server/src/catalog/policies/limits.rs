@@ -1,4 +1,11 @@
 //! The limits on the number of topics, subscriptions and consumers.
+//!
+//! Compaction and the admin API's readers do not count. Beyond the limit on topics, clients get
+//! `NotAllowed`, `PUT {topic}` gets 409 and other admin requests get 412. Added partitions count
+//! too.
+//!
+//! Once a non-persistent topic reaches its subscription limit, a client's new one replaces the oldest
+//! that has no consumer, whose rate, pause and properties are deleted with it.
 
 use pelton_shard::broker::{FoundTopic, SubscribeLimits};
 

@@ -1,4 +1,8 @@
 //! The policies on what clients may do with a topic's schema.
+//!
+//! The current and the deprecated strategy are set and unset independently, with one exception. If
+//! a namespace was created with only the deprecated one in its policies, the route of the current
+//! one reads, replaces and deletes that value too, until either strategy is changed.
 
 use serde_json::{Value, json};
 

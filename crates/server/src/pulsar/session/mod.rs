@@ -7,6 +7,17 @@
 //! |---|---|---|---|
 //! | producer | new SENDs are dropped | earlier ones get their receipts | detach, CLOSE_PRODUCER |
 //! | consumer | delivery pauses | the client acks what it has | detach, CLOSE_CONSUMER |
+//!
+//! These fields are hints or serve features that Pelton lacks, and have no effect: `encrypted`,
+//! `txn_enabled` and `user_provided_producer_name` of PRODUCER, `num_messages` of SEND, the
+//! `properties` of ACK, LOOKUP and topic lists, and `topics_hash`. Clients send them in ordinary
+//! use, so they get no warning. `replicate_to` and `replicated_from` are stored and delivered.
+//!
+//! As in Pulsar, `start_message_id` applies only to a subscription that is not durable, and only
+//! `ack_set`, not `batch_index`, selects the messages of an ack. `hashRanges` is refused except for
+//! readers and sticky `Key_Shared` consumers, and so is a SEND with a marker or a `message_id`.
+//!
+//! Acks from a connection's last 10,000 closed consumers still count, until a seek or unsubscribe.
 
 mod client;
 mod deferred;

@@ -1,4 +1,7 @@
 //! Moves logical shards and drains nodes.
+//!
+//! A request gets 409 and changes nothing if the shards have nowhere to go. A drained node still
+//! answers lookups and relays clients.
 
 use hyper::StatusCode;
 use pelton_shard::cluster::{Directive, DirectiveError};

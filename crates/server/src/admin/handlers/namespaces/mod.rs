@@ -1,4 +1,11 @@
 //! Namespaces, their topics, and operations on all of those.
+//!
+//! A namespace exists while it has topics or permissions, and from its creation or its first policy
+//! until it is deleted. A tenant exists while it has namespaces, or once it is created. Creating
+//! one that exists returns 409, and so does deleting one that is not empty.
+//!
+//! In the document of a new namespace, `bundles` is ignored. The document that GET returns leaves
+//! out the `admin` right and the policies that Pulsar does not have.
 
 mod namespace_policies;
 

@@ -2,6 +2,10 @@
 //!
 //! Definitions come from clients, and the catalog admits no client while it checks one. All work is
 //! therefore counted against a [`Budget`] before it is done.
+//!
+//! As in Java, names may have `$` and any letter, a record may be renamed, and a default of the
+//! wrong type counts as none. Toward the length of a name, `$` and each letter outside ASCII count
+//! as 7 or 8 bytes.
 
 mod budget;
 mod compare;

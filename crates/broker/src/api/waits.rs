@@ -106,6 +106,10 @@ impl Waits {
         self.current == Wait::CaughtUp
     }
 
+    pub(crate) fn current(&self) -> Wait {
+        self.current
+    }
+
     pub(crate) fn behind_ns(&self) -> u64 {
         self.behind_ns
     }

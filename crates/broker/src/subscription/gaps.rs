@@ -3,6 +3,7 @@
 //! A subscription meets one when it starts or seeks at entries that are gone, or when trimming
 //! overtakes a reader. [`OnGap`] says whether it then skips them.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use pelton_metrics::Warning;
@@ -22,8 +23,8 @@ pub(crate) struct Gaps {
     mode: OnGap,
     out_of_range: Warner,
     overtaken: Warner,
-    /// The first missing entry of a subscription that must not skip any. Dispatch ends there.
-    missing: Option<u64>,
+    /// One past the first [missing](Gaps::missing) entry.
+    missing_end: Option<NonZeroU64>,
     accepted: Option<Box<Accepted>>,
 }
 
@@ -50,15 +51,21 @@ impl Gaps {
         self.mode == OnGap::Stop
     }
 
+    /// Returns the first missing entry of a subscription that must not skip any. Dispatch ends there.
+    #[inline(always)]
+    fn missing(&self) -> Option<u64> {
+        self.missing_end.map(|it| it.get() - 1)
+    }
+
     /// Returns the end of the entries that may be delivered.
     #[inline(always)]
     pub(super) fn limit(&self, ready_end: u64) -> u64 {
-        self.missing.map_or(ready_end, |it| it.min(ready_end))
+        self.missing().map_or(ready_end, |it| it.min(ready_end))
     }
 
     #[inline(always)]
     pub(super) fn has_missing(&self) -> bool {
-        self.missing.is_some()
+        self.missing_end.is_some()
     }
 
     fn warn(&mut self, kind: Warning, count: u64, names: (&str, Option<&str>), cx: &mut Ctx) {
@@ -110,7 +117,7 @@ impl Subscription {
     /// Ends a stop at a gap, before the cursor moves to `to`.
     pub(crate) fn reset_gaps(&mut self, to: &SeekTo, cx: &mut Ctx) {
         let earlier_end = self.gaps.accepted.take().map_or(0, |it| it.found_end);
-        let missing_end = self.gaps.missing.take().map_or(0, |it| it + 1);
+        let missing_end = self.gaps.missing_end.take().map_or(0, NonZeroU64::get);
         self.backpressure.set_gap_hold(false, cx.now.mono_ns);
         if self.gaps.stops() && accepts_losses(to) {
             self.gaps.accepted = Some(Box::new(Accepted {
@@ -134,7 +141,7 @@ impl Subscription {
         if self.gaps.stops()
             && let Some(missing) = self.first_missed(ordinals, cx)
         {
-            self.gaps.missing = Some(missing);
+            self.gaps.missing_end = NonZeroU64::new(missing + 1);
             self.stop_if_at_gap(cx);
         }
     }
@@ -143,7 +150,7 @@ impl Subscription {
     #[cold]
     pub(super) fn stop_if_at_gap(&mut self, cx: &mut Ctx) {
         let is_waiting = |state| matches!(state, State::Unread | State::Replay);
-        if let Some(missing) = self.gaps.missing
+        if let Some(missing) = self.gaps.missing()
             && self.cursor.window().find(0..missing, is_waiting).is_none()
             && self.backpressure.set_gap_hold(true, cx.now.mono_ns)
         {

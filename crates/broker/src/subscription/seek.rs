@@ -5,6 +5,7 @@
 //! delivered or acked. If the log fails, the cursor stays and held entries are redelivered.
 
 use pelton_storage::{Log, Position, Ticket, TopicSlot};
+use std::num::NonZeroU64;
 
 use super::Subscription;
 use super::cursor::window::State;
@@ -110,7 +111,7 @@ pub(crate) struct Seeks {
     /// Lower serials predate the last seek, or belong to an earlier subscription of the same name.
     first_serial: u32,
     /// How long a non-durable subscription waits for clients to reconnect after a seek.
-    grace_until_ns: Option<u64>,
+    grace_until_ns: Option<NonZeroU64>,
 }
 
 impl Default for Seeks {
@@ -142,11 +143,11 @@ impl Seeks {
 
     fn begin_grace(&mut self, policy: &Policy, now_ns: u64) {
         let grace_ns = policy.non_durable_seek_grace_ms.saturating_mul(1_000_000);
-        self.grace_until_ns = Some(now_ns.saturating_add(grace_ns));
+        self.grace_until_ns = NonZeroU64::new(now_ns.saturating_add(grace_ns).max(1));
     }
 
     fn grace_until_ns(&self) -> Option<u64> {
-        self.grace_until_ns
+        self.grace_until_ns.map(NonZeroU64::get)
     }
 
     #[inline]

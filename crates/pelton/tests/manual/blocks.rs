@@ -269,12 +269,11 @@ loop {
 ("docs/embedding/RECIPES.md", 11) => {
 let engine = Engine::builder(dir).shards(2).open()?;
 let (orders, journal) = (engine.topic("orders").open()?, engine.topic("journal").open()?); // both are synced
-for (topic, shard) in [(&orders, 0), (&journal, 1)] {
-    if topic.shard() != shard as usize { engine.move_topic(topic.name(), shard, "placement")?; }
-}
+engine.move_topic("orders", 0, "placement")?;
+engine.move_topic("journal", 1, "placement")?;
 
 let (kill, stop) = (Stop::new(), Stop::new());
-let venue = journal.subscribe("venue").stop_on(&kill).open()?; // the fast subscriber
+let venue = journal.subscribe("venue").latency_histograms().stop_on(&kill).open()?; // the fast subscriber
 let audit = journal.subscribe("audit").stop_on(&stop).open()?; // the slow one
 let mut risk = orders.subscribe("risk").window(100).stop_on(&kill).exactly_once().open()?;
 orders.set_subscription_dispatch_rate("risk", Some(DispatchRate::messages_per_second(5_000)))?;

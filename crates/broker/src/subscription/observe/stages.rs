@@ -545,7 +545,7 @@ impl Subscription {
     /// Returns the stage of entries that are durable and due but not yet delivered, unless their
     /// own key is throttled.
     fn waiting_stage(&self) -> Stage {
-        if self.rate.waits_for_tokens() {
+        if self.rate.waits_for_tokens() && !self.stats.has_slow_consumers() {
             Stage::LimiterWait
         } else if self.is_scheduled() {
             Stage::Planned

@@ -239,6 +239,11 @@ impl Stats {
         self.waits.is_caught_up()
     }
 
+    /// Returns whether the subscription is out of tokens only because its consumers take them in bursts.
+    pub(crate) fn has_slow_consumers(&self) -> bool {
+        self.waits.current() == Wait::ConsumerSlow
+    }
+
     pub(crate) fn enter_wait(&mut self, wait: Wait, now_ns: u64) {
         self.waits.enter(wait, now_ns);
     }

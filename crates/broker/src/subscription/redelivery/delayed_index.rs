@@ -7,6 +7,7 @@
 //! A *round* releases what was due at its start, in topic order. So the chunks of a message stay in
 //! order, and a subscription that has fallen behind takes many entries from each page that it reads.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use pelton_ordered::{OrderedMap, OrderedSet};
@@ -80,8 +81,8 @@ pub(crate) struct DelayedIndex {
     queue: DueQueue,
     round: OrderedSet<u64>,
     round_ms: u64,
-    /// The entry whose index page is being read.
-    awaited: Option<u64>,
+    /// One past the entry whose index page is being read.
+    awaited_end: Option<NonZeroU64>,
     entries: u64,
     messages: u64,
     deadline: Deadline,
@@ -124,16 +125,16 @@ impl DelayedIndex {
     }
 
     pub(crate) fn awaited(&self) -> Option<u64> {
-        self.awaited
+        self.awaited_end.map(|it| it.get() - 1)
     }
 
     pub(super) fn set_awaited(&mut self, ordinal: Option<u64>) {
-        self.awaited = ordinal;
+        self.awaited_end = ordinal.and_then(|it| NonZeroU64::new(it + 1));
     }
 
     /// Returns whether the page of these entries is one of a group that waits for another.
     pub(crate) fn uses_page(&self, ordinals: &Range<u64>) -> bool {
-        let group = self.awaited.map(group_of);
+        let group = self.awaited().map(group_of);
         group.is_some_and(|it| it.start < ordinals.end && ordinals.start < it.end)
     }
 
@@ -147,7 +148,8 @@ impl DelayedIndex {
         change(group);
         if group.entries == 0 {
             self.groups.remove(&start);
-            self.awaited.take_if(|at| group_of(*at).start == start);
+            self.awaited_end
+                .take_if(|end| group_of(end.get() - 1).start == start);
             self.round.remove(&start);
             return;
         }

@@ -158,6 +158,7 @@ const SAMPLED: &[(&str, Evidence)] = &[
 /// The marks that the program records, from what the engine returns to it.
 const SEEN: &[&str] = &[
     "ack: data lane",
+    "latency histograms",
     "returned letter",
     "stop: consumer",
     "stop: pool",
@@ -204,6 +205,13 @@ impl Marks {
 
     pub(super) fn sample(&mut self, metrics: &EngineMetrics, plan: &Plan, process: &Process<'_>) {
         let merged = metrics.merged();
+        if metrics
+            .to_prometheus()
+            .lines()
+            .any(|it| it.starts_with("pelton_subscription_end_to_end_seconds"))
+        {
+            self.hit("latency histograms");
+        }
         for (at, sub) in plan.subs.iter().enumerate() {
             for part in process.parts_of(at) {
                 let path = metrics.fast_paths().find(|it| it.topic == part.name());

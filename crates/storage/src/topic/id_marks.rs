@@ -3,6 +3,9 @@
 //! While a table exists, every id that the topic remembers has a mark in it. An appender makes the mark, the log
 //! takes it over when it reconciles the entry, and releases it when it forgets the id. The table outlives an opening
 //! of the tail, because building one takes time for each id. It is replaced only while the tail is closed.
+//!
+//! A table takes 16 to 48 bytes for each id, which the ids' charge includes, and during a stream up to 128 KiB more
+//! for those that are not reconciled.
 
 use std::sync::Arc;
 

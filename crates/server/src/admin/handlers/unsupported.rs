@@ -1,4 +1,6 @@
 //! Recognizes the routes of Pulsar's features that Pelton does not have.
+//!
+//! They get 405, with a reason that names the feature.
 
 use crate::admin::response::HttpError;
 

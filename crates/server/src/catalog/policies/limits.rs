@@ -6,6 +6,7 @@
 //!
 //! Once a non-persistent topic reaches its subscription limit, a client's new one replaces the oldest
 //! that has no consumer, whose rate, pause and properties are deleted with it.
+//! An admin request that creates a subscription on all partitions replaces none, and gets 409.
 
 use pelton_shard::broker::{FoundTopic, SubscribeLimits};
 

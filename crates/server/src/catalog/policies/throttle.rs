@@ -1,4 +1,7 @@
 //! The publish rate of a topic, which its producers share across connections and shards.
+//!
+//! A batch counts as its messages. A send that is still waiting when the server closes its producer
+//! or connection does not count.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -1,4 +1,6 @@
 //! Finds the topics and subscriptions that have been unused for longer than their policies allow.
+//!
+//! The time counts from the first sweep that finds one unused, and starts again after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

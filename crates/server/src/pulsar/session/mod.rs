@@ -12,6 +12,7 @@
 //! `txn_enabled` and `user_provided_producer_name` of PRODUCER, `num_messages` of SEND, the
 //! `properties` of ACK, LOOKUP and topic lists, and `topics_hash`. Clients send them in ordinary
 //! use, so they get no warning. `replicate_to` and `replicated_from` are stored and delivered.
+//! A topic list says that it is not filtered, so the client applies its pattern itself.
 //!
 //! As in Pulsar, `start_message_id` applies only to a subscription that is not durable, and only
 //! `ack_set`, not `batch_index`, selects the messages of an ack. `hashRanges` is refused except for

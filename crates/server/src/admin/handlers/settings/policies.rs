@@ -250,6 +250,8 @@ pub(in crate::admin::handlers) fn check_provided(
     Ok(())
 }
 
+/// Without a topic, as for the `persistence` policy of a namespace, the server's `--durability`
+/// decides.
 fn is_replicated(cx: &Context, topic: Option<&FoundTopic>) -> bool {
     let durability = topic.map_or(cx.shared().durability, |it| it.durability);
     cx.shared().member.is_some() && durability.is_stored()

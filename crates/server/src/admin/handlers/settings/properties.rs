@@ -1,4 +1,7 @@
 //! Reads and changes the properties of a topic, and parses those in any request.
+//!
+//! PUT merges its map into the topic's properties, and DELETE removes the one that `?key=` names.
+//! Partitions do not inherit the properties of their topic.
 
 use serde_json::Value;
 

@@ -114,6 +114,7 @@ pub(in crate::admin) async fn upload(Topic { cx, path }: Topic<'_>) -> Result {
 }
 
 /// Responds with version -1 if there is no schema, as after the deletion of its topic.
+/// `force` erases the versions of a non-persistent topic only once that topic is gone.
 pub(in crate::admin) async fn delete(topic: Topic<'_>) -> Result {
     // The caller may mean a deleted persistent topic, and the clients of this one need its versions.
     let keeps_versions = !topic.path.persistent && topic.exists().await?;

@@ -9,6 +9,7 @@ mod lex;
 mod manual;
 mod methods;
 mod mutants;
+mod on_call;
 mod skips;
 mod source;
 

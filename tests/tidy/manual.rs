@@ -48,7 +48,7 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the anchor that GitHub gives a heading, or `None` for any other line.
-fn anchor(line: &str) -> Option<String> {
+pub(crate) fn anchor(line: &str) -> Option<String> {
     let title = line.strip_prefix('#')?.trim_start_matches('#').trim();
     let mut anchor = title.to_lowercase().replace(' ', "-");
     anchor.retain(|c| c.is_alphanumeric() || "-_".contains(c));
@@ -139,6 +139,8 @@ fn embedders_meet_no_rule_about_serving() {
                 .find(|it| it.starts_with("For every user"))
                 .expect("it has that section")
                 .to_owned(),
+            // Someone on call needs one page, whether the engine is embedded or a server.
+            Some((_, "TROUBLESHOOTING.md")) => continue,
             Some(("docs/embedding" | "docs/reference", _)) => text,
             _ => continue,
         };

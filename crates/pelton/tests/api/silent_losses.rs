@@ -266,14 +266,3 @@ fn a_subscription_that_old_metadata_lacks_is_counted() {
     std::fs::write(&metadata, old).unwrap();
     assert_eq!([create("third"), create("fourth")], [1, 0]);
 }
-
-#[test]
-fn the_manual_describes_every_kind() {
-    let pages = concat!(
-        include_str!("../../../../docs/reference/METRICS.md"),
-        include_str!("../../../../docs/serving/MONITORING.md"),
-    );
-    for kind in Warning::ALL {
-        assert!(pages.contains(&format!("`{}`", kind.name())), "{kind:?}");
-    }
-}

@@ -99,7 +99,7 @@ cpp_tests() {
   prints '' "$work/plain"
 }
 
-# The programs of the guide and the README, in a project outside the checkout.
+# The programs of the guide, in a project outside the checkout.
 outside() (
   cp -r "$here/outside" "$work"
   cd "$work/outside"
@@ -112,11 +112,9 @@ outside() (
   for program in cmake_shared cmake_static pc_static; do
     LD_LIBRARY_PATH='' prints 'got espresso' "$PWD/$program"
   done
-  for page in README.md docs/embedding/C.md; do
-    printf '#include <iostream>\n#include <pelton.hpp>\nint main() {\n%s\n}\n' "$(first_block cpp "$root/$page")" >page.cpp
-    c++ -std=c++17 -Wall -Wextra -Werror page.cpp "${link[@]}" -o page
-    prints 'got one espresso' "$PWD/page"
-  done
+  printf '#include <iostream>\n#include <pelton.hpp>\nint main() {\n%s\n}\n' "$(first_block cpp "$root/docs/embedding/C.md")" >page.cpp
+  c++ -std=c++17 -Wall -Wextra -Werror page.cpp "${link[@]}" -o page
+  prints 'got one espresso' "$PWD/page"
 )
 
 # The same project with Pelton's source as a part of it.

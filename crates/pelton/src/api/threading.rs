@@ -28,6 +28,21 @@
 //! closed, and fail with a `Forked` error; a receipt that was pending is [`ReceiptError::Unknown`].
 //! Dropping them does not affect the parent. The child may open an engine of its own.
 //!
+//! In the child, acks and nacks do nothing, and `flush_acks` fails. A shutdown and a [`Driver`] do
+//! nothing either, and the report lists the shards as running. An inherited delivery from a
+//! [mapped tail](Builder::mapped_tail) may be dropped, but reading it panics.
+//!
+//! ## Closing and reopening
+//!
+//! Dropping a handle, or the [`Pending`] that opens it, closes it without waiting. Even so, a later
+//! `open`, `unsubscribe` or `delete_topic` already sees it as closed, with two exceptions:
+//!
+//! - The entries in a dropped producer's queue are still published. An exclusive open, an open on a
+//!   topic with deduplication and `delete_topic` wait for them. If the topic has no room for them for
+//!   5 seconds, these calls behave as if the producer were still open.
+//! - A handler's closure is dropped later, on its shard. Handles that it owns, such as forwarders,
+//!   stay open until then. To wait for that, use `HandlerGuard::close`.
+//!
 //! # Blocking and async calls
 //!
 //! Blocking calls spin briefly and then park the thread ([`Builder::waiting`]). In async code, use
@@ -45,7 +60,10 @@
 //! | [`Engine::shutdown`] | [`Engine::begin_shutdown`] |
 //!
 //! Dropping one of these futures, or reaching a timeout, never loses a message or leaks a handle. A
-//! send that is dropped before it completes has sent nothing.
+//! send that is dropped before it completes has sent nothing. A dropped `begin_partitioned` still
+//! creates its partitions, and a dropped `close_async` closes its handle without waiting.
+//!
+//! On the fast path, the waker of an async consumer is called on the sender's thread.
 //!
 //! A thread that runs a shard cannot wait for it. Inside a handler, and on the thread that owns a
 //! [`Driver`], a call that would block returns a `WouldBlock` error instead, and has done
@@ -56,7 +74,7 @@
 //! A loop of async sends or receives does not starve other tasks, even if it never has to wait.
 //! After 128 operations on a thread, or sooner once 50 µs have passed, the next one wakes its task
 //! and returns `Pending`. So a single poll cannot tell whether an entry is available; use
-//! [`Consumer::try_recv`] for that.
+//! [`Consumer::try_recv`] for that. All handles and async workers on a thread share this budget.
 
 // For the links in the documentation above.
 #[cfg(doc)]

@@ -82,6 +82,8 @@ impl Driver {
     /// If [`Work::items`] is 0 and [`Work::more`] is false, the engine is idle until new input or
     /// [`Work::next_deadline_ns`]. While a disk operation is in flight, that is at most 100 µs away.
     /// [`Driver::park`] and the [descriptor](Driver#in-an-event-loop) wait for the completion itself.
+    ///
+    /// Other threads can end those two waits, but not a sleep of your own.
     pub fn run_once(&mut self) -> Work {
         self.inner.run_once()
     }

@@ -84,6 +84,14 @@ impl Engine {
     /// Only the producers of this library use the fast path, so topics that have had none are left
     /// out. In async code, use [`Engine::begin_metrics`] and [`EngineMetrics::fast_paths`].
     ///
+    /// Each cause is the one at the moment of the call. So after a limit has held messages back, it
+    /// is `order` while the resulting backlog lasts, or `entry` after a send that had to wait.
+    ///
+    /// A path that is interrupted often waits for up to 256 messages before it resumes, and after
+    /// recurring deadlines for a second without one. It is not interrupted by a pause, by
+    /// [`Engine::metrics`], by compaction, or by producers, readers and consumers of other
+    /// subscriptions that come and go.
+    ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     ///

@@ -20,6 +20,11 @@ impl Producer {
     ///
     /// For several requests in flight, use [`Producer::send_request`].
     ///
+    /// The reply is copied straight to the requester, outside the memory limit. On a topic with
+    /// deduplication, a resent request fails as a duplicate instead of getting the earlier reply.
+    /// In an event loop, use [`Producer::try_request`] and check the result after each turn:
+    /// replies and timeouts wake the loop.
+    ///
     /// # Errors
     /// - [`ReplyError::Timeout`] if no reply came. The request may still be processed.
     /// - [`ReplyError::Full`] or [`ReplyError::Send`] if it was not sent.

@@ -13,6 +13,9 @@ impl Topic {
     /// It needs no consumer, and other subscriptions keep the entry. A batch is cancelled as a whole.
     /// Statistics count its messages as acknowledged.
     ///
+    /// If the entry is already prefetched, a consumer skips it, but a handler may still get it. In
+    /// a pool, the outcome `MayHaveStarted` means that a worker has received it.
+    ///
     /// # Errors
     /// Fails if there is no such subscription, the topic is non-persistent, or the log has failed.
     ///

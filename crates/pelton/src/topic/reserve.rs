@@ -23,6 +23,14 @@ impl Topic {
     /// shard. It ends when the topic is deleted or the engine closes, so ask for it at each start. Each
     /// of a topic's [partitions](crate::PartitionedTopic::partitions) needs its own.
     ///
+    /// The 2 MiB that mapped topics can reserve take about 12,000 such messages in a
+    /// [prepared](crate::Builder::prepare) engine.
+    ///
+    /// While a backlog grows into new memory, senders take a page fault for every 4 KiB, but none
+    /// within the reserve of a memory topic. After a `fork`, the first write to each page faults
+    /// again, even with [`lock_memory`](crate::Builder::lock_memory). So start other programs with
+    /// `posix_spawn` or `vfork`.
+    ///
     /// # Errors
     /// Fails unless this is a memory topic, or a `Written` one with a
     /// [mapped tail](crate::Builder::mapped_tail). The memory topics of a shard can reserve half of

@@ -54,6 +54,10 @@ impl WorkersBuilder {
     /// One [`Report`](super::Report) covers all topics. If a receive from one fails, the workers
     /// stop for all of them.
     ///
+    /// A job is not ready while it is delayed, in backoff, paused, over a rate limit or behind an
+    /// unacked one of its key. One that waits only for a read from disk, or for the shard to see an
+    /// ack, is ready, and workers wait for it.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;

@@ -19,6 +19,13 @@ impl Job {
     /// follow-ups keep their [order](Sender#order), but not with its plain sends. [`Sender::flush`]
     /// waits for both.
     ///
+    /// Follow-ups count as backlog, so plain sends wait until the workers have caught up, and an
+    /// evicting quota evicts as usual. They may use part of the reserved memory, so they wait only
+    /// if jobs keep adding more than they free.
+    ///
+    /// The warning `wait_cycle` reports jobs that are stuck in plain sends, or time out in one that
+    /// their own topic holds. It covers only sends on a job's own thread or task.
+    ///
     /// # Errors
     /// Same as [`Sender::send`].
     ///

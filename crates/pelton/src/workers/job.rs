@@ -81,6 +81,8 @@ impl Job {
 
     /// Returns whether this attempt has [timed out](super::WorkersBuilder::timeout). To give up, return
     /// an error, which is ignored. `Ok` still completes the job, unless it is a dead letter by then.
+    ///
+    /// The [`Report`](super::Report) counts such an attempt as succeeded.
     #[must_use]
     pub fn has_timed_out(&self) -> bool {
         self.interruption() == Some(Interruption::TimedOut)
@@ -99,6 +101,10 @@ impl Job {
     ///
     /// The write's messages to the topics that these workers serve are
     /// [follow-ups](Job::send_follow_up), so the backlog quotas of those do not hold it.
+    ///
+    /// If an exclusive producer takes over a destination, the writer stays fenced, so open a new
+    /// one. Do not call `Write::commit` on a writer that jobs share: if that call is refused, the
+    /// writer stops, and every job that then asks for a write fails.
     ///
     /// # Errors
     /// Fails like [`Write::ack`], and if the job is part of a batch or is settled already. The write
@@ -283,6 +289,9 @@ impl JobError {
 
     /// Has the job run again after `delay`, without using an attempt. It is no failure, and is not logged.
     /// See [`Delivery::postpone`](crate::Delivery::postpone).
+    ///
+    /// Like a scheduled job, it takes little memory meanwhile, and its age counts from when it is
+    /// due.
     ///
     /// # Examples
     /// ```

@@ -18,6 +18,8 @@ use crate::trace::StallTraces;
 use crate::volume::Replica;
 
 /// Writes with at least this many entries of a durable topic open its shared tail.
+///
+/// The tail closes about 0.1 s after the stream has slowed down.
 const STREAM_ENTRIES: u64 = 32;
 
 /// The retention of [`EngineOptions::keep_server_data`].

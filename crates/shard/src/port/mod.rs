@@ -77,6 +77,10 @@ pub use warnings::Warnings;
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 64 KiB per
 /// shard.
+///
+/// Readers and handlers count as consumers, and forwarders as producers. A shard reserves 64 at a
+/// time, and keeps those of closed handles for its own topics, so one of several shards can refuse
+/// a handle before the total is reached.
 pub const PORTS_MAX: usize = 131_072;
 
 /// A shard is stalled if it has been awake for this long without a turn.

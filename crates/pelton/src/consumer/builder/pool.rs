@@ -31,6 +31,8 @@ impl SubscribeBuilder {
     /// A key starts with its full burst, and can exceed that by
     /// [`key_concurrency`](SubscribeBuilder::key_concurrency) entries. Opening fails if the pool is
     /// not keyed, or if the rate is zero, relative to the publish rate or for the whole topic.
+    ///
+    /// A pool that is opened again starts with full bursts.
     pub fn key_rate(mut self, rate: DispatchRate) -> SubscribeBuilder {
         self.key_rate = Some(rate);
         self

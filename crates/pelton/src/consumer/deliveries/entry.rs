@@ -170,6 +170,10 @@ impl<'a> Entry<'a> {
     /// Each is reported once, to the consumer that receives the next entry. A seek or a restart of the
     /// engine discards a count that has not been reported. A count above `u32::MAX` may be spread over
     /// consecutive entries.
+    ///
+    /// If that consumer closes first, the count goes to another. An entry that is removed after it
+    /// was prefetched counts only if the program never receives it. Messages that were cancelled,
+    /// skipped by an operator or superseded in a compacted view do not count.
     #[must_use]
     #[inline]
     pub fn missed(&self) -> u64 {

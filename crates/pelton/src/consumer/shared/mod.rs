@@ -42,6 +42,10 @@ use crate::wait::{WaitPolicy, Waiter};
 ///
 /// The pool closes with its last clone, and its unacknowledged messages are then redelivered.
 ///
+/// While a retry of a pool without keys is read from disk, new messages can overtake it. If a
+/// message wakes an async receive that is no longer polled, as across a `select!`, another worker
+/// gets it after about 2 ms. A pool has no `poll_recv`, and is not a `Stream`.
+///
 /// # Keyed pools
 /// A pool is *keyed* if it has a [`key_concurrency`](crate::SubscribeBuilder::key_concurrency) or
 /// the kind [`KeyShared`](crate::SubscriptionKind::KeyShared). Keys then take turns, so the backlog
@@ -55,6 +59,11 @@ use crate::wait::{WaitPolicy, Waiter};
 ///
 /// Messages without a key share one turn, and have no limits. A delayed message joins its key when it
 /// is due. All consumers of the subscription must be pools with the same limits.
+/// Once the retries of messages without a key take half of the memory that the subscription may use,
+/// only those retries start, and no new message without a key.
+///
+/// A worker that hangs counts towards its key's limit only in
+/// [`Workers::run`](crate::workers::Workers::run), or if the pool's own blocking receives are used.
 ///
 /// # Examples
 /// ```

@@ -173,6 +173,9 @@ impl Sender {
     /// [in order by key](crate::workers::WorkersBuilder::by_key) need [`Sender::store`] to keep
     /// that order in what they forward.
     ///
+    /// On a memory topic, most receipts are complete at once, possibly just before those of earlier
+    /// sends.
+    ///
     /// # Errors
     /// Fails like [`Producer::send_message`](crate::Producer::send_message), if the message has a
     /// [sequence id](Message::sequence), or if this thread's queue cannot be opened. The message is then not
@@ -196,6 +199,8 @@ impl Sender {
     }
 
     /// Like [`Sender::send`], but never blocks.
+    ///
+    /// A thread's first call can return `Full` until the shard has opened its queue.
     ///
     /// # Errors
     /// Returns [`TrySendError::Full`] if this thread's queue is full or is still being opened, as it can be

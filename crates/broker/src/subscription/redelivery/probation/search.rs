@@ -2,6 +2,9 @@
 //!
 //! It is told what has happened to entries, and answers what may be delivered and what has to be stored
 //! first. It knows neither the log nor the consumers.
+//!
+//! The search continues after a clean shutdown, a seek or a move. It pauses while the subscription's
+//! consumers are of the kind whose nack rewinds it.
 
 use pelton_storage::{Attempts, Running};
 

@@ -1,4 +1,8 @@
 //! The memory with which a shard's subscriptions track single entries.
+//!
+//! Once half of the limit is used, the subscriptions that hold the most wait. The other half is
+//! reserved for those that hold less, and one that uses less than 1/128 of the limit never waits.
+//! The queues of keyed pools share a quarter of the limit with the times of delayed entries.
 
 use pelton_ordered::OrderedSet;
 use pelton_storage::{ID_MEMORY_BYTES, SharedMemoryLimit, TopicSlot};
@@ -71,6 +75,9 @@ impl Tracking {
     /// Beyond [`Self::ids_max`] there is a reserve for topics that hold few ids, so that the topics
     /// which have filled the memory are the ones that are refused. With the default limit, the
     /// reserve leaves one further topic its whole default window.
+    ///
+    /// The reserve is a quarter of `ids_max`, or 65,536 ids by default. A topic may use it while
+    /// its own ids take at most a quarter of the room that is still free.
     pub(crate) fn has_room_for_id(&self, held: u64) -> bool {
         let reserve = self.ids_max() / 4;
         let limit = SharedMemoryLimit {

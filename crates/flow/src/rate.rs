@@ -88,6 +88,12 @@ impl Limits {
 }
 
 /// A dispatch rate policy. The default is unlimited.
+///
+/// For a consumer of the library on a memory topic, a burst can fall short by what was delivered in
+/// the preceding 100 ms.
+///
+/// A pool's job that is taken back before it has started is refunded, up to the burst. Of a batch
+/// that a worker has begun, only the unstarted messages are refunded, and no bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DispatchRate {
@@ -111,6 +117,15 @@ pub struct DispatchRate {
     pub relative_to_publish_rate: bool,
     /// Shares one limit among all partitions that set this flag. Has no effect on non-partitioned
     /// topics.
+    ///
+    /// - Shares are approximate. A partition that is alone on its shard may get twice as much as
+    ///   each of three that share a shard.
+    /// - Each partition stores the rate. While they disagree, the lowest applies.
+    /// - When it is turned on, the topic starts with the smallest unused allowance of any
+    ///   partition.
+    /// - Non-persistent topics cannot wait for their share, so they drop bursts that are larger
+    ///   than 20 ms of the rate.
+    /// - It cannot be combined with `relative_to_publish_rate`.
     #[serde(rename = "wholeTopic", skip_serializing_if = "std::ops::Not::not")]
     pub whole_topic: bool,
 }

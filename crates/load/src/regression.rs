@@ -1,4 +1,10 @@
 //! Compares saved reports, and tells a regression from noise.
+//!
+//! With three or more reports, a side's range is that of the runs, without the highest and lowest
+//! tenth. Otherwise it is as wide as that of the seconds or rounds within a run. With fewer than
+//! three samples the noise is unknown. The threshold alone then decides, except that p90 and p99
+//! are judged only beyond the factor of 3. A figure that is missing only from the first side, or
+//! from some reports, gets a warning.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

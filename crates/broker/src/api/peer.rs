@@ -37,6 +37,10 @@ pub const ACK_SET_PROPERTY: &str = "PELTON_ACK_SET";
 /// The property of a dead letter that has the first 1,024 bytes of its job's last error.
 ///
 /// The error is kept in memory until the letter is stored, so a restart in between loses it.
+///
+/// A subscription keeps up to 16 MiB of errors, and beyond 1 MiB only those of last attempts. All
+/// added properties are left out, with the warning `origin_dropped`, if the entry fills the largest
+/// buffer of a memory topic.
 pub const ERROR_PROPERTY: &str = "PELTON_ERROR";
 
 /// The failed deliveries of a dead letter, unless they are one more than its redelivery count.

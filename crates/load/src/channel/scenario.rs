@@ -1,4 +1,9 @@
 //! The `channel` scenario of `pelton bench`: a stream and round trips, for a given time.
+//!
+//! Ratios with `equal` in their keys are against the peers of the overview. The others, such as
+//! `rate_vs_channel`, are against channels of 1,024 messages whose receivers do not spin. The
+//! overview's peer of a `Written` topic has the keys that end in `written_file`. Its other keys are
+//! against a sender that copies each message into a mapped file of 16 MiB.
 
 use std::cell::RefCell;
 use std::path::PathBuf;

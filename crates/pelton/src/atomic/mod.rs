@@ -39,6 +39,14 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 /// [`ReceiptError::BacklogQuota`](crate::ReceiptError::BacklogQuota). So is a write in a cycle of
 /// writers, where each waits for a topic that the next one consumes.
 ///
+/// An age quota of the inputs' subscription never holds a write, and the topic's other
+/// subscriptions hold it as usual. Once there is room, the whole write is stored, so it can exceed
+/// a quota by its own size. No quota holds a write that only acks. A shutdown refuses the writes
+/// that are waiting for a quota or for disk space.
+///
+/// Like a send, a write does not overtake a subscribe, seek or policy change of a destination that
+/// was begun before its commit.
+///
 /// # Examples
 /// ```
 /// # let dir = tempfile::tempdir()?;

@@ -311,6 +311,16 @@ impl SubscribeBuilder {
     /// The timeout must not be zero. It is rounded up to milliseconds and capped at about 49 days. On an
     /// Exclusive or Failover subscription, it gives up strict order as a
     /// [backoff](SubscribeBuilder::redelivery_backoff) does. Handlers and stages cannot have one.
+    ///
+    /// Each receive of a [`Consumer`] with a timeout notifies the shard, which makes it slower. In
+    /// a batch, the time counts from the receive of each message. While an atomic write waits, no
+    /// delivery of its inputs' consumers times out, and each has its whole time again afterwards.
+    ///
+    /// A `Consumer` has stopped receiving if a delivery times out and it has received no later one
+    /// within the last half of the timeout. It has also stopped if it leaves its window untouched
+    /// for a whole timeout while the subscription has another consumer; that time doubles with each
+    /// such stall. It then gets no new entries, and the subscription leaves the fast path. It loses
+    /// its keys or its active role only if it holds nothing else, and never loses fixed key ranges.
     pub fn ack_timeout(mut self, timeout: Duration) -> SubscribeBuilder {
         let ms = u32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
         (self.has_ack_timeout, self.delays.ack_timeout_ms) = (true, ms);
@@ -327,6 +337,15 @@ impl SubscribeBuilder {
     ///
     /// The limit must not be zero. It is stored with the subscription, and stays when a consumer attaches
     /// without one. The first consumer to attach can change it, and `u64::MAX` removes it.
+    ///
+    /// A stalled consumer keeps what it has prefetched in memory, about 1 MiB at most. Its next
+    /// receive skips the entries that have been dropped, and waits for the newest. A `try_recv`
+    /// cannot wait, so it finds nothing once, and the next poll gets messages that can be as old as
+    /// the pause between two polls plus 100 ms. A handler gets all that it has prefetched.
+    ///
+    /// The statistic `evicted_messages` can exceed the sum of the missed messages, because it also
+    /// counts dropped ones that were received but not acked. When memory runs out, the topic's
+    /// newest message counts with its [framed](crate::Message::framed_bytes) bytes plus 32.
     ///
     /// # Examples
     /// ```
@@ -496,6 +515,10 @@ impl SubscribeBuilder {
     /// of this crate return `WouldBlock` inside it. If it panics, it is detached and its entries
     /// are redelivered.
     ///
+    /// The panic hook runs on the shard's thread. After a clean shutdown, or after the guard is
+    /// dropped, forwarded outputs repeat only if a destination was blocked while an entry's outputs
+    /// were partly stored. Outputs that wait for their destination are outside the memory limit.
+    ///
     /// # Errors
     /// Same as [`SubscribeBuilder::open`].
     ///
@@ -616,6 +639,23 @@ impl SubscribeBuilder {
     /// Returns the names of the options that are set, but have no effect on a consumer of this type of
     /// subscription or topic. Opening succeeds with them, and gives an
     /// [`OptionIgnored`](crate::Warning::OptionIgnored) warning for each.
+    ///
+    /// This call does not look at policies or messages, but the warning covers those too. These
+    /// have no effect:
+    ///
+    /// - The delays of `nack_after` and `postpone`, and the policy's backoff and limits of
+    ///   attempts, on a subscription that rewinds.
+    /// - `key_ranges` on Shared, Failover and durable Exclusive subscriptions.
+    /// - `allow_out_of_order_delivery`, except on KeyShared.
+    /// - `priority_level` on Exclusive and KeyShared.
+    /// - `redelivery_backoff`, `delayed_delivery` and `latency_histograms` on a non-persistent
+    ///   topic.
+    /// - `manual_permits` and `on_drop` for a handler or a stage.
+    /// - A message's id, delivery time or deadline when it is forwarded, and the two times on a
+    ///   non-persistent topic.
+    /// - The `deadline_action` `DeadLetter` without a dead-letter policy.
+    /// - The first delay of a backoff, if it is longer than the maximum.
+    /// - `messages_per_second(0)` and `bytes_per_second(0)`, which set no limit.
     ///
     /// # Examples
     /// ```

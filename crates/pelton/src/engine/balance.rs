@@ -59,6 +59,10 @@ impl<'e> Balance<'e> {
     /// A topic too hot for a migration to help is reported by [`Engine::explain`] and counted in
     /// its shard's metrics.
     ///
+    /// If no move can relieve the busiest shard, the default strategy balances the others without
+    /// it. A durable topic stays in place if copying its entries would cost more than ten seconds
+    /// of its work.
+    ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
     pub fn act(&self) -> Result<(), BalanceError> {

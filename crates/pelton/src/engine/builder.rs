@@ -175,6 +175,9 @@ impl Builder {
     /// It must be a multiple of 4 KiB, at least 64 KiB and less than 4 GiB. An entry must fit in
     /// one segment. At most half a segment of sends waits for a commit, up to 8 MiB, so a size below
     /// 16 MiB can lower their rate.
+    ///
+    /// Traffic that consists of small `Synced` commits keeps reusing small segments. The send of an
+    /// entry that is too large for the present segments waits for larger ones.
     pub fn segment_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.segment_bytes = bytes;
         self
@@ -185,6 +188,9 @@ impl Builder {
     ///
     /// Entries that are acknowledged within this many bytes of later writes are never copied. A
     /// larger log takes more disk space and memory, and longer to open.
+    ///
+    /// If the log reaches four times this size, sends wait for the collector, unless that is
+    /// failing.
     pub fn log_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.log_bytes = bytes;
         self
@@ -204,6 +210,14 @@ impl Builder {
     /// [`Builder::entry_bytes_max`], which is 62 MiB by default. If you fix a part without setting
     /// a limit, the other parts keep their sizes and the total changes.
     ///
+    /// Opening and shutting down a durable engine return the free pages of glibc's allocator to the
+    /// kernel (`malloc_trim`). Other threads that allocate wait meanwhile, for a time that grows
+    /// with the free memory in their arena.
+    ///
+    /// A batch counts towards the limit once it is queued, a claim once it is committed, and a
+    /// stage's output once it is sent. A delivery stays in memory until the program drops it, so
+    /// deliveries that the program keeps can exceed the limit.
+    ///
     /// # Examples
     /// ```
     /// let engine = pelton::Engine::in_memory().memory_limit(128 << 20).open()?;
@@ -218,6 +232,11 @@ impl Builder {
     /// Sets the size of each shard's cache of recent entries, which are dispatched without a disk
     /// read. The default is 32 MiB, and scales with [`Builder::memory_limit`]. Unless this is set, the
     /// cache also borrows unused memory for entries that a consumer is about to read.
+    ///
+    /// With the default limit it borrows up to 96 MiB, less what the backlog, deliveries, tracking
+    /// and reserves use. It shrinks again when the consumer has caught up, when the unread entries
+    /// outgrow the loan, or when others need the memory. In an engine without a directory it
+    /// borrows nothing.
     pub fn tail_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.tail_bytes = bytes;
         self.options.memory.keeps_tail_bytes = true;
@@ -234,6 +253,21 @@ impl Builder {
     /// Sends wait only for lossless subscriptions. [Lossy](crate::SubscribeBuilder::keep_newest) ones
     /// always get a quarter, and [compacted views](crate::Topic::set_compaction) seven eighths, so a
     /// shard that has several of these kinds can exceed the limit.
+    ///
+    /// Lossless subscriptions always get a quarter too, which includes the reserved eighth. If
+    /// their unacked messages occupy the memory of the views, a new key waits for their acks. When
+    /// the views are full, values that are superseded but not yet freed take up to a fifth more.
+    /// The [reserves](crate::Topic::reserve) of topics are subtracted before these shares are
+    /// computed, and are reported as `backlog` even while they are empty.
+    ///
+    /// Entries that stalled readers have prefetched stay in memory after their topic has removed
+    /// them. Once they fill half of this limit, deliveries above 260 KiB wait. A non-persistent
+    /// topic cannot wait, so its consumers then miss entries while they have unread ones, and can
+    /// miss large ones in any case.
+    ///
+    /// Spare memory for the fast path counts as backlog: up to 1 MiB for a topic in use, though
+    /// normally 4 KiB or less, and up to 72 KiB for each producer or consumer. While it exceeds an
+    /// eighth of this limit, topics get no more of it, and their sends go through the shard.
     pub fn memory_backlog_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.memory_backlog_bytes = bytes;
         self.options.memory.keeps_backlog_bytes = true;
@@ -274,6 +308,38 @@ impl Builder {
     /// Opening fails with [`OpenError::MapTail`] unless the directory is on ext4, XFS or tmpfs. On
     /// XFS with reflinks, which is the default of `mkfs.xfs`, the option only logs a warning. A
     /// cluster refuses the option, and an engine in memory or in a simulation ignores it.
+    ///
+    /// A message that all subscriptions have acked before the shard writes it is usually not
+    /// written at all, if their consumers are on the fast path and no retention or deduplication
+    /// needs it. So a stream whose consumers keep up is several times faster than one with a
+    /// backlog.
+    ///
+    /// A delivery keeps its block of the file, and sends go through the shard while no block is
+    /// free, so copy a payload that you keep for long. What a handler or stage forwards from a
+    /// durable topic always goes through the shard, because the input's ack waits for a sync.
+    ///
+    /// Segments grow to at least 8 MiB if [`Builder::segment_bytes`] allows. Each topic on the fast
+    /// path reserves at least 12 KiB of the log. With segments of 8 MiB, all of them together may
+    /// reserve 2 MiB, and further topics send through the shard. With segments of 256 KiB or less,
+    /// so do entries of about 2 KB or more.
+    ///
+    /// # The file after a fault
+    /// The next open after a crash, or after a failed write or sync, replays the file's intact
+    /// entries into the log under their own positions.
+    ///
+    /// - Intact entries that follow lost ones are discarded and logged as `tail_cut`, so that the
+    ///   topic has no gap. After a repair, which keeps the file, they are replayed too.
+    /// - If the disk has no room for the replay, the engine opens and delivers the entries, and
+    ///   stores them once there is space. It logs `tail_not_mapped`, and keeps the file until a
+    ///   clean shutdown.
+    /// - If a write or sync of the replay fails, the open fails with `ReplayTail` and keeps the
+    ///   file.
+    /// - If there is no room for the file, the shard logs `tail_not_mapped` and runs without it.
+    ///   Otherwise a full disk refuses sends as it does without this option.
+    /// - A move or a backup first writes the entries to the log, and a backup omits the file. So a
+    ///   backup fails after 10 seconds if a full disk has no room for them, or if a poisoned log
+    ///   lacks them.
+    /// - If [`Builder::accept_loss`] opens a log that has lost its end, the file is discarded.
     ///
     /// # Examples
     /// ```no_run
@@ -352,6 +418,18 @@ impl Builder {
     /// It takes 600 KiB a shard, and three system calls at most once a millisecond while the shard has
     /// work. In a [driven](Builder::open_driven) engine, a turn lasts until the next call to the
     /// [`Driver`].
+    ///
+    /// It also keeps the slowest messages. Waits come from samples, but these jobs are always
+    /// found:
+    ///
+    /// - Every slow call of a handler, up to 500,000 calls a second and in bursts of 5,000. Beyond
+    ///   that, up to 64 calls are timed together, and the last of them is named.
+    /// - Every job of a consumer or a stage, from its receive until it is settled or the next
+    ///   receive, up to 100,000 a second and in bursts of 1,000. Beyond that, only some are timed.
+    /// - The oldest unacked message of any consumer, once it has been that for 200 ms. Its time can
+    ///   be 150 ms too short. If it is still waiting and was not sampled, its wait counts only from
+    ///   when it was found.
+    /// - Every job of a pool that takes 200 ms or more, up to 256 that run at once.
     pub fn flight_recorder(mut self, is_on: bool) -> Builder {
         self.options.flight_recorder = is_on;
         self

@@ -13,6 +13,39 @@ impl Engine {
     ///
     /// A shard with many topics visits them over several turns, so the figures are not from one instant.
     ///
+    /// A topic that moves meanwhile may be missed or counted twice.
+    ///
+    /// # Inside the limit
+    /// - A buffer counts with its whole size. Off the fast path, a message that is delivered alone
+    ///   takes one of at least 1 KiB.
+    /// - Memory that a memory topic has taken but never written counts, but is not reported.
+    /// - A message that stays in a memory topic after later ones were freed counts about 200 bytes
+    ///   beside its own size.
+    /// - A delivery shares a buffer of up to 256 KiB with its neighbours, and keeps all of it in
+    ///   memory. Once such buffers take an eighth of the backlog's part (a quarter without a
+    ///   directory), each small entry is copied as the program receives it, so that long jobs hold
+    ///   up no others. An Exclusive or Failover consumer that acks in order needs no copies.
+    /// - While hundreds of keys of a pool have long queues, the state of recent entries takes up to
+    ///   3 MiB more.
+    /// - Subscriptions and topics keep the memory that a burst has needed. They free it when the
+    ///   last consumer closes or the traffic has fallen, but not while their shard sleeps.
+    ///
+    /// # Outside the limit
+    /// - `tracking` includes, for each subscription, 128 bytes per 1,024 delayed entries, and two
+    ///   bits per entry where acked ones are scattered among delayed or unread ones. It also
+    ///   includes the subscriptions that are too small to wait, so it can be higher than the figure
+    ///   that `explain` compares with the limit.
+    /// - `topics` includes, for a KeyShared subscription without pools, 128 KiB from its first
+    ///   message on, 256 KiB more once it has over 8 consumers, and 64 bytes for each key hash with
+    ///   unacked messages.
+    /// - `handles` includes the queues of producers and consumers, with receipts and the buffers of
+    ///   messages up to 256 bytes. A queue starts with 4 slots, grows while it keeps overflowing,
+    ///   and keeps its size until the handle is closed. By default the slots reach 128 KiB for a
+    ///   producer and 56 KiB for a consumer.
+    /// - `handles` also includes the first 16 slots of each queue of a `Sender` or
+    ///   `SharedProducer`; the rest counts towards the limit. A `Sender` has a queue for each
+    ///   thread and partition, so 64 threads that keep filling 32 partitions reach 25 MiB.
+    ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn memory(&self) -> Result<Vec<MemoryStats>, StatsError> {

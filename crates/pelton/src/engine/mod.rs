@@ -82,6 +82,11 @@ pub struct Engine {
 impl Engine {
     /// Returns a builder for an engine that stores its topics in `dir`.
     ///
+    /// Missing parents of the directory are created and synced. Relative paths, also those of
+    /// backups, traces, keys and password files, are resolved by the call that opens or starts
+    /// something with them, so a program may change its working directory later. Errors and log
+    /// lines name files by the path that the engine was opened with.
+    ///
     /// # Examples
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -362,6 +367,10 @@ impl Engine {
     /// Repeated or concurrent calls wait for the same shutdown. On a thread that runs a shard, this
     /// starts the shutdown and returns immediately.
     ///
+    /// Dead letters that are not stored yet get half of `wait`, and at most 10 seconds. The rest
+    /// are stored after the restart, once a consumer has reached them. Pools start no further job.
+    /// Other consumers can still receive what they have prefetched, but their acks are not stored.
+    ///
     /// # Examples
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -397,6 +406,15 @@ impl Engine {
     /// Producers and consumers keep working, and no message is lost, duplicated or reordered.
     /// `reason` is copied to the returned record. If the topic is on that shard already, nothing
     /// happens, and the record's `from` equals its `to`.
+    ///
+    /// A durable topic's sends wait for the end of its copy, once that has caught up with them or
+    /// has stopped gaining on them. The move fails if copying the rest then takes over 2 s. It
+    /// fails without holding them if the rest would take over 1 s, and keeps growing. It also
+    /// fails, with an error that names the cause, if:
+    ///
+    /// - the topic has a reserve, an atomic writer or a `WaitForExclusive` producer that waits;
+    /// - its log has failed, or dead letters from it or for it cannot be stored;
+    /// - a seek by time is still scanning it, or the target shard has not replied, after 2 s.
     ///
     /// # Errors
     /// Fails if the topic or shard does not exist, or the topic cannot move now. It then stays on

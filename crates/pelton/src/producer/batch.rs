@@ -22,6 +22,12 @@ impl Producer {
     /// The batch is stored atomically, and dispatched by the key of its first message. If the keys
     /// differ and a subscription is KeyShared, use [`Producer::send_batch_by_key`].
     ///
+    /// With deduplication, a batch that has both duplicates and other messages is refused as
+    /// `PartlyDuplicate`. Its sequence numbers above the highest stored one can then be resent.
+    ///
+    /// A consumer of a KeyShared subscription checks its first 100 batches, and logs `mixed_keys`
+    /// if one has several keys.
+    ///
     /// # Errors
     /// Fails like [`Producer::send_message`], and if the batch is empty or has more than
     /// [`MESSAGES_PER_ENTRY_MAX`] messages. No message is then sent.

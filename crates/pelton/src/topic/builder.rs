@@ -74,6 +74,20 @@ impl TopicBuilder {
     /// subscriptions, at the earliest position.
     /// [Open consumers follow](PartitionedTopic#added-partitions).
     ///
+    /// If the existing partitions' policies differ, a new one gets what the library has set on
+    /// partition 0. A subscription also inherits its rate, its properties and its pause, where
+    /// these are the same on all other partitions. The same holds for a partition that is deleted
+    /// and created again.
+    ///
+    /// A name cannot be both a partitioned topic and a plain one. Topics that exist already always
+    /// open, but creating these is refused:
+    ///
+    /// - `orders`, if it has partitions.
+    /// - `orders-partition-2` as a dead-letter topic. The letter then stays in its subscription,
+    ///   and `explain` gives the cause.
+    /// - `orders-partition-2` by `open`, if it is past the partition count that was set for
+    ///   `orders`, or if `orders-partition-0` was created under its full name (`persistent://...`).
+    ///
     /// # Errors
     /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number, or if
     /// the topic exists without partitions. If a partition fails to open, those created before it

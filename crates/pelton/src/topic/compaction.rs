@@ -20,6 +20,17 @@ impl Topic {
     /// [`memory_backlog_bytes`](crate::Builder::memory_backlog_bytes). Beyond that, a new key is refused
     /// with [`ViewFull`](crate::ReceiptError::ViewFull), while updates and tombstones go on.
     ///
+    /// Each value counts with its framed size plus 32 bytes. An update that is larger than the
+    /// value it replaces is refused only once the views take the whole limit. A send can wait for a
+    /// lossless subscription, but not for superseded values.
+    ///
+    /// A batch counts the 32 bytes once, and keeps its full size while a durable subscription has
+    /// yet to ack it. Each of its superseded messages leaves a placeholder of 6 bytes until the
+    /// batch's last message is replaced. With random updates in batches of 100, there are about
+    /// four placeholders for each value. An update whose placeholders would exceed the whole limit
+    /// is refused. On a durable topic, a partly superseded batch also takes memory, and can add a
+    /// disk read to a consumer's start.
+    ///
     /// # Errors
     /// Fails if the topic is non-persistent or the change cannot be stored.
     ///

@@ -129,6 +129,10 @@ impl PartitionedTopic {
 /// a partition.
 ///
 /// When partitions are added, it receives from those too, starting at their first message.
+///
+/// It uses its own options for them, so with manual permits, grant some to each. If it cannot
+/// attach to a new partition, its receives fail with
+/// [`NewPartition`](crate::RecvError::NewPartition).
 #[derive(Debug)]
 pub struct PartitionedConsumer {
     consumers: Vec<Consumer>,

@@ -156,6 +156,13 @@ impl Topic {
     ///
     /// The limits cover the names that are open now or opened later, and no exactly-once stage.
     ///
+    /// The sequences of stages do not count towards the limits. A name that no producer has used
+    /// since the limits were set is kept too, because the log cannot distinguish it from a stage's.
+    ///
+    /// The order of the names survives restarts and moves, but their idle time starts again at a
+    /// restart. No crash brings a forgotten sequence back once a producer has opened under its
+    /// name.
+    ///
     /// # Errors
     /// Fails if the change cannot be stored. The previous limits then stay in effect.
     ///
@@ -196,6 +203,9 @@ impl Topic {
     /// a shard can remember 262,144 together. If their windows add up to more, the shard logs the
     /// warning `id_windows_too_large`, and refuses new ids of the larger topics once that room is
     /// full.
+    ///
+    /// A default window counts in that sum once its topic has had an id. Each id also takes 40
+    /// bytes in each checkpoint of the log.
     ///
     /// # Errors
     /// Fails if either limit is zero, or the shard has no memory for that many ids.

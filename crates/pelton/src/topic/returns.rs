@@ -34,6 +34,11 @@ impl Topic {
     /// or a power cut loses none, but it can leave one in both topics. Concurrent calls can
     /// return a letter twice.
     ///
+    /// A returned entry also counts as acked for the compacted view, and counts among the newest
+    /// messages of a lossy subscription. [`Letters::All`] leaves damaged letters where they are. A
+    /// letter cannot be returned if its subscription is gone, non-durable or lossy, or if its
+    /// source is compacted and its subscription has no consumer or reads the compacted view.
+    ///
     /// # Errors
     /// Fails with [`ReturnError::Incomplete`], after returning the others, if a position is not in the
     /// backlog or a source is gone, terminated or full. It also fails for an entry that is not a

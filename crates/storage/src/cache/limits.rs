@@ -52,6 +52,8 @@ pub struct SharedMemoryLimit {
 impl SharedMemoryLimit {
     /// Returns whether a topic may add `bytes`, if it holds `held` of the `used` bytes.
     ///
+    /// A topic may use the reserve while it then holds at most a quarter of what stays free.
+    ///
     /// A topic that holds nothing may exceed the limit by one entry while the reserve is untouched,
     /// so an entry of any size passes eventually.
     #[must_use]

@@ -2,6 +2,10 @@
 //!
 //! The limits apply to the unacked entries of each durable subscription. Each append raises an upper
 //! bound, and the exact size is computed only when that bound reaches the limit.
+//!
+//! After a restart or among delayed entries, the size of a backlog in packs can be an estimate. A
+//! size quota finds the exact size before it evicts anything. If waiting sends take the room that a
+//! dead letter was waiting for, the letter is stored although it exceeds the quota.
 
 use pelton_storage::{AtomicAck, Durability};
 

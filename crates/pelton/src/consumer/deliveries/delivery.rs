@@ -89,6 +89,17 @@ impl Delivery {
     /// the next entry received is its first unacknowledged one, and the others follow. Entries that
     /// are acknowledged before the next receive do not return. A nack returns no permits.
     ///
+    /// On a rewind, the consumer discards what it has prefetched, and a handler is not called for
+    /// the remaining entries that it was handed with the nacked one.
+    ///
+    /// - If the program still holds other deliveries, the rewind starts only with its next receive.
+    ///   A `try_recv` finds nothing until the shard has carried it out.
+    /// - `recv_message` first finishes the batch that it is in, because a nack takes effect only
+    ///   when the whole batch is settled.
+    /// - A loop that drops every delivery without an ack receives the same entry forever. If it
+    ///   does so quickly, it gets the warning `redelivery_loop`. Call [`Delivery::keep`] to move on
+    ///   without an ack.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;

@@ -22,6 +22,9 @@ impl SubscribeBuilder {
     /// seek back repeats no output, and adds none for entries that an earlier seek has skipped. To
     /// process entries again, use a new subscription name.
     ///
+    /// [`Entry::sequence`](crate::Entry::sequence) of an output is the number by which its
+    /// destination recognizes it.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;

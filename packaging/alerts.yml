@@ -32,8 +32,8 @@ groups:
           summary: Subscription {{ $labels.subscription }} of {{ $labels.topic }} acks nothing. Run pelton explain.
           runbook: docs/reference/TROUBLESHOOTING.md#peltonsubscriptionstuck
       - alert: PeltonSubscriptionThrottled
-        # Neither series counts while the consumers are slower than the limit. The second is that of a
-        # pool's key_rate, summed over its keys.
+        # The first series does not count while the consumers are slower than the limit. The second is
+        # that of a pool's key_rate, and its rate is the mean number of keys that wait for a token.
         expr: >-
           max without (reason, unit) (rate(pelton_subscription_dispatch_throttled_seconds_total[5m])) > 0.5
           or rate(pelton_subscription_key_throttled_seconds_total[5m]) > 0.5

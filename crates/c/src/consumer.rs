@@ -210,6 +210,9 @@ pub unsafe extern "C" fn pelton_recv_many(
             }
             *count += 1;
         }
+        if *count > 1 {
+            consumer.inner.forget_job();
+        }
         Ok(())
     })
 }

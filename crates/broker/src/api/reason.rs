@@ -973,7 +973,7 @@ impl fmt::Display for Why {
 fn named(kind: &str, name: &str) -> String {
     match name {
         "" => format!("the {kind}"),
-        _ => format!("{kind} {name}"),
+        _ => format!("{kind} {}", name.escape_debug()),
     }
 }
 

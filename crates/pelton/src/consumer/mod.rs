@@ -237,7 +237,18 @@ impl Consumer {
             deliveries.push(delivery);
             count += 1;
         }
+        if count > 1 {
+            self.forget_job();
+        }
         Ok(count)
+    }
+
+    /// Stops timing the last entry for the flight recorder. After a receive of several, the time
+    /// would be that of all of them.
+    #[doc(hidden)]
+    #[inline]
+    pub fn forget_job(&mut self) {
+        self.handle.granter().timings().end_job(|_| true);
     }
 
     /// Receives the next entry asynchronously, on any executor.

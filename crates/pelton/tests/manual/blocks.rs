@@ -267,7 +267,7 @@ loop {
 }
 
 ("docs/embedding/RECIPES.md", 11) => {
-let engine = Engine::builder(dir).shards(2).open()?;
+let engine = Engine::builder(dir).shards(2).control(true).flight_recorder(true).open()?;
 let (orders, journal) = (engine.topic("orders").open()?, engine.topic("journal").open()?); // both are synced
 engine.move_topic("orders", 0, "placement")?;
 engine.move_topic("journal", 1, "placement")?;
@@ -281,7 +281,11 @@ let (sender, mut to) = (orders.sender().open()?, journal.forwarder()?);
 
 type Done = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 let check = move || -> Done {
-    while let Ok(entry) = risk.recv() {
+    loop {
+        let entry = match risk.recv() {
+            Err(StageError::Recv(RecvError::Stopped { .. })) => break,
+            entry => entry?,
+        };
         for order in entry.messages().filter(|order| is_safe(order.payload)) {
             entry.forward(&mut to, order)?;
         }

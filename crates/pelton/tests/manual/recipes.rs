@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use pelton::error::{RecvError, StageError};
 use pelton::policy::{BacklogPolicy, Letters};
 use pelton::workers::{JobError, Stop};
 use pelton::{
@@ -324,14 +325,13 @@ fn order_router(dir: &Path, run: usize) -> Outcome {
         KILLS.fetch_add(1, Relaxed);
     };
 
-    let engine = Engine::builder(dir).shards(2).open()?;
+    let engine = Engine::builder(dir).shards(2).control(true).flight_recorder(true).open()?;
     let (orders, journal) = (engine.topic("orders").open()?, engine.topic("journal").open()?); // both are synced
-    for (topic, shard) in [(&orders, 0), (&journal, 1)] {
-        if topic.shard() != shard as usize { engine.move_topic(topic.name(), shard, "placement")?; }
-    }
+    engine.move_topic("orders", 0, "placement")?;
+    engine.move_topic("journal", 1, "placement")?;
 
     let (kill, stop) = (Stop::new(), Stop::new());
-    let venue = journal.subscribe("venue").stop_on(&kill).open()?; // the fast subscriber
+    let venue = journal.subscribe("venue").latency_histograms().stop_on(&kill).open()?; // the fast subscriber
     let audit = journal.subscribe("audit").stop_on(&stop).open()?; // the slow one
     let mut risk = orders.subscribe("risk").window(100).stop_on(&kill).exactly_once().open()?;
     orders.set_subscription_dispatch_rate("risk", Some(DispatchRate::messages_per_second(5_000)))?;
@@ -339,7 +339,11 @@ fn order_router(dir: &Path, run: usize) -> Outcome {
 
     type Done = Result<(), Box<dyn std::error::Error + Send + Sync>>;
     let check = move || -> Done {
-        while let Ok(entry) = risk.recv() {
+        loop {
+            let entry = match risk.recv() {
+                Err(StageError::Recv(RecvError::Stopped { .. })) => break,
+                entry => entry?,
+            };
             for order in entry.messages().filter(|order| is_safe(order.payload)) {
                 entry.forward(&mut to, order)?;
             }

@@ -92,10 +92,12 @@ impl BacklogLimit {
         self.0 - self.reserve() / 2
     }
 
-    /// The least size of a buffer in that half, so that follow-ups share it and waste little.
+    /// Returns the size of a buffer for follow-ups of this many `bytes`. They share it, because a small
+    /// buffer is charged twice its size.
     #[must_use]
-    pub fn follow_up_buffer(self) -> u64 {
-        (self.reserve() / 32).min(32 << 10)
+    pub fn follow_up_buffer(self, bytes: usize) -> usize {
+        let most = (self.reserve() / 4).min(256 << 10) as usize;
+        (bytes * 1_024).min(most).max(bytes)
     }
 
     /// The rule for a topic that adds to a lossless backlog.

@@ -486,9 +486,11 @@ impl Producers {
         match topics.make_room(topic, &new, origin, subs, cx) {
             Verdict::Passes => {
                 let (is_follow_up, state) = (origin == Origin::FollowUp, &mut topics[topic]);
-                let least = u64::from(is_follow_up) * cx.log.backlog_max().follow_up_buffer();
-                cx.log
-                    .overdraw(state.info.slot, new.payload_bytes().max(least as usize));
+                let bytes = match is_follow_up {
+                    true => cx.log.backlog_max().follow_up_buffer(new.payload_bytes()),
+                    false => new.payload_bytes(),
+                };
+                cx.log.overdraw(state.info.slot, bytes);
                 (state.gate.turns.iter_mut()).for_each(|it| it.on_overdraft(is_follow_up));
                 let handled = self.publish_checked(id, entry, topics, subs, cx);
                 topics[topic].after_overdraft(subs, cx);

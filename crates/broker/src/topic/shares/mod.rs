@@ -35,8 +35,8 @@ pub(super) enum Verdict {
     ViewFull,
 }
 
-/// The size of the buffers of a busy topic.
-const OLDEST_BUFFER_BYTES: u64 = 256 << 10;
+/// No entry takes less than this in a buffer, beside its payload.
+const ENTRY_BYTES: u64 = 32;
 
 /// What waits for an entry to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,13 +102,14 @@ impl Census {
         self.limit.shared().has_room(used, held, bytes)
     }
 
-    /// Returns whether a follow-up may take a buffer of `bytes`. What is lent does not count, because
-    /// it may be held by the very jobs that wait for their follow-ups. Nor does the buffer that those
-    /// jobs are in, which is freed only with the last of them.
-    fn admits_follow_up(&self, bytes: u64) -> bool {
+    /// Returns whether a follow-up of `bytes` may be added to a topic that holds `unneeded` memory.
+    ///
+    /// That memory, and what is lent, may be freed only after the jobs that wait for their follow-ups
+    /// have ended. So it does not count, up to half of the limit.
+    fn admits_follow_up(&self, unneeded: u64, bytes: u64) -> bool {
         let unackable = (self.views + self.lossy_bytes()).min(self.limit.unackable_max());
-        self.lossless - OLDEST_BUFFER_BYTES.min(self.lossless / 8) + unackable + bytes
-            <= self.limit.follow_ups()
+        let needed = self.lossless.saturating_sub(unneeded.min(self.limit.0 / 2));
+        needed + unackable + bytes <= self.limit.follow_ups()
     }
 }
 
@@ -162,7 +163,16 @@ impl Topics {
             || match origin {
                 Origin::Send => false,
                 Origin::Output => is_drained,
-                Origin::FollowUp => census.admits_follow_up(bytes),
+                Origin::FollowUp => {
+                    let lossless = topic.subs_in(subs).filter(|it| it.is_lossless());
+                    let (slot, log) = (topic.info.slot, &cx.log);
+                    let needed = lossless.map(|it| {
+                        let entries = it.cursor().backlog_entries(log.end(slot), u64::MAX);
+                        it.cursor().backlog_bytes(slot, log).0 + ENTRY_BYTES * entries
+                    });
+                    census
+                        .admits_follow_up(held.saturating_sub(needed.max().unwrap_or(held)), bytes)
+                }
             };
         if is_lossless && !is_admitted {
             Verdict::Waits(Room::Memory)

@@ -261,6 +261,8 @@ impl StageDelivery<'_> {
     /// stored. It waits for neither.
     pub fn ack(mut self) {
         let delivery = self.take();
+        // The wait for the outputs is not part of its job.
+        delivery.acker().end_job(|_| true, JobEnd::Settled);
         let outbox = &mut self.stage.get_mut().outbox;
         if let Committed::Stored(delivery) = outbox.commit(delivery.position(), delivery, false) {
             delivery.ack();

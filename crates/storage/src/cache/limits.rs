@@ -1,5 +1,7 @@
 //! Limits on entry memory, the parts into which they are divided, and the rule by which topics share one.
 
+use super::buffer::SLOTS_MAX;
+
 /// An entry or a buffer above this size is *large*: a few of them fill a limit. A read buffer of
 /// the default size is not.
 pub const LARGE_BYTES: usize = 260 << 10;
@@ -97,7 +99,9 @@ impl BacklogLimit {
     #[must_use]
     pub fn follow_up_buffer(self, bytes: usize) -> usize {
         let most = (self.reserve() / 4).min(256 << 10) as usize;
-        (bytes * 1_024).min(most).max(bytes)
+        // A larger one would run out of slots first.
+        let filled = 1 << (bytes.max(1) * SLOTS_MAX).ilog2();
+        most.min(filled).max(bytes)
     }
 
     /// The rule for a topic that adds to a lossless backlog.

@@ -50,7 +50,8 @@ impl KeyLimits {
 pub struct KeyedPoolStats {
     /// The keys that have a job which waits for its key's turn or limits.
     pub waiting_keys: u64,
-    /// The jobs in the keys' queues. A batch counts once.
+    /// The jobs in the keys' queues. A batch counts once. A job that was removed while its index was on
+    /// disk counts until it reaches the front of its queue.
     pub queued_jobs: u64,
     /// The keys that wait for a token of their rate.
     pub throttled_keys: u64,

@@ -3,7 +3,6 @@
 //! A subscription meets one when it starts or seeks at entries that are gone, or when trimming
 //! overtakes a reader. [`OnGap`] says whether it then skips them.
 
-use std::num::NonZeroU64;
 use std::ops::Range;
 
 use pelton_metrics::Warning;
@@ -17,14 +16,30 @@ use crate::api::{Effect, InitialPosition, OnGap, Policy, RequestError, SeekTo};
 use crate::context::Ctx;
 use crate::warning::Warner;
 
+/// The first missing entry of a subscription that must not skip any, or `u64::MAX`. Dispatch ends there.
+#[derive(Clone, Copy, Debug)]
+struct Missing(u64);
+
+impl Default for Missing {
+    fn default() -> Missing {
+        Missing(u64::MAX)
+    }
+}
+
+impl Missing {
+    #[inline(always)]
+    fn get(self) -> Option<u64> {
+        (self.0 < u64::MAX).then_some(self.0)
+    }
+}
+
 /// How a subscription reports gaps.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
     mode: OnGap,
     out_of_range: Warner,
     overtaken: Warner,
-    /// One past the first [missing](Gaps::missing) entry.
-    missing_end: Option<NonZeroU64>,
+    missing: Missing,
     accepted: Option<Box<Accepted>>,
 }
 
@@ -51,21 +66,15 @@ impl Gaps {
         self.mode == OnGap::Stop
     }
 
-    /// Returns the first missing entry of a subscription that must not skip any. Dispatch ends there.
-    #[inline(always)]
-    fn missing(&self) -> Option<u64> {
-        self.missing_end.map(|it| it.get() - 1)
-    }
-
     /// Returns the end of the entries that may be delivered.
     #[inline(always)]
     pub(super) fn limit(&self, ready_end: u64) -> u64 {
-        self.missing().map_or(ready_end, |it| it.min(ready_end))
+        ready_end.min(self.missing.0)
     }
 
     #[inline(always)]
     pub(super) fn has_missing(&self) -> bool {
-        self.missing_end.is_some()
+        self.missing.get().is_some()
     }
 
     fn warn(&mut self, kind: Warning, count: u64, names: (&str, Option<&str>), cx: &mut Ctx) {
@@ -117,7 +126,9 @@ impl Subscription {
     /// Ends a stop at a gap, before the cursor moves to `to`.
     pub(crate) fn reset_gaps(&mut self, to: &SeekTo, cx: &mut Ctx) {
         let earlier_end = self.gaps.accepted.take().map_or(0, |it| it.found_end);
-        let missing_end = self.gaps.missing_end.take().map_or(0, NonZeroU64::get);
+        let missing_end = std::mem::take(&mut self.gaps.missing)
+            .get()
+            .map_or(0, |it| it + 1);
         self.backpressure.set_gap_hold(false, cx.now.mono_ns);
         if self.gaps.stops() && accepts_losses(to) {
             self.gaps.accepted = Some(Box::new(Accepted {
@@ -141,7 +152,7 @@ impl Subscription {
         if self.gaps.stops()
             && let Some(missing) = self.first_missed(ordinals, cx)
         {
-            self.gaps.missing_end = NonZeroU64::new(missing + 1);
+            self.gaps.missing = Missing(missing);
             self.stop_if_at_gap(cx);
         }
     }
@@ -150,7 +161,7 @@ impl Subscription {
     #[cold]
     pub(super) fn stop_if_at_gap(&mut self, cx: &mut Ctx) {
         let is_waiting = |state| matches!(state, State::Unread | State::Replay);
-        if let Some(missing) = self.gaps.missing()
+        if let Some(missing) = self.gaps.missing.get()
             && self.cursor.window().find(0..missing, is_waiting).is_none()
             && self.backpressure.set_gap_hold(true, cx.now.mono_ns)
         {

@@ -337,6 +337,9 @@ impl KeyQueues {
 
     /// Puts a key into a line or takes it out, after a change. Removes it if it needs no entry any more.
     fn update(&mut self, id: KeyId) {
+        if let Some(rates) = self.rates.as_mut().filter(|_| self.keys[id].waiting() == 0) {
+            rates.end_wait(id);
+        }
         let turn = self
             .next_job(id)
             .filter(|_| self.throttled_until_ns(id).is_none());

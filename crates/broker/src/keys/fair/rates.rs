@@ -144,6 +144,11 @@ impl KeyRates {
         self.set_timer(key, None);
     }
 
+    /// Ends the wait of a key that has no job left to start.
+    pub(super) fn end_wait(&mut self, key: KeyId) {
+        self.set_timer(key, None);
+    }
+
     /// Removes a key that leaves the table, but remembers its buckets until they are full.
     pub(super) fn retire(&mut self, key: KeyId, hash: u32) {
         self.set_timer(key, None);

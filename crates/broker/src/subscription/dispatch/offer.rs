@@ -290,14 +290,12 @@ impl Subscription {
             count @ 1.. if self.policy.subscription_redelivery_tracker_enabled => count,
             _ => 0,
         };
-        let mut taken = Taken {
-            redeliveries: reported_count(ordinal),
-            still: part.map(|set| set.words().into()),
-            ..Taken::default()
-        };
+        let mut taken = Taken::default();
         let mut same = self.cursor.window().run_of(ordinal, state, found.count);
         let run = ordinal..ordinal.wrapping_add(same.into());
         if self.cursor.has_partial() || history.has_any_in(&run) {
+            taken.redeliveries = reported_count(ordinal);
+            taken.still = part.map(|set| set.words().into());
             let is_alike = |&at: &u64| {
                 part.is_none()
                     && self.cursor.partial(at).is_none()

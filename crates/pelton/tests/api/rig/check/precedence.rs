@@ -33,11 +33,14 @@ impl Checker for Precedence {
                 }
                 self.held_until = history.now;
             }
-            // The next job of a key is ready only once the shard has seen the end of the last. Workers
-            // wait for that, and a select does not.
+            // The next job of a key is ready only once the shard has seen the end of the last. The
+            // worker of that job waits for this, and other workers and a select do not.
             Event::Settled { .. } | Event::Cancelled { .. } | Event::Written { .. }
-                if history.plan.subs[0].kind != Shared
-                    && history.plan.subs[0].style != Style::Workers =>
+                if let first = &history.plan.subs[0]
+                    && first.kind != Shared
+                    && (first.style != Style::Workers
+                        || first.members > 1
+                        || matches!(event, Event::Cancelled { .. })) =>
             {
                 self.held_until = history.now
             }

@@ -1,6 +1,7 @@
 //! The gauges of jobs and the reasons of `explain` agree with what the program knows. This needs an
 //! exact plan.
 
+use pelton::Durability::Memory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -56,7 +57,12 @@ impl Truth {
         let is_sure = history.is_owed(sub, entry) && sent.expires_ms[0] == u64::MAX;
         let (mut may_wait, mut due) = (true, [sent.sent, Duration::MAX]);
         match job.state {
-            State::Done | State::Dead | State::Cancelled | State::AckedLate => return,
+            // The key of a job that is cancelled on disk is not known, so its queue still counts it.
+            State::Cancelled if history.plan.topic_of(sub).durability != Memory => {
+                self.waiting += 1;
+                return *self.waiting_by_key.entry(sent.key).or_default() += 1;
+            }
+            State::Done | State::Cancelled => return,
             State::Running { attempt } => {
                 let it = &history.attempts[attempt];
                 let is_running =
@@ -82,7 +88,9 @@ impl Truth {
                     due[1] = latest.max(sent.sent) + slack;
                 }
             }
-            State::Unsure => {
+            // A dead letter stays in the backlog until its copy is stored, which a restart can put off.
+            State::Dead if history.restarts == 0 => return,
+            State::Unsure | State::Dead | State::AckedLate => {
                 self.running_messages[1] += u64::from(sent.messages);
                 self.backing_off[1] += 1;
             }

@@ -324,8 +324,14 @@ impl<'p> History<'p> {
             } => {}
             Event::Cancelled { sub, entry, .. } => {
                 let is_handler = self.plan.subs[sub].forwards();
+                // Its attempt may have timed out unseen, which shows if a crash undoes the cancel.
+                let has_timed_out = (self.subs[sub].jobs.get(&entry)).is_some_and(|it| {
+                    matches!(it.state, State::Running { attempt } if self.attempts[attempt].until <= self.now)
+                });
                 self.interrupt(sub, entry);
                 let job = self.change(sub, entry);
+                job.nacks[1] += u32::from(has_timed_out);
+                job.deliveries[1] += u32::from(has_timed_out);
                 match is_handler {
                     true => job.is_optional = true,
                     false => job.state = State::Cancelled,

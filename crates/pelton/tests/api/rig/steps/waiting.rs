@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Moment, Seen};
-use crate::rig::plan::{Style, topic_name};
+use crate::rig::plan::{Style, SubPlan, topic_name};
 use crate::rig::process::PATIENCE;
 use crate::rig::run::Run;
 
@@ -22,8 +22,14 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn rest(&mut self) {
-        let mut since = self.process.now();
+        let (began, mut since) = (self.process.now(), self.process.now());
         while self.process.now() < since + self.plan.slack {
+            // A job whose sends the engine refuses is retried for as long as that lasts.
+            if self.process.now() > began + PATIENCE {
+                let sends =
+                    |it: &SubPlan| it.style == Style::Workers && !it.destinations.is_empty();
+                return assert!(self.plan.subs.iter().any(sends), "jobs never stop starting");
+            }
             let running = self.running_jobs();
             self.run_for(self.plan.slack / 12);
             // A worker that drops a job at its timeout reports nothing, and may have to ask the shard

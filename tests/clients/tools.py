@@ -78,7 +78,7 @@ def top_works_in_a_terminal(socket):
     try:
         screen = screen_with("STUCK", "TURN P99", "chunks", "no consumer")
         first = screen.split("WAITS FOR")[1].splitlines()[1].split()
-        assert first[:2] == [r"late\u{202e}", "billing"] and first[4] == "2", screen
+        assert first[:2] == [r"late\u{202e}", "billing"] and first[5] == "2", screen
         tmux("send-keys", "/", "c", "h", "u", "Enter")
         screen_with("default/chunks: shard", "1 of 1 topic", without="billing")
         tmux("send-keys", "Escape")

@@ -8,6 +8,7 @@ use pelton_broker::{Now, Policy, SubscriptionKind, SubscriptionStats};
 
 use crate::check::{Check, ensure};
 use crate::client::{AckSet, Consumer, SubscribeOptions};
+use crate::model::attempts::History;
 use crate::model::attempts::due_ms;
 use crate::model::cursor::{Cursor, count, full_ack_set, intersect};
 use crate::model::failover::Election;
@@ -272,9 +273,10 @@ impl Subscription {
 
     fn end_delays(&mut self, now_ns: u64) {
         self.restored.end(now_ns);
-        for state in self.states.values_mut() {
+        for (index, state) in &mut self.states {
             if matches!(state, State::Delayed(due_ns) if *due_ns <= now_ns) {
                 *state = State::Replay;
+                (self.cursor.attempts.get_mut(index).into_iter()).for_each(History::end_delay);
             }
         }
     }
@@ -300,6 +302,7 @@ impl Subscription {
 
     /// Applies a step of the wall clock. The records that it causes have the number `ack`.
     pub(crate) fn follow_wall_clock(&mut self, ack: u64, now: Now) {
+        (self.cursor.attempts.values_mut()).for_each(|it| it.move_ended_delay(now));
         let is_seeking = self.is_seeking();
         let delayed = self
             .states
@@ -387,11 +390,11 @@ impl Subscription {
                 due_ms: due_ms(delay_ns, now),
                 ..Attempts::default()
             };
-            self.cursor
-                .attempts
-                .entry(index)
-                .or_default()
-                .push(ack, attempts);
+            self.cursor.attempts.entry(index).or_default().push(
+                ack,
+                attempts,
+                (delay_ns == 0).then_some(now),
+            );
         }
         let state = match delay_ns {
             0 => State::Replay,

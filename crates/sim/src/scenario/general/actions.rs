@@ -116,7 +116,9 @@ impl World {
             } => {
                 for offset in 0..entries {
                     if let Some((of, at)) = self.pick_entry(consumer, pick.wrapping_add(offset)) {
-                        self.nack(of, at, delay_ms(delay))?;
+                        let delay_ms =
+                            delay_ms(delay).map(|it| if self.has_age_quotas { 0 } else { it });
+                        self.nack(of, at, delay_ms)?;
                     }
                 }
                 Ok(())
@@ -150,6 +152,10 @@ impl World {
                     // The model does not track entries dropped by a rate limit.
                     policy.dispatch_rate = DispatchRate::default();
                     policy.subscription_dispatch_rate = DispatchRate::default();
+                }
+                match self.has_age_quotas {
+                    true => policy.redelivery_backoff.initial_ms = 0,
+                    false => policy.backlog_quota.limit_time = -1,
                 }
                 self.set_policy(topic, policy)
             }

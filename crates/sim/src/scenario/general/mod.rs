@@ -52,6 +52,9 @@ pub(crate) struct World {
     pub(crate) last_request: u64,
     pub(crate) last_entry: u64,
     pub(crate) totals: Totals,
+    /// A world has either age quotas or redelivery delays. An entry with such a delay ages from its
+    /// end, while the model knows only backlogs that age in the order of the topic.
+    has_age_quotas: bool,
 }
 
 #[derive(Debug)]
@@ -100,6 +103,7 @@ impl World {
             last_request: 0,
             last_entry: 0,
             totals: Totals::default(),
+            has_age_quotas: seed.is_multiple_of(3),
         };
         for at in 0..shards {
             let options = log_options(&mut rng, at);

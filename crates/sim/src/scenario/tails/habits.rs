@@ -75,6 +75,8 @@ impl Habits {
             true => one_of(rng, &[(30_000, -1), (80_000, -1), (200_000, 1), (-1, 1)]),
             false => (-1, -1),
         };
+        // An entry with a redelivery delay ages from its end, which the model does not follow.
+        let limit_time = if self.delays_nacks { -1 } else { limit_time };
         let actions = [
             BacklogPolicy::ProducerRequestHold,
             BacklogPolicy::ProducerException,

@@ -181,6 +181,7 @@ impl TimingModel {
             attempts,
             history,
             state,
+            due_ns,
             ..
         } = &mut self.entries[number];
         let mut reasons = DeadReason::ALL.into_iter();
@@ -188,7 +189,11 @@ impl TimingModel {
         let is_stored =
             self.policy.dead_letter.is_some() || attempts.due_ms > 0 || history.last().is_some();
         if is_stored && *attempts != Attempts::default() {
-            history.push(now.mono_ns, *attempts);
+            history.push(
+                now.mono_ns,
+                *attempts,
+                (*due_ns <= now.mono_ns).then_some(now),
+            );
         }
     }
 

@@ -75,9 +75,9 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
     producers: usize,
 
-    /// Subscriptions of each topic (default: 1, or one for each value of --work)
-    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>)]
-    subscriptions: Option<usize>,
+    /// Subscriptions of each topic. With several values of --work, 1 means one for each
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    subscriptions: usize,
 
     /// Consumers of each subscription
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
@@ -159,7 +159,10 @@ impl WorkloadArgs {
         if self.arrivals != Arrivals::Burst && self.burst_period != Duration::from_millis(100) {
             crate::outcome::warn("--burst-period has no effect without --arrivals burst");
         }
-        let subscriptions = self.subscriptions.unwrap_or(self.work.times.len());
+        let subscriptions = match self.subscriptions {
+            1 => self.work.times.len(),
+            count => count,
+        };
         if self.work.has_decimal_comma && subscriptions > 1 {
             crate::outcome::warn(&format!(
                 "--work is {:?} for all subscriptions, because a comma between digits is a decimal \

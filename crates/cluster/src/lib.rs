@@ -18,6 +18,24 @@
 //! | `jetstream`, `objects` | access to NATS and to the object store |
 //! | `holds` | delays writes for a backup or a full JetStream |
 //! | `threads`, `task`, `options`, `sealed`, `error` | runtimes, tasks, configuration, checksummed values and errors |
+//!
+//! # Sizing 100 nodes: an estimate
+//!
+//! Nothing this large has been run. The estimate assumes 400 logical shards and 100 MB/s of
+//! messages per NATS server.
+//!
+//! NATS would be the first limit, and in particular the rate at which its disks can sync.
+//!
+//! - Streams: 402 Raft groups of three replicas. With 15 NATS servers, each has 80 replicas.
+//! - Log traffic: Every byte is written three times, so 15 servers carry 500 MB/s of messages.
+//! - Syncs: A busy logical shard makes one append per round trip. At 2 ms, 400 of them ask each of
+//!   the 15 servers for 40,000 syncs a second, which is more than most disks do. Commits then grow
+//!   and latency rises.
+//! - JetStream storage: 400 logs of up to 48 MiB, three times: 56 GiB.
+//! - Leases: 200 heartbeats a second in one stream. Each goes to every node: 20,000 messages a
+//!   second.
+//! - Connections: Each node has one to each NATS server and two more: 1,700.
+//! - Listing topics: 400 calls. A pattern watcher repeats them up to once a second on its node.
 #![forbid(unsafe_code)]
 
 mod backup;

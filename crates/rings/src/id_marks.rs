@@ -4,6 +4,11 @@
 //! it. A thread first claims a slot, and then looks for the same fingerprint in the others. So of two threads with
 //! the same id, at least one sees the other and gives up. Both may, and different ids can have the same
 //! fingerprint. A failure therefore says only that the id *may* be a duplicate.
+//!
+//! A producer that finds the mark of its id taken uses its ring, and the shard looks up the id. If
+//! there is no such entry, the mark may be that of a preempted producer, so the shard closes the
+//! tail and looks again. A mark permits one append to one block, so a producer that finds its block
+//! sealed needs a new one.
 
 use crate::sync::{AtomicBool, AtomicU32, Ordering, fence, prefetch_for_write};
 

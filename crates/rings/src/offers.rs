@@ -6,6 +6,9 @@
 //!
 //! The cursor never repeats a value. A reader's copy may therefore be arbitrarily old: its claim succeeds
 //! only if the offer is still the current one.
+//!
+//! A reader claims one item, with a compare-exchange. Claiming several at once would be a prefetch,
+//! and `fetch_add` would take entries that do not exist yet and could not be cancelled.
 
 use std::fmt;
 

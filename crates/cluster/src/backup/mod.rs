@@ -2,6 +2,9 @@
 //!
 //! Operations span logical shards, so all logs and the catalog are copied as they were at one instant.
 //! A restore is then like a crash of all nodes.
+//!
+//! Appends pause while the ends of all logs are read, until two readings agree. An attempt ends
+//! after 2 s, and the backup fails after 30 s of attempts.
 
 mod files;
 #[cfg(test)]

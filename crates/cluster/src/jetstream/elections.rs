@@ -2,6 +2,10 @@
 //!
 //! A request to a leader that is cut off gets no answer. Waiting for its timeout would add up to a
 //! second per request to the election.
+//!
+//! So nodes repeat their writes as soon as NATS announces the new leader.
+//! `tests/cluster/run.sh cut_nats_leader` prints the pause of receipts beside that of a plain NATS
+//! client on the same streams.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Reads a range of a stream, as far ahead as the link allows.
+//!
+//! A replay asks for up to 32 MiB at once, at most half of the shard's memory, and for less after a
+//! slow or failed answer. The slowest link that is tested has 12 Mbit/s.
 
 use std::ops::Range;
 use std::time::Duration;

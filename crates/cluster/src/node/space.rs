@@ -2,6 +2,15 @@
 //!
 //! A trim would need an append and a lease, and both need space. This needs neither, so every node does
 //! it for every log. Appends wait until the reserve is back, or they would use up its space.
+//!
+//! The nodes take three steps:
+//!
+//! 1. They delete the reserve. This must come first, because full NATS servers elect no leaders,
+//!    and so cannot purge anything.
+//! 2. They copy each log, except its last message, to the object store and purge the stream. A
+//!    takeover reads that copy, and later trims delete it.
+//! 3. They refill the reserve, or a smaller one if it does not fit, and resume. The next node that
+//!    starts restores its size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

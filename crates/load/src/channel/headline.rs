@@ -1,6 +1,17 @@
 //! The scenes of the README: random arrivals from a sender that sleeps, and jobs that use CPU time.
 //!
 //! Both sides of a scene wait for jobs in the same way. They either park at once, or never do.
+//!
+//! - `parked.memory`, `parked.written` and `parked.synced` have one consumer, with `Idle::Park` for
+//!   `Builder::idle` and `Builder::waiting`. The peer's receivers park at once between jobs. In the
+//!   stream they call `recv`, which is faster there.
+//! - `parked.pool` and `parked.recipe` have four workers of a pool or of the job recipe, in memory,
+//!   with the same options and peer.
+//! - `spinning.memory` and `spinning.mapped` have one consumer, with `Idle::Busy` for
+//!   `Builder::waiting` and a shard that parks. The peer's receivers poll `try_recv`.
+//!
+//! The jobs come first. A stream without work follows on a new queue. It lasts 200 ms in memory,
+//! and a second for a stored topic.
 
 use std::time::Duration;
 

@@ -1,4 +1,11 @@
 //! Runs the `channel` scenario at each durability.
+//!
+//! The peers overwrite a file of 4 MiB in a cycle, so a write allocates no blocks.
+//!
+//! With a report flag such as `--json`, with `--size` or with more than one shard, `mix` also runs
+//! `rtt`, `throughput`, `batch` and two parts of `synced` within the same duration. The size and
+//! the shards affect only those parts. With `--target`, it runs the scenarios that a server
+//! supports. The column `CPU` is left out with `--busy`.
 
 use pelton::Durability;
 

@@ -1,4 +1,7 @@
 //! Runs scenes, and formats their figures as a Markdown table.
+//!
+//! With three rounds, two equal queues show a lead by chance in one run of ten. With five, that is
+//! one in 126.
 
 use std::io::Write;
 

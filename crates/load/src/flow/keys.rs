@@ -1,4 +1,7 @@
 //! Checks that the keys of a pool take turns, and keep to their own limits.
+//!
+//! A key's tokens are spent at the offer, so after a pause it may start its burst and the jobs that
+//! were on offer.
 
 use std::iter::repeat_n;
 

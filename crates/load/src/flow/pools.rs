@@ -2,6 +2,10 @@
 //!
 //! The shard spends permits and tokens when it offers an entry, which a worker may receive much later.
 //! So rates are judged at the receive.
+//!
+//! Four clones of a `SharedConsumer` receive in turn. `pool-rates` has limits of 100 messages/s and
+//! of 100 KB/s. After a pause, the workers may get the burst and what was still on offer, which is
+//! at most 20 ms of the rate and one entry.
 
 use pelton::{DispatchRate, Policy, SharedConsumer, SubscriptionStats};
 

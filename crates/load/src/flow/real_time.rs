@@ -1,4 +1,6 @@
 //! Measures sustained rate limits on threaded engines in real time.
+//!
+//! In `scopes`, a different scope has the lowest limit in each of three engines.
 
 use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
 

@@ -1,4 +1,7 @@
 //! Checks that a pool gets back the tokens of the jobs that it never starts.
+//!
+//! In `pool-refunds`, 30 offers are taken back before their jobs start, and their tokens are
+//! refunded.
 
 use std::time::Duration;
 

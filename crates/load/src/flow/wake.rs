@@ -1,4 +1,6 @@
 //! Measures how soon a throttled subscription reacts to new permits, nacks and unblocked keys.
+//!
+//! In `wake`, an event arrives halfway between two tokens.
 
 use pelton::{Consumer, Delivery, DispatchRate, Message, Policy, SubscriptionKind};
 

@@ -2,6 +2,8 @@
 //!
 //! Latency need not rise with load: at a low rate, threads have to be woken for each message. The
 //! search therefore climbs a whole ladder before it narrows in on the highest rate that held.
+//!
+//! The ladder has nine rates, from 1% to 100% of that of the closed loop.
 
 /// Shares of the highest rate, in percent.
 const LADDER: [u64; 9] = [1, 3, 10, 20, 35, 50, 65, 80, 100];

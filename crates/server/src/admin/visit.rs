@@ -1,4 +1,7 @@
 //! Runs the part of an admin request that the home of a spread topic has passed to this logical shard.
+//!
+//! Requests without an intent run their own handler in each shard, which refuses those of an
+//! earlier epoch of the home.
 
 use pelton_shard::log;
 use serde_json::{Value, json};

@@ -6,6 +6,9 @@
 //!
 //! A topic that is deleted and created again between two scans is reported as both deleted and new,
 //! if it is among the last 1,024 deletions.
+//!
+//! The server looks for changes every 0.1 to 20 s, depending on how long it takes to list the
+//! topics.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,11 @@
 //! The files of a data directory: the lock, the format, the metadata, and a folder of segments and
 //! packs per shard.
+//!
+//! A new store is built as `.meta.redb.new` or `.server.redb.new`, and renamed when it is complete.
+//! Version 0.5.0 built it in place, where a crash could leave a file without redb's magic number
+//! and with only zeros after the header. Such a file is created again if the directory shows that
+//! it was never used: for `meta.redb` there is no shard folder, and for `server.redb` the metadata
+//! does not record one.
 
 use std::io::{self, Write};
 use std::path::Path;

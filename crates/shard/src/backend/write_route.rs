@@ -6,6 +6,10 @@
 //!
 //! A slow sync is a sign of such a stall, but a write can meet the stall before that shows. Memory topics must not
 //! depend on the disk at all, so a shard that has any makes no write itself.
+//!
+//! Mapped entries are written through the page cache. Direct writes would take less CPU, but a
+//! block would then be free only once the disk has answered, so a stalled disk would soon stop the
+//! producers.
 
 /// A sync that takes this long shows that the disk may have stalled.
 const OVERDUE_NS: u64 = 50_000_000;

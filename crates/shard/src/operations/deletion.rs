@@ -1,4 +1,7 @@
 //! Deletes topics of any shards atomically, by a two-phase commit.
+//!
+//! Each shard holds its partition's requests back, one write removes all records, and then the
+//! shards drop the topics.
 
 use pelton_broker::{FoundTopic, NamedOp, Request, RequestError, ShardOp};
 

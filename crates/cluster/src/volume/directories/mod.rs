@@ -3,6 +3,10 @@
 //! A request for each would make a takeover as slow as the backlog is long, so those of a group of packs
 //! are also stored together, in a *bundle*. A bundle is only a cache: it names the upload that each copy
 //! is from, and a copy that is missing is read from its pack.
+//!
+//! A takeover thus makes one request for every 256 older packs (1 GiB), and one for each of the
+//! newest 256 packs. Each cursor that points into a pack then costs one more request, and those run
+//! one after another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,4 +1,8 @@
 //! Reads the input of the replay scenario: JSON Lines or CSV, optionally in gzip.
+//!
+//! The text is UTF-8 or UTF-16. These are refused as ambiguous: two delimiters that both fit, a
+//! column name that occurs twice, numbers of unknown unit, dates such as `01/02/2024`, and times in
+//! mixed forms.
 
 mod json_lines;
 mod record;

@@ -1,4 +1,7 @@
 //! Compatibility strategies, which decide whether a topic's schema may change.
+//!
+//! A check is given up after too many steps. Under a transitive strategy, that count includes every
+//! earlier version. A producer whose schema is a stored version needs no check.
 
 mod avro;
 

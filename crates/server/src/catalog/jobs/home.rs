@@ -3,6 +3,8 @@
 //! The home stores an [`Intent`] as for any topic, and sends its steps until every shard has run them.
 //! It stores each step's number before it sends the step. A deposed owner can store nothing, so the
 //! steps of its successor have higher numbers, and a shard that has seen one refuses the old owner's.
+//!
+//! A deletion first stores a fence in each shard, and is committed only if none has a client.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Backlog quotas. The size quota and the age quota are set, inherited and removed independently.
+//!
+//! `backlogQuotaMap` has the quotas by type. A map with only a `destination_storage` entry sets
+//! both limits, and on a topic, a map with a size quota also overrides the namespace's age quota.
 
 use pelton_shard::broker::BacklogQuota;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,8 @@
 //! Detects dead peers with PING.
+//!
+//! A connection that is not being read, because of a rate or a full queue, is pinged at least every
+//! second. If its client has closed the socket, the ping ends it and frees its producers and
+//! consumers.
 
 use crate::pulsar::close::CloseReason;
 

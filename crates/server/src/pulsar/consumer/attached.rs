@@ -1,4 +1,8 @@
 //! An attached consumer: turns its ring into MESSAGE frames, and acks into items of the data lane.
+//!
+//! Just after a start, an ack for a part of an old batch can be ignored, with the warning
+//! `partial_ack_ignored`, because the engine has yet to read how many messages that batch has. The
+//! whole batch is then delivered again. An ack that asks for a receipt is never ignored.
 
 use std::sync::atomic::{Ordering, fence};
 use std::task::Waker;

@@ -2,6 +2,9 @@
 //!
 //! A shard of this node gets the socket. For any other, a thread copies the bytes to and from the owner,
 //! which authenticates the client and enforces the limits.
+//!
+//! Each relayed connection takes three file descriptors. If the node later needs those descriptors
+//! for more shards, it closes some relayed connections.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,7 @@
 //! Hands a new connection to the shard that its CONNECT names.
+//!
+//! Behind a port mapping, a lookup tells the client to connect again and to name the shard. The
+//! socket is then handed to that shard, so messages cross no other thread.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! The producers of a connection: PRODUCER, SEND and CLOSE_PRODUCER.
+//!
+//! If the disk has no room for the larger segments that a message needs, the server refuses the
+//! message, and then the producer's reconnects for up to a minute. That lets the send time out,
+//! which a C++ or Python client would otherwise repeat for ever.
 
 mod admission;
 mod chunk_names;

@@ -19,6 +19,15 @@
 //! readers and sticky `Key_Shared` consumers, and so is a SEND with a marker or a `message_id`.
 //!
 //! Acks from a connection's last 10,000 closed consumers still count, until a seek or unsubscribe.
+//!
+//! These clients are not redirected:
+//!
+//! - A consumer that does not ack what it holds in time: It would get duplicates.
+//! - `magnetar-driver`, and clients that reopen on the same connection: They cannot follow a
+//!   redirect.
+//! - Readers, non-durable subscriptions, consumers of non-persistent topics: They would miss
+//!   messages.
+//! - Exclusive producers; Failover consumers if there are several: Another client could take over.
 
 mod client;
 mod deferred;

@@ -1,4 +1,7 @@
 //! A connection's output queues, in which replies overtake messages.
+//!
+//! Messages that fit in the client's TCP receive window can still be ahead of a reply, so a client
+//! that wants prompt replies should limit `SO_RCVBUF`.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

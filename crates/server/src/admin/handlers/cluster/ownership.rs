@@ -1,4 +1,14 @@
 //! The nodes of a cluster, and the owners of its logical shards.
+//!
+//! These series of `pelton_cluster_*` need more than their help texts:
+//!
+//! - `object_store_failing`: 1 from a failed request and probe of the object store until a probe
+//!   succeeds.
+//! - `object_store_requests_total`, `object_store_failures_total`: A request counts once, with its
+//!   two retries.
+//! - `stream_bytes`, `pack_bytes`: The size of each replica of the shard's stream, and of its
+//!   packs, measured every 5 s.
+//! - `live_nodes`, `unserved_shards`: Of the whole cluster, as this node sees it.
 
 use pelton_metrics::{Kind, Page};
 use pelton_shard::cluster::{ShardStatus, Status, StoreStatus};

@@ -1,6 +1,12 @@
 //! Prometheus metrics of shards, connections, topics, subscriptions and consumers.
 //!
 //! Topic metrics have Pulsar's names, so that its dashboards work.
+//!
+//! `promtool check metrics` parses the pages, and its lint objects only to names that Pulsar has
+//! chosen, such as gauges that end in `_count`.
+//!
+//! The page is sent as it is written, and compressed if the request has `Accept-Encoding: gzip`, as
+//! Prometheus's does.
 
 mod storage;
 mod topics;

@@ -1,4 +1,31 @@
 //! The status page and its data.
+//!
+//! `/pelton/overview` takes these parameters:
+//!
+//! - `search=TEXT`: Topics and subscriptions whose name contains the text, in any letter case.
+//!   Write a space as `%20`.
+//! - `topic=NAME`: One topic or partition.
+//! - `limit=N`: The first N topics: 100 by default, and never more than 1,000.
+//!
+//! These keys of the response need an explanation:
+//!
+//! - `totals`, `topicsTotal`: All topics that the role may see, whatever is selected.
+//!   `topicsMatched` counts the selection before the limit.
+//! - `rateIn`, `rateOut`, `rateAcked`, `busyShare`: Averages since an earlier request for the
+//!   overview, which must be 0.5 to 3 s old, or may be older if reading all topics is slow. If
+//!   there was no such request, this one measures for half a second.
+//! - `endToEnd`: A shard's sampled time from arrival to ack. Like its other latencies, it covers 10
+//!   to 20 s, or at first the time since the last request. A percentile is null without enough
+//!   samples.
+//! - `subscriptions`: Stuck ones first. A response lists up to 2,000, divided equally among its
+//!   topics. `subscriptionsTotal` counts all subscriptions of a topic.
+//! - `oldestJob`: The `position` and `ageMs` of the oldest job that a pool is running, or null.
+//! - `endToEnd` of a subscription: The same as a shard's, or null unless it has histograms of its
+//!   own.
+//! - `waits`: The first 8 of `waitsTotal` reasons, each with the `kind` that `/pelton/explain`
+//!   gives it.
+//! - `keyQueues`: The five longest queues of keyed pools, each with `topic`, `subscription`,
+//!   `waiting` and `why`.
 
 use pelton_control::report::Selection;
 use pelton_control::report::overview::Overview;

@@ -1,4 +1,10 @@
 //! Topic statistics, with the clients that the server knows.
+//!
+//! A request about one topic visits only that topic or its partitions.
+//!
+//! In `partitioned-stats`, a producer or consumer of several partitions is listed once, with its
+//! figures added up and its first address. Clients match if their name, version and properties do;
+//! generated producer names all count as equal. Lists are in partition order.
 
 mod internal;
 mod times;

@@ -1,4 +1,8 @@
 //! Reads, tests, uploads and deletes the schemas of a topic.
+//!
+//! A persistent and a non-persistent topic of the same name share these routes. They address the
+//! non-persistent topic only if it is the only one that exists or has a schema, so it must be
+//! created before its schema is uploaded.
 
 use std::collections::BTreeMap;
 

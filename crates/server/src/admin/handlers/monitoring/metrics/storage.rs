@@ -2,6 +2,20 @@
 //!
 //! Each of its buckets is a family of its own, with the entries of one minute that lie between the
 //! bucket's bounds. To keep the page small, a topic lists only the series that are not 0.
+//!
+//! The names start with `pulsar_`:
+//!
+//! - `entry_size_*`, `storage_write_latency_*`: Entries per minute at the current rate, by size and
+//!   by milliseconds from append to durability. Buckets are not cumulative.
+//! - `storage_write_rate`, `storage_read_latency_count`: Entries written per second, and read from
+//!   disk per minute.
+//!
+//! A topic has the series `entry_size_*`, `storage_write_latency_*`, `storage_write_rate` and
+//! `storage_read_latency_count` only while they are not 0. The buckets are estimates: in each
+//! commit, one entry of the topic is measured and stands for all its entries in that commit. A
+//! memory topic uses the latency samples instead, so its counts can lag. With 10,000 topics of one
+//! subscription each, these series are 5 kB of a 120 MB page while the topics are idle, and add 5.9
+//! MB when each has had a message since the last scrape.
 
 use pelton_control::report::{Collector, Measured, Timing};
 use pelton_metrics::{Histogram, Kind, Page, SHARD_DIGITS};

@@ -1,4 +1,11 @@
 //! Pulsar's `internalStats`: the log of a topic, and its cursors.
+//!
+//! These fields need an explanation:
+//!
+//! - `lastConfirmedEntry`: The last durable entry as `ledger:entry`, or `-1:-1` if none is known. A
+//!   cursor's `markDeletePosition` is null before the first entry.
+//! - `compactedLedger`: The `entries` and `size` of the compacted view without newer messages, and
+//!   the last `ledgerId` that it covers. All are -1 unless the last compaction has finished.
 
 use pelton_control::report::stats::format_position;
 use pelton_shard::broker::FoundTopic;

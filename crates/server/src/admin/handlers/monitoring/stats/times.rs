@@ -1,4 +1,17 @@
 //! The times in a topic's statistics, for which its shard may have to read an index page.
+//!
+//! Times are Unix milliseconds, and 0 if there is none.
+//!
+//! - `topicCreationTimeStamp`: 0 if an old release created the topic without recording the time. A
+//!   memory topic is created anew after a restart.
+//! - `lastPublishTimeStamp`: When the last entry arrived. After a restart or takeover, it is known
+//!   only as long as that entry is still stored; a request spends at most 2 s on reading such
+//!   times.
+//! - `earliestMsgPublishTimeInBacklog`, `earliestMsgPublishTimeInBacklogs`: They need
+//!   `?getEarliestTimeInBacklog=true`. The first is when a subscription's oldest unacked entry
+//!   arrived, and the second is the earliest such time of the topic's durable subscriptions.
+//!   Without a backlog the first is -1, and the second and the totals over partitions are 0, as in
+//!   Pulsar.
 
 use std::time::Duration;
 

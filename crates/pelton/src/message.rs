@@ -220,6 +220,8 @@ impl<'a> Message<'a> {
     /// that producer fail with the same error, so that resending them keeps their order. This ends
     /// once the program has seen the error or resends, and after one second at most. Until the engine
     /// stops, a number whose receipt was a refusal can be resent even after higher ones were stored.
+    ///
+    /// If `send` itself returned the refusal, retry that number before you send higher ones.
     #[must_use]
     pub fn sequence(mut self, sequence: u64) -> Message<'a> {
         self.sequence = Some(sequence);

@@ -94,6 +94,13 @@ macro_rules! fallbacks {
 
 fallbacks! {
     /// Why the sends to a topic go through the shard instead of straight into its shared tail.
+    ///
+    /// A stream begins when 32 or more of a durable topic's messages share a write, and ends about
+    /// 0.1 s after it has slowed down.
+    ///
+    /// `entry` also covers outputs from a durable topic to a `Written` one, and its 16 KiB include
+    /// the header. On an idle topic, the entry can be old. A duplicate interrupts only its own
+    /// producer, and is not counted.
     SendFallback {
         Durability = "durability"
             "a durable topic without a mapped tail has a fast path only during a stream of plain messages, \
@@ -124,6 +131,19 @@ fallbacks! {
 
 fallbacks! {
     /// Why the shard dispatches a subscription's entries instead of letting its consumers take them.
+    ///
+    /// Receives can use the fast path only under these conditions:
+    ///
+    /// - The subscription is durable or lossy, and no consumer is a handler or a reader.
+    /// - A topic has at most 32 consumers on the fast path, over all its subscriptions.
+    /// - A KeyShared subscription has at most 8 consumers. A Shared one has at most 16, of which at
+    ///   most 8 have the highest priority.
+    /// - If a Shared subscription has several consumers, each has at least 16 permits. A window
+    ///   below 32 often leaves fewer.
+    /// - A pool is its subscription's only consumer, and has no rate limit. On a durable topic, it
+    ///   needs a mapped tail.
+    /// - No rate limit is relative to the publish rate, is shared by shards or partitions, or
+    ///   exempts consumers that have caught up.
     ReceiveFallback {
         Sends = "sends"
             "the topic's sends go through the shard",

@@ -72,6 +72,9 @@ pub struct Policy {
     pub deduplication_enabled: bool,
     /// The age at which messages are removed, even if delivered; 0 means never. The library
     /// refuses a message whose delay does not end at least 100 ms before that age.
+    ///
+    /// If the wall clock is set back, the TTL, retention and quotas treat a message whose time is
+    /// in the future as if it had the time of the first later message whose time is not.
     #[serde(rename = "messageTTL")]
     pub message_ttl_seconds: u64,
     /// The age after which messages are no longer delivered; 0 means never. A delayed message ages
@@ -179,6 +182,13 @@ pub struct DeadLetter {
     /// Dead-letters an entry that returns for any reason after this many deliveries, which also
     /// catches messages that crash their consumers. An entry that a library consumer has only
     /// prefetched was not delivered. With 0, deliveries are not counted.
+    ///
+    /// With either limit, the engine searches for the job that has crashed the process. Delivery is
+    /// slower meanwhile, because each job is recorded on disk before it runs, and the other jobs of
+    /// all searching subscriptions wait while a suspect runs. That wait is at most 1 second at
+    /// first, and grows with further crashes to 1 hour, so a job that is slow to crash can take up
+    /// to three more crashes to find. The search covers up to 100,000 entries. While it lasts, a
+    /// consumer prefetches nothing until it receives, so its first `try_recv` finds nothing.
     pub max_deliveries: u32,
     /// The dead-letter topic, by default `<topic without -partition-N>-<subscription>-DLQ`. It is
     /// created with the source topic's durability.

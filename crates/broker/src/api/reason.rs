@@ -348,6 +348,7 @@ pub enum Why {
     BacklogQuota,
     /// The consumer's outputs wait for a topic whose own consumers wait, in the end, for this one. Ends
     /// only if something else makes room: another consumer, a skip or a higher limit.
+    /// It is reported once the topics have had no room for 5 seconds.
     #[non_exhaustive]
     WaitCycle {
         /// The consumer's name.

@@ -7,6 +7,11 @@ use serde::Serialize;
 use super::ConsumerId;
 
 /// Why a topic does not take what is forwarded to it.
+///
+/// A stage continues after `Full`, `BacklogQuota` and `DiskFull`. It waits at a quota even if that
+/// refuses other producers, and `Full` includes a lack of room for a new key of a compacted view.
+/// The others are final: a handler stays attached but is not called again, and a `Stage` returns
+/// `StageError::Destination`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

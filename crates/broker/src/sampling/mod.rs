@@ -22,6 +22,9 @@ pub(crate) const SHORT_LIST: usize = 8;
 /// One with a backlog borrows a list for this many.
 pub(crate) const LONG_LIST: usize = 128;
 /// This bounds the memory of a shard with thousands of backlogs.
+///
+/// The others keep a short list, which makes their percentiles coarser. A full list merges adjacent
+/// samples.
 const LONG_LISTS_MAX: usize = 64;
 /// The time between two looks of a subscription for slow entries that have no sample.
 pub(crate) const LOOK_INTERVAL_NS: u64 = 50_000_000;

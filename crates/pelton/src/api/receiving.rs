@@ -16,6 +16,9 @@
 //! [release](Delivery::release) or a [reject](Delivery::reject). [`OnDrop`] decides what happens to one
 //! that is dropped unsettled.
 //!
+//! If a consumer mixes both kinds, later entries can overtake the rest of a batch. Acks are
+//! cheapest in the order of delivery.
+//!
 //! # Flow control
 //!
 //! A consumer grants one **permit** for each message it is ready to receive. By default it grants a

@@ -18,6 +18,13 @@
 //! a later commit, which [`Consumer::flush_acks`] and [`Engine::shutdown`] wait for. Delivery from
 //! disk is therefore *at least once*: entries whose acks are lost in a crash are redelivered.
 //!
+//! # A stalled disk
+//!
+//! Without a mapped tail, a stalled disk holds up no memory topic, because a shard with memory
+//! topics hands its writes to an I/O thread. That adds two wake-ups to the latency of its `Written`
+//! topics. A shard without memory topics hands them over only after a slow sync, so on ext4 without
+//! `lazytime`, the start of a stall can delay its requests.
+//!
 //! # Disk failures
 //!
 //! - A failed write or sync *poisons* the shard's log. Entries in flight fail with

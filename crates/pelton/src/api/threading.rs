@@ -22,6 +22,29 @@
 //! order matters. It does not overtake the messages that a consumer has prefetched, which only a
 //! [stop](SubscribeBuilder::stop_on) holds back.
 //!
+//! ## Preempted threads
+//!
+//! Sends, flushes, receives, acks and nacks are lock-free. A thread that is preempted within one
+//! delays only the calls that need its own message, job or ack, and the one waiter that it is
+//! waking. There are three exceptions:
+//!
+//! - If a worker is woken for a job and then preempted, that job waits until the worker runs or
+//!   another job arrives.
+//! - A burst of jobs first wakes one worker for each CPU, and at least two. If all of them are
+//!   preempted, the shard wakes the rest within about 2 ms.
+//! - Nacks, requests and the receives of a biased `Select` use queues that all threads share. A
+//!   thread that is preempted while writing to one can delay other threads by up to about 2 ms. On
+//!   a busy shard, that recurs each time the queue wraps around (256 requests or 16,384 nacks),
+//!   until one lap after the thread has resumed.
+//!
+//! These operations can take a lock:
+//!
+//! - Allocating memory. A steady flow of sends, receives and acks does not allocate, but a flush or
+//!   a wait can.
+//! - Opening and closing handles, including a thread's first send through a `Sender`, and other
+//!   requests.
+//! - Passing work from a shard to the engine's other threads.
+//!
 //! ## Forks
 //!
 //! A forked child has none of the engine's threads. Its copies of the engine and of all handles are

@@ -47,6 +47,8 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 /// Like a send, a write does not overtake a subscribe, seek or policy change of a destination that
 /// was begun before its commit.
 ///
+/// A waiting write fails if the consumer of one of its inputs closes, so flush the writer first.
+///
 /// # Examples
 /// ```
 /// # let dir = tempfile::tempdir()?;

@@ -166,6 +166,10 @@ impl SubscribeBuilder {
     ///
     /// Opening fails on a non-persistent topic, and unless the subscription is Exclusive or Failover.
     /// Either all of its consumers set this or none.
+    ///
+    /// With `keep_newest`, that limit counts only the messages that follow the view. A subscription
+    /// that reaches it, or falls behind on a memory topic whose memory runs out, also drops the
+    /// view's unacked values and counts them as missed. Seek to `Earliest` to get them again.
     pub fn read_compacted(mut self) -> SubscribeBuilder {
         self.read_compacted = true;
         self
@@ -347,6 +351,8 @@ impl SubscribeBuilder {
     /// counts dropped ones that were received but not acked. When memory runs out, the topic's
     /// newest message counts with its [framed](crate::Message::framed_bytes) bytes plus 32.
     ///
+    /// A non-persistent topic has no backlog and refuses this option, so use a memory topic.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
@@ -401,6 +407,10 @@ impl SubscribeBuilder {
     ///
     /// A Shared subscription dispatches to a level only while no consumer of a lower level can
     /// accept an entry. A Failover subscription elects its active consumer from the lowest level.
+    ///
+    /// If the active Failover consumer leaves and one of the same name returns, it cannot displace
+    /// the new active consumer for 1 s. Each further departure within a minute doubles that, up to
+    /// 30 s.
     pub fn priority_level(mut self, level: i32) -> SubscribeBuilder {
         self.priority_level = level;
         self

@@ -88,6 +88,10 @@ impl Builder {
     ///
     /// The default comes from the environment variable `PELTON_DISK` ([`Disk::from_env`]). If that
     /// is unset, [`Disk::Auto`] uses io_uring where available and a thread pool otherwise.
+    ///
+    /// Under a seccomp filter, io_uring is first tried in a child process that shares the program's
+    /// memory. If the filter kills that child, it leaves no core dump. A crash handler can still be
+    /// offered one, if it listens on a socket or the hard `RLIMIT_CORE` is 0.
     pub fn disk(mut self, disk: Disk) -> Builder {
         self.disk = Some(disk);
         self
@@ -191,6 +195,10 @@ impl Builder {
     ///
     /// If the log reaches four times this size, sends wait for the collector, unless that is
     /// failing.
+    ///
+    /// Sparse packs are merged once all packs together waste more than a third of their live bytes
+    /// plus a slack. The slack is a quarter of this size, so 32 MiB by default, and at most 512
+    /// MiB. On a full disk there is none.
     pub fn log_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.log_bytes = bytes;
         self
@@ -322,6 +330,11 @@ impl Builder {
     /// path reserves at least 12 KiB of the log. With segments of 8 MiB, all of them together may
     /// reserve 2 MiB, and further topics send through the shard. With segments of 256 KiB or less,
     /// so do entries of about 2 KB or more.
+    ///
+    /// Acks reach the shard up to 100 ms later, which adds to `ack_flush_max_delay`; `flush_acks`
+    /// still waits for them. The first store to a page after the kernel has written it back is a
+    /// page fault, in which a journalling file system can block. That can delay a producer, a
+    /// consumer or the whole shard.
     ///
     /// # The file after a fault
     /// The next open after a crash, or after a failed write or sync, replays the file's intact

@@ -149,6 +149,8 @@ impl EngineMetrics {
     ///
     /// The series have the names of the server's `/metrics`. They cover shards, topics,
     /// subscriptions and consumers, and leave rates for Prometheus to compute.
+    ///
+    /// The page is built in memory. A topic that is moving between shards may be missing from it.
     #[must_use]
     pub fn to_prometheus(&self) -> String {
         let mut page = Page::new();

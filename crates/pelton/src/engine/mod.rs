@@ -266,6 +266,8 @@ impl Engine {
     /// until every shard has replied. Explanations are computed on demand and add no cost per
     /// message.
     ///
+    /// For a keyed pool, it lists the 16 keys with the most waiting jobs.
+    ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     ///
@@ -415,6 +417,9 @@ impl Engine {
     /// - the topic has a reserve, an atomic writer or a `WaitForExclusive` producer that waits;
     /// - its log has failed, or dead letters from it or for it cannot be stored;
     /// - a seek by time is still scanning it, or the target shard has not replied, after 2 s.
+    ///
+    /// A durable topic's packs are hard-linked into the target's directory, and only its entries in
+    /// the log are copied. Across file systems the packs are copied too.
     ///
     /// # Errors
     /// Fails if the topic or shard does not exist, or the topic cannot move now. It then stays on

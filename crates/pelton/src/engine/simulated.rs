@@ -199,6 +199,9 @@ impl Simulation {
     }
 
     /// Injects a fault into the next matching disk operation of shard 0.
+    ///
+    /// `Fault::Write` and `Fault::Sync` poison the log, as a failing disk would, so that sends to
+    /// durable topics fail until the next `open`. Memory topics are unaffected.
     pub fn fault(&self, fault: Fault) {
         self.fault_of(0, fault);
     }

@@ -118,6 +118,8 @@ impl ProducerBuilder {
     ///
     /// At a backlog quota that holds producers, it opens and its sends wait.
     ///
+    /// A producer opens at a full backlog quota, unless the quota's policy is `producer_exception`.
+    ///
     /// # Errors
     /// Fails if the queue size is invalid, the access mode conflicts with another producer, or the
     /// topic does not accept entries.

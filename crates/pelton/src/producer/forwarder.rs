@@ -28,6 +28,9 @@ const QUEUE_ENTRIES: usize = 256;
 ///
 /// Open it with [`Topic::forwarder`](crate::Topic::forwarder) and move it into the
 /// [handler](crate::SubscribeBuilder::handler). It follows its topic to another shard.
+///
+/// A topic cannot be deleted while it has a forwarder. A handler's forwarder closes with the
+/// handler, so wait for `HandlerGuard::close` first.
 pub struct Forwarder {
     pub(crate) destination: Arc<Destination>,
     /// The index of this destination in the outbox that used it last. It may be out of date.

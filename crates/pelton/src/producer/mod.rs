@@ -74,6 +74,8 @@ pub use shared::SharedProducer;
 /// them (for exclusive access or [`Producer::last_sequence`]) and a deletion of the topic wait for
 /// that, for up to 5 seconds if the topic has no room.
 ///
+/// Off the fast path, a message is cheapest if its key and payload fit in a queue slot of 88 bytes.
+///
 /// # Examples
 /// ```
 /// # let engine = pelton::Engine::in_memory().open()?;

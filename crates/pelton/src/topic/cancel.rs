@@ -16,6 +16,9 @@ impl Topic {
     /// If the entry is already prefetched, a consumer skips it, but a handler may still get it. In
     /// a pool, the outcome `MayHaveStarted` means that a worker has received it.
     ///
+    /// A position is unique only within its partition. So on a partitioned topic, give the job a
+    /// key or an id, and cancel it only on the partition that `partition_of` returns for that.
+    ///
     /// # Errors
     /// Fails if there is no such subscription, the topic is non-persistent, or the log has failed.
     ///

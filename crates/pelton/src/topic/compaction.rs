@@ -31,6 +31,13 @@ impl Topic {
     /// is refused. On a durable topic, a partly superseded batch also takes memory, and can add a
     /// disk read to a consumer's start.
     ///
+    /// A new subscription without `read_compacted` may get superseded messages that are still
+    /// stored.
+    ///
+    /// The name `__compaction` is refused only after this call. Before it, a durable subscription
+    /// of that name becomes the view, and gets the warning `option_ignored`: its acks remove
+    /// messages from the view, it cannot seek, and backlog quotas ignore it.
+    ///
     /// # Errors
     /// Fails if the topic is non-persistent or the change cannot be stored.
     ///

@@ -58,6 +58,10 @@ impl WorkersBuilder {
     /// unacked one of its key. One that waits only for a read from disk, or for the shard to see an
     /// ack, is ready, and workers wait for it.
     ///
+    /// A dispatch rate that two topics share, such as the engine's, ignores these priorities: the
+    /// less urgent topic gets its part of that rate even while the other has a backlog. Limit the
+    /// workers instead.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
@@ -157,6 +161,10 @@ impl WorkersBuilder {
     /// The jobs of a key can run on different threads. So to keep their order in another topic,
     /// they must forward with [`Sender::store`](crate::Sender::store), or pass the receipt of each
     /// send to [`Job::ack_after`](super::Job::ack_after).
+    ///
+    /// An attempt that has timed out does not count against its key, so one key whose jobs hang can
+    /// use up all threads. It can also still forward its message later. An id prevents a repeat,
+    /// but if the job is a dead letter by then, its message can follow those of later jobs.
     pub fn by_key(self) -> WorkersBuilder {
         self.key_concurrency(1)
     }

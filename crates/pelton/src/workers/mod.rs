@@ -71,6 +71,11 @@ pub use tasks::Task;
 /// Workers that are attached to their subscription, and ready to run. Opened with
 /// [`WorkersBuilder::open`].
 ///
+/// An attempt does not count if the engine refuses one of its sends for lack of room, or because
+/// its log has failed. This covers the sends on the job's own thread or task. A `Full` from
+/// `try_send` or `send_timeout` is such a refusal only if the topic is blocking its senders, and
+/// the job returns that error, as with `?`.
+///
 /// # Stopping
 /// After the stop, no job starts. Running jobs get the [grace period](WorkersBuilder::grace_period)
 /// to finish. Then all acks are stored, and the call returns a [`Report`]. Shut the engine down only

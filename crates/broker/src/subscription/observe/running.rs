@@ -18,6 +18,9 @@ const LONG_JOB_NS: u64 = 10_000_000;
 /// A look passes over this many entries that wait for a time, to find the oldest that is held.
 const PASSED_ENTRIES_MAX: u64 = 1 << 16;
 /// The entries with a delivery time that the search for the oldest due one examines.
+///
+/// These are entries that dispatch has not reached. One ages from its publish time while its index
+/// page is not in memory.
 const TIMED_ENTRIES_MAX: usize = 1_024;
 
 /// The entries that the workers of a subscription's pools have claimed and not settled.

@@ -159,6 +159,11 @@ impl ReceivedMessage {
 
     /// Returns the application's data. It starts at a multiple of 8 bytes if the library has sent the
     /// message alone, or as the first of a batch.
+    ///
+    /// The stored format has no padding, so other payloads may have any alignment, as may those
+    /// that an early release stored. Two ways to read a struct always work, also for types with an
+    /// alignment above 8: copy it with `zerocopy`'s `read_from_bytes`, or build it from
+    /// `zerocopy::little_endian` fields.
     #[must_use]
     #[inline(always)]
     pub fn payload(&self) -> &[u8] {

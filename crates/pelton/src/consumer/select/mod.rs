@@ -56,6 +56,9 @@ impl Select {
     ///
     /// That includes a backlog beyond their windows. So when an earlier consumer runs empty, a call may wait
     /// for its shard to confirm that. A call that cannot wait any longer takes what is prefetched.
+    ///
+    /// Entries that another consumer has prefetched do not count as ready. So give several workers
+    /// clones of one pool for each topic.
     #[must_use]
     pub fn biased() -> Select {
         Select {

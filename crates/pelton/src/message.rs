@@ -125,6 +125,8 @@ impl<'a> Message<'a> {
     }
 
     /// Sets the properties, replacing any earlier ones. They count towards the message's size.
+    ///
+    /// A message with properties or an event time takes 12 more bytes, and 8 for each property.
     #[must_use]
     pub fn properties(mut self, properties: &'a [(&'a str, &'a str)]) -> Message<'a> {
         self.properties = properties.into();

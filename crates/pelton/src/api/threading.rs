@@ -45,6 +45,17 @@
 //!   requests.
 //! - Passing work from a shard to the engine's other threads.
 //!
+//! ## Real-time priorities
+//!
+//! - The engine's threads inherit the scheduling policy of the thread that opens it, and workers
+//!   that of the thread which calls `run`. To raise only the shards, find the threads named
+//!   `pelton-shard-N` in `/proc/self/task` and use `chrt -f -p PRIORITY TID`.
+//! - Give a shard a higher priority than any busy thread on its CPU. Otherwise a thread of any
+//!   priority that waits for the shard, as a flush can, waits for those threads too.
+//! - Set `idle` and `waiting` to `Idle::Park` if a real-time thread shares its CPU. Its brief spin
+//!   would only delay the thread that it waits for.
+//! - Use `Idle::Busy`, or a loop around a `try_` call, only on a CPU that the thread has to itself.
+//!
 //! ## Forks
 //!
 //! A forked child has none of the engine's threads. Its copies of the engine and of all handles are

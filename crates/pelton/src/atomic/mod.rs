@@ -49,6 +49,9 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 ///
 /// A waiting write fails if the consumer of one of its inputs closes, so flush the writer first.
 ///
+/// A write has at most 1,000 sends and acks. A writer has about 1 MiB in flight, beyond which
+/// `write` waits. It keeps some of that for reuse, outside the memory limit.
+///
 /// # Examples
 /// ```
 /// # let dir = tempfile::tempdir()?;

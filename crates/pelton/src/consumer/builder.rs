@@ -389,6 +389,9 @@ impl SubscribeBuilder {
     /// They cover all of its consumers from now on, and last until it is deleted or the engine
     /// stops. Each partition has its own, of about 90 KiB.
     ///
+    /// The subscription is sampled independently of the other topics on its shard, and its
+    /// histograms follow it to another shard.
+    ///
     /// # Examples
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;

@@ -16,6 +16,9 @@ impl Engine {
     ///
     /// Writes pause briefly at the start. Until the copy is complete, the engine frees no disk space.
     ///
+    /// The pause lasts until the writes in flight are complete and the metadata has been read. If a
+    /// shard takes over 10 s for that, the backup fails. Files get mode 0600 and directories 0700.
+    ///
     /// # Errors
     /// Fails if `to` exists, has no parent or is inside the data directory, if another backup is
     /// running, on an I/O error, and if the engine stops. Nothing is then left at `to`.

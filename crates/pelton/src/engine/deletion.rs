@@ -12,6 +12,9 @@ impl Engine {
     /// Of a partitioned topic, it deletes all partitions or none, also if the process crashes
     /// meanwhile.
     ///
+    /// A deleted topic takes 16 bytes outside the memory limit until the next start, and its name
+    /// if it has moved.
+    ///
     /// # Errors
     /// Fails if the topic does not exist, or it or a partition still has producers or consumers.
     ///

@@ -38,6 +38,9 @@ impl Topic {
     /// of that name becomes the view, and gets the warning `option_ignored`: its acks remove
     /// messages from the view, it cannot seek, and backlog quotas ignore it.
     ///
+    /// While the view is behind, as after a restart, a subscribe or a seek with `read_compacted`
+    /// waits until it has caught up, and fails if a disk error prevents that.
+    ///
     /// # Errors
     /// Fails if the topic is non-persistent or the change cannot be stored.
     ///

@@ -33,6 +33,9 @@ impl SubscribeBuilder {
     /// not keyed, or if the rate is zero, relative to the publish rate or for the whole topic.
     ///
     /// A pool that is opened again starts with full bursts.
+    ///
+    /// A key without a job is remembered until its burst is full again, because no rate may be
+    /// exceeded.
     pub fn key_rate(mut self, rate: DispatchRate) -> SubscribeBuilder {
         self.key_rate = Some(rate);
         self

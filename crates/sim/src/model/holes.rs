@@ -15,7 +15,7 @@ pub(crate) fn holes_of(log: &Log, slot: TopicSlot) -> impl Iterator<Item = usize
 }
 
 impl Oracle {
-    /// Checks and records the holes that a shard's turn has made. It must precede that turn's deliveries.
+    /// Checks and records the holes that a shard's dispatch has made. It must precede those deliveries.
     pub(crate) fn note_holes(&mut self, shard: usize, broker: &Broker) -> Check {
         let ours = self.topics.iter_mut().filter(|it| it.shard == shard);
         for topic in ours.filter(|it| it.durability == Durability::Memory) {

@@ -204,8 +204,10 @@ impl World {
             }
         }
         self.oracle.tick(at, now.mono_ns);
-        shard.core.tick(now);
+        shard.core.broker().dispatch(now);
+        // The commit can trim holes at the front of a topic, after which the log no longer lists them.
         self.oracle.note_holes(at, shard.core.broker())?;
+        shard.core.commit();
         self.pump(at)?;
         self.oracle.check_non_persistent(at, &self.consumers)?;
         self.shards[at].core.check_reasons()?;

@@ -27,8 +27,9 @@ impl World {
             if let Some(reply) = self.reply.take() {
                 return Ok(reply);
             }
-            self.core.tick(self.now);
+            self.core.broker().dispatch(self.now);
             self.note_holes()?;
+            self.core.commit();
         }
         Err(violation("missing reply", what))
     }

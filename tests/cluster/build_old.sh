@@ -32,7 +32,7 @@ install_release() { # DIRECTORY COMMIT
     install -D "$work/target/debug/pelton" "$1/pelton"
 }
 
-(($#)) || set -- 41099655 61cbf71a 8cc0515f 72dcd2d
+(($#)) || set -- 60ee7292 41099655 61cbf71a 8cc0515f 72dcd2d
 beside=$(dirname "${PELTON:-$target/debug/pelton}")
 mkdir -p "$beside"
 for commit; do

@@ -36,6 +36,7 @@ RELEASES = [
     Release("0.3.0", "8cc0515f", cluster_format=3),
     Release("0.4.0", "61cbf71a", cluster_format=4),
     Release("0.5.0", "41099655", cluster_format=4),
+    Release("0.6.0", "60ee7292", cluster_format=4),
 ]
 
 

@@ -28,6 +28,7 @@ pub(super) fn frozen() -> impl Iterator<Item = &'static str> {
         include_str!("72dcd2d/interface.txt"),
         include_str!("61cbf71a/interface.txt"),
         include_str!("41099655/interface.txt"),
+        include_str!("60ee7292/interface.txt"),
     ];
     files
         .into_iter()

@@ -1,4 +1,4 @@
-//! A keyed backlog that 41099655 has stored with 16-bit hashes keeps its order when new jobs join it.
+//! A stored keyed backlog keeps its order when new jobs join it, whatever the width of its hashes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -45,8 +45,17 @@ pub(super) fn write(data: &Path) {
 }
 
 #[test]
-fn new_jobs_wait_for_the_old_ones_of_their_key() {
-    let data = unpack_from("41099655", "keyed");
+fn new_jobs_wait_for_old_ones_with_16_bit_hashes() {
+    new_jobs_wait_for_the_old_ones_of_their_key("41099655");
+}
+
+#[test]
+fn new_jobs_wait_for_old_ones_with_wide_hashes() {
+    new_jobs_wait_for_the_old_ones_of_their_key("60ee7292");
+}
+
+fn new_jobs_wait_for_the_old_ones_of_their_key(commit: &str) {
+    let data = unpack_from(commit, "keyed");
     let engine = library(data.path()).open().unwrap();
     let topic = open(&engine, "jobs");
     send(&topic, "a4 b3 a5");

@@ -14,6 +14,8 @@ mod release_19aa724;
 #[rustfmt::skip]
 mod release_41099655;
 #[rustfmt::skip]
+mod release_60ee7292;
+#[rustfmt::skip]
 mod release_61cbf71a;
 #[rustfmt::skip]
 mod release_72dcd2d;

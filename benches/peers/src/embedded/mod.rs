@@ -8,6 +8,7 @@ mod apalis;
 mod batch;
 mod channels;
 mod fjall;
+mod floor;
 mod okaywal;
 mod sqlite;
 mod table;
@@ -17,7 +18,8 @@ use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced, Written};
 use pelton_load::channel::{
-    Arrivals, Called, Length, Measure, Result, Round, Scene, Sender, Setup, compute,
+    self, Arrivals, Called, Length, Measure, Receivers, Result, Round, Scene, Sender, Setup,
+    compute,
 };
 
 use self::batch::Batches;
@@ -78,7 +80,10 @@ const LOADS: [(&str, Load); 4] = [
 ];
 
 /// The name of each alternative, the durability to which it is set, its queue and Pelton's.
-const PAIRS: [(&str, Durability, Queue, Queue); 10] = [
+const PAIRS: [(&str, Durability, Queue, Queue); 13] = [
+    ("floor", Synced, floor::run, topic::consumer),
+    ("floor", Written, floor::run, topic::consumer),
+    ("floor", Memory, floor::run, topic::consumer),
     ("sqlite", Synced, sqlite::run, topic::consumer),
     ("sqlite", Written, sqlite::run, topic::consumer),
     ("fjall", Synced, fjall::run, topic::consumer),
@@ -96,6 +101,8 @@ pub fn scenes() -> Vec<Scene> {
     for (group, durability, theirs, ours) in PAIRS {
         let (prefix, loads) = match durability {
             Synced => ("synced_", &LOADS[..]),
+            // The floor's file has only one writer.
+            Written if group == "floor" => ("written_", &LOADS[..3]),
             Written => ("written_", &LOADS[..]),
             // A channel has no call that waits until a job is stored.
             _ => ("", &LOADS[..2]),
@@ -128,7 +135,11 @@ impl Trial<'_> {
     /// Runs the load with a clone of `sender` for each thread.
     fn run(&self, sender: impl Sender<BYTES> + Clone, called: Called) -> Result<Round> {
         let senders = vec![sender; self.load.threads];
-        self.load.measure.on_job_queue(self.setup, senders, called)
+        self.run_on(channel::Queue::from_senders(senders, called))
+    }
+
+    fn run_on(&self, queue: channel::Queue<impl Sender<BYTES>, impl Receivers>) -> Result<Round> {
+        self.load.measure.on_job_queue(self.setup, queue)
     }
 
     /// Runs the load on a queue whose `commit` returns once up to `jobs_max` jobs are stored.

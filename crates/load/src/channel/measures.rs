@@ -362,13 +362,8 @@ impl Measure {
     pub fn on_job_queue<const BYTES: usize>(
         self,
         setup: &Setup,
-        senders: Vec<impl Sender<BYTES>>,
-        called: Called,
+        mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
     ) -> Result<Round> {
-        let mut queue = Queue {
-            senders: per_thread(senders),
-            receivers: called,
-        };
         // A stream has its own warm-up.
         if !matches!(self, Measure::Stream(_)) {
             let length = Length::Ns(setup.scaled(3 * WARM_UP_NS));

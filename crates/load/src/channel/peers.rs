@@ -373,19 +373,19 @@ impl<const BYTES: usize> Sender<BYTES> for GroupCommit<BYTES> {
 /// The word of a message that tells the group-commit thread which sender waits for it.
 const SENDER_WORD: usize = 3;
 
-pub(super) struct Storing<const BYTES: usize> {
+struct Storing<const BYTES: usize> {
     to: GroupCommit<BYTES>,
     index: u64,
     receipts: crossbeam_channel::Receiver<()>,
 }
 
 /// Like [`synced`], with senders that wait until each message is synced.
-pub(super) fn storing<const BYTES: usize>(
+pub fn storing<const BYTES: usize>(
     like: Like,
     dir: &Path,
     senders: usize,
     receivers: usize,
-) -> Result<Peer<Storing<BYTES>, BYTES>> {
+) -> Result<Peer<impl Sender<BYTES> + use<BYTES>, BYTES>> {
     let (waiting, receipts): (Vec<_>, Vec<_>) = (0..senders).map(|_| bounded::<()>(1)).unzip();
     let (to, output) = group_commit::<BYTES>(like, dir, receivers, move |message| {
         let index = u64::from_le_bytes(message.as_chunks().0[SENDER_WORD]);

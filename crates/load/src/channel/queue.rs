@@ -92,7 +92,12 @@ pub struct Queue<S, R> {
 impl<S, R> Queue<S, R> {
     /// Creates a queue with one sender.
     pub fn from_sender(sender: S, receivers: R) -> Self {
-        let senders = per_thread([sender]);
+        Queue::from_senders([sender], receivers)
+    }
+
+    /// Creates a queue with a thread for each sender.
+    pub fn from_senders(senders: impl IntoIterator<Item = S>, receivers: R) -> Self {
+        let senders = per_thread(senders);
         Queue { senders, receivers }
     }
 }

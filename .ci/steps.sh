@@ -32,7 +32,8 @@ scripts() {
   python=$(python_with ruff==0.17.8 mypy==2.5.0)
   need shellcheck
   files '*.py' "${excluded[@]}" | xargs -0r "$python" -m ruff check --no-cache
-  files '.ci/*.py' 'benches/*.py' ':!.ci/runner/test_*' | xargs -0 "$python" -m mypy --strict --cache-dir=/dev/null
+  files '.ci/*.py' 'benches/*.py' ':!*/test_*' | xargs -0 "$python" -m mypy --strict --cache-dir=/dev/null
+  python3 -B -m unittest discover -s benches/peers/publish
   files '*.sh' .ci/run "${excluded[@]}" | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
   if ! use install_conda actionlint=1.7.12; then
     need_program go golang-go

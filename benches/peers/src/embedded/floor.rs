@@ -4,24 +4,29 @@ use pelton::Durability;
 use pelton_load::channel::peers::{self, Like, Wait};
 use pelton_load::channel::{Measure, Result, Round};
 
+use super::batch::TRANSACTION_JOBS;
 use super::{BYTES, Trial};
 
 pub fn run(trial: &Trial<'_>) -> Result<Round> {
-    let (load, setup) = (trial.load, trial.setup);
+    let (load, durability) = (trial.load, trial.durability);
+    let is_paced = matches!(load.measure, Measure::Paced { .. });
+    let waits_for_syncs = load.stores && durability == Durability::Synced;
     // A brief spin saves wake-ups in a stream. Between jobs or during a sync, it only costs CPU time.
-    let like = Like::topic(match load.measure {
-        Measure::Stream(_) => Wait::Briefly,
-        _ => Wait::Recv,
+    let like = Like::topic(match is_paced || waits_for_syncs {
+        true => Wait::Recv,
+        false => Wait::Briefly,
     });
-    match trial.durability {
-        Durability::Synced if load.stores => trial.run_on(peers::storing::<BYTES>(
-            like,
-            setup.dir()?,
-            load.threads,
-            1,
-        )?),
-        Durability::Synced => trial.run_on(peers::synced::<BYTES>(like, setup.dir()?, 1)?),
-        Durability::Written => trial.run_on(peers::written::<BYTES>(like, setup.dir()?)?),
-        _ => trial.run_on(peers::channel::<BYTES>(like, 1, 1)),
+    if durability == Durability::Memory {
+        return trial.run_on(peers::channel::<BYTES>(like, 1, 1));
+    }
+    let dir = trial.setup.dir()?;
+    // A commit thread pays off only if senders can prepare the next commit during a sync.
+    if load.threads > 1 {
+        trial.run_on(peers::storing::<BYTES>(like, dir, load.threads, 1)?)
+    } else if durability == Durability::Synced && !is_paced && !load.stores {
+        trial.run_on(peers::synced::<BYTES>(like, dir, 1)?)
+    } else {
+        let jobs_max = if load.stores { 1 } else { TRANSACTION_JOBS };
+        trial.run_on(peers::committing::<BYTES>(like, dir, durability, jobs_max)?)
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::thread;
 
 use crossbeam_channel::{Select, TryRecvError, bounded, unbounded};
-use pelton::Clock;
+use pelton::{Clock, Durability};
 use pelton_sys::{AnchoredPath, MappedWords, spawn_named};
 
 use super::Result;
@@ -20,7 +20,7 @@ use crate::error::LoadError;
 pub const BACKLOG_BYTES: usize = 256 << 20;
 
 /// The most that a shard writes in one commit by default.
-const COMMIT_BYTES: usize = 2 << 20;
+const COMMIT_BYTES: usize = 4 << 20;
 
 /// How long a blocking call of the library spins by default.
 const SPIN_NS: u64 = 20_000;
@@ -282,26 +282,61 @@ impl<const BYTES: usize> Sender<BYTES> for MappedFile<BYTES> {
     }
 }
 
-struct WrittenFile<const BYTES: usize> {
-    log: RawLog,
-    channel: Input<BYTES>,
-}
-
 /// Opens the peer of a `Written` topic. It is like [`mapped`], with a call of `pwrite` in place of
 /// the copy, so that a disk error is returned instead of killing the process.
 pub fn written<const BYTES: usize>(
     like: Like,
     dir: &Path,
 ) -> Result<Peer<impl Sender<BYTES> + use<BYTES>, BYTES>> {
-    let log = RawLog::create(dir)?;
-    let (channel, output) = like.open(1);
-    Ok(Queue::new([WrittenFile { log, channel }], [output]))
+    committing(like, dir, Durability::Written, 1)
 }
 
-impl<const BYTES: usize> Sender<BYTES> for WrittenFile<BYTES> {
+struct Committing<const BYTES: usize> {
+    log: RawLog,
+    syncs: bool,
+    batch: Vec<[u8; BYTES]>,
+    batch_max: usize,
+    channel: Input<BYTES>,
+}
+
+/// Opens a channel whose sender first writes the messages that are due to a file in `dir`, up to
+/// `batch_max` in one call. For `Synced`, it also syncs the file.
+pub fn committing<const BYTES: usize>(
+    like: Like,
+    dir: &Path,
+    durability: Durability,
+    batch_max: usize,
+) -> Result<Peer<impl Sender<BYTES> + use<BYTES>, BYTES>> {
+    let (channel, output) = like.open(1);
+    let sender = Committing {
+        log: RawLog::create(dir)?,
+        syncs: durability == Durability::Synced,
+        batch: Vec::new(),
+        batch_max: batch_max.min(COMMIT_BYTES / BYTES),
+        channel,
+    };
+    Ok(Queue::new([sender], [output]))
+}
+
+impl<const BYTES: usize> Sender<BYTES> for Committing<BYTES> {
     fn send(&mut self, message: [u8; BYTES]) -> Result<()> {
-        self.log.write(&message)?;
-        Ok(self.channel.send(message)?)
+        self.batch.push(message);
+        if self.batch.len() < self.batch_max {
+            return Ok(());
+        }
+        self.end_batch()
+    }
+
+    fn end_batch(&mut self) -> Result<()> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.log.write(self.batch.as_flattened())?;
+        if self.syncs {
+            self.log.sync()?;
+        }
+        let mut written = self.batch.drain(..);
+        Ok(written.try_for_each(|it| self.channel.send(it))?)
     }
 }
 
@@ -439,6 +474,23 @@ mod tests {
             written(like, dir.path()).unwrap(),
             &dir.path().join("raw-log"),
         );
+    }
+
+    #[test]
+    fn a_committing_sender_passes_a_batch_on_when_it_is_full_or_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let like = Like::topic(Wait::Park).with_slots(8);
+        let mut peer = committing::<64>(like, dir.path(), Durability::Synced, 2).unwrap();
+        let (sender, receiver) = peer.ends();
+        for (fill, passed_on) in [(7, 0), (8, 2), (9, 2)] {
+            sender.send([fill; 64]).unwrap();
+            assert_eq!(receiver.from.len(), passed_on);
+        }
+        sender.end_batch().unwrap();
+        assert_eq!(receiver.from.len(), 3);
+        let file = std::fs::read(dir.path().join("raw-log")).unwrap();
+        let batches = [[7; 64], [8; 64], [9; 64]];
+        assert!(file.windows(192).any(|it| it == batches.as_flattened()));
     }
 
     #[test]

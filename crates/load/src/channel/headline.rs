@@ -1,4 +1,4 @@
-//! The scenes of the README: random arrivals from a sender that sleeps, and jobs that use CPU time.
+//! The scenes of the overview: random arrivals from a sender that sleeps, and jobs that use CPU time.
 //!
 //! Both sides of a scene wait for jobs in the same way. They either park at once, or never do.
 //!

@@ -7,7 +7,7 @@
 //! `topics` and `peers` open queues, and `measures` runs the same loops on either. To add a scene,
 //! pair two queues under a [`Measure`] and add it to `list`.
 //!
-//! The other modules present rows. `table` prints scenes, `summary` fits the README's on one
+//! The other modules present rows. `table` prints scenes, `summary` fits a few of them on one
 //! screen below the lines of `mechanisms`, and `scenario` and `overview` are parts of
 //! `pelton bench`. `benches/peers` builds further rows from the public items.
 

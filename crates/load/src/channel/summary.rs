@@ -1,4 +1,4 @@
-//! The mechanisms of dispatch and short rounds of the README's scenes, on one screen.
+//! The mechanisms of dispatch and short rounds of the headline scenes, on one screen.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use crate::render::style::{DIM, GREEN, PLAIN};
 use crate::report::screen::{self, RANGES, host};
 use crate::workdir::WorkDir;
 
-/// The scenes of the README's table, each with the label of its peer.
+/// The scenes of the table, each with the label of its peer.
 const SCENES: [(&str, &str); 5] = [
     ("parked.memory", "channel"),
     ("parked.written", "written file"),

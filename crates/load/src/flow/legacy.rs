@@ -5,7 +5,7 @@
 //! | Permits count messages, but that many entries are read and dispatched | apache/pulsar#6719 |
 //! | With estimation, permits are divided by a moving average and excess entries are read again | apache/pulsar#6719, #7266 |
 //!
-//! It reads one entry per permit, and at most 500 at once.
+//! It reads one entry per permit, and by default at most 100 at once.
 
 /// Default maximum entries per read.
 pub(super) const BATCH_MAX: u64 = 100;

@@ -116,9 +116,8 @@ impl ProducerBuilder {
 
     /// Opens the producer. Blocks until it is attached.
     ///
-    /// At a backlog quota that holds producers, it opens and its sends wait.
-    ///
     /// A producer opens at a full backlog quota, unless the quota's policy is `producer_exception`.
+    /// If the quota holds producers, its sends then wait.
     ///
     /// # Errors
     /// Fails if the queue size is invalid, the access mode conflicts with another producer, or the

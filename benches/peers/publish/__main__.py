@@ -21,7 +21,7 @@ MEASURING = ROOT / "docs/measuring"
 # The labels of each scene, or of each row of --tail.
 ARRIVALS = {
     "parked.memory": ("Pelton, memory", "A crossbeam channel"),
-    "parked.written": ("Pelton, `Written`", "`pwrite` and a channel"),
+    "parked.written": ("Pelton, `Written`", "A `pwrite` for each message, and a channel"),
     "parked.synced": ("Pelton, `Synced`", "A group commit between channels"),
     "parked.pool": ("Pelton, a pool of four", "A channel with four workers"),
     "parked.recipe": ("Pelton, the job recipe", "The same with a locked set of ids"),
@@ -62,6 +62,7 @@ TAIL = {
     "mapped+retention": "Pelton, a mapped tail with a retention",
     "archive": "Aeron with its archive",
     "chronicle": "Chronicle Queue",
+    "chronicle_pretouch": "The same with its pretoucher",
     "written": "Pelton, `Written`, blocking",
     "written+parked": "The same with `Idle::Park`",
     "synced": "Pelton, `Synced`, blocking",

@@ -5,9 +5,6 @@ from dataclasses import dataclass
 
 from figures import Figure, scenes, tables
 
-# The figures of each queue under one load. A queue to which the load does not apply has none.
-Column = dict[str, Figure]
-
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     def line(cells: Sequence[str]) -> str:
@@ -28,6 +25,26 @@ PELTON, FLOOR = "Pelton", "Hand-written"
 
 
 @dataclass(frozen=True)
+class Column:
+    """The figures under one load. A queue to which the load does not apply has none."""
+
+    figures: dict[str, Figure]
+    # For each other queue, the figure of Pelton in the rounds that took turns with it.
+    pelton_beside: dict[str, Figure]
+
+    def alternatives(self) -> dict[str, Figure]:
+        return {label: figure for label, figure in self.figures.items() if label not in (PELTON, FLOOR)}
+
+    def cell(self, label: str, has_range: bool = True) -> str:
+        """Compares Pelton with every alternative, and each of them with Pelton. The floor is no rival."""
+        if label == PELTON:
+            rivals = list(self.alternatives().values())
+        else:
+            rivals = [self.pelton_beside[label]] if label in self.alternatives() else []
+        return cell(self.figures.get(label), rivals, has_range)
+
+
+@dataclass(frozen=True)
 class Group:
     """Queues that give the same guarantee and wait in the same way."""
 
@@ -41,9 +58,9 @@ class Group:
         measured = scenes(output)
         keys = {label: (f"{name}.{self.infix}{load}", figure) for name, label in self.libraries.items()}
         pairs = {label: measured[key] for label, key in keys.items() if key in measured}
-        if not pairs:
-            return {}
-        return {PELTON: Figure.pooled([it[0] for it in pairs.values()])} | {label: it[1] for label, it in pairs.items()}
+        beside = {label: it[0] for label, it in pairs.items()}
+        pelton = {PELTON: Figure.pooled(list(beside.values()))} if pairs else {}
+        return Column(pelton | {label: it[1] for label, it in pairs.items()}, beside)
 
 
 MEMORY = Group("In memory", "", {"flume": "flume", "tokio": "tokio mpsc", "floor": FLOOR})
@@ -61,18 +78,6 @@ LOADS = {
     "16 threads in `store`, msg/s": ("store_16", "rate"),
     "Stream, msg/s": ("stream", "rate"),
 }
-P50, P99, CPU, STORE_1, STORE_16, STREAM = LOADS
-
-
-def alternatives_in(column: Column) -> Column:
-    return {label: figure for label, figure in column.items() if label not in (PELTON, FLOOR)}
-
-
-def rivals_of(label: str, column: Column) -> list[Figure]:
-    """Pelton is compared with every alternative, and each of them with Pelton. The floor is no rival."""
-    if label == PELTON:
-        return list(alternatives_in(column).values())
-    return [column[PELTON]] if label in alternatives_in(column) else []
 
 
 def alternatives(output: str) -> str:
@@ -81,7 +86,7 @@ def alternatives(output: str) -> str:
         columns = [group.column(output, *load) for load in LOADS.values()]
         rows.append([f"*{group.title}*"])
         for label in (PELTON, *group.libraries.values()):
-            rows.append([label, *(cell(it.get(label), rivals_of(label, it)) for it in columns)])
+            rows.append([label, *(it.cell(label) for it in columns)])
     return table(["Queue", *LOADS], rows)
 
 
@@ -91,26 +96,23 @@ def servers_column(output: str, name: str) -> Column:
     first = max(index for index, row in enumerate(medians) if not row[name]) + 1
     pairs = zip(medians[first:], ranges[first:], strict=True)
     column = {median[""]: Figure.parse(median[name], spread[name]) for median, spread in pairs}
-    return {FLOOR if "no server" in label else label: figure for label, figure in column.items()}
+    figures = {FLOOR if "no server" in label else label: figure for label, figure in column.items()}
+    return Column(figures, dict.fromkeys(figures, figures[PELTON]))
 
 
 def headlines(embedded: str, systems: str) -> str:
     def row(title: str, column: Column) -> list[str]:
-        label, best = min(alternatives_in(column).items(), key=lambda it: it[1].cost())
-        ours = cell(column[PELTON], rivals_of(PELTON, column), has_range=False)
-        theirs = cell(best, rivals_of(label, column), has_range=False)
-        return [title, ours, f"{label}: {theirs}", cell(column.get(FLOOR), has_range=False)]
+        alternatives = column.alternatives()
+        best = min(alternatives, key=lambda it: alternatives[it].cost())
+        ours, theirs, floor = (column.cell(it, has_range=False) for it in (PELTON, best, FLOOR))
+        return [title, ours, f"{best}: {theirs}", floor]
 
     rows = []
-    for group, loads in (
-        (MEMORY, (P50, P99, STREAM)),
-        (SPINNING, (P50, STREAM)),
-        (WRITTEN, (P50, P99, STORE_1, STREAM)),
-        (SYNCED, tuple(LOADS)),
-    ):
-        rows += [[f"*{group.title}*"], *(row(it, group.column(embedded, *LOADS[it])) for it in loads)]
+    for group in (MEMORY, SPINNING, WRITTEN, SYNCED):
+        columns = {title: group.column(embedded, *load) for title, load in LOADS.items()}
+        rows += [[f"*{group.title}*"], *(row(title, it) for title, it in columns.items() if it.figures)]
     rows.append(["*As a server, synced*"])
-    for title, name in (("p50 receipt", "Idle: p50"), ("p99 receipt", "p99"), (STREAM, "msg/s")):
+    for title, name in (("p50 receipt", "Idle: p50"), ("p99 receipt", "p99"), ("Stream, msg/s", "msg/s")):
         rows.append(row(title, servers_column(systems, name)))
     return table(["", PELTON, "Best alternative", "Hand-written floor"], rows)
 

@@ -6,6 +6,10 @@ from figures import Figure
 HEADER = "| Scene | Figure | Pelton | Peer | Pelton range | Peer range |\n|---|---|---|---|---|---|\n"
 
 
+def row(name, ours, theirs):
+    return f"| {name}.stream | rate | {ours[0]} M | {theirs[0]} M | {ours[1]} M | {theirs[1]} M |\n"
+
+
 class Figures(unittest.TestCase):
     def test_a_range_can_have_one_unit_or_two(self):
         for text, lowest, highest in [
@@ -26,14 +30,16 @@ class Figures(unittest.TestCase):
         high, low = Figure.parse("2 M msg/s", "1-3 M"), Figure.parse("800 k msg/s", "700-900 k")
         self.assertEqual([high.leads(low), low.leads(high)], [True, False])
 
-    def test_pelton_leads_only_with_all_its_rounds_against_all_alternatives(self):
-        def row(name, ours, theirs):
-            return f"| {name}.stream | rate | {ours[0]} M | {theirs[0]} M | {ours[1]} M | {theirs[1]} M |\n"
+    def test_a_library_leads_if_it_beats_the_rounds_of_pelton_beside_it(self):
+        output = HEADER + row("flume", (2, "1-3"), (5, "4-6")) + row("tokio", (8, "7-9"), (5, "4-6"))
+        column = layout.MEMORY.column(output, "stream", "rate")
+        self.assertEqual([column.cell("flume"), column.cell("tokio mpsc")], ["**5 M** (4-6 M)", "5 M (4-6 M)"])
 
+    def test_pelton_leads_only_with_all_its_rounds_against_all_alternatives(self):
         def pelton(beside_floor):
             output = HEADER + row("flume", (9, "8-10"), (2, "1-3")) + row("tokio", (8, "7-9"), (5, "4-6"))
             column = layout.MEMORY.column(output + row("floor", beside_floor, (20, "19-21")), "stream", "rate")
-            return layout.cell(column["Pelton"], layout.rivals_of("Pelton", column))
+            return column.cell("Pelton")
 
         self.assertEqual(pelton((10, "9-11")), "**9 M** (7-11 M)")
         self.assertEqual(pelton((10, "5-11")), "9 M (5-11 M)")

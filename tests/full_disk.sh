@@ -65,7 +65,10 @@ check_server() {
 cargo test -q --workspace --locked --test crash --no-run
 if (($# == 0)); then
   echo "--- failed writes"
-  timeout 10m cargo test -q --workspace --locked --test crash failed_writes:: -- --ignored --nocapture
+  # Each remount waits for the mount namespaces that have copied the disk. They cannot copy it from a private one.
+  private=(unshare --mount)
+  "${private[@]}" true 2>/dev/null || private=()
+  timeout 10m "${private[@]}" cargo test -q --workspace --locked --test crash failed_writes:: -- --ignored --nocapture
   set -- ext4 btrfs tmpfs xfs xfs_in_place
 fi
 for file_system; do

@@ -10,12 +10,16 @@
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::{Duration, Instant};
 
 /// Size of the backing file, enough for a few runs.
 const DISK_BYTES: u64 = 256 << 20;
 
 /// The smallest XFS.
 const XFS_BYTES: u64 = 300 << 20;
+
+/// How long an unmounted file system may stay alive in the mount namespaces of other tests.
+const RELEASE_LIMIT: Duration = Duration::from_secs(600);
 
 /// A size-limited tmpfs mount.
 pub(crate) struct Tmpfs(tempfile::TempDir);
@@ -169,6 +173,14 @@ impl LoopDisk {
     /// Unmounts the disk, which empties the page cache, and mounts it.
     pub(crate) fn mount_again(&self) {
         run(Command::new("umount").arg(&self.mount)).expect("the disk is not in use");
+        // A mount namespace that another test has created meanwhile has a copy of the mount. Until
+        // it ends, the file system stays alive, and a new mount would get it with all its caches.
+        let start = Instant::now();
+        while self.device_name().is_some() {
+            let is_in_time = start.elapsed() < RELEASE_LIMIT;
+            assert!(is_in_time, "another mount namespace keeps the disk mounted");
+            std::thread::sleep(Duration::from_millis(20));
+        }
         self.mount_image().expect("the journal replays");
         self.limit_requests().expect("the limit can be set");
     }
@@ -228,15 +240,18 @@ impl LoopDisk {
         }
     }
 
-    /// Returns the loop device's sysfs directory.
-    fn device(&self) -> PathBuf {
+    /// Returns the name of the loop device, which exists for as long as the file system is mounted.
+    fn device_name(&self) -> Option<String> {
         let mut list = Command::new("losetup");
         list.args(["--noheadings", "--output", "NAME", "--associated"]);
         let output = list.arg(self.image()).output().expect("losetup runs");
-        let name = String::from_utf8_lossy(&output.stdout)
-            .trim()
-            .replace("/dev/", "");
-        Path::new("/sys/block").join(name)
+        let path = String::from_utf8_lossy(&output.stdout);
+        path.trim().strip_prefix("/dev/").map(str::to_owned)
+    }
+
+    /// Returns the loop device's sysfs directory.
+    fn device(&self) -> PathBuf {
+        Path::new("/sys/block").join(self.device_name().expect("the disk is mounted"))
     }
 
     /// Returns the loop device's write counters.

@@ -24,6 +24,8 @@ use crate::workload::payload::Header;
 const WARM_UP: u64 = 20_000;
 /// Warm-up time limit. If both threads share a CPU, each message takes a time slice.
 const WARM_UP_NS: u64 = 500_000_000;
+/// The fewest messages in a round, since a histogram reports no median of fewer.
+const ROUND_MESSAGES_MIN: u64 = 20;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
     let shape = Shape::one_to_one(bench.options);
@@ -48,9 +50,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let [rings, handlers] = Rounds::new("rtt:").run(bench, |bench, _| {
         let baseline = bench.ring_rtt_ns(round_ns / 5)?;
         let start_ns = session.driver.now_ns();
-        while session.driver.now_ns() - start_ns < round_ns * 3 / 5 && !bench.stopped() {
-            session.driver.round_trip()?;
-        }
+        repeat(bench, round_ns * 3 / 5, || session.driver.round_trip())?;
         busy_s += (session.driver.now_ns() - start_ns) as f64 / 1e9;
         let by_ring = session.driver.measurements.end_round().end_to_end;
         let by_handler = probe.round(bench, round_ns / 5)?;
@@ -86,6 +86,24 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         &handlers,
     ));
     Ok(part)
+}
+
+/// Calls `send` for `for_ns`. On a busy host each message can take a time slice, so a short round
+/// continues until it has a median.
+fn repeat(
+    bench: &Bench<'_>,
+    for_ns: u64,
+    mut send: impl FnMut() -> Result<(), LoadError>,
+) -> Result<(), LoadError> {
+    let start_ns = bench.clock.now_ns();
+    let mut sent = 0;
+    while (sent < ROUND_MESSAGES_MIN || bench.clock.now_ns() - start_ns < for_ns)
+        && !bench.stopped()
+    {
+        send()?;
+        sent += 1;
+    }
+    Ok(())
 }
 
 /// Measures delivery to a handler on the shard thread.
@@ -171,12 +189,8 @@ impl HandlerProbe {
 
     /// Runs one round and returns its latencies, also adding them to the total.
     fn round(&mut self, bench: &Bench<'_>, for_ns: u64) -> Result<Histogram, LoadError> {
-        let clock = &bench.clock;
         let kept = std::mem::replace(&mut self.latency, Histogram::unbounded(DIGITS));
-        let start_ns = clock.now_ns();
-        while clock.now_ns() - start_ns < for_ns && !bench.stopped() {
-            self.once(clock)?;
-        }
+        repeat(bench, for_ns, || self.once(&bench.clock))?;
         let round = std::mem::replace(&mut self.latency, kept);
         self.latency.merge(&round);
         Ok(round)

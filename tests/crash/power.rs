@@ -171,6 +171,10 @@ impl LoopDisk {
     }
 
     /// Unmounts the disk, which empties the page cache, and mounts it.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "no event reports that a loop device is free"
+    )]
     pub(crate) fn mount_again(&self) {
         run(Command::new("umount").arg(&self.mount)).expect("the disk is not in use");
         // A mount namespace that another test has created meanwhile has a copy of the mount. Until

@@ -1,5 +1,6 @@
 //! Steps that bring the engine to a known state, in which the checkers question it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::rig::dice::{Dice, ms};
@@ -21,14 +22,26 @@ impl Run<'_, '_> {
         crews.map(|it| it.running()).sum()
     }
 
+    fn attempted_entries(&self) -> usize {
+        let attempts = self.judge.history.attempts.iter();
+        BTreeSet::from_iter(attempts.map(|it| it.entry)).len()
+    }
+
     pub(super) fn rest(&mut self) {
-        let (began, mut since) = (self.process.now(), self.process.now());
+        let (mut began, mut since) = (self.process.now(), self.process.now());
+        let mut attempted = self.attempted_entries();
         while self.process.now() < since + self.plan.slack {
-            // A job whose sends the engine refuses is retried for as long as that lasts.
             if self.process.now() > began + PATIENCE {
+                // A job whose sends the engine refuses is retried for as long as that lasts.
                 let sends =
                     |it: &SubPlan| it.style == Style::Workers && !it.destinations.is_empty();
-                return assert!(self.plan.subs.iter().any(sends), "jobs never stop starting");
+                if self.plan.subs.iter().any(sends) {
+                    return;
+                }
+                // A flood with one key runs one job for each poll, which can take this long.
+                let before = std::mem::replace(&mut attempted, self.attempted_entries());
+                assert!(attempted > before, "jobs never stop starting");
+                began = self.process.now();
             }
             let running = self.running_jobs();
             self.run_for(self.plan.slack / 12);

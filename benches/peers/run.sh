@@ -32,10 +32,11 @@ install_pulsar() {
   mv "$home/pulsar.partial" "$home/pulsar"
 }
 
+# This version of Chronicle Queue calls a private method of the JDK that later releases have removed.
 install_jvm() {
-  if ! command -v mvn >/dev/null || ! command -v javac >/dev/null; then
+  if ! command -v mvn >/dev/null || [[ $(javac -version 2>&1) != *"javac 17"* ]]; then
     if ! command -v micromamba >/dev/null; then
-      echo "run.sh: Aeron and Chronicle Queue need Maven and a JDK, or micromamba; --tail rust leaves them out" >&2
+      echo "run.sh: Aeron and Chronicle Queue need Maven and JDK 17, or micromamba; --tail rust leaves them out" >&2
       exit 1
     fi
     [[ -x $home/jdk/bin/mvn ]] || micromamba create -qy -p "$home/jdk" -c conda-forge openjdk=17 maven >&2

@@ -24,7 +24,7 @@ ARRIVALS = {
     "parked.written": ("Pelton, `Written`", "A `pwrite` for each message, and a channel"),
     "parked.synced": ("Pelton, `Synced`", "A group commit between channels"),
     "parked.pool": ("Pelton, a pool of four", "A channel with four workers"),
-    "parked.recipe": ("Pelton, the job recipe", "The same with a locked set of ids"),
+    "parked.recipe": ("Pelton, the job recipe", "A channel with four workers and a locked set of ids"),
     "spinning.memory": ("Pelton, memory, spinning", "A crossbeam channel, spinning"),
     "spinning.mapped": ("Pelton, a mapped tail, spinning", "A mapped file and a channel, spinning"),
 }
@@ -62,7 +62,7 @@ TAIL = {
     "mapped+retention": "Pelton, a mapped tail with a retention",
     "archive": "Aeron with its archive",
     "chronicle": "Chronicle Queue",
-    "chronicle_pretouch": "The same with its pretoucher",
+    "chronicle_pretouch": "The same with a thread that touches its pages ahead",
     "written": "Pelton, `Written`, blocking",
     "written+parked": "The same with `Idle::Park`",
     "synced": "Pelton, `Synced`, blocking",

@@ -145,7 +145,7 @@ def streams(labels: dict[str, str], output: str) -> str:
     for scene, label in labels.items():
         figures = [measured[scene, "rate"], measured[scene, "CPU each"]]
         rows.append([label, *(it for ours, theirs in figures for it in (cell(ours, [theirs]), cell(theirs, [ours])))])
-    return table(["Messages a second", "Pelton", "Peer", "CPU time for each: Pelton", "Peer"], rows)
+    return table(["Messages a second", "Pelton", "Peer", "Pelton's CPU time for each", "The peer's"], rows)
 
 
 def tail(labels: dict[str, str], output: str) -> str:

@@ -195,6 +195,24 @@ fn an_ack_under_a_lease_is_stored_within_the_delay() {
     }
 }
 
+/// The delay counts from the shard's last commit, so an ack that misses a commit would be stored too late.
+#[test]
+fn an_ack_under_a_lease_is_stored_with_the_next_commit_of_another_topic() {
+    for durability in [Synced, Written] {
+        let mut it = Stream::new(durability);
+        let other = it.driver.run_until(it.engine.topic("u").begin()).unwrap();
+        let moved = (it.engine).begin_move_topic("u", it.topic.shard() as u32, "test");
+        it.driver.run_until(moved).unwrap();
+        let mut other = it.driver.run_until(other.producer().begin()).unwrap();
+        it.warm_up();
+        it.producer.send("a").unwrap();
+        it.driver.run_until(it.consumer.recv_async()).unwrap().ack();
+        it.driver.run_for(30 * MS);
+        it.driver.run_until(other.send("b").unwrap()).unwrap();
+        assert_eq!(it.backlog_after_power_cut(), 0);
+    }
+}
+
 #[test]
 fn a_topic_uses_the_tail_only_during_a_stream() {
     let mut it = Stream::new(Synced);

@@ -38,8 +38,8 @@ examples() (
       </dev/null >/dev/null
   done
   echo "--- $name, with tags in the top byte of heap pointers"
-  # qemu 7.2 crashes on `dc zva` with a tagged address, which glibc's usual memset executes for large buffers.
-  # The memset that glibc chooses for this CPU name does not use that instruction.
+  # qemu 7.2 crashes on `dc zva` with a tagged address, which glibc's usual memset executes for
+  # large buffers. The memset that glibc chooses for this CPU name does not use that instruction.
   env -C "$work" "$root/tests/timeout.sh" 10m qemu-aarch64 -cpu max \
     -E GLIBC_TUNABLES=glibc.mem.tagging=3:glibc.cpu.name=kunpeng920 \
     "$CARGO_TARGET_DIR/$triple/debug/examples/$name" </dev/null >/dev/null

@@ -195,7 +195,8 @@ fn an_ack_under_a_lease_is_stored_within_the_delay() {
     }
 }
 
-/// The delay counts from the shard's last commit, so an ack that misses a commit would be stored too late.
+/// The delay after which acks are stored counts from the shard's last commit. An ack that missed a
+/// commit would therefore be stored too late.
 #[test]
 fn an_ack_under_a_lease_is_stored_with_the_next_commit_of_another_topic() {
     for durability in [Synced, Written] {

@@ -38,7 +38,7 @@ lint() {
   local tidy=(clang-tidy --quiet --config-file=crates/c/.clang-tidy)
   clang-format --style=file:crates/c/.clang-format --dry-run --Werror \
     crates/c/include/*.hpp examples/cpp/*.?pp tests/c/*.{c,h,cpp}
-  "${tidy[@]}" tests/c/*.c tests/c/released/*/*.c -- "${c_flags[@]}" -Icrates/c/include
+  "${tidy[@]}" tests/c/*.c tests/c/released/*.c -- "${c_flags[@]}" -Icrates/c/include
   "${tidy[@]}" examples/cpp/*.cpp tests/c/*.cpp -- -std=c++17 -Icrates/c/include
 }
 
@@ -51,20 +51,20 @@ build() {
   cargo build --locked -p pelton-c --example rust_reader
 }
 
-# The libraries export what the header declares, and the programs of earlier releases still run.
+# The libraries export what the header declares, and programs with the released header still run.
 abi() {
-  local library=$prefix/lib/libpelton.so release
+  local library=$prefix/lib/libpelton.so program
   readelf -d "$library" | grep -F 'soname: [libpelton.so.1]' >/dev/null
   diff <(nm -D --defined-only "$library" | cut -d' ' -f3 | sort) \
     <(declarations "$prefix/include/pelton.h" | grep -oP 'pelton_\w+(?=\()' | sort)
   # Any other symbol in the archive could replace one of the program's C library.
   diff <(nm -D --defined-only "$library" | cut -d' ' -f3 | sort) \
     <(readelf -sW "$prefix/lib/libpelton.a" | awk '$5 ~ /GLOBAL|WEAK|UNIQUE/ && $7 != "UND" { print $8 }' | sort)
-  for release in "$here"/released/*/; do
-    if declarations "$release/pelton.h" | grep -vxFf <(declarations "$prefix/include/pelton.h"); then
-      fail "these declarations of $release have changed"
-    fi
-    cc "${c_flags[@]}" "${sanitize[@]}" "$release/program.c" "${link[@]}" -o "$work/released"
+  if declarations "$here/released/pelton.h" | grep -vxFf <(declarations "$prefix/include/pelton.h"); then
+    fail "these released declarations have changed"
+  fi
+  for program in "$here"/released/*.c; do
+    cc "${c_flags[@]}" "${sanitize[@]}" "$program" "${link[@]}" -o "$work/released"
     prints '' "$work/released"
   done
 }

@@ -13,8 +13,7 @@ pub enum Unit {
 
 /// Declares each counter's name, unit, label and help text.
 ///
-/// [`Counter`] is public and exhaustive, so it cannot grow. A new counter goes after `@later`, and
-/// exists only in [`ShardCounter`].
+/// The counters after `@later` exist only in [`ShardCounter`].
 macro_rules! counters {
     (
         $($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+

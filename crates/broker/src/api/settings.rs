@@ -15,8 +15,7 @@ const TURN_NS_MAX: u64 = 10_000_000_000;
 
 /// A topic's [`Policy`], and the settings that came after it.
 ///
-/// `Policy` is public and exhaustive, so a new field there would break programs. A new setting is a
-/// field here. Unless it is `skip`ped, the topic's record stores it while it differs from its default.
+/// Unless a field is `skip`ped, the topic's record stores it while it differs from its default.
 /// `Settings` dereferences to its policy, so that code reads both kinds of field alike.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -6,8 +6,7 @@
 //! A program with `use pelton::*` imports these names, and they then hide or clash with a dependency of
 //! the same name. So do not name a module after a popular crate, such as `config`, `time` or `log`.
 //!
-//! Do not re-export a released item from a second released module or from the root. In a program
-//! that imports both with globs, one import could become unused, which is a new warning.
+//! Give a new item one path. A path that the manual shows changes only with an upgrade step.
 
 pub mod balancing;
 pub mod consumers;

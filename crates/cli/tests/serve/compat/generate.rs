@@ -29,7 +29,7 @@ fn freeze_this_build() {
 
 #[test]
 #[ignore = "a generator, run once per release"]
-fn freeze_this_interface() {
+fn list_this_interface() {
     let mut facts = interface::observe();
     // These depend on the host or on timing.
     let volatile = [
@@ -53,10 +53,7 @@ fn freeze_this_interface() {
         .iter()
         .filter_map(|it| Some(it.rsplit_once(' ')?.0))
         .collect();
-    let frozen = BTreeSet::from_iter(interface::frozen());
-    let is_new =
-        |line: &&String| !implied.contains(line.as_str()) && !frozen.contains(line.as_str());
-    let lines = facts.iter().filter(is_new);
+    let lines = facts.iter().filter(|line| !implied.contains(line.as_str()));
     let lines = lines.map(|line| format!("{line}\n"));
     fs::write(output("interface.txt"), lines.collect::<String>()).unwrap();
 }

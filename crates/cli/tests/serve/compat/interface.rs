@@ -1,7 +1,6 @@
-//! The binary still has every flag, configuration key, route, metric and JSON key of earlier
-//! releases.
+//! The binary has every flag, configuration key, route, metric and JSON key in `interface.txt`.
 //!
-//! The interface is observed as a set of lines, which must include the frozen ones.
+//! The test finds accidental changes. For an intended one, edit that file and add an upgrade step.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -15,31 +14,13 @@ use super::{NAMESPACE, TOPICS, serve};
 type Facts = BTreeSet<String>;
 
 #[test]
-fn the_interface_is_a_superset_of_the_released_one() {
+fn the_interface_has_every_listed_line() {
     let today = observe();
-    let missing: Vec<_> = frozen().filter(|line| !today.contains(*line)).collect();
+    let missing: Vec<_> = include_str!("interface.txt")
+        .lines()
+        .filter(|line| !today.contains(*line))
+        .collect();
     assert!(missing.is_empty(), "missing:\n{}", missing.join("\n"));
-}
-
-/// Each file has the lines that the files before it lack.
-pub(super) fn frozen() -> impl Iterator<Item = &'static str> {
-    let files = [
-        include_str!("19aa724/interface.txt"),
-        include_str!("72dcd2d/interface.txt"),
-        include_str!("61cbf71a/interface.txt"),
-        include_str!("41099655/interface.txt"),
-        include_str!("60ee7292/interface.txt"),
-    ];
-    files
-        .into_iter()
-        .flat_map(str::lines)
-        .map(|line| match line {
-            // A seek still reaches all that it did.
-            "pelton serve --acked-tail-entries default 1000" => {
-                "pelton serve --acked-tail-entries default 50000"
-            }
-            line => line,
-        })
 }
 
 pub(super) fn observe() -> Facts {

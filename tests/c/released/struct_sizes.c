@@ -1,5 +1,4 @@
-// A program of the first release, built with that release's header. It must run with every later
-// library, so neither file may change.
+// Passes each struct that the library writes, with the size that it has in the header of 0.7.0.
 #include <assert.h>
 #include <string.h>
 

@@ -1,5 +1,4 @@
-// A program that uses what 0.7.0 added, built with that release's header. It must run with every
-// later library, so neither file may change.
+// Uses what 0.7.0 added, with that release's header. It must run with every later library.
 #include <assert.h>
 
 #include "pelton.h"

@@ -149,7 +149,7 @@ impl Bank<'_> {
             };
             let posting = Posting {
                 attempt: random_below(u64::MAX),
-                ..Posting::decode(input.payload())
+                ..Posting::decode(input.messages().next().ok_or("an empty entry")?.payload)
             };
             let (mut write, payload) = (writer.write()?, posting.encode());
             for topic in [debits, credits]
@@ -247,7 +247,7 @@ fn read_backlog(topic: &Topic, acks: bool) -> Result<Vec<Posting>> {
         let entry = consumer
             .recv_timeout(LONG)?
             .ok_or("an entry of the backlog does not arrive")?;
-        postings.push(Posting::decode(entry.payload()));
+        postings.extend(entry.messages().map(|it| Posting::decode(it.payload)));
         if acks {
             entry.ack();
         }

@@ -63,7 +63,10 @@ impl Peer {
         let topic = self.engine.topic(name).open()?;
         let key = (name.to_owned(), text(&request["subscription"]).to_owned());
         match text(&request["op"]) {
-            "policy" => topic.set_policy(&serde_json::from_value(request["policy"].clone())?)?,
+            "policy" => {
+                let policy = serde_json::from_value(request["policy"].clone())?;
+                topic.update_policy(|it| it.clone_from(&policy))?;
+            }
             "subscribe" => {
                 let subscribe = topic.subscribe(&key.1).kind(SubscriptionKind::Shared);
                 let consumer = subscribe.initial(InitialPosition::Earliest).open()?;
@@ -75,7 +78,7 @@ impl Peer {
                     .kind(SubscriptionKind::Shared)
                     .open()?,
             ),
-            "send" => return send(&mut topic.producer().open()?, request),
+            "send" => return send(&mut topic.producer().allow_mixed_keys().open()?, request),
             "receive" => {
                 let consumer = self.consumers.get_mut(&key).ok_or("not open")?;
                 return receive(consumer, request);

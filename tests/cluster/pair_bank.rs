@@ -65,7 +65,8 @@ fn retry_jobs(jobs: &Topic) -> Result<(Receipt, u32)> {
         consumer.flush_acks()?;
     }
     let job = consumer.recv()?;
-    assert_eq!(job.payload(), b"soon", "the other job has lost its delay");
+    let payloads = Vec::from_iter(job.messages().map(|it| it.payload));
+    assert_eq!(payloads, [b"soon"], "the other job has lost its delay");
     let stats = jobs.subscriptions()?;
     let counts = stats
         .iter()

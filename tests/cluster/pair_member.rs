@@ -89,7 +89,9 @@ fn count(engine: &Engine, topic: &Topic) -> Result<u64, Box<dyn Error>> {
         .ok_or("no subscription")?
         .backlog_messages;
     for number in 0..count {
-        assert_eq!(reader.read()?.payload(), number.to_string().as_bytes());
+        let entry = reader.read()?;
+        let payloads = Vec::from_iter(entry.messages().map(|it| it.payload));
+        assert_eq!(payloads, [number.to_string().as_bytes()]);
     }
     Ok(count)
 }

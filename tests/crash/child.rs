@@ -8,6 +8,8 @@ use std::sync::LazyLock;
 
 use pelton::{Consumer, Durability, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
 
+use crate::first_message::FirstMessage;
+
 /// Environment variable with the child's data directory.
 pub(crate) const DIR_VARIABLE: &str = "PELTON_CRASH_CHILD_DIR";
 /// The first number to publish.

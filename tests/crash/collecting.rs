@@ -9,6 +9,7 @@ use std::time::Duration;
 use pelton::{Delivery, Engine, Message, MoveError, Receipt, SubscriptionKind};
 
 use crate::child::{TOPIC, number, payload, subscribe_to};
+use crate::first_message::FirstMessage;
 
 pub(crate) const TOPICS: [&str; 3] = [TOPIC, "slow", "delayed"];
 /// The slow topic's acks lag by this many of its messages, which is longer than the log.

@@ -16,6 +16,7 @@ use pelton::{
 };
 
 use crate::child::{SUBSCRIPTION, TOPIC, number, open, payload, subscribe};
+use crate::first_message::FirstMessage;
 use crate::power::{LoopDisk, Tmpfs};
 
 /// Reached only by a call that hangs.

@@ -10,6 +10,7 @@ use pelton::{Consumer, Durability, Engine, OpenError, Producer, ReceiptError, Se
 
 use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, number, payload, subscribe};
 use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send};
+use crate::first_message::FirstMessage;
 
 /// Returns an empty folder on the file system, which is removed with the result.
 fn folder() -> tempfile::TempDir {

@@ -10,6 +10,7 @@ use pelton::{
 };
 
 use crate::faults::{DEADLINE, fill};
+use crate::first_message::FirstMessage;
 use crate::power::Tmpfs;
 
 const TAIL: &str = "shard-0/tail";

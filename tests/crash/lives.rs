@@ -12,6 +12,7 @@ use crate::child::{
     DIR_VARIABLE, FIRST_VARIABLE, SUBSCRIPTION, WORKLOAD_VARIABLE, Workload, backups_of, number,
     subscribe_to,
 };
+use crate::first_message::FirstMessage;
 use crate::power::LoopDisk;
 
 pub(crate) struct CrashLoop {

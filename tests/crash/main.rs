@@ -19,6 +19,8 @@ mod collecting;
 mod failed_writes;
 #[cfg(test)]
 mod faults;
+#[path = "../first_message.rs"]
+mod first_message;
 #[cfg(test)]
 mod full;
 #[cfg(test)]

@@ -15,6 +15,7 @@ use pelton::server::Server;
 use pelton::{Builder, Disk, Durability, Engine, InitialPosition, OnDrop, OpenError};
 
 use crate::faults::DEADLINE;
+use crate::first_message::FirstMessage;
 use crate::ptrace::{BEFORE, Stop, is_child, trace};
 
 /// The child's folder, with its data directory and a file that has a byte for each receipt.

@@ -49,10 +49,9 @@ pub(crate) fn idle(_: &str) -> Option<f64> {
     let engine = memory(Idle::default());
     let (mut producer, mut consumer) = attach(&engine);
     bursts(&mut producer, &mut consumer, BURST);
-    // Reading the counters resets them.
-    engine.stats().unwrap();
+    let earlier = engine.stats().unwrap().merged().counters;
     let idle_ms = millis(|| thread::sleep(Duration::from_millis(500)));
-    let counters = engine.stats().unwrap().merged().counters;
+    let counters = engine.stats().unwrap().merged().counters.since(&earlier);
     let awake_ns = counters.get(Counter::BusyNs) + counters.get(Counter::SpinNs);
     Some(awake_ns as f64 / 1e6 / idle_ms * 100.0)
 }

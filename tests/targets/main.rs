@@ -12,6 +12,8 @@
 
 #[path = "../syscalls/calls.rs"]
 mod calls;
+#[path = "../first_message.rs"]
+mod first_message;
 #[path = "../ptrace.rs"]
 mod ptrace;
 #[path = "../skip.rs"]

@@ -83,7 +83,7 @@ pub fn pelton_handler(measure: Measure, setup: &Setup) -> Result<Round> {
         let (mut callback, called) = callback();
         let topic = engine.topic("peers").open()?;
         let _guard = topic.subscribe("peers").handler(move |entry| {
-            callback.call(entry.payload());
+            entry.messages().for_each(|it| callback.call(it.payload));
             Verdict::Ack
         })?;
         measure.on_callback::<BYTES>(setup, topic.producer().open()?, called)

@@ -9,7 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let engine = pelton::Engine::builder(dir).open()?;
     let topic = engine.topic(topic).open()?;
     // The writer may have stored a rate limit.
-    topic.set_policy(&pelton::Policy::default())?;
+    topic.update_policy(|it| *it = pelton::Policy::default())?;
     let found = topic
         .subscriptions()?
         .into_iter()

@@ -102,7 +102,7 @@ classify! {
         _ => PELTON_REFUSED,
     }
     SendError {
-        InvalidId { .. } | IdInBatch { .. } | SharedSequence { .. } => PELTON_INVALID,
+        InvalidId { .. } | IdInBatch { .. } | MixedKeys { .. } | SharedSequence { .. } => PELTON_INVALID,
         TooLarge { .. } | KeyTooLong { .. } | BatchSize { .. } => PELTON_INVALID,
         DiskFull { .. } | NoSegment { .. } | Poisoned { .. } => PELTON_IO,
         Closed { .. } | Forked { .. } => PELTON_CLOSED,

@@ -87,6 +87,7 @@ pub(crate) const SENDER: &Table<SenderBuilder> = &[
 #[rustfmt::skip]
 pub(crate) const PRODUCER: &Table<ProducerBuilder> = &[
     ("access", |b, v| Ok(b.access(one_of(v, ACCESSES)?))),
+    ("allow_mixed_keys", |b, v| flag(b, v, ProducerBuilder::allow_mixed_keys)),
     ("name", |b, v| Ok(b.name(v))),
     ("queue", |b, v| Ok(b.queue(number(v)?))),
     ("stop_after_refusal", |b, v| flag(b, v, ProducerBuilder::stop_after_refusal)),

@@ -201,19 +201,15 @@ warnings! {
     }
     /// Workers have set a limit of attempts that also applies to other subscriptions. Counts opens.
     AttemptsShared = "attempts_shared" {}
-    /// `Delivery::payload` returned only the first message of a batch. Counts calls.
-    BatchUnread = "batch_unread" {
-        remedy: "use Consumer::recv_message or Delivery::messages",
-    }
     /// A subscription has given up an entry. Counts the times that a letter was sent.
     DeadLetter = "dead_letter" {}
     /// A job of workers has failed. Counts attempts.
     JobFailed = "job_failed" {}
     /// Jobs were still running when the grace period of their workers ended. Counts stops.
     JobsUnfinished = "jobs_unfinished" {}
-    /// A Key_Shared consumer has received a batch with several keys. Counts consumers.
+    /// A Key_Shared consumer has received a Pulsar client's batch with several keys. Counts consumers.
     MixedKeys = "mixed_keys" {
-        remedy: "send with send_batch_by_key or key-based batching",
+        remedy: "turn on key-based batching in the client",
     }
     /// An exactly-once stage forwards to a less durable topic. Counts how often this was found.
     OutputLessDurable = "output_less_durable" {

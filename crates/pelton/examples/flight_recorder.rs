@@ -18,10 +18,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let _handler = topic.subscribe("slow").handler(|entry| {
         let start = Instant::now();
         while start.elapsed() < DELAY {
-            match entry.payload() {
-                b"sleep" => thread::sleep(DELAY),
+            match entry.messages().next().map(|it| it.payload) {
+                Some(b"sleep") => thread::sleep(DELAY),
                 // Invites the scheduler to run the busy thread, if there is one.
-                b"yield" => thread::yield_now(),
+                Some(b"yield") => thread::yield_now(),
                 _ => {}
             }
         }

@@ -26,16 +26,16 @@ async fn start_booking(
         .redelivery_backoff(Duration::from_millis(10), Duration::from_secs(60))
         .initial(InitialPosition::Earliest);
     let handler = bookings.begin_handler(move |order| {
-        let Ok(number) = order.payload().try_into().map(u32::from_le_bytes) else {
-            return Verdict::Reject;
-        };
-        if number % 3 == 0 && order.redelivery_count() == 0 {
-            return Verdict::Nack;
+        for message in order.messages() {
+            let Ok(number) = message.payload.try_into().map(u32::from_le_bytes) else {
+                return Verdict::Reject;
+            };
+            let fails = number % 3 == 0 && order.redelivery_count() == 0;
+            if fails || booked.send(number).is_err() {
+                return Verdict::Nack;
+            }
         }
-        match booked.send(number) {
-            Ok(()) => Verdict::Ack,
-            Err(_) => Verdict::Nack,
-        }
+        Verdict::Ack
     });
     Ok(handler.await?)
 }

@@ -12,6 +12,7 @@ use pelton::{Durability, Engine, InitialPosition, Message, Sender, Topic};
 
 use super::run::{LONG, Run, memory_mib};
 use crate::bound::Bound::{Resource, Timing};
+use crate::first_message::FirstMessage;
 
 /// The default memory limit of a shard.
 const LIMIT_MIB: f64 = 400.0;

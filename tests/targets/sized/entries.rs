@@ -11,6 +11,7 @@ use pelton_wire::commands::{AckType, Command, InitialPosition, Subscribe};
 use super::run::{LONG, MIB, Run, SMALL, backlog, backlogged, memory_mib, send, subscribe};
 use super::served::Served;
 use crate::bound::Bound::{Resource, Timing};
+use crate::first_message::FirstMessage;
 
 const LIMIT_MIB: u64 = 64;
 const HOLES_LIMIT_MIB: u64 = 128;
@@ -149,15 +150,14 @@ pub(super) fn deliver<const RANDOM: bool>(run: &Run) {
     );
     // In random order, each delivery is a disk read of its own.
     let due = if RANDOM { run.size / 20 } else { run.size };
-    // Reading the counters resets them.
-    engine.stats().unwrap();
+    let earlier = engine.stats().unwrap().merged().counters;
     run.phase("deliver", || {
         for end in (1..=100).map(|step| due * step / 100) {
             skip_to(FIRST_DUE_MS + end * SPACING_MS);
             receive_below(end);
         }
     });
-    let counters = engine.stats().unwrap().merged().counters;
+    let counters = engine.stats().unwrap().merged().counters.since(&earlier);
     let commits = counters.get(Counter::Commits) as f64;
     let log_kib = counters.get(Counter::BytesWritten) as f64 / 1_024.0;
     run.note("deliver_commits", commits);

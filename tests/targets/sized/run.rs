@@ -319,7 +319,6 @@ pub(super) fn backlog(engine: &Engine, topic: &str) -> u64 {
         .backlog_entries
 }
 
-/// Returns how much a counter has risen since statistics were last taken.
-pub(super) fn take(engine: &Engine, counter: Counter) -> u64 {
+pub(super) fn total(engine: &Engine, counter: Counter) -> u64 {
     engine.stats().unwrap().merged().counters.get(counter)
 }

@@ -11,7 +11,7 @@ use pelton::{Consumer, Engine, Message, SubscriptionKind};
 
 use super::run::{
     LARGE, LONG, Run, SMALL, ack, backlog, backlogged, consumed, memory_mib, mib, percentile,
-    segment_bytes, send, subscribe, take,
+    segment_bytes, send, subscribe, total,
 };
 use crate::bound::Bound::{Resource, Timing};
 
@@ -171,10 +171,10 @@ pub(super) fn cold_drain(run: &Run) {
     // All topics are alike. Their stored bytes include entry headers and index pages.
     let stored = run.disk_bytes("pack-") / INTERLEAVED_TOPICS;
     let messages = run.size / INTERLEAVED_TOPICS;
-    take(&engine, Counter::BytesRead);
+    let earlier = total(&engine, Counter::BytesRead);
     let mut consumer = subscribe(&engine, "t50", SubscriptionKind::Exclusive);
     ack(&mut consumer, messages);
-    let read = take(&engine, Counter::BytesRead) as f64;
+    let read = (total(&engine, Counter::BytesRead) - earlier) as f64;
     run.target("read_per_stored_byte", read / stored as f64, Resource(1.5));
     run.note(
         "read_per_payload_byte",
@@ -194,10 +194,10 @@ pub(super) fn move_backlog(run: &Run) {
     };
     send(&mut producer, LARGE, messages);
     run.wait_for_packs();
-    take(&engine, Counter::BytesWritten);
+    let earlier = total(&engine, Counter::BytesWritten);
     let first = move_topic();
     // It copies what is still in the log: the budget, a segment that is due, and the open one.
-    let written = mib(take(&engine, Counter::BytesWritten));
+    let written = mib(total(&engine, Counter::BytesWritten) - earlier);
     run.target(
         "first_written_mib",
         written,
@@ -206,7 +206,7 @@ pub(super) fn move_backlog(run: &Run) {
     run.note("first_pause_ms", first.pause_ns as f64 / 1e6);
 
     run.pack_all(&engine, topic.shard() as u32);
-    take(&engine, Counter::BytesWritten);
+    let earlier = total(&engine, Counter::BytesWritten);
     let start = Instant::now();
     let pauses = std::iter::repeat_with(|| {
         producer.send(SMALL).unwrap();
@@ -217,7 +217,7 @@ pub(super) fn move_backlog(run: &Run) {
         "packed_move_ms",
         start.elapsed().as_secs_f64() * 1e3 / MOVES as f64,
     );
-    let written = mib(take(&engine, Counter::BytesWritten)) / MOVES as f64;
+    let written = mib(total(&engine, Counter::BytesWritten) - earlier) / MOVES as f64;
     run.target("packed_written_mib", written, Resource(1.0));
     run.target("packed_pause_p99_ms", percentile(99, pauses), Timing(5.0));
     producer.flush().unwrap();

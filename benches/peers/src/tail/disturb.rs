@@ -130,7 +130,9 @@ impl Disturber<'_> {
                 let mut reader = self.history()?.reader(InitialPosition::Earliest).open()?;
                 let mut check = InOrder::<BYTES>::default();
                 for _ in 0..self.history_messages {
-                    check.record(reader.read()?.payload());
+                    for message in reader.read()?.messages() {
+                        check.record(message.payload);
+                    }
                 }
                 InOrder::verify(&[check], &[self.history_messages])?;
             }

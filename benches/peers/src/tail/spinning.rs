@@ -68,7 +68,7 @@ impl Poll for Batches {
     #[inline(always)]
     fn poll(&mut self, mut read: impl FnMut(&[u8])) -> Result<bool> {
         let count = self.0.try_for_each(256, |entry| {
-            read(entry.payload());
+            entry.messages().for_each(|it| read(it.payload));
             Verdict::Ack
         })?;
         Ok(count > 0)

@@ -10,6 +10,8 @@ use pelton::{
 };
 use tempfile::TempDir;
 
+use crate::first_message::FirstMessage;
+
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// The unacked messages of each topic.

@@ -5,6 +5,8 @@
 )]
 
 mod control;
+#[path = "../../../../tests/first_message.rs"]
+mod first_message;
 mod fixture;
 mod flow;
 mod ignored_flags;

@@ -18,6 +18,7 @@ use pelton_wire::{
 };
 
 use crate::embedded::{Ports, both_ports};
+use crate::first_message::FirstMessage;
 
 const TOPIC: &str = "persistent://public/default/t";
 const CONSUMER: u64 = 2;
@@ -146,7 +147,9 @@ impl Library {
             dead_letter: Some(DeadLetter::default()),
             ..Policy::default()
         };
-        self.topic.set_policy(&policy).unwrap();
+        self.topic
+            .update_policy(|it| it.clone_from(&policy))
+            .unwrap();
         let dead = self.engine.topic(format!("{TOPIC}-s-DLQ")).open().unwrap();
         dead.subscribe("dlq").open().unwrap()
     }
@@ -292,7 +295,7 @@ fn a_batch_from_the_library_keeps_its_fields_and_the_acks_of_both_sides() {
     let stored = {
         let library = dir.open();
         let mut consumer = library.join(Shared);
-        let producer = library.topic.producer();
+        let producer = library.topic.producer().allow_mixed_keys();
         let b = Message::from("b").key(b"k").event_time_ms(7);
         let messages = ["a".into(), b.properties(&[("p", "v")]), "c".into()];
         let receipt = producer.open().unwrap().send_batch(messages).unwrap();

@@ -9,6 +9,8 @@ use pelton_testkit::{Client, Request, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, Connect, SubType};
 use serde_json::{Value, json};
 
+use crate::first_message::FirstMessage;
+
 pub(crate) const TOPICS: &str = "/admin/v2/persistent/public/default";
 const ANY_PORT: &str = "127.0.0.1:0";
 

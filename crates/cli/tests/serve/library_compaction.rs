@@ -4,6 +4,7 @@ use pelton::{Engine, Message};
 use pelton_testkit::{TIMEOUT, wait_until};
 
 use crate::embedded::{Ports, TOPICS, both_ports};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn a_job_of_the_server_leaves_continuous_compaction_on() {

@@ -26,6 +26,8 @@ mod driven_shard;
 mod embedded;
 mod end_to_end;
 mod failure_reports;
+#[path = "../../../../tests/first_message.rs"]
+mod first_message;
 mod library_compaction;
 mod limits;
 mod malformed_input;

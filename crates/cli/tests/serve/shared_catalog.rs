@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::embedded::{Ports, TOPICS, both_ports};
+use crate::first_message::FirstMessage;
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 
@@ -372,7 +373,7 @@ fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
                 .topic("t")
                 .open()
                 .unwrap()
-                .set_policy(&policy)
+                .update_policy(|it| it.clone_from(&policy))
                 .unwrap()
         });
         shared.server(|ports| {
@@ -452,7 +453,7 @@ fn a_partitioned_topic_has_one_policy_on_both_sides() {
     Shared::each_way(|shared| {
         shared.library(|engine| {
             let topic = engine.topic("t").open_partitioned(2).unwrap();
-            topic.set_policy(&policy).unwrap();
+            topic.update_policy(|it| it.clone_from(&policy)).unwrap();
         });
         shared.server(|ports| {
             let rate = |path: &str| {
@@ -515,7 +516,7 @@ fn dead_letters_reach_a_topic_that_a_client_created() {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     topic.producer().open().unwrap().send("poison").unwrap();
     consumer.recv().unwrap().reject();

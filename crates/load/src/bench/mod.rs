@@ -297,15 +297,16 @@ pub(crate) fn topics_on_all_shards(
 /// Collects engine statistics and CPU usage over an interval.
 pub(crate) struct Meter<'e> {
     engine: &'e Engine,
+    earlier: ShardMetrics,
     switches: u64,
 }
 
 impl<'e> Meter<'e> {
-    /// Starts the interval by reading, and thereby resetting, the engine's statistics.
+    /// Starts the interval.
     pub(crate) fn start(engine: &'e Engine) -> Result<Meter<'e>, LoadError> {
-        engine.stats().map_err(LoadError::engine)?;
         Ok(Meter {
             engine,
+            earlier: engine.stats().map_err(LoadError::engine)?.merged(),
             switches: shard_switches(),
         })
     }
@@ -315,7 +316,7 @@ impl<'e> Meter<'e> {
         // The sum can decrease if another engine's shard threads have exited.
         let switches = shard_switches().saturating_sub(self.switches);
         let stats = self.engine.stats().map_err(LoadError::engine)?;
-        let measured: ShardMetrics = stats.merged();
+        let measured = stats.merged().since(&self.earlier);
         let counters = &measured.counters;
         let published = counters.get(Counter::MessagesIn);
         part.stages.merge(&measured.stages);

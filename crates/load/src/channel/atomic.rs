@@ -82,8 +82,10 @@ impl Stage<'_> {
 
     fn write(&self, writer: &mut AtomicWriter, input: Delivery) -> Result<pelton::WriteReceipt> {
         let mut write = writer.write()?;
-        write.send(&self.topics[1], input.payload())?;
-        write.send(&self.topics[2], input.payload())?;
+        for message in input.messages() {
+            write.send(&self.topics[1], message.payload)?;
+            write.send(&self.topics[2], message.payload)?;
+        }
         write.ack(input)?;
         Ok(write.commit())
     }
@@ -103,8 +105,10 @@ impl Stage<'_> {
             if is_atomic {
                 self.write(&mut writer, input)?;
             } else {
-                a.send(input.payload())?;
-                b.send(input.payload())?;
+                for message in input.messages() {
+                    a.send(message.payload)?;
+                    b.send(message.payload)?;
+                }
                 input.ack();
             }
         }

@@ -99,7 +99,7 @@ mod tests {
         let topic = engine.topic("t").open().unwrap();
         let (mut callback, called) = callback();
         let _guard = topic.subscribe("s").handler(move |entry| {
-            callback.call(entry.payload());
+            entry.messages().for_each(|it| callback.call(it.payload));
             Verdict::Ack
         });
         let mut queue = Queue::from_sender(topic.producer().open().unwrap(), called);

@@ -113,7 +113,9 @@ impl Receiver for ForEach {
         let mut goes_on = true;
         while goes_on {
             self.0.for_each(CAPACITY, |entry| {
-                goes_on &= record.record(entry.payload());
+                for message in entry.messages() {
+                    goes_on &= record.record(message.payload);
+                }
                 Verdict::Ack
             })?;
         }

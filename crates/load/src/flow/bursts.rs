@@ -46,7 +46,7 @@ fn figure(
     let mut consumers: Vec<Consumer> = Vec::new();
     for number in 0..partitions {
         let topic = harness.topic(&format!("t-partition-{number}"), Durability::Memory)?;
-        let setting = topic.begin_set_policy(&policy);
+        let setting = topic.update_policy_async(|it| it.clone_from(&policy));
         harness.wait(setting)?;
         consumers.push(harness.attach(topic.subscribe("all"))?);
         harness.publish(&topic, &backlog)?;

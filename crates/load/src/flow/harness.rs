@@ -193,13 +193,13 @@ impl Harness {
     pub(super) fn stats(&mut self) -> Result<EngineStats, LoadError> {
         let request = self.engine.begin_stats();
         let stats = self.wait(request)?;
-        for shard in &stats.shards {
-            let counters = &shard.metrics.counters;
-            self.reads.started += counters.get(Counter::DiskReads);
-            self.reads.ended += shard.metrics.read.count();
-            self.reads.entries += counters.get(Counter::EntriesRead);
-            self.reads.messages += counters.get(Counter::MessagesRead);
-        }
+        let metrics = stats.merged();
+        self.reads = Reads {
+            started: metrics.counters.get(Counter::DiskReads),
+            ended: metrics.read.count(),
+            entries: metrics.counters.get(Counter::EntriesRead),
+            messages: metrics.counters.get(Counter::MessagesRead),
+        };
         Ok(stats)
     }
 

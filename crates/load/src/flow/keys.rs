@@ -81,7 +81,8 @@ impl Pool {
                 return Ok(false);
             };
             jobs -= 1;
-            self.starts.push((job.payload()[0], now_ns - START_NS));
+            let starts = job.messages().map(|it| (it.payload[0], now_ns - START_NS));
+            self.starts.extend(starts);
             match outcome {
                 Outcome::Succeeds => job.ack(),
                 Outcome::Fails => job.nack(),

@@ -17,7 +17,7 @@ const HOUR: u64 = 3_600 * SECOND;
 pub(super) fn limited(policy: &Policy) -> Result<(Harness, Topic), LoadError> {
     let mut harness = Harness::open(Engine::in_memory())?;
     let topic = harness.topic("limited", Durability::Memory)?;
-    let setting = topic.begin_set_policy(policy);
+    let setting = topic.update_policy_async(|it| it.clone_from(policy));
     harness.wait(setting)?;
     Ok((harness, topic))
 }

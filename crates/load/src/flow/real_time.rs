@@ -24,7 +24,9 @@ type Measure = fn(&[Vec<Dispatch>], u64, u64) -> f64;
 fn open(engine: &Engine, name: &str, policy: &Policy) -> Result<Topic, LoadError> {
     let topic = engine.topic(name).durability(Durability::Memory);
     let topic = topic.open().map_err(LoadError::engine)?;
-    topic.set_policy(policy).map_err(LoadError::engine)?;
+    topic
+        .update_policy(|it| it.clone_from(policy))
+        .map_err(LoadError::engine)?;
     Ok(topic)
 }
 

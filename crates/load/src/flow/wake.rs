@@ -123,11 +123,17 @@ fn key() -> Result<f64, LoadError> {
     publish(&mut harness, &keys)?;
     let mut kept = Vec::new();
     take(&mut former, |delivery| {
-        kept.extend(delivery.key().map(<[u8]>::to_vec))
+        kept.extend(
+            delivery
+                .messages()
+                .filter_map(|it| it.key.map(<[u8]>::to_vec)),
+        )
     })?;
-    let moved = held
-        .iter()
-        .position(|one| one.key().is_some_and(|key| !kept.contains(&key.to_vec())));
+    let moved = held.iter().position(|one| {
+        one.messages()
+            .filter_map(|it| it.key)
+            .any(|key| !kept.contains(&key.to_vec()))
+    });
     let (Some(moved), Some(kept)) = (moved, kept.first()) else {
         return Err(LoadError::Engine(
             "no key moved to the second consumer".into(),

@@ -226,7 +226,7 @@ fn attach_handler(
         .handler(move |delivery| {
             let start_ns = clock.now_ns();
             // The receiver is gone if the run was stopped early.
-            let _ = arrivals.send((index, Header::read(delivery.payload()), start_ns));
+            let _ = arrivals.send((index, Header::of_first(delivery.messages()), start_ns));
             while clock.now_ns() < start_ns + WORK_NS {
                 std::hint::spin_loop();
             }

@@ -109,8 +109,8 @@ impl ChurnStats {
     fn sample(&mut self, engine: &Engine) -> Result<(), LoadError> {
         let stats = engine.stats().map_err(LoadError::engine)?;
         let measured = stats.merged();
-        self.read_bytes += measured.counters.get(Counter::BytesRead);
-        self.written_bytes += measured.counters.get(Counter::BytesWritten);
+        self.read_bytes = measured.counters.get(Counter::BytesRead);
+        self.written_bytes = measured.counters.get(Counter::BytesWritten);
         if let Some(found) = stats.subscription(TOPIC, &subscription_name(0)) {
             self.draining_max = self.draining_max.max(found.draining_keys);
             self.waiting_max = self.waiting_max.max(found.replay_entries);

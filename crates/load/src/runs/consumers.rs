@@ -166,7 +166,7 @@ fn attach(
             .initial(InitialPosition::Earliest)
             .name(format!("c{number}"));
         subscribe.handler(move |entry| {
-            let header = Header::read(entry.payload());
+            let header = Header::of_first(entry.messages());
             let counter = header.and_then(|header| handled.times.get(header.sequence as usize));
             if let Some(times) = counter {
                 times.fetch_add(1, Ordering::Relaxed);

@@ -160,7 +160,7 @@ fn handle(
     let handler = subscribe
         .initial(InitialPosition::Earliest)
         .handler(move |delivery| {
-            let header = Header::read(delivery.payload());
+            let header = Header::of_first(delivery.messages());
             let expected = header.and_then(|h| Some((next.get_mut(h.producer as usize)?, h)));
             match expected {
                 Some((next, header)) if *next == header.sequence => *next += 1,

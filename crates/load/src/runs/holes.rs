@@ -109,7 +109,9 @@ fn open(engine: &Engine, shape: &Shape) -> Result<(Topic, Consumer), LoadError> 
         max_unacked_messages_per_subscription: 0,
         ..Policy::default()
     };
-    topic.set_policy(&policy).map_err(LoadError::engine)?;
+    topic
+        .update_policy(|it| it.clone_from(&policy))
+        .map_err(LoadError::engine)?;
     let subscribe = topic
         .subscribe("sub")
         .kind(SubscriptionKind::Shared)
@@ -153,7 +155,7 @@ fn receive(
         let Some(delivery) = delivery.map_err(LoadError::engine)? else {
             break;
         };
-        let header = Header::read(delivery.payload());
+        let header = Header::of_first(delivery.messages());
         on_message(
             delivery.position(),
             header.map_or(u64::MAX, |header| header.sequence),

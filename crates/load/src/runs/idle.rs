@@ -64,7 +64,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadEr
             producer.send(payload).map_err(LoadError::engine)?;
             let delivery = receiver.recv().map_err(LoadError::engine)?;
             verifier.delivered_entry(consumer, 1);
-            verifier.delivered(consumer, Header::read(delivery.payload()));
+            verifier.delivered(consumer, Header::of_first(delivery.messages()));
             delivery.ack();
             receiver.flush_acks().map_err(LoadError::engine)?;
             verifier.acked(consumer, 1);

@@ -135,7 +135,7 @@ impl HandlerProbe {
             .handler(move |delivery| {
                 let now_ns = clock.now_ns();
                 let count = shared.count.load(Relaxed);
-                let expected = Header::read(delivery.payload()).map(|header| header.sequence);
+                let expected = Header::of_first(delivery.messages()).map(|header| header.sequence);
                 if expected != Some(count) {
                     shared.out_of_order.fetch_add(1, Relaxed);
                 }

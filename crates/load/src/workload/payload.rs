@@ -48,6 +48,12 @@ impl Header {
         header[16..24].copy_from_slice(&self.intended_ns.to_le_bytes());
     }
 
+    /// Parses the header of an entry that was sent as a single message.
+    #[inline]
+    pub(crate) fn of_first(mut messages: pelton::Messages<'_>) -> Option<Header> {
+        Header::read(messages.next()?.payload)
+    }
+
     /// Parses a header. Returns `None` if `payload` is too short.
     #[inline]
     #[must_use]

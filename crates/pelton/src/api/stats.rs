@@ -3,7 +3,7 @@
 //! | Call | Returns | Use |
 //! |---|---|---|
 //! | [`Engine::metrics`] | [`EngineMetrics`] | Totals since the engine was opened, also in Prometheus format |
-//! | [`Engine::stats`] | [`EngineStats`] | Every shard, topic and consumer; each call resets the counters |
+//! | [`Engine::stats`] | [`EngineStats`] | Every shard, topic and consumer |
 //! | [`Engine::topics`] | [`TopicSummary`] | A list of the topics |
 //! | [`Topic::subscriptions`] | [`SubscriptionStats`] | The backlog and the consumers of a topic's subscriptions |
 //! | [`Engine::memory`] | [`MemoryStats`] | Each shard's use of memory |

@@ -1,4 +1,4 @@
-//! Metrics that reading does not reset, and their Prometheus text.
+//! An engine's metrics, and their Prometheus text.
 
 use pelton_ordered::OrderedMap;
 use pelton_shard::broker::{KeyedPoolStats, TopicTotals};
@@ -35,9 +35,8 @@ pub struct EngineMetrics {
 impl Engine {
     /// Returns the metrics since the engine was opened. Blocks until every shard has replied.
     ///
-    /// Counters and histograms only grow. This call resets nothing and [`Engine::stats`] does not
-    /// affect it, so there can be any number of readers. For the figures of an interval, use
-    /// [`ShardMetrics::since`].
+    /// Counters and histograms only grow, so there can be any number of readers. For the figures of an
+    /// interval, use [`ShardMetrics::since`].
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.

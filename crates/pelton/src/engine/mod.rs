@@ -214,8 +214,8 @@ impl Engine {
 
     /// Returns the statistics of all shards. Blocks until each has replied.
     ///
-    /// This resets the counters and histograms that the next call returns. [`Engine::metrics`] does
-    /// not.
+    /// It first dispatches what waits for consumers on the fast path, which briefly takes those that are
+    /// behind off that path. [`Engine::metrics`] does not.
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.

@@ -7,7 +7,7 @@ use pelton_shard::Router;
 
 use crate::error::StatsError;
 use crate::pending::Pending;
-use crate::port::{Control, NoReply, ShardHandle, ShardStats, reply};
+use crate::port::{NoReply, ShardHandle, ShardStats};
 use crate::wait::WaitPolicy;
 use crate::{Explanation, ShardMetrics, StorageStats, SubscriptionStats, TopicStats};
 
@@ -19,8 +19,8 @@ use crate::{Explanation, ShardMetrics, StorageStats, SubscriptionStats, TopicSta
 pub struct EngineStats {
     /// The statistics of each shard, by index.
     ///
-    /// Topic and subscription figures are current values. `metrics` covers only the time since any
-    /// caller last requested statistics. [`Engine::metrics`](crate::Engine::metrics) returns totals.
+    /// Topic and subscription figures are current values, and `metrics` covers the time since the
+    /// engine was opened.
     pub shards: Vec<ShardStats>,
 }
 
@@ -43,7 +43,7 @@ impl EngineStats {
             .find(|subscription| subscription.name == name)
     }
 
-    /// Returns the combined metrics of all shards since the previous request.
+    /// Returns the combined metrics of all shards.
     #[must_use]
     pub fn merged(&self) -> ShardMetrics {
         let mut all = ShardMetrics::new();
@@ -59,13 +59,7 @@ pub(super) fn begin(
     wait: WaitPolicy,
     handles: &[ShardHandle],
 ) -> Pending<Result<EngineStats, StatsError>> {
-    let of_shard = |handle: &ShardHandle| {
-        let (handle, (to, from)) = (handle.clone(), reply());
-        let spare = Box::new(ShardMetrics::new());
-        handle.send_control(Control::Stats { spare, reply: to });
-        async move { handle.complete_stats(from.await?).await }
-    };
-    let shards = join_all(Vec::from_iter(handles.iter().map(of_shard)));
+    let shards = join_all(Vec::from_iter(handles.iter().map(ShardHandle::stats)));
     ask_shards(wait, async move {
         shards.await.map(|shards| EngineStats { shards })
     })

@@ -31,6 +31,16 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
+    /// The messages of a batch have different keys, or only some have one.
+    #[error(
+        "sending to {topic:?} failed: a batch is dispatched under one key, but its messages have \
+         different ones; use send_batch_by_key, or give up their order with allow_mixed_keys"
+    )]
+    #[non_exhaustive]
+    MixedKeys {
+        /// The topic.
+        topic: String,
+    },
     /// The entry exceeds the size limit.
     #[error(
         "sending {bytes} bytes to {topic:?} failed: an entry may have at most {max}; send less \

@@ -19,18 +19,16 @@ pub(super) enum MayBlock {
 impl Producer {
     /// Sends several messages as one entry. Blocks while the queue is full.
     ///
-    /// The batch is stored atomically, and dispatched by the key of its first message. If the keys
-    /// differ and a subscription is KeyShared, use [`Producer::send_batch_by_key`].
+    /// The batch is stored atomically, and dispatched whole, so its messages must have the same key or
+    /// none. For different keys, use [`Producer::send_batch_by_key`], or give up their order with
+    /// [`allow_mixed_keys`](crate::ProducerBuilder::allow_mixed_keys).
     ///
     /// With deduplication, a batch that has both duplicates and other messages is refused as
     /// `PartlyDuplicate`. Its sequence numbers above the highest stored one can then be resent.
     ///
-    /// A consumer of a KeyShared subscription checks its first 100 batches, and logs `mixed_keys`
-    /// if one has several keys.
-    ///
     /// # Errors
-    /// Fails like [`Producer::send_message`], and if the batch is empty or has more than
-    /// [`MESSAGES_PER_ENTRY_MAX`] messages. No message is then sent.
+    /// Fails like [`Producer::send_message`], and if the batch is empty, has different keys or has more
+    /// than [`MESSAGES_PER_ENTRY_MAX`] messages. No message is then sent.
     ///
     /// # Examples
     /// ```
@@ -110,6 +108,7 @@ impl Producer {
     ) -> Result<EntryAttributes, SendError> {
         let topic = || self.topic.name.clone();
         let mut attributes = EntryAttributes::default();
+        let mut key = None;
         for message in messages {
             self.check_batched(&message)?;
             attributes.messages += 1;
@@ -127,7 +126,10 @@ impl Producer {
                 return Err(self.size_error(bytes, 0));
             }
             if attributes.messages == 1 {
-                attributes.key_hash = message.key.map_or(0, stored_hash);
+                key = message.key;
+                attributes.key_hash = key.map_or(0, stored_hash);
+            } else if message.key != key && !self.allows_mixed_keys {
+                return Err(SendError::MixedKeys { topic: topic() });
             }
             let earliest =
                 attributes.intended_ns == 0 || message.intended_ns < attributes.intended_ns;

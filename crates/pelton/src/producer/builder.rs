@@ -32,6 +32,7 @@ pub struct ProducerBuilder {
     passes_quota: bool,
     stop_on: StopOn,
     is_shared: bool,
+    allows_mixed_keys: bool,
 }
 
 impl ProducerBuilder {
@@ -46,6 +47,7 @@ impl ProducerBuilder {
             passes_quota: false,
             stop_on: StopOn::Never,
             is_shared: false,
+            allows_mixed_keys: false,
         }
     }
 
@@ -102,6 +104,14 @@ impl ProducerBuilder {
     /// a duplicate once the engine has restarted.
     pub fn stop_after_refusal(mut self) -> ProducerBuilder {
         self.stop_on = StopOn::Refusal;
+        self
+    }
+
+    /// Lets [`Producer::send_batch`] put messages with different keys in one batch, and gives up the
+    /// order of each key: a KeyShared subscription or a keyed pool handles the whole batch under its
+    /// first key. [`Producer::send_batch_by_key`] keeps that order.
+    pub fn allow_mixed_keys(mut self) -> ProducerBuilder {
+        self.allows_mixed_keys = true;
         self
     }
 
@@ -167,6 +177,7 @@ impl ProducerBuilder {
             passes_quota,
             stop_on,
             is_shared,
+            allows_mixed_keys,
         } = self;
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
             let topic = topic.name.clone();
@@ -223,6 +234,7 @@ impl ProducerBuilder {
                     batch: Vec::new(),
                     has_waited: false,
                     is_shared,
+                    allows_mixed_keys,
                     mailbox: None,
                     properties: Vec::new(),
                     opened,

@@ -11,10 +11,9 @@ use crate::message::Message;
 impl Producer {
     /// Sends messages as one batch for each key. Blocks while the queue is full.
     ///
-    /// A KeyShared subscription dispatches a whole entry by its first key, so
-    /// [`send_batch`](Producer::send_batch) with mixed keys can put one key on two consumers. With
-    /// this method, each key stays on one consumer and keeps its order. Messages without a key
-    /// share a batch.
+    /// A KeyShared subscription dispatches a batch whole, so [`send_batch`](Producer::send_batch) refuses
+    /// different keys. With this method, each key stays on one consumer and keeps its order. Messages
+    /// without a key share a batch.
     ///
     /// Messages with different keys may be reordered. If any has a [sequence id](Message::sequence),
     /// which must rise, none is: a batch then ends wherever the key changes.

@@ -106,6 +106,7 @@ pub struct Producer {
     has_waited: bool,
     /// Whether it belongs to a [`Sender`] or a [`SharedProducer`].
     is_shared: bool,
+    allows_mixed_keys: bool,
     /// Created by the first request.
     mailbox: Option<Box<Mailbox>>,
     /// The properties of the request being sent.

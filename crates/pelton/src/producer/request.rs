@@ -103,8 +103,8 @@ impl Producer {
     /// ```
     /// # let (engine, mut driver) = pelton::Engine::in_memory().open_driven()?;
     /// # let topic = driver.run_until(engine.topic("quotes").begin())?;
-    /// # let _responder = driver.run_until(topic.subscribe("pricing").begin_handler(|request| {
-    /// #     request.reply("19.99");
+    /// # let _responder = driver.run_until(topic.subscribe("pricing").begin_handler(|entry| {
+    /// #     entry.messages().next().unwrap().reply("19.99");
     /// #     pelton::Verdict::Ack
     /// # }))?;
     /// # let mut producer = driver.run_until(topic.producer().begin())?;

@@ -123,7 +123,7 @@ impl Topic {
     ///
     /// // The topic still has the message, because a subscription has not acked it.
     /// let mut reader = topic.reader(InitialPosition::Earliest).open()?;
-    /// assert_eq!(reader.read()?.payload(), b"order 1");
+    /// assert_eq!(reader.messages().next().unwrap()?.payload(), b"order 1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {

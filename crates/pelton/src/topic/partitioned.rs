@@ -58,27 +58,11 @@ impl PartitionedTopic {
         partition_of(key, self.partitions.len())
     }
 
-    /// Calls [`Topic::set_policy`] on every partition.
+    /// Calls [`Topic::update_policy`] on every partition. Each update is atomic, but not all of
+    /// them together.
     ///
     /// Limits apply to each partition separately, except for rates with
     /// [`whole_topic`](crate::DispatchRate::whole_topic).
-    ///
-    /// # Errors
-    /// Returns the error of the first partition that fails. The others keep the new policy.
-    pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
-        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
-        self.wait_policy()
-            .call(would_block, || self.begin_set_policy(policy))
-    }
-
-    /// The non-blocking form of [`PartitionedTopic::set_policy`].
-    pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
-        let policy = policy.clone();
-        self.begin_each(move |topic| topic.begin_set_policy(&policy))
-    }
-
-    /// Calls [`Topic::update_policy`] on every partition. Each update is atomic, but not all of
-    /// them together.
     ///
     /// # Errors
     /// Stops at the first partition that fails. Earlier partitions keep the new policy.

@@ -43,7 +43,8 @@ impl Topic {
     /// with the new one, so it should have no other effects.
     ///
     /// # Errors
-    /// Same as [`Topic::set_policy`].
+    /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
+    /// effect.
     ///
     /// # Examples
     /// ```
@@ -70,7 +71,7 @@ impl Topic {
     /// The async form of [`Topic::update_policy`].
     ///
     /// # Errors
-    /// Same as [`Topic::set_policy`].
+    /// Same as [`Topic::update_policy`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the update takes effect either completely or not at all.
@@ -110,45 +111,6 @@ impl Topic {
     fn warn_of_policy(&self, policy: &Policy) {
         let topic = &self.inner;
         ignored::warn_of_policy(topic.warnings(), (&topic.name, topic.durability), policy);
-    }
-
-    /// Replaces the topic's whole policy. Blocks until the change is durable.
-    ///
-    /// Fields taken from [`Policy::default`] reset their settings, including retention. To change
-    /// only some, use [`Topic::update_policy`].
-    ///
-    /// # Errors
-    /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
-    /// effect.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// topic.update_policy(|policy| policy.message_ttl_seconds = 60)?;
-    ///
-    /// // Give another topic the same settings.
-    /// let refunds = engine.topic("refunds").open()?;
-    /// refunds.set_policy(&topic.policy()?)?;
-    /// assert_eq!(refunds.policy()?.message_ttl_seconds, 60);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
-        let topic = self.inner.name.clone();
-        self.inner
-            .wait_policy()
-            .call(PolicyError::WouldBlock { topic }, || {
-                self.begin_set_policy(policy)
-            })
-    }
-
-    /// The non-blocking form of [`Topic::set_policy`].
-    pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
-        let topic = self.inner.name.clone();
-        self.warn_of_policy(policy);
-        let request = Request::Topic(self.inner.id, TopicOp::SetPolicy(Box::new(policy.clone())));
-        self.inner
-            .command(request, |failure| PolicyError::new(topic, failure))
     }
 
     /// Limits the producer names that [deduplication](Policy::deduplication_enabled) remembers. With

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::{Durability, SubscribeBuilder, Verdict};
 
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 const TIMEOUT: Duration = Duration::from_secs(10);

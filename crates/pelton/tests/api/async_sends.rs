@@ -11,6 +11,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, Wakes, block_on, memory, receive, small};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 /// Polls `future` twice, so that a yield does not count as waiting, and drops it.

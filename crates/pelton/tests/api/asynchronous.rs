@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use pelton::SubscriptionKind;
 
 use crate::common::{LONG, Wakes, block_on, eventually, memory, receive, small, subscribed};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn everything_can_be_awaited() {

@@ -12,6 +12,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, small, stats_of};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 /// A writer from the fixture's topic to "u", and a consumer of that.
@@ -58,9 +59,11 @@ impl Output {
             policy: BacklogPolicy::ProducerException,
         };
         f.driver
-            .run_until(self.topic.begin_set_policy(&Policy {
-                backlog_quota,
-                ..Policy::default()
+            .run_until(self.topic.update_policy_async(|it| {
+                *it = Policy {
+                    backlog_quota,
+                    ..Policy::default()
+                }
             }))
             .unwrap();
     }

@@ -7,6 +7,7 @@ use pelton::metrics::Counter;
 use pelton::{DeadLetter, Delivery, Durability, OnDrop, Policy, SubscriptionKind, Why};
 
 use crate::common::{eventually, small};
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -406,11 +407,13 @@ fn commits_of_deliveries(durability: Durability, has_policy: bool) -> [u64; 2] {
     let mut consumer = f.join(Shared, |it| it.window(1));
     f.send("abcdefghijklmnopqrst");
     // Returns the commits since its last call.
-    let commits = |f: &mut Fixture| {
+    let mut earlier = 0;
+    let mut commits = |f: &mut Fixture| {
         // This is long enough for records that are stored lazily.
         f.driver.run_for(Duration::from_secs(5));
         let stats = f.driver.run_until(f.engine.begin_stats()).unwrap();
-        stats.merged().counters.get(Counter::Commits)
+        let total = stats.merged().counters.get(Counter::Commits);
+        total - std::mem::replace(&mut earlier, total)
     };
     assert!(commits(&mut f) >= 20);
     let jobs = Vec::from_iter(std::iter::from_fn(|| f.next(&mut consumer)));

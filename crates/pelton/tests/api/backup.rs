@@ -16,6 +16,7 @@ use pelton::{
 use tempfile::TempDir;
 
 use crate::common::{LONG, memory, receive, shared, small, stats_of};
+use crate::first_message::FirstMessage;
 use crate::volume::volume;
 
 /// Every message whose number is a multiple of this is rejected.
@@ -106,7 +107,7 @@ fn run_clients(topic: &Topic, progress: &Progress, goes_on: impl Fn() -> bool) {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
     let mut consumer = subscribe.open().unwrap();
     let mut producer = topic.producer().open().unwrap();

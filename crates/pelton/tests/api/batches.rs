@@ -160,7 +160,7 @@ fn only_the_rejected_messages_of_a_batch_are_received_as_dead_letters() {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let (_, mut dead) = subscribed(&engine, "t-s-DLQ", "dlq");
     let bad = Message::from("bad").properties(&[("own", "1")]);
     let mut producer = topic.producer().open().unwrap();
@@ -197,7 +197,12 @@ fn properties_and_event_times_are_stored_and_forwarded() {
     let sent = [timed, full, Message::from("plain")];
     {
         let engine = Engine::builder(dir.path()).open().unwrap();
-        let mut producer = subscribed(&engine, "t", "s").0.producer().open().unwrap();
+        let mut producer = subscribed(&engine, "t", "s")
+            .0
+            .producer()
+            .allow_mixed_keys()
+            .open()
+            .unwrap();
         for message in sent {
             producer.send_message(message).unwrap();
         }

@@ -6,6 +6,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, memory, receive, shared, small, subscribed};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn a_claim_delivers_what_was_written_at_every_size() {
@@ -31,7 +32,7 @@ fn a_claim_delivers_what_was_written_at_every_size() {
             (position, &*payload)
         );
         assert_eq!(
-            (delivery.key(), delivery.key_hash()),
+            (delivery.first().key, delivery.key_hash()),
             (key, key.map_or(0, key_hash))
         );
         delivery.ack();

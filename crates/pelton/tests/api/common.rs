@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -10,10 +11,11 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use pelton::{
-    Builder, Clock, Consumer, Delivery, Engine, InitialPosition, SharedConsumer, SubscriptionKind,
-    SubscriptionStats, Topic,
+    Builder, Clock, Consumer, Delivery, Engine, InitialPosition, LookupError, Pending, Policy,
+    PolicyError, SharedConsumer, SubscriptionKind, SubscriptionStats, Topic,
 };
 
+use crate::first_message::FirstMessage;
 use crate::volume::volume;
 
 /// A timeout that only a failing test reaches, even on a loaded machine.
@@ -105,6 +107,33 @@ pub(crate) fn receive(consumer: &mut Consumer, count: usize) -> Vec<Vec<u8>> {
             payload
         })
         .collect()
+}
+
+/// Replaces a topic's policy, and returns as soon as that request has been submitted. An update first
+/// reads the policy, so `wait` must wait for the read that it is given, which follows that one.
+pub(crate) fn submit_policy(
+    topic: &Topic,
+    policy: Policy,
+    wait: impl FnOnce(Pending<Result<Policy, LookupError>>),
+) -> Pin<Box<dyn Future<Output = Result<Policy, PolicyError>>>> {
+    let own = topic.clone();
+    let mut update =
+        Box::pin(async move { own.update_policy_async(|it| it.clone_from(&policy)).await });
+    let mut result = try_finish(&mut update);
+    wait(topic.begin_policy());
+    result = result.or_else(|| try_finish(&mut update));
+    match result {
+        Some(result) => Box::pin(std::future::ready(result)),
+        None => update,
+    }
+}
+
+/// Polls a future once.
+pub(crate) fn try_finish<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
 }
 
 /// The statistics of a subscription.

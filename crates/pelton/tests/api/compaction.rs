@@ -9,6 +9,7 @@ use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::{Consumer, Delivery, Engine, Message, Policy, Producer, SubscribeBuilder, Topic};
 
 use crate::common::{LONG, Random, check_cases, memory, small, until};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 use crate::shared_tail::take_leased;
 
@@ -39,8 +40,10 @@ fn texts(delivery: &Delivery) -> Vec<String> {
 
 /// Sends each word as an entry, in which commas separate the messages.
 fn send(fixture: &mut Fixture, entries: &str) {
+    let opening = fixture.topic.producer().allow_mixed_keys().begin();
+    let mut producer = fixture.driver.run_until(opening).unwrap();
     for entry in entries.split(' ') {
-        let receipt = fixture.producer.send_batch(entry.split(',').map(message));
+        let receipt = producer.send_batch(entry.split(',').map(message));
         fixture.driver.run_until(receipt.unwrap()).unwrap();
     }
 }
@@ -357,7 +360,7 @@ fn compaction_goes_on_after_moves_and_a_restart() {
     for (name, durability) in [("m", Memory), ("d", Synced)] {
         let topic = engine.topic(name).durability(durability).open().unwrap();
         topic.set_compaction(true).unwrap();
-        let mut producer = topic.producer().open().unwrap();
+        let mut producer = topic.producer().allow_mixed_keys().open().unwrap();
         for entry in ["a=1,b=1,c=1", "b=2", "d=1,e=1"] {
             update(&mut producer, entry);
             engine
@@ -376,7 +379,10 @@ fn compaction_goes_on_after_moves_and_a_restart() {
     assert!(engine.shutdown(LONG).clean);
     let engine = open();
     let topic = engine.topic("d").open().unwrap();
-    update(&mut topic.producer().open().unwrap(), "a=,d=2");
+    update(
+        &mut topic.producer().allow_mixed_keys().open().unwrap(),
+        "a=,d=2",
+    );
     assert_eq!(read_all(&topic), ["c=1", "b=2", "e=1", "d=2", "hot=last"]);
 }
 
@@ -390,7 +396,7 @@ fn added_partitions_are_compacted_too() {
         .set_compaction(true)
         .unwrap();
     for topic in engine.topic("t").open_partitioned(3).unwrap().partitions() {
-        let mut producer = topic.producer().open().unwrap();
+        let mut producer = topic.producer().allow_mixed_keys().open().unwrap();
         producer
             .send_batch(["a=1", "a=2"].map(message))
             .unwrap()

@@ -19,6 +19,7 @@ use pelton::{
 use pelton_sys::HeldSyncs;
 
 use crate::common::{LONG, check_seeds, eventually, receive, some_turns, stats_of};
+use crate::first_message::FirstMessage;
 use crate::mappable::mappable_dir;
 
 const JOBS: u8 = 100;
@@ -84,7 +85,10 @@ impl Run {
             }
         }
         let jobs = &self.topics[0];
-        (self.driver.run_until(jobs.begin_set_policy(&policy()))).unwrap();
+        (self
+            .driver
+            .run_until(jobs.update_policy_async(|it| *it = policy())))
+        .unwrap();
         let mut producer = self.driver.run_until(jobs.producer().begin()).unwrap();
         for job in 0..JOBS {
             producer.send([job]).unwrap();
@@ -335,7 +339,7 @@ fn copies_in_a_mapped_topic_are_delivered_at_once_and_acked_after_their_sync() {
     for way in [Way::Handler, Way::DeadLetter] {
         let Some(dir) = mappable_dir() else { return };
         let (engine, [from, to]) = open_prepared(dir.path(), true);
-        from.set_policy(&policy()).unwrap();
+        from.update_policy(|it| *it = policy()).unwrap();
         let mut copies = to.subscribe("dlq").open().unwrap();
         let (source, forwarder) = (from.subscribe("s"), to.forwarder().unwrap());
         let _guard = match way {

@@ -8,6 +8,7 @@ use pelton::{
     BacklogPolicy, BacklogQuota, Delivery, Message, Policy, Position, Producer, ReceiptError,
 };
 
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 /// How a send ended.

@@ -8,6 +8,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, eventually, memory, shared, small};
+use crate::first_message::FirstMessage;
 use crate::silent_losses::logged;
 
 fn policy(max_redeliver_count: u32) -> Policy {
@@ -61,7 +62,7 @@ fn rejecting(topic: &Topic, subscription: &str) -> pelton::HandlerGuard {
 fn a_rejected_delivery_goes_to_the_dead_letter_topic() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
-    topic.set_policy(&policy(0)).unwrap();
+    topic.update_policy(|it| *it = policy(0)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     producer
         .send_message(Message::from("bad").key(b"k"))
@@ -86,7 +87,7 @@ fn a_rejected_delivery_goes_to_the_dead_letter_topic() {
 fn a_message_nacked_too_often_is_dead_lettered() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
-    topic.set_policy(&policy(2)).unwrap();
+    topic.update_policy(|it| *it = policy(2)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     producer.send("poison").unwrap();
     for count in 0..=2 {
@@ -124,7 +125,7 @@ fn a_handler_rejects_and_copies_reach_topics_of_every_shard() {
     let names: Vec<String> = (0..8).map(|n| format!("t{n}")).collect();
     let topics = names.iter().map(|name| {
         let topic = engine.topic(name).open().unwrap();
-        topic.set_policy(&policy(0)).unwrap();
+        topic.update_policy(|it| *it = policy(0)).unwrap();
         let guard = rejecting(&topic, "s");
         let mut producer = topic.producer().open().unwrap();
         for payload in ["good", "bad", "good", "bad"] {
@@ -152,7 +153,7 @@ fn a_dead_letter_outlives_a_restart_and_its_original_does_not() {
     {
         let engine = small(directory.path()).open().unwrap();
         let (topic, mut consumer) = shared(&engine, "t", "s");
-        topic.set_policy(&policy(0)).unwrap();
+        topic.update_policy(|it| *it = policy(0)).unwrap();
         let mut producer = topic.producer().open().unwrap();
         for n in 0..100u8 {
             producer.send([n]).unwrap();
@@ -183,7 +184,7 @@ fn an_entry_of_the_maximum_size_can_be_a_dead_letter() {
     for (builder, has_room_for_origin) in limits {
         let engine = builder.open().unwrap();
         let (topic, mut consumer) = shared(&engine, "t", "s");
-        topic.set_policy(&policy(0)).unwrap();
+        topic.update_policy(|it| *it = policy(0)).unwrap();
         let (_, mut dead) = shared(&engine, "t-s-DLQ", "dlq");
         let mut producer = topic.producer().open().unwrap();
         let bytes = vec![7; 128 << 10];
@@ -207,10 +208,16 @@ fn an_entry_of_the_maximum_size_can_be_a_dead_letter() {
 fn a_dead_letter_holds_only_the_unacked_messages_of_its_batch() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
-    topic.set_policy(&policy(0)).unwrap();
+    topic.update_policy(|it| *it = policy(0)).unwrap();
     let (_, mut dead) = shared(&engine, "t-s-DLQ", "dlq");
     let messages = ["a", "b", "c"].map(|it| Message::from(it).key(it.as_bytes()));
-    (topic.producer().open().unwrap().send_batch(messages)).unwrap();
+    (topic
+        .producer()
+        .allow_mixed_keys()
+        .open()
+        .unwrap()
+        .send_batch(messages))
+    .unwrap();
     let [a, b, c] = [(); 3].map(|()| consumer.recv_message().unwrap());
     a.ack();
     b.reject();
@@ -226,7 +233,7 @@ fn dead_letters_reach_the_subscribers_of_a_partitioned_topic() {
     let partitioned = engine.topic("t-s-DLQ").open_partitioned(3).unwrap();
     let mut dead = partitioned.subscribe("all", |it| it).unwrap();
     let (topic, mut consumer) = shared(&engine, "t", "s");
-    topic.set_policy(&policy(0)).unwrap();
+    topic.update_policy(|it| *it = policy(0)).unwrap();
     topic.producer().open().unwrap().send("bad").unwrap();
     consumer.recv().unwrap().reject();
     let (_, letter) = dead.recv_timeout(LONG).unwrap().expect("a letter");
@@ -268,7 +275,7 @@ impl Failing {
         for topic in self.open(name, partitions) {
             let driver = &mut self.driver;
             driver
-                .run_until(topic.begin_set_policy(&policy(1)))
+                .run_until(topic.update_policy_async(|it| *it = policy(1)))
                 .unwrap();
             let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
             self.queues.push((
@@ -367,7 +374,7 @@ fn an_evicting_quota_on_the_dead_letter_topic_keeps_the_queue_running() {
             policy.backlog_quota.limit_size = QUOTA_BYTES as i64;
             policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;
             it.driver
-                .run_until(topic.begin_set_policy(&policy))
+                .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
                 .unwrap();
             if has_subscription {
                 let create = topic.begin_create_subscription("dlq", InitialPosition::Earliest);

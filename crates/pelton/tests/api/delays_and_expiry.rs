@@ -7,6 +7,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_of, subscribed};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -58,7 +59,7 @@ fn a_delayed_message_arrives_on_time_without_blocking_others() {
         delayed_delivery_enabled: false,
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     assert_eq!(
         consumer.recv_timeout(LONG).unwrap().unwrap().payload(),
         b"after"
@@ -139,7 +140,7 @@ fn the_time_to_live_also_expires_unacked_messages() {
         message_ttl_seconds: 1,
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     producer.send("one").unwrap();
     let held = consumer.recv_timeout(LONG).unwrap().unwrap();
@@ -162,7 +163,7 @@ fn a_delay_beyond_the_policy_is_refused_by_its_receipt() {
         delayed_delivery_max_delay_in_millis: 60_000,
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     let hour = Message::from("m").deliver_after(Duration::from_secs(3_600));
     let refused = stored(producer.send_message(hour).unwrap());
@@ -183,7 +184,7 @@ fn a_delay_beyond_the_policy_does_not_wait_for_a_full_quota() {
         ..Policy::default()
     };
     policy.backlog_quota.limit_size = 1;
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     stored(producer.send("fills the quota").unwrap()).unwrap();
     let hour = Message::from("m").deliver_after(Duration::from_secs(3_600));

@@ -11,6 +11,7 @@ use pelton::{
 };
 
 use crate::common::small;
+use crate::first_message::FirstMessage;
 
 #[test]
 fn a_message_round_trips_on_one_thread() {
@@ -99,7 +100,7 @@ fn make_blocking_calls(engine: &Engine, topic: &Topic) {
         ),
         format!("{:?}", topic.subscribe("b").open()),
         format!("{:?}", topic.subscribe("c").handler(|_| Verdict::Ack)),
-        format!("{:?}", topic.set_policy(&policy)),
+        format!("{:?}", topic.update_policy(|it| it.clone_from(&policy))),
         format!("{:?}", topic.update_policy(|it| it.message_ttl_seconds = 1)),
         format!("{:?}", fencing.open()),
         format!("{:?}", topic.terminate()),
@@ -286,7 +287,7 @@ fn a_future_woken_by_another_thread_wakes_the_driver() {
             }
         }));
         let stats = driver.run_until(engine.begin_stats()).unwrap();
-        wakes += stats.merged().counters.get(pelton::metrics::Counter::Wakes);
+        wakes = stats.merged().counters.get(pelton::metrics::Counter::Wakes);
     }
     drop(ask);
     waker_thread.join().unwrap();

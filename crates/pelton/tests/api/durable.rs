@@ -10,6 +10,7 @@ use pelton::{
 
 use crate::block_segments::BlockedSegments;
 use crate::common::{LONG, eventually, receive, small, stats_of};
+use crate::first_message::FirstMessage;
 
 /// Returns a payload large enough to roll segments of 64 KiB quickly.
 fn payload(i: u32) -> Vec<u8> {

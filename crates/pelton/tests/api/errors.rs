@@ -10,6 +10,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, memory, receive, shared, small, subscribed};
+use crate::first_message::FirstMessage;
 
 /// Asserts that the message is one descriptive line that contains `words`.
 fn check_text(error: &dyn Error, words: &[&str]) {

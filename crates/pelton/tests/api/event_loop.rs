@@ -12,6 +12,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, small};
+use crate::first_message::FirstMessage;
 
 /// An edge-triggered loop that runs a single turn for each event, so a lost one fails the test.
 struct Loop {

@@ -13,6 +13,7 @@ use pelton::{
     SubscribeBuilder, Why,
 };
 
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const SECOND: Duration = Duration::from_secs(1);

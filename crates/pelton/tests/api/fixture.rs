@@ -162,7 +162,7 @@ impl Fixture {
 
     pub(crate) fn set_policy(&mut self, policy: &Policy) {
         self.driver
-            .run_until(self.topic.begin_set_policy(policy))
+            .run_until(self.topic.update_policy_async(|it| it.clone_from(policy)))
             .unwrap();
     }
 

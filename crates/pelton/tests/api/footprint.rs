@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use pelton::{Consumer, Engine, Producer};
 
+use crate::first_message::FirstMessage;
+
 fn open(dir: &Path) -> (Engine, Consumer, Producer) {
     let engine = Engine::builder(dir).open().unwrap();
     let topic = engine.topic("t").open().unwrap();

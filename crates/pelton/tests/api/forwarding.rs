@@ -10,6 +10,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, eventually, memory, small, subscribed};
+use crate::first_message::FirstMessage;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -179,7 +180,9 @@ impl Pipe {
             limited.backlog_quota.limit_size,
             limited.backlog_quota.policy,
         ) = (50, policy);
-        let set = self.target.begin_set_policy(&limited);
+        let set = self
+            .target
+            .update_policy_async(|it| it.clone_from(&limited));
         self.driver.run_until(set).unwrap();
     }
 
@@ -300,7 +303,9 @@ fn a_seek_revokes_the_acks_that_wait_for_outputs() {
     pipe.driver.run_until(paused).unwrap();
     let sought = pipe.source.begin_seek("s", InitialPosition::Earliest);
     pipe.driver.run_until(sought).unwrap();
-    let unlimited = pipe.target.begin_set_policy(&Policy::default());
+    let unlimited = pipe
+        .target
+        .update_policy_async(|it| *it = Policy::default());
     pipe.driver.run_until(unlimited).unwrap();
     pipe.driver.run_for(SECOND);
     assert_eq!(pipe.backlogs(), [waiting, stored + waiting]);
@@ -495,7 +500,9 @@ fn a_nack_of_an_entry_that_has_expired_meanwhile_skips_no_other() {
         producer.send(payload).unwrap();
     }
     driver.run_for(SECOND);
-    driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+    driver
+        .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     producer.send([3]).unwrap();
     driver.run_for(20 * SECOND);
     assert_eq!(Vec::from_iter(all.try_iter()), [1, 2, 3]);

@@ -9,6 +9,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, memory, some_turns};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const ONE_MIB: Retention = Retention {

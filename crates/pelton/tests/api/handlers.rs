@@ -7,6 +7,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, block_on, eventually, memory, receive, subscribed};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn a_handler_gets_every_entry_on_the_shards_thread() {
@@ -166,7 +167,7 @@ fn a_handler_forwards_to_topics_of_any_shard() {
                 .unwrap()
                 .expect("it was forwarded");
             assert_eq!(
-                (delivery.payload(), delivery.key()),
+                (delivery.payload(), delivery.first().key),
                 (&[i][..], Some(&b"key"[..]))
             );
             delivery.ack();

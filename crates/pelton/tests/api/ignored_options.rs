@@ -92,7 +92,7 @@ fn policies_and_rates_warn_of_values_without_effect() {
         &["initial_ms", "TTL", "burst_messages"],
         |f| {
             f.driver
-                .run_until(f.topic.begin_set_policy(&policy))
+                .run_until(f.topic.update_policy_async(|it| it.clone_from(&policy)))
                 .unwrap();
         },
     );

@@ -9,6 +9,7 @@ use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::{Consumer, Delivery, DispatchRate, KeyRange, Message, Policy, Why, key_hash};
 
 use crate::common::Wakes;
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 use crate::shared_tail::{append, open_tail, take_leased};
 

@@ -5,6 +5,7 @@ use pelton::SubscriptionKind::{Exclusive, Shared};
 use pelton::{InitialPosition, Message, Verdict};
 
 use crate::common::{eventually, memory, shared};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 /// Sends `count` numbered messages of `bytes` in one turn.

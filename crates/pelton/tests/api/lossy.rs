@@ -10,6 +10,7 @@ use pelton::{
 };
 
 use crate::common::{memory, receive, until};
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 /// Receives and acks everything. Each count of missed messages precedes its entry's letters.

@@ -11,6 +11,8 @@ mod attempts;
 mod block_segments;
 mod cancel;
 mod common;
+#[path = "../../../../tests/first_message.rs"]
+mod first_message;
 mod fixture;
 mod lossy;
 #[path = "../../../../tests/mappable.rs"]
@@ -35,6 +37,7 @@ mod copy_before_ack;
 mod cpus;
 mod credit;
 mod dead_letters;
+mod defaults;
 mod delays_and_expiry;
 mod driven;
 mod durable;

@@ -195,7 +195,9 @@ fn a_flush_is_not_woken_by_queues_that_it_does_not_wait_for() {
         .unwrap();
     let mut policy = pelton::Policy::default();
     policy.backlog_quota.limit_size = 1;
-    driver.run_until(first.begin_set_policy(&policy)).unwrap();
+    driver
+        .run_until(first.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     store(held, &mut driver);
     sender
         .try_send(pelton::Message::from("job").key(&[held]))
@@ -205,7 +207,7 @@ fn a_flush_is_not_woken_by_queues_that_it_does_not_wait_for() {
     (0..10).for_each(|_| store(flowing, &mut driver));
     assert!(flushes.iter().all(|it| it.1.take() == 0));
     driver
-        .run_until(first.begin_set_policy(&pelton::Policy::default()))
+        .run_until(first.update_policy_async(|it| *it = pelton::Policy::default()))
         .unwrap();
     driver.run_for(100 * MS);
     assert!(

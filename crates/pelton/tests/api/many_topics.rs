@@ -36,7 +36,9 @@ fn a_walk_over_all_topics_takes_many_turns_and_sees_each_once() {
     let mut consumers = Vec::new();
     for name in names() {
         let topic = driver.run_until(engine.topic(name).begin()).unwrap();
-        driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+        driver
+            .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+            .unwrap();
         consumers.push(driver.run_until(topic.subscribe("s").begin()).unwrap());
         let mut producer = driver.run_until(topic.producer().begin()).unwrap();
         driver

@@ -14,6 +14,7 @@ use pelton::{
 use tempfile::TempDir;
 
 use crate::common::{LONG, Random, check_seeds, copy_open_dir, receive, stats_of, until};
+use crate::first_message::FirstMessage;
 use crate::mappable::mappable_dir;
 use crate::shared_tail::take_leased;
 
@@ -210,7 +211,9 @@ fn a_replay_keeps_batches_metadata_deadlines_and_sequences() {
         deduplication_enabled: true,
         ..Policy::default()
     };
-    let set = mapped.topic.begin_set_policy(&policy);
+    let set = mapped
+        .topic
+        .update_policy_async(|it| it.clone_from(&policy));
     mapped.driver.run_until(set).unwrap();
     let message = Message::from("m").key(b"k").properties(&[("a", "b")]);
     let message = message.event_time_ms(7).deadline_ms(u64::MAX >> 20);
@@ -236,7 +239,7 @@ fn a_replay_keeps_batches_metadata_deadlines_and_sequences() {
         let delivery = consumer.recv().unwrap();
         let message = delivery.messages().next().unwrap();
         assert_eq!(
-            (delivery.sequence(), delivery.key()),
+            (delivery.sequence(), delivery.first().key),
             (sequence, Some(&b"k"[..]))
         );
         assert_eq!((message.payload, message.event_time_ms), (&b"m"[..], 7));
@@ -395,7 +398,7 @@ fn a_move_and_fewer_shards_keep_the_entries_of_the_tail() {
         assert!(
             found
                 .iter()
-                .map(Delivery::payload)
+                .map(|it| it.payload())
                 .eq((0..sent).map(payload))
         );
     }
@@ -709,7 +712,9 @@ fn nothing_is_skipped_that_a_retention_a_view_or_another_subscription_keeps() {
                 retention,
                 ..Policy::default()
             };
-            (it.driver.run_until(it.topic.begin_set_policy(&policy))).unwrap();
+            (it.driver
+                .run_until(it.topic.update_policy_async(|it| it.clone_from(&policy))))
+            .unwrap();
         },
         |it| {
             it.driver

@@ -11,6 +11,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, receive, subscribed};
+use crate::first_message::FirstMessage;
 
 const MIB: usize = 1 << 20;
 const LIMIT: u64 = 64 << 20;

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use pelton::{Engine, InitialPosition, Message, SubscriptionKind, Verdict, key_hash};
 
 use crate::common::{LONG, eventually, memory, receive, shared, subscribed};
+use crate::first_message::FirstMessage;
 
 fn number(payload: &[u8]) -> u32 {
     u32::from_le_bytes(payload.try_into().expect("4 bytes"))
@@ -142,7 +143,7 @@ fn latest_skips_the_backlog_and_earliest_includes_it() {
 fn a_batch_is_one_entry_with_its_messages_and_keys() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
-    let mut producer = topic.producer().open().unwrap();
+    let mut producer = topic.producer().allow_mixed_keys().open().unwrap();
     let messages = [
         Message::new(b"one").key(b"k1"),
         Message::new(b"").key(b""),
@@ -156,7 +157,7 @@ fn a_batch_is_one_entry_with_its_messages_and_keys() {
     assert_eq!(first.position(), receipt.wait().unwrap());
     assert_eq!(first.messages().collect::<Vec<_>>(), messages);
     assert_eq!(
-        (first.message_count(), first.payload(), first.key()),
+        (first.message_count(), first.payload(), first.first().key),
         (3, &b"one"[..], Some(&b"k1"[..]))
     );
     assert_eq!(first.key_hash(), key_hash(b"k1"));
@@ -164,7 +165,11 @@ fn a_batch_is_one_entry_with_its_messages_and_keys() {
 
     let second = consumer.recv().unwrap();
     assert_eq!(
-        (second.message_count(), second.key(), second.key_hash()),
+        (
+            second.message_count(),
+            second.first().key,
+            second.key_hash()
+        ),
         (1_000, None, 0)
     );
     assert!(second.messages().map(|m| number(m.payload)).eq(0..1_000));
@@ -387,7 +392,7 @@ fn payloads_are_aligned_in_the_tail_in_buffers_and_after_a_read() {
         assert_eq!(got.len(), messages.len());
         for (delivery, sent) in got.iter().zip(messages) {
             assert_eq!(
-                (delivery.payload(), delivery.key()),
+                (delivery.payload(), delivery.first().key),
                 (sent.payload, sent.key)
             );
             assert_eq!(delivery.payload().as_ptr().addr() % 8, 0, "{delivery:?}");

@@ -9,7 +9,7 @@ use pelton::{Durability, Engine, InitialPosition, LookupError, StatsError, Subsc
 use crate::common::{LONG, memory, receive, small, subscribed};
 
 #[test]
-fn totals_grow_whoever_reads_them_and_leave_the_statistics_alone() {
+fn totals_grow_whoever_reads_them() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
@@ -18,8 +18,8 @@ fn totals_grow_whoever_reads_them_and_leave_the_statistics_alone() {
         (0..10).for_each(|_| drop(producer.send("x").unwrap()));
         receive(&mut consumer, 10);
         let before = engine.metrics().unwrap().merged();
-        let delta = engine.stats().unwrap().merged();
-        assert_eq!(delta.counters.get(Counter::MessagesIn), 10);
+        let stats = engine.stats().unwrap().merged();
+        assert_eq!(stats.counters.get(Counter::MessagesIn), 10 * round);
         // Nobody reads this reply, and the totals must not miss what it contains.
         drop(engine.begin_stats());
         engine
@@ -36,7 +36,7 @@ fn totals_grow_whoever_reads_them_and_leave_the_statistics_alone() {
         assert!(before.counters.iter().all(grew));
         let interval = total.since(&earlier);
         assert_eq!(interval.counters.get(Counter::MessagesOut), 10);
-        assert_eq!(interval.data_wait.count(), delta.data_wait.count());
+        assert_eq!(total.data_wait.count(), stats.data_wait.count());
         assert!(interval.data_wait.count() > 0);
         earlier = total;
     }

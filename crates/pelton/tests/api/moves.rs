@@ -9,6 +9,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, eventually, receive, small, some_turns, subscribed};
+use crate::first_message::FirstMessage;
 
 /// The timeout of a migration that waits for its target.
 const MOVE_TIMEOUT_NS: u64 = 2_000_000_000;
@@ -115,7 +116,7 @@ fn migrate_under_load(engine: &Engine, moves: usize) {
                     let Some(delivery) = consumer.recv_timeout(LONG / 1_000).unwrap() else {
                         continue;
                     };
-                    let key = usize::from(delivery.key().unwrap()[0]);
+                    let key = usize::from(delivery.first().key.unwrap()[0]);
                     let number = u64::from_le_bytes(delivery.payload().try_into().unwrap());
                     assert_eq!(number, next[key].unwrap_or(number), "key {key}");
                     assert_eq!(delivery.redelivery_count(), 0);
@@ -133,7 +134,7 @@ fn migrate_under_load(engine: &Engine, moves: usize) {
                 let Some(delivery) = all.recv_timeout(LONG / 1_000).unwrap() else {
                     continue;
                 };
-                let key = usize::from(delivery.key().unwrap()[0]);
+                let key = usize::from(delivery.first().key.unwrap()[0]);
                 assert_eq!(
                     delivery.payload(),
                     next[key].to_le_bytes(),

@@ -14,6 +14,7 @@ use pelton::{
 };
 
 use crate::common::LONG;
+use crate::first_message::FirstMessage;
 
 type Moving = Pending<Result<MoveRecord, MoveError>>;
 
@@ -89,10 +90,11 @@ impl Migration {
 }
 
 /// Returns a result that must arrive within seconds of simulated time.
-fn within<T>(driver: &mut Driver, mut pending: Pending<T>) -> T {
+fn within<T>(driver: &mut Driver, request: impl Future<Output = T>) -> T {
+    let mut request = std::pin::pin!(request);
     let answer = (0..5_000).find_map(|_| {
         driver.run_for(MS);
-        pending.try_take()
+        crate::common::try_finish(&mut request)
     });
     answer.expect("a reply within the timeout")
 }
@@ -288,7 +290,11 @@ fn workers_end_if_the_last_job_of_a_terminated_topic_becomes_a_dead_letter_durin
             dead_letter,
             ..Policy::default()
         };
-        within(&mut it.driver, it.topic.begin_set_policy(&policy)).unwrap();
+        within(
+            &mut it.driver,
+            it.topic.update_policy_async(|it| it.clone_from(&policy)),
+        )
+        .unwrap();
         let workers = within(&mut it.driver, it.topic.workers("w").begin()).unwrap();
         it.store(0);
         within(&mut it.driver, it.topic.begin_terminate()).unwrap();
@@ -471,7 +477,9 @@ fn engine_and_topic_rate_limits_hold_across_moves() {
             };
             within(
                 &mut migration.driver,
-                migration.topic.begin_set_policy(&policy),
+                migration
+                    .topic
+                    .update_policy_async(|it| it.clone_from(&policy)),
             )
             .unwrap();
         }

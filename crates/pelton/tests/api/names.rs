@@ -2,6 +2,8 @@
 
 use pelton::{DeadLetter, DeleteError, Durability, Engine, Policy, TopicError, Why};
 
+use crate::first_message::FirstMessage;
+
 const SPELLINGS: [&str; 3] = ["t", "public/default/t", "persistent://public/default/t"];
 
 fn open(dir: &tempfile::TempDir) -> Engine {
@@ -170,7 +172,7 @@ fn assert_letter_is_blocked(engine: &Engine, target: &str) {
         dead_letter,
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     topic.producer().open().unwrap().send("poison").unwrap();
     consumer.recv().unwrap().reject();

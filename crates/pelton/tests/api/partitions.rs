@@ -7,6 +7,7 @@ use std::time::Duration;
 use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError, TopicError};
 
 use crate::common::{LONG, Wakes, memory};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn keys_keep_their_partition_and_their_order_across_shards() {
@@ -24,7 +25,7 @@ fn keys_keep_their_partition_and_their_order_across_shards() {
     let mut next = [0; 10];
     for _ in 0..200 {
         let (partition, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
-        let key = delivery.key().unwrap();
+        let key = delivery.first().key.unwrap();
         assert_eq!(partition, topic.partition_of(key));
         assert_eq!(delivery.payload(), [next[key[0] as usize]]);
         next[key[0] as usize] += 1;
@@ -123,7 +124,7 @@ fn partitions_on_two_shards_share_one_rate_limit() {
     let topic = engine.topic("t").open_partitioned(8).unwrap();
     let start_ns = engine.clock().now_ns();
     let policy = for_all(DispatchRate::messages_per_second(200));
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s", |it| it).unwrap();
     let mut producer = topic.producer(|it| it).unwrap();
     for _ in 0..300 {
@@ -148,7 +149,9 @@ fn a_whole_topic_limit_survives_moves_and_a_power_cut() {
             consumers.push(driver.run_until(topic.subscribe("s").begin()).unwrap());
             if is_new {
                 let policy = for_all(DispatchRate::messages_per_second(100));
-                driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+                driver
+                    .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+                    .unwrap();
                 let mut producer = driver.run_until(topic.producer().begin()).unwrap();
                 (0..500).for_each(|_| drop(producer.send([0])));
                 driver.run_until(producer.send([0]).unwrap()).unwrap();

@@ -9,6 +9,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, Wakes, memory, small, stats_of};
+use crate::first_message::FirstMessage;
 
 /// Sends the numbers below 40 round-robin.
 fn send_40(topic: &PartitionedTopic) {

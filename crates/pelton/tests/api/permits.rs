@@ -3,6 +3,7 @@
 use pelton::{Consumer, Engine, GrantError, InitialPosition, Message, Producer, SubscriptionKind};
 
 use crate::common::{LONG, eventually, memory, some_turns, stats_of, subscribed};
+use crate::first_message::FirstMessage;
 
 const BACKLOG: (&str, &str) = ("t", "s");
 

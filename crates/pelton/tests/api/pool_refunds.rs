@@ -93,7 +93,9 @@ impl Limited {
             Scope::SubscriptionOfAllPartitions => policy.subscription_dispatch_rate = shared,
             Scope::AllPartitions => policy.dispatch_rate = shared,
         }
-        driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+        driver
+            .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+            .unwrap();
         let open = |topic: &Topic| Partition {
             pool: Some(open_pool(&mut driver, topic)),
             producer: driver.run_until(topic.producer().begin()).unwrap(),
@@ -145,7 +147,7 @@ impl Limited {
             }
             Way::NewPolicy => {
                 self.policy.max_unacked_messages_per_consumer += 1;
-                let request = topic.begin_set_policy(&self.policy);
+                let request = topic.update_policy_async(|it| it.clone_from(&self.policy));
                 driver.run_until(request).unwrap();
             }
             Way::Seek => {

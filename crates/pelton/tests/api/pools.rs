@@ -13,6 +13,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, Wakes, memory};
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use pelton::metrics::Counter;
 use pelton::{Fault, Position, SeekTo};
 
 use crate::common::{memory, subscribed};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 #[test]

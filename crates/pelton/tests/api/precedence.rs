@@ -10,6 +10,8 @@ use pelton::{
 };
 
 use crate::common::LONG;
+use crate::common::submit_policy;
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 const BRIEF_RUN: Duration = Duration::from_millis(50);
@@ -70,7 +72,9 @@ fn a_send_follows_a_policy_a_fence_and_a_termination_that_are_being_stored() {
         deduplication_enabled: true,
         ..Policy::default()
     };
-    let _setting = fixture.topic.begin_set_policy(&policy);
+    let _setting = submit_policy(&fixture.topic, policy, |read| {
+        drop(fixture.driver.run_until(read))
+    });
     let numbered = Message::from("a").sequence(1);
     let receipts = [numbered; 2].map(|it| fixture.producer.send_message(it).unwrap());
     let positions = receipts.map(|it| fixture.driver.run_until(it).unwrap());

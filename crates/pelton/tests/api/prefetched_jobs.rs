@@ -5,6 +5,7 @@ use std::time::Duration;
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Failover, KeyShared, Shared};
 
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const TIMEOUT: Duration = Duration::from_secs(10);

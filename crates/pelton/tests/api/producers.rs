@@ -72,7 +72,7 @@ fn deduplication_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let (topic, mut consumer) = subscribed_synced(&engine);
-    topic.set_policy(&deduplicates()).unwrap();
+    topic.update_policy(|it| *it = deduplicates()).unwrap();
     let mut producer = topic.producer().name("billing").open().unwrap();
     assert_eq!(producer.last_sequence(), None);
     for sequence in 0..100u64 {
@@ -114,7 +114,7 @@ fn a_program_may_continue_after_a_refusal_and_resend_later() {
     let mut limited = deduplicates();
     limited.backlog_quota.limit_size = 1;
     limited.backlog_quota.policy = BacklogPolicy::ProducerException;
-    topic.set_policy(&limited).unwrap();
+    topic.update_policy(|it| it.clone_from(&limited)).unwrap();
     let mut producer = topic.producer().name("p").open().unwrap();
     let mut send = |number: u8| {
         let sent = producer.send_message(Message::new(&[number]).sequence(number.into()));
@@ -122,7 +122,7 @@ fn a_program_may_continue_after_a_refusal_and_resend_later() {
     };
     send(0).unwrap();
     assert_eq!(send(1), Err(ReceiptError::BacklogQuota));
-    topic.set_policy(&deduplicates()).unwrap();
+    topic.update_policy(|it| *it = deduplicates()).unwrap();
     send(2).unwrap();
     assert_ne!(send(1).unwrap(), Position::NOWHERE);
     assert_eq!(send(1), Ok(Position::NOWHERE));
@@ -144,7 +144,7 @@ fn a_batch_of_duplicates_and_new_messages_is_refused() {
     for (name, is_restarted) in [("p", false), ("", false), ("p", true)] {
         let engine = small(directory.path()).open().unwrap();
         let (topic, mut consumer) = subscribed_synced(&engine);
-        topic.set_policy(&deduplicates()).unwrap();
+        topic.update_policy(|it| *it = deduplicates()).unwrap();
         let mut producer = topic.producer().name(name).open().unwrap();
         let mut send = |numbers: &[u8]| send_numbers(&mut producer, numbers);
         let assert_mixed = |receipt: Result<_, ReceiptError>| {
@@ -173,7 +173,7 @@ fn unnamed_producers_do_not_share_their_sequences() {
     for last_sequence in [None, Some(1)] {
         let engine = small(directory.path()).shards(2).open().unwrap();
         let (topic, mut consumer) = subscribed_synced(&engine);
-        topic.set_policy(&deduplicates()).unwrap();
+        topic.update_policy(|it| *it = deduplicates()).unwrap();
         for mut producer in [(); 2].map(|()| topic.producer().open().unwrap()) {
             assert_eq!(producer.last_sequence(), last_sequence);
             assert_ne!(send_numbers(&mut producer, &[1]), Ok(Position::NOWHERE));

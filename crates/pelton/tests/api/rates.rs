@@ -37,7 +37,7 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
         dispatch_rate: an_hour(20),
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     topic
         .set_subscription_dispatch_rate("few", Some(an_hour(5)))
         .unwrap();
@@ -49,9 +49,9 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
         dispatch_paused: true,
         ..policy.clone()
     };
-    topic.set_policy(&paused).unwrap();
+    topic.update_policy(|it| it.clone_from(&paused)).unwrap();
     send(&mut producer, 25);
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     receive(&mut all, 15);
     some_turns(&engine);
     let (all_stats, few_stats) = (stats_of(&engine, "t", "all"), stats_of(&engine, "t", "few"));
@@ -71,7 +71,7 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
         "{limited:?}"
     );
 
-    topic.set_policy(&Policy::default()).unwrap();
+    topic.update_policy(|it| *it = Policy::default()).unwrap();
     receive(&mut all, 15);
     some_turns(&engine);
     assert_eq!(stats_of(&engine, "t", "few").delivered_messages, 5);

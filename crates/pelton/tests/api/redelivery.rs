@@ -4,6 +4,7 @@
 use pelton::{AckError, InitialPosition, OnDrop, SubscribeError, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, eventually, memory, receive, shared, some_turns, stats_of, subscribed};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn a_closed_consumers_unacked_entries_are_redelivered() {

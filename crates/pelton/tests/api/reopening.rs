@@ -32,7 +32,9 @@ impl World {
                 deduplication_enabled: true,
                 ..Policy::default()
             };
-            driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+            driver
+                .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+                .unwrap();
             test(&mut World {
                 topic,
                 driver,
@@ -200,7 +202,9 @@ fn an_open_does_not_wait_forever_for_entries_that_have_no_room() {
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
     let mut policy = Policy::default();
     policy.backlog_quota.limit_size = 1;
-    driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+    driver
+        .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     let mut producer = driver.run_until(topic.producer().queue(4).begin()).unwrap();
     let sent = fill_queue(&mut producer, 0);
     drop(producer);

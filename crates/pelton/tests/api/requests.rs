@@ -9,6 +9,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, block_on, eventually, memory, shared, small, subscribed};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const SHORT: Duration = Duration::from_millis(5);
@@ -28,7 +29,7 @@ fn several_requesters_get_their_own_replies_from_every_kind_of_responder() {
     let (_, mut awaiting) = shared(&engine, "t", "s");
     let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
     let handler = subscribe.handler(|request| {
-        request.reply(request.payload());
+        request.first().reply(request.payload());
         Verdict::Ack
     });
     let _handler = handler.unwrap();
@@ -36,7 +37,7 @@ fn several_requesters_get_their_own_replies_from_every_kind_of_responder() {
     std::thread::scope(|scope| {
         scope.spawn(move || {
             while let Ok(request) = blocking.recv() {
-                assert!(request.reply(request.payload()));
+                assert!(request.first().reply(request.payload()));
                 request.ack();
             }
         });
@@ -168,8 +169,8 @@ fn a_request_from_before_a_restart_is_delivered_but_its_reply_is_discarded() {
         (first.key, first.properties.get("n")),
         (message.key, Some("v"))
     );
-    assert!(!requests[0].reply("old") && new.try_take().is_none());
-    assert!(requests[1].reply("new"));
+    assert!(!requests[0].first().reply("old") && new.try_take().is_none());
+    assert!(requests[1].first().reply("new"));
     assert_eq!(new.wait().unwrap().payload(), b"new");
 }
 

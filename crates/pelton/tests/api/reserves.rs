@@ -324,7 +324,7 @@ fn a_reserve_goes_on_while_another_topic_has_filled_the_memory() {
         2 * MIB,
     );
     it.driver
-        .run_until(it.topic.begin_set_policy(&with_retention()))
+        .run_until(it.topic.update_policy_async(|it| *it = with_retention()))
         .unwrap();
     it.assert_passes(100);
     let full = it
@@ -345,7 +345,7 @@ fn a_reserve_goes_on_while_another_topic_has_filled_the_memory() {
         100
     );
     it.driver
-        .run_until(it.topic.begin_set_policy(&Policy::default()))
+        .run_until(it.topic.update_policy_async(|it| *it = Policy::default()))
         .unwrap();
     (0..5).for_each(|_| it.assert_passes(8_000));
     let backlog = it.driver.run_until(it.engine.begin_memory()).unwrap()[0].backlog;

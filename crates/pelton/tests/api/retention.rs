@@ -30,7 +30,7 @@ fn retained_entries_are_readable_after_acks_and_a_restart() {
         },
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     let mut producer = topic.producer().open().unwrap();
     for number in 0..20u8 {
@@ -51,7 +51,7 @@ fn retained_entries_are_readable_after_acks_and_a_restart() {
         );
     }
     policy.retention.retention_size_in_mb = 0;
-    let refused = topic.set_policy(&policy);
+    let refused = topic.update_policy(|it| it.clone_from(&policy));
     assert!(matches!(refused, Err(PolicyError::Invalid { .. })));
 }
 
@@ -60,7 +60,7 @@ fn the_backlog_quota_blocks_or_fails_producers() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     topic
-        .set_policy(&limits(10, BacklogPolicy::ProducerRequestHold))
+        .update_policy(|it| *it = limits(10, BacklogPolicy::ProducerRequestHold))
         .unwrap();
     let mut producer = topic.producer().queue(2).open().unwrap();
     producer.send([1; 10]).unwrap().wait().unwrap();
@@ -80,7 +80,7 @@ fn the_backlog_quota_blocks_or_fails_producers() {
     receive(&mut consumer, 1 + sent);
     consumer.flush_acks().unwrap();
     topic
-        .set_policy(&limits(10, BacklogPolicy::ProducerException))
+        .update_policy(|it| *it = limits(10, BacklogPolicy::ProducerException))
         .unwrap();
     producer.send([5; 10]).unwrap().wait().unwrap();
     let refused = producer.send([6; 10]).unwrap().wait();

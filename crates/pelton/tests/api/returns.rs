@@ -197,7 +197,7 @@ fn letters_on_disk_return_once_to_their_partitions_although_they_fail_again() {
     let open = || {
         let engine = small(dir.path()).shards(2).open().unwrap();
         let topic = engine.topic("t").open_partitioned(3).unwrap();
-        topic.set_policy(&policy()).unwrap();
+        topic.update_policy(|it| *it = policy()).unwrap();
         let reject = |it: &Topic| {
             it.subscribe("s")
                 .kind(Shared)

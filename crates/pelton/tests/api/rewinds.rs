@@ -8,6 +8,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, small};
+use crate::first_message::FirstMessage;
 
 fn send(producer: &mut Producer, numbers: std::ops::Range<u32>) {
     for number in numbers {

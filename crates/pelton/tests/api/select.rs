@@ -5,6 +5,7 @@ use std::time::Duration;
 use pelton::{Consumer, Engine, RecvError, Select, SelectError};
 
 use crate::common::{LONG, memory, some_turns, subscribed};
+use crate::first_message::FirstMessage;
 
 #[test]
 fn consumers_with_a_backlog_take_turns_also_within_a_batch() {

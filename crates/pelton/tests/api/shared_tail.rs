@@ -15,6 +15,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, Wakes, block_on, eventually, memory, subscribed};
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 /// A payload that no tail takes.
@@ -455,7 +456,7 @@ fn producers_keep_their_order_and_their_positions_during_requests_and_moves() {
             let (mut positions, mut last) = ([const { Vec::new() }; PRODUCERS], None);
             for _ in 0..total {
                 let delivery = next(&mut consumer);
-                let own = &mut positions[usize::from(delivery.key().unwrap()[0])];
+                let own = &mut positions[usize::from(delivery.first().key.unwrap()[0])];
                 assert_eq!(number(delivery.payload()), own.len() as u64);
                 assert!(last.replace(delivery.position()) < last);
                 own.push(delivery.position());
@@ -545,7 +546,7 @@ fn a_stream_over_partitions_keeps_the_order_of_each_key() {
     let mut counts = [0; 10];
     for _ in 0..MESSAGES {
         let (_, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
-        let count = &mut counts[usize::from(delivery.key().unwrap()[0])];
+        let count = &mut counts[usize::from(delivery.first().key.unwrap()[0])];
         assert_eq!(number(delivery.payload()), *count);
         *count += 1;
         delivery.ack();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pelton::{Builder, Clock, Engine, Fault, InitialPosition, OpenError};
 
+use crate::first_message::FirstMessage;
 use crate::volume::volume;
 
 const TOPICS: usize = 6;

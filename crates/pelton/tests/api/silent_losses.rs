@@ -164,22 +164,6 @@ fn a_stale_plain_ack_among_atomic_writes_is_counted() {
 }
 
 #[test]
-fn the_payload_of_a_batch_is_logged_once() {
-    let lines = logged(|| {
-        let mut f = Fixture::new(Memory);
-        let mut consumer = f.join(Shared, |it| it);
-        for letters in ["a", "bc", "de"] {
-            f.send_batch(letters);
-            let delivery = f.next(&mut consumer).unwrap();
-            assert_eq!(delivery.payload(), &letters.as_bytes()[..1]);
-            delivery.ack();
-        }
-        assert_eq!(f.warnings(Warning::BatchUnread), 2);
-    });
-    assert_logged(&lines, &[&["batch_unread", "recv_message"]]);
-}
-
-#[test]
 fn an_exactly_once_stage_logs_a_less_durable_destination() {
     let forward = |durability| {
         logged(|| {

@@ -7,6 +7,7 @@ use pelton::{
     Simulation, SubscriptionKind, Topic, Unhealthy, Why,
 };
 
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 fn open(world: &Simulation) -> (Engine, Driver, Topic) {

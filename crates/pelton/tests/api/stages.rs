@@ -8,6 +8,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, block_on, eventually, memory, receive, small, subscribed};
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 fn send(topic: &Topic, payloads: &[&str]) {
@@ -248,7 +249,7 @@ fn forward_entry_leaves_out_the_acked_messages_of_a_batch() {
         let engine = memory();
         let (source, mut first) = subscribed(&engine, "source", "s");
         let (target, mut outputs) = subscribed(&engine, "target", "s");
-        let mut producer = source.producer().open().unwrap();
+        let mut producer = source.producer().allow_mixed_keys().open().unwrap();
         // The second batch follows an output of the same run, which a handler does not copy.
         for batch in ["123", "456", "789"] {
             let messages = batch

@@ -3,6 +3,7 @@
 use pelton::{Builder, Engine, Topic, Verdict};
 
 use crate::common::LONG;
+use crate::first_message::FirstMessage;
 
 const MIB: usize = 1 << 20;
 

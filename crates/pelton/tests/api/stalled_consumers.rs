@@ -7,6 +7,7 @@ use std::task::{Context, Waker};
 use pelton::{Durability, Engine, InitialPosition, Retention, Topic};
 
 use crate::common::{LONG, Wakes, receive, stats_of};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 /// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for

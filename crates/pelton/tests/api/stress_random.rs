@@ -23,7 +23,7 @@ use pelton::{
     MoveError, Policy, Position, Producer, Receipt, RecvError, Select, StageError, Topic, Verdict,
 };
 
-use crate::common::{LONG, Random, check_cases, eventually};
+use crate::common::{LONG, Random, block_on, check_cases, eventually, submit_policy};
 use crate::mappable::mappable_dir;
 
 const STEPS: usize = 20;
@@ -441,7 +441,10 @@ impl Steps<'_> {
             3 => drop((self.engine.stats().unwrap(), self.engine.explain().unwrap())),
             4 if self.setup.has_deduplication => self.send_a_duplicate(),
             5 if self.setup.has_deadlines => self.send_an_expired_message(),
-            _ => (topic.set_policy(&self.setup.choose_policy(&mut self.random))).unwrap(),
+            _ => {
+                let policy = self.setup.choose_policy(&mut self.random);
+                topic.update_policy(|it| it.clone_from(&policy)).unwrap();
+            }
         }
         match moving.map(|it| it.wait().unwrap()) {
             // The other shard's memory may be full.
@@ -494,12 +497,12 @@ impl Steps<'_> {
     fn send_a_duplicate(&mut self) {
         let mut policy = self.setup.choose_policy(&mut self.random);
         policy.deduplication_enabled = true;
-        let setting = self.topics[0].begin_set_policy(&policy);
+        let setting = submit_policy(&self.topics[0], policy, |read| drop(read.wait()));
         let copy = Message::from("a duplicate").sequence(self.sender.messages as u64);
         self.sender.send_one(false, true);
         let receipt = self.sender.producer.send_message(copy).unwrap();
         assert_eq!(receipt.wait().unwrap(), Position::NOWHERE);
-        setting.wait().unwrap().unwrap();
+        block_on(setting).unwrap();
     }
 
     fn send_an_expired_message(&mut self) {

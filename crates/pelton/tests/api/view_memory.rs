@@ -32,7 +32,9 @@ impl Table {
         let topic = driver.run_until(topic).unwrap();
         driver.run_until(topic.begin_set_compaction(true)).unwrap();
         Table {
-            producer: driver.run_until(topic.producer().begin()).unwrap(),
+            producer: driver
+                .run_until(topic.producer().allow_mixed_keys().begin())
+                .unwrap(),
             model: BTreeMap::new(),
             topic,
             driver,
@@ -469,7 +471,10 @@ fn a_message_that_fills_the_memory_can_become_a_dead_letter() {
         dead_letter: Some(pelton::DeadLetter::default()),
         ..pelton::Policy::default()
     };
-    (table.driver.run_until(queue.begin_set_policy(&policy))).unwrap();
+    (table
+        .driver
+        .run_until(queue.update_policy_async(|it| it.clone_from(&policy))))
+    .unwrap();
     let handler = queue
         .subscribe("s")
         .begin_handler(|_| pelton::Verdict::Reject);

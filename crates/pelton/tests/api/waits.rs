@@ -13,6 +13,8 @@ use pelton::{
     Verdict, Warning, Why, WriteError, WriteReceipt,
 };
 
+use crate::first_message::FirstMessage;
+
 const STEP: Duration = Duration::from_millis(5);
 
 struct Scene {
@@ -40,7 +42,10 @@ impl Scene {
         let topic = self.engine.topic(name).durability(durability).begin();
         let (topic, mut policy) = (self.driver.run_until(topic).unwrap(), Policy::default());
         policy.backlog_quota.limit_size = limit_size;
-        (self.driver.run_until(topic.begin_set_policy(&policy))).unwrap();
+        (self
+            .driver
+            .run_until(topic.update_policy_async(|it| it.clone_from(&policy))))
+        .unwrap();
         topic
     }
 
@@ -230,7 +235,9 @@ fn a_producer_does_not_keep_dead_letters_from_a_quota() {
         .dead_letter
         .get_or_insert_with(DeadLetter::default)
         .initial_subscription = "s".into();
-    it.driver.run_until(jobs.begin_set_policy(&policy)).unwrap();
+    it.driver
+        .run_until(jobs.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     let (mut worker, consumer) = (it.consumer(&jobs), it.consumer(&dead));
     let mut producer = it.producer(&jobs);
     let mut flood = Flood::new(it.producer(&dead), 0, 1_000);
@@ -448,7 +455,9 @@ fn a_shard_that_has_stored_nothing_outlasts_a_full_disk() {
         .dead_letter
         .get_or_insert_with(DeadLetter::default)
         .topic = Some(dead.into());
-    it.driver.run_until(near.begin_set_policy(&policy)).unwrap();
+    it.driver
+        .run_until(near.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     let mut worker = it.consumer(near);
     it.send(near, 1);
     it.recv(&mut worker).reject();
@@ -470,7 +479,9 @@ fn the_first_entry_of_a_shard_may_be_a_dead_letter_on_a_full_disk() {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
     };
-    it.driver.run_until(jobs.begin_set_policy(&policy)).unwrap();
+    it.driver
+        .run_until(jobs.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     let mut worker = it.consumer(&jobs);
     it.send(&jobs, 1);
     let job = it.recv(&mut worker);

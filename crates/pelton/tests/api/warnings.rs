@@ -11,6 +11,7 @@ use pelton::{
 };
 
 use crate::common::LONG;
+use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -361,23 +362,4 @@ fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
         let line = lines.recv_timeout(LONG).unwrap();
         assert!(expected.iter().all(|part| line.contains(part)), "{line}");
     }
-}
-
-#[test]
-fn a_key_shared_consumer_logs_a_batch_of_mixed_keys() {
-    let (sender, lines) = mpsc::sync_channel(9);
-    let subscriber = tracing_subscriber::fmt().with_writer(move || Lines(sender.clone()));
-    let subscriber = subscriber.with_max_level(tracing::Level::WARN).finish();
-    let _default = tracing::subscriber::set_default(subscriber);
-
-    let mut fixture = Fixture::new(Durability::Memory);
-    let mut consumer = fixture.join(KeyShared, |it| it);
-    let messages = [b"a", b"b"].map(|key| Message::new(key).key(key));
-    // The batch is not the first entry of its run.
-    fixture.producer.send_message(messages[0]).unwrap();
-    fixture.producer.send_batch(messages).unwrap();
-    assert_eq!(fixture.read(&mut consumer), "aab");
-    let line = lines.recv_timeout(LONG).unwrap();
-    let expected = ["mixed_keys", r#"of "t""#, "send_batch_by_key"];
-    assert!(expected.iter().all(|part| line.contains(part)), "{line}");
 }

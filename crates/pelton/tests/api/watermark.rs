@@ -12,6 +12,7 @@ use pelton::{
 };
 
 use crate::common::{LONG, Wakes, block_on};
+use crate::first_message::FirstMessage;
 use crate::volume::volume;
 
 const MS: Duration = Duration::from_millis(1);
@@ -46,7 +47,9 @@ impl Stream {
             deduplication_enabled: true,
             ..Policy::default()
         };
-        driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+        driver
+            .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+            .unwrap();
         let mut stream = Stream {
             producer: (driver.run_until(topic.producer().name("p").begin())).unwrap(),
             consumer: driver

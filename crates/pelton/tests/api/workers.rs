@@ -26,6 +26,7 @@ use pelton::{InitialPosition, Message, Position, SubscriptionKind, Topic, Why};
 use tokio::sync::Notify;
 
 use crate::common::{LONG, block_on, memory, stats_of, until};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 use crate::silent_losses::{assert_logged, logged};
 

@@ -16,6 +16,7 @@ use pelton::{
 use pelton_sys::fork::run_in_child;
 use tempfile::TempDir;
 
+use crate::first_message::FirstMessage;
 use crate::{in_own_process, mappable};
 
 const LONG: Duration = Duration::from_secs(60);

@@ -6,6 +6,8 @@
 mod atomic_bank;
 #[path = "../../../../tests/bank.rs"]
 mod bank;
+#[path = "../../../../tests/first_message.rs"]
+mod first_message;
 mod fork;
 mod guest;
 mod idle_memory;

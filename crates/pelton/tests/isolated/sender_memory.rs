@@ -45,7 +45,9 @@ fn many_tasks() {
         runtime.spawn(async move { sender.store_async("job").await.unwrap() })
     }));
     runtime.block_on(runtime.spawn(async {})).unwrap();
-    topic.set_policy(&pelton::Policy::default()).unwrap();
+    topic
+        .update_policy(|it| *it = pelton::Policy::default())
+        .unwrap();
     tasks
         .into_iter()
         .for_each(|it| _ = runtime.block_on(it).unwrap());

@@ -4,6 +4,7 @@ use pelton::SubscriptionKind::KeyShared;
 use pelton::{Consumer, Durability, Engine, Idle, Message, Producer, SubscribeBuilder, Verdict};
 use pelton_sys::alloc::Counted;
 
+use crate::first_message::FirstMessage;
 use crate::volume::volume;
 use crate::{ALLOCATOR, in_own_process};
 
@@ -274,7 +275,7 @@ fn messages_allocate_nothing() {
 
         let by_delivery = driven(1, |consumer| {
             let delivery = consumer.recv().unwrap();
-            assert_eq!(delivery.key(), Some(&b"key"[..]));
+            assert_eq!(delivery.first().key, Some(&b"key"[..]));
             delivery.ack();
             1
         });

@@ -201,7 +201,9 @@ let mut reader = dead.reader(InitialPosition::Earliest).open()?;
 while reader.has_message_available()? {
     let letter = reader.read()?;
     let error = letter.entry().properties().get("PELTON_ERROR");
-    show(letter.payload(), error.unwrap_or("unknown"));
+    for job in letter.messages() {
+        show(job.payload, error.unwrap_or("unknown"));
+    }
 }
 }
 

@@ -179,7 +179,9 @@ fn expect_and_return_letters(engine: &Engine, expected: &[&str]) -> Outcome {
     while reader.has_message_available()? {
         let letter = reader.read()?;
         let error = letter.entry().properties().get("PELTON_ERROR");
-        show(letter.payload(), error.unwrap_or("unknown"));
+        for job in letter.messages() {
+            show(job.payload, error.unwrap_or("unknown"));
+        }
     }
     assert_eq!(shown, expected);
 

@@ -7,7 +7,6 @@ use slab::Slab;
 use crate::endpoint::consumers::Consumers;
 use crate::endpoint::producers::Producers;
 use crate::mesh::message::MovePeer;
-use crate::observe::Period;
 use crate::port::{CloseReason, ReplyTo, RequestResult, ShardTotals};
 
 /// Pending requests by id. An id is reused after its reply.
@@ -27,7 +26,6 @@ pub(crate) enum Pending {
     },
     Stats {
         spare: Box<ShardMetrics>,
-        period: Period,
         reply: ReplyTo<Paged<ShardTotals>>,
     },
     /// A dead letter from shard `origin`.

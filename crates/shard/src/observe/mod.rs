@@ -6,8 +6,6 @@ pub(crate) mod recorder;
 mod stalls;
 mod turn_stats;
 
-use std::mem;
-
 use pelton_balance::Round;
 use pelton_broker::storage::LogStats;
 use pelton_broker::{Broker, BrokerStats, Outcome, Receipts, Refusal, TopicLoad};
@@ -20,21 +18,10 @@ use crate::placement::load::LoadWindow;
 use crate::port::{MoveRecord, ShardStats};
 use crate::stats::{LaneLevels, LongTurn, ShardLoad, TurnWork};
 
-/// The time that the metrics of a report cover.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Period {
-    /// Since the last report of this kind.
-    SinceLastReport,
-    SinceStart,
-}
-
 /// Metrics, turn timing, stall detection, the load window and operator notes of one shard.
 #[derive(Debug)]
 pub(crate) struct Observer {
-    /// Covers [`Period::SinceLastReport`].
     metrics: Box<ShardMetrics>,
-    /// Covers the time before that, if there is any.
-    reported: Option<Box<ShardMetrics>>,
     data_waits: Recorder,
     stages: StageRecorder,
     turns: TurnStats,
@@ -55,7 +42,6 @@ impl Observer {
     ) -> Observer {
         Observer {
             metrics: Box::new(ShardMetrics::new()),
-            reported: None,
             data_waits: Recorder::default(),
             stages: StageRecorder::default(),
             turns: TurnStats::new(),
@@ -281,29 +267,20 @@ impl Observer {
         }
     }
 
-    /// Returns a report with the metrics of `period`. `spare` is an empty set.
+    /// Returns a report with the metrics since the shard started. `spare` is an empty set.
     pub(crate) fn take_stats(
         &mut self,
         shard: u32,
         broker: BrokerStats,
         mut lanes: LaneLevels,
-        (mut spare, period): (Box<ShardMetrics>, Period),
+        mut spare: Box<ShardMetrics>,
         now_ns: u64,
     ) -> ShardStats {
         lanes.stalled_ns = self.stalls.stalled_ns(now_ns);
         self.turns.drain_into(&mut self.metrics);
         self.data_waits.drain_into(&mut self.metrics.data_wait);
         self.stages.flush(&mut self.metrics.stages);
-        match period {
-            Period::SinceLastReport => {
-                self.reported.get_or_insert_default().merge(&self.metrics);
-                mem::swap(&mut self.metrics, &mut spare);
-            }
-            Period::SinceStart => {
-                self.reported.iter().for_each(|it| spare.merge(it));
-                spare.merge(&self.metrics);
-            }
-        }
+        spare.merge(&self.metrics);
         ShardStats {
             shard,
             broker,

@@ -138,19 +138,13 @@ pub enum Control {
     Backup(BackupStep),
     /// A migration barrier, sent only by shards.
     Barrier(Barrier),
-    /// Requests statistics with the first page of topics, and swaps the shard's metrics with
-    /// `spare`. [`ShardHandle::complete_stats`] adds the other topics.
+    /// Requests statistics with the first page of topics, and fills `spare` with the metrics since the
+    /// shard started. [`ShardHandle::stats`] and [`ShardHandle::totals`] add the other topics.
     Stats {
         /// Empty metrics.
         spare: Box<ShardMetrics>,
-        /// The reply channel.
-        reply: ReplyTo<Paged<ShardTotals>>,
-    },
-    /// Like [`Control::Stats`], but fills `spare` with the metrics since the shard started, and
-    /// resets nothing.
-    Totals {
-        /// Empty metrics.
-        spare: Box<ShardMetrics>,
+        /// Whether consumers that are behind stay on the fast path, at the cost of less exact figures.
+        is_scrape: bool,
         /// The reply channel.
         reply: ReplyTo<Paged<ShardTotals>>,
     },
@@ -169,8 +163,7 @@ impl Control {
             | Control::Trace { .. }
             | Control::Backup(_)
             | Control::Barrier(_)
-            | Control::Stats { .. }
-            | Control::Totals { .. } => Address::Shard,
+            | Control::Stats { .. } => Address::Shard,
         }
     }
 

@@ -25,7 +25,14 @@ pub(super) fn ack(entry: u64) -> Data {
 fn control() -> Stamped {
     let (reply, _nobody_waits) = reply();
     let spare = Box::default();
-    Stamped::new(Control::Stats { spare, reply }, 0)
+    Stamped::new(
+        Control::Stats {
+            spare,
+            is_scrape: false,
+            reply,
+        },
+        0,
+    )
 }
 
 #[test]
@@ -39,7 +46,13 @@ fn long_turn_is_recorded_and_control_runs_next() {
     is_in.recv_timeout(TIMEOUT).unwrap();
     let (to, from) = reply();
     let spare = Box::default();
-    handle.control(Control::Stats { spare, reply: to }).unwrap();
+    handle
+        .control(Control::Stats {
+            spare,
+            is_scrape: false,
+            reply: to,
+        })
+        .unwrap();
     // The duration itself is under test.
     let clock = runtime.clock();
     let until_ns = clock.now_ns() + 2 * LONG_TURN_NS;
@@ -58,9 +71,7 @@ fn long_turn_is_recorded_and_control_runs_next() {
     let after = stats(handle);
     let longest = after.long_turns.iter().map(|turn| turn.took_ns).max();
     assert!(longest >= Some(2 * LONG_TURN_NS), "{longest:?}");
-    let counted = [&asked_meanwhile, &after]
-        .map(|response| response.metrics.counters.get(Counter::LongTurns));
-    assert!(counted.iter().sum::<u64>() >= 1);
+    assert!(after.metrics.counters.get(Counter::LongTurns) >= 1);
 }
 
 #[test]

@@ -455,12 +455,13 @@ fn log_activity_is_counted_once() {
     let handle = runtime.handle(0);
     let topic = open_topic(handle, "kept", Durability::Synced);
     let mut producer = TestProducer::open(handle, topic, 4);
-    let _ = stats(handle);
+    let commits = || stats(handle).metrics.counters.get(Counter::Commits);
+    let earlier = commits();
     for _ in 0..5 {
         assert!(is_stored(producer.send(b"x").unwrap().wait()));
     }
     // Each receipt was awaited, so each entry had its own commit.
-    let commits = || stats(handle).metrics.counters.get(Counter::Commits);
-    assert!(commits() >= 5);
-    assert_eq!(commits(), 0, "nothing was written since");
+    let total = commits();
+    assert!(total - earlier >= 5);
+    assert_eq!(commits(), total, "nothing was written since");
 }

@@ -402,16 +402,8 @@ pub(super) fn spawn<T: Send + 'static>(
     pelton_sys::spawn_named("test", body).expect("a thread")
 }
 
-/// Returns the shard's statistics since the last call.
 pub(super) fn stats(handle: &ShardHandle) -> crate::ShardStats {
-    let (to, from) = crate::reply();
-    let control = crate::Control::Stats {
-        spare: Box::default(),
-        reply: to,
-    };
-    handle.control(control).expect("the control lane has room");
-    let first = from.wait_timeout(TIMEOUT).expect("an answer");
-    crate::block_on(handle.complete_stats(first.expect("in time"))).expect("an answer")
+    crate::block_on(handle.stats()).expect("an answer")
 }
 
 pub(super) fn is_stored(state: ReceiptState) -> bool {

@@ -60,8 +60,8 @@ impl<'a> ShardThread<'a> {
         }
     }
 
-    /// Returns and resets the counters once the shard sleeps. The request is one wake-up.
-    fn take_counters(&self) -> Counters {
+    /// Returns the counters once the shard sleeps. The request is one wake-up.
+    fn counters(&self) -> Counters {
         self.wait_for_sleep();
         stats(self.handle).metrics.counters
     }
@@ -83,11 +83,11 @@ fn busypoll_quota_idle_shard_sleeps_under_any_parking_policy() {
         for _ in 0..100 {
             assert!(is_stored(producer.send(b"x").unwrap().wait()));
         }
-        thread.take_counters();
+        let earlier = thread.counters();
         // A periodic wake-up would show in this interval.
         let (_never, silence) = bounded::<()>(0);
         let _ = silence.recv_timeout(Duration::from_millis(500));
-        let counters = thread.take_counters();
+        let counters = thread.counters().since(&earlier);
         assert_eq!(counters.get(Counter::Rescues), 0);
         let (sleeps, turns) = (counters.get(Counter::Sleeps), counters.get(Counter::Turns));
         // The two requests for counters take turns of their own.
@@ -161,14 +161,13 @@ fn single_item_in_either_lane_wakes_the_shard() {
     assert!(is_stored(producer.send(b"x").unwrap().wait()));
     let mut received = consumer.recv().unwrap();
     let thread = ShardThread::of(&runtime, "single");
-    let mut counted = Vec::new();
-    let _ = stats(handle);
+    let earlier = stats(handle).metrics.counters;
     // A control request, an ack and an entry, each sent to a sleeping shard.
     for way in ["control", "nack", "entry"] {
         for _ in 0..ARRIVALS {
             thread.wait_for_sleep();
             match way {
-                "control" => counted.push(stats(handle).metrics.counters),
+                "control" => drop(stats(handle)),
                 "entry" => assert!(is_stored(producer.send(b"x").unwrap().wait())),
                 _ => {
                     consumer.push(Data::new(consumer.id, Settlement::Nack(received.position)));
@@ -177,8 +176,8 @@ fn single_item_in_either_lane_wakes_the_shard() {
             }
         }
     }
-    counted.push(stats(handle).metrics.counters);
-    let total = |counter| counted.iter().map(|part| part.get(counter)).sum::<u64>();
+    let counted = stats(handle).metrics.counters.since(&earlier);
+    let total = |counter| counted.get(counter);
     let sleeps = total(Counter::Sleeps);
     assert!(sleeps >= 3 * ARRIVALS as u64, "{sleeps} sleeps");
     assert_eq!(total(Counter::Wakes), sleeps, "the others were time-outs");
@@ -192,7 +191,7 @@ fn burst_wakes_the_shard_once() {
     let (go, is_in) = open_stalled_handler(handle, topic, 2_000);
     let mut producer = TestProducer::open(handle, topic, 1_024);
     let thread = ShardThread::of(&runtime, "burst");
-    thread.take_counters();
+    let earlier = thread.counters();
     thread.wait_for_sleep();
     // The first entry wakes the shard, which is blocked in the handler while the rest arrive.
     let first = producer.send(b"x").unwrap();
@@ -200,7 +199,7 @@ fn burst_wakes_the_shard_once() {
     let rest: Vec<_> = (0..1_000).map(|_| producer.send(b"x").unwrap()).collect();
     drop(go);
     assert!(is_stored(first.wait()) && is_stored(rest.last().unwrap().wait()));
-    let counters = thread.take_counters();
+    let counters = thread.counters().since(&earlier);
     let wakes = [Counter::Wakes, Counter::WakesUseless].map(|it| counters.get(it));
     // One wake-up for the burst and one for the stats request.
     assert_eq!(wakes, [2, 0]);

@@ -286,6 +286,7 @@ fn calls_after_shutdown_return_closed() {
     let (to, from) = crate::reply();
     let control = Control::Stats {
         spare: Box::default(),
+        is_scrape: false,
         reply: to,
     };
     assert!(matches!(handle.control(control), Err(PushError::Closed(_))));

@@ -13,7 +13,6 @@ use crate::endpoint::producer_port::ProducerKind;
 use crate::event_loop::requests::{Pending, PortChange};
 use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
-use crate::observe::Period;
 use crate::port::memory::MemoryStats;
 use crate::port::{
     Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, ShardTotals, Stamped,
@@ -112,33 +111,18 @@ impl Shard {
                 let (migrations, mut cx) = self.split_migrations(now);
                 migrations.on_barrier(&mut cx, barrier);
             }
-            Control::Stats { spare, reply } => {
-                self.request_stats(spare, Period::SinceLastReport, reply, now);
-            }
-            Control::Totals { spare, reply } => {
-                self.request_stats(spare, Period::SinceStart, reply, now);
+            Control::Stats {
+                spare,
+                is_scrape,
+                reply,
+            } => {
+                let after = String::new();
+                let request = Request::Shard(ShardOp::StatsPage { after, is_scrape });
+                let pending = Pending::Stats { spare, reply };
+                self.requests
+                    .submit(&mut self.broker, request, pending, now);
             }
         }
-    }
-
-    fn request_stats(
-        &mut self,
-        spare: Box<ShardMetrics>,
-        period: Period,
-        reply: ReplyTo<Paged<ShardTotals>>,
-        now: Now,
-    ) {
-        let request = Request::Shard(ShardOp::StatsPage {
-            after: String::new(),
-            is_scrape: matches!(period, Period::SinceStart),
-        });
-        let pending = Pending::Stats {
-            spare,
-            period,
-            reply,
-        };
-        self.requests
-            .submit(&mut self.broker, request, pending, now);
     }
 
     /// Returns the owner of the topic that `control` names, if that is another shard.
@@ -267,15 +251,11 @@ impl Shard {
                 change.apply(&result, self.inbox.producers_mut(), &mut self.consumers);
                 reply.send(result);
             }
-            Some(Pending::Stats {
-                spare,
-                period,
-                reply,
-            }) => {
+            Some(Pending::Stats { spare, reply }) => {
                 if let Ok(Reply::StatsPage(page)) = result {
                     let Paged { content, next } = *page;
                     let content = ShardTotals {
-                        stats: self.take_stats((spare, period), content.0, now),
+                        stats: self.take_stats(spare, content.0, now),
                         topics: content.1,
                     };
                     reply.send(Paged { content, next });
@@ -301,7 +281,7 @@ impl Shard {
     /// Collects the counters of every part and returns a report.
     fn take_stats(
         &mut self,
-        spare: (Box<ShardMetrics>, Period),
+        spare: Box<ShardMetrics>,
         broker: BrokerStats,
         now: Now,
     ) -> ShardStats {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::fixture::{Cli, assert_has, backlog, output_of, small, with_backlog};
+use crate::first_message::FirstMessage;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -208,7 +209,7 @@ fn neither_peek_shows_the_placeholders_of_a_compacted_batch() {
         .open()
         .unwrap();
     topic.set_compaction(true).unwrap();
-    let mut producer = topic.producer().open().unwrap();
+    let mut producer = topic.producer().allow_mixed_keys().open().unwrap();
     // These fit only because the large message of each batch is replaced by a placeholder.
     for key in 0..1_000_u32 {
         let key = key.to_le_bytes();

@@ -16,6 +16,7 @@ use pelton_sys::HeldSyncs;
 use pelton_testkit::{TIMEOUT, binary, wait_until};
 
 use super::fixture::{Cli, assert_has, backlog, output_of, small};
+use crate::first_message::FirstMessage;
 
 const GUIDE: &str = include_str!("../../../../../docs/measuring/PROFILING.md");
 

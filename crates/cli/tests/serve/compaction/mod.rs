@@ -411,7 +411,7 @@ fn messages_of_the_library_are_compacted() {
     let engine = Engine::builder(dir.path()).shards(2).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
     topic.subscribe("s").open().unwrap().close().unwrap();
-    let mut producer = topic.producer().open().unwrap();
+    let mut producer = topic.producer().allow_mixed_keys().open().unwrap();
     let pairs = [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")];
     let batch = pairs.map(|(key, value)| Message::from(value).key(key.as_bytes()));
     producer.send_batch(batch).unwrap().wait().unwrap();

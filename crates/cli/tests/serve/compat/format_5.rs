@@ -8,6 +8,7 @@ use pelton::{Consumer, DeadLetter, Engine, Message, SubscriptionKind, Topic};
 use pelton_testkit::TIMEOUT;
 
 use super::{library, open, unpack_from};
+use crate::first_message::FirstMessage;
 
 fn worker(jobs: &Topic) -> Consumer {
     jobs.subscribe("workers")

@@ -18,6 +18,7 @@ use pelton_wire::{
 
 use super::server_data::{SCHEMAS, settings};
 use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, packs, serve};
+use crate::first_message::FirstMessage;
 
 #[test]
 #[ignore = "a generator, run once per release"]
@@ -77,9 +78,11 @@ fn freeze_the_shared_catalog() {
         parts
             .open_partitioned(2)
             .unwrap()
-            .set_policy(&policy)
+            .update_policy(|it| it.clone_from(&policy))
             .unwrap();
-        open(&engine, "short").set_policy(&policy).unwrap();
+        open(&engine, "short")
+            .update_policy(|it| it.clone_from(&policy))
+            .unwrap();
         drop(engine);
         let server = serve(data);
         server.post(&format!("{NAMESPACE}/messageTTL"), "60");
@@ -215,7 +218,7 @@ fn write_library(data: &Path) {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
     };
-    policies.set_policy(&policy).unwrap();
+    policies.update_policy(|it| it.clone_from(&policy)).unwrap();
     let numbered = [("acked", 40), ("rejected", 41)];
     send(
         &policies,

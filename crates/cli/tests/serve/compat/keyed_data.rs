@@ -7,6 +7,7 @@ use pelton::{Delivery, InitialPosition, Message, SharedConsumer, SubscriptionKin
 use pelton_testkit::TIMEOUT;
 
 use super::{library, open, unpack_from};
+use crate::first_message::FirstMessage;
 
 fn pool(topic: &Topic) -> SharedConsumer {
     let builder = topic.subscribe("s").kind(SubscriptionKind::KeyShared);

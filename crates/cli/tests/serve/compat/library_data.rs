@@ -7,6 +7,7 @@ use pelton::{Consumer, Delivery, Durability, Engine, InitialPosition, Message, P
 use pelton_testkit::TIMEOUT;
 
 use super::{YEAR_2200_MS, large, library, open, packs, unpack, unpack_from};
+use crate::first_message::FirstMessage;
 
 fn next(consumer: &mut Consumer) -> Delivery {
     consumer.recv_timeout(TIMEOUT).unwrap().expect("an entry")
@@ -89,7 +90,7 @@ fn check_settings(data: &Path) {
     let topic = |name| open(&engine, name);
     let batch = next(&mut topic("batches").subscribe("s").open().unwrap());
     assert_eq!(
-        (batch.key(), batch.batch_messages()),
+        (batch.first().key, batch.batch_messages()),
         (Some(&b"key"[..]), 4)
     );
 

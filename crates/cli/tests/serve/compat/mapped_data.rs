@@ -5,6 +5,7 @@ use std::path::Path;
 use pelton::{Engine, InitialPosition, Message, Policy};
 
 use super::{YEAR_2200_MS, open, unpack_from};
+use crate::first_message::FirstMessage;
 
 /// The log has this many entries with the payload `logged`.
 const LOGGED: u64 = 300;
@@ -26,9 +27,11 @@ pub(super) fn write(freeze: impl FnOnce(&Path)) {
         deduplication_enabled: true,
         ..Policy::default()
     };
-    driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+    driver
+        .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
+        .unwrap();
     let mut producer = driver
-        .run_until(topic.producer().name("p").begin())
+        .run_until(topic.producer().allow_mixed_keys().name("p").begin())
         .unwrap();
     for number in 0..LOGGED {
         let message = Message::from("logged").deadline_ms(YEAR_2200_MS);
@@ -68,7 +71,7 @@ fn the_entries_of_a_tail_file_are_replayed() {
         assert_eq!(delivery.payload(), text.as_bytes());
         match number % 3 {
             0 => assert_eq!(delivery.messages().last().unwrap().payload, b"second"),
-            1 => assert_eq!(delivery.key(), Some(&b"k"[..])),
+            1 => assert_eq!(delivery.first().key, Some(&b"k"[..])),
             _ => assert_eq!(delivery.sequence(), LOGGED + number),
         }
         delivery.ack();

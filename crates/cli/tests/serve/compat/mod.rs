@@ -1,8 +1,7 @@
-//! Compatibility with earlier releases: their data directories, their API and their binary's interface.
+//! Compatibility with earlier releases: their data directories and their binary's interface.
 
 mod admin_data;
 mod amended_data;
-mod api;
 mod compacted_data;
 mod format_5;
 mod generate;

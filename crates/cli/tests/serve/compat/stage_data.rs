@@ -7,6 +7,7 @@ use pelton_testkit::TIMEOUT;
 
 use super::library_data::backlog;
 use super::{library, open, unpack_from};
+use crate::first_message::FirstMessage;
 
 /// Leaves the outputs of "a" and "b" stored while both inputs are unacked, as a crash can.
 pub(super) fn write(data: &Path) {

@@ -127,7 +127,7 @@ fn a_client_receives_only_the_rejected_messages_of_a_batch_of_the_library() {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
     };
-    topic.set_policy(&policy).unwrap();
+    topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").kind(Shared).open().unwrap();
     let messages = ["a", "b", "c"].map(Message::from);
     (topic.producer().open().unwrap().send_batch(messages)).unwrap();
@@ -253,7 +253,7 @@ fn a_message_that_is_late_when_the_server_starts_keeps_its_schema() {
             ..Policy::default()
         };
         let topic = engine.topic(super::TOPIC).open().unwrap();
-        topic.set_policy(&policy).unwrap();
+        topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     }
     let server = dir.serve();
     let (.., content) = next_message(&mut read_letters(Client::connected(&server)));
@@ -282,7 +282,7 @@ fn a_quota_on_the_dead_letter_topic_does_not_cut_a_chunked_message() {
     let policy = r#"{"backlogQuota":{"limitSize":1,"policy":"producer_exception"}}"#;
     let topic = library.engine.topic(format!("{}-s-DLQ", super::TOPIC));
     (topic.open().unwrap())
-        .set_policy(&serde_json::from_str(policy).unwrap())
+        .update_policy(|it| *it = serde_json::from_str(policy).unwrap())
         .unwrap();
     let mut consumer = library.join(Shared);
     recv(&mut consumer).reject();
@@ -299,7 +299,10 @@ fn the_library_receives_interleaved_messages_under_a_limit_of_one() {
         max_unacked_messages_per_consumer: 1,
         ..Policy::default()
     };
-    library.topic.set_policy(&policy).unwrap();
+    library
+        .topic
+        .update_policy(|it| it.clone_from(&policy))
+        .unwrap();
     let mut consumer = library.join(Shared);
     consumer
         .recv_timeout(TIMEOUT)

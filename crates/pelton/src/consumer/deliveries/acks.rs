@@ -63,7 +63,6 @@ pub(in crate::consumer) struct Acker {
     closed: AtomicBool,
     /// The topic's name, for warnings.
     topic: Box<str>,
-    has_warned_of_batch: AtomicBool,
     has_warned_of_ack: AtomicBool,
 }
 
@@ -101,7 +100,6 @@ impl Acker {
             rewinds: Rewinds::new(options.rewinds),
             closed: AtomicBool::new(false),
             topic: topic.into(),
-            has_warned_of_batch: AtomicBool::new(false),
             has_warned_of_ack: AtomicBool::new(false),
         })
     }
@@ -396,23 +394,6 @@ impl Acker {
                  message can be delivered again",
                 self.topic
             );
-        }
-    }
-
-    /// Counts a batch of which the application reads only the first message, and logs that once.
-    #[cold]
-    pub(super) fn warn_of_unread_batch(&self) {
-        let has_warned = &self.has_warned_of_batch;
-        if !has_warned.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
-            pelton_shard::warning!(
-                self.warnings(),
-                BatchUnread,
-                "Delivery::payload returned only the first message of a batch of {:?}, but an ack covers \
-                 all of them",
-                self.topic
-            );
-        } else {
-            self.warnings().count(Warning::BatchUnread);
         }
     }
 }

@@ -285,32 +285,6 @@ impl Delivery {
         self.entry().messages()
     }
 
-    /// Returns the payload of the **first** message only. See [`Entry::payload`].
-    ///
-    /// The entry may be a batch, and [`Delivery::ack`] covers all of it. Use [`Delivery::messages`]
-    /// or [`Consumer::recv_message`](crate::Consumer::recv_message) unless you know that nobody
-    /// sends batches to the topic. A consumer logs the warning `batch_unread` for its first such call.
-    #[must_use]
-    #[inline]
-    pub fn payload(&self) -> &[u8] {
-        let entry = self.entry();
-        if entry.batch_messages() > 1 && entry.message_count() > 1 {
-            self.acker().warn_of_unread_batch();
-        }
-        entry.payload()
-    }
-
-    /// See [`Entry::reply`].
-    pub fn reply(&self, payload: impl AsRef<[u8]>) -> bool {
-        self.entry().reply(payload)
-    }
-
-    /// See [`Entry::key`].
-    #[must_use]
-    pub fn key(&self) -> Option<&[u8]> {
-        self.entry().key()
-    }
-
     /// See [`Entry::key_hash`].
     #[must_use]
     pub fn key_hash(&self) -> u32 {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::message::{Message, Messages};
+use crate::message::Messages;
 use crate::port::{EntryBuf, EntryMeta, narrow_hash};
 use crate::{Position, Properties};
 
@@ -89,27 +89,6 @@ impl<'a> Entry<'a> {
         Messages::of(self.body).only(self.unacked)
     }
 
-    /// Returns the payload of the first of [`Entry::messages`], or an empty slice if there is none.
-    ///
-    /// An entry can be a batch, and Pulsar clients batch by default. To see every message, use
-    /// [`Entry::messages`] or [`Consumer::recv_message`](crate::Consumer::recv_message).
-    #[must_use]
-    #[inline]
-    pub fn payload(&self) -> &'a [u8] {
-        self.first().payload
-    }
-
-    /// Answers the first of [`Entry::messages`] if it is a request. See [`Message::reply`].
-    pub fn reply(&self, payload: impl AsRef<[u8]>) -> bool {
-        self.first().reply(payload)
-    }
-
-    /// Returns the key of the first of [`Entry::messages`].
-    #[must_use]
-    pub fn key(&self) -> Option<&'a [u8]> {
-        self.first().key
-    }
-
     /// Returns the [hash](crate::key_hash) of the first message's key, or 0 if it has no key.
     #[must_use]
     #[inline]
@@ -129,21 +108,21 @@ impl<'a> Entry<'a> {
         self.meta().publish_ms
     }
 
-    /// Returns the [delivery time](Message::deliver_at_ms) in Unix milliseconds, or 0 if there is
+    /// Returns the [delivery time](crate::Message::deliver_at_ms) in Unix milliseconds, or 0 if there is
     /// none.
     #[must_use]
     pub fn deliver_at_ms(&self) -> u64 {
         self.meta().deliver_at_ms
     }
 
-    /// Returns the entry's own [deadline](Message::deadline_ms) in Unix milliseconds, or 0 if there
+    /// Returns the entry's own [deadline](crate::Message::deadline_ms) in Unix milliseconds, or 0 if there
     /// is none.
     #[must_use]
     pub fn deadline_ms(&self) -> u64 {
         self.meta().deadline_ms
     }
 
-    /// Returns the actual or [intended](Message::intended_ns) send time on the engine's clock, or 0
+    /// Returns the actual or [intended](crate::Message::intended_ns) send time on the engine's clock, or 0
     /// if the entry was read from disk.
     #[must_use]
     pub fn arrived_ns(&self) -> u64 {
@@ -191,7 +170,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the entry's properties, in which a dead letter records its origin and reason. Those
-    /// that a producer sets are in [`Message::properties`](struct@Message#structfield.properties).
+    /// that a producer sets are in [`Message::properties`](struct@crate::Message#structfield.properties).
     #[must_use]
     pub fn properties(&self) -> Properties<'a> {
         Properties::of(match self.meta {
@@ -213,14 +192,6 @@ impl<'a> Entry<'a> {
         match self.meta {
             Meta::InBlock(block, slot) => block.meta(slot),
             Meta::Own(meta, _) => *meta,
-        }
-    }
-
-    #[inline(always)]
-    fn first(&self) -> Message<'a> {
-        match self.unacked {
-            None => Message::first_of(self.body),
-            Some(_) => self.messages().next().unwrap_or_default(),
         }
     }
 }

@@ -1,9 +1,8 @@
-//! Warns of batches that break the order of a KeyShared subscription.
-
-use pelton_codec::Stored;
+//! Warns of the batches of Pulsar clients that break the order of a KeyShared subscription. The library
+//! refuses to send such batches.
 
 use crate::context::TopicContext;
-use crate::port::{EntryMeta, Run};
+use crate::port::EntryMeta;
 use crate::{Messages, SubscriptionKind};
 
 /// A check reads every key of a batch, so only this many are checked.
@@ -20,18 +19,6 @@ impl KeyCheck {
         let is_by_key = kind == SubscriptionKind::KeyShared;
         KeyCheck {
             batches_left: if is_by_key { BATCHES } else { 0 },
-        }
-    }
-
-    /// Checks the native entries of a run. The others are checked once they are converted.
-    #[inline(always)]
-    pub(super) fn check_run(&mut self, run: &Run, topic: &TopicContext) {
-        if self.batches_left > 0 {
-            let entries =
-                (0..run.count).map(|index| Stored::at(&run.block, run.first_slot + index));
-            for entry in entries.filter(|it| it.meta.messages > 1 && it.is_native()) {
-                self.check(&entry.meta, entry.body, topic);
-            }
         }
     }
 

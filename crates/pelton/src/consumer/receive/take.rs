@@ -259,7 +259,6 @@ impl Consumer {
             self.handle.resume_dispatch();
             match popped {
                 Some(Popped::Run(run)) => {
-                    self.key_check.check_run(&run, &self.topic);
                     // Messages were dropped before this run. Only the slow path reports that.
                     if run.missed > 0 {
                         self.screen.count_missed(run.missed);

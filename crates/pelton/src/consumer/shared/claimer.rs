@@ -193,6 +193,7 @@ impl Claimer {
                             ordinal: held.ordinal,
                         }));
                         held.loan = self.acker.as_ref()?.lend(None);
+                        keys.check(&stored.meta, held.body(), topic);
                     }
                     Err(cause) => {
                         self.missed = held.missed;
@@ -201,7 +202,6 @@ impl Claimer {
                     }
                 }
             }
-            keys.check(&stored.meta, held.body(), topic);
             let part = match offer.part.as_deref() {
                 Some(OfferPart::Unacked(still)) => Some(AckSet::of(stored.meta.messages, still)),
                 _ => None,

@@ -11,6 +11,7 @@ use pelton::{
     Warning, WriteReceipt,
 };
 
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -36,7 +37,9 @@ impl Rig {
             delayed_delivery_max_delay_in_millis: 1_000,
             ..Policy::default()
         };
-        f.driver.run_until(out.begin_set_policy(&policy)).unwrap();
+        f.driver
+            .run_until(out.update_policy_async(|it| it.clone_from(&policy)))
+            .unwrap();
         let results = out.subscribe("s").on_drop(OnDrop::Keep).begin();
         let results = f.driver.run_until(results).unwrap();
         let writer = f.engine.atomic_writer().source(&f.topic);

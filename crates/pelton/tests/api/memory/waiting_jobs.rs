@@ -15,6 +15,7 @@ use pelton::{
 };
 
 use crate::common::{Random, Source, check_seeds};
+use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
 const LIMIT: u64 = 2 << 20;
@@ -117,7 +118,7 @@ impl Queue {
     fn set_policy(&mut self, change: impl FnOnce(&mut Policy)) {
         let mut policy = Policy::default();
         change(&mut policy);
-        let set = self.topic.begin_set_policy(&policy);
+        let set = self.topic.update_policy_async(|it| it.clone_from(&policy));
         self.driver.run_until(set).unwrap();
     }
 
@@ -286,7 +287,7 @@ fn running_jobs_do_not_keep_the_buffers_that_they_came_in() {
         assert_eq!(running, queue.waiting());
         for (job, number) in queue.running.drain(..).zip(running) {
             assert_eq!(job.position(), queue.positions[number as usize]);
-            assert_eq!(job.key(), Some(&[0; 8][..]));
+            assert_eq!(job.first().key, Some(&[0; 8][..]));
             assert!(job.payload().as_ptr().addr().is_multiple_of(8));
             job.ack();
         }

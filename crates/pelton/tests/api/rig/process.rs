@@ -69,7 +69,8 @@ impl<'w> Process<'w> {
         };
         let (policy, (time, ids)) = (plan.policy(plan.limits[0]), plan.id_window);
         for part in &parts {
-            self.wait(part.begin_set_policy(&policy)).unwrap();
+            self.wait(part.update_policy_async(|it| it.clone_from(&policy)))
+                .unwrap();
             self.wait(part.begin_set_id_window(time, ids)).unwrap();
             self.wait(part.begin_set_compaction(plan.is_compacted))
                 .unwrap();

@@ -54,7 +54,7 @@ impl Scene {
             .unwrap();
         self.send(&topic, JOBS as usize);
         self.driver
-            .run_until(topic.begin_set_policy(&tiny_quota()))
+            .run_until(topic.update_policy_async(|it| *it = tiny_quota()))
             .unwrap();
         let workers = with(topic.workers("s").concurrency(4)).begin();
         let (workers, sender) = (self.driver.run_until(workers).unwrap(), self.sender(&topic));
@@ -111,7 +111,7 @@ fn no_quota_holds_or_refuses_the_follow_ups_of_async_jobs() {
                     .unwrap();
             }
             it.driver
-                .run_until(topic.begin_set_policy(&policy))
+                .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
                 .unwrap();
             it.driver.run_for(2 * SECOND);
             // The follow-ups come from the same thread, and must not wait behind these.
@@ -157,7 +157,7 @@ fn follow_ups_of_threads_pass_plain_sends_that_have_used_up_the_memory_for_queue
         for number in 0..JOBS as u8 {
             sender.store(keyed(&[number])).unwrap();
         }
-        topic.set_policy(&tiny_quota()).unwrap();
+        topic.update_policy(|it| *it = tiny_quota()).unwrap();
         let large = vec![0; 8_000];
         let held = (0..)
             .take_while(|_| sender.try_send(&large).is_ok())
@@ -222,7 +222,9 @@ fn a_flush_covers_follow_ups_and_a_fenced_sender_sends_none() {
 
             let mut policy = tiny_quota();
             policy.delayed_delivery_max_delay_in_millis = 1;
-            topic.begin_set_policy(&policy).await?;
+            topic
+                .update_policy_async(|it| it.clone_from(&policy))
+                .await?;
             drop(job.send_follow_up_async(&sender, late).await?);
             assert_eq!(sender.flush_async().await, Err(ReceiptError::DelayTooLong));
 
@@ -298,7 +300,7 @@ fn async_jobs_that_wait_in_plain_sends_are_a_cycle() {
         assert!(text.unwrap().contains("Job::send_follow_up"));
 
         it.driver
-            .run_until(topic.begin_set_policy(&Policy::default()))
+            .run_until(topic.update_policy_async(|it| *it = Policy::default()))
             .unwrap();
         it.work(running.as_mut(), SECOND);
         assert_eq!(it.cycle(), (1, None));
@@ -326,7 +328,7 @@ fn threads_that_wait_in_plain_sends_are_a_cycle() {
         let (workers, stop) = (topic.workers("s").open().unwrap(), Stop::new());
         let sender = topic.sender().open().unwrap();
         sender.store("x").unwrap();
-        topic.set_policy(&tiny_quota()).unwrap();
+        topic.update_policy(|it| *it = tiny_quota()).unwrap();
         let work = move |job: &Job| match job.payload() {
             b"x" => sender.store("y").map(drop),
             _ => Ok(()),
@@ -350,7 +352,7 @@ fn threads_that_wait_in_plain_sends_are_a_cycle() {
                 )
             })
         });
-        topic.set_policy(&Policy::default()).unwrap();
+        topic.update_policy(|it| *it = Policy::default()).unwrap();
         stop.stop();
         running.join().unwrap().unwrap();
     };

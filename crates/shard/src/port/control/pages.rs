@@ -39,33 +39,16 @@ impl ShardTotals {
 }
 
 impl ShardHandle {
-    /// Adds the remaining topics to the reply to [`Control::Stats`].
-    ///
-    /// # Errors
-    /// Fails if the shard stops.
-    pub async fn complete_stats(&self, first: Paged<ShardTotals>) -> Result<ShardStats, NoReply> {
-        Ok(self
-            .complete(first, |after| ShardCall::stats_page(after, false))
-            .await?
-            .stats)
-    }
-
-    async fn complete(
-        &self,
-        first: Paged<ShardTotals>,
-        page: PageCall<(BrokerStats, Vec<TopicTotals>)>,
-    ) -> Result<ShardTotals, NoReply> {
-        let rest = self.pages(first.next, page, first.content, |all, page| {
-            append(&mut all.stats.broker, &page.0);
-            all.topics.extend_from_slice(&page.1);
-        });
-        let mut all = rest.await?;
-        all.stats.notes.extend(damage_notes(&all.stats.broker));
-        Ok(all)
-    }
-
     /// Returns the statistics of every topic, and the metrics since the shard started. The first
     /// request is sent immediately.
+    pub fn stats(&self) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
+        let page = |after| ShardCall::stats_page(after, false);
+        let all = self.stats_pages(Box::default(), false, page);
+        async move { Ok(all.await?.stats) }
+    }
+
+    /// Like [`ShardHandle::stats`], but adds the totals of the topics, and takes no consumer off the
+    /// fast path.
     pub fn totals(&self) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
         self.totals_in(Box::default())
     }
@@ -76,12 +59,30 @@ impl ShardHandle {
         mut spare: Box<ShardMetrics>,
     ) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
         spare.clear();
+        self.stats_pages(spare, true, |after| ShardCall::stats_page(after, true))
+    }
+
+    fn stats_pages(
+        &self,
+        spare: Box<ShardMetrics>,
+        is_scrape: bool,
+        page: PageCall<(BrokerStats, Vec<TopicTotals>)>,
+    ) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
         let shard = self.clone();
-        let first = self.ask(|reply| Control::Totals { spare, reply });
+        let first = self.ask(|reply| Control::Stats {
+            spare,
+            is_scrape,
+            reply,
+        });
         async move {
-            shard
-                .complete(first.await?, |after| ShardCall::stats_page(after, true))
-                .await
+            let first = first.await?;
+            let rest = shard.pages(first.next, page, first.content, |all, page| {
+                append(&mut all.stats.broker, &page.0);
+                all.topics.extend_from_slice(&page.1);
+            });
+            let mut all = rest.await?;
+            all.stats.notes.extend(damage_notes(&all.stats.broker));
+            Ok(all)
         }
     }
 

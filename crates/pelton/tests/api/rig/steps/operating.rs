@@ -2,8 +2,9 @@
 
 use std::fmt::Debug;
 
-use pelton::{InitialPosition, Letters, MoveError, Pending};
+use pelton::{InitialPosition, Letters, MoveError};
 
+use crate::common::{submit_policy, try_finish};
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Outcome};
 use crate::rig::plan::{Limit, Rate, Style, SubPlan, topic_name};
@@ -27,11 +28,11 @@ impl Run<'_, '_> {
     /// error.
     fn leave<T: 'static, E: Debug + 'static>(
         &mut self,
-        mut request: Pending<Result<T, E>>,
+        mut request: impl Future<Output = Result<T, E>> + Unpin + 'static,
         is_expected: fn(&Result<T, E>) -> bool,
     ) {
         self.requests.push(Box::new(move |may_fail| {
-            let result = request.try_take();
+            let result = try_finish(&mut request);
             result
                 .inspect(|it| assert!(may_fail || is_expected(it), "{:?}", it.as_ref().err()))
                 .is_some()
@@ -182,8 +183,8 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn limit(&mut self, topic: usize, limit: Limit) -> Option<()> {
-        let set = self.process.topics[topic].parts[0]
-            .begin_set_policy(&self.plan.topics[topic].policy(limit));
+        let part = self.process.topics[topic].parts[0].clone();
+        let policy = self.plan.topics[topic].policy(limit);
         // A limit counts from the start of the request, and its removal from the end.
         match (self.judge.history.topics[topic].limit, limit) {
             (Limit::Evict(_) | Limit::Ttl { .. }, _) | (_, Limit::None) => {
@@ -191,9 +192,12 @@ impl Run<'_, '_> {
                     topic,
                     limit: self.judge.history.topics[topic].limit,
                 });
-                self.ask(set)?
+                self.ask(part.update_policy_async(|it| it.clone_from(&policy)))?;
             }
-            _ => self.leave(set, Result::is_ok),
+            _ => {
+                let set = submit_policy(&part, policy, |read| drop(self.ask(read)));
+                self.leave(set, Result::is_ok);
+            }
         }
         self.record(Event::Limited { topic, limit });
         if let Limit::Ttl { seconds } = limit {

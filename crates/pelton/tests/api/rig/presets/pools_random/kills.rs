@@ -10,6 +10,7 @@ use pelton::{Delivery, Engine, Message, OnDrop, SharedConsumer, Simulation};
 
 use super::TIMEOUT;
 use crate::common::Random;
+use crate::first_message::FirstMessage;
 use crate::rig::dice::{Dice, ms};
 use crate::rig::plan::{Plan, Style, SubPlan, TopicPlan};
 use crate::rig::process::Process;

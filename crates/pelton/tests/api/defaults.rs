@@ -1,0 +1,3 @@
+//! With default options, an accepted message is handled in the promised order, or a call fails.
+
+mod batches;

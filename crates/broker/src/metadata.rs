@@ -14,9 +14,9 @@ use pelton_ordered::OrderedMap;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    Amendment, Author, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter,
-    MetaOp, NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings,
-    Subscribe, SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
+    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter, MetaOp,
+    NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
+    SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -47,7 +47,7 @@ pub(crate) enum Change {
     },
     Unsubscribe(SubId),
     /// Settings, and the overridden fields of their policy.
-    Settings(TopicId, Arc<Settings>, BTreeSet<String>, Author),
+    Settings(TopicId, Arc<Settings>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
     /// Sets the limit that a consumer has asked for, and attaches the consumer.

@@ -427,7 +427,7 @@ pelton_status pelton_ack(pelton_message *message);
 // those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
 pelton_status pelton_nack(pelton_message *message);
 
-// Sends the message to the policy's dead-letter topic, or discards it if there is none. Fails like
+// Makes the message a dead letter, by default in the topic `TOPIC-SUBSCRIPTION-DLQ`. Fails like
 // `pelton_ack`.
 pelton_status pelton_reject(pelton_message *message);
 
@@ -577,8 +577,7 @@ pelton_status pelton_pool_clone(const pelton_pool *pool,
 // Frees one handle without waiting. With the last, the pool's unacknowledged messages are redelivered.
 void pelton_pool_close(pelton_pool *pool);
 
-// Like `pelton_recv`. An entry that cannot be decoded becomes a dead letter if the topic has a policy
-// for those.
+// Like `pelton_recv`. An entry that cannot be decoded becomes a dead letter.
 pelton_status pelton_pool_recv(pelton_pool *pool,
                                uint64_t timeout_ns,
                                pelton_message *message,

@@ -145,6 +145,7 @@ struct ConsumerOptions {
     Options more{};
     // Ends the receives. The pointer is used only while the consumer or pool is being opened.
     const Stop *stop = nullptr;
+    std::optional<std::uint64_t> attempts{};
 };
 
 // See pelton_attributes. It borrows its strings.
@@ -298,6 +299,7 @@ inline Options by_name(const ConsumerOptions &options) {
     add(all, "ack_timeout", options.ack_timeout);
     add(all, "redelivery_backoff", options.redelivery_backoff);
     add(all, "keep_newest", options.keep_newest);
+    add(all, "attempts", options.attempts);
     return all;
 }
 

@@ -144,7 +144,7 @@ pub extern "C" fn pelton_nack(message: Option<&mut pelton_message>) -> pelton_st
     pelton_settle(message, PELTON_SETTLE_NACK, None)
 }
 
-/// Sends the message to the policy's dead-letter topic, or discards it if there is none. Fails like
+/// Makes the message a dead letter, by default in the topic `TOPIC-SUBSCRIPTION-DLQ`. Fails like
 /// `pelton_ack`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_reject(message: Option<&mut pelton_message>) -> pelton_status {

@@ -97,6 +97,7 @@ pub(crate) const PRODUCER: &Table<ProducerBuilder> = &[
 pub(crate) const CONSUMER: &Table<SubscribeBuilder> = &[
     ("ack_timeout", |b, v| Ok(b.ack_timeout(duration(v)?))),
     ("allow_out_of_order_delivery", |b, v| flag(b, v, SubscribeBuilder::allow_out_of_order_delivery)),
+    ("attempts", |b, v| Ok(b.attempts(number(v)?))),
     ("delayed_delivery", |b, v| flag(b, v, SubscribeBuilder::delayed_delivery)),
     ("initial", |b, v| Ok(b.initial(parse_initial(v)?))),
     ("keep_newest", |b, v| Ok(b.keep_newest(number(v)?))),

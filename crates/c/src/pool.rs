@@ -84,8 +84,7 @@ pub extern "C" fn pelton_pool_close(pool: Option<Box<pelton_pool>>) {
     release(pool);
 }
 
-/// Like `pelton_recv`. An entry that cannot be decoded becomes a dead letter if the topic has a policy
-/// for those.
+/// Like `pelton_recv`. An entry that cannot be decoded becomes a dead letter.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_pool_recv(
     pool: Option<&mut pelton_pool>,

@@ -91,11 +91,6 @@ warnings! {
         text: "loses its backlog in this shutdown, because the topic is in memory",
         remedy: "terminate the topic and receive until its end first, or use a durable topic",
     }
-    /// A rejected message was discarded, because the topic has no dead-letter policy.
-    RejectDiscarded = "reject_discarded" {
-        text: "discards rejected messages, because the topic has no dead_letter policy",
-        remedy: "set one, or ack the messages that are not needed",
-    }
     /// A delivery that had been taken back got a plain ack, on a subscription whose entries are otherwise
     /// acked by atomic writes. Counts entries.
     StaleAck = "stale_ack" {
@@ -199,8 +194,6 @@ warnings! {
     AckNotStored = "ack_not_stored" {
         remedy: "stop the workers first",
     }
-    /// Workers have set a limit of attempts that also applies to other subscriptions. Counts opens.
-    AttemptsShared = "attempts_shared" {}
     /// A subscription has given up an entry. Counts the times that a letter was sent.
     DeadLetter = "dead_letter" {}
     /// A job of workers has failed. Counts attempts.

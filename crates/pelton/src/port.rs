@@ -9,11 +9,11 @@ pub(crate) use pelton_shard::broker::storage::{
     SHARED_BODY_BYTES_MAX, SharedTail, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, Address, AtomicWrite, Author, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp,
-    Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, JobEnd,
-    JobOrigin, JobRules, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp,
-    NewPool, Numbered, Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId,
-    Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, SlowJob, StopOn,
+    AckSet, Address, AtomicWrite, AttemptLimit, COMPACTION_SUBSCRIPTION, Claim, ConsumerId,
+    ConsumerOp, Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption,
+    JobEnd, JobOrigin, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool,
+    Numbered, Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap,
+    ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, SlowJob, StopOn,
     SubmittedWrite, Subscribe, SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId,
     TopicOp, WriteOutcome, WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
 };

@@ -1,6 +1,7 @@
 //! The types that cross the boundary of the core.
 
 mod ack_set;
+mod attempts;
 mod chunk;
 mod chunk_progress;
 mod delay;
@@ -32,6 +33,8 @@ mod waits;
 mod write;
 
 pub use ack_set::*;
+pub use attempts::AttemptLimit;
+pub(crate) use attempts::Limits;
 pub use chunk::CHUNK_PROPERTY;
 pub use chunk_progress::*;
 pub use delay::Delay;

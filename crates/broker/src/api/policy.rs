@@ -86,7 +86,7 @@ pub struct Policy {
     pub retention: Retention,
     /// The backlog limits and the action on reaching them.
     pub backlog_quota: BacklogQuota,
-    /// The dead-letter policy, if any.
+    /// Limits on attempts, and the topic for dead letters. Without it, they go to the default topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
     /// KeyShared: whether keys are assigned by consistent hashing, rather than by splitting ranges.
@@ -126,7 +126,7 @@ pub enum DeadlineAction {
     /// Discard and count it.
     #[default]
     Drop,
-    /// Send it to the dead-letter topic, if there is one.
+    /// Make it a dead letter.
     DeadLetter,
 }
 
@@ -172,8 +172,8 @@ pub enum BacklogPolicy {
     ConsumerBacklogEviction,
 }
 
-/// When and where to dead-letter entries. The counts apply to Shared and KeyShared subscriptions,
-/// and to others with a backoff or an ack timeout. A rejected entry is always dead-lettered.
+/// Where dead letters go, and the limits of consumers that name none of their own. The limits apply to
+/// Shared and KeyShared subscriptions, and to others with a backoff or an ack timeout, except stages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeadLetter {
@@ -321,8 +321,7 @@ impl Policy {
     }
 
     pub(crate) fn limits_attempts(&self) -> bool {
-        let has_limits = |it: &DeadLetter| it.max_deliveries > 0 || it.max_redeliver_count > 0;
-        self.dead_letter.as_ref().is_some_and(has_limits)
+        super::Limits::of(self).is_some()
     }
 }
 

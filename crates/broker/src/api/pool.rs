@@ -7,7 +7,6 @@
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use pelton_flow::{AckSender, Granter};
 pub use pelton_rings::{Claim, Offered};
@@ -29,48 +28,14 @@ pub struct NewPool {
     pub(crate) writer: OfferWriter<Offer>,
     pub(crate) granter: Granter,
     pub(crate) window: u32,
-    pub(crate) rules: Option<Arc<JobRules>>,
     pub(crate) workers: Arc<dyn PoolWorkers>,
     /// These apply if the subscription is KeyShared.
     pub key_limits: KeyLimits,
-}
-
-/// The rules of a pool whose loop the library runs, and not the application. Its partitions share them.
-///
-/// Such a pool closes only when its workers stop, so that costs its running jobs no attempt. And each of its
-/// workers receives again as soon as its job has returned, so one that does not is still in that job.
-#[derive(Debug)]
-pub struct JobRules {
-    /// The limit that the workers have named, or 0.
-    attempts: AtomicU32,
-}
-
-impl JobRules {
-    /// `attempts` replaces the limits of the topic's policy for this pool, until an [`Author::Other`]
-    /// changes those.
-    #[must_use]
-    pub fn new(attempts: Option<u32>) -> JobRules {
-        let attempts = attempts.unwrap_or(0).into();
-        JobRules { attempts }
-    }
-
-    /// Returns the limit for a partition that attaches now.
-    pub(crate) fn attempts(&self) -> Option<u32> {
-        Some(self.attempts.load(Ordering::Relaxed)).filter(|&it| it > 0)
-    }
-
-    pub(crate) fn forget_attempts(&self) {
-        self.attempts.store(0, Ordering::Relaxed);
-    }
-}
-
-/// The origin of a change of a topic's policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Author {
-    /// Workers that open, and store their limit of attempts. Other workers keep their own limits.
-    Workers,
-    /// The program or an operator.
-    Other,
+    /// Whether the library runs the pool's loop, and not the application.
+    ///
+    /// Such a pool closes only when its workers stop, so that costs its running jobs no attempt. And each of
+    /// its workers receives again as soon as its job has returned, so one that does not is still in that job.
+    pub runs_jobs: bool,
 }
 
 impl NewPool {
@@ -79,7 +44,6 @@ impl NewPool {
     pub fn new<W: PoolWorkers + 'static>(
         window: u32,
         granter: Granter,
-        rules: Option<Arc<JobRules>>,
         workers: impl FnOnce(Offers) -> W,
     ) -> (Box<NewPool>, Arc<W>) {
         let (writer, reader) = pelton_rings::offers(window.clamp(SLOTS_MIN, SLOTS_MAX) as usize);
@@ -88,9 +52,9 @@ impl NewPool {
             writer,
             granter,
             window,
-            rules,
             workers: workers.clone(),
             key_limits: KeyLimits::default(),
+            runs_jobs: false,
         };
         (Box::new(pool), workers)
     }

@@ -105,12 +105,10 @@ impl Settings {
 
     /// Returns the rule for an entry that became a dead letter under `original`. It prefers the
     /// current policy, which may correct the topic name.
-    pub(crate) fn dead_letter_policy<'a>(&'a self, original: &'a Policy) -> &'a DeadLetter {
+    pub(crate) fn dead_letter_policy(&self, original: &Policy) -> DeadLetter {
         let (current, original) = (&self.dead_letter, &original.dead_letter);
-        current
-            .as_ref()
-            .or(original.as_ref())
-            .expect("dead-lettered under a policy")
+        let policy = current.as_ref().or(original.as_ref());
+        policy.cloned().unwrap_or_default()
     }
 
     /// Returns whether the TTL would remove a new entry that is to be delivered after `delay_ms`.

@@ -32,7 +32,7 @@ pub enum Settlement {
     Nack(Position),
     /// Nacks everything that the consumer holds.
     NackAll,
-    /// Dead-letters an entry immediately. Without a dead-letter policy it is discarded and counted.
+    /// Dead-letters an entry immediately. A subscription without dead letters discards and counts it.
     Reject(Position),
     /// Rewinds the subscription, if a [`DeliveryOp::NackForRewind`] has asked for that. The consumer gets
     /// an [answer](pelton_flow::Account::answer_rewind) in either case.
@@ -116,7 +116,7 @@ pub enum DeliveryOp {
     /// A worker of a pool returns this many messages that it has not started, which is no attempt
     /// and refunds their rate tokens.
     Unstarted(u32),
-    /// A worker of a pool cannot decode the entry. It is rejected if there is a dead-letter policy.
+    /// A worker of a pool cannot decode the entry. It is rejected, unless that would discard it.
     Undecodable,
 }
 

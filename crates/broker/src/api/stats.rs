@@ -195,7 +195,8 @@ pub struct SubscriptionStats {
     pub dead_lettered_messages: u64,
     /// Entries being copied to the dead-letter topic.
     pub dead_lettering_entries: u64,
-    /// Rejected messages that were discarded because there is no dead-letter policy.
+    /// Messages that were rejected or used up their attempts, and that were discarded because the
+    /// subscription is non-durable, lossy or non-persistent. A batch that the topic no longer has counts once.
     pub rejected_messages: u64,
     /// Messages that were acked because the backlog was too large (`consumer_backlog_eviction`).
     pub evicted_messages: u64,

@@ -11,6 +11,8 @@ pub enum SubscribeOption {
     ReadCompacted,
     /// A time after which a delivery is nacked.
     AckTimeout,
+    /// A consumer's own limit on attempts.
+    Attempts,
     /// A consumer's own redelivery delays.
     RedeliveryBackoff,
     /// Holding entries until their delivery times.
@@ -37,8 +39,6 @@ pub enum SubscribeOption {
     LongFirstDelay,
     /// The delivery time or the deadline of a message.
     MessageTimes,
-    /// The `deadline_action` `DeadLetter`, on a topic without a dead-letter policy.
-    LateLetters,
     /// Latency histograms for the subscription.
     LatencyHistograms,
 }
@@ -99,6 +99,11 @@ impl SubscribeOption {
                     "a non-persistent topic redelivers nothing after an ack_timeout; use a memory topic",
                 );
             }
+            Self::Attempts if !of.has_backlog => {
+                return Support::Refused(
+                    "a non-persistent topic makes no further attempts; use a memory topic",
+                );
+            }
             Self::AckTimeout if of.is_handler => {
                 return Support::Refused(
                     "a handler cannot have an ack_timeout, because its shard waits for it; use a consumer",
@@ -119,10 +124,10 @@ impl SubscribeOption {
                     "a pool cannot have key_ranges, because any of its workers takes any key",
                 );
             }
-            Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout => true,
+            Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout | Self::Attempts => true,
             Self::RedeliveryBackoff | Self::DelayedDelivery | Self::MessageTimes => of.has_backlog,
             Self::LatencyHistograms => of.has_backlog,
-            Self::LongFirstDelay | Self::LateLetters => false,
+            Self::LongFirstDelay => false,
             Self::KeyRanges => of.kind == KeyShared || (of.kind == Exclusive && !of.is_durable),
             Self::OutOfOrder => of.kind == KeyShared,
             Self::PriorityLevel => matches!(of.kind, Shared | Failover),
@@ -143,6 +148,7 @@ impl SubscribeOption {
             Self::KeepNewest => "keep_newest",
             Self::ReadCompacted => "read_compacted",
             Self::AckTimeout => "ack_timeout",
+            Self::Attempts => "attempts",
             Self::RedeliveryBackoff | Self::PolicyBackoff | Self::LongFirstDelay => {
                 "redelivery_backoff"
             }
@@ -156,7 +162,6 @@ impl SubscribeOption {
             Self::AttemptLimits => "dead_letter",
             Self::OnDrop => "on_drop",
             Self::MessageTimes => "deliver_at",
-            Self::LateLetters => "deadline_action",
             Self::LatencyHistograms => "latency_histograms",
         }
     }
@@ -165,7 +170,9 @@ impl SubscribeOption {
     #[must_use]
     pub fn warning(self) -> &'static str {
         match self {
-            Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout => "ignores an option",
+            Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout | Self::Attempts => {
+                "ignores an option"
+            }
             Self::RedeliveryBackoff => {
                 "ignores redelivery_backoff, because a non-persistent topic redelivers nothing; use a \
                  memory topic"
@@ -189,9 +196,6 @@ impl SubscribeOption {
             Self::MessageTimes => {
                 "ignores the delivery times and deadlines of messages, because it is non-persistent; use a \
                  memory topic"
-            }
-            Self::LateLetters => {
-                "discards late messages although its deadline_action is DeadLetter; set the dead_letter policy"
             }
             Self::LatencyHistograms => {
                 "ignores latency_histograms, because a non-persistent topic has no acks to time; use a \

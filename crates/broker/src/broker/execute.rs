@@ -2,9 +2,8 @@
 
 use super::Broker;
 use crate::api::{
-    Author, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, NamedOp, Needs, Reply, Request,
-    RequestError, RequestId, Resource, Response, ShardOp, StorageStats, SubscriptionOp, TopicId,
-    TopicOp,
+    COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, NamedOp, Needs, Reply, Request, RequestError,
+    RequestId, Resource, Response, ShardOp, StorageStats, SubscriptionOp, TopicId, TopicOp,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -59,15 +58,13 @@ impl Broker {
         let cx = &mut self.cx;
         match op {
             TopicOp::Policy => self.policy(topic),
-            TopicOp::SetPolicy(policy) => self.set_policy(id, topic, *policy, Author::Other),
-            TopicOp::ReplacePolicy {
-                expected,
-                policy,
-                author,
-            } => match *self.topics.find(topic)?.policy() == *expected {
-                true => self.set_policy(id, topic, *policy, author),
-                false => self.policy(topic),
-            },
+            TopicOp::SetPolicy(policy) => self.set_policy(id, topic, *policy),
+            TopicOp::ReplacePolicy { expected, policy } => {
+                match *self.topics.find(topic)?.policy() == *expected {
+                    true => self.set_policy(id, topic, *policy),
+                    false => self.policy(topic),
+                }
+            }
             TopicOp::SetDeduplicationLimits(limits) => {
                 self.set_deduplication_limits(id, topic, limits)
             }

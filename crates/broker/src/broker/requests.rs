@@ -7,7 +7,7 @@ use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    Address, Author, CopyId, Effect, LimitMessage, MetaDone, Needs, Reply, Request, RequestError,
+    Address, CopyId, Effect, LimitMessage, MetaDone, Needs, Reply, Request, RequestError,
     RequestId, Response, TopicId, TopicRecord,
 };
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction, Written};
@@ -195,10 +195,7 @@ impl Broker {
                 }
                 if let Some(settings) = record.settings().map(Arc::new) {
                     let overridden = record.overridden_fields();
-                    self.apply(
-                        id,
-                        Change::Settings(topic, settings, overridden, Author::Other),
-                    )?;
+                    self.apply(id, Change::Settings(topic, settings, overridden))?;
                 }
                 return Ok(Some(Reply::Topic(topic)));
             }
@@ -252,9 +249,9 @@ impl Broker {
                 self.subs[sub].set_properties(properties, &mut self.cx);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
-            Change::Settings(topic, settings, overridden, author) => {
+            Change::Settings(topic, settings, overridden) => {
                 if let Some(topic) = topics.get_mut(topic) {
-                    topic.set_settings(settings, overridden, author, subs, cx);
+                    topic.set_settings(settings, overridden, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                 }
             }

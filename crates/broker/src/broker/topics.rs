@@ -8,10 +8,10 @@ use pelton_storage::{Durability, SubKey, Ticket, TopicKey};
 use super::Broker;
 use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
-    Author, ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, IdWindow, InheritedPolicy,
-    Letter, NamedOp, Needs, OpenProducer, Policy, ProducerId, Reply, Request, RequestError,
-    RequestId, Resource, Response, Settings, ShardOp, SubscriptionRecord, SubscriptionSettings,
-    TopicId, TopicOp, TopicRecord, check_name,
+    ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, IdWindow, InheritedPolicy, Letter,
+    NamedOp, Needs, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId,
+    Resource, Response, Settings, ShardOp, SubscriptionRecord, SubscriptionSettings, TopicId,
+    TopicOp, TopicRecord, check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -136,20 +136,14 @@ impl Broker {
     }
 
     /// Replaces the policy, and pins the fields that change.
-    pub(super) fn set_policy(
-        &mut self,
-        id: RequestId,
-        topic: TopicId,
-        policy: Policy,
-        author: Author,
-    ) -> Response {
+    pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
         let current = self.topics.find(topic)?;
         let mut settings = current.settings().clone();
         settings.policy = policy;
         self.check_settings(topic, &settings)?;
         let overridden = current.overridden() | &settings.differences(current.policy());
         let is_stored = current.is_stored();
-        self.change_settings(id, topic, is_stored, settings, overridden, author)
+        self.change_settings(id, topic, is_stored, settings, overridden)
     }
 
     pub(super) fn set_deduplication_limits(
@@ -163,14 +157,7 @@ impl Broker {
             (current.settings().clone(), current.overridden().clone());
         settings.deduplication_limits = limits;
         overridden.insert(DEDUPLICATION_LIMITS.to_owned());
-        self.change_settings(
-            id,
-            topic,
-            current.is_stored(),
-            settings,
-            overridden,
-            Author::Other,
-        )
+        self.change_settings(id, topic, current.is_stored(), settings, overridden)
     }
 
     pub(super) fn set_id_window(
@@ -186,14 +173,7 @@ impl Broker {
             ..current.settings().clone()
         };
         let overridden = current.overridden().clone();
-        self.change_settings(
-            id,
-            topic,
-            current.is_stored(),
-            settings,
-            overridden,
-            Author::Other,
-        )
+        self.change_settings(id, topic, current.is_stored(), settings, overridden)
     }
 
     pub(super) fn apply_settings(
@@ -218,7 +198,7 @@ impl Broker {
             && settings.policy == *current.policy()
             && settings.stored() == current.settings().stored();
         let is_stored = current.is_stored() && !keeps_record;
-        self.change_settings(id, topic, is_stored, settings, overridden, Author::Other)
+        self.change_settings(id, topic, is_stored, settings, overridden)
     }
 
     fn check_settings(&self, topic: TopicId, settings: &Settings) -> Result<(), RequestError> {
@@ -244,10 +224,9 @@ impl Broker {
         is_stored: bool,
         settings: Settings,
         overridden: BTreeSet<String>,
-        author: Author,
     ) -> Response {
         let settings = Arc::new(settings);
-        let change = Change::Settings(topic, Arc::clone(&settings), overridden.clone(), author);
+        let change = Change::Settings(topic, Arc::clone(&settings), overridden.clone());
         self.change(id, topic, is_stored, change, |record| {
             record.set_settings(&settings);
             record.set_overridden(&overridden);

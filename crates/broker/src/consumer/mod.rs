@@ -9,7 +9,7 @@ use pelton_storage::ReadLease;
 
 use self::activity::Activity;
 use self::demand::Receives;
-use crate::api::{Backoff, ConsumerId, Effect, Subscribe};
+use crate::api::{AttemptLimit, Backoff, ConsumerId, Effect, Limits, Policy, Subscribe};
 use crate::ids::{IdMap, Port, SubId};
 
 pub(crate) use cap::Cap;
@@ -52,6 +52,7 @@ pub(crate) struct Consumer {
     priority_level: i32,
     /// Replaces the policy's redelivery backoff.
     backoff: Option<Box<Backoff>>,
+    attempts: AttemptLimit,
     account: Account,
     is_pool: bool,
     /// True while the selector considers this consumer.
@@ -105,6 +106,7 @@ impl Consumer {
                 serial,
             },
             first_serial: serial,
+            attempts: AttemptLimit::of(&request),
             token: request.token,
             name: request.consumer,
             sub,
@@ -157,6 +159,11 @@ impl Consumer {
 
     pub(crate) fn backoff(&self) -> Option<&Backoff> {
         self.backoff.as_deref()
+    }
+
+    /// Returns the limits after which an entry that fails with this consumer is given up.
+    pub(crate) fn attempt_limits(&self, policy: &Policy) -> Option<Limits> {
+        self.attempts.under(policy)
     }
 
     pub(crate) fn account(&self) -> &Account {

@@ -23,6 +23,10 @@ pub(crate) struct TopicInfo {
 }
 
 impl TopicInfo {
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.durability != Durability::NonPersistent
+    }
+
     pub(crate) fn gap_error(&self) -> RequestError {
         let topic = self.name.to_string();
         RequestError::Gap { topic }
@@ -145,8 +149,8 @@ impl SubInfo {
 
     /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
     pub(super) fn dead_letter_topic(&self, policy: &Settings, original: &Policy) -> String {
-        if let Some(name) = &policy.dead_letter_policy(original).topic {
-            return name.clone();
+        if let Some(name) = policy.dead_letter_policy(original).topic {
+            return name;
         }
         let origin = &self.topic;
         let parent = origin

@@ -1,7 +1,7 @@
 //! The consumers of a subscription, and the type that the first of them has set.
 
 use super::pool::Pools;
-use crate::api::{Policy, Subscribe, SubscriptionKind};
+use crate::api::{AttemptLimit, Policy, Subscribe, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -13,6 +13,8 @@ pub(crate) struct Members {
     reorders: Reorders,
     /// Whether it is from before a restart, and has had no consumer since.
     is_unknown: bool,
+    /// Whether a consumer has named a limit on attempts, since the first of them attached.
+    has_named_limit: bool,
     /// Port slots in order of arrival.
     ports: Vec<Port>,
 }
@@ -23,6 +25,7 @@ impl Default for Members {
             kind: SubscriptionKind::Shared,
             reorders: Reorders::SHARED,
             is_unknown: false,
+            has_named_limit: false,
             ports: Vec::new(),
         }
     }
@@ -88,12 +91,18 @@ impl Members {
     }
 
     pub(super) fn set_type(&mut self, first: &Subscribe) {
-        self.is_unknown = false;
+        (self.is_unknown, self.has_named_limit) = (false, false);
         self.kind = first.kind;
         self.reorders = Reorders::of(first);
     }
 
-    pub(super) fn add(&mut self, port: Port) {
+    /// Returns whether attempts have to be counted exactly, and stored.
+    pub(crate) fn counts_attempts(&self, policy: &Policy) -> bool {
+        self.has_named_limit || policy.dead_letter.is_some()
+    }
+
+    pub(super) fn add(&mut self, port: Port, attempts: AttemptLimit) {
+        self.has_named_limit |= attempts.is_named();
         self.ports.push(port);
     }
 
@@ -128,7 +137,9 @@ impl Reorders {
         match request.kind.is_single() {
             true => Reorders {
                 delays: request.delays.delivery,
-                nacks: request.delays.redelivery.is_some() || request.delays.ack_timeout_ms > 0,
+                nacks: request.delays.redelivery.is_some()
+                    || request.delays.ack_timeout_ms > 0
+                    || request.attempts.is_named(),
             },
             false => Reorders::SHARED,
         }

@@ -7,7 +7,9 @@ use super::compaction::Compacted;
 use super::deliveries::{ALL, Exit};
 use super::members::Reorders;
 use super::redelivery::Return;
-use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
+use crate::api::{
+    AttemptLimit, ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait,
+};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -48,7 +50,7 @@ impl Subscription {
             })
         } else if consumers > 0 && Reorders::of(request) != self.members.reorders() {
             Err(self.info.not_possible(
-                "has consumers that differ in delayed_delivery, or in having a redelivery_backoff or an ack_timeout: use each on all of them or on none",
+                "has consumers that differ in delayed_delivery, or in having a redelivery_backoff, attempts or an ack_timeout: use each on all of them or on none",
             ))
         } else if consumers > 0 && request.read_compacted != self.reads_compacted() {
             Err(self.info.not_possible(
@@ -95,8 +97,9 @@ impl Subscription {
         }
         self.selector.assign_keys(&request, &self.info.topic.name)?;
         if let Some(probation) = self.probation.as_mut().filter(|_| is_first) {
-            // A remote client does not crash with the engine, and dead-letter limits do not apply to rewinds.
-            probation.set_suspended(!(request.is_embedded && self.members.reorders().nacks));
+            // A remote client does not crash with the engine, and without a limit no entry is given up.
+            let has_limits = AttemptLimit::of(&request).under(&self.policy).is_some();
+            probation.set_suspended(!(request.is_embedded && has_limits));
         }
         for &option in &request.ignored {
             self.warnings.warn_of_option(option, &self.info, cx);
@@ -108,6 +111,7 @@ impl Subscription {
             request.account.time_jobs();
         }
         let (rank, pool) = (request.failover_rank, request.pool.take());
+        let attempts = request.attempts;
         let mut consumer = Consumer::new(
             request,
             pool.is_some(),
@@ -122,14 +126,14 @@ impl Subscription {
             // The application has no handle yet, so there is nobody to wake.
             consumer.await_demand();
         }
-        if consumer.has_ack_timeout() {
+        if consumer.has_ack_timeout() || attempts.is_named() {
             self.per_entry.deliveries.watch_runs();
         }
         cx.consumers.insert(port, consumer);
         if let Some(pool) = pool {
             self.pools.add(*pool, port, cx);
         }
-        self.members.add(port);
+        self.members.add(port, attempts);
         self.replay
             .set_turns(self.members.are_plain_pools(&self.pools));
         if self.release.is_behind() {

@@ -70,8 +70,7 @@ use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
 use crate::api::{
-    Author, KeepNewest, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings,
-    Wait,
+    KeepNewest, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings, Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -346,10 +345,7 @@ impl Subscription {
     }
 
     /// Applies a new policy, also to pending entries.
-    pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, author: Author, cx: &mut Ctx) {
-        if author == Author::Other {
-            self.pools.on_policy(&self.policy, &policy);
-        }
+    pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, cx: &mut Ctx) {
         // An offer has the expiry time of the old policy.
         self.take_back(ALL, None, Exit::Stay, cx);
         self.per_entry.deliveries.apply_policy(&policy);

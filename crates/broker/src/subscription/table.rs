@@ -241,7 +241,12 @@ impl Subscriptions {
     /// Handles a nack, release or reject.
     pub(crate) fn nack(&mut self, id: ConsumerId, position: Position, why: Return, cx: &mut Ctx) {
         self.collect_earlier_acks(Port(id.slot), cx);
-        if let Some((sub, ordinal)) = self.resolve(id, position, false, cx) {
+        if why == Return::Rejected
+            && let Some(consumer) = cx.consumers.current(id)
+            && !self[consumer.sub()].info.topic.has_backlog()
+        {
+            self[consumer.sub()].count_unkept_reject();
+        } else if let Some((sub, ordinal)) = self.resolve(id, position, false, cx) {
             sub.nack(Port(id.slot), ordinal, why, cx);
         }
     }

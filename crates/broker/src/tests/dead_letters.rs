@@ -365,12 +365,12 @@ fn a_rejected_entry_is_dead_at_once_and_its_key_is_free() {
 }
 
 #[test]
-fn without_a_policy_a_rejected_entry_is_acked_and_counted() {
+fn a_non_durable_subscription_acks_and_counts_a_rejected_entry() {
     for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Shared] {
         let mut world = World::new();
         world.config.capped = true;
-        world.config.kind = kind;
-        let c = world.attach(0);
+        let c = world.subscribe("s", 0, |it| (it.kind, it.durable) = (kind, false));
+        let c = c.unwrap();
         world.publish(2, 3);
         world.flow(c, 10);
         let position = world.got[0].1;

@@ -90,7 +90,7 @@ impl Pool {
     fn within(mut world: World, kind: SubscriptionKind, window: u32) -> Pool {
         let (granter, account) = Granter::pair();
         world.config.capped = true;
-        let (pool, workers) = NewPool::new(window, granter, None, |it| {
+        let (pool, workers) = NewPool::new(window, granter, |it| {
             Workers(it, OnceLock::new(), AtomicU32::new(0))
         });
         let id = world.subscribe("s", 0, |it| {

@@ -35,7 +35,7 @@ use self::publishing::access::Access;
 use self::tail::slot::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Author, Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
+    Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
     SubscriptionSettings, SubscriptionStats, TopicRecord, TopicStats,
 };
 use crate::context::{Ctx, Serials};
@@ -282,7 +282,6 @@ impl Topic {
         &mut self,
         settings: Arc<Settings>,
         overridden: BTreeSet<String>,
-        author: Author,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
@@ -294,7 +293,7 @@ impl Topic {
         self.has_own_policy = true;
         self.update_gate();
         for &id in &self.subs {
-            subs[id].set_policy(Arc::clone(&self.policy), author, cx);
+            subs[id].set_policy(Arc::clone(&self.policy), cx);
         }
         self.recheck_entries(subs, cx);
     }

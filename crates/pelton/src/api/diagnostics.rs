@@ -27,7 +27,6 @@
 //! | [`Warning::WaitCycle`] | [`Job::send_follow_up`](workers::Job::send_follow_up), or remove the limit of one topic that [`Why::WaitCycle`] names |
 //! | [`Warning::OptionIgnored`] | Another [kind](SubscribeBuilder::kind), or [`SubscribeBuilder::redelivery_backoff`] |
 //! | [`Warning::BacklogDiscarded`] | [`Topic::terminate`], then receive until the end |
-//! | [`Warning::RejectDiscarded`] | [`Policy::dead_letter`] |
 //! | [`Warning::StaleAck`] | [`Write::ack`] |
 //!
 //! The other kinds of [`Warning`] are rare, and their log lines give the remedy.

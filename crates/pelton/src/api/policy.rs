@@ -41,11 +41,14 @@
 //!
 //! # Dead letters
 //!
-//! With [`Policy::dead_letter`], an entry that is [rejected](Delivery::reject) or redelivered too
-//! often is copied to a dead-letter topic, `<topic>-<subscription>-DLQ` by default. The copy's
+//! An entry that is [rejected](Delivery::reject) or has used up its [attempts](SubscribeBuilder::attempts)
+//! is copied to the topic `<topic>-<subscription>-DLQ`, unless [`Policy::dead_letter`] names another. The copy's
 //! [`Entry::properties`] record its origin and the reason. The original is acknowledged once the copy
 //! is durable, so a crash can duplicate a dead letter but cannot lose it.
 //! [`Topic::return_dead_letters`] moves dead letters back to their source.
+//!
+//! Without that policy, a non-durable or lossy subscription drops such an entry, and counts it in
+//! [`rejected_messages`](SubscriptionStats::rejected_messages). So does a non-persistent topic.
 
 // For the links in the documentation above.
 #[cfg(doc)]

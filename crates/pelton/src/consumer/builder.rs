@@ -19,7 +19,7 @@ use crate::error::{Failure, SubscribeError};
 use crate::ignored::is_reversed;
 use crate::pending::Pending;
 use crate::port::{
-    Account, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter, JobRules,
+    Account, AttemptLimit, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter,
     KeepNewest, KeyShared, NewPool, OnGap, Ports, ShardCall, Subscribe, SubscribeOption,
     Subscriber, Support, UnattachedConsumer, nanos,
 };
@@ -58,8 +58,9 @@ pub struct SubscribeBuilder {
     is_exactly_once: bool,
     is_handler: bool,
     is_pool: bool,
-    /// Present for the pool of [`Workers`](crate::workers::Workers).
-    job_rules: Option<Arc<JobRules>>,
+    /// Whether it is the pool of [`Workers`](crate::workers::Workers).
+    runs_jobs: bool,
+    attempts: AttemptLimit,
     key_concurrency: Option<u32>,
     key_rate: Option<DispatchRate>,
     /// Whether `kind` was given. The default differs for a pool.
@@ -91,7 +92,8 @@ impl SubscribeBuilder {
             is_exactly_once: false,
             is_handler: false,
             is_pool: false,
-            job_rules: None,
+            runs_jobs: false,
+            attempts: AttemptLimit::Policy,
             key_concurrency: None,
             key_rate: None,
             has_kind: false,
@@ -291,6 +293,31 @@ impl SubscribeBuilder {
             multiplier: 2.0,
             max_ms: nanos(max).div_ceil(1_000_000),
         });
+        self
+    }
+
+    /// Makes an entry a [dead letter](crate::policy#dead-letters) once it has been delivered this many times
+    /// without an ack. It must not be zero, and a non-persistent topic refuses it.
+    ///
+    /// The limit replaces those of [`Policy::dead_letter`](crate::Policy::dead_letter) for this
+    /// consumer. It is not stored, and does not affect other subscriptions.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let mut consumer = topic.subscribe("billing").attempts(2).open()?;
+    /// let mut dead = engine.topic("orders-billing-DLQ").open()?.subscribe("dlq").open()?;
+    ///
+    /// topic.producer().open()?.send("order 1")?;
+    /// consumer.recv_message()?.nack();
+    /// consumer.recv_message()?.nack();
+    /// assert_eq!(dead.recv_message()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "max_deliveries")]
+    pub fn attempts(mut self, attempts: u32) -> SubscribeBuilder {
+        self.attempts = AttemptLimit::Own(attempts);
         self
     }
 
@@ -512,7 +539,9 @@ impl SubscribeBuilder {
                 coop: Coop::new(&builder.topic.engine.clock),
                 topic: builder.topic,
                 subscription: builder.subscription,
-                is_ordered: builder.kind.is_single() && builder.delays == Delays::default(),
+                is_ordered: builder.kind.is_single()
+                    && builder.delays == Delays::default()
+                    && builder.attempts == AttemptLimit::Policy,
                 name: builder.name,
             })
         })
@@ -609,11 +638,16 @@ impl SubscribeBuilder {
         }
     }
 
+    fn has_attempts(&self) -> bool {
+        matches!(self.attempts, AttemptLimit::Own(_))
+    }
+
     /// Returns whether a nack redelivers every unacknowledged entry.
     fn rewinds(&self) -> bool {
         self.kind.is_single()
             && self.delays.redelivery.is_none()
             && !self.has_ack_timeout
+            && !self.has_attempts()
             && self.topic.durability != Durability::NonPersistent
     }
 
@@ -645,6 +679,7 @@ impl SubscribeBuilder {
                 ..
             } => "redelivery_backoff lets later ones overtake; postpone the entry instead",
             _ if self.has_ack_timeout => "ack_timeout lets later ones overtake; remove it",
+            _ if self.has_attempts() => "attempts lets later ones overtake; remove it",
             _ => return None,
         })
     }
@@ -666,7 +701,6 @@ impl SubscribeBuilder {
     /// - `manual_permits` and `on_drop` for a handler or a stage.
     /// - A message's id, delivery time or deadline when it is forwarded, and the two times on a
     ///   non-persistent topic.
-    /// - The `deadline_action` `DeadLetter` without a dead-letter policy.
     /// - The first delay of a backoff, if it is longer than the maximum.
     /// - `messages_per_second(0)` and `bytes_per_second(0)`, which set no limit.
     ///
@@ -702,6 +736,7 @@ impl SubscribeBuilder {
             (KeepNewest, self.keep_newest.is_some()),
             (ReadCompacted, self.read_compacted),
             (AckTimeout, self.has_ack_timeout),
+            (Attempts, self.has_attempts()),
             (RedeliveryBackoff, self.delays.redelivery.is_some()),
             (DelayedDelivery, self.delays.delivery),
             (KeyRanges, !self.key_shared.ranges.is_empty()),
@@ -743,6 +778,9 @@ impl SubscribeBuilder {
             ),
             _ if self.has_ack_timeout && self.delays.ack_timeout_ms == 0 => {
                 Some("ack_timeout is zero; leave it out for no timeout")
+            }
+            _ if self.attempts == AttemptLimit::Own(0) => {
+                Some("attempts is zero, so nothing would be delivered; use 1 for no retries")
             }
             _ => self.support().find_map(|(_, support)| match support {
                 Support::Refused(why) => Some(why),
@@ -801,6 +839,10 @@ impl SubscribeBuilder {
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
             delays: self.delays,
+            attempts: match self.attempts {
+                AttemptLimit::Policy if self.is_exactly_once => AttemptLimit::Unlimited,
+                limit => limit,
+            },
             keep_newest: self.keep_newest,
             has_histograms: self.has_histograms,
             is_embedded: true,

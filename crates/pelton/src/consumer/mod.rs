@@ -448,7 +448,7 @@ impl Consumer {
 
     /// Redelivers all of this consumer's unacknowledged entries, as if each were
     /// [nacked](Delivery::nack). Those that it has only prefetched come again without counting towards the
-    /// limits of a dead-letter policy.
+    /// limit on attempts.
     ///
     /// The deliveries that you still hold become stale. Acknowledging one still completes its entry, but a
     /// nack, a reject or a drop has no effect on the next attempt.

@@ -1,6 +1,6 @@
 //! Errors of workers.
 
-use super::{AckError, PolicyError, RecvError, SubscribeError};
+use super::{AckError, RecvError, SubscribeError};
 use crate::SubscriptionKind;
 
 /// An error opening or running [`Workers`](crate::workers::Workers). No job is lost: one whose ack is not
@@ -11,9 +11,6 @@ pub enum WorkersError {
     /// An option is invalid, or subscribing failed.
     #[error("{}", for_workers(.0))]
     Subscribe(SubscribeError),
-    /// The limit of attempts could not be stored.
-    #[error(transparent)]
-    Policy(#[from] PolicyError),
     /// Receiving failed, as it does if the engine shuts down before the workers are stopped.
     #[error(transparent)]
     Recv(#[from] RecvError),

@@ -8,7 +8,7 @@ use crate::context::TopicContext;
 use crate::error::{Failure, PolicyError, SubscribeError};
 use crate::message::partition_of;
 use crate::pending::Pending;
-use crate::port::{Author, ShardCall, TopicId, partition};
+use crate::port::{ShardCall, TopicId, partition};
 use crate::wait::WaitPolicy;
 use crate::{DeduplicationLimits, Durability, InitialPosition, Policy};
 
@@ -83,19 +83,11 @@ impl PartitionedTopic {
     /// If the future is dropped, the partitions that it has reached keep the new policy.
     pub async fn update_policy_async(
         &self,
-        update: impl FnMut(&mut Policy),
-    ) -> Result<(), PolicyError> {
-        self.update_policy_as(Author::Other, update).await
-    }
-
-    pub(crate) async fn update_policy_as(
-        &self,
-        author: Author,
         mut update: impl FnMut(&mut Policy),
     ) -> Result<(), PolicyError> {
         let mut index = 0;
         while let Some(topic) = self.partition(index).await {
-            topic.update_policy_as(author, &mut update).await?;
+            topic.update_policy_async(&mut update).await?;
             index += 1;
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Topic;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
-use crate::port::{Author, IdWindow, Request, ShardCall, TopicOp, nanos};
+use crate::port::{IdWindow, Request, ShardCall, TopicOp, nanos};
 use crate::{DeduplicationLimits, Policy, ignored};
 
 impl Topic {
@@ -77,14 +77,6 @@ impl Topic {
     /// If the future is dropped, the update takes effect either completely or not at all.
     pub async fn update_policy_async(
         &self,
-        update: impl FnMut(&mut Policy),
-    ) -> Result<Policy, PolicyError> {
-        self.update_policy_as(Author::Other, update).await
-    }
-
-    pub(crate) async fn update_policy_as(
-        &self,
-        author: Author,
         mut update: impl FnMut(&mut Policy),
     ) -> Result<Policy, PolicyError> {
         let topic = self.inner.id;
@@ -94,15 +86,9 @@ impl Topic {
         loop {
             let mut updated = expected.clone();
             update(&mut updated);
-            // Workers that restart find their limit in place. Storing it again would cost a sync and a
-            // scan of the backlog, during which no job runs.
-            if author == Author::Workers && updated == expected {
-                return Ok(updated);
-            }
-            let call = ShardCall::replace_policy(topic, expected, updated.clone(), author);
+            let call = ShardCall::replace_policy(topic, expected, updated.clone());
             match self.inner.request(call, identity).await.map_err(to_error)? {
                 Some(current) => expected = current,
-                None if author == Author::Workers => return Ok(updated),
                 None => return Ok(updated).inspect(|it| self.warn_of_policy(it)),
             }
         }

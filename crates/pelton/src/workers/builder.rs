@@ -97,12 +97,10 @@ impl WorkersBuilder {
     }
 
     /// Sets how often a job runs before it becomes a [dead letter](crate::policy#dead-letters). It must
-    /// not be zero. By default the topic keeps its limit, or gets one of 10 if it has none.
+    /// not be zero. By default the limits of the topic's [`Policy::dead_letter`](crate::Policy::dead_letter)
+    /// apply, or 10 attempts if it has none.
     ///
-    /// These workers keep their limit until the program or an operator changes the limits of the topic's
-    /// [`Policy::dead_letter`](crate::Policy::dead_letter).
-    /// Opening also writes it to that policy, so it applies to the topic's other
-    /// consumers that name no limit. If there are other subscriptions, that logs `attempts_shared`.
+    /// The limit is not stored, and does not affect other subscriptions.
     pub fn attempts(mut self, attempts: u32) -> WorkersBuilder {
         self.options.attempts = Some(attempts);
         self
@@ -195,11 +193,11 @@ impl WorkersBuilder {
         self
     }
 
-    /// Opens the workers. Blocks until the subscription and the limit of attempts are durable.
+    /// Opens the workers. Blocks until the subscription is durable.
     ///
     /// # Errors
     /// Fails if the options are invalid, or conflict with the other consumers of a subscription. No topic
-    /// is changed then. It also fails if the limit cannot be stored, in which case new subscriptions remain.
+    /// is changed then.
     pub fn open(self) -> Result<Workers, WorkersError> {
         let (topic, name) = (self.first().name().to_owned(), self.subscription.clone());
         let would_block = SubscribeError::new(topic, name, Failure::WouldBlock);
@@ -218,13 +216,7 @@ impl WorkersBuilder {
 
     async fn open_async(self) -> Result<Workers, WorkersError> {
         self.check()?;
-        // Subscribing comes first, so that workers that are refused leave the policies as they are.
         let pools = self.open_pools().await?;
-        for topic in &self.topics {
-            topic
-                .limit_attempts(&self.subscription, &self.options)
-                .await?;
-        }
         SharedConsumer::link(&pools);
         Ok(Workers {
             pools,

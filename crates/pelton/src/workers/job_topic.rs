@@ -1,12 +1,10 @@
 //! A topic that workers serve, with or without partitions.
 
-use std::sync::Arc;
-
 use super::options::Options;
-use crate::error::{PolicyError, SubscribeError};
+use crate::error::SubscribeError;
 use crate::pending::Pending;
-use crate::port::{Author, COMPACTION_SUBSCRIPTION, JobRules, partition};
-use crate::{PartitionedTopic, Policy, SharedConsumer, Topic};
+use crate::port::partition;
+use crate::{PartitionedTopic, SharedConsumer, Topic};
 
 /// The argument of [`WorkersBuilder::then`](super::WorkersBuilder::then). A reference to a [`Topic`]
 /// or a [`PartitionedTopic`] converts into it.
@@ -73,8 +71,7 @@ impl JobTopic {
         subscription: &str,
         options: &Options,
     ) -> Pending<Result<SharedConsumer, SubscribeError>> {
-        let rules = Arc::new(JobRules::new(options.attempts));
-        let configure = |builder| options.configure(builder, &rules).name(subscription);
+        let configure = |builder| options.configure(builder).name(subscription);
         match &self.partitioned {
             Some(all) => all.begin_subscribe_shared(subscription, configure),
             None => configure(self.first.subscribe(subscription)).begin_shared(),
@@ -87,41 +84,6 @@ impl JobTopic {
             Some(all) => all.begin_unsubscribe(subscription).await,
             None => self.first.begin_unsubscribe(subscription).await,
         };
-    }
-
-    /// Stores the limit of attempts in the topic's policy.
-    pub(super) async fn limit_attempts(
-        &self,
-        subscription: &str,
-        options: &Options,
-    ) -> Result<(), PolicyError> {
-        let mut limit = None;
-        let update = |policy: &mut Policy| limit = options.limit_attempts(policy);
-        match &self.partitioned {
-            Some(all) => all.update_policy_as(Author::Workers, update).await?,
-            None => drop(self.first.update_policy_as(Author::Workers, update).await?),
-        }
-        if let Some(attempts) = limit {
-            self.warn_if_shared(subscription, attempts).await;
-        }
-        Ok(())
-    }
-
-    async fn warn_if_shared(&self, subscription: &str, attempts: u32) {
-        // This fails only if the topic or the engine is gone, which running the workers reports.
-        let all = self.first.begin_subscriptions().await.unwrap_or_default();
-        let names = all.iter().filter(|it| it.durable).map(|it| &*it.name);
-        let is_other = |name: &&str| ![subscription, COMPACTION_SUBSCRIPTION].contains(name);
-        let others = Vec::from_iter(names.filter(is_other));
-        if !others.is_empty() {
-            pelton_shard::warning!(
-                self.first.context().warnings(),
-                AttemptsShared,
-                "the workers {subscription:?} have limited {:?} to {attempts} attempts, which also applies \
-                 to its subscriptions {others:?} unless their workers name a limit of their own",
-                self.first.name()
-            );
-        }
     }
 }
 

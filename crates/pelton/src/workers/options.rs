@@ -1,10 +1,9 @@
 //! The settings of workers, and the rules that follow from them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::port::JobRules;
-use crate::{DispatchRate, InitialPosition, Policy, SubscribeBuilder, SubscriptionKind};
+use crate::port::AttemptLimit;
+use crate::{DispatchRate, InitialPosition, SubscribeBuilder, SubscriptionKind};
 
 /// The limit for a topic that has none.
 const ATTEMPTS_DEFAULT: u32 = 10;
@@ -62,11 +61,7 @@ impl Options {
     }
 
     /// Applies the options to the pool of one topic or partition.
-    pub(super) fn configure(
-        &self,
-        builder: SubscribeBuilder,
-        rules: &Arc<JobRules>,
-    ) -> SubscribeBuilder {
+    pub(super) fn configure(&self, builder: SubscribeBuilder) -> SubscribeBuilder {
         let mut builder = match self.is_keyed {
             true => builder.key_concurrency(self.key_concurrency),
             false => builder.kind(SubscriptionKind::Shared),
@@ -80,20 +75,14 @@ impl Options {
         // A worker chooses the delay after an error. This backoff is for timeouts, which the shard nacks.
         let builder = (builder.initial(InitialPosition::Earliest))
             .redelivery_backoff(self.first_delay, self.max_delay)
-            .job_rules(Arc::clone(rules));
+            .for_jobs(
+                self.attempts
+                    .map_or(AttemptLimit::PolicyOr(ATTEMPTS_DEFAULT), AttemptLimit::Own),
+            );
         match self.timeout {
             Some(timeout) => builder.ack_timeout(timeout),
             None => builder,
         }
-    }
-
-    /// Puts the limit of attempts into a policy. Returns it, unless the policy's own limit stays.
-    pub(super) fn limit_attempts(&self, policy: &mut Policy) -> Option<u32> {
-        let limits = policy.dead_letter.get_or_insert_default();
-        let is_unlimited = limits.max_deliveries == 0 && limits.max_redeliver_count == 0;
-        let attempts = self.attempts.or(is_unlimited.then_some(ATTEMPTS_DEFAULT))?;
-        (limits.max_deliveries, limits.max_redeliver_count) = (attempts, 0);
-        Some(attempts)
     }
 
     /// Returns the delay for a job that has failed after `retries` earlier failures.

@@ -134,11 +134,12 @@ fn a_job_gets_no_attempt_after_its_last_even_if_its_dead_letter_was_not_stored()
 }
 
 #[test]
-fn a_job_whose_dead_letter_was_not_stored_is_delivered_if_the_policy_is_removed() {
+fn a_job_whose_dead_letter_was_not_stored_gets_one_even_if_the_policy_is_removed() {
     let mut f = cut_power_after_the_last_attempt(Shared, (3, 0), Delivery::nack);
     f.set_policy(&Policy::default());
     let mut consumer = f.join(Shared, |it| it);
-    assert_eq!(f.next(&mut consumer).unwrap().payload(), b"a");
+    assert!(f.next(&mut consumer).is_none());
+    assert_eq!(f.dead_letters(), "a");
 }
 
 /// Works on the jobs with two consumers, each taking `time`. Returns true at the job "x".

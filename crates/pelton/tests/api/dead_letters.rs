@@ -104,22 +104,6 @@ fn a_message_nacked_too_often_is_dead_lettered() {
 }
 
 #[test]
-fn without_a_policy_rejected_entries_are_dropped_and_counted() {
-    let engine = memory();
-    let (topic, mut consumer) = shared(&engine, "t", "s");
-    let mut producer = topic.producer().open().unwrap();
-    for _ in 0..3 {
-        producer.send("m").unwrap();
-    }
-    let mut left = 3;
-    while left > 0 {
-        left -= consumer.for_each(left, |_| Verdict::Reject).unwrap();
-    }
-    let stats = eventually(&engine, ("t", "s"), |s| s.rejected_messages == 3);
-    assert_eq!((stats.backlog_messages, stats.acked_messages), (0, 0));
-}
-
-#[test]
 fn a_handler_rejects_and_copies_reach_topics_of_every_shard() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let names: Vec<String> = (0..8).map(|n| format!("t{n}")).collect();

@@ -1,3 +1,4 @@
 //! With default options, an accepted message is handled in the promised order, or a call fails.
 
 mod batches;
+mod letters;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent};
 use pelton::SubscriptionKind::Shared;
-use pelton::policy::DeadlineAction;
 use pelton::{Delivery, DispatchRate, Durability, Engine, Idle, Message, OnDrop, Policy, Verdict};
 
 use crate::fixture::Fixture;
@@ -151,14 +150,6 @@ fn times_that_a_topic_cannot_honour_are_warned_of() {
     assert_ignores(NonPersistent, &["delivery times"], |f| {
         let _consumer = f.join(Shared, |it| it);
         send(f, Message::new(b"a").deliver_after(900 * MS));
-    });
-    assert_ignores(Memory, &["deadline_action"], |f| {
-        let updating =
-            (f.topic).update_policy_async(|it| it.deadline_action = DeadlineAction::DeadLetter);
-        f.driver.run_until(updating).unwrap();
-        let _consumer = f.join(Shared, |it| it);
-        send(f, Message::new(b"a").deadline_ms(1));
-        f.run_briefly();
     });
 }
 

@@ -84,18 +84,6 @@ fn the_first_open_after_a_server_is_logged() {
 }
 
 #[test]
-fn a_reject_is_counted_unless_a_policy_keeps_it() {
-    let mut f = Fixture::new(Memory);
-    let mut consumer = f.join(Shared, |it| it);
-    for _ in 0..2 {
-        f.send_batch("ab");
-        f.next(&mut consumer).unwrap().reject();
-        assert_eq!(f.warnings(Warning::RejectDiscarded), 2);
-        f.limit_attempts(3, 0);
-    }
-}
-
-#[test]
 fn a_rewind_logs_the_delay_and_the_limits_that_it_ignores() {
     let retry = |kind| {
         logged(|| {

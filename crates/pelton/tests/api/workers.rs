@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::error::{RecvError, WorkersError};
-use pelton::policy::{DeadLetter, Letters};
+use pelton::policy::Letters;
 use pelton::workers::{ERROR_PROPERTY, Job, JobError, Report, Stop, Workers, WorkersBuilder};
 use pelton::{InitialPosition, Message, Position, SubscriptionKind, Topic, Why};
 use tokio::sync::Notify;
@@ -222,15 +222,6 @@ fn exactly_as_many_jobs_as_workers_run_over_all_partitions() {
         .open()
         .unwrap();
     for partition in topic.partitions() {
-        assert_eq!(
-            partition
-                .policy()
-                .unwrap()
-                .dead_letter
-                .unwrap()
-                .max_deliveries,
-            2
-        );
         send(partition, "abcdef");
         partition.terminate().unwrap();
     }
@@ -617,38 +608,4 @@ fn workers_that_are_refused_change_nothing() {
         assert!(error.contains(cause), "{error}");
     }
     assert_eq!(topic.subscriptions().unwrap().len(), 1);
-    assert_eq!(topic.policy().unwrap().dead_letter, None);
-}
-
-#[test]
-fn attempts_replace_the_stored_limit_and_warn_if_it_is_shared() {
-    let lines = logged(|| {
-        let engine = memory();
-        let topic = engine.topic("t").open().unwrap();
-        let limits = |builder: WorkersBuilder| {
-            drop(builder.open().unwrap());
-            let it = topic.policy().unwrap().dead_letter.unwrap();
-            (
-                it.max_deliveries,
-                it.max_redeliver_count,
-                it.topic.is_some(),
-            )
-        };
-        assert_eq!(limits(topic.workers("s")), (10, 0, false));
-        let own = DeadLetter {
-            max_redeliver_count: 1,
-            topic: Some("dead".into()),
-            ..DeadLetter::default()
-        };
-        topic
-            .update_policy(|it| it.dead_letter = Some(own.clone()))
-            .unwrap();
-        assert_eq!(limits(topic.workers("s")), (0, 1, true));
-        assert_eq!(limits(topic.workers("s").attempts(7)), (7, 0, true));
-        topic
-            .create_subscription("audit", InitialPosition::Earliest)
-            .unwrap();
-        assert_eq!(limits(topic.workers("s").attempts(3)), (3, 0, true));
-    });
-    assert_logged(&lines, &[&["attempts_shared", "3 attempts", "audit"]]);
 }

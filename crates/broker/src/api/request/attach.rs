@@ -122,6 +122,8 @@ pub struct Subscribe {
     pub key_shared: KeyShared,
     /// How it delays entries.
     pub delays: Delays,
+    /// How often an entry may fail with this consumer.
+    pub attempts: crate::AttemptLimit,
     /// Replaces the subscription's limit. Must match it if consumers are attached.
     pub keep_newest: Option<KeepNewest>,
     /// Whether the consumer runs in the engine's process, so that an entry can crash both.
@@ -170,6 +172,7 @@ impl Subscribe {
             failover_rank: None,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
+            attempts: crate::AttemptLimit::Policy,
             keep_newest: None,
             is_embedded: false,
             read_compacted: false,

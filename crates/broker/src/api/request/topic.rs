@@ -6,7 +6,7 @@ use std::sync::Weak;
 use pelton_storage::{Position, ReserveBlocks};
 
 use super::{COMPACTION_SUBSCRIPTION, Handling, Lookup, Needs, SeekTo};
-use crate::api::{Author, DeduplicationLimits, IdWindow, Policy, Settings, WriterState};
+use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings, WriterState};
 
 /// The operation of a [`crate::Request::Topic`].
 #[derive(Clone, Debug)]
@@ -22,8 +22,6 @@ pub enum TopicOp {
         expected: Box<Policy>,
         /// The complete policy.
         policy: Box<Policy>,
-        /// Its origin.
-        author: Author,
     },
     /// Sets and overrides [`Settings::deduplication_limits`].
     SetDeduplicationLimits(Option<DeduplicationLimits>),

@@ -443,10 +443,10 @@ impl Subscription {
         // When all of a consumer's entries are taken back, only those count as attempts that its
         // application has received. First deliveries ascend, so their ordinals tell which is which. A
         // redelivery can follow later entries, so it needs its delivery number recorded. That is
-        // too slow for a subscription without a policy, where an attempt too many changes only a count.
+        // too slow for a subscription without a limit, where an attempt too many changes only a count.
         // A pool knows exactly what its workers have received.
         let needs_numbers = state == State::Replay
-            && self.policy.dead_letter.is_some()
+            && self.members.counts_attempts(&self.policy)
             && !cx.consumers[port].is_pool();
         let prefetch_max = self.prefetch_bytes_max(&cx.log);
         let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));

@@ -34,7 +34,6 @@ pub(crate) struct Warnings {
 struct Warners {
     redelivery_loop: Warner,
     delay_ignored: Warner,
-    reject_discarded: Warner,
     stale_ack: Warner,
     options: OrderedMap<SubscribeOption, Warner>,
 }
@@ -94,13 +93,6 @@ impl Warnings {
         let warner = self.warners.get_or_insert_default().options.entry(option);
         let names = info.names();
         warner.or_default().warn_of_option(option, names, cx);
-    }
-
-    /// Counts the messages of a rejected entry that no dead-letter policy keeps.
-    pub(crate) fn warn_of_reject(&mut self, messages: u32, info: &SubInfo, cx: &mut Ctx) {
-        let names = info.names();
-        let warner = &mut self.warners.get_or_insert_default().reject_discarded;
-        warner.warn(Warning::RejectDiscarded, messages.into(), names, cx);
     }
 }
 

@@ -26,9 +26,7 @@ use self::queue::Amount;
 use self::state::Pool;
 use super::wakeup::Wakeup;
 use super::{ALL, Exit, Lifetime, Pass, SubInfo, Subscription};
-use crate::api::{
-    Chunk, DeadLetter, Effect, Interruption, NewPool, Offer, Policy, PoolWorkers, Reason, Run,
-};
+use crate::api::{Chunk, Effect, Interruption, NewPool, Offer, PoolWorkers, Reason, Run};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::selector::Selector;
@@ -162,27 +160,9 @@ impl Pools {
         }
     }
 
-    /// Returns whether the consumer at `port` is a pool with [`JobRules`](crate::api::JobRules).
+    /// Returns whether the consumer at `port` is a pool that [runs jobs](NewPool::runs_jobs).
     pub(super) fn runs_jobs(&self, port: Port) -> bool {
         (self.all.iter()).any(|it| it.port() == port && it.runs_jobs())
-    }
-
-    /// Returns the limits on attempts that replace those of the policy for the consumer at `port`. Without a
-    /// port, returns the highest of any pool.
-    pub(super) fn limits(&self, port: Option<Port>) -> Option<&DeadLetter> {
-        let pools = (self.all.iter()).filter(|it| port.is_none_or(|port| it.port() == port));
-        (pools.filter_map(Pool::limits)).max_by_key(|it| it.max_deliveries)
-    }
-
-    /// Lets the limits of a new policy replace those of the pools, if they have changed.
-    pub(super) fn on_policy(&mut self, old: &Policy, new: &Policy) {
-        let limits_of = |policy: &Policy| {
-            let limits = policy.dead_letter.as_ref();
-            limits.map(|it| (it.max_deliveries, it.max_redeliver_count))
-        };
-        if limits_of(old) != limits_of(new) {
-            self.all.iter_mut().for_each(Pool::forget_limits);
-        }
     }
 
     /// Handles a notification by the workers or the producers of the pool at `port`.

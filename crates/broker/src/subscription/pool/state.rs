@@ -14,8 +14,7 @@ use super::queue::{Amount, Queue, bytes_of, skip};
 use super::reminder::Reminder;
 use super::ticks::Ticks;
 use crate::api::{
-    DeadLetter, Effect, Interruption, JobRules, NewPool, Now, Offer, OfferPart, PoolWorkers,
-    Reason, Run, Why, earlier,
+    Effect, Interruption, NewPool, Now, Offer, OfferPart, PoolWorkers, Reason, Run, Why, earlier,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -38,23 +37,15 @@ pub(crate) struct Pool {
     /// Present if it has an ack timeout.
     ticks: Option<Ticks>,
     lease: Option<Arc<PoolLease>>,
-    rules: Option<Arc<JobRules>>,
-    /// The limit on attempts that replaces those of the policy.
-    limits: Option<Box<DeadLetter>>,
+    runs_jobs: bool,
     reminder: Reminder,
     hang: HangCheck,
 }
 
 impl Pool {
     pub(super) fn new(new: NewPool, consumer: &Consumer) -> Pool {
-        let limits = |max_deliveries| DeadLetter {
-            max_deliveries,
-            ..DeadLetter::default()
-        };
-        let attempts = new.rules.as_ref().and_then(|it| it.attempts());
         let pool = Pool {
-            limits: attempts.map(|it| Box::new(limits(it))),
-            rules: new.rules,
+            runs_jobs: new.runs_jobs,
             reminder: Reminder::default(),
             hang: HangCheck::default(),
             port: consumer.port(),
@@ -105,18 +96,9 @@ impl Pool {
         has_any
     }
 
-    /// Returns whether it has [`JobRules`].
+    /// See [`NewPool::runs_jobs`].
     pub(super) fn runs_jobs(&self) -> bool {
-        self.rules.is_some()
-    }
-
-    pub(super) fn limits(&self) -> Option<&DeadLetter> {
-        self.limits.as_deref()
-    }
-
-    pub(super) fn forget_limits(&mut self) {
-        self.limits = None;
-        self.rules.iter().for_each(|it| it.forget_attempts());
+        self.runs_jobs
     }
 
     /// Sets the reminder if a producer has asked for that.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use super::letters::Letters;
-use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, Effect, SubscribeOption};
+use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, Effect};
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
@@ -72,23 +72,22 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// Dead-letters an entry that no consumer holds, or discards it if there is no dead-letter
-    /// policy.
+    /// Returns whether an entry that is given up becomes a dead letter. A subscription that may lose
+    /// any entry does not leave a topic of letters behind, unless the policy asks for one.
+    pub(super) fn keeps_letters(&self) -> bool {
+        self.keeps_backlog() || self.policy.dead_letter.is_some()
+    }
+
+    /// Dead-letters an entry that no consumer holds, or discards it if the subscription
+    /// [keeps no letters](Subscription::keeps_letters).
     pub(in crate::subscription) fn dead_letter(
         &mut self,
         ordinal: u64,
         reason: DeadReason,
         cx: &mut Ctx,
     ) {
-        if self.policy.dead_letter.is_none() {
-            let cause = match reason {
-                DeadReason::Deadline => {
-                    (self.warnings).warn_of_option(SubscribeOption::LateLetters, &self.info, cx);
-                    Removal::Late
-                }
-                _ => Removal::Rejected,
-            };
-            return self.discard(ordinal..ordinal + 1, cause, cx);
+        if !self.keeps_letters() {
+            return self.discard(ordinal..ordinal + 1, Removal::Rejected, cx);
         }
         match self.cursor.state(ordinal) {
             State::Acked

@@ -130,12 +130,12 @@ impl Subscription {
                 self.discard(ordinal..ordinal + 1, Removal::Late, cx)
             }
             Undeliverable::Late => {
-                count_late(ordinal, &self.policy, self.slot(), cx);
-                match self.policy.deadline_action {
-                    DeadlineAction::DeadLetter => {
-                        self.dead_letter(ordinal, DeadReason::Deadline, cx)
-                    }
-                    DeadlineAction::Drop => self.discard(ordinal..ordinal + 1, Removal::Late, cx),
+                let is_letter = self.policy.deadline_action == DeadlineAction::DeadLetter
+                    && self.keeps_letters();
+                count_late(ordinal, is_letter, &self.policy, self.slot(), cx);
+                match is_letter {
+                    true => self.dead_letter(ordinal, DeadReason::Deadline, cx),
+                    false => self.discard(ordinal..ordinal + 1, Removal::Late, cx),
                 }
             }
         }
@@ -219,10 +219,10 @@ fn outlived(
     (from, true)
 }
 
-fn count_late(ordinal: u64, policy: &Policy, slot: TopicSlot, cx: &mut Ctx) {
+fn count_late(ordinal: u64, is_letter: bool, policy: &Policy, slot: TopicSlot, cx: &mut Ctx) {
     let hints = cx.log.hints(slot, ordinal).unwrap_or_default();
     let at_ms = Lifetime::of(&hints, policy).late_ms;
-    if policy.deadline_action == DeadlineAction::Drop || policy.dead_letter.is_none() {
+    if !is_letter {
         cx.metrics.count(match at_ms == hints.deadline_ms {
             true => Counter::LateByMessage,
             false => Counter::LateByPolicy,

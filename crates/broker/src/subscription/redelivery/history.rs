@@ -7,7 +7,7 @@ use pelton_storage::{Attempts, Running};
 use super::errors::LastErrors;
 use super::records::{Due, Record, Records};
 use super::timers::Timers;
-use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
+use crate::api::{Backoff, Limits, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
 use crate::subscription::members::Members;
 
@@ -175,9 +175,9 @@ impl Redeliveries {
         &mut self,
         ordinal: u64,
         why: Return,
-        policy: &DeadLetter,
+        limits: Limits,
     ) -> Option<DeadReason> {
-        let max = policy.max_redeliver_count;
+        let max = limits.max_redeliver_count;
         if matches!(why, Return::Nacked { .. }) && max > 0 && self.attempts(ordinal).nacks >= max {
             return Some(DeadReason::MaxRedeliveries);
         }
@@ -185,12 +185,12 @@ impl Redeliveries {
             why,
             Return::Rewound | Return::Unreceived | Return::Postponed { .. }
         );
-        if policy.max_deliveries == 0 || is_free {
+        if limits.max_deliveries == 0 || is_free {
             return None;
         }
         self.records.change(ordinal, |Record { attempts, .. }| {
             attempts.deliveries = attempts.deliveries.saturating_add(1);
-            (attempts.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
+            (attempts.deliveries >= limits.max_deliveries).then_some(DeadReason::MaxDeliveries)
         })
     }
 
@@ -392,12 +392,12 @@ impl Redeliveries {
             .change(ordinal, |it| it.attempts.running = running);
     }
 
-    /// Returns the attempts at an entry if the log needs them: for a dead-letter policy, for a delay,
-    /// or to replace an earlier record.
+    /// Returns the attempts at an entry if the log needs them: if they are counted, for a delay or a
+    /// dead letter, or to replace an earlier record.
     pub(super) fn attempts_to_store(
         &mut self,
         ordinal: u64,
-        has_policy: bool,
+        are_counted: bool,
         now: Now,
     ) -> Option<Attempts> {
         let mut record = self.records.get(ordinal)?;
@@ -408,7 +408,9 @@ impl Redeliveries {
             Due::MonoNs(ns) => now.wall_ms_at(ns).saturating_add((ns > now.mono_ns).into()),
             Due::WallMs(ms) => ms,
         };
-        let is_needed = due_ms != 0 || (has_policy && record.attempts != Attempts::default());
+        let is_needed = due_ms != 0
+            || record.attempts.dead.is_some()
+            || (are_counted && record.attempts != Attempts::default());
         if is_needed && !std::mem::replace(&mut record.is_stored, true) {
             self.records.set(ordinal, &record);
         }

@@ -77,7 +77,7 @@ impl Letters<'_> {
         Letter {
             topic: self.info.dead_letter_topic(self.policy, &entry.policy),
             durability: origin_topic.durability,
-            initial_subscription: policy.initial_subscription.clone(),
+            initial_subscription: policy.initial_subscription,
             messages: meta.messages,
             key_hash: meta.key_hash,
             properties,

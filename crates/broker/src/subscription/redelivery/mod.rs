@@ -101,17 +101,10 @@ impl Subscription {
         if matches!(why, Return::Nacked { .. } | Return::Rejected) {
             self.stats.count_failed(messages);
         }
-        let dead = match &self.policy.dead_letter {
-            // A rejected entry is never redelivered. Without a policy, `dead_letter` discards it.
-            _ if why == Return::Rejected => Some(DeadReason::Rejected),
-            // An Exclusive or Failover subscription without a backoff or an ack timeout rewinds on
-            // a nack. That returns all held entries, and not only the one that has failed, so the
-            // limits on attempts do not apply to it.
-            Some(policy) if self.members.reorders().nacks => {
-                let limits = self.pools.limits(Some(port)).unwrap_or(policy);
-                self.per_entry.history.check_limits(ordinal, why, limits)
-            }
-            _ => None,
+        let dead = match why {
+            Return::Rejected => Some(DeadReason::Rejected),
+            _ => (cx.consumers[port].attempt_limits(&self.policy))
+                .and_then(|limits| self.per_entry.history.check_limits(ordinal, why, limits)),
         };
         if let Some(reason) = dead {
             // The entry is acked only once its copy is durable, which a flush of acks does not wait
@@ -123,11 +116,9 @@ impl Subscription {
                 .entries_with(ordinal)
                 .unwrap_or_default();
             let first = chunks.first().copied().unwrap_or(ordinal);
-            // Without a policy the entry is discarded at once, so there is no copy to wait for.
-            if self.policy.dead_letter.is_some() {
+            // Otherwise the entry is discarded at once, so there is no copy to wait for.
+            if self.keeps_letters() {
                 self.per_entry.history.set_dead(first, Some(reason));
-            } else {
-                self.warnings.warn_of_reject(messages, &self.info, cx);
             }
             self.store_attempts(first, cx);
             // The entry is still marked as held, and `dead_letter` ignores held entries. So it is

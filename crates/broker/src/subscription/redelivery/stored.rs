@@ -13,13 +13,13 @@ impl Subscription {
     /// Records the attempts at an entry if they matter after a restart. Like an ack, the record waits
     /// for the next commit.
     pub(in crate::subscription) fn store_attempts(&mut self, ordinal: u64, cx: &mut Ctx) {
-        let has_policy = self.policy.dead_letter.is_some();
+        let are_counted = self.members.counts_attempts(&self.policy);
         if self.info.is_stored()
             && !self.seeks.is_pending()
-            && let Some(attempts) = self
-                .per_entry
-                .history
-                .attempts_to_store(ordinal, has_policy, cx.now)
+            && let Some(attempts) =
+                self.per_entry
+                    .history
+                    .attempts_to_store(ordinal, are_counted, cx.now)
         {
             if !cx.log.can_record_attempts() {
                 // A log that has failed or is closing stores no acks either, and reports that itself.
@@ -71,7 +71,8 @@ impl Subscription {
             }
         }
         let end = cx.log.end(self.slot());
-        if self.policy.limits_attempts() && self.floor() < end {
+        // Only its first consumer will tell whether the subscription has a limit on attempts.
+        if self.floor() < end {
             self.probation = Some(Box::new(Probation::new(end, suspects_end, cx.now.mono_ns)));
         }
     }
@@ -104,8 +105,8 @@ impl Subscription {
         let Some(reason) = self.per_entry.history.attempts(ordinal).dead else {
             return false;
         };
-        if self.policy.dead_letter.is_none() {
-            // The policy was removed meanwhile, so the entry has nowhere to go but to a consumer.
+        if !self.keeps_letters() {
+            // It kept letters before the restart. Now the entry has nowhere to go but to a consumer.
             self.per_entry.history.set_dead(ordinal, None);
             self.store_attempts(ordinal, cx);
             return false;

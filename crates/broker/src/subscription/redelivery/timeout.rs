@@ -59,6 +59,12 @@ impl Subscription {
                 &self.members,
                 cx,
             ),
+            // Nothing has kept the entry while the application had it.
+            DeliveryOp::Reject
+                if !(self.info.durable && self.info.topic.has_backlog()) && !is_current() =>
+            {
+                self.count_unkept_reject()
+            }
             _ if !is_current() => cx.metrics.count(Counter::NacksNotHeld),
             DeliveryOp::Nack => self.nack(port, ordinal, nacked(None), cx),
             DeliveryOp::NackLater(delay) => {
@@ -90,7 +96,7 @@ impl Subscription {
                 self.nack(port, ordinal, Return::Unreceived, cx)
             }
             // A reject would discard it.
-            DeliveryOp::Undecodable if self.policy.dead_letter.is_none() => {}
+            DeliveryOp::Undecodable if !self.keeps_letters() => {}
             DeliveryOp::Reject | DeliveryOp::Undecodable => {
                 self.nack(port, ordinal, Return::Rejected, cx)
             }
@@ -123,7 +129,7 @@ impl Subscription {
                     &mut self.selector,
                     cx,
                 );
-                if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {
+                if cx.consumers[port].is_pool() && self.members.counts_attempts(&self.policy) {
                     self.per_entry
                         .history
                         .set_error(ordinal, "the job timed out");

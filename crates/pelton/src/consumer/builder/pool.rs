@@ -7,7 +7,7 @@ use crate::consumer::shared::SharedConsumer;
 use crate::consumer::shared::parts::{Attached, Part, Parts};
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
-use crate::port::{Granter, JobRules, KeyLimits, NewPool, PoolPort, Ports};
+use crate::port::{AttemptLimit, Granter, KeyLimits, NewPool, PoolPort, Ports};
 use crate::{DispatchRate, SubscriptionKind};
 
 impl SubscribeBuilder {
@@ -86,8 +86,9 @@ impl SubscribeBuilder {
         })
     }
 
-    pub(crate) fn job_rules(mut self, rules: Arc<JobRules>) -> SubscribeBuilder {
-        self.job_rules = Some(rules);
+    /// Makes it the pool of [`Workers`](crate::workers::Workers).
+    pub(crate) fn for_jobs(mut self, attempts: AttemptLimit) -> SubscribeBuilder {
+        (self.runs_jobs, self.attempts) = (true, attempts);
         self
     }
 
@@ -115,9 +116,8 @@ impl SubscribeBuilder {
             let (partition, workers) = (parts.count() as u32, Arc::clone(&parts.workers));
             let new_port =
                 |offers| PoolPort::new(offers, partition, workers, Part::shard_waker(part));
-            let (mut new, port) =
-                NewPool::new(self.window, granter, self.job_rules.clone(), new_port);
-            new.key_limits = self.key_limits();
+            let (mut new, port) = NewPool::new(self.window, granter, new_port);
+            (new.key_limits, new.runs_jobs) = (self.key_limits(), self.runs_jobs);
             pool = Some(new);
             Part {
                 port,

@@ -214,9 +214,6 @@ impl Delivery {
     }
 
     /// Sends the entry to the [dead-letter topic](crate::policy#dead-letters).
-    ///
-    /// Without a dead-letter policy, the entry is dropped and counted in
-    /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).
     pub fn reject(self) {
         self.into_parts().0.reject();
     }

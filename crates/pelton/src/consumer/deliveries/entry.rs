@@ -162,7 +162,7 @@ impl<'a> Entry<'a> {
     /// Returns how often the entry was nacked or has timed out. Always 0 on a subscription that
     /// [rewinds](crate::Delivery::nack).
     ///
-    /// On a durable topic, the count survives a restart if the topic has a dead-letter policy or the
+    /// On a durable topic, the count survives a restart if attempts are limited or the
     /// entry has had a redelivery delay.
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {

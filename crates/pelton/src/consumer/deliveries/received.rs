@@ -331,9 +331,6 @@ impl ReceivedMessage {
     /// # let topic = engine.topic("orders").open()?;
     /// # let mut consumer = topic.subscribe("billing").open()?;
     /// # let mut producer = topic.producer().open()?;
-    /// use pelton::policy::DeadLetter;
-    ///
-    /// topic.update_policy(|policy| policy.dead_letter = Some(DeadLetter::default()))?;
     /// let mut dead = engine.topic("orders-billing-DLQ").open()?.subscribe("dlq").open()?;
     ///
     /// producer.send("not an order")?;

@@ -188,8 +188,8 @@ impl SharedConsumer {
     /// - [`RecvError::Stopped`] once its [signal](crate::SubscribeBuilder::stop_on) is given.
     /// - [`RecvError::Closed`] after [`SharedConsumer::stop`], or if the engine has shut down.
     /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
-    /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. It becomes a dead letter if the topic
-    ///   has a policy for those, and otherwise stays unacknowledged. Later ones can still be received.
+    /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. It becomes a dead letter, or stays
+    ///   unacknowledged on a subscription that would drop it. Later ones can still be received.
     /// - [`RecvError::NewPartition`] if the pool cannot attach to an added partition, which stops it.
     /// - [`RecvError::WouldBlock`] if no message is available and this thread runs a shard.
     #[inline(always)]

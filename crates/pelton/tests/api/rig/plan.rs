@@ -81,6 +81,11 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// Returns whether a job that the subscription gives up becomes a dead letter.
+    pub(super) fn keeps_letters(&self, sub: usize) -> bool {
+        self.subs[sub].keep_newest.is_none() || self.topic_of(sub).attempts.is_some()
+    }
+
     pub(super) fn has(&self, step: Step) -> bool {
         let fixed = self.first_steps.contains(&step) || self.last_steps.contains(&step);
         fixed || self.steps.iter().any(|it| it.0 > 0 && it.1 == step)

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::future::pending;
 
 use pelton::Durability::{Memory, Synced};
+use pelton::Policy;
 use pelton::workers::{JobError, Workers};
 
 use crate::fixture::Fixture;
@@ -37,30 +38,18 @@ fn workers_keep_the_limit_that_they_name() {
         let mut f = Fixture::new(durability);
         let all = [("a", Some(6)), ("b", None), ("c", Some(1)), ("d", Some(3))];
         let all = all.map(|(name, attempts)| open(&mut f, name, attempts));
-        // This changes no limit.
-        let update = f
-            .topic
-            .update_policy_async(|it| it.message_ttl_seconds = 1 << 20);
-        let policy = f.driver.run_until(update).unwrap();
-        assert_eq!(policy.dead_letter.unwrap().max_deliveries, 3);
-        assert_eq!(count_attempts(&mut f, all), [6, 3, 1, 3]);
+        let policy = f.driver.run_until(f.topic.begin_policy()).unwrap();
+        assert_eq!(policy, Policy::default());
+        assert_eq!(count_attempts(&mut f, all), [6, 10, 1, 3]);
     }
 }
 
 #[test]
-fn a_later_change_of_the_limits_applies_to_all_workers() {
-    let mut f = Fixture::new(Synced);
-    let all = [open(&mut f, "a", Some(6)), open(&mut f, "b", Some(1))];
-    f.limit_attempts(4, 0);
-    assert_eq!(count_attempts(&mut f, all), [4, 4]);
-}
-
-#[test]
-fn workers_store_their_limit_only_if_it_has_changed() {
-    let mut f = Fixture::new(Synced);
-    drop(open(&mut f, "a", Some(6)));
-    f.world.metadata_fault_of(0);
-    drop(open(&mut f, "a", Some(6)));
-    let changed = f.topic.workers("a").attempts(7).begin();
-    f.driver.run_until(changed).unwrap_err();
+fn the_policy_limits_only_workers_that_name_no_limit() {
+    for (limits, attempts) in [((4, 0), 4), ((0, 11), 12), ((0, 0), 10)] {
+        let mut f = Fixture::new(Synced);
+        let all = [open(&mut f, "a", Some(6)), open(&mut f, "b", None)];
+        f.limit_attempts(limits.0, limits.1);
+        assert_eq!(count_attempts(&mut f, all), [6, attempts]);
+    }
 }

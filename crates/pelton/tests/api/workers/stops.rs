@@ -45,7 +45,8 @@ fn a_stop_costs_no_attempt() {
 #[test]
 fn a_timeout_in_the_grace_period_and_the_close_of_another_consumer_count() {
     let mut f = Fixture::new(Memory);
-    drop(f.workers(|it| it.attempts(3)));
+    f.limit_attempts(3, 0);
+    drop(f.workers(|it| it));
     f.send("h");
     let times_out = |it: WorkersBuilder| it.timeout(5 * SECOND).backoff(Duration::ZERO, SECOND);
     assert_eq!(deploy(&mut f, times_out), Some(1));

@@ -24,7 +24,9 @@ use std::io;
 use std::sync::Arc;
 
 use pelton_shard::block_on;
-use pelton_shard::broker::{DeadLetter, FoundTopic, Request, Settings, ShardOp, TopicOp};
+use pelton_shard::broker::{
+    DeadLetter, DeadlineAction, FoundTopic, Request, Settings, ShardOp, TopicOp,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -477,6 +479,13 @@ impl Policies {
         let is_own = |dead_letter: &mut DeadLetter| dead_letter.topic.as_ref() == Some(&path.name);
         if !found.overridden.contains(DEAD_LETTER_POLICY)
             && policy.dead_letter.take_if(is_own).is_some()
+        {
+            policy.max_delivery_lag_millis = 0;
+        }
+        // Nor must its late letters go to a further topic, which would inherit the same limit.
+        if path.has_dead_letter_suffix()
+            && policy.deadline_action == DeadlineAction::DeadLetter
+            && policy.dead_letter.is_none()
         {
             policy.max_delivery_lag_millis = 0;
         }

@@ -156,6 +156,7 @@ impl Opening {
             priority_level: self.priority_level,
             failover_rank: self.failover_rank,
             delays: Default::default(),
+            attempts: broker::AttemptLimit::Policy,
             limits: self.limits,
             read_compacted: self.read_compacted,
             properties: std::mem::take(&mut self.properties),

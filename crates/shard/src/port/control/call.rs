@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use pelton_broker::storage::{Durability, Position, ReserveBlocks};
 use pelton_broker::{
-    Author, BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
+    BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
     InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
     Reply, Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
     SubscriptionOp, TopicId, TopicMemory, TopicOp, TopicStats, TopicSummary, TopicTotals,
@@ -132,12 +132,10 @@ impl ShardCall<()> {
         topic: TopicId,
         expected: Policy,
         policy: Policy,
-        author: Author,
     ) -> ShardCall<Option<Policy>> {
         let replace = TopicOp::ReplacePolicy {
             expected: Box::new(expected),
             policy: Box::new(policy),
-            author,
         };
         ShardCall {
             request: Request::Topic(topic, replace),

@@ -151,10 +151,7 @@ impl TimingModel {
         let entry = &mut self.entries[number];
         match *command {
             Settlement::Ack(_) => entry.state = State::Done,
-            Settlement::Reject(_) if self.policy.dead_letter.is_some() => {
-                entry.state = State::Dead("rejected");
-            }
-            Settlement::Reject(_) => entry.state = State::Done,
+            Settlement::Reject(_) => entry.state = State::Dead("rejected"),
             _ if is_nack && max > 0 && entry.attempts.nacks >= max => {
                 entry.state = State::Dead("max_redeliveries");
             }
@@ -175,7 +172,7 @@ impl TimingModel {
         self.store_attempts(number, now);
     }
 
-    /// Without a dead-letter policy, an entry has records only from its first delay on.
+    /// Without a dead-letter policy, an entry has records only from its first delay or its death on.
     fn store_attempts(&mut self, number: usize, now: Now) {
         let Entry {
             attempts,
@@ -186,8 +183,10 @@ impl TimingModel {
         } = &mut self.entries[number];
         let mut reasons = DeadReason::ALL.into_iter();
         attempts.dead = reasons.find(|it| *state == State::Dead(it.name()));
-        let is_stored =
-            self.policy.dead_letter.is_some() || attempts.due_ms > 0 || history.last().is_some();
+        let is_stored = self.policy.dead_letter.is_some()
+            || attempts.due_ms > 0
+            || attempts.dead.is_some()
+            || history.last().is_some();
         if is_stored && *attempts != Attempts::default() {
             history.push(
                 now.mono_ns,
@@ -343,11 +342,9 @@ impl TimingModel {
             entry.state = State::Dead(stored.name());
         }
         let right = matches!(entry.state, State::Dead(why) if Some(why) == reason);
-        ensure(
-            "dead-letter cause",
-            right && self.policy.dead_letter.is_some(),
-            || format!("entry {number} for {reason:?}: {entry:?}"),
-        )
+        ensure("dead-letter cause", right, || {
+            format!("entry {number} for {reason:?}: {entry:?}")
+        })
     }
 
     /// Records that an entry's dead letter is durable.

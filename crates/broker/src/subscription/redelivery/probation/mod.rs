@@ -1,7 +1,7 @@
 //! Finds the entry that crashes the process, so that it can become a dead letter.
 //!
 //! An embedded consumer crashes together with its engine. Ordinary deliveries are not recorded, so the
-//! log cannot tell which entry was running. A subscription with dead-letter limits therefore starts on
+//! log cannot tell which entry was running. A subscription with a limit on attempts therefore starts on
 //! *probation* after a crash, and narrows the cause down in two steps:
 //!
 //! 1. The backlog is delivered in small groups, only to consumers that are waiting. Each group is
@@ -33,7 +33,7 @@ pub(crate) struct Probation {
     search: Search,
     since_ns: u64,
     written: Written,
-    /// Whether the consumers are remote or rewind. The search then waits for others.
+    /// Whether the consumers are remote or have no limit on attempts. The search then waits for others.
     is_suspended: bool,
     /// See [`Selector::first_unblocked`], as it was when the last consumer closed.
     first_at_close: u64,
@@ -185,7 +185,8 @@ impl Subscription {
                 },
             )
         };
-        if self.probation.as_deref().is_some_and(goes_on)
+        if self.members.counts_attempts(&self.policy)
+            && self.probation.as_deref().is_some_and(goes_on)
             && self.per_entry.history.attempts(first).running == Running::Unrecorded
         {
             self.per_entry.history.set_running(first, Running::InGroup);
@@ -259,7 +260,9 @@ impl Subscription {
                 break Clearance::Wait;
             }
             let entry = (ordinal, self.per_entry.history.attempts(ordinal));
-            let limits = (self.pools.limits(None)).or(self.policy.dead_letter.as_ref());
+            let consumers = self.members.attached(cx);
+            let limits = consumers.filter_map(|it| it.attempt_limits(&self.policy));
+            let limits = limits.max_by_key(|it| it.max_deliveries);
             match (probation.search).step(entry, limits, &cx.isolation, cx.now.mono_ns) {
                 Step::Free if probation.written == Written::Nothing => {
                     // A run that writes nothing leaves the end of the previous run in place, so its

@@ -8,7 +8,7 @@
 
 use pelton_storage::{Attempts, Running};
 
-use crate::api::DeadLetter;
+use crate::api::Limits;
 use crate::dead_letter::DeadReason;
 use crate::isolation::{Isolated, Isolation};
 
@@ -216,7 +216,7 @@ impl Search {
     pub(super) fn step(
         &mut self,
         (ordinal, attempts): (u64, Attempts),
-        limits: Option<&DeadLetter>,
+        limits: Option<Limits>,
         isolation: &Isolation,
         now_ns: u64,
     ) -> Step {
@@ -294,14 +294,14 @@ impl Search {
 }
 
 /// Returns the limit that an entry has reached by crashing the process.
-fn exceeded_limit(attempts: Attempts, policy: &DeadLetter) -> Option<DeadReason> {
+fn exceeded_limit(attempts: Attempts, limits: Limits) -> Option<DeadReason> {
     if attempts.lone_crashes < LONE_CRASHES_MIN {
         None
-    } else if (1..=attempts.deliveries).contains(&policy.max_deliveries) {
+    } else if (1..=attempts.deliveries).contains(&limits.max_deliveries) {
         Some(DeadReason::MaxDeliveries)
     } else {
         (1..attempts.nacks)
-            .contains(&policy.max_redeliver_count)
+            .contains(&limits.max_redeliver_count)
             .then_some(DeadReason::MaxRedeliveries)
     }
 }
@@ -414,17 +414,14 @@ mod tests {
 
     #[test]
     fn one_crash_never_makes_a_dead_letter() {
-        let limits = DeadLetter {
-            max_deliveries: 1,
-            ..DeadLetter::default()
-        };
+        let limits = Limits::deliveries(1);
         let step = |lone_crashes: u16| {
             let attempts = Attempts {
                 lone_crashes,
                 deliveries: lone_crashes.into(),
                 ..crashed(lone_crashes + 1)
             };
-            Search::after_crash(1, 1).step((0, attempts), Some(&limits), &Isolation::default(), 0)
+            Search::after_crash(1, 1).step((0, attempts), Some(limits), &Isolation::default(), 0)
         };
         assert_eq!(step(1), store(0, Running::Alone));
         assert_eq!(step(2), Step::Dead(DeadReason::MaxDeliveries));

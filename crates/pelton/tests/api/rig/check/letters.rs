@@ -28,7 +28,7 @@ impl Checker for Letters {
             return;
         }
         for (at, sub) in history.subs.iter().enumerate() {
-            if history.plan.topic_of(at).attempts.is_some()
+            if history.plan.keeps_letters(at)
                 && !history.topics[history.plan.subs[at].topic].has_copies
             {
                 for (&entry, job) in sub.jobs.iter().filter(|it| it.1.state == State::Dead) {

@@ -130,7 +130,7 @@ impl Checker for Loss {
                 match how {
                     How::Ack | How::AckLater => self.on_ack(sub, labels, history),
                     How::AckPart => self.finished.extend(labels.last().map(|&it| (sub, it))),
-                    How::Reject if history.plan.topic_of(sub).attempts.is_none() => {
+                    How::Reject if !history.plan.keeps_letters(sub) => {
                         self.finished.extend(labels.iter().map(|&it| (sub, it)));
                     }
                     _ => {}

@@ -219,7 +219,11 @@ impl<'p> History<'p> {
         let original = original.unwrap_or_else(|| panic!("nobody has sent {seen:?}"));
         let is_elsewhere = original.position.is_some_and(|it| it != seen.position)
             || !self.subs[sub].jobs.contains_key(&serial);
-        let may_be_returned = self.has_returns && self.plan.topics[topic].attempts.is_some();
+        let may_be_returned = self.has_returns
+            && self
+                .plan
+                .subs_of(topic)
+                .any(|it| self.plan.keeps_letters(it.0));
         if original.topic == topic && !(may_be_returned && is_elsewhere) {
             return serial;
         }

@@ -105,9 +105,9 @@ impl Run<'_, '_> {
     fn open_letter_readers(&mut self) -> Option<()> {
         let subs = match self.plan.is_exact {
             // The engine then finds the topic, where it otherwise creates it.
-            true => Vec::from_iter(
-                (0..self.plan.subs.len()).filter(|&it| self.plan.topic_of(it).attempts.is_some()),
-            ),
+            true => {
+                Vec::from_iter((0..self.plan.subs.len()).filter(|&it| self.plan.keeps_letters(it)))
+            }
             false => self.process.subs_with_letters(),
         };
         for sub in subs {

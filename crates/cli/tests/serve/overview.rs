@@ -185,7 +185,7 @@ fn the_response_is_bounded() {
 }
 
 #[test]
-fn restrict_metrics_leaves_other_namespaces_out_of_totals_and_searches() {
+fn other_namespaces_are_left_out_of_totals_and_searches() {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     let secret = secret.to_str().unwrap();
@@ -197,12 +197,7 @@ fn restrict_metrics_leaves_other_namespaces_out_of_totals_and_searches() {
     token(&["secret", secret]);
     let [root, reader] =
         ["root", "reader"].map(|role| token(&["create", "--secret", secret, "--role", role]));
-    let flags = [
-        "--restrict-metrics",
-        "--superuser-roles=root",
-        "--token-secret",
-        secret,
-    ];
+    let flags = ["--superuser-roles=root", "--token-secret", secret];
     let server = Server::start(&flags);
     let mut client = Client::raw(&server);
     client.send(Connect {

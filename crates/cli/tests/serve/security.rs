@@ -7,6 +7,7 @@ mod commands;
 mod files;
 mod hosts;
 mod secrets;
+mod visibility;
 
 use std::io::Read as _;
 use std::net::TcpStream;
@@ -571,11 +572,7 @@ fn invalid_security_configuration_fails_at_startup() {
     assert!(stderr.contains("--superuser-roles"), "{stderr}");
     let stderr = startup_error(&["--tls-cert", text(&secret)]);
     assert!(stderr.contains("--tls-key"), "{stderr}");
-    for flag in [
-        "--token-audience=a",
-        "--token-issuer=i",
-        "--restrict-metrics",
-    ] {
+    for flag in ["--token-audience=a", "--token-issuer=i"] {
         let stderr = startup_error(&[flag]);
         assert!(stderr.contains("--token-secret"), "{stderr}");
     }
@@ -606,68 +603,5 @@ fn audience_and_issuer_are_checked_only_when_configured() {
                 None => client.expect_connected(),
             }
         }
-    }
-}
-
-#[test]
-fn restrict_metrics_hides_other_namespaces() {
-    for restricted in [true, false] {
-        let fixture = TokenServer::start(&[&format!("--restrict-metrics={restricted}")]);
-        let [root, reader] =
-            ["root", "reader"].map(|role| format!("Bearer {}", fixture.token(role)));
-        let mut client = fixture.client("root");
-        for (topic, id) in ["acme/granted/t", "acme/hidden/t", "hidden/ns/t"]
-            .into_iter()
-            .zip(1..)
-        {
-            assert_eq!(
-                client.subscribe(topic, "s", SubType::Shared, 10 + id),
-                Ok(())
-            );
-            assert_eq!(client.produce(topic, id, "p"), Ok(()));
-            client.publish(id, 0, b"backlog");
-            client.receipt(0);
-        }
-        let partitioned = "/admin/v2/persistent/hidden/ns/p/partitions";
-        assert_eq!(fixture.request("PUT", partitioned, &root, "2").0, 204);
-        let grant = "/admin/v2/namespaces/acme/granted/permissions/reader";
-        assert_eq!(
-            fixture.request("POST", grant, &root, r#"["consume"]"#).0,
-            204
-        );
-        let get = |path: &str, auth: &str| fixture.request("GET", path, auth, "");
-        for path in [
-            "/metrics",
-            "/pelton/overview",
-            "/pelton/explain",
-            "/admin/v2/tenants",
-            "/admin/v2/namespaces/acme",
-        ] {
-            let (status, body) = get(path, &reader);
-            assert!(status == 200 && body.contains("acme"), "{path}: {body}");
-            assert_eq!(body.contains("hidden"), !restricted, "{path}: {body}");
-            assert!(get(path, &root).1.contains("hidden"), "{path}");
-        }
-        // This message of `hidden/ns/t` has waited for permits during the requests above.
-        client.flow(13, 1);
-        let id = client.receive_id();
-        client.ack(13, id);
-        assert!(get("/pelton/trace", &root).1.contains("hidden"));
-        assert_eq!(
-            get("/pelton/trace", &reader).1.contains("hidden"),
-            !restricted
-        );
-        for route in ["explain", "trace"] {
-            let statuses = ["granted/t", "hidden/t", "hidden/missing"]
-                .map(|topic| get(&format!("/pelton/{route}?topic=acme/{topic}"), &reader).0);
-            let expected = if restricted {
-                [200, 403, 403]
-            } else {
-                [200, 200, 404]
-            };
-            assert_eq!(statuses, expected, "{route}");
-        }
-        assert_eq!(fixture.request("DELETE", grant, &root, "").0, 204);
-        assert_eq!(get("/metrics", &reader).1.contains("acme"), !restricted);
     }
 }

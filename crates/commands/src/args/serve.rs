@@ -96,10 +96,6 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = allowed_host)]
     pub(crate) allowed_hosts: Vec<String>,
 
-    /// Limits /metrics, /pelton/*, the page and lists to the namespaces in which the caller's role has a right
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
-    pub(crate) restrict_metrics: bool,
-
     /// Smallest object with its own series in /metrics, unless a scrape sets ?detail=
     #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", default_value_t = MetricsDetail::Consumer)]
     pub(crate) metrics_detail: MetricsDetail,

@@ -33,8 +33,6 @@ pub(super) enum Access<'a> {
     Authenticated,
     /// One of the rights for a namespace.
     Right(&'static [Right], Namespace<'a>),
-    /// The admin right for a namespace. The request can reach others, which its handler checks itself.
-    Across(Namespace<'a>),
     Superuser,
 }
 
@@ -79,8 +77,8 @@ pub(super) fn check_transport(security: &Security, peer: &Peer) -> response::Res
     Ok(())
 }
 
-/// Authorizes a request. Returns the caller's role if the response must be limited to the
-/// namespaces in which that role has a right.
+/// Authorizes a request. Returns the caller's role, unless it is a superuser. The response may then name
+/// only the namespaces in which that role has a right.
 ///
 /// # Errors
 /// 401 if authentication fails or an anonymous caller lacks permission, 403 if another caller does.
@@ -139,16 +137,9 @@ fn check_access(
         return Ok(None);
     }
     match access {
-        Access::Public | Access::Authenticated => Ok(security
-            .options()
-            .restrict_metrics
-            .then_some(principal.role)),
+        Access::Public | Access::Authenticated => Ok(Some(principal.role)),
         Access::Right(any_of, namespace) => {
             shared.authorize(Some(&principal), any_of, &namespace.to_string())?;
-            Ok(None)
-        }
-        Access::Across(namespace) => {
-            shared.authorize(Some(&principal), &[Right::Admin], &namespace.to_string())?;
             Ok(Some(principal.role))
         }
         Access::Superuser => Err(HttpError::forbidden(format!(

@@ -95,14 +95,6 @@ impl<'a> Route<'a> {
         Route { read, ..self }
     }
 
-    /// Tells the handler of a namespace's route which role is calling, because it changes other namespaces too.
-    pub(super) fn across_namespaces(mut self) -> Self {
-        if let Access::Right(_, namespace) = self.write {
-            self.write = Access::Across(namespace);
-        }
-        self
-    }
-
     pub(super) fn handled_by(mut self, owner: Owner<'a>) -> Self {
         (self.read_owner, self.write_owner) = (owner, owner);
         self

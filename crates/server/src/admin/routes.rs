@@ -315,10 +315,7 @@ fn subscription<'a>(
             .put(on(sub, subscription_properties::replace)),
         ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
         ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
-        ["returnDeadLetters"] => route
-            .post(on(single, returns::dead_letters))
-            .across_namespaces()
-            .untimed(),
+        ["returnDeadLetters"] => route.post(on(single, returns::dead_letters)).untimed(),
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
         ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
         ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),

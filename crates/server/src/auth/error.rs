@@ -26,10 +26,6 @@ pub enum ConfigError {
     #[error("--token-audience and --token-issuer require --token-secret or --token-public-key")]
     NoTokenKey,
     #[error(
-        "--restrict-metrics requires authentication; set --token-secret, --token-public-key, --password-file or --tls-client-ca"
-    )]
-    NoAuthentication,
-    #[error(
         "--anonymous-role requires authentication; set --token-secret, --token-public-key, --password-file or --tls-client-ca"
     )]
     AnonymousWithoutAuthentication,

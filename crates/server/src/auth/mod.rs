@@ -63,8 +63,6 @@ pub struct SecurityOptions {
     pub superuser_roles: Vec<String>,
     /// Additional names of the admin interface, as `host` or `host:port`; `*` allows any host.
     pub allowed_hosts: Vec<String>,
-    /// Limits metrics, diagnostics and lists to the namespaces in which the caller has a right.
-    pub restrict_metrics: bool,
 }
 
 /// Hides a secret that was given in place of its path.
@@ -86,7 +84,6 @@ impl fmt::Debug for SecurityOptions {
             .field("anonymous_role", &self.anonymous_role)
             .field("superuser_roles", &self.superuser_roles)
             .field("allowed_hosts", &self.allowed_hosts)
-            .field("restrict_metrics", &self.restrict_metrics)
             .finish()
     }
 }
@@ -109,7 +106,6 @@ impl Security {
             Some(methods) => {
                 Some(Authenticator::start(methods, clock).map_err(ConfigError::Thread)?)
             }
-            None if options.restrict_metrics => return Err(ConfigError::NoAuthentication),
             None if options.anonymous_role.is_some() => {
                 return Err(ConfigError::AnonymousWithoutAuthentication);
             }

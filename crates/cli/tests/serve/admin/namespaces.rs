@@ -231,11 +231,7 @@ impl Secured {
         let hash = bcrypt::hash("secret", 4).unwrap();
         std::fs::write(&users, format!("root:{hash}\nboss:{hash}\nuser:{hash}\n")).unwrap();
         let users = format!("--password-file={}", users.display());
-        Secured(Server::start(&[
-            &users,
-            "--superuser-roles=root",
-            "--restrict-metrics",
-        ]))
+        Secured(Server::start(&[&users, "--superuser-roles=root"]))
     }
 
     #[track_caller]

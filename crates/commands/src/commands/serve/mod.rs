@@ -255,7 +255,6 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
             anonymous_role: serve.anonymous_role.clone(),
             superuser_roles: serve.superuser_roles.clone(),
             allowed_hosts: serve.allowed_hosts.clone(),
-            restrict_metrics: serve.restrict_metrics,
         },
         advertised_host: serve.advertised_host.clone(),
         advertised: AdvertisedOptions {

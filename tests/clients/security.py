@@ -88,8 +88,11 @@ def rights():
     url = f"{ADMIN}/admin/v2/namespaces/public/default/permissions/writer"
     body, headers = json.dumps(["produce"]).encode(), {"Authorization": f"Bearer {ROOT}"}
     urllib.request.urlopen(urllib.request.Request(url, body, headers, method="POST"), timeout=60)
-    writer.create_producer(topic).send(b"granted")
+    producer = writer.create_producer(topic, send_timeout_millis=3000)
+    producer.send(b"granted")
     refused(lambda: writer.subscribe(topic, "s"), pulsar.AuthorizationError)
+    urllib.request.urlopen(urllib.request.Request(url, None, headers, method="DELETE"), timeout=60)
+    refused(lambda: producer.send(b"revoked"), pulsar.PulsarException)
     writer.close()
 
 

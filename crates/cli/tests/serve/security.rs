@@ -6,6 +6,7 @@ mod certificate_versions;
 mod commands;
 mod files;
 mod hosts;
+mod revocation;
 mod secrets;
 mod visibility;
 

@@ -81,6 +81,12 @@ impl Catalog {
         self.published.rights()
     }
 
+    /// Returns a number that changes whenever a role may have lost a right.
+    #[inline]
+    pub(crate) fn revocations(&self) -> u64 {
+        self.published.revocations()
+    }
+
     /// Returns whether a policy was ever set. If not, [`Self::apply_policies`] can be skipped.
     pub(crate) fn any_policies(&self) -> bool {
         self.published.any_policies()

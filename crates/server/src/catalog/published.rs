@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 
@@ -18,6 +18,8 @@ pub(super) struct Published {
     any_partitioned: AtomicBool,
     any_policies: AtomicBool,
     rights: ArcSwap<Rights>,
+    /// A copy of [`Rights::revocations`] that is cheap enough to read in every turn.
+    revocations: AtomicU64,
     placement: Arc<Placement>,
 }
 
@@ -31,6 +33,7 @@ impl Published {
             any_partitioned: AtomicBool::new(false),
             any_policies: AtomicBool::new(any_policies),
             rights: ArcSwap::from_pointee(Rights::load(snapshot)?),
+            revocations: AtomicU64::new(0),
             placement,
         })
     }
@@ -45,7 +48,9 @@ impl Published {
 
     /// Replaces the permissions by those in `snapshot`.
     pub(super) fn reload_rights(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.rights.store(Arc::new(Rights::load(snapshot)?));
+        let mut rights = Rights::clone(&self.rights.load());
+        rights.reload(snapshot)?;
+        self.publish(rights);
         Ok(())
     }
 
@@ -57,8 +62,20 @@ impl Published {
     ) -> Result<(), Refusal> {
         let mut rights = Rights::clone(&self.rights.load());
         change(&mut rights, store)?;
-        self.rights.store(Arc::new(rights));
+        self.publish(rights);
         Ok(())
+    }
+
+    /// Stores the count last, so that whoever sees it also sees the change.
+    fn publish(&self, rights: Rights) {
+        let revocations = rights.revocations();
+        self.rights.store(Arc::new(rights));
+        self.revocations.store(revocations, Ordering::Release);
+    }
+
+    #[inline]
+    pub(super) fn revocations(&self) -> u64 {
+        self.revocations.load(Ordering::Acquire)
     }
 
     pub(super) fn any_policies(&self) -> bool {

@@ -21,7 +21,7 @@ const ROLES_MAX: usize = 10_000;
 pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
 
 /// The record of a tenant, in Pulsar's JSON form.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Tenant {
     /// These roles have every right in the tenant's namespaces.
@@ -35,6 +35,8 @@ pub(crate) struct Rights {
     // Persistent maps, because each change publishes a copy.
     scopes: RedBlackTreeMapSync<String, Grants>,
     tenants: RedBlackTreeMapSync<String, Tenant>,
+    /// The number of changes that may have taken a right from a role.
+    revocations: u64,
 }
 
 impl Rights {
@@ -42,7 +44,22 @@ impl Rights {
         Ok(Rights {
             scopes: snapshot.table(TABLE)?.into_iter().collect(),
             tenants: snapshot.table(TENANT_TABLE)?.into_iter().collect(),
+            revocations: 0,
         })
+    }
+
+    /// Replaces all rights by those in `snapshot`.
+    pub(super) fn reload(&mut self, snapshot: &Snapshot) -> io::Result<()> {
+        let Rights {
+            scopes, tenants, ..
+        } = Rights::load(snapshot)?;
+        self.revocations += u64::from(scopes != self.scopes || tenants != self.tenants);
+        (self.scopes, self.tenants) = (scopes, tenants);
+        Ok(())
+    }
+
+    pub(super) fn revocations(&self) -> u64 {
+        self.revocations
     }
 
     /// Whether a role has at least one of the rights in a scope or in one that encloses it.
@@ -96,6 +113,7 @@ impl Rights {
         name: &str,
         tenant: Option<Tenant>,
     ) -> Result<(), Refusal> {
+        self.revocations += u64::from(self.has_tenant(name));
         if let Some(tenant) = tenant {
             store.put(TENANT_TABLE, name, &tenant)?;
             self.tenants.insert_mut(name.to_owned(), tenant);
@@ -121,10 +139,11 @@ impl Rights {
             )));
         }
         let mut grants = self.grants(scope);
-        match rights.is_empty() {
+        let replaced = match rights.is_empty() {
             true => grants.remove(&role),
             false => grants.insert(role, rights),
         };
+        self.revocations += u64::from(replaced.is_some());
         if grants.is_empty() {
             return self.remove(store, &[scope]);
         }
@@ -137,7 +156,7 @@ impl Rights {
     pub(super) fn remove(&mut self, store: &Store, scopes: &[&str]) -> Result<(), Refusal> {
         store.remove(TABLE, scopes.iter().filter(|it| self.has_grants(it)))?;
         for &scope in scopes {
-            self.scopes.remove_mut(scope);
+            self.revocations += u64::from(self.scopes.remove_mut(scope));
         }
         Ok(())
     }

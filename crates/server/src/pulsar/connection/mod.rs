@@ -467,6 +467,17 @@ impl Connection {
         self.producers.follow_moves(session, cx) | self.consumers.follow_moves(session, cx)
     }
 
+    /// Closes the endpoints that the client's role may no longer have. Returns `true` if there were any.
+    #[cold]
+    pub(crate) fn close_unauthorized(&mut self, cx: &Context) -> bool {
+        let mut endpoints = self.producers.unauthorized(&self.session, cx);
+        endpoints.extend(self.consumers.unauthorized(&self.session, cx));
+        for &endpoint in &endpoints {
+            self.start_request(OwnerRequest::Close, endpoint, cx.now.mono_ns);
+        }
+        !endpoints.is_empty()
+    }
+
     /// Starts on a request. Returns `false` if the endpoint is still opening or already closing.
     pub(crate) fn start_request(
         &mut self,

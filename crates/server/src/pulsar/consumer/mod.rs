@@ -35,7 +35,7 @@ use super::topic::{CheckedSchema, Topic, declared_schema};
 use crate::auth::Right;
 use crate::catalog::Applicant;
 use crate::error::Refusal;
-use crate::registry::{Claim, ConsumerKey, OwnerRequest};
+use crate::registry::{Claim, ConsumerKey, Endpoint, OwnerRequest};
 use crate::state::{Shared, count};
 use crate::topic::{Role, TopicPath};
 use acks::AckReceipt;
@@ -375,9 +375,15 @@ impl Consumers {
         };
         session.on_attached(key.into(), id.slot, &opening.claim, &mut topic, cx);
         let handle = attaching.handle.attach(id, topic.shard().clone());
+        // The right may have been revoked while the consumer was opening.
+        let allowed = session.authorize(topic.name(), &[Right::Consume], cx);
         self.open
             .insert(key, Consumer::new(opening, topic, handle, cx.now.mono_ns));
         self.closed.remove(key);
+        if let Err(refusal) = allowed {
+            self.detach(key, Closing::Quiet, session);
+            return session.refuse(request_id, &refusal);
+        }
         session.deferred().release(key);
         session.succeed(request_id);
     }
@@ -677,6 +683,13 @@ impl Consumers {
             }
         }
         any
+    }
+
+    /// Returns the open consumers whose role lacks the right to consume.
+    pub(crate) fn unauthorized(&self, session: &Session, cx: &Context) -> Vec<Endpoint> {
+        let check = |topic: &Topic| session.authorize(topic.name(), &[Right::Consume], cx);
+        let keys = self.keys_where(|it| check(&it.subscription().topic).is_err());
+        keys.into_iter().map(Endpoint::from).collect()
     }
 
     /// Detaches the consumers whose clients did not return after a seek.

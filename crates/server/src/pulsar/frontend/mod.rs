@@ -115,6 +115,8 @@ struct PulsarFrontend {
     scratch: Box<[u8]>,
     /// The router's move count when redirects were last checked.
     seen_moves: u64,
+    /// The catalog's count of revocations when the rights of clients were last checked.
+    seen_revocations: u64,
     next_tick_ns: u64,
     /// The end of the grace period, once the server is stopping.
     shutdown_ns: Option<u64>,
@@ -154,6 +156,7 @@ impl PulsarFrontend {
             woken: Vec::new(),
             scratch: vec![0; READ_BYTES].into_boxed_slice(),
             seen_moves: 0,
+            seen_revocations: 0,
             next_tick_ns: 0,
             shutdown_ns: None,
         })
@@ -170,6 +173,7 @@ impl PulsarFrontend {
                 self.connections.schedule_ready(key, ready.closed);
             }
         }
+        self.follow_revocations();
         // A panic while accepting is no fault of an existing connection.
         self.connections.take_current();
         let mut work = (0..ACCEPTS_PER_TURN).take_while(|_| self.accept()).count();
@@ -207,6 +211,7 @@ impl PulsarFrontend {
         if std::mem::replace(&mut self.seen_moves, moves) != moves {
             self.visit_all(|connection, cx| Ok(connection.follow_moves(cx)));
         }
+        self.follow_revocations();
         // A write takes microseconds, and a delivery should not wait for the write of its receipt.
         self.connections.prioritize(Connection::has_consumers);
         let scheduled = self.connections.scheduled().len();
@@ -236,6 +241,18 @@ impl PulsarFrontend {
             }
         }
         work
+    }
+
+    /// Closes the producers and consumers whose roles have lost their rights. This precedes the reads and
+    /// the writes of a turn, so that no later turn passes a message for them. An idle shard gets here
+    /// at its next tick.
+    #[inline]
+    fn follow_revocations(&mut self) {
+        let revocations = self.cx.shared.catalog.revocations();
+        if revocations != self.seen_revocations {
+            self.visit_all(|connection, cx| Ok(connection.close_unauthorized(cx)));
+            self.seen_revocations = revocations;
+        }
     }
 
     fn drop_at_ns(&self) -> u64 {

@@ -33,7 +33,7 @@ use super::transport::Outbox;
 use crate::auth::Right;
 use crate::catalog::ProducerPermit;
 use crate::error::Refusal;
-use crate::registry::{Claim, ProducerKey};
+use crate::registry::{Claim, Endpoint, ProducerKey};
 use crate::state::Shared;
 use crate::topic::check_subscription_name;
 use admission::{Admitted, admit};
@@ -440,7 +440,9 @@ impl Producers {
         };
         session.on_attached(key.into(), opened.id.slot, &opening.claim, &mut topic, cx);
         let handle: ProducerHandle = attaching.handle.attach(opened.id, topic.shard().clone());
-        let log_check = opening.check_log(handle.signal().state(), cx);
+        // The right may have been revoked while the producer was opening.
+        let allowed = session.authorize(topic.name(), &[Right::Produce], cx);
+        let allowed = allowed.and_then(|()| opening.check_log(handle.signal().state(), cx));
         let producer = Producer {
             publisher: Publisher::new(handle, opening.client),
             overflow: Overflow::default(),
@@ -457,7 +459,7 @@ impl Producers {
                 last_sequence: opened.last_sequence,
             },
         };
-        if let Err(refusal) = log_check {
+        if let Err(refusal) = allowed {
             session.refuse(request_id, &refusal);
             return self.tasks.push(producer.detach(key, session));
         }
@@ -491,6 +493,13 @@ impl Producers {
         producer.closing.get_or_insert(Closing::Server);
         session.deferred().hold(key);
         true
+    }
+
+    /// Returns the open producers whose role lacks the right to produce.
+    pub(crate) fn unauthorized(&self, session: &Session, cx: &Context) -> Vec<Endpoint> {
+        let check = |it: &Producer| session.authorize(it.topic.name(), &[Right::Produce], cx);
+        let found = self.open.iter().filter(|(_, it)| check(it).is_err());
+        found.map(|(key, _)| key.into()).collect()
     }
 
     pub(crate) fn close_all(&mut self, closing: Closing) {

@@ -40,7 +40,7 @@ use crossbeam_channel::{Receiver, after, never, select, tick};
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Runtime, log};
 
-pub(crate) use compatibility::{STRATEGY_POLICY, split_key_value};
+pub(crate) use compatibility::{STRATEGY_POLICY, Strategy, split_key_value};
 pub(crate) use handle::Catalog;
 pub(crate) use jobs::admission::{Applicant, Checked, initial_subscription_refusal};
 pub(crate) use jobs::lifecycle::{Operation, Outcome};

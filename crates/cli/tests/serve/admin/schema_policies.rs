@@ -121,7 +121,7 @@ fn the_deprecated_strategy_applies_where_the_current_one_is_undefined() {
 fn either_route_changes_the_strategy_that_a_document_has_set_by_its_deprecated_key() {
     let it = Fixture::start();
     for (method, change, expected) in [
-        ("DELETE", "schemaCompatibilityStrategy", "UNDEFINED"),
+        ("DELETE", "schemaCompatibilityStrategy", "FULL"),
         (
             "PUT",
             r#"schemaAutoUpdateCompatibilityStrategy "Forward""#,
@@ -130,11 +130,11 @@ fn either_route_changes_the_strategy_that_a_document_has_set_by_its_deprecated_k
     ] {
         let path = format!("{NAMESPACE}-{method}");
         it.run(&format!(
-            r#"PUT {path} {{"schema_auto_update_compatibility_strategy":"Full"}}"#
+            r#"PUT {path} {{"schema_auto_update_compatibility_strategy":"Backward"}}"#
         ));
         assert_eq!(
             it.get(&format!("{path}/schemaCompatibilityStrategy")),
-            "FULL"
+            "BACKWARD"
         );
         it.run(&format!("{method} {path}/{change}"));
         assert_eq!(
@@ -166,10 +166,13 @@ fn unsetting_one_form_of_the_strategy_keeps_the_other() {
 
     let path = format!("{NAMESPACE}-both");
     it.run(&format!(
-        r#"PUT {path} {{"schema_auto_update_compatibility_strategy":"Full","schema_compatibility_strategy":"FULL"}}"#
+        r#"PUT {path} {{"schema_auto_update_compatibility_strategy":"Backward","schema_compatibility_strategy":"BACKWARD"}}"#
     ));
     it.run(&format!(r#"PUT {path}/{old} "UNDEFINED""#));
-    assert_eq!(it.get(&format!("{path}/{current}?applied=true")), "FULL");
+    assert_eq!(
+        it.get(&format!("{path}/{current}?applied=true")),
+        "BACKWARD"
+    );
 }
 
 #[test]

@@ -33,8 +33,42 @@ fn upload(kind: &str, definition: &str) -> String {
 }
 
 #[test]
+fn by_default_a_schema_may_change_only_in_ways_that_old_and_new_readers_follow() {
+    let it = Fixture::start();
+    let strategy = format!("{NAMESPACE}/schemaCompatibilityStrategy");
+    assert_eq!(it.get(&strategy), "UNDEFINED");
+    assert_eq!(it.get(&format!("{strategy}?applied=true")), "FULL");
+    it.expect(200, &upload("AVRO", &record("a")));
+    let as_string = record("a").replace("int", "string");
+    for changed in [&as_string, &record(""), &record("ab")] {
+        let reason = it.expect(409, &upload("AVRO", changed)).to_string();
+        assert!(reason.contains("schemaCompatibilityStrategy"), "{reason}");
+    }
+    let schema = Some(Schema {
+        schema_type: SchemaType::Avro,
+        schema_data: as_string.as_bytes(),
+        ..Schema::default()
+    });
+    let mut client = it.client();
+    client.send(Producer {
+        topic: "t",
+        schema,
+        ..Producer::default()
+    });
+    for result in [client.response(0), subscribe(&it, "t", schema)] {
+        let error = result.unwrap_err();
+        assert!(error.starts_with("IncompatibleSchema"), "{error}");
+    }
+    it.expect(200, &upload("AVRO", &record("ac")));
+    assert_eq!(it.get(PATH)["version"], 1);
+}
+
+#[test]
 fn upload_and_deletion_take_effect() {
     let it = Fixture::start();
+    it.run(&format!(
+        r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "BACKWARD""#
+    ));
     for (version, definition) in [(0, r#""int""#), (1, r#""long""#), (0, r#""int""#)] {
         assert_eq!(
             it.expect(200, &upload("AVRO", definition))["version"]["version"],
@@ -76,12 +110,12 @@ fn a_strategy_applies_from_when_it_is_set() {
     assert_eq!(version("AVRO", r#"{ "type": "int" }"#), 0);
     set("ALWAYS_COMPATIBLE");
     assert_eq!(version("PROTOBUF_NATIVE", "{}"), 1);
-    set("FULL");
-    let reason = it.expect(409, &upload("PROTOBUF_NATIVE", "[]")).to_string();
-    assert!(reason.contains("cannot be checked"), "{reason}");
-    set("UNDEFINED");
-    assert_eq!(version("PROTOBUF_NATIVE", "[]"), 2);
-    it.expect(409, &upload("STRING", ""));
+    for strategy in ["FULL", "UNDEFINED"] {
+        set(strategy);
+        let reason = it.expect(409, &upload("PROTOBUF_NATIVE", "[]")).to_string();
+        assert!(reason.contains("cannot be checked"), "{reason}");
+        it.expect(409, &upload("STRING", ""));
+    }
 }
 
 #[test]
@@ -272,21 +306,13 @@ fn primitive_types_have_pulsars_names() {
     }
 }
 
-fn with_full_strategy() -> Fixture {
-    let it = Fixture::start();
-    it.run(&format!(
-        r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "FULL""#
-    ));
-    it
-}
-
 fn named(name: &str, fields: &Value) -> Value {
     json!({ "type": "record", "name": name, "fields": fields })
 }
 
 #[test]
 fn records_may_have_javas_names_and_may_be_renamed() {
-    let it = with_full_strategy();
+    let it = Fixture::start();
     let order = |outer: &str, inner: &str, leaf: &str| {
         let color = json!({ "type": "enum", "name": "x.Tön", "symbols": ["GRÜN"] });
         let part = named(inner, &json!([{ "name": "größe", "type": leaf }]));
@@ -307,7 +333,7 @@ fn records_may_have_javas_names_and_may_be_renamed() {
 
 #[test]
 fn a_comparison_of_too_many_pairs_of_types_is_refused() {
-    let it = with_full_strategy();
+    let it = Fixture::start();
     let union = |prefix: &str| {
         let records = (0..700).map(|n| named(&format!("{prefix}{n}"), &json!([])));
         upload("AVRO", &Value::from_iter(records).to_string())
@@ -332,6 +358,9 @@ fn old_record(definition: &Value) -> (&'static str, String) {
 fn a_version_keeps_the_time_of_its_registration() {
     let (key, record) = old_record(&json!("int"));
     let it = Fixture::start().restart(&[(key, &record)]);
+    it.run(&format!(
+        r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "BACKWARD""#
+    ));
     let before = pelton::Clock::new().wall_ms();
     it.expect(200, &upload("AVRO", r#""long""#));
     let time = it.get(PATH)["timestamp"].as_u64().unwrap();
@@ -351,7 +380,7 @@ fn a_stored_schema_beyond_the_limits_stays_usable_but_is_not_compared() {
     let mut aliased = named("R", &fields.collect());
     aliased["aliases"] = (0..1_000).map(|n| format!("A{n}")).collect();
     let (key, record) = old_record(&aliased);
-    let it = with_full_strategy().restart(&[(key, &record)]);
+    let it = Fixture::start().restart(&[(key, &record)]);
     let same = it.expect(200, &upload("AVRO", &aliased.to_string()));
     assert_eq!(same["version"]["version"], 0);
     let reason = it.expect(409, &upload("AVRO", r#""int""#)).to_string();
@@ -361,7 +390,7 @@ fn a_stored_schema_beyond_the_limits_stays_usable_but_is_not_compared() {
 
 #[test]
 fn each_side_of_a_key_value_schema_evolves() {
-    let it = with_full_strategy();
+    let it = Fixture::start();
     for (key_type, fields, status) in [
         ("STRING", "a", 200),
         ("INT32", "ac", 409),
@@ -396,9 +425,6 @@ fn the_routes_reach_a_non_persistent_topic_unless_a_persistent_one_has_its_name(
 #[test]
 fn the_string_schemas_of_python_and_java_are_compatible() {
     let it = Fixture::start();
-    it.run(&format!(
-        r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "FULL""#
-    ));
     it.expect(200, &upload("STRING", "null"));
     produce(&mut it.client(), "t", SchemaType::String).unwrap();
     it.expect(409, &upload("INT32", "null"));

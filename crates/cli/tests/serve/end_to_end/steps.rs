@@ -452,6 +452,11 @@ impl Step<'_> {
         let answer: Value = serde_json::from_str(&answer).unwrap();
         let version = answer["version"]["version"].as_u64().expect("a version");
         self.topic().schema = Some(Schema { number, version });
+        // Its consumers could not read a string in place of the number.
+        let changed =
+            Schema::definition(number).replace(r#""int","default":0"#, r#""string","default":"""#);
+        let body = json!({ "type": "AVRO", "schema": changed });
+        self.world.require("POST", &path, &body.to_string(), &[409]);
     }
 
     /// Sets or removes a policy.

@@ -16,6 +16,9 @@ use avro::{Budget, can_read, parse};
 
 pub(crate) const STRATEGY_POLICY: &str = "schemaCompatibilityStrategy";
 
+/// Pulsar's name for a strategy that is not set.
+pub(super) const UNDEFINED: &str = "UNDEFINED";
+
 /// The steps that a check spends on each earlier version, however small it is.
 const VERSION_STEPS: usize = 100;
 
@@ -23,9 +26,6 @@ const VERSION_STEPS: usize = 100;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub(crate) enum Strategy {
-    /// Any definition of the same type is accepted.
-    #[default]
-    Undefined,
     /// Even the type may change.
     AlwaysCompatible,
     AlwaysIncompatible,
@@ -33,6 +33,7 @@ pub(crate) enum Strategy {
     Backward,
     /// The current schema can read what the new one writes.
     Forward,
+    #[default]
     Full,
     BackwardTransitive,
     ForwardTransitive,
@@ -59,16 +60,17 @@ impl Definition<'_> {
 impl Strategy {
     /// `UNDEFINED` becomes null, which unsets the policy.
     pub(super) fn normalize(value: Value) -> Result<Value, String> {
-        match serde_json::from_value(value).map_err(|error| error.to_string())? {
-            Strategy::Undefined => Ok(Value::Null),
-            strategy => Ok(json!(strategy)),
+        if value == UNDEFINED {
+            return Ok(Value::Null);
         }
+        let strategy = Strategy::deserialize(value).map_err(|error| error.to_string())?;
+        Ok(json!(strategy))
     }
 
     /// Returns whether the strategy compares definitions of this type with each other.
     pub(super) fn compares(self, kind: SchemaType) -> bool {
-        use Strategy::{AlwaysCompatible, AlwaysIncompatible, Undefined};
-        is_avro(kind) && !matches!(self, Undefined | AlwaysCompatible | AlwaysIncompatible)
+        use Strategy::{AlwaysCompatible, AlwaysIncompatible};
+        is_avro(kind) && !matches!(self, AlwaysCompatible | AlwaysIncompatible)
     }
 
     /// Like [`Strategy::check`] for the schema of a consumer, which only has to read.
@@ -112,7 +114,7 @@ impl Strategy {
         }
         let refuse = |cause: &str| format!("{STRATEGY_POLICY} is {}, and {cause}", json!(self));
         let (is_backward, is_forward, versions) = match rule {
-            Strategy::Undefined | Strategy::AlwaysCompatible => return Ok(()),
+            Strategy::AlwaysCompatible => return Ok(()),
             Strategy::AlwaysIncompatible if earlier.peek().is_none() => return Ok(()),
             Strategy::AlwaysIncompatible => return Err(refuse("the topic has another schema")),
             Strategy::Backward => (true, false, 1),
@@ -290,9 +292,7 @@ mod tests {
                     "{strategy:?} {versions:?} {result:?}"
                 );
             }
-            assert!(
-                check(Undefined, versions).is_ok() && check(AlwaysCompatible, versions).is_ok()
-            );
+            assert!(check(AlwaysCompatible, versions).is_ok());
             assert!(check(AlwaysIncompatible, versions).is_err());
         }
     }
@@ -357,7 +357,7 @@ mod tests {
                 .unwrap_err()
                 .contains("exceeds")
         );
-        assert_eq!(check(Strategy::Undefined, &[&padding]), Ok(()));
+        assert_eq!(check(Strategy::AlwaysCompatible, &[&padding]), Ok(()));
     }
 
     #[test]

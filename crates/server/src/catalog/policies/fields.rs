@@ -24,7 +24,7 @@ use super::schemas::{
 };
 use super::subscribe_rate::{SUBSCRIBE_RATE_POLICY, SubscribeRate};
 use super::throttle::{PUBLISH_RATE_POLICY, PublishRate};
-use crate::catalog::compatibility::{STRATEGY_POLICY, Strategy};
+use crate::catalog::compatibility::{STRATEGY_POLICY, Strategy, UNDEFINED};
 use crate::error::Refusal;
 use crate::topic::{TopicPath, check_subscription_name};
 
@@ -147,7 +147,7 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
     PolicyField { get: delayed_delivery, set: set_delayed_delivery, ..field!(DELAYED_DELIVERY, delayed_delivery_enabled) }.in_document("delayed_delivery_policies"),
     catalog_field(THRESHOLD_POLICY, |_| json!(0), compaction::normalize).in_document("compaction_threshold"),
-    catalog_field(STRATEGY_POLICY, |_| json!(Strategy::Undefined), Strategy::normalize).down_to(Level::WholeTopic).in_document("schema_compatibility_strategy"),
+    catalog_field(STRATEGY_POLICY, |_| json!(UNDEFINED), Strategy::normalize).down_to(Level::WholeTopic).in_document("schema_compatibility_strategy"),
     catalog_field(OLD_STRATEGY_POLICY, |_| Value::Null, normalize_old_strategy).down_to(Level::Namespace).in_document("schema_auto_update_compatibility_strategy"),
     catalog_field(AUTO_UPDATE_POLICY, |_| json!(true), normalize_as::<bool>).down_to(Level::Namespace).showing_default().in_document("is_allow_auto_update_schema"),
     catalog_field(VALIDATION_POLICY, |_| json!(false), normalize_as::<bool>).down_to(Level::WholeTopic).showing_default().in_document("schema_validation_enforced"),

@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 
-use crate::catalog::compatibility::Strategy;
+use crate::catalog::compatibility::{Strategy, UNDEFINED};
 
 pub(crate) const VALIDATION_POLICY: &str = "schemaValidationEnforced";
 pub(in crate::catalog) const AUTO_UPDATE_POLICY: &str = "isAllowAutoUpdateSchema";
@@ -37,7 +37,7 @@ pub(super) fn normalize_old_strategy(value: Value) -> Result<Value, String> {
     let is_named = |it: &(&str, Strategy)| value == it.0 || json!(it.1) == upper;
     match OLD_STRATEGIES.into_iter().find(is_named) {
         Some((name, _)) => Ok(json!(name)),
-        None if upper == "UNDEFINED" => Ok(Value::Null),
+        None if upper == UNDEFINED => Ok(Value::Null),
         None => Err(format!(
             "expected one of {:?}",
             OLD_STRATEGIES.map(|it| it.0)

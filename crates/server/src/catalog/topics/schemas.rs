@@ -121,15 +121,10 @@ impl Schemas {
     }
 
     /// Returns the version of a schema, unless it is new.
-    fn version_of(
-        &self,
-        path: &TopicPath,
-        schema: &StoredSchema,
-        strategy: Strategy,
-    ) -> Option<u64> {
+    fn version_of(&self, path: &TopicPath, schema: &StoredSchema) -> Option<u64> {
         // A strategy must not refuse a definition for its layout alone.
         let json = |it: &StoredSchema| serde_json::from_slice::<Value>(&it.data).ok();
-        let parsed = json(schema).filter(|_| strategy != Strategy::Undefined);
+        let parsed = json(schema);
         let is_same = |old: &StoredSchema| {
             old.type_number == schema.type_number
                 && (old.data == schema.data || (parsed.is_some() && json(old) == parsed))
@@ -147,7 +142,7 @@ impl Schemas {
         schema: &StoredSchema,
         strategy: Strategy,
     ) -> Result<Option<u64>, Refusal> {
-        let version = self.version_of(path, schema, strategy);
+        let version = self.version_of(path, schema);
         if version.is_none() {
             let earlier = self.live(&path.parent).map(|(n, it)| (n, it.definition()));
             (strategy.check(schema.definition(), earlier))
@@ -165,7 +160,7 @@ impl Schemas {
     ) -> Result<(), Refusal> {
         let mut versions = self.live(&path.parent).peekable();
         let current = versions.peek().map(|&(version, _)| version);
-        if let Some(version) = self.version_of(path, schema, strategy)
+        if let Some(version) = self.version_of(path, schema)
             && (Some(version) == current || !strategy.compares(schema.schema_type()))
         {
             return Ok(());
@@ -284,9 +279,8 @@ impl Schemas {
             let strategy = policies.schema_strategy(path);
             return self.check(path, schema, strategy);
         }
-        // The client may only use a registered version. Any strategy but `Undefined` makes
-        // `version_of` ignore differences in the layout of the JSON.
-        let version = self.version_of(path, schema, Strategy::Full);
+        // The client may only use a registered version.
+        let version = self.version_of(path, schema);
         version.map(Some).ok_or_else(|| {
             // Clients match on the start of this text.
             let text = format!(
@@ -357,7 +351,8 @@ mod tests {
         let topic = TopicPath::parse("t-partition-1").unwrap();
         let register = |schemas: &mut Schemas, data| {
             let schema = schema(SchemaType::String, data);
-            let verdict = Verdict::of(schemas.check(&topic, &schema, Strategy::Undefined)?);
+            let verdict =
+                Verdict::of(schemas.check(&topic, &schema, Strategy::AlwaysCompatible)?);
             (schemas.accept(&store, &topic, &schema, verdict)).map(Option::unwrap)
         };
         let mut schemas = Schemas::default();
@@ -366,7 +361,7 @@ mod tests {
         let mut schemas = Schemas::load(&store.snapshot().unwrap()).unwrap();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
         assert_eq!(register(&mut schemas, "c"), Ok(2));
-        let refused = schemas.check(&topic, &schema(SchemaType::Bool, "a"), Strategy::Undefined);
+        let refused = schemas.check(&topic, &schema(SchemaType::Bool, "a"), Strategy::default());
         let code = refused.map_err(|refusal| refusal.code);
         assert_eq!(code, Err(ServerError::IncompatibleSchema));
         // All partitions have the schemas of their topic.

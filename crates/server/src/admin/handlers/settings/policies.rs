@@ -12,7 +12,7 @@ use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Namespace, Topic};
 use crate::catalog::{
     OLD_STRATEGY_POLICY, PERSISTENCE_POLICY, POLICY_FIELDS, Persistence, PolicyField, QUOTA_MAP,
-    QUOTA_POLICY, QuotaType, Quotas, STRATEGY_POLICY, old_strategy,
+    QUOTA_POLICY, QuotaType, Quotas, STRATEGY_POLICY, Strategy, old_strategy,
 };
 
 /// A namespace or topic on which policies can be set.
@@ -91,7 +91,7 @@ impl<'a> Scope<'a> {
         }
         let namespace = self.outer.last().unwrap_or(&self.name);
         let fallback = match field.name() {
-            STRATEGY_POLICY => fallback_strategy(self.cx, namespace).await?,
+            STRATEGY_POLICY => Some(json!(fallback_strategy(self.cx, namespace).await?)),
             PERSISTENCE_POLICY => Some(json!(Persistence::provided(is_replicated(
                 self.cx,
                 self.found.as_ref()
@@ -224,11 +224,11 @@ pub(in crate::admin) fn unknown(name: &str) -> HttpError {
     ))
 }
 
-/// Returns the strategy that a namespace has through the deprecated policy.
-async fn fallback_strategy(cx: &Context, namespace: &str) -> Result<Option<Value>> {
+/// Returns the strategy that a namespace has through the deprecated policy, or by default.
+async fn fallback_strategy(cx: &Context, namespace: &str) -> Result<Strategy> {
     let field = PolicyField::find(OLD_STRATEGY_POLICY).expect("it is a policy");
     let old = cx.catalog().policy(namespace.to_owned(), field).await??;
-    Ok(old.as_ref().and_then(old_strategy).map(|it| json!(it)))
+    Ok(old.as_ref().and_then(old_strategy).unwrap_or_default())
 }
 
 /// Refuses a persistence policy that the topic, or without one a new topic, would not meet.

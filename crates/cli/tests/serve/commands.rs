@@ -2,6 +2,8 @@
 
 use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _};
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Output, Stdio};
 
 use pelton_shard::has_lost_reader;
@@ -127,11 +129,36 @@ fn a_reader_at_the_end_misses_nothing_while_it_is_detached() {
     assert_eq!(reader.wait_with_output().unwrap().stdout, b"missed\nlast\n");
 }
 
+#[test]
+fn a_subscription_prints_to_a_pipe_only_if_it_is_told_what_to_ack() {
+    let server = Server::start(&[]);
+    ok(&server, "subscriptions create t s");
+    ok(&server, "produce t one two three");
+    let args = ["consume", "t", "-s", "s", "--idle", "1s"];
+    let (socket, _peer) = UnixStream::pair().unwrap();
+    for stdout in [Stdio::piped(), OwnedFd::from(socket).into()] {
+        let output = start_with_stdout(&server, &args, stdout)
+            .wait_with_output()
+            .unwrap();
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{text}");
+        assert!(text.contains("--count") && text.contains("--ack"), "{text}");
+        assert_eq!(backlog(&server, "t"), 3);
+    }
+    assert_eq!(ok(&server, "consume t -s s -n 1"), "one\n");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut consumer = start_with_stdout(&server, &args[..4], file.reopen().unwrap().into());
+    wait_until(|| backlog(&server, "t") == 0);
+    consumer.kill().unwrap();
+    consumer.wait().unwrap();
+    assert_eq!(std::fs::read(file.path()).unwrap(), b"two\nthree\n");
+}
+
 /// Starts a consumer of `topic`, and returns it with both ends of the pipe that it prints to.
 fn consume_into_pipe(server: &Server, topic: &str) -> (Child, PipeReader, PipeWriter) {
     let (reader, writer) = std::io::pipe().unwrap();
     let stdout = writer.try_clone().unwrap().into();
-    let consumer = start_with_stdout(server, &["consume", topic, "-s", "s"], stdout);
+    let consumer = start_with_stdout(server, &["consume", topic, "-s", "s", "--ack"], stdout);
     (consumer, reader, writer)
 }
 

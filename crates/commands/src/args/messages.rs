@@ -51,7 +51,7 @@ pub(crate) struct Produce {
 /// control characters are escaped.
 ///
 /// Without --subscription it only reads, and removes no message. With one, a message is acked once
-/// it has been written to standard output.
+/// it has been written to standard output. If that is a pipe, give --count or --ack.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Consume {
     /// The topic
@@ -73,6 +73,10 @@ pub(crate) struct Consume {
     /// Exits after this many messages
     #[arg(long, short = 'n', value_name = "N", value_parser = at_least_1::<u64>)]
     pub(crate) count: Option<u64>,
+
+    /// Acks all that is written to a pipe, although its reader may exit before it has read that
+    #[arg(long, requires = "subscription")]
+    pub(crate) ack: bool,
 
     /// Exits when no message has come for this long, e.g. 2s; with 1 if --count was not reached
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]

@@ -1,6 +1,9 @@
 //! `pelton consume`: prints messages, and acks them once they are written.
 
+use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -48,6 +51,13 @@ struct Printer {
 }
 
 pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
+    if args.subscription.is_some() && args.count.is_none() && !args.ack && prints_to_pipe() {
+        return Err(CliError::Usage(
+            "a pipe buffers output, so --subscription could ack messages that nobody reads; \
+             add --count N to take only that many, or --ack if the reader takes all"
+                .to_owned(),
+        ));
+    }
     let mut client = args.server.connect()?;
     let window = args.count.map_or(WINDOW, |count| count.min(WINDOW)) as u32;
     let count = args.count.unwrap_or(u64::MAX);
@@ -119,6 +129,13 @@ pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
         _ if printer.has_failures => Err(CliError::Reported),
         _ => Ok(()),
     }
+}
+
+/// Some shells and runtimes connect two processes by a socket, which buffers in the same way.
+fn prints_to_pipe() -> bool {
+    let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
+    let kind = stdout.and_then(|it| it.metadata()).map(|it| it.file_type());
+    kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
 }
 
 fn subscribe(client: &mut Client, args: &Consume, window: u32) -> Result<Vec<Partition>, CliError> {

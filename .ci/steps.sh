@@ -83,7 +83,11 @@ docs() {
 # The tests, the binary and the examples. Other steps use this build, and compile little or nothing.
 build() { with_saved_dependencies "$target/debug" cargo test --workspace --locked --no-run; }
 
-tests() { workspace_test --no-fail-fast; }
+tests() {
+  need_program ip iproute2
+  need_program curl curl
+  workspace_test --no-fail-fast
+}
 
 # Builds the workspace and its tests with the `rust-version` of Cargo.toml. If that is the default compiler,
 # `build` has done that already. Otherwise the step installs that version and builds in another directory.

@@ -18,6 +18,7 @@ const OPTIONS: &Table<ServerBuilder> = &[
     ("allowed_hosts", |b, v| Ok(b.allowed_hosts(list(v, Ok)?))),
     ("anonymous_role", |b, v| Ok(b.anonymous_role(v))),
     ("cluster_name", |b, v| Ok(b.cluster_name(v))),
+    ("no_authentication", |b, v| Ok(b.no_authentication(boolean(v)?))),
     ("password_file", |b, v| Ok(b.password_file(v))),
     ("pulsar", |b, v| Ok(b.pulsar(v))),
     ("pulsar_tls", |b, v| Ok(b.pulsar_tls(v))),
@@ -25,6 +26,7 @@ const OPTIONS: &Table<ServerBuilder> = &[
     ("shard_port_base", |b, v| Ok(b.shard_port_base(number(v)?))),
     ("superuser_roles", |b, v| Ok(b.superuser_roles(list(v, Ok)?))),
     ("tls", |b, v| pair(v, ',').map(|(chain, key)| b.tls(chain, key))),
+    ("token_audience", |b, v| Ok(b.token_audience(v))),
     ("token_public_key", |b, v| Ok(b.token_public_key(v))),
     ("token_secret", |b, v| Ok(b.token_secret(v))),
 ];

@@ -6,6 +6,7 @@ mod certificate_versions;
 mod commands;
 mod files;
 mod hosts;
+mod public_addresses;
 mod revocation;
 mod secrets;
 mod visibility;
@@ -583,7 +584,7 @@ fn invalid_security_configuration_fails_at_startup() {
 }
 
 #[test]
-fn audience_and_issuer_are_checked_only_when_configured() {
+fn an_audience_must_match_and_so_must_a_configured_issuer() {
     let strict = TokenServer::start(&["--token-audience=a", "--token-issuer=i"]);
     let default = TokenServer::start(&[]);
     for (flags, bad_claim) in [
@@ -593,7 +594,9 @@ fn audience_and_issuer_are_checked_only_when_configured() {
         (&["--issuer=i"], Some("(aud)")),
         (&["--audience=a"], Some("(iss)")),
     ] {
-        for (fixture, bad_claim) in [(&strict, bad_claim), (&default, None)] {
+        let has_audience = flags[0].starts_with("--audience");
+        let by_default = has_audience.then_some("--token-audience");
+        for (fixture, bad_claim) in [(&strict, bad_claim), (&default, by_default)] {
             let token = fixture.token_with("root", flags);
             let (status, _) = fixture.request("GET", "/metrics", &format!("Bearer {token}"), "");
             assert_eq!(status, bad_claim.map_or(200, |_| 401), "{flags:?}");

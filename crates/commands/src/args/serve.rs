@@ -21,7 +21,8 @@ use crate::outcome::warn;
 ///
 /// Every client has full access unless authentication is enabled with --token-secret,
 /// --token-public-key, --password-file or --tls-client-ca. A role then has the rights granted to it
-/// per namespace, and --superuser-roles have all rights. SIGHUP reloads these files.
+/// per namespace, and --superuser-roles have all rights. SIGHUP reloads these files. An address other
+/// than loopback needs one of them, or --no-authentication.
 ///
 /// Every flag except --config and --print-config is also a key of the configuration file, with _ in
 /// place of -. Flags override the file.
@@ -92,7 +93,7 @@ pub(crate) struct Serve {
     pub(crate) admin: SocketAddr,
 
     /// Comma-separated names of the admin interface or its proxies, besides localhost, IP addresses and
-    /// --advertised-host; * allows any. If unset, only an unauthenticated loopback port refuses other names
+    /// --advertised-host; * allows any. If unset, only a port that needs no credentials refuses other names
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = allowed_host)]
     pub(crate) allowed_hosts: Vec<String>,
 
@@ -260,7 +261,7 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "FILE")]
     pub(crate) token_public_key: Option<PathBuf>,
 
-    /// Accepts only tokens whose audience (aud) contains this value
+    /// Accepts only tokens whose audience (aud) contains this value; if unset, only tokens without one
     #[arg(long, value_name = "AUDIENCE", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) token_audience: Option<String>,
 
@@ -271,6 +272,10 @@ pub(crate) struct Serve {
     /// File of `user:hash` lines, as written by `htpasswd -B`; the user name is the role
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
+
+    /// Allows addresses other than loopback without authentication; whoever reaches them has full access
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) no_authentication: bool,
 
     /// Role of clients that present no credentials; without it they are refused
     #[arg(long, value_name = "ROLE", value_parser = NonEmptyStringValueParser::new())]

@@ -15,7 +15,8 @@ use crate::{Durability, Engine};
 /// Configures and starts a [`Server`]. Created by [`Server::builder`].
 ///
 /// An address is a [`SocketAddr`] or a string such as `"127.0.0.1:6650"`. Port 0 selects a free
-/// port. Every client has full access unless a token key or a password file is set.
+/// port. Every client has full access unless a token key or a password file is set. So an address
+/// other than loopback needs one of those, or [`no_authentication`](Self::no_authentication).
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct ServerBuilder {
@@ -116,7 +117,7 @@ impl ServerBuilder {
     /// Sets the names by which the admin port may be requested, besides `localhost`, IP addresses
     /// and the advertised host. `*` allows any.
     ///
-    /// Without this list, only an unauthenticated port on loopback refuses other names.
+    /// Without this list, only a port that needs no credentials refuses other names.
     pub fn allowed_hosts(mut self, hosts: impl IntoIterator<Item: Into<String>>) -> ServerBuilder {
         self.security.allowed_hosts = hosts.into_iter().map(Into::into).collect();
         self
@@ -160,6 +161,20 @@ impl ServerBuilder {
         self
     }
 
+    /// Accepts only JWTs whose audience (`aud`) contains this value. By default, only those that
+    /// name no audience are accepted.
+    pub fn token_audience(mut self, audience: impl Into<String>) -> ServerBuilder {
+        self.security.token_audience = Some(audience.into());
+        self
+    }
+
+    /// Sets whether the server may listen on addresses other than loopback without authentication,
+    /// which gives full access to whoever reaches them. The default is `false`.
+    pub fn no_authentication(mut self, allow: bool) -> ServerBuilder {
+        self.security.no_authentication = allow;
+        self
+    }
+
     /// Authenticates clients by the `user:hash` lines in `file`, as `htpasswd -B` writes them.
     pub fn password_file(mut self, file: impl Into<PathBuf>) -> ServerBuilder {
         self.security.password_file = Some(file.into());
@@ -189,8 +204,8 @@ impl ServerBuilder {
     /// of their messages is limited by [`Builder::entry_bytes_max`](crate::Builder::entry_bytes_max).
     ///
     /// # Errors
-    /// Fails if no port is set, an address cannot be bound, a file is unusable, or the engine is
-    /// closed or has a server. Nothing is then left listening.
+    /// Fails if no port is set, an address needs authentication or cannot be bound, a file is
+    /// unusable, or the engine is closed or has a server. Nothing is then left listening.
     pub fn start(self, engine: &Engine) -> Result<Server, ServerError> {
         let (runtime, context) = engine.parts();
         let wait = context.shards.wait_policy();

@@ -58,6 +58,17 @@ impl ServerError {
             ConfigError::AnonymousWithoutAuthentication => ServerError::Options(
                 "anonymous_role needs token_secret, token_public_key or password_file".into(),
             ),
+            ConfigError::NoTokenKey => {
+                ServerError::Options("token_audience needs token_secret or token_public_key".into())
+            }
+            ConfigError::PublicAddress(address) => ServerError::Options(format!(
+                "other hosts could reach {address} with full access; set token_secret, \
+                 token_public_key or password_file, or allow that with no_authentication"
+            )),
+            ConfigError::AuthenticationOnAndOff => ServerError::Options(
+                "no_authentication excludes token_secret, token_public_key and password_file"
+                    .into(),
+            ),
             _ => ServerError::Security(error.to_string()),
         }
     }

@@ -4,7 +4,7 @@
 //! agree, because the page's own name now resolves to this server, and a GET has no `Origin` at
 //! all. Only a list of known host names stops that.
 
-use std::net::{IpAddr, TcpListener};
+use std::net::IpAddr;
 
 use hyper::Uri;
 use hyper::header::{HOST, ORIGIN};
@@ -21,15 +21,13 @@ pub(super) struct HostPolicy {
     allowed: Vec<String>,
     /// The hosts that lookups and redirects return to clients.
     advertised: Vec<String>,
-    /// True if listening on loopback is the port's only protection. Other ports are reached under
-    /// names that the server cannot know, so they check `Host` only with `--allowed-hosts`.
-    relies_on_loopback: bool,
+    /// True if a request needs no credentials. A page has none to send, so other servers check `Host`
+    /// only with `--allowed-hosts`.
+    admits_anyone: bool,
 }
 
 impl HostPolicy {
-    pub(super) fn new(listener: &TcpListener, shared: &Shared) -> HostPolicy {
-        let address = listener.local_addr().ok();
-        let is_loopback = address.is_none_or(|address| address.ip().to_canonical().is_loopback());
+    pub(super) fn new(shared: &Shared) -> HostPolicy {
         let url = shared.urls.first().and_then(|url| url.parse::<Uri>().ok());
         let advertised = [url.as_ref().and_then(Uri::host), shared.advertised.admin()];
         HostPolicy {
@@ -39,7 +37,7 @@ impl HostPolicy {
                 .flatten()
                 .filter_map(host_name)
                 .collect(),
-            relies_on_loopback: is_loopback && shared.security.admits_anyone(),
+            admits_anyone: shared.security.admits_anyone(),
         }
     }
 
@@ -67,7 +65,7 @@ impl HostPolicy {
     /// Ignores the port, which tunnels and port mappings change.
     fn allows_host(&self, host: &str, is_tls: bool) -> bool {
         // Over TLS the browser has already matched the name against the server's certificate.
-        let enforced = !self.allowed.is_empty() || (self.relies_on_loopback && !is_tls);
+        let enforced = !self.allowed.is_empty() || (self.admits_anyone && !is_tls);
         if !enforced || self.allowed.iter().any(|entry| entry == "*") {
             return true;
         }
@@ -105,12 +103,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tls_and_public_ports_check_the_host_only_with_a_list() {
-        for (relies_on_loopback, is_tls) in [(false, false), (true, true)] {
+    fn tls_and_authenticated_ports_check_the_host_only_with_a_list() {
+        for (admits_anyone, is_tls) in [(false, false), (true, true)] {
             let mut policy = HostPolicy {
                 allowed: Vec::new(),
                 advertised: Vec::new(),
-                relies_on_loopback,
+                admits_anyone,
             };
             assert!(policy.allows_host("other.test", is_tls));
             policy.allowed.push("proxy.test".into());

@@ -81,7 +81,7 @@ pub(crate) fn start(
     node: Option<(NodeLink, Relayed)>,
 ) -> io::Result<AdminHandle> {
     let (node, relayed) = node.unzip();
-    let hosts = HostPolicy::new(&listener, &shared);
+    let hosts = HostPolicy::new(&shared);
     listener.set_nonblocking(true)?;
     let (stop, stopped) = oneshot::channel();
     let (start, started) = reply();

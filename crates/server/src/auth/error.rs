@@ -1,6 +1,7 @@
 //! Errors in the security configuration and in clients' credentials.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use pelton_shard::text::{HIDDEN_PATH, shown_path};
@@ -29,6 +30,14 @@ pub enum ConfigError {
         "--anonymous-role requires authentication; set --token-secret, --token-public-key, --password-file or --tls-client-ca"
     )]
     AnonymousWithoutAuthentication,
+    #[error(
+        "other hosts could reach {0} with full access; set --token-secret, --token-public-key, --password-file or --tls-client-ca, or allow that with --no-authentication"
+    )]
+    PublicAddress(SocketAddr),
+    #[error(
+        "--no-authentication cannot be used with --token-secret, --token-public-key, --password-file or --tls-client-ca"
+    )]
+    AuthenticationOnAndOff,
     #[error("cannot start the authentication thread: {0}")]
     Thread(#[source] io::Error),
 }
@@ -102,6 +111,10 @@ pub(crate) enum AuthError {
     Expired,
     #[error("token has a missing or wrong audience (aud)")]
     WrongAudience,
+    #[error(
+        "token names an audience (aud), but the server has none; if it is meant, set --token-audience"
+    )]
+    UnexpectedAudience,
     #[error("token has a missing or wrong issuer (iss)")]
     WrongIssuer,
     #[error("the refreshed credentials belong to another role")]

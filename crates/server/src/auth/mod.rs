@@ -16,6 +16,7 @@ mod token;
 mod x509;
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ pub struct SecurityOptions {
     pub token_secret: Option<PathBuf>,
     /// The public key that verifies tokens, PEM or DER.
     pub token_public_key: Option<PathBuf>,
-    /// If set, a token's `aud` claim must contain this value.
+    /// The value that a token's `aud` claim must contain. Without one, a token must have no such claim.
     pub token_audience: Option<String>,
     /// If set, a token's `iss` claim must be this value.
     pub token_issuer: Option<String>,
@@ -63,6 +64,8 @@ pub struct SecurityOptions {
     pub superuser_roles: Vec<String>,
     /// Additional names of the admin interface, as `host` or `host:port`; `*` allows any host.
     pub allowed_hosts: Vec<String>,
+    /// Allows addresses other than loopback although clients do not authenticate.
+    pub no_authentication: bool,
 }
 
 /// Hides a secret that was given in place of its path.
@@ -84,6 +87,7 @@ impl fmt::Debug for SecurityOptions {
             .field("anonymous_role", &self.anonymous_role)
             .field("superuser_roles", &self.superuser_roles)
             .field("allowed_hosts", &self.allowed_hosts)
+            .field("no_authentication", &self.no_authentication)
             .finish()
     }
 }
@@ -102,6 +106,9 @@ impl Security {
     pub(crate) fn start(options: SecurityOptions, clock: Clock) -> Result<Security, ConfigError> {
         let tls = tls::server_config(&options)?;
         let authenticator = match Methods::load(&options)? {
+            Some(_) if options.no_authentication => {
+                return Err(ConfigError::AuthenticationOnAndOff);
+            }
             Some(_) if options.superuser_roles.is_empty() => return Err(ConfigError::NoSuperuser),
             Some(methods) => {
                 Some(Authenticator::start(methods, clock).map_err(ConfigError::Thread)?)
@@ -151,6 +158,15 @@ impl Security {
 
     pub(crate) fn requires_auth(&self) -> bool {
         self.authenticator.is_some()
+    }
+
+    /// Refuses a listen address at which other hosts would have full access, unless that was asked for.
+    pub(crate) fn check_address(&self, address: SocketAddr) -> Result<(), ConfigError> {
+        let is_local = address.ip().to_canonical().is_loopback();
+        match is_local || self.requires_auth() || self.options.no_authentication {
+            true => Ok(()),
+            false => Err(ConfigError::PublicAddress(address)),
+        }
     }
 
     /// Returns `true` if a client without credentials is served.

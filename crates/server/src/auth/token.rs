@@ -85,6 +85,7 @@ struct Claims {
     sub: String,
     exp: Option<f64>,
     nbf: Option<f64>,
+    aud: Option<IgnoredAny>,
 }
 
 impl Claims {
@@ -162,6 +163,10 @@ impl TokenVerifier {
         for (key, validation) in &self.0 {
             match decode(token.trim(), key, validation) {
                 Err(AuthError::InvalidSignature) => {}
+                // A server without an audience is in none of those that a token names (RFC 7519, 4.1.3).
+                Ok(claims) if claims.aud.is_some() && !validation.validate_aud => {
+                    return Err(AuthError::UnexpectedAudience);
+                }
                 claims => return claims?.into_principal(now_ms),
             }
         }
@@ -311,12 +316,20 @@ MwIDAQAB
     }
 
     #[test]
-    fn validates_times_and_subject() {
+    fn validates_times_subject_and_the_absence_of_an_audience() {
         for (claims, error) in [
             (r#"{"sub":"r","nbf":1700000000,"exp":1700000000.5}"#, None),
             (
-                r#"{"sub":"r","nbf":-1,"exp":null,"aud":"x","iss":{"a":1}}"#,
+                r#"{"sub":"r","nbf":-1,"exp":null,"aud":null,"iss":{"a":1}}"#,
                 None,
+            ),
+            (
+                r#"{"sub":"r","aud":"x"}"#,
+                Some(AuthError::UnexpectedAudience),
+            ),
+            (
+                r#"{"sub":"r","aud":[]}"#,
+                Some(AuthError::UnexpectedAudience),
             ),
             (r#"{"sub":"r","exp":1700000000}"#, Some(AuthError::Expired)),
             (r#"{"sub":"r","exp":-1}"#, Some(AuthError::Expired)),

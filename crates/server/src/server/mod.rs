@@ -72,7 +72,8 @@ impl BoundServer {
     /// Loads the key files and binds the ports of the Pulsar protocol. Tokens expire by `clock`.
     ///
     /// # Errors
-    /// A file is unusable, an address cannot be bound, or the advertised ones do not fit the shards.
+    /// A file is unusable, an address needs authentication or cannot be bound, or the advertised ones do
+    /// not fit the shards.
     pub fn bind(mut options: ServerOptions, clock: Clock) -> Result<BoundServer, StartError> {
         let security = &mut options.security;
         let reloaded = [
@@ -96,6 +97,7 @@ impl BoundServer {
         pelton_shard::raise_open_files();
         let listen = |scheme, addresses: &[SocketAddr]| -> Result<(Vec<_>, Vec<_>), StartError> {
             let bind = |&address| {
+                security.check_address(address)?;
                 let failed = |source| StartError::Listen { address, source };
                 let listener = TcpListener::bind(address).map_err(failed)?;
                 let bound = listener.local_addr().map_err(failed)?;
@@ -132,8 +134,9 @@ impl BoundServer {
     /// Enables the admin API, and returns the address it is bound to.
     ///
     /// # Errors
-    /// The address cannot be bound.
+    /// The address needs authentication, or cannot be bound.
     pub fn bind_admin(&mut self, address: SocketAddr) -> Result<SocketAddr, StartError> {
+        self.security.check_address(address)?;
         std::net::TcpListener::bind(address)
             .and_then(|listener| self.admin.insert(listener).local_addr())
             .map_err(|source| StartError::ListenAdmin { address, source })
@@ -155,7 +158,7 @@ impl BoundServer {
         self.claim = Some(claim);
     }
 
-    /// Warns of remotely reachable ports that lack authentication or encryption.
+    /// Warns of remotely reachable ports that undermine the authentication of the server.
     fn warn_of_insecure_ports(&self) {
         let address = |ports: &[TcpListener]| ports.first()?.local_addr().ok();
         let admin = self.admin.as_ref().and_then(|it| it.local_addr().ok());
@@ -170,14 +173,13 @@ impl BoundServer {
             let Some(address) = address.filter(|it| !it.ip().is_loopback()) else {
                 continue;
             };
-            let risk = match (self.security.requires_auth(), is_encrypted) {
-                (false, _) => "does not authenticate clients",
-                (true, false) if self.security.admits_anyone() => {
+            let risk = match (self.security.admits_anyone(), is_encrypted) {
+                (true, false) => {
                     "admits anonymous clients, and accepts tokens and passwords without TLS"
                 }
-                (true, false) => "accepts tokens and passwords without TLS",
-                (true, true) if self.security.admits_anyone() => "admits anonymous clients",
-                (true, true) => continue,
+                (false, false) => "accepts tokens and passwords without TLS",
+                (true, true) => "admits anonymous clients",
+                (false, true) => continue,
             };
             log!(
                 WARN,
@@ -192,7 +194,7 @@ impl BoundServer {
     /// # Errors
     /// The catalog cannot be opened, or a thread or listener cannot be started.
     pub fn start(self, runtime: &Runtime) -> Result<Server, StartError> {
-        if self.member.as_ref().is_none_or(Member::is_front) {
+        if self.requires_auth() && self.member.as_ref().is_none_or(Member::is_front) {
             self.warn_of_insecure_ports();
         }
         let (options, is_embedded) = (self.options, self.claim.is_some());

@@ -58,7 +58,7 @@ fn wrong_credentials_are_not_anonymous() {
 }
 
 #[test]
-fn a_loopback_port_refuses_foreign_host_names() {
+fn the_admin_port_refuses_foreign_host_names() {
     let it = TokenServer::start(&["--anonymous-role=guest"]);
     let (status, body) = it.request("GET", "/metrics", "", "");
     assert!(

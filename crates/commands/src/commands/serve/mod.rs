@@ -255,6 +255,7 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
             anonymous_role: serve.anonymous_role.clone(),
             superuser_roles: serve.superuser_roles.clone(),
             allowed_hosts: serve.allowed_hosts.clone(),
+            no_authentication: serve.no_authentication,
         },
         advertised_host: serve.advertised_host.clone(),
         advertised: AdvertisedOptions {

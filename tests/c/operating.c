@@ -44,7 +44,7 @@ static void reports_name_what_exists(queue q) {
 
 static void on_log(void *logged, int32_t level, const char *event, const char *text) {
     CHECK(level <= PELTON_LOG_WARN);
-    if (strcmp(event, "no_subscription") == 0) {
+    if (strcmp(event, "dead_letter") == 0) {
         CHECK(level == PELTON_LOG_WARN && strstr(text, "unread") != NULL);
         FAILS(PELTON_BUSY, "itself", pelton_set_log_callback(NULL, NULL, 0, &error));
         sem_post(logged);
@@ -60,6 +60,9 @@ static void a_warning_reaches_the_callback(queue q) {
     OK(pelton_topic_open(q.engine, "unread", NULL, &unread.topic, &error));
     OK(pelton_producer_open(unread.topic, NULL, &unread.producer, &error));
     store(unread, "x", NULL);
+    OK(pelton_consumer_open(unread.topic, "late", NULL, &unread.consumer, &error));
+    pelton_message message = receive(unread, "x");
+    OK(pelton_reject(&message));
     CHECK(sem_wait(&logged) == 0);
     OK(pelton_set_log_callback(NULL, NULL, 0, &error));
     FAILS(PELTON_BUSY, "close", pelton_engine_delete_topic(q.engine, "unread", &error));

@@ -88,7 +88,7 @@ fn every_warning_has_an_action() {
     let rows = between(&source, "\nwarnings! {\n", "\n}").lines();
     let names = rows.filter_map(|line| line.split_once(" = \"")?.1.split('"').next());
     let names = Vec::from_iter(names.map(String::from));
-    assert!(names.len() >= 40, "only {} warnings found", names.len());
+    assert!(names.len() >= 25, "only {} warnings found", names.len());
     expect_rows("Warnings", names);
 }
 

@@ -6,7 +6,9 @@ use std::ops::Range;
 use pelton_metrics::Warning;
 use pelton_storage::{Log, TopicSlot};
 
-use crate::api::{Effect, EntryFormat, Now, Reason, RequestError, RequestId, Response, Why};
+use crate::api::{
+    Effect, EntryFormat, Now, Options, Reason, RequestError, RequestId, Response, Why,
+};
 use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
 use crate::isolation::Isolation;
@@ -31,6 +33,7 @@ pub(crate) struct Ctx {
     pub(crate) consumers: Consumers,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) unread_letters: UnreadLetters,
+    pub(crate) unclaimed: UnclaimedLimits,
     pub(crate) scheduler: Scheduler,
     pub(crate) tracking: Tracking,
     pub(crate) isolation: Isolation,
@@ -47,8 +50,17 @@ pub(crate) struct Ctx {
     log_failure: Option<(String, u64)>,
 }
 
+/// The bounds on the entries that wait for their first subscriber.
+#[derive(Debug)]
+pub(crate) struct UnclaimedLimits {
+    /// The most payload bytes for each stored topic.
+    pub(crate) stored_bytes_max: u64,
+    /// What all memory topics use of their [share](pelton_storage::BacklogLimit::unclaimed).
+    pub(crate) memory_bytes: u64,
+}
+
 impl Ctx {
-    pub(crate) fn new(log: Log, format: EntryFormat) -> Self {
+    pub(crate) fn new(log: Log, options: &Options) -> Self {
         Self {
             tracking: Tracking::new(log.tracking_limit()),
             log,
@@ -59,11 +71,15 @@ impl Ctx {
             consumers: Consumers::default(),
             dead_letters: DeadLetters::default(),
             unread_letters: UnreadLetters::default(),
+            unclaimed: UnclaimedLimits {
+                stored_bytes_max: options.unclaimed_bytes_max,
+                memory_bytes: 0,
+            },
             scheduler: Scheduler::default(),
             metrics: Metrics::default(),
             sampler: Sampler::default(),
             ack_ranges: Vec::new(),
-            format,
+            format: options.format,
             next_warning_ns: [0; Warning::ALL.len()],
             log_failure: None,
         }

@@ -811,7 +811,7 @@ void pelton_string_free(char *string);
 // Returns the version of the library as a static string, in the form of `PELTON_VERSION_STRING`.
 const char *pelton_version(void);
 
-// Opens or creates a topic. It keeps messages only for its subscriptions, so subscribe before you send.
+// Opens or creates a topic. Its messages wait for the first subscription. Once it is full of them, sends are refused.
 pelton_status pelton_topic_open(const pelton_engine *engine,
                                 const char *name,
                                 const char *const *options,

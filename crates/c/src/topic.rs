@@ -22,7 +22,7 @@ pub const PELTON_CANCEL_NOT_IN_BACKLOG: i32 = 3;
 #[derive(Debug)]
 pub struct pelton_topic(pub(crate) Topic);
 
-/// Opens or creates a topic. It keeps messages only for its subscriptions, so subscribe before you send.
+/// Opens or creates a topic. Its messages wait for the first subscription. Once it is full of them, sends are refused.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_topic_open(
     engine: Option<&pelton_engine>,

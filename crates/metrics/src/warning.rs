@@ -52,11 +52,6 @@ warnings! {
         text: "delivers delayed messages early because it is Exclusive or Failover",
         remedy: "subscribe as Shared, or with delayed_delivery",
     }
-    /// An entry was receipted and discarded, because its topic has no subscription or retention.
-    NoSubscription = "no_subscription" {
-        text: "discards messages after their receipt because it has no subscription",
-        remedy: "call create_subscription before sending, or set a retention",
-    }
     /// A seek, or a new subscription or reader, skipped entries from its target on because they were
     /// acked and removed. Counts these requests, not messages.
     SeekOutOfRange = "seek_out_of_range" {
@@ -214,11 +209,6 @@ warnings! {
     }
     /// An entry was not delivered, because it cannot be converted. Counts entries.
     UndecodableEntry = "undecodable_entry" {}
-    /// The library has released the messages that a server had kept for topics without a
-    /// subscription. Counts opens.
-    UnclaimedReleased = "unclaimed_released" {
-        remedy: "set a retention to keep such messages",
-    }
     /// A compaction threshold was turned off, or has no effect. Counts how often this was found.
     ViewNotCompacted = "view_not_compacted" {}
     /// A subscription gets no new entries, because too many wait for a retry. Counts how often it began

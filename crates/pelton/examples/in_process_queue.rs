@@ -40,7 +40,6 @@ fn main() -> Result<()> {
     let engine = Engine::in_memory().open()?;
     let jobs = engine.topic("jobs").open()?;
     jobs.update_policy(|policy| policy.backlog_quota.limit_size = 64 << 10)?;
-    // Workers subscribe first: a topic without subscriptions keeps nothing.
     let pool = jobs
         .subscribe("workers")
         .redelivery_backoff(Duration::from_millis(10), Duration::from_secs(60))

@@ -13,7 +13,6 @@
 //! let engine = Engine::in_memory().open()?;
 //! let orders = engine.topic("orders").open()?;
 //!
-//! // Subscribe first: by default, a topic without subscriptions retains nothing.
 //! let mut consumer = orders.subscribe("billing").open()?;
 //! let sender = orders.sender().open()?;
 //!

@@ -51,8 +51,8 @@ pub trait Follower: Send + Sync {
 /// The state that new partitions copy from existing ones: their durable subscriptions with the
 /// settings that all partitions agree on, their policy, and the spelling of their name.
 ///
-/// A topic without subscriptions retains nothing, so a partition created without them would lose
-/// every message published before consumers discover it. The partitions share rate limits and a
+/// Without them, the first consumer to discover a partition could release messages before the other
+/// subscriptions exist. The partitions share rate limits and a
 /// dead-letter topic by the name of their parent.
 #[derive(Debug, Default)]
 pub struct Inherited {

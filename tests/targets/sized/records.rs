@@ -138,6 +138,8 @@ pub(super) fn producer_names(run: &Run) {
     topic
         .update_policy(|it| it.deduplication_enabled = true)
         .unwrap();
+    // Otherwise the topic keeps the messages too.
+    let _sink = topic.subscribe("s").handler(|_| pelton::Verdict::Ack);
     let limits = pelton::DeduplicationLimits::default();
     topic.set_deduplication_limits(Some(limits)).unwrap();
     run.phase("use", || {

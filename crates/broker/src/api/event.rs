@@ -528,6 +528,8 @@ pub enum Refusal {
     IdUnsupported,
     /// The entry would take the compacted views of the shard's memory topics beyond their bound.
     ViewFull,
+    /// The topic keeps as many entries as it may for a subscriber that has yet to come.
+    Unclaimed,
 }
 
 /// Whether the log accepts publishes.

@@ -16,9 +16,10 @@ pub struct Options {
     pub durable: bool,
     /// The engine's rate limit for this run, or `None` to use the stored one.
     pub dispatch_rate: Option<DispatchRate>,
-    /// The retention for topics that have neither their own nor a durable subscription, so that a
-    /// late subscriber still finds their entries.
-    pub unclaimed: Retention,
+    /// The retention for entries that only readers have passed, on topics without one of their own.
+    pub read_retention: Retention,
+    /// The payload bytes that nobody has passed at which a stored topic refuses sends.
+    pub unclaimed_bytes_max: u64,
     /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
     /// the log's newest segments.
     pub acked_tail_entries: u64,
@@ -37,7 +38,8 @@ impl Default for Options {
             shards: 1,
             durable: false,
             dispatch_rate: None,
-            unclaimed: Retention::default(),
+            read_retention: Retention::default(),
+            unclaimed_bytes_max: 1 << 30,
             acked_tail_entries: 0,
             format: EntryFormat::default(),
             max_unacked_messages: 0,

@@ -68,7 +68,7 @@ impl Broker {
     pub fn new(log: Log, options: Options) -> Self {
         let mut broker = Self {
             options,
-            cx: Ctx::new(log, options.format),
+            cx: Ctx::new(log, &options),
             topics: Topics::new(&options),
             subs: Subscriptions::default(),
             producers: Producers::default(),

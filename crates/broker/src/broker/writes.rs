@@ -114,7 +114,8 @@ fn is_fault_of_write(why: Refusal) -> bool {
         | Refusal::BacklogQuota
         | Refusal::IdMemoryFull
         | Refusal::IdUnsupported
-        | Refusal::ViewFull => false,
+        | Refusal::ViewFull
+        | Refusal::Unclaimed => false,
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pelton_storage::{Durability, Log, SubKey, TopicSlot};
 
 use crate::api::{
-    COMPACTION_SUBSCRIPTION, NAME_BYTES_MAX, Policy, RequestError, Resource, Settings, Subscribe,
-    TopicId, TopicSummary,
+    ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, CONSUME_READER_PREFIX, NAME_BYTES_MAX, Policy,
+    RequestError, Resource, Settings, Subscribe, TopicId, TopicSummary,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -85,6 +85,12 @@ pub(crate) struct SubInfo {
 }
 
 impl SubInfo {
+    /// Returns whether it is the reader of a command or of the admin API, which must release nothing.
+    pub(crate) fn only_looks(&self) -> bool {
+        let prefixes = [ADMIN_READER_PREFIX, CONSUME_READER_PREFIX];
+        !self.durable && prefixes.iter().any(|it| self.name.starts_with(it))
+    }
+
     /// Returns whether the subscription survives a restart.
     #[inline]
     pub(crate) fn is_stored(&self) -> bool {

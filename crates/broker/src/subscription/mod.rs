@@ -330,6 +330,15 @@ impl Subscription {
         self.cursor.window().floor()
     }
 
+    /// Returns the end of the entries that no longer wait for a subscriber because of this one.
+    pub(crate) fn passed_end(&self) -> u64 {
+        if self.info.only_looks() {
+            0
+        } else {
+            self.floor()
+        }
+    }
+
     #[inline]
     pub(crate) fn is_scheduled(&self) -> bool {
         self.wakeup.is_scheduled()

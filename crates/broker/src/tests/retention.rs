@@ -224,33 +224,67 @@ fn retention_without_subscriptions_survives_restart() {
 }
 
 #[test]
-fn entries_without_a_durable_subscription_are_kept_briefly() {
-    let mut world = World::in_memory(Options {
-        unclaimed: keeps(10, 1_024).retention,
-        ..Options::default()
-    });
-    let reader = world.reader(0);
-    world.flow(reader, 100);
-    world.publish(5, 1);
-    world.run_until_idle();
-    world.ack_all();
-    assert_eq!(world.stored(), 5);
+fn entries_that_a_reader_has_passed_are_kept_briefly() {
+    let read = || {
+        let mut world = World::in_memory(Options {
+            read_retention: keeps(10, 1_024).retention,
+            ..Options::default()
+        });
+        let reader = world.reader(0);
+        world.flow(reader, 5);
+        world.publish(7, 1);
+        world.run_until_idle();
+        world.ack_all();
+        assert_eq!(world.stored(), 7);
+        world
+    };
+    let mut world = read();
     world.pass_until_ms(9 * MINUTE_MS);
     let consumer = world.subscribe("s", 1, |_| {}).unwrap();
     world.got.clear();
     world.flow(consumer, 100);
     world.ack_all();
-    assert_eq!(world.got_entries(), [0, 1, 2, 3, 4]);
+    assert_eq!(world.got_entries(), [0, 1, 2, 3, 4, 5, 6]);
     assert_eq!(world.stored(), 0, "it has its subscription now");
 
-    let mut world = World::in_memory(Options {
-        unclaimed: keeps(10, 1_024).retention,
+    let mut world = read();
+    world.pass_until_ms(60 * MINUTE_MS);
+    assert_eq!(world.stored(), 2, "nobody has passed these");
+}
+
+#[test]
+fn a_stored_topic_refuses_at_its_bound_of_unclaimed_entries() {
+    let options = Options {
+        unclaimed_bytes_max: 10_000,
         ..Options::default()
-    });
-    world.publish(5, 1);
-    world.run_until_idle();
-    world.pass_until_ms(10 * MINUTE_MS + 2);
-    assert_eq!(world.stored(), 0, "nobody came");
+    };
+    let refused = Some(Outcome::Refused(Refusal::Unclaimed));
+    let mut world = World::reopen_with(Default::default(), Durability::Synced, options);
+    (0..10).for_each(|_| world.accept(1_000, 0));
+    assert_eq!(world.offer_sized(1_000, 0), refused);
+
+    let mut world = World::reopen_with(world.disk, Durability::Synced, options);
+    assert_eq!(world.offer_sized(1_000, 0), refused);
+    for name in [crate::ADMIN_READER_PREFIX, crate::CONSUME_READER_PREFIX] {
+        let looker = world.subscribe(name, 0, |it| it.durable = false).unwrap();
+        world.flow(looker, 10);
+        (0..4).for_each(|_| _ = world.run_until_idle());
+        assert_eq!(world.got.len(), 10);
+        world.ack_all();
+        world.got.clear();
+        world.close(looker);
+        assert_eq!(world.offer_sized(1_000, 0), refused);
+    }
+
+    let reader = world.reader(0);
+    world.flow(reader, 3);
+    (0..4).for_each(|_| _ = world.run_until_idle());
+    world.ack_all();
+    (0..3).for_each(|_| world.accept(1_000, 0));
+    assert_eq!(world.offer_sized(1_000, 0), refused);
+    world.subscribe("s", 1, |_| {}).unwrap();
+    world.accept(1_000, 0);
+    assert_eq!(world.stored(), 11);
 }
 
 #[test]

@@ -23,6 +23,7 @@ use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 use self::backlog::expiry::Expiry;
 use self::backlog::quota::Quota;
 use self::backlog::retention::Retained;
+use self::backlog::unclaimed::Unclaimed;
 use self::export::Export;
 use self::limits::Counts;
 use self::observe::load::Load;
@@ -82,6 +83,7 @@ pub(crate) struct Topic {
     /// Present once an entry or the policy has a time limit.
     expiry: Option<Box<Expiry>>,
     retained: Retained,
+    unclaimed: Unclaimed,
     quota: Quota,
     load: Load,
     write_stats: WriteStats,
@@ -114,7 +116,8 @@ struct Gate {
 
 impl Topic {
     fn new(info: TopicInfo, key: TopicKey, policy: Arc<Settings>) -> Self {
-        Self {
+        let mut topic = Self {
+            unclaimed: Unclaimed::new(info.durability),
             info,
             key,
             policy,
@@ -137,7 +140,9 @@ impl Topic {
             quota: Quota::default(),
             load: Load::default(),
             write_stats: WriteStats::default(),
-        }
+        };
+        topic.update_gate();
+        topic
     }
 
     pub(crate) fn info(&self) -> &TopicInfo {
@@ -204,6 +209,7 @@ impl Topic {
             || self.access.has_blocked()
             || self.is_frozen()
             || self.has_line()
+            || self.unclaimed.is_active()
             || restrictions.deduplicates
             || restrictions.has_quota;
     }
@@ -218,7 +224,6 @@ impl Topic {
     ) {
         let first = cx.log.first(self.info.slot);
         self.entries.messages = cx.log.backlog_messages(self.info.slot, first);
-        self.account_for_messages();
         self.gate.terminated = record.terminated;
         if let Some(settings) = record.settings() {
             self.policy = Arc::new(settings);
@@ -285,9 +290,6 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        if self.policy.retention.keeps() {
-            self.account_for_messages();
-        }
         self.policy = settings;
         self.overridden = overridden;
         self.has_own_policy = true;
@@ -305,6 +307,13 @@ impl Topic {
         self.recheck_quota(subs, cx);
         self.apply_name_limits(cx);
         self.apply_id_window(cx);
+    }
+
+    /// Must follow every change of the retention, or of the subscriptions that keep entries.
+    fn review_unclaimed(&mut self, subs: &Subscriptions, cx: &mut Ctx) {
+        let has_keeper = self.subs_in(subs).any(Subscription::is_keeper);
+        (self.unclaimed).review((&self.info, &self.policy), has_keeper, cx);
+        self.update_gate();
     }
 
     fn insert_sub<'a>(
@@ -344,8 +353,8 @@ impl Topic {
         sub.open(self.messages(), serials, &mut cx.log);
         sub.update_pause(cx);
         let id = sub.info().id;
-        if new.durable {
-            // The first durable subscription may start after entries that are now unneeded.
+        if new.durable || self.unclaimed.is_active() {
+            // It may start after unclaimed entries, which are then unneeded.
             self.on_released(subs, cx);
         }
         self.on_cursor_placed(id, subs, cx);
@@ -370,8 +379,14 @@ impl Topic {
         if subs[id].is_continuous() {
             self.subs.iter().for_each(|&it| subs[it].forget_view());
         }
+        // Deleting a durable subscription discards its backlog. The view is nobody's backlog.
+        match subs[id].info() {
+            info if info.is_compaction() => {}
+            info if info.durable => self.unclaimed.pass(cx.log.end(self.info.slot)),
+            _ => self.unclaimed.pass(subs[id].passed_end()),
+        }
         subs.delete(id, cx);
-        self.account_for_messages();
+        self.review_unclaimed(subs, cx);
         self.on_released(subs, cx);
     }
 
@@ -382,6 +397,7 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
+        self.unclaimed.pass(subs[id].passed_end());
         subs[id].move_cursor(start, self.messages(), cx);
         self.skip_compacted(id, subs, cx);
         self.on_cursor_placed(id, subs, cx);

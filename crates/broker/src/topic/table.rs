@@ -142,6 +142,7 @@ impl Topics {
         topic.cancel_sweep(cx);
         topic.cancel_eviction(cx);
         topic.refund_ids(cx);
+        topic.unclaimed.leave_shard(cx);
         topic.names.set_timer(topic.info.id, u64::MAX, cx);
         topic.load.leave_shard(id, cx);
         topic.entries.wake_queued = false;

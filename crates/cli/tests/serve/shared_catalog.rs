@@ -528,26 +528,23 @@ fn dead_letters_reach_a_topic_that_a_client_created() {
 }
 
 #[test]
-fn a_server_marks_its_directory_for_the_warning_of_the_library() {
-    let dir = pelton_testkit::Server::start_in(tempfile::tempdir().unwrap(), &[]).kill();
-    assert!(dir.path().join(".keeps-unclaimed").exists());
-}
-
-#[test]
 fn serving_does_not_change_what_the_library_retains() {
     let engine = Engine::in_memory().open().unwrap();
     let _server = both_ports().start(&engine).unwrap();
     let topic = engine.topic("t").open().unwrap();
     let mut producer = topic.producer().open().unwrap();
-    producer.send("unclaimed").unwrap().wait().unwrap();
+    producer.send("read").unwrap().wait().unwrap();
+    producer.send("kept").unwrap().wait().unwrap();
+    let mut reader = topic
+        .reader(pelton::InitialPosition::Earliest)
+        .open()
+        .unwrap();
+    drop(reader.read().unwrap());
+    drop(reader);
     // A round trip, after which the turn that trims has ended.
-    engine.stats().unwrap();
-    let subscription = topic
-        .subscribe("s")
-        .initial(pelton::InitialPosition::Earliest);
-    let mut consumer = subscription.open().unwrap();
-    producer.send("kept").unwrap();
-    assert_eq!(consumer.recv().unwrap().payload(), b"kept");
+    engine.metrics().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    assert_eq!(consumer.recv_message().unwrap().payload(), b"kept");
 }
 
 #[test]

@@ -52,11 +52,7 @@ fn in_directory(args: &ReturnDeadLetters, dir: &Path) -> Result<u64, CliError> {
             "{dir:?} is not a data directory: it has no meta.redb"
         )));
     }
-    let mut builder = Engine::builder(dir);
-    if dir.join(pelton_shard::SERVER_FILE).exists() {
-        builder = builder.keep_server_data();
-    }
-    let engine = builder.open().map_err(CliError::failed)?;
+    let engine = Engine::builder(dir).open().map_err(CliError::failed)?;
     let returned = in_engine(args, &engine);
     let report = engine.shutdown(SHUTDOWN_WAIT);
     match returned? {

@@ -20,7 +20,6 @@
 //! |---|---|
 //! | [`Warning::RedeliveryLoop`] | [`SubscribeBuilder::redelivery_backoff`] |
 //! | [`Warning::DelayIgnored`] | [`SubscribeBuilder::delayed_delivery`] |
-//! | [`Warning::NoSubscription`] | [`Topic::create_subscription`] |
 //! | [`Warning::SeekOutOfRange`] | [`Policy::retention`] |
 //! | [`Warning::ReaderOvertaken`] | [`Policy::retention`], or [`ReaderBuilder::fail_on_gap`] |
 //! | [`Warning::NewestDropped`], [`Warning::ViewFull`] | [`Builder::memory_backlog_bytes`] |

@@ -134,7 +134,8 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Sets where a new subscription starts. The default is [`InitialPosition::Latest`].
+    /// Sets where a new subscription starts. The default is [`InitialPosition::Earliest`], the oldest
+    /// message that the topic keeps, or `Latest` for a [non-durable](SubscribeBuilder::non_durable) one.
     ///
     /// An existing subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to
     /// move it.
@@ -143,15 +144,16 @@ impl SubscribeBuilder {
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let topic = engine.topic("orders").open()?;
-    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
     /// # let mut producer = topic.producer().open()?;
     /// use pelton::InitialPosition;
     ///
-    /// // Another subscription has yet to acknowledge this, so the topic keeps it.
     /// producer.send("order 1")?.wait()?;
+    /// let mut billing = topic.subscribe("billing").open()?;
+    /// let mut screen = topic.subscribe("screen").initial(InitialPosition::Latest).open()?;
+    /// producer.send("order 2")?.wait()?;
     ///
-    /// let mut audit = topic.subscribe("audit").initial(InitialPosition::Earliest).open()?;
-    /// assert_eq!(audit.recv_message()?.payload(), b"order 1");
+    /// assert_eq!(billing.recv_message()?.payload(), b"order 1");
+    /// assert_eq!(screen.recv_message()?.payload(), b"order 2");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn initial(mut self, initial: InitialPosition) -> SubscribeBuilder {
@@ -163,8 +165,8 @@ impl SubscribeBuilder {
     /// The topic needs [compaction](crate::Topic::set_compaction); without it, nothing is skipped.
     ///
     /// The subscription skips superseded messages when its first consumer attaches, and after a seek.
-    /// That counts as acking them. A new one starts at [`InitialPosition::Earliest`], unless
-    /// [`initial`](SubscribeBuilder::initial) is set.
+    /// That counts as acking them. A new one starts at [`InitialPosition::Earliest`] by default, even
+    /// if it is non-durable.
     ///
     /// Opening fails on a non-persistent topic, and unless the subscription is Exclusive or Failover.
     /// Either all of its consumers set this or none.
@@ -828,10 +830,12 @@ impl SubscribeBuilder {
     ) -> Pending<Result<T, SubscribeError>> {
         let request = Subscribe {
             kind: self.kind,
-            initial: self.initial.unwrap_or(match self.read_compacted {
-                true => InitialPosition::Earliest,
-                false => InitialPosition::Latest,
-            }),
+            initial: self
+                .initial
+                .unwrap_or(match self.durable || self.read_compacted {
+                    true => InitialPosition::Earliest,
+                    false => InitialPosition::Latest,
+                }),
             read_compacted: self.read_compacted,
             on_gap: self.on_gap,
             durable: self.durable,

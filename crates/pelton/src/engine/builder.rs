@@ -495,14 +495,6 @@ impl Builder {
         self.control.reserve(self.options.dir.as_deref())
     }
 
-    /// For the `pelton` command: opens a directory without releasing anything that a server keeps in it.
-    #[doc(hidden)]
-    pub fn keep_server_data(mut self) -> Builder {
-        self.options.keep_server_data();
-        self.options.format.publish_time = Some(pelton_codec::pulsar_publish_time);
-        self
-    }
-
     /// Opens the engine.
     ///
     /// Creates and locks the data directory, recovers its contents and starts the shards. Blocks

@@ -367,6 +367,13 @@ pub enum ReceiptError {
         "the entry was not stored: the compacted memory topics of its shard have no room for a new key, a larger value, or the placeholders of partly replaced batches; delete keys, or raise memory_backlog_bytes"
     )]
     ViewFull,
+    /// The topic is full of messages that wait for their first subscriber or reader: 1 GiB of them, or a
+    /// quarter of [`memory_backlog_bytes`](crate::Builder::memory_backlog_bytes) for all memory topics of a shard.
+    #[error(
+        "the entry was not stored: the topic is full of messages that nobody has read; subscribe to it, or, \
+         if it may drop them, give it a retention or a TTL, or make it non-persistent"
+    )]
+    Unclaimed,
 }
 
 /// An error receiving an entry.

@@ -298,7 +298,7 @@ request_error! {
     /// An error pausing or resuming a subscription.
     pub enum PauseError {
         /// There is no such subscription, or no such topic any more.
-        #[error("pausing or resuming {of} failed: not found; check the names, or subscribe first")]
+        #[error("pausing or resuming {of} failed: not found; check the names")]
         NotFound {
             /// The subscription and its topic.
             of: String,

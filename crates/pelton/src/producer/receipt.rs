@@ -311,6 +311,7 @@ pub(crate) fn refusal_error(refusal: Refusal, reason: impl FnOnce() -> String) -
         Refusal::BacklogQuota => ReceiptError::BacklogQuota,
         Refusal::IdMemoryFull => ReceiptError::IdMemoryFull,
         Refusal::ViewFull => ReceiptError::ViewFull,
+        Refusal::Unclaimed => ReceiptError::Unclaimed,
         Refusal::IdUnsupported => ReceiptError::IdUnsupported,
         Refusal::PartlyDuplicate => ReceiptError::PartlyDuplicate,
     };
@@ -330,6 +331,7 @@ impl ReceiptError {
                 | BacklogQuota
                 | IdMemoryFull
                 | ViewFull
+                | Unclaimed
         )
     }
 

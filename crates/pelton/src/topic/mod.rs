@@ -38,9 +38,9 @@ pub use returns::Letters;
 /// Opened with [`Engine::topic`](crate::Engine::topic). It is cheap to clone, can be shared between
 /// threads, and does not keep the engine running.
 ///
-/// Unless the [policy](Topic::policy) sets a retention, entries are kept only until every
-/// subscription has acknowledged them. Subscribe, or call [`Topic::create_subscription`], before you
-/// publish.
+/// Unless the [policy](Topic::policy) sets a retention, entries are kept until every durable
+/// subscription has acknowledged them. Without such a subscription they wait for one, or until a reader has
+/// passed them, and sends fail with [`Unclaimed`](crate::ReceiptError::Unclaimed) once too many wait.
 #[derive(Clone, Debug)]
 pub struct Topic {
     inner: Arc<TopicContext>,

@@ -10,7 +10,7 @@ use crate::{InitialPosition, SubscriptionStats};
 
 impl Topic {
     /// Creates a durable subscription at `initial` without attaching a consumer, so that the topic
-    /// keeps what is sent from now on. Blocks until the subscription is durable.
+    /// keeps messages for it that other subscriptions have acknowledged. Blocks until it is durable.
     ///
     /// An existing subscription is left as it is.
     ///

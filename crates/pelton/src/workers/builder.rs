@@ -12,7 +12,6 @@ use crate::{PartitionedTopic, SharedConsumer, Topic};
 
 impl Topic {
     /// Returns a builder for [workers](crate::workers) that run the messages of `subscription` as jobs.
-    /// A new subscription starts at the earliest message that the topic still has.
     pub fn workers(&self, subscription: impl Into<String>) -> WorkersBuilder {
         WorkersBuilder::new(self.into(), subscription.into())
     }

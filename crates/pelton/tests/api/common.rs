@@ -306,3 +306,9 @@ impl Random {
         Random(self.below(usize::MAX) as u64)
     }
 }
+
+/// A retention with which a topic that nobody reads drops its older messages, and refuses no send.
+pub(crate) const ONE_MIB: pelton::Retention = pelton::Retention {
+    retention_time_in_minutes: -1,
+    retention_size_in_mb: 1,
+};

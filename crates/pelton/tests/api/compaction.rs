@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
-use pelton::InitialPosition::{Earliest, Since};
+use pelton::InitialPosition::{Earliest, Latest, Since};
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::{Consumer, Delivery, Engine, Message, Policy, Producer, SubscribeBuilder, Topic};
 
@@ -187,7 +187,7 @@ fn a_feed_with_a_key_that_never_changes_fits_in_a_small_backlog() {
         .window(1)
         .open()
         .unwrap();
-    let mut healthy = topic.subscribe("healthy").open().unwrap();
+    let mut healthy = topic.subscribe("healthy").initial(Latest).open().unwrap();
     let feed = std::thread::spawn(move || {
         for number in 0..SENT {
             let text = format!("{}={number:0100}", number % 200);

@@ -1,4 +1,5 @@
 //! With default options, an accepted message is handled in the promised order, or a call fails.
 
 mod batches;
+mod keeping;
 mod letters;

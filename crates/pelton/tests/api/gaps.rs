@@ -5,17 +5,12 @@ use std::time::Duration;
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
 use pelton::{
     Durability, InitialPosition, Message, Policy, Position, PositionError, Reader, RecvError,
-    Retention, SubscribeError, Warning, Why,
+    SubscribeError, Warning, Why,
 };
 
-use crate::common::{LONG, memory, some_turns};
+use crate::common::{LONG, ONE_MIB, memory, some_turns};
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
-
-const ONE_MIB: Retention = Retention {
-    retention_time_in_minutes: -1,
-    retention_size_in_mb: 1,
-};
 
 impl Fixture {
     fn retaining_one_mib(durability: Durability) -> Fixture {
@@ -205,6 +200,7 @@ fn a_gap_at_the_end_of_a_topic_is_not_taken_for_its_end() {
         .fail_on_gap()
         .open()
         .unwrap();
+    let _faster = topic.subscribe("s").handler(|_| pelton::Verdict::Ack);
     let mut producer = topic.producer().open().unwrap();
     for payload in ["a", "b"] {
         producer.send(payload).unwrap().wait().unwrap();

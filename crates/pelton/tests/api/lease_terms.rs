@@ -94,7 +94,8 @@ fn an_idle_lease_returns_its_tokens_to_a_subscription_that_needs_them() {
     let mut fixture = with_policy(|it| it.dispatch_rate = rate);
     let mut busy = fixture.join(Exclusive, |it| it.manual_permits());
     fixture.send(&"x".repeat(80));
-    let idle = fixture.topic.subscribe("idle").begin();
+    let idle = fixture.topic.subscribe("idle");
+    let idle = idle.initial(pelton::InitialPosition::Latest).begin();
     let mut idle = fixture.driver.run_until(idle).unwrap();
     open_tail(&mut fixture, &mut [&mut idle]);
     append(&mut fixture, "y");

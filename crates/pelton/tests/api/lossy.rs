@@ -410,6 +410,8 @@ fn trimmed_and_undeliverable_messages_are_reported() {
     ] {
         let mut f = Fixture::new(durability);
         let mut consumer = f.join(Exclusive, |it| it.non_durable().window(2));
+        let faster = f.topic.subscribe("faster").begin_handler(|_| Verdict::Ack);
+        let _faster = f.driver.run_until(faster).unwrap();
         f.send("abcde");
         assert_eq!(drain(&mut f, &mut consumer), "ab");
         f.send("f");

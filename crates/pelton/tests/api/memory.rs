@@ -60,6 +60,8 @@ fn driven() -> (Engine, Driver, [Producer; 3]) {
         .unwrap();
     let producers = ["a", "a", "b"].map(|name| {
         let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+        let dropping = topic.update_policy_async(|it| it.retention = crate::common::ONE_MIB);
+        driver.run_until(dropping).unwrap();
         driver.run_until(topic.producer().begin()).unwrap()
     });
     (engine, driver, producers)
@@ -149,6 +151,7 @@ fn a_caught_up_subscription_reports_the_waiting_sends_first() {
 fn idle_producers_keep_a_bounded_amount_and_return_it_when_dropped() {
     let engine = limited(Engine::in_memory());
     let topic = engine.topic("t").open().unwrap();
+    (topic.update_policy(|it| it.retention = crate::common::ONE_MIB)).unwrap();
     let mut producers = [(); 10].map(|()| topic.producer().open().unwrap());
     for producer in &mut producers {
         for _ in 0..128 {

@@ -62,7 +62,7 @@ fn the_prometheus_text_covers_shards_topics_and_subscriptions() {
         r#"pelton_messages_in_total{shard="0"} 4"#,
         r#"pelton_shard_healthy{shard="0"} 1"#,
         r#"pelton_storage_packs{shard="0"} 0"#,
-        r#"pelton_warnings_total{shard="0",kind="no_subscription"} 2"#,
+        r#"pelton_warnings_total{shard="0",kind="view_full"} 0"#,
         r#"pulsar_in_messages_total{topic="lost"} 2"#,
         r#"pulsar_subscription_back_log{topic="a\"b",subscription="s"} 2"#,
         r#"pelton_subscription_acked_messages_total{topic="a\"b",subscription="s"} 0"#,

@@ -19,7 +19,8 @@ const BRIEF_RUN: Duration = Duration::from_millis(50);
 type Subscribing = Vec<Pending<Result<Consumer, SubscribeError>>>;
 
 fn begin_subscriptions(topic: &Topic, numbers: std::ops::Range<usize>) -> Subscribing {
-    Vec::from_iter(numbers.map(|it| topic.subscribe(format!("late-{it}")).begin()))
+    let subscribe = |number| topic.subscribe(format!("late-{number}"));
+    Vec::from_iter(numbers.map(|it| subscribe(it).initial(InitialPosition::Latest).begin()))
 }
 
 /// Returns what each consumer receives.

@@ -645,7 +645,8 @@ fn a_send_does_not_overtake_an_earlier_request() {
     fixture.send("ab");
     assert_eq!(fixture.read(&mut first), "ab");
 
-    let subscribing = fixture.topic.subscribe("late").begin();
+    let late = fixture.topic.subscribe("late");
+    let subscribing = late.initial(InitialPosition::Latest).begin();
     fixture.producer.send("c").unwrap();
     let mut late = fixture.driver.run_until(subscribing).unwrap();
     assert_eq!(fixture.read(&mut late), "c");

@@ -72,18 +72,6 @@ fn a_shutdown_logs_the_backlog_of_a_memory_topic_that_no_consumer_has() {
 }
 
 #[test]
-fn the_first_open_after_a_server_is_logged() {
-    let dir = tempfile::tempdir().unwrap();
-    let released = || {
-        let lines = logged(|| drop(small(dir.path()).open().unwrap()));
-        lines.iter().any(|it| it.contains("unclaimed_released"))
-    };
-    assert!(!released());
-    std::fs::write(dir.path().join(".keeps-unclaimed"), "").unwrap();
-    assert_eq!([released(), released()], [true, false]);
-}
-
-#[test]
 fn a_rewind_logs_the_delay_and_the_limits_that_it_ignores() {
     let retry = |kind| {
         logged(|| {

@@ -209,6 +209,10 @@ fn a_worker_that_has_slept_since_before_memory_became_short_gets_its_job() {
     producer.send("first").unwrap();
     let _running = driver.run_until(first).unwrap();
 
+    let sink = other
+        .subscribe("sink")
+        .begin_handler(|_| pelton::Verdict::Ack);
+    let _sink = driver.run_until(sink).unwrap();
     let mut stalled = Vec::new();
     for _ in 0..8 {
         stalled.push(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::{
     AckError, Consumer, DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy,
-    Retention, SubscribeBuilder, SubscribeError, Verdict, Warning, Why,
+    SubscribeBuilder, SubscribeError, Verdict, Warning, Why,
 };
 
 use crate::common::LONG;
@@ -250,49 +250,6 @@ fn a_later_consumer_without_the_options_gets_what_was_held_in_order() {
 }
 
 #[test]
-fn messages_that_nothing_keeps_are_counted_until_there_is_a_subscription() {
-    for durability in [Durability::Memory, Durability::Written, Durability::Synced] {
-        let mut fixture = Fixture::new(durability);
-        fixture.send("ab");
-        fixture.send_batch("cde");
-        assert_eq!(fixture.warnings(Warning::NoSubscription), 5);
-        fixture.create_subscription("s").unwrap();
-        fixture.send("fg");
-        fixture.create_subscription("s").unwrap();
-        let mut consumer = fixture.join(Exclusive, |it| it);
-        assert_eq!(fixture.read(&mut consumer), "fg");
-
-        drop(consumer);
-        let unsubscribe = fixture.topic.begin_unsubscribe("s");
-        fixture.driver.run_until(unsubscribe).unwrap();
-        assert_eq!(fixture.warnings(Warning::NoSubscription), 5);
-        fixture.send("h");
-        assert_eq!(fixture.warnings(Warning::NoSubscription), 6);
-    }
-}
-
-#[test]
-fn retention_and_non_persistent_topics_cause_no_warning() {
-    let mut fixture = Fixture::new(Durability::NonPersistent);
-    fixture.send("a");
-    assert_eq!(fixture.warnings(Warning::NoSubscription), 0);
-
-    let mut fixture = Fixture::new(Durability::Synced);
-    fixture.set_policy(&Policy {
-        retention: Retention {
-            retention_time_in_minutes: -1,
-            retention_size_in_mb: -1,
-        },
-        ..Policy::default()
-    });
-    fixture.send("a");
-    let mut fixture = fixture.after_power_cut();
-    fixture.send("b");
-    fixture.set_policy(&Policy::default());
-    assert_eq!(fixture.warnings(Warning::NoSubscription), 0);
-}
-
-#[test]
 fn a_created_subscription_is_durable_and_disturbs_no_consumer() {
     let mut fixture = Fixture::new(Durability::Synced);
     let mut other = fixture.join(Exclusive, |it| it);
@@ -341,9 +298,6 @@ fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
     let _default = tracing::subscriber::set_default(subscriber);
 
     let mut fixture = Fixture::new(Durability::Memory);
-    fixture.send("abc");
-    fixture.driver.run_for(60 * SECOND);
-    fixture.send("def");
     let mut consumer = fixture.join(Exclusive, |it| it.on_drop(OnDrop::Nack));
     fixture.send_delayed(&["p"], LONG);
     fixture.drop_deliveries(&mut consumer, 1_000);
@@ -353,8 +307,6 @@ fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
 
     let subscription = r#"subscription "s" of topic "t""#;
     for expected in [
-        ["no_subscription", r#"topic "t""#, "create_subscription"],
-        ["no_subscription", r#"topic "t""#, "create_subscription"],
         ["delay_ignored", subscription, "delayed_delivery"],
         ["redelivery_loop", subscription, "redelivery_backoff"],
         ["delay_ignored", subscription, "delayed_delivery"],

@@ -111,6 +111,8 @@ fn threaded(messages: u64) -> Counted {
 fn leased() -> Counted {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let sink = topic.subscribe("s").begin_handler(|_| Verdict::Ack);
+    let _sink = driver.run_until(sink).unwrap();
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     let payload = vec![7; 60_000];
     let mut transfer = || {

@@ -8,9 +8,9 @@ use super::error::SegmentTooSmall;
 use crate::pulsar::entry_format;
 use crate::state::Limits;
 
-/// Retention of topics without subscriptions. Clients often publish first and then subscribe from the
-/// earliest message, which works on Pulsar because it deletes nothing in the first ten minutes.
-const UNCLAIMED: Retention = Retention {
+/// Keeps what readers have passed on a topic without subscriptions. Clients often read such a topic
+/// several times, which works on Pulsar because it deletes nothing in the first ten minutes.
+const READ_RETENTION: Retention = Retention {
     retention_time_in_minutes: 10,
     retention_size_in_mb: 1_024,
 };
@@ -38,7 +38,7 @@ pub fn engine_options(
         return Err(SegmentTooSmall { min_bytes });
     }
     options.log.entry_bytes_max = limits.message_bytes_max.saturating_add(FRAMING_BYTES);
-    options.unclaimed = UNCLAIMED;
+    options.read_retention = READ_RETENTION;
     options.format = entry_format::PULSAR;
     Ok(options)
 }

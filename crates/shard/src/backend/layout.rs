@@ -17,7 +17,6 @@ use pelton_sys::{AnchoredPath, DirLock, LOCK_FILE, create_private_dir, disable_c
 
 use crate::SHARDS_MAX;
 use crate::error::OpenError;
-use crate::port::Warnings;
 
 pub(crate) const META_FILE: &str = "meta.redb";
 
@@ -129,26 +128,6 @@ fn mark_format(dir: &AnchoredPath) -> Result<(), OpenError> {
     let mut file = path.create_file(0o600).map_err(failed(&path))?;
     let _ = writeln!(file, "{FORMAT}").and_then(|()| file.sync_all());
     Ok(())
-}
-
-/// Records whether this engine keeps the messages of topics without a subscription, and warns if it
-/// releases those that the previous one has kept.
-///
-/// The file is hidden, because older releases refuse a directory with any other unknown file. It serves
-/// nothing but the warning, so a failure to write it is ignored.
-pub(crate) fn note_unclaimed(dir: &AnchoredPath, are_kept: bool) {
-    let path = dir.join(".keeps-unclaimed");
-    if are_kept {
-        let _ = path.open_or_create();
-    } else if path.remove_file().is_ok() {
-        crate::warning!(
-            Warnings::of_process(),
-            UnclaimedReleased,
-            "pelton serve has used {}, and the library releases the messages that it had kept for topics \
-             without a subscription",
-            dir.display()
-        );
-    }
 }
 
 /// Returns the number of shards in a directory. Fails if it has a newer format or a foreign file.

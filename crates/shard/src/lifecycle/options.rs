@@ -22,12 +22,6 @@ use crate::volume::Replica;
 /// The tail closes about 0.1 s after the stream has slowed down.
 const STREAM_ENTRIES: u64 = 32;
 
-/// The retention of [`EngineOptions::keep_server_data`].
-pub(super) const KEEP_ALL: Retention = Retention {
-    retention_time_in_minutes: -1,
-    retention_size_in_mb: -1,
-};
-
 /// Options for opening an engine. The default is one shard in memory.
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
@@ -57,8 +51,8 @@ pub struct EngineOptions {
     pub memory: MemoryOptions,
     /// Dispatch rate limit across all shards; `None` keeps the stored limit, if any.
     pub dispatch_rate: Option<DispatchRate>,
-    /// Retention for topics without a durable subscription; none by default.
-    pub unclaimed: Retention,
+    /// Retention for entries that only readers have passed; none by default.
+    pub read_retention: Retention,
     /// Acked entries that a durable topic without retention keeps for seeks; by default none.
     pub acked_tail_entries: u64,
     /// How entry bodies are encoded.
@@ -95,7 +89,7 @@ impl Default for EngineOptions {
             mapped_tail: false,
             memory: MemoryOptions::default(),
             dispatch_rate: None,
-            unclaimed: Retention::default(),
+            read_retention: Retention::default(),
             acked_tail_entries: 0,
             format: EntryFormat::default(),
             max_unacked_messages: 0,
@@ -130,13 +124,6 @@ impl EngineOptions {
         let (cpus, dir) = (self.cpus.as_deref(), self.dir.as_deref());
         let most = self.sizing(self.is_durable(), memory_limit()).shards_max();
         (auto_shards(cpus, dir).min(most.try_into().unwrap_or(usize::MAX))).max(default_shards(dir))
-    }
-
-    /// Keeps what only a server would: acked entries, and those of topics without a subscription. This is
-    /// for a tool that opens a directory briefly, and leaves that decision to the next engine.
-    pub fn keep_server_data(&mut self) {
-        self.unclaimed = KEEP_ALL;
-        self.acked_tail_entries = u32::MAX.into();
     }
 
     pub(super) fn is_durable(&self) -> bool {

@@ -9,8 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use pelton_broker::storage::{Log, Options as LogOptions, RecoverError, RecoverReport, Recovered};
 use pelton_broker::{
-    Broker, Isolation, Now, Options as BrokerOptions, Retention, TOPIC_PREFIX, TopicRecord,
-    join_amendments,
+    Broker, Isolation, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord, join_amendments,
 };
 use pelton_ordered::OrderedSet;
 use pelton_sys::{
@@ -20,7 +19,7 @@ use pelton_sys::{
 
 use crate::backend::layout::{
     META_FILE, Records, TAIL_FILE, count_shards, create_shard_dirs, failed, lacks_metadata,
-    lock_dir, note_unclaimed, shard_dir,
+    lock_dir, shard_dir,
 };
 use crate::backend::local::LocalDisk;
 use crate::backend::prepare::prepare_files;
@@ -31,7 +30,7 @@ use crate::backend::{Backend, Device, high_water, tail_file};
 use crate::error::OpenError;
 use crate::event_loop::idle::Parker;
 use crate::health::{FailureKind, FileWatch};
-use crate::lifecycle::options::{EngineOptions, KEEP_ALL};
+use crate::lifecycle::options::EngineOptions;
 use crate::observe::Observer;
 use crate::observe::recorder::FlightRecorder;
 use crate::port::Shared;
@@ -122,9 +121,6 @@ impl Resources {
             }
         }
         let folders = create_shard_dirs(dir, options.shards)?;
-        if options.unclaimed != KEEP_ALL {
-            note_unclaimed(dir, options.unclaimed != Retention::default());
-        }
         let pool = IoPool::new(pool_threads(options.shards)).map_err(OpenError::Pool)?;
         let data_dir = Some(DataDir {
             path: dir.clone(),
@@ -383,7 +379,8 @@ impl ShardConfig {
             dispatch_rate: engine.dispatch_rate,
             durable,
             max_unacked_messages: engine.max_unacked_messages,
-            unclaimed: engine.unclaimed,
+            read_retention: engine.read_retention,
+            unclaimed_bytes_max: BrokerOptions::default().unclaimed_bytes_max,
             acked_tail_entries: engine.acked_tail_entries,
             format: engine.format,
         };

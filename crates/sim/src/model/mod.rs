@@ -34,6 +34,7 @@ use crate::model::cursor::{count, full_ack_set, intersect};
 use crate::model::non_persistent::check_delivery;
 use crate::model::rate_limit::TokenBucket;
 use crate::model::request::{ExpectedLast, QueuedRequest};
+use crate::model::retention::Passed;
 use crate::model::subscription::{Start, State, Subscription};
 
 /// Ack number of recovered acks, which are always durable.
@@ -86,6 +87,8 @@ pub(crate) struct Incarnation {
     pub(crate) known: usize,
     /// The entries that were freed from the middle of a memory topic.
     pub(crate) holes: BTreeSet<usize>,
+    /// The entries that earlier cursors have passed.
+    pub(crate) passed: Passed,
 }
 
 #[derive(Clone, Debug)]
@@ -356,6 +359,7 @@ impl Oracle {
         }
         let ours = self.topics.iter_mut().filter(|topic| topic.shard == shard);
         for life in ours.filter_map(|topic| topic.life.as_mut()) {
+            life.note_passed(|sub| sub.is_over(now_ns));
             life.subs.retain(|sub| !sub.is_over(now_ns));
             life.pass_time(now_ns);
         }
@@ -486,8 +490,9 @@ impl Oracle {
         reply: &Result<Reply, RequestError>,
         write_failed: bool,
     ) -> Result<bool, Violation> {
-        let life = self.topics[topic].life.as_mut();
+        let mut life = self.topics[topic].life.as_mut();
         let of = |sub: &Subscription| sub.seeks.iter().position(|seek| seek.ack == ack);
+        (life.iter_mut()).for_each(|life| life.note_passed(|sub| of(sub).is_some()));
         let mut subs = life.into_iter().flat_map(|life| &mut life.subs);
         let poisoned = write_failed && matches!(reply, Err(RequestError::Poisoned { .. }));
         let Some((sub, at)) = subs.find_map(|sub| of(sub).map(|at| (sub, at))) else {
@@ -555,7 +560,12 @@ impl Oracle {
     }
 
     pub(crate) fn forget_sub(&mut self, topic: usize, name: &str) {
-        self.life(topic).subs.retain(|sub| sub.name != name);
+        let life = self.life(topic);
+        life.note_passed(|sub| sub.name == name);
+        if life.sub(name).is_some_and(|sub| sub.durable) {
+            life.passed.include(life.entries.len(), life.entries.len());
+        }
+        life.subs.retain(|sub| sub.name != name);
     }
 
     /// Checks and records a delivery.

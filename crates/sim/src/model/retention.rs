@@ -1,5 +1,7 @@
 //! Model of retention and backlog quotas.
 
+use std::ops::RangeInclusive;
+
 use pelton_broker::storage::Durability;
 use pelton_broker::{BacklogPolicy, SubscriptionStats};
 
@@ -36,7 +38,53 @@ fn limit(units: i64, parts: u64) -> u64 {
     u64::try_from(units).map_or(u64::MAX, |units| units * parts)
 }
 
+/// The end of the entries that some cursor has passed. It has bounds, because the model does not always
+/// know where a cursor has started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Passed {
+    least: usize,
+    most: usize,
+}
+
+impl Passed {
+    pub(crate) fn include(&mut self, least: usize, most: usize) {
+        (self.least, self.most) = (self.least.max(least), self.most.max(most));
+    }
+
+    fn follow(mut self, sub: &Subscription, entries: usize) -> Passed {
+        let floor = sub.cursor.lowest_unacked(entries);
+        let start = sub.may_start.as_ref().map_or(0, |(may, _)| *may.end());
+        self.include(floor, floor.max(start));
+        self
+    }
+}
+
 impl Incarnation {
+    /// Records how far the cursors have got that are about to end or to move.
+    pub(crate) fn note_passed(&mut self, ends: impl Fn(&Subscription) -> bool) {
+        let ending = self.subs.iter().filter(|sub| ends(sub));
+        self.passed = ending.fold(self.passed, |it, sub| it.follow(sub, self.entries.len()));
+    }
+
+    /// Returns whether new entries wait for their first subscriber or reader.
+    pub(crate) fn has_unclaimed(&self) -> bool {
+        self.policy().retention.retention_time_in_minutes == 0
+            && !self.subs.iter().any(|sub| sub.durable)
+    }
+
+    /// Returns the bounds of the first entry that the topic must keep, for a subscription or because nobody
+    /// has passed it.
+    pub(crate) fn needs(&self) -> RangeInclusive<usize> {
+        let len = self.entries.len();
+        if !self.has_unclaimed() {
+            let needs = self.subs.iter().map(|sub| sub.needs(len));
+            let first = needs.fold(len, usize::min);
+            return first..=first;
+        }
+        let passed = (self.subs.iter()).fold(self.passed, |it, sub| it.follow(sub, len));
+        passed.least.max(self.stored_from())..=passed.most.max(self.stored_from())
+    }
+
     /// Returns `true` if the policy retains this fully acked entry.
     pub(crate) fn keeps(&self, at: usize, now_ms: u64) -> bool {
         let retention = self.policy().retention;
@@ -141,9 +189,8 @@ impl Oracle {
             }
             let len = life.entries.len();
             let first = life.stored_from();
-            let needs = life.subs.iter().map(|sub| sub.needs(len)).min();
             let ready = life.ready(topic.durability);
-            let acked = first < needs.unwrap_or(ready).min(ready);
+            let acked = first < ready.min(*life.needs().start());
             ensure("retention", !acked || life.keeps(first, now_ms), || {
                 format!("entry {first} of {} at {now_ms} ms", topic.name)
             })?;

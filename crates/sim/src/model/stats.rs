@@ -145,13 +145,12 @@ impl Oracle {
                 format!("for {owed:?} of {}", topic.name)
             })?;
             let len = life.entries.len();
-            let needs = life.subs.iter().map(|sub| sub.needs(len)).min();
-            let ready = life.ready(topic.durability);
-            let kept = len - needs.unwrap_or(ready).min(ready);
+            let (needs, ready) = (life.needs(), life.ready(topic.durability));
+            let kept = len - ready.min(*needs.end())..=len - ready.min(*needs.start());
             let more = life.policy().retention.retention_time_in_minutes != 0;
-            ensure("retention", life.stored == kept || more, || {
+            ensure("retention", kept.contains(&life.stored) || more, || {
                 format!(
-                    "{} retains {} entries, expected {kept}",
+                    "{} retains {} entries, expected {kept:?}",
                     topic.name, life.stored
                 )
             })?;
@@ -223,8 +222,7 @@ fn check_kept(
 ) -> Check {
     let len = life.entries.len();
     let stored = life.with_holes(usize::try_from(reported.entries).unwrap_or(usize::MAX));
-    let needs = life.subs.iter().map(|sub| sub.needs(len)).min();
-    let needed = len - needs.unwrap_or(len);
+    let needed = len - life.needs().end();
     ensure("trimmed", (needed..=len).contains(&stored), || {
         format!(
             "{} has {stored} entries of {len}, {needed} are needed",

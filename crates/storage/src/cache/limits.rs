@@ -119,9 +119,15 @@ impl BacklogLimit {
         self.0 / 4
     }
 
+    /// The rule for a topic that adds to the entries which wait for their first subscriber.
+    #[must_use]
+    pub fn unclaimed(self) -> SharedMemoryLimit {
+        BacklogLimit(self.0 / 4).shared()
+    }
+
     /// The most that counts of the memory which no ack of a lossless subscription frees: lossy backlogs,
-    /// views, and trimmed entries that a stalled reader has prefetched. Lossless backlogs therefore
-    /// always have the rest.
+    /// views, unclaimed entries, and trimmed ones that a stalled reader has prefetched. Lossless backlogs
+    /// therefore always have the rest.
     #[must_use]
     pub fn unackable_max(self) -> u64 {
         self.0 / 4 * 3

@@ -19,6 +19,9 @@ pub const CONTINUOUS_PROPERTY: &str = "compactsContinuously";
 /// The start of the names of the subscriptions through which the admin API reads a topic.
 pub const ADMIN_READER_PREFIX: &str = "pelton-admin-reader-";
 
+/// The start of the names of the readers of `pelton consume`.
+pub const CONSUME_READER_PREFIX: &str = "pelton-consume-";
+
 /// Text that users attach to a subscription. The engine only stores it.
 pub type SubscriptionProperties = BTreeMap<String, String>;
 

@@ -11,3 +11,4 @@ mod release;
 pub(super) mod retention;
 mod sweep;
 pub(super) mod sweeper;
+pub(super) mod unclaimed;

@@ -61,6 +61,7 @@ impl Topic {
             // Its credit rests on the bounds.
             self.close_tail(subs, cx);
         }
+        self.review_unclaimed(subs, cx);
         self.quota.verified = false;
         self.schedule_eviction(cx);
     }
@@ -80,8 +81,11 @@ impl Topic {
         }
     }
 
-    /// Returns how many bytes can be appended before a backlog reaches the size limit.
-    pub(in crate::topic) fn quota_room(&mut self, subs: &Subscriptions, cx: &Ctx) -> u64 {
+    /// Returns how many bytes can be appended before a backlog, or the unclaimed entries, reach their limit.
+    pub(in crate::topic) fn quota_room(&mut self, subs: &Subscriptions, cx: &mut Ctx) -> u64 {
+        if self.unclaimed.is_active() {
+            return self.unclaimed.room(&self.info, cx);
+        }
         let limit = self.policy.backlog_quota.bytes_max();
         if limit == u64::MAX {
             return limit;

@@ -24,8 +24,9 @@ impl Topic {
         if self.retained.is_trim_queued() {
             return false;
         }
-        // A limit on the retained size can release entries although no cursor does.
-        if self.policy.retention.keeps() {
+        // A limit on the retained size can release entries although no cursor does, and so can any reader
+        // of unclaimed ones.
+        if self.policy.retention.keeps() || self.unclaimed.is_active() {
             return false;
         }
         let oldest = cx

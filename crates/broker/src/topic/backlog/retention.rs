@@ -1,10 +1,12 @@
-//! Trims the entries that every durable subscription has acked and that retention does not keep.
+//! Trims the entries that every durable subscription has acked, that are not [unclaimed](super::unclaimed)
+//! and that retention does not keep.
 //!
 //! A durable topic without retention keeps an *acked tail*, so that a seek can go back a little.
 //! Topics share segments, and an entry that outlives its segment has to be copied. Acked tails are
 //! therefore limited to the log's recent segments, and together keep at most one sealed segment.
 
-use pelton_metrics::Warning;
+use std::ops::Range;
+
 use pelton_ordered::OrderedSet;
 use pelton_storage::{Durability, Log, RecentSegments, TopicSlot};
 
@@ -14,7 +16,6 @@ use crate::ids::{IdMap, SubId};
 use crate::scheduler::{Deadline, WallTimer};
 use crate::subscription::Subscriptions;
 use crate::topic::Topic;
-use crate::warning::Warner;
 
 /// The entries of an acked tail that stay cached. More would evict the backlog of other topics, and
 /// make appends cycle through memory that the CPU has not cached.
@@ -32,10 +33,6 @@ pub(in crate::topic) struct Retained {
     pinned: Option<u64>,
     /// Entries before this ordinal exist only as the acked tail.
     recently_acked_end: u64,
-    /// The topic's messages up to this count had a subscription or retention, or were counted as
-    /// discarded.
-    accounted: u64,
-    no_subscription: Warner,
 }
 
 impl Retained {
@@ -70,10 +67,52 @@ fn skip_acked(slot: TopicSlot, ids: &[SubId], subs: &Subscriptions, log: &mut Lo
     }
 }
 
+/// The entries of a range that are within limits of age and size.
+struct Within {
+    first: u64,
+    /// When to look again, in Unix milliseconds.
+    due_ms: u64,
+}
+
+impl Within {
+    /// The size counts up to the end of the topic. Linear in the entries that are beyond the limits.
+    fn find(
+        slot: TopicSlot,
+        Range { start, end }: Range<u64>,
+        (age_max_ms, bytes_max): (u64, u64),
+        cx: &mut Ctx,
+    ) -> Within {
+        let (now_ms, mut first, mut due_ms) = (cx.now.wall_ms, start, u64::MAX);
+        let mut bytes = match bytes_max {
+            u64::MAX => 0,
+            _ => cx.log.bytes_from(slot, first),
+        };
+        while let ordinal = cx.log.live_from(slot, first).start
+            && let Some(publish_ms) =
+                (cx.log.aging_since_ms(slot, ordinal, now_ms)).filter(|_| ordinal < end)
+        {
+            first = ordinal;
+            if publish_ms >= now_ms.saturating_sub(age_max_ms) && bytes <= bytes_max {
+                // It exceeds the maximum age one millisecond after reaching it.
+                due_ms = publish_ms.saturating_add(age_max_ms).saturating_add(1);
+                break;
+            }
+            if !cx.log.require_page(slot, first) {
+                due_ms = cx.resume_ms(slot);
+                break;
+            }
+            bytes = bytes.saturating_sub(cx.log.bytes(slot, first).unwrap_or(0).into());
+            first += 1;
+        }
+        first = first.max(cx.log.live_from(slot, first).start.min(end));
+        Within { first, due_ms }
+    }
+}
+
 /// The trimming state that the topics of a shard share.
 #[derive(Debug)]
 pub(in crate::topic) struct Trimmer {
-    unclaimed: Retention,
+    read_retention: Retention,
     tail_entries: u64,
     segments: RecentSegments,
     /// Topics to trim again when `segments` changes. A stale id causes a harmless trim.
@@ -87,7 +126,7 @@ pub(in crate::topic) struct Trimmer {
 impl Trimmer {
     pub(in crate::topic) fn new(options: &Options) -> Self {
         Self {
-            unclaimed: options.unclaimed,
+            read_retention: options.read_retention,
             tail_entries: options.acked_tail_entries,
             segments: RecentSegments::default(),
             with_tail: OrderedSet::new(),
@@ -127,10 +166,8 @@ impl Trimmer {
             has_lagging |= !sub.info().durable || !sub.estimates().is_empty();
             lowest = lowest.min(sub.kept_from().unwrap_or(written));
         }
-        if let Some(retention) = self.retention_of(topic, subs) {
-            lowest = self.first_retained(topic, lowest, &retention, cx);
-        } else if topic.subs.is_empty() {
-            topic.count_discarded(written, cx);
+        if topic.policy.retention.keeps() || topic.unclaimed.is_active() {
+            lowest = self.first_kept(topic, lowest, subs, cx);
         }
         if self.keeps_tails() {
             lowest = self.keep_tail(topic, lowest, cx);
@@ -146,69 +183,49 @@ impl Trimmer {
         }
     }
 
-    /// Returns the topic's retention, or the engine's if the topic has neither one nor a durable
-    /// subscription.
-    #[inline(always)]
-    fn retention_of(&self, topic: &Topic, subs: &Subscriptions) -> Option<Retention> {
-        if topic.policy.retention.keeps() {
-            return Some(topic.policy.retention);
-        }
-        let is_unclaimed = self.unclaimed.keeps()
-            && topic.info.durability != Durability::NonPersistent
-            && !topic.subs_in(subs).any(|sub| sub.info().durable);
-        is_unclaimed.then_some(self.unclaimed)
+    /// Returns the topic's retention, or the engine's if no subscription keeps its entries.
+    fn retention_of(&self, topic: &Topic) -> Option<Retention> {
+        let retention = match topic.unclaimed.is_active() {
+            true => self.read_retention,
+            false => topic.policy.retention,
+        };
+        retention.keeps().then_some(retention)
     }
 
-    /// Returns the first entry to retain of those before `acked_to`. Linear in the entries trimmed.
+    /// Returns the first entry that is unclaimed or retained, of those before `acked_to`.
     #[cold]
-    fn first_retained(
+    fn first_kept(
         &mut self,
         topic: &mut Topic,
-        acked_to: u64,
-        retention: &Retention,
+        mut acked_to: u64,
+        subs: &Subscriptions,
         cx: &mut Ctx,
     ) -> u64 {
-        if std::mem::take(&mut topic.retained.reclaim) {
-            return acked_to;
-        }
-        let (oldest_ms, bytes_max) = (retention.oldest_ms(cx.now.wall_ms), retention.bytes_max());
-        let mut kept = cx.log.first(topic.info.slot);
-        if !topic.policy.retention.keeps() {
+        let (slot, mut due_ms) = (topic.info.slot, u64::MAX);
+        let mut first = cx.log.first(slot);
+        if topic.unclaimed.is_active() {
+            (topic.subs.iter()).for_each(|&id| topic.unclaimed.pass(subs[id].passed_end()));
+            let ttl_ms = topic.policy.message_ttl_seconds.saturating_mul(1_000);
+            if let Some(age_max_ms) = ttl_ms.checked_sub(1) {
+                let unclaimed = topic.unclaimed.kept_from().max(first)..cx.log.written_end(slot);
+                let alive = Within::find(slot, unclaimed, (age_max_ms, u64::MAX), cx);
+                topic.unclaimed.pass(alive.first);
+                due_ms = alive.due_ms;
+            }
+            topic.unclaimed.recharge(&topic.info, cx);
+            acked_to = acked_to.min(topic.unclaimed.kept_from().max(first));
             // Without a retention policy, `keep_tail` manages the acked tail.
-            kept = kept.max(topic.retained.recently_acked_end.min(acked_to));
+            first = first.max(topic.retained.recently_acked_end.min(acked_to));
         }
-        let mut bytes = match bytes_max {
-            u64::MAX => 0,
-            _ => cx.log.bytes_from(topic.info.slot, kept),
-        };
-        let mut due_ms = u64::MAX;
-        let slot = topic.info.slot;
-        while let ordinal = cx.log.live_from(slot, kept).start
-            && let Some(publish_ms) = cx
-                .log
-                .aging_since_ms(slot, ordinal, cx.now.wall_ms)
-                .filter(|_| ordinal < acked_to)
-        {
-            kept = ordinal;
-            if publish_ms >= oldest_ms && bytes <= bytes_max {
-                // It exceeds the maximum age one millisecond after reaching it.
-                due_ms = publish_ms
-                    .saturating_add(retention.age_max_ms())
-                    .saturating_add(1);
-                break;
-            }
-            if !cx.log.require_page(slot, kept) {
-                due_ms = cx.resume_ms(slot);
-                break;
-            }
-            bytes = bytes.saturating_sub(cx.log.bytes(slot, kept).unwrap_or(0).into());
-            kept += 1;
+        let mut kept = acked_to;
+        let is_reclaimed = std::mem::take(&mut topic.retained.reclaim);
+        if let Some(retention) = self.retention_of(topic).filter(|_| !is_reclaimed) {
+            let limits = (retention.age_max_ms(), retention.bytes_max());
+            let retained = Within::find(slot, first..acked_to, limits, cx);
+            (kept, due_ms) = (retained.first, due_ms.min(retained.due_ms));
         }
-        kept = kept.max(cx.log.live_from(slot, kept).start.min(acked_to));
         let timer = WallTimer::Retention(topic.info.id);
-        cx.scheduler
-            .wall_timers
-            .set(timer, &mut topic.retained.deadline, due_ms);
+        (cx.scheduler.wall_timers).set(timer, &mut topic.retained.deadline, due_ms);
         if kept < acked_to && topic.info.durability == Durability::Memory {
             self.in_memory.insert(topic.info.id);
         }
@@ -267,7 +284,7 @@ impl Trimmer {
             if topic.is_within_reserve(subs, &cx.log) {
                 // Its entries would free nothing for other topics.
                 self.in_memory.insert(id);
-            } else if self.retention_of(topic, subs).is_some() {
+            } else if self.retention_of(topic).is_some() {
                 topic.retained.reclaim = true;
                 topic.schedule_trim(cx);
             }
@@ -301,26 +318,6 @@ impl Topic {
         if self.retained.pinned.take().is_some() {
             self.schedule_trim(cx);
         }
-    }
-
-    /// Exempts the current messages from the warning about discarded ones.
-    pub(in crate::topic) fn account_for_messages(&mut self) {
-        self.retained.accounted = self.messages();
-    }
-
-    /// Counts the new messages before `ready_end`, which nothing will keep.
-    #[cold]
-    fn count_discarded(&mut self, ready_end: u64, cx: &mut Ctx) {
-        if self.info.durability == Durability::NonPersistent {
-            return;
-        }
-        let slot = self.info.slot;
-        let unready = cx.log.messages_in(slot, ready_end..cx.log.end(slot));
-        let messages = (self.messages()).saturating_sub(self.retained.accounted + unready);
-        self.retained.accounted += messages;
-        let warner = &mut self.retained.no_subscription;
-        let names = (&*self.info.name, None);
-        warner.warn(Warning::NoSubscription, messages, names, cx);
     }
 
     pub(in crate::topic) fn on_retention_timer(&mut self, cx: &mut Ctx) {

@@ -231,6 +231,14 @@ impl Producers {
             true => topic.prepare_checks(entry.id, subs, cx),
             false => topic.bypass_tail(subs, cx),
         }
+        if !topic.unclaimed.has_room(&topic.info, entry.body.len(), cx) {
+            // Readers may have made room since the last trim.
+            topic.close_tail_for(SendFallback::Limit, subs, cx);
+            for &id in &topic.subs {
+                subs.collect_all_acks(id, cx);
+                topic.unclaimed.pass(subs[id].passed_end());
+            }
+        }
         let checked = topic.check_publish(producer, entry, subs, cx);
         if !matches!(checked, Ok(_) | Err(Rejection::Waits(_))) {
             topic.leave_line(producer);
@@ -609,6 +617,9 @@ impl Topic {
         // backlog.
         let continues = entry.chunk.is_some_and(|it| it.id > 0)
             && matches!(chunk, Some(ChunkAction::Track { .. }));
+        if !continues && !self.unclaimed.has_room(&self.info, entry.body.len(), cx) {
+            return refuse(Refusal::Unclaimed);
+        }
         let exceeded = self.check_quota(subs, cx);
         if continues || producer.has_had_turn() {
             return Ok(chunk);
@@ -654,7 +665,7 @@ impl Topic {
         let deduplicates = self.policy.deduplication_enabled;
         let is_transient = matches!(
             why,
-            Refusal::DiskFull | Refusal::BacklogQuota | Refusal::ViewFull
+            Refusal::DiskFull | Refusal::BacklogQuota | Refusal::ViewFull | Refusal::Unclaimed
         );
         let stops = match producer.stop_on() {
             StopOn::Never => false,

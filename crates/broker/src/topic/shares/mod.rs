@@ -67,6 +67,8 @@ struct Census {
     lossless: u64,
     /// Trimmed entries that consumers still hold.
     lent: u64,
+    /// Entries that wait for their first subscriber.
+    unclaimed: u64,
     lossy: Vec<LossyBacklog>,
     /// The memory of the views, and the part of it that their values would need.
     views: u64,
@@ -81,8 +83,8 @@ impl Census {
 
     /// Returns whether a buffer of `bytes` fits the limit itself, once lossy backlogs have `freed` some.
     fn has_room(&self, held: u64, bytes: u64, freed: u64) -> bool {
-        let lent = self.lent.min(self.limit.unackable_max());
-        let used = self.lossless + lent + self.views + self.lossy_bytes() - freed;
+        let kept = (self.lent + self.unclaimed).min(self.limit.unackable_max());
+        let used = self.lossless + kept + self.views + self.lossy_bytes() - freed;
         self.limit.shared().has_room(used, held, bytes)
     }
 
@@ -95,7 +97,7 @@ impl Census {
         }
         // Lossy backlogs overdraw to get their share. That must not use up the reserve, or one full
         // queue would stop the topics that take its replies.
-        let others = self.lent + self.views;
+        let others = self.lent + self.unclaimed + self.views;
         let room = self.limit.open().saturating_sub(self.lossless + others);
         let unackable = others + self.lossy_bytes().min(room);
         let used = self.lossless + unackable.min(self.limit.unackable_max());
@@ -107,7 +109,8 @@ impl Census {
     /// That memory, and what is lent, may be freed only after the jobs that wait for their follow-ups
     /// have ended. So it does not count, up to half of the limit.
     fn admits_follow_up(&self, unneeded: u64, bytes: u64) -> bool {
-        let unackable = (self.views + self.lossy_bytes()).min(self.limit.unackable_max());
+        let unackable =
+            (self.unclaimed + self.views + self.lossy_bytes()).min(self.limit.unackable_max());
         let needed = self.lossless.saturating_sub(unneeded.min(self.limit.0 / 2));
         needed + unackable + bytes <= self.limit.follow_ups()
     }
@@ -193,11 +196,13 @@ impl Topics {
     fn census(&self, waiting: TopicId, subs: &Subscriptions, cx: &Ctx) -> Census {
         let (log, (used, limit)) = (&cx.log, cx.log.backlog_memory());
         let (lent, _) = log.delivery_memory(self[waiting].info.slot);
+        let unclaimed = cx.unclaimed.memory_bytes;
         let mut census = Census {
             limit: BacklogLimit(limit),
             stated: log.backlog_max(),
-            lossless: used.saturating_sub(lent),
+            lossless: used.saturating_sub(lent + unclaimed),
             lent,
+            unclaimed,
             lossy: Vec::new(),
             views: 0,
             values: 0,
@@ -239,10 +244,11 @@ impl Topic {
             && !(self.subs_in(subs)).any(|it| it.is_lossless() || it.is_continuous())
     }
 
-    /// Returns the first entry that a lossless subscription keeps, or the end.
+    /// Returns the first entry that is unclaimed or that a lossless subscription keeps, or the end.
     fn lossless_start(&self, subs: &Subscriptions, log: &Log) -> u64 {
         let lossless = self.subs_in(subs).filter(|it| it.is_lossless());
-        (lossless.filter_map(Subscription::kept_from)).fold(log.end(self.info.slot), u64::min)
+        let end = log.end(self.info.slot).min(self.unclaimed.kept_from());
+        (lossless.filter_map(Subscription::kept_from)).fold(end, u64::min)
     }
 
     fn lossless_bytes(&self, subs: &Subscriptions, log: &Log) -> u64 {

@@ -32,6 +32,7 @@ impl Topic {
             gate,
             // See `quota_time_ms`, and `quota_room`, which bounds the blocks that are offered.
             quota: _,
+            unclaimed: _,
             // See `credit_sequences`.
             names: _,
             // See `Ids::credit`.

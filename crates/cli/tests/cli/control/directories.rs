@@ -77,7 +77,6 @@ fn a_look_through_a_server_changes_nothing_for_the_library() {
 
     assert_eq!(describe(&small(dir.path()).open().unwrap()), before);
     assert_eq!(Cli::dir(dir.path()).ok(RETURN), "returned 2 dead letters\n");
-    assert!(!dir.path().join(".keeps-unclaimed").exists());
     let engine = small(dir.path()).open().unwrap();
     assert_eq!(backlog(&engine.topic("jobs").open().unwrap()), 2);
     let parts = engine.topic("parts").open_partitioned(3).unwrap();
@@ -87,15 +86,11 @@ fn a_look_through_a_server_changes_nothing_for_the_library() {
 }
 
 #[test]
-fn returning_dead_letters_keeps_what_only_a_server_keeps() {
+fn messages_without_a_subscription_outlast_the_library_and_commands_that_look() {
     let dir = tempfile::tempdir().unwrap();
     with_letters(&small(dir.path()).open().unwrap());
     let server = Server::run(&mut serve(&[binary()], dir.path()));
-    for line in [
-        "produce unclaimed a",
-        "produce acked b",
-        "consume acked --subscription s -n 1",
-    ] {
+    for line in ["produce unclaimed a", "consume unclaimed -n 1"] {
         let url = format!("--url=pulsar://{}", server.address);
         output_of(Command::new(binary()).args(line.split(' ')).arg(url)).unwrap();
     }
@@ -104,17 +99,8 @@ fn returning_dead_letters_keeps_what_only_a_server_keeps() {
     // Any spelling of the name will do.
     let returned = Cli::dir(dir.path()).ok(&RETURN.replace("jobs", "public/default/jobs"));
     assert_eq!(returned, "returned 2 dead letters\n");
-    assert!(dir.path().join(".keeps-unclaimed").exists());
 
     let server = Server::run(&mut serve(&[binary()], dir.path()));
-    for line in [
-        "subscriptions create unclaimed s",
-        "subscriptions seek acked s 1h",
-    ] {
-        assert_eq!(
-            Cli::url(server.address_of("http")).json(line)["backlog"],
-            1,
-            "{line}"
-        );
-    }
+    let created = Cli::url(server.address_of("http")).json("subscriptions create unclaimed s");
+    assert_eq!(created["backlog"], 1);
 }

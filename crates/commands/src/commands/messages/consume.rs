@@ -140,7 +140,8 @@ fn prints_to_pipe() -> bool {
 
 fn subscribe(client: &mut Client, args: &Consume, window: u32) -> Result<Vec<Partition>, CliError> {
     let consumer = format!(
-        "pelton-consume-{}-{}",
+        "{}{}-{}",
+        pelton_shard::broker::CONSUME_READER_PREFIX,
         Clock::new().wall_ms(),
         std::process::id()
     );

@@ -113,6 +113,10 @@ pub(super) fn describe(state: ReceiptState) -> Option<(ServerError, &'static str
                 NotAllowed,
                 "the topic cannot remember the id of the message",
             ),
+            Refusal::Unclaimed => (
+                NotAllowed,
+                "the topic is full of messages that nobody has read: subscribe to it, or set a retention or a TTL",
+            ),
             Refusal::ViewFull => (
                 NotAllowed,
                 "the compacted topic has no memory for a new key or a larger value",

@@ -62,6 +62,7 @@ impl World {
             })?;
             let Some(owed) = owed else { return Ok(()) };
             let stored = self.oracle.topics[producer.topic].durability;
+            let is_in_memory = stored == Durability::Memory;
             let stored = stored != Durability::NonPersistent;
             let life = self.oracle.topics[producer.topic].life.as_mut();
             let Some(life) = life.filter(|life| life.serial == producer.life) else {
@@ -82,6 +83,8 @@ impl World {
                     life.entries.extend(last);
                     may_refuse
                 }
+                // No scenario sends enough to reach the bound of a stored topic.
+                Outcome::Refused(Refusal::Unclaimed) => is_in_memory && life.has_unclaimed(),
                 Outcome::Refused(_) => false,
                 Outcome::Stored(_)
                 | Outcome::Unstored

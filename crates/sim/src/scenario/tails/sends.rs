@@ -298,7 +298,9 @@ impl World {
                 (Fate::DuplicateOf(ordinal), Outcome::DuplicateOf(position)) => {
                     self.model.check_position(ordinal, position)?;
                 }
-                (Fate::Stored(_), Outcome::Refused(Refusal::BacklogQuota)) => *fate = Fate::Refused,
+                (Fate::Stored(_), Outcome::Refused(Refusal::BacklogQuota | Refusal::Unclaimed)) => {
+                    *fate = Fate::Refused
+                }
                 (fate, outcome) => {
                     let is_duplicate = (fate, outcome) == (Fate::Duplicate, Outcome::Duplicate);
                     ensure("receipts", is_duplicate, || {

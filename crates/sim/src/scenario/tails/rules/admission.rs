@@ -95,12 +95,15 @@ impl Model {
         Ok(())
     }
 
-    /// Checks a refusal for the quota. `knows_acks` is false while the notice of an ack is on its way.
+    /// Checks a refusal for the quota, or for lack of a subscriber. `knows_acks` is false while the notice
+    /// of an ack is on its way.
     pub(in super::super) fn refuse(&mut self, ids: Option<Ids>, knows_acks: bool) -> Check {
         let may_be_full = |sub: &Sub| {
             self.is_over_quota(sub.unacked().map(|(ordinal, _)| ordinal), self.now.wall_ms)
         };
-        let is_justified = !knows_acks || self.subs.iter().flatten().any(may_be_full);
+        let is_unclaimed = self.subs.iter().all(Option::is_none);
+        let is_justified =
+            is_unclaimed || !knows_acks || self.subs.iter().flatten().any(may_be_full);
         ensure("refused over the quota only", is_justified, || {
             format!("entry {}", self.entries.len())
         })?;

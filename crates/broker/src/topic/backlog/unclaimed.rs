@@ -1,0 +1,126 @@
+//! Keeps and bounds *unclaimed* entries: those that nobody has passed, on a topic that has neither a
+//! retention nor a subscription that keeps a backlog.
+//!
+//! They wait for the first subscriber, which may never come. No ack would then end a wait for room, so
+//! at the bound the topic refuses sends.
+
+use pelton_storage::{Durability, Log};
+
+use crate::api::Policy;
+use crate::context::Ctx;
+use crate::subscription::TopicInfo;
+
+/// The unclaimed entries of one topic.
+#[derive(Debug, Default)]
+pub(crate) struct Unclaimed {
+    /// False while a subscription or a retention decides what the topic keeps.
+    is_active: bool,
+    /// Earlier entries were passed or have expired. After a restart, all that are left count again.
+    start: u64,
+    /// Its part of the shard's memory for unclaimed entries.
+    charged: u64,
+    /// The size of a stored topic's entries takes a scan to find. So these are counts of
+    /// [appended](Log::appended) bytes: the earliest at which the bound can be reached, and the one
+    /// at which to scan again.
+    full_at: u64,
+    recount_at: u64,
+}
+
+impl Unclaimed {
+    pub(in crate::topic) fn new(durability: Durability) -> Self {
+        Self {
+            is_active: durability != Durability::NonPersistent,
+            ..Self::default()
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Returns the first ordinal that has to be kept, or `u64::MAX`.
+    pub(in crate::topic) fn kept_from(&self) -> u64 {
+        if self.is_active { self.start } else { u64::MAX }
+    }
+
+    /// Follows a change of the topic's policy or subscriptions.
+    pub(in crate::topic) fn review(
+        &mut self,
+        (topic, policy): (&TopicInfo, &Policy),
+        has_keeper: bool,
+        cx: &mut Ctx,
+    ) {
+        self.is_active = topic.durability != Durability::NonPersistent
+            && !policy.retention.keeps()
+            && !has_keeper;
+        self.recharge(topic, cx);
+    }
+
+    /// Releases the entries before the ordinal `end`.
+    pub(in crate::topic) fn pass(&mut self, end: u64) {
+        self.start = self.start.max(end);
+    }
+
+    /// Updates the topic's part of the shard's memory for unclaimed entries.
+    pub(in crate::topic) fn recharge(&mut self, topic: &TopicInfo, cx: &mut Ctx) {
+        let bytes = match self.is_active && topic.durability == Durability::Memory {
+            true => (cx.log).memory_bytes_from(topic.slot, self.first(topic, &cx.log)),
+            false => 0,
+        };
+        cx.unclaimed.memory_bytes += bytes;
+        cx.unclaimed.memory_bytes -= std::mem::replace(&mut self.charged, bytes);
+    }
+
+    /// Forgets what depends on the shard, for a topic that leaves it.
+    pub(in crate::topic) fn leave_shard(&mut self, cx: &mut Ctx) {
+        cx.unclaimed.memory_bytes -= std::mem::take(&mut self.charged);
+        self.recount_at = 0;
+    }
+
+    /// Returns whether the topic may take an entry of `bytes`.
+    #[inline(always)]
+    pub(crate) fn has_room(&mut self, topic: &TopicInfo, bytes: usize, cx: &mut Ctx) -> bool {
+        self.room(topic, cx) > bytes as u64 || self.fits_at_bound(topic, bytes, cx)
+    }
+
+    /// Returns how many bytes may be appended without a check of each entry.
+    #[inline(always)]
+    pub(in crate::topic) fn room(&mut self, topic: &TopicInfo, cx: &mut Ctx) -> u64 {
+        match self.is_active {
+            true => self.count_room(topic, cx),
+            false => u64::MAX,
+        }
+    }
+
+    #[cold]
+    fn count_room(&mut self, topic: &TopicInfo, cx: &mut Ctx) -> u64 {
+        if topic.durability == Durability::Memory {
+            self.recharge(topic, cx);
+            let share = cx.log.backlog_max().unclaimed();
+            return (share.bytes - share.reserve).saturating_sub(cx.unclaimed.memory_bytes);
+        }
+        let (_, appended) = cx.log.appended(topic.slot);
+        if appended >= self.recount_at {
+            let kept = cx.log.bytes_from(topic.slot, self.first(topic, &cx.log));
+            let room = cx.unclaimed.stored_bytes_max.saturating_sub(kept);
+            (self.full_at, self.recount_at) = (appended + room, appended + room / 2);
+        }
+        self.full_at - appended
+    }
+
+    /// One entry may cross the bound of a stored topic. Memory topics that hold little may use a reserve,
+    /// so that one which nobody reads does not stop those that have readers.
+    #[cold]
+    fn fits_at_bound(&mut self, topic: &TopicInfo, bytes: usize, cx: &mut Ctx) -> bool {
+        if topic.durability != Durability::Memory {
+            return self.count_room(topic, cx) > 0;
+        }
+        let share = cx.log.backlog_max().unclaimed();
+        share.has_room(cx.unclaimed.memory_bytes, self.charged, bytes as u64)
+    }
+
+    fn first(&self, topic: &TopicInfo, log: &Log) -> u64 {
+        self.start.max(log.first(topic.slot))
+    }
+}

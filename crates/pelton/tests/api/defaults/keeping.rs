@@ -1,0 +1,175 @@
+//! Messages wait for their first subscriber or reader, up to a bound at which sends fail.
+
+use std::time::Duration;
+
+use pelton::Durability::{Memory, NonPersistent, Synced, Written};
+use pelton::InitialPosition::{Earliest, Latest};
+use pelton::SubscriptionKind::Exclusive;
+use pelton::{Engine, Policy, Reader, ReceiptError};
+
+use crate::common::{LONG, ONE_MIB, memory, small};
+use crate::fixture::Fixture;
+
+const BACKLOG_BYTES: usize = 8 << 20;
+const MESSAGE: [u8; 1_000] = [7; 1_000];
+
+fn with_small_backlog() -> Fixture {
+    let world = Engine::simulated(1).memory_backlog_bytes(BACKLOG_BYTES as u64);
+    Fixture::open(world, Memory)
+}
+
+/// Sends twice the backlog's limit to a topic, and returns how many bytes were stored before a refusal.
+fn fill(it: &mut Fixture, name: &str) -> Option<usize> {
+    let topic = it.engine.topic(name).durability(it.topic.durability());
+    let topic = it.driver.run_until(topic.begin()).unwrap();
+    let mut producer = it.driver.run_until(topic.producer().begin()).unwrap();
+    (0..2 * BACKLOG_BYTES).step_by(MESSAGE.len()).find(|_| {
+        let result = it.driver.run_until(producer.send(MESSAGE).unwrap());
+        assert!(matches!(result, Ok(_) | Err(ReceiptError::Unclaimed)));
+        result.is_err()
+    })
+}
+
+fn open_reader(it: &mut Fixture) -> Reader {
+    (it.driver.run_until(it.topic.reader(Earliest).begin())).unwrap()
+}
+
+fn read(it: &mut Fixture, reader: &mut Reader, entries: usize) {
+    for _ in 0..entries {
+        drop(it.driver.run_until(reader.read_async()).unwrap());
+    }
+}
+
+fn subscribe_and_read(it: &mut Fixture) -> String {
+    let mut consumer = it.join(Exclusive, |it| it);
+    it.read(&mut consumer)
+}
+
+#[test]
+fn the_first_subscription_gets_what_was_sent_before_it() {
+    let directory = tempfile::tempdir().unwrap();
+    for engine in [memory(), small(directory.path()).open().unwrap()] {
+        let topic = engine.topic("t").open().unwrap();
+        let sender = topic.sender().open().unwrap();
+        (0..100u8).for_each(|number| _ = sender.store(&[number][..]).unwrap());
+        let mut consumer = topic.subscribe("s").open().unwrap();
+        for number in 0..100 {
+            let message = consumer.recv_message_timeout(LONG).unwrap().unwrap();
+            assert_eq!(message.payload(), [number]);
+            message.ack();
+        }
+    }
+}
+
+#[test]
+fn they_outlast_time_and_restarts() {
+    for durability in [Written, Synced] {
+        let mut it = Fixture::new(durability);
+        it.send("ab");
+        it.driver.run_for(Duration::from_secs(3_600));
+        let mut it = it.after_kill();
+        it.send("c");
+        let mut it = it.after_shutdown().after_power_cut();
+        assert_eq!(subscribe_and_read(&mut it), "abc");
+    }
+}
+
+#[test]
+fn a_later_subscription_starts_at_the_oldest_kept_message() {
+    let mut it = Fixture::new(Synced);
+    let _first = it.driver.run_until(it.topic.subscribe("first").begin());
+    it.send("abc");
+    assert_eq!(subscribe_and_read(&mut it), "abc");
+}
+
+#[test]
+fn a_reader_releases_only_what_it_has_passed() {
+    for durability in [Memory, Synced] {
+        let mut it = Fixture::new(durability);
+        let mut reader = open_reader(&mut it);
+        it.send("abcde");
+        read(&mut it, &mut reader, 2);
+        drop(reader);
+        it.run_briefly();
+        assert_eq!(subscribe_and_read(&mut it), "cde");
+    }
+}
+
+#[test]
+fn an_open_reader_gets_all_that_is_sent_before_it_reads() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    let mut reader = topic.reader(Earliest).open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    (0..20_000u32).for_each(|number| _ = producer.send(number.to_le_bytes()).unwrap());
+    producer.flush().unwrap();
+    for (number, message) in (0..20_000u32).zip(reader.messages()) {
+        assert_eq!(message.unwrap().payload(), number.to_le_bytes());
+    }
+}
+
+#[test]
+fn a_start_at_the_end_and_an_unsubscribe_release_them() {
+    let mut it = Fixture::new(Memory);
+    it.send("a");
+    let mut consumer = it.join(Exclusive, |it| it.initial(Latest));
+    it.send("b");
+    assert_eq!(it.read(&mut consumer), "b");
+    drop(consumer);
+    (it.driver.run_until(it.topic.begin_unsubscribe("s"))).unwrap();
+    it.send("c");
+    assert_eq!(subscribe_and_read(&mut it), "c");
+}
+
+#[test]
+fn memory_topics_share_a_quarter_of_the_backlog_and_then_refuse() {
+    let mut it = with_small_backlog();
+    let stored = ["t", "u", "v"].map(|name| fill(&mut it, name).unwrap());
+    assert!(stored[0] > BACKLOG_BYTES / 8, "{stored:?}");
+    assert!(
+        stored.iter().sum::<usize>() <= BACKLOG_BYTES / 4,
+        "{stored:?}"
+    );
+    let text = ReceiptError::Unclaimed.to_string();
+    assert!(
+        ["subscribe", "retention"]
+            .iter()
+            .all(|it| text.contains(it))
+    );
+
+    // Reading makes room at once, and nothing was dropped.
+    let mut reader = open_reader(&mut it);
+    read(&mut it, &mut reader, stored[0] / MESSAGE.len());
+    it.send("a");
+    assert!(fill(&mut it, "u").unwrap() > BACKLOG_BYTES / 8);
+
+    // A subscription ends the bound.
+    let _consumer = it.join(Exclusive, |it| it);
+    it.send("b");
+}
+
+#[test]
+fn a_feed_without_readers_needs_a_retention_or_a_non_persistent_topic() {
+    let mut it = with_small_backlog();
+    assert!(fill(&mut it, "t").is_some());
+    it.set_policy(&Policy {
+        retention: ONE_MIB,
+        ..Policy::default()
+    });
+    assert_eq!(fill(&mut it, "t"), None);
+    assert_eq!(fill(&mut Fixture::new(NonPersistent), "t"), None);
+}
+
+#[test]
+fn a_ttl_ends_them() {
+    let mut it = with_small_backlog();
+    let stored = fill(&mut it, "t").unwrap();
+    it.set_policy(&Policy {
+        message_ttl_seconds: 60,
+        ..Policy::default()
+    });
+    it.driver.run_for(Duration::from_secs(30));
+    assert_eq!(fill(&mut it, "t"), Some(0));
+    it.driver.run_for(Duration::from_secs(31));
+    assert!(fill(&mut it, "t").unwrap() > stored / 2);
+}

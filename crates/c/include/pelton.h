@@ -133,7 +133,7 @@ typedef struct pelton_pool pelton_pool;
 // Sends messages to one topic, in order. One thread at a time may use it, unlike a `pelton_sender`.
 typedef struct pelton_producer pelton_producer;
 
-// Sends to a topic. Threads can share it: each gets a queue of its own, and its sends keep their order.
+// Sends to a topic. Threads can share it, and a send that has returned precedes any later one.
 typedef struct pelton_sender pelton_sender;
 
 // Serves an engine to Pulsar clients and over HTTP. Threads can share it.

@@ -19,7 +19,7 @@ use crate::topic::pelton_topic;
 /// A message with more properties allocates.
 const PROPERTIES_ON_STACK: usize = 16;
 
-/// Sends to a topic. Threads can share it: each gets a queue of its own, and its sends keep their order.
+/// Sends to a topic. Threads can share it, and a send that has returned precedes any later one.
 #[derive(Debug)]
 pub struct pelton_sender(Sender);
 

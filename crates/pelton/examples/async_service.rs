@@ -60,7 +60,6 @@ async fn run(engine: &Engine, hangs: bool) -> Result<(), BoxError> {
         let invoice = format!("invoice {job}");
         let customer = format!("customer {}", job % CUSTOMERS);
         let message = Message::new(invoice.as_bytes()).key(customer.as_bytes());
-        // This task stays on one thread. One that can move keeps its order with `store_async`.
         sender.send_async(message).await?; // waits while the queue is full
     }
     sender.flush_async().await?; // every job is on disk

@@ -62,6 +62,12 @@ impl WrittenTopic {
         }
     }
 
+    /// Returns whether it is not [`WrittenTopic::NONE`]. No engine has the id 0.
+    #[inline(always)]
+    pub(crate) fn is_some(self) -> bool {
+        self.engine_id != 0
+    }
+
     /// Returns the topic if it has to be synced before its entry replaces one of the durability
     /// `original`.
     pub(crate) fn to_sync_for(self, original: Durability) -> Option<WrittenTopic> {
@@ -101,6 +107,11 @@ impl Unsynced {
 
     pub(crate) fn merge(&mut self, other: Unsynced) {
         other.0.into_iter().for_each(|it| self.add(it));
+    }
+
+    /// Keeps the topics for which [`WrittenTopic::to_sync_for`] holds.
+    pub(crate) fn keep_needed_for(&mut self, original: Durability) {
+        self.0.retain(|it| it.to_sync_for(original).is_some());
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -182,6 +182,20 @@ pub struct Publish<'a> {
     /// Set for an output to a `Written` topic whose input is durable. Its receipt lets that input be
     /// acked, and so waits for a sync. Such an entry has no sequence ids, id, times or chunk.
     pub needs_sync: bool,
+    /// The limits that do not apply to it.
+    pub exemption: Exemption,
+}
+
+/// The limits of a topic's backlog that an entry may pass. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exemption {
+    /// All limits apply.
+    #[default]
+    None,
+    /// It passes the backlog quota, and may use the memory that is reserved for the follow-ups of jobs.
+    FollowUp,
+    /// It waits for nothing that only a consumer can free.
+    Full,
 }
 
 /// Identifies an output of an exactly-once stage. It is stored only if its sequence exceeds the

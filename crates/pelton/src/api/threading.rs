@@ -18,8 +18,8 @@
 //! ## Control before data
 //!
 //! A shard has a separate queue for requests, such as opening a topic or changing a limit, and
-//! serves it first. So a request can overtake queued sends: [flush](Sender::flush) before it if the
-//! order matters. It does not overtake the messages that a consumer has prefetched, which only a
+//! serves it first. So any request but [`Topic::terminate`] can overtake queued sends. None overtakes
+//! the messages that a consumer has prefetched, which only a
 //! [stop](SubscribeBuilder::stop_on) holds back.
 //!
 //! ## Preempted threads

@@ -54,6 +54,10 @@ impl Appends {
         self.end.store(entry.wrapping_add(1), Ordering::Release);
     }
 
+    pub(super) fn passage(&self, entry: u64) -> Passage {
+        self.watermark.passage(entry)
+    }
+
     /// Returns the outcome of an entry, if it is known. Otherwise calls `register`, whose seat is woken when it
     /// may have become known.
     pub(super) fn outcome(

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use pelton_shard::port::SendOrder;
+
 use super::Producer;
 use crate::Durability;
 use crate::ProducerAccess;
@@ -32,6 +34,7 @@ pub struct ProducerBuilder {
     passes_quota: bool,
     stop_on: StopOn,
     is_shared: bool,
+    order: Option<Arc<SendOrder>>,
     allows_mixed_keys: bool,
 }
 
@@ -47,6 +50,7 @@ impl ProducerBuilder {
             passes_quota: false,
             stop_on: StopOn::Never,
             is_shared: false,
+            order: None,
             allows_mixed_keys: false,
         }
     }
@@ -156,10 +160,16 @@ impl ProducerBuilder {
         self
     }
 
+    /// Makes all producers that are opened with the result keep one order.
+    pub(super) fn in_one_order(mut self) -> ProducerBuilder {
+        self.order = Some(Arc::default());
+        self
+    }
+
     /// Returns the options for the follow-ups of jobs.
     pub(super) fn for_follow_ups(mut self) -> ProducerBuilder {
         self.passes_quota = true;
-        self.over_quota()
+        self.over_quota().in_one_order()
     }
 
     /// Like [`ProducerBuilder::begin`], for a type that wraps the producer.
@@ -177,6 +187,7 @@ impl ProducerBuilder {
             passes_quota,
             stop_on,
             is_shared,
+            order,
             allows_mixed_keys,
         } = self;
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
@@ -193,6 +204,7 @@ impl ProducerBuilder {
             );
         }
         let (unattached, ports) = UnattachedProducer::new(queue);
+        order.into_iter().for_each(|it| unattached.share_order(it));
         let request = OpenProducer {
             access,
             topic_epoch,

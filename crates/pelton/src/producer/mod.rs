@@ -18,6 +18,7 @@ mod by_key;
 mod claim;
 mod each;
 mod forwarder;
+mod job_outputs;
 mod pending_reply;
 mod receipt;
 mod request;
@@ -55,6 +56,7 @@ pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
 pub use forwarder::Forwarder;
 pub(crate) use forwarder::{Destination, Offered, Outlet, Output};
+pub(crate) use job_outputs::JobOutputs;
 pub use pending_reply::PendingReply;
 pub use receipt::Receipt;
 pub(crate) use receipt::refusal_error;
@@ -637,7 +639,8 @@ impl Producer {
             self.handle.note_id(sequence);
             self.handle.signal().failures_seen()
         });
-        let mut fits_slot = !message.has_extras();
+        let (mut fits_slot, is_in_job) = (!message.has_extras(), job_outputs::is_in_job());
+        let is_follow_up = is_in_job && self.marks_follow_up();
         self.handle.prefetch();
         self.handle.push(
             self.arrival_ns(message.intended_ns),
@@ -663,8 +666,14 @@ impl Producer {
                         slot.arrived_ns = self.clock.now_ns();
                     }
                 }
+                if is_follow_up {
+                    slot.set_follow_up();
+                }
             },
         );
+        if is_in_job {
+            self.record_for_job();
+        }
         if !fits_slot {
             self.handle.prefetch_buffer();
         }
@@ -679,6 +688,8 @@ impl Producer {
         if let Some(numbered) = extras.and_then(|it| it.numbered) {
             self.handle.note_id(numbered.last);
         }
+        let is_in_job = job_outputs::is_in_job();
+        let is_follow_up = is_in_job && self.marks_follow_up();
         self.handle.prefetch();
         self.handle.push(
             arrived_ns,
@@ -690,8 +701,29 @@ impl Producer {
                 if let Some(extras) = extras {
                     slot.set_extras(extras);
                 }
+                if is_follow_up {
+                    slot.set_follow_up();
+                }
             },
         );
+        if is_in_job {
+            self.record_for_job();
+        }
+    }
+
+    /// Returns whether the next entry is a follow-up, and the shard cannot tell that from its producer.
+    #[inline(never)]
+    fn marks_follow_up(&self) -> bool {
+        !self.handle.signal().passes_quota()
+            && job_outputs::is_follow_up(self.receipt_wait.engine_id(), &self.topic.name)
+    }
+
+    /// Makes the ack of the job on this thread wait for the entry pushed last.
+    #[inline(never)]
+    fn record_for_job(&mut self) {
+        let sequence = self.handle.sent().wrapping_sub(1);
+        let receipt = self.handle.pages().receipt(sequence, self.receipt_wait);
+        job_outputs::record(&receipt, self.handle.signal());
     }
 
     #[inline(always)]
@@ -729,6 +761,7 @@ impl Producer {
             return Some(Ok(()));
         };
         self.handle.signal().report_failure(sent);
+        job_outputs::forget_flushed(self.handle.signal());
         Some(Err(blame_fork(error, self.topic.wait_policy())))
     }
 }

@@ -13,12 +13,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::appends::Appends;
+use super::job_outputs;
 use crate::Position;
 use crate::error::{FORKED, ReceiptError};
 use crate::job_sends;
 use crate::port::{
-    OnceBox, ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
-    WakerSeat, Watermark,
+    OnceBox, Passage, ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
+    Refusal, WakerSeat, Watermark,
 };
 use crate::unsynced::WrittenTopic;
 use crate::wait::{WaitPolicy, Waiter};
@@ -195,6 +196,62 @@ impl Receipt {
         matches!(&*self.0, Outcome::Paged { page, .. } if !page.producer.passes_quota())
     }
 
+    /// Returns whether the entry is pending, and its topic takes nothing from its producer now.
+    pub(crate) fn is_held(&self) -> bool {
+        let has_obstacle = |(page, _): (&Arc<ReceiptPage>, u8)| page.producer.obstacle().is_some();
+        self.is_pending() && self.place().is_some_and(has_obstacle)
+    }
+
+    /// Unlike [`Receipt::try_get`], this does not count as telling the program of a failure.
+    pub(crate) fn is_stored(&self) -> bool {
+        matches!(self.state(), ReceiptState::Stored(_))
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.state() == ReceiptState::Pending
+    }
+
+    fn state(&self) -> ReceiptState {
+        match &*self.0 {
+            Outcome::Stored(position, _) => ReceiptState::Stored(*position),
+            Outcome::Appended {
+                position, appends, ..
+            } => match appends.passage(position.entry) {
+                Passage::Pending => ReceiptState::Pending,
+                Passage::Passed => ReceiptState::Stored(*position),
+                Passage::Never => ReceiptState::Unknown,
+            },
+            Outcome::Paged { page, index, .. } => page.get(*index),
+        }
+    }
+
+    /// Returns another receipt of the same send. Wait for it only with [`Receipt::poll_seated`].
+    pub(super) fn duplicate(&self) -> Receipt {
+        match &*self.0 {
+            Outcome::Stored(position, topic) => Receipt::stored(*position, *topic),
+            Outcome::Appended {
+                position, appends, ..
+            } => Receipt::appended(*position, Arc::clone(appends)),
+            Outcome::Paged { page, index, wait } => Receipt::new(Outcome::Paged {
+                page: Arc::clone(page),
+                index: *index,
+                wait: *wait,
+            }),
+        }
+    }
+
+    /// Returns whether both are of one send, which was not stored at once.
+    pub(super) fn is_same(&self, other: &Receipt) -> bool {
+        let identity = |receipt: &Receipt| match &*receipt.0 {
+            Outcome::Stored(..) => None,
+            Outcome::Appended {
+                position, appends, ..
+            } => Some((Arc::as_ptr(appends).addr(), position.entry)),
+            Outcome::Paged { page, index, .. } => Some((Arc::as_ptr(page).addr(), (*index).into())),
+        };
+        identity(self).is_some_and(|it| Some(it) == identity(other))
+    }
+
     /// Returns the entry's topic if that is `Written`.
     pub(crate) fn written_topic(&self) -> WrittenTopic {
         match &*self.0 {
@@ -207,12 +264,27 @@ impl Receipt {
         }
     }
 
-    /// Like [`Receipt::poll_result`], for a `waker` that does not belong to the job on this thread.
-    pub(crate) fn poll_detached(&self, waker: &Waker) -> Option<Result<Position, ReceiptError>> {
-        let Outcome::Paged { page, index, .. } = &*self.0 else {
+    /// Like [`Receipt::poll_result`], for a wait beside that of the program. It does not count as a wait
+    /// of the job on this thread.
+    pub(crate) fn poll_seated(
+        &self,
+        seat: &OnceBox<WakerSeat>,
+        waker: &Waker,
+    ) -> Option<Result<Position, ReceiptError>> {
+        let Some((page, _)) = self.place() else {
             return self.poll_result(Some(waker));
         };
-        (page.poll(*index, waker) != ReceiptState::Pending).then(|| self.try_get())?
+        self.try_get().or_else(|| {
+            (seat.get_or_init(|| page.producer.join_flushes())).register(waker);
+            self.try_get()
+        })
+    }
+
+    /// Records that the job on this thread waits for this receipt.
+    pub(crate) fn note_wait(&self) {
+        if let Outcome::Paged { page, wait, .. } = &*self.0 {
+            wait.note_send_wait(&page.producer);
+        }
     }
 
     pub(crate) fn poll_result(
@@ -229,6 +301,7 @@ impl Receipt {
                 let register = waker
                     .map(|waker| |it: &Watermark| seat.get_or_init(|| it.join()).register(waker));
                 let outcome = appends.outcome(position.entry, register)?;
+                let outcome = outcome.inspect_err(|_| job_outputs::forget(self));
                 return Some(outcome.map(|()| *position));
             }
             Outcome::Paged { page, index, wait } => (page, *index, wait),
@@ -244,7 +317,10 @@ impl Receipt {
             let sequence = page.first_sequence + u64::from(index);
             page.producer.report_failure(sequence + 1);
         }
-        Some(outcome(state, &page.producer)?.map_err(|error| blame_fork(error, *wait)))
+        Some(outcome(state, &page.producer)?.map_err(|error| {
+            job_outputs::forget(self);
+            blame_fork(error, *wait)
+        }))
     }
 }
 
@@ -265,15 +341,7 @@ impl Future for Receipt {
 
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = match &*self.0 {
-            Outcome::Stored(position, _) => ReceiptState::Stored(*position),
-            Outcome::Appended { .. } => match self.try_get() {
-                None => ReceiptState::Pending,
-                Some(result) => result.map_or(ReceiptState::Unknown, ReceiptState::Stored),
-            },
-            Outcome::Paged { page, index, .. } => page.get(*index),
-        };
-        f.debug_tuple("Receipt").field(&state).finish()
+        f.debug_tuple("Receipt").field(&self.state()).finish()
     }
 }
 

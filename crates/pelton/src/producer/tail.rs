@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::attributes::EntryAttributes;
 use super::watermarked::Watermarked;
-use super::{Producer, Receipt};
+use super::{Producer, Receipt, job_outputs};
 use crate::Position;
 use crate::message::{Message, frame_in_place, framed_bytes};
 use crate::port::{IdHash, Outline, ProducerState, stored_hash};
@@ -47,10 +47,14 @@ impl Producer {
 
     #[inline(always)]
     pub(super) fn receipt_of_append(&mut self, position: Position) -> Receipt {
-        match self.watermarked.as_mut().and_then(|it| it.record(position)) {
+        let receipt = match self.watermarked.as_mut().and_then(|it| it.record(position)) {
             None => Receipt::stored(position, self.written_topic),
             Some(appends) => Receipt::appended(position, appends),
+        };
+        if job_outputs::is_in_job() {
+            job_outputs::record(&receipt, self.handle.signal());
         }
+        receipt
     }
 
     /// Calls `append`, and once more after a wait for a block if that was all it lacked.
@@ -127,6 +131,9 @@ impl Producer {
             return self.append_framed(&message.for_slow_path());
         }
         let position = self.append_unframed(message)?;
+        if self.written_topic.is_some() && job_outputs::is_in_job() {
+            job_outputs::record_written(self.written_topic);
+        }
         Some(Receipt::stored(position, self.written_topic))
     }
 
@@ -313,6 +320,6 @@ impl Producer {
         }
         !self.handle.is_tail_open()
             || self.handle.signal().state() != ProducerState::Open
-            || self.handle.queued() == 0
+            || self.handle.poll_drained()
     }
 }

@@ -218,6 +218,9 @@ impl Topic {
 
     /// Permanently closes the topic to new entries. Blocks until the change is durable.
     ///
+    /// The sends that have returned before this call are stored first, even past the backlog quota and the
+    /// memory limit, so it never waits for a consumer.
+    ///
     /// Consumers receive the remaining backlog, and get
     /// [`RecvError::EndOfTopic`](crate::RecvError::EndOfTopic) once all of it is acknowledged.
     /// Terminating a topic again has no effect.

@@ -1,53 +1,28 @@
 //! The messages that jobs send.
 
+use std::sync::Arc;
+
 use super::job::Job;
+use super::job_topic::includes;
 use super::worker::Worker;
 use crate::error::SendError;
 use crate::job_sends::JobSends;
+use crate::producer::JobOutputs;
 use crate::{Message, Receipt, Sender};
 
 impl Job {
-    /// Like [`Sender::send`], but the topic's backlog quota neither holds nor refuses the message.
-    /// The limits of memory and disk still apply.
+    /// Like [`Sender::send`], but the message is a [follow-up](super::Workers#sends-of-jobs) whatever its
+    /// topic and whichever thread sends it: no backlog quota holds or refuses it.
     ///
-    /// Use it for the jobs that a job adds to a topic that its workers serve. At the quota, a plain
-    /// send would wait for room that only the end of this job can make. Keep plain sends for other
-    /// topics, so that their quotas slow the workers down.
-    ///
-    /// Pass the receipt to [`Job::ack_after`], or the job can be acked and its follow-up lost. Give
-    /// the message an [id](Message::id), or a job that runs again sends it again. A thread's
-    /// follow-ups keep their [order](Sender#order), but not with its plain sends. [`Sender::flush`]
-    /// waits for both.
+    /// A job's plain sends to its workers' own topics are follow-ups already. Use this where the jobs of
+    /// several workers send to each other's topics in a cycle, which the warning `wait_cycle` reports.
     ///
     /// Follow-ups count as backlog, so plain sends wait until the workers have caught up, and an
     /// evicting quota evicts as usual. They may use part of the reserved memory, so they wait only
-    /// if jobs keep adding more than they free.
-    ///
-    /// The warning `wait_cycle` reports jobs that are stuck in plain sends, or time out in one that
-    /// their own topic holds. It covers only sends on a job's own thread or task.
+    /// if jobs keep adding more than they free. [`Sender::flush`] waits for them too.
     ///
     /// # Errors
     /// Same as [`Sender::send`].
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let (pages, stop) = (engine.topic("pages").open()?, pelton::workers::Stop::new());
-    /// # let workers = pages.workers("crawl").open()?;
-    /// # stop.stop();
-    /// # fn links(_: &[u8]) -> Vec<Vec<u8>> { Vec::new() }
-    /// use pelton::Message;
-    /// use pelton::workers::JobError;
-    ///
-    /// let sender = pages.sender().open()?;
-    /// workers.run(stop, move |job| {
-    ///     for link in links(job.payload()) {
-    ///         job.ack_after(job.send_follow_up(&sender, Message::new(&link).id(&link))?);
-    ///     }
-    ///     Ok::<(), JobError>(())
-    /// })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
     pub fn send_follow_up<'m>(
         &self,
         sender: &Sender,
@@ -79,6 +54,15 @@ impl Worker {
         let progress = self.shared_progress();
         JobSends::new(self.pools.watches(), engine.engine_id(), move |how| {
             progress.on_refusal(how)
+        })
+    }
+
+    /// Returns the collector for the messages that its jobs send.
+    pub(super) fn outputs(&self) -> JobOutputs {
+        let engine = self.run().workers.topic.wait_policy();
+        let topics = Arc::clone(&self.run().topics);
+        JobOutputs::new(engine.engine_id(), move |to| {
+            (topics.iter()).any(|it| includes(&it.0, to) || includes(to, &it.0))
         })
     }
 }

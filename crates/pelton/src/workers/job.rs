@@ -91,8 +91,9 @@ impl Job {
     /// Adds the job's ack to an atomic write, and commits that. The write's messages are thus stored
     /// only once, however often the job runs.
     ///
-    /// From then on the write settles the job, whatever the function returns. Wait for the receipt, so
-    /// that a stop waits for the write too.
+    /// From then on the write settles the job, whatever the function returns. That ack waits for no
+    /// other send, so put the job's messages into the write. Wait for the receipt, so that a stop waits
+    /// for the write too.
     ///
     /// If the write is refused, the job runs again after its
     /// [backoff](super::WorkersBuilder::backoff), and the writer goes on. That uses an attempt only
@@ -156,6 +157,10 @@ impl Job {
     /// Returns whether the caller is the one to settle the message.
     fn take(&self) -> bool {
         !self.is_taken.swap(true, Ordering::AcqRel)
+    }
+
+    pub(super) fn is_committed(&self) -> bool {
+        self.is_taken.load(Ordering::Acquire)
     }
 
     fn interruption(&self) -> Option<Interruption> {

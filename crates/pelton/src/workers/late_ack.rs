@@ -5,64 +5,85 @@
 //! topic has to be synced after its receipts, the reply to that request settles the job in the same
 //! way.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Wake, Waker};
+use std::task::{Poll, Wake, Waker};
 
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::job::{Job, JobError};
 use super::outstanding::Outstanding;
 use super::progress::{Abandon, Outcome, Unfinished};
-use super::replacements::{Replacements, is_outstanding, sync};
+use super::replacements::{Awaited, Replacements, sync};
 use super::run::Run;
 use crate::error::ReceiptError;
+use crate::producer::JobOutputs;
 use crate::shed::push_shedding;
 use crate::unsynced::Unsynced;
 use crate::{Receipt, ReceivedMessage, eager, job_sends};
 
 impl Job {
-    /// Makes the job's ack wait for `receipt`, such as that of a [follow-up](Job::send_follow_up).
+    /// Makes the job's ack wait for `receipt`, as it does for [the job's own sends](super::Workers#sends-of-jobs).
     ///
-    /// If the function returns `Ok`, the job is acked once all such messages are stored, and the
-    /// attempt fails if one is not. Between durable topics it also waits for their sync, so neither
-    /// a crash nor a power cut keeps the ack and loses them. The job's
-    /// [timeout](super::WorkersBuilder::timeout), a stop and the later jobs of its key all treat it
-    /// as running until then.
+    /// Use it for a message that another thread or task has sent for the job. The worker waits for such a
+    /// receipt before it starts another job, unless it is that of a [follow-up](Job::send_follow_up).
     ///
-    /// While follow-ups are stored, the worker runs other jobs, which matters on a busy disk. It
-    /// waits for the receipts of plain sends, so that a full topic slows it down, and within a batch
-    /// of a keyed pool, so that the key keeps its order.
-    ///
-    /// A job that calls [`Job::commit`] is settled by that write alone, so add its messages there. A
-    /// call after the attempt has ended does nothing.
+    /// A call after the attempt has ended does nothing.
     pub fn ack_after(&self, receipt: Receipt) {
         let to_sync = receipt.written_topic().to_sync_for(self.durability());
-        if to_sync.is_some() || is_outstanding(&receipt) {
-            self.replacements().add(|it| it.add(receipt, to_sync));
+        if to_sync.is_some() || !receipt.is_stored() {
+            self.replacements().add(|it| {
+                to_sync.into_iter().for_each(|topic| it.unsynced.add(topic));
+                it.add(receipt, true);
+            });
         }
     }
 
-    /// Returns whether the worker itself has to wait for the receipts of [`Job::ack_after`].
+    /// Makes the ack wait for what the function has sent, if that has succeeded. It must be called on the
+    /// job's thread or task.
+    #[inline]
+    pub(super) fn adopt_outputs(&self, has_succeeded: bool) {
+        if let Some(outputs) = JobOutputs::take()
+            && has_succeeded
+            && !self.is_committed()
+        {
+            let (receipts, mut unsynced) = outputs.into_parts();
+            unsynced.keep_needed_for(self.durability());
+            let mut receipts = receipts.filter(|it| !it.is_stored()).peekable();
+            if receipts.peek().is_some() || !unsynced.is_empty() {
+                self.replacements().add(|all| {
+                    receipts.for_each(|it| all.add(it, false));
+                    all.unsynced.merge(unsynced);
+                });
+            }
+        }
+    }
+
+    /// Returns whether the worker itself has to wait for the job's receipts.
     ///
     /// A quota can hold a plain send until this very job is acked. The shard reports such a cycle only
     /// if it finds the workers waiting. And the next job of a batch would start without an ack, so in a
     /// keyed pool it could overtake a retry.
     #[inline]
     pub(super) fn must_await_receipts(&self, is_keyed: bool) -> bool {
-        let is_plain = || {
-            let awaited = self.replacements().lock();
-            awaited.receipts.iter().any(Receipt::is_subject_to_quota)
-        };
-        self.replacements().has_any() && ((is_keyed && self.is_in_batch()) || is_plain())
+        let is_held = || (self.replacements().lock().receipts.iter()).any(Awaited::holds_worker);
+        self.replacements().has_any() && ((is_keyed && self.is_in_batch()) || is_held())
     }
 
-    /// Waits for the receipts of [`Job::ack_after`], so that the ack no longer has to. Only within
+    /// Waits for the job's receipts, so that the ack no longer has to. Only within
     /// a batch of a keyed pool does it also wait for their syncs.
     pub(super) async fn await_receipts(&self, is_keyed: bool) -> Result<(), JobError> {
         let Replacements { receipts, unsynced } = self.replacements().take().unwrap_or_default();
-        for receipt in receipts {
-            receipt.await?;
+        for awaited in receipts {
+            let outcome = poll_fn(|context| {
+                let outcome = awaited.poll(context.waker());
+                if outcome.is_none() {
+                    awaited.receipt.note_wait();
+                }
+                outcome.map_or(Poll::Pending, Poll::Ready)
+            });
+            outcome.await?;
         }
         if is_keyed && self.is_in_batch() {
             sync(unsynced)
@@ -80,7 +101,7 @@ pub(super) struct LateAck {
     /// Taken by the first thread that finds the outcome, or that gives up waiting for it.
     unsettled: AtomicCell<Option<Box<Unsettled>>>,
     is_settled: AtomicBool,
-    receipts: Vec<Receipt>,
+    receipts: Vec<Awaited>,
     /// The receipts before this one have succeeded.
     stored: AtomicCell<usize>,
     /// Taken by the first thread that finds that all receipts have succeeded.
@@ -141,7 +162,7 @@ impl LateAck {
     /// Returns `None` if a receipt is pending, which then has `waker`.
     fn outcome(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
         for (index, receipt) in self.receipts.iter().enumerate().skip(self.stored.load()) {
-            if let Err(error) = receipt.poll_detached(waker)? {
+            if let Err(error) = receipt.poll(waker)? {
                 return Some(Err(error));
             }
             self.stored.store(index + 1);

@@ -21,12 +21,11 @@
 //!
 //! | The function | The job |
 //! |---|---|
-//! | returns `Ok` | is acknowledged |
+//! | returns `Ok` | is acknowledged, once [its sends](Workers#sends-of-jobs) are stored |
 //! | returns an error, panics or [times out](WorkersBuilder::timeout) | runs again after a [backoff](WorkersBuilder::backoff), or becomes a dead letter after its last [attempt](WorkersBuilder::attempts) |
 //! | returns [`JobError::retry_after`] | likewise, but after the delay that it names |
 //! | returns [`JobError::postpone`] | runs again after that delay, and has used no attempt |
 //! | returns [`JobError::permanent`] | becomes a dead letter at once |
-//! | has called [`Job::ack_after`] and returns `Ok` | is acknowledged once those messages are stored |
 //! | has called [`Job::commit`] | is acknowledged by that atomic write |
 //!
 //! A dead letter has the last error in its property [`ERROR_PROPERTY`]. Each message of a batch is a
@@ -71,10 +70,23 @@ pub use tasks::Task;
 /// Workers that are attached to their subscription, and ready to run. Opened with
 /// [`WorkersBuilder::open`].
 ///
+/// # Sends of jobs
+/// A job that returns `Ok` is acked once the messages that it has sent are stored, and the attempt fails
+/// if one is not. An error that a send, a receipt or a flush has returned to the job is the job's to
+/// handle. This covers the sends on the job's own thread or task; for others, see [`Job::ack_after`].
+///
+/// Between durable topics the ack also waits for a sync, so neither a crash nor a power cut keeps it and
+/// loses the messages. The job's [timeout](WorkersBuilder::timeout), a stop and the later jobs of its key
+/// all treat it as running until then. Its worker runs other jobs meanwhile, except while the
+/// destination is full, and within a batch of a keyed pool.
+///
+/// A send to a topic that these workers serve is a *follow-up*, which no backlog quota holds or refuses.
+/// It would otherwise wait for room that only the end of its job can make. A job that runs again sends
+/// again, so give its messages [ids](crate::Message::id).
+///
 /// An attempt does not count if the engine refuses one of its sends for lack of room, or because
-/// its log has failed. This covers the sends on the job's own thread or task. A `Full` from
-/// `try_send` or `send_timeout` is such a refusal only if the topic is blocking its senders, and
-/// the job returns that error, as with `?`.
+/// its log has failed. A `Full` from `try_send` or `send_timeout` is such a refusal only if the topic
+/// is blocking its senders, and the job returns that error, as with `?`.
 ///
 /// # Stopping
 /// After the stop, no job starts. Running jobs get the [grace period](WorkersBuilder::grace_period)

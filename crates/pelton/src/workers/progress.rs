@@ -14,7 +14,7 @@ use crate::port::UserWaker;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The attempts that returned `Ok`, and whose [messages](super::Job::ack_after) were stored.
+    /// The attempts that returned `Ok`, and whose [messages](super::Workers#sends-of-jobs) were stored.
     pub succeeded: u64,
     /// The attempts that returned an error or panicked, were dropped at their timeout, or still hang on a
     /// thread that has been [replaced](super::WorkersBuilder::spare_threads).

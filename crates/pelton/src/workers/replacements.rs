@@ -1,29 +1,54 @@
-//! The messages that a job has passed to [`Job::ack_after`](super::Job::ack_after).
+//! The messages for which a job's ack waits.
+
+use std::task::Waker;
 
 use crate::Receipt;
-use crate::error::Failure;
+use crate::error::{Failure, ReceiptError};
+use crate::port::{OnceBox, WakerSeat};
 use crate::shed::push_shedding;
-use crate::unsynced::{Unsynced, WrittenTopic};
+use crate::unsynced::Unsynced;
 
 /// The pending receipts and syncs of one attempt. Its ack waits for them in that order.
 #[derive(Debug, Default)]
 pub(super) struct Replacements {
-    pub(super) receipts: Vec<Receipt>,
+    pub(super) receipts: Vec<Awaited>,
     pub(super) unsynced: Unsynced,
 }
 
 impl Replacements {
-    /// Adds a receipt, and the topic that has to be synced after it.
-    pub(super) fn add(&mut self, receipt: Receipt, to_sync: Option<WrittenTopic>) {
-        to_sync.into_iter().for_each(|it| self.unsynced.add(it));
-        if is_outstanding(&receipt) {
-            push_shedding(&mut self.receipts, receipt, is_outstanding);
+    pub(super) fn add(&mut self, receipt: Receipt, is_named: bool) {
+        if !receipt.is_stored() {
+            let awaited = Awaited {
+                receipt,
+                seat: OnceBox::default(),
+                is_named,
+            };
+            push_shedding(&mut self.receipts, awaited, |it| !it.receipt.is_stored());
         }
     }
 }
 
-pub(super) fn is_outstanding(receipt: &Receipt) -> bool {
-    !matches!(receipt.try_get(), Some(Ok(_)))
+/// One receipt. The program may be waiting for the same send, so this wait has a seat of its own.
+#[derive(Debug)]
+pub(super) struct Awaited {
+    pub(super) receipt: Receipt,
+    seat: OnceBox<WakerSeat>,
+    /// Whether the job has passed it to [`Job::ack_after`](super::Job::ack_after).
+    is_named: bool,
+}
+
+impl Awaited {
+    pub(super) fn poll(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
+        Some(self.receipt.poll_seated(&self.seat, waker)?.map(drop))
+    }
+
+    /// Returns whether the worker has to wait for it, and not start another job.
+    ///
+    /// Waiting for every send would limit a worker to one job for each sync. So it waits only for a
+    /// topic that is holding its senders, unless the job has asked for this receipt.
+    pub(super) fn holds_worker(&self) -> bool {
+        self.receipt.is_subject_to_quota() && (self.is_named || self.receipt.is_held())
+    }
 }
 
 /// Syncs the topics of messages that have their receipts.

@@ -132,9 +132,9 @@ where
     A: Future<Output = Result<(), E>>,
     E: Into<JobError>,
 {
-    let mut sends = worker.sends();
+    let (mut sends, mut outputs) = (worker.sends(), worker.outputs());
     let mut jobs = pin!(run_jobs(worker, is_spawned, work));
-    poll_fn(|context| sends.watch(|| jobs.as_mut().poll(context))).await;
+    poll_fn(|context| sends.watch(|| outputs.collect(|| jobs.as_mut().poll(context)))).await;
 }
 
 async fn run_jobs<A, E>(mut worker: Worker, is_spawned: bool, mut work: impl FnMut(Arc<Job>) -> A)
@@ -157,6 +157,7 @@ where
                         yield_now().await;
                     }
                     work(Arc::clone(&job)).await.map_err(Into::into)?;
+                    job.adopt_outputs(true);
                     match job.must_await_receipts(worker.is_keyed()) {
                         true => job.await_receipts(worker.is_keyed()).await,
                         false => Ok(()),
@@ -165,6 +166,8 @@ where
                 let Some(result) = attempt(&worker, &job, future).await else {
                     return;
                 };
+                // What a failed attempt has sent must not count for the next job.
+                job.adopt_outputs(false);
                 match Job::end_shared(&mut job) {
                     (message, None) => worker.finish(message, result),
                     (message, awaited) => worker.finish_after(awaited, message, result),

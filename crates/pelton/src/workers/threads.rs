@@ -81,7 +81,10 @@ where
         // A spawn that fails drops its closure. If that owned the worker, the run would stop without the
         // system's error. So the worker is sent to the thread afterwards.
         let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
-        let serve = move |mut it: Worker| it.sends().watch(|| run_jobs(&mut it, work));
+        let serve = move |mut it: Worker| {
+            let (mut sends, mut outputs) = (it.sends(), it.outputs());
+            sends.watch(|| outputs.collect(|| run_jobs(&mut it, work)));
+        };
         let body = move || {
             confine(&cpus);
             sent.recv().map(serve)
@@ -150,6 +153,7 @@ fn run_jobs<E: Into<JobError>>(worker: &mut Worker, mut work: impl FnMut(&Job) -
             Ok(message) if let Some(claim) = worker.start(&message) => {
                 job.begin(message, claim);
                 let result = catch_panic(|| work(&job).map_err(Into::into)).flatten();
+                job.adopt_outputs(result.is_ok());
                 let goes_on = match job.replacements().has_any() {
                     false => worker.finish(job.end(), result),
                     true => finish_with_receipts(worker, &mut job, result),

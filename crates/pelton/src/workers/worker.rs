@@ -138,7 +138,7 @@ impl Worker {
         self.record(outcome)
     }
 
-    /// Like [`Worker::finish`], for a job that has called `ack_after`.
+    /// Like [`Worker::finish`], for a job whose ack may have to wait for its messages.
     #[cold]
     pub(super) fn finish_after(
         &mut self,

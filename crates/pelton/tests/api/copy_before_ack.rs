@@ -34,7 +34,7 @@ enum Way {
     Handler,
     ExactlyOnceHandler,
     Stage,
-    /// A job passes the receipt of a follow-up to `ack_after`, or that of a plain send.
+    /// A job passes the receipt of a follow-up to `ack_after`, or drops that of a plain send.
     FollowUp,
     PlainSend,
     /// The first topic changes its shard.
@@ -143,12 +143,11 @@ impl Run {
                 let running = workers.run_async(pending::<()>(), |job| {
                     let sender = &sender;
                     async move {
-                        job.ack_after(match way {
-                            Way::FollowUp => {
-                                job.send_follow_up_async(sender, job.payload()).await?
-                            }
-                            _ => sender.send_async(job.payload()).await?,
-                        });
+                        match way {
+                            Way::FollowUp => job
+                                .ack_after(job.send_follow_up_async(sender, job.payload()).await?),
+                            _ => drop(sender.send_async(job.payload()).await?),
+                        }
                         Ok::<(), JobError>(())
                     }
                 });
@@ -231,7 +230,7 @@ fn a_power_cut_loses_no_output_of_a_stage() {
 }
 
 #[test]
-fn a_power_cut_loses_no_message_that_a_job_has_passed_to_ack_after() {
+fn a_power_cut_loses_no_message_that_a_job_has_sent() {
     check_seeds(|seed| cut_power(Way::FollowUp, seed));
     check_seeds(|seed| cut_power(Way::PlainSend, seed));
 }
@@ -252,7 +251,6 @@ fn a_job_waits_for_the_sync_of_a_mapped_topic_in_another_engine() {
         workers.run(stopped, move |job| {
             let receipt = sender.send(job.payload())?;
             count.fetch_add(receipt.try_get().is_some().into(), Relaxed);
-            job.ack_after(receipt);
             Ok::<(), JobError>(())
         })
     });

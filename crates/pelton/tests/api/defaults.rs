@@ -3,3 +3,4 @@
 mod batches;
 mod keeping;
 mod letters;
+mod sends;

@@ -39,6 +39,20 @@ impl Fixture {
         }
     }
 
+    /// Opens a topic with the subscription "s", and a sender to it.
+    pub(crate) fn destination(
+        &mut self,
+        name: &str,
+        durability: Durability,
+    ) -> (Topic, pelton::Sender) {
+        let topic = self.engine.topic(name).durability(durability).begin();
+        let topic = self.driver.run_until(topic).unwrap();
+        let created = topic.begin_create_subscription("s", InitialPosition::Earliest);
+        self.driver.run_until(created).unwrap();
+        let sender = self.driver.run_until(topic.sender().begin()).unwrap();
+        (topic, sender)
+    }
+
     pub(crate) fn after_power_cut(self) -> Fixture {
         self.world.cut_power(self.driver);
         Fixture::open(self.world, self.topic.durability())

@@ -348,7 +348,6 @@ let sender = topic.sender().open()?;
 sender.send(payload)?;
 
 // Once they are done:
-sender.flush()?;
 topic.terminate()?;
 
 // Meanwhile, in the receiving thread:
@@ -398,7 +397,7 @@ use pelton::workers::JobError;
 let workers = jobs.workers("workers").concurrency(4).open()?;
 workers.run(stop, move |job| {
     if let Some(rest) = job.payload().strip_prefix(b"again ") {
-        job.ack_after(job.send_follow_up(&sender, Message::new(rest).id(rest))?);
+        sender.send(Message::new(rest).id(rest))?;
     }
     run(job.payload()).map_err(JobError::from)
 })?;
@@ -457,22 +456,16 @@ if let Some(billing) = engine.stats()?.subscription("orders", "billing") {
 }
 
 ("docs/reference/DISPATCH.md", 4) => {
-sender.send("the last order")?;
-sender.flush()?;
-topic.terminate()?;
-}
-
-("docs/reference/DISPATCH.md", 5) => {
 let mut both = [engine.topic("commands").open()?.subscribe("risk").open()?, orders.subscribe("risk").open()?];
 let (index, message) = Select::biased().recv_message(&mut both)?; // an order only if no command is ready
 }
 
-("docs/reference/DISPATCH.md", 6) => {
+("docs/reference/DISPATCH.md", 5) => {
 let engine = Engine::builder(dir).shards(4).open()?;
 engine.balance().act()?;
 }
 
-("docs/reference/DISPATCH.md", 7) => {
+("docs/reference/DISPATCH.md", 6) => {
 let workers = jobs.workers("callers").concurrency(16)
     .key_concurrency(4)
     .key_rate(DispatchRate::messages_per_second(10));

@@ -285,7 +285,6 @@ fn channel(engine: &Engine) -> Outcome {
     sender.send(payload)?;
 
     // Once they are done:
-    sender.flush()?;
     topic.terminate()?;
 
     // Meanwhile, in the receiving thread:

@@ -7,6 +7,7 @@ pub(crate) mod producer_port;
 pub(crate) mod producers;
 mod receipts;
 pub(crate) mod reservations;
+mod siblings;
 mod skipped;
 pub(crate) mod slots;
 pub(crate) mod verdicts;

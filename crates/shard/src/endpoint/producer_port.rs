@@ -4,11 +4,12 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-use pelton_broker::{Handled, ProducerId, Publish as Entry, Receipts};
+use pelton_broker::{Exemption, Handled, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::{SlotReceiver, prefetch_for_read};
 
 use crate::endpoint::receipts::ReceiptPages;
-use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
+use crate::endpoint::siblings::Place;
+use crate::port::{ProducerSignal, ProducerState, Publish, SendOrder, Stamped};
 
 /// This many publishes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 4;
@@ -34,6 +35,8 @@ pub(crate) enum Popped {
     Empty,
     /// The broker has no room, or an earlier request is unanswered. The entry stays first in line.
     Blocked,
+    /// The queue of a sibling may have an earlier entry.
+    Behind,
 }
 
 /// A producer's queue of entries and its pending receipts. Entries are offered in order.
@@ -51,8 +54,11 @@ pub(crate) struct ProducerPort {
     blocked: bool,
     /// Orders the blocked producers by when their first entries began to wait.
     ticket: u64,
-    /// True while it waits for an earlier request, and not for room.
-    awaits_request: bool,
+    /// The number of the earlier request for which it waits, if it does not wait for room.
+    awaited_request: Option<u64>,
+    /// The entries before this number were queued before a termination of the topic, which waits for them.
+    last_call: u64,
+    place: Option<Place>,
     /// The number of the first entry among those of this producer.
     next_sequence: u64,
     notify_scheduled: bool,
@@ -85,6 +91,7 @@ impl ProducerPort {
     ) -> ProducerPort {
         ProducerPort {
             id: None,
+            place: signal.send_order.get().cloned().map(Place::new),
             ring,
             signal,
             pages: ReceiptPages::default(),
@@ -92,7 +99,8 @@ impl ProducerPort {
             active: false,
             blocked: false,
             ticket: 0,
-            awaits_request: false,
+            awaited_request: None,
+            last_call: 0,
             next_sequence: 0,
             notify_scheduled: false,
             pending_receipts: 0,
@@ -162,7 +170,51 @@ impl ProducerPort {
     }
 
     pub(super) fn awaits_request(&self) -> bool {
-        self.awaits_request
+        self.awaited_request.is_some()
+    }
+
+    /// Returns whether it has been offered in this turn, and has to wait for a later one.
+    pub(super) fn is_held(&self) -> bool {
+        self.blocked && !self.active
+    }
+
+    #[inline(always)]
+    pub(super) fn send_order(&self) -> Option<&Arc<SendOrder>> {
+        self.place.as_ref().map(|it| &it.order)
+    }
+
+    /// Returns the serial of its first entry, if it has siblings.
+    pub(super) fn first_serial(&mut self) -> Option<u64> {
+        Some(self.place.as_mut()?.serial_of(self.ring.front()?))
+    }
+
+    /// Records that no sibling has an entry that precedes its first.
+    pub(super) fn set_next(&mut self) {
+        self.place.iter_mut().for_each(Place::set_next);
+    }
+
+    /// Returns the cause for which it is blocked.
+    pub(super) fn hold(&self) -> (Handled, Option<u64>) {
+        (self.signal.handled(), self.awaited_request)
+    }
+
+    /// Makes it wait behind a sibling, for the same cause.
+    pub(super) fn share_hold(&mut self, (handled, request): (Handled, Option<u64>)) {
+        self.awaited_request = request;
+        self.block(handled);
+    }
+
+    /// Lets the entries that it has now pass the limits of their topic, which is about to be terminated.
+    pub(super) fn make_last_call(&mut self) {
+        self.last_call = self.next_sequence + self.backlog();
+    }
+
+    /// Returns whether such an entry is left. Those that wait for the termination itself, which is request
+    /// `number`, were sent after it began.
+    pub(super) fn has_last_entries(&self, number: Option<u64>) -> bool {
+        let is_later =
+            (self.awaited_request.zip(number)).is_some_and(|(awaited, own)| awaited >= own);
+        self.next_sequence < self.last_call && !is_later
     }
 
     /// Estimates the memory of the producer that no budget counts.
@@ -196,6 +248,14 @@ impl ProducerPort {
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
     ) -> Popped {
+        if let Some(place) = &mut self.place {
+            let Some(first) = self.ring.front() else {
+                return Popped::Empty;
+            };
+            if !place.is_next(first) && self.remaining != Some(0) {
+                return Popped::Behind;
+            }
+        }
         // The common case has its own copy of `sink`, without code for optional attributes.
         if self.remaining.is_none() && !self.blocked {
             self.ring.prefetch(PREFETCH_AHEAD);
@@ -205,22 +265,24 @@ impl ProducerPort {
             if publish.is_plain() {
                 let appended = self.signal.appended.load(Ordering::Relaxed);
                 let handled = sink(id, &publish.entry(self.next_sequence, appended));
-                if handled != Handled::Taken {
-                    return self.block(handled);
+                if handled == Handled::Taken {
+                    publish.body.release();
+                    self.ring.pop();
+                    return self.count_accepted();
                 }
-                publish.body.release();
-                self.ring.pop();
-                return self.count_accepted();
+                return self.pop_any(id, sink, Some(handled));
             }
         }
-        self.pop_any(id, sink)
+        self.pop_any(id, sink, None)
     }
 
+    /// `held` is the broker's answer, if the entry has just been offered.
     #[inline(never)]
     fn pop_any(
         &mut self,
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
+        mut held: Option<Handled>,
     ) -> Popped {
         self.ring
             .peek(PREFETCH_AHEAD / 2, |it| it.prefetch_heap(prefetch_for_read));
@@ -231,15 +293,29 @@ impl ProducerPort {
         self.pages.take_page(publish, sequence);
         self.buffer_bytes = publish.body.uncounted_bytes();
         if !refuse {
-            self.awaits_request = publish.awaits_request(self.signal.home(), id.slot);
-            if self.awaits_request {
+            self.awaited_request = publish.awaited_request(self.signal.home(), id.slot);
+            if self.awaited_request.is_some() {
                 // The handle reports no obstacle for this.
                 return self.block(Handled::Taken);
             }
             let appended = self.signal.appended.load(Ordering::Relaxed);
-            let handled = sink(id, &publish.entry(sequence, appended));
-            if handled != Handled::Taken {
-                return self.block(handled);
+            let mut entry = publish.entry(sequence, appended);
+            // An exemption replaces only a wait. A quota that refuses entries still does so.
+            loop {
+                if let Some(handled) = held {
+                    let exemption = match sequence < self.last_call {
+                        true => Exemption::Full,
+                        false => Exemption::None,
+                    };
+                    if exemption <= entry.exemption {
+                        return self.block(handled);
+                    }
+                    entry.exemption = exemption;
+                }
+                match sink(id, &entry) {
+                    Handled::Taken => break,
+                    handled => held = Some(handled),
+                }
             }
         }
         if mem::take(&mut self.blocked) {
@@ -250,6 +326,7 @@ impl ProducerPort {
         if refuse {
             self.pages.refuse_closed(sequence);
             self.next_sequence += 1;
+            self.place.iter_mut().for_each(Place::count_taken);
             return Popped::LastEntry;
         }
         self.count_accepted()
@@ -270,6 +347,9 @@ impl ProducerPort {
     fn count_accepted(&mut self) -> Popped {
         self.next_sequence = self.next_sequence.wrapping_add(1);
         self.pending_receipts = self.pending_receipts.wrapping_add(1);
+        if let Some(place) = &mut self.place {
+            place.count_taken();
+        }
         let Some(left) = &mut self.remaining else {
             return Popped::Entry;
         };

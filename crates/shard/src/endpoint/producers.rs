@@ -8,6 +8,7 @@ use pelton_broker::{Handled, LogState, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
 use crate::endpoint::producer_port::{Popped, ProducerKind, ProducerPort};
+use crate::endpoint::siblings::Siblings;
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
 use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
 
@@ -15,6 +16,7 @@ use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
 #[derive(Debug)]
 pub(crate) struct Producers {
     ports: SlotTable<ProducerPort>,
+    siblings: Siblings,
     /// Slots whose handles are woken at the end of this turn.
     to_notify: Vec<u32>,
     /// Slots whose next entry the broker had no room for.
@@ -49,6 +51,7 @@ impl Producers {
     pub(crate) fn new(slots: SlotAllocator) -> Producers {
         Producers {
             ports: SlotTable::new(slots),
+            siblings: Siblings::default(),
             to_notify: Vec::new(),
             blocked: Vec::new(),
             last_ticket: 0,
@@ -85,8 +88,27 @@ impl Producers {
         if self.stopped.includes(&port) {
             port.limit(0);
         }
-        self.ports.insert(slot, port);
+        self.insert(slot, port);
         Some(slot)
+    }
+
+    fn insert(&mut self, slot: u32, port: ProducerPort) {
+        if let Some(order) = port.send_order() {
+            self.siblings.add(order, slot);
+        }
+        self.ports.insert(slot, port);
+    }
+
+    #[inline(never)]
+    fn remove(&mut self, slot: u32) {
+        self.leave_siblings(slot);
+        self.ports.remove(slot);
+    }
+
+    fn leave_siblings(&mut self, slot: u32) {
+        if let Some(order) = self.ports.get(slot).and_then(ProducerPort::send_order) {
+            self.siblings.remove(order, slot);
+        }
     }
 
     pub(crate) fn attach(&mut self, id: ProducerId) {
@@ -97,7 +119,7 @@ impl Producers {
 
     /// Removes a producer that the broker refused to attach.
     pub(crate) fn cancel_open(&mut self, slot: u32) {
-        self.ports.remove(slot);
+        self.remove(slot);
     }
 
     /// Closes a producer that the broker has detached.
@@ -108,7 +130,7 @@ impl Producers {
         port.close();
         self.closing.retain(|&other| other != id.slot);
         if port.is_finished() {
-            self.ports.remove(id.slot);
+            self.remove(id.slot);
         }
     }
 
@@ -122,6 +144,7 @@ impl Producers {
         self.blocked.retain(|&other| other != slot);
         self.closing.retain(|&other| other != slot);
         self.deactivate(slot);
+        self.leave_siblings(slot);
         self.ports.release(slot)
     }
 
@@ -147,7 +170,7 @@ impl Producers {
             self.last_ticket = self.last_ticket.max(port.ticket());
             self.blocked.push(slot);
         }
-        self.ports.insert(slot, port);
+        self.insert(slot, port);
     }
 
     /// Returns true if the caller must now queue the producer in the inbox.
@@ -226,15 +249,78 @@ impl Producers {
                 Popped::Blocked => {
                     port.take_ticket(&mut self.last_ticket);
                     self.blocked.push(slot);
+                    // Siblings that wait for a drain must learn that none will come.
+                    let is_awaited = port.send_order().and_then(|it| it.is_drain_overdue());
+                    if is_awaited.is_some() && port.schedule_notify() {
+                        self.to_notify.push(slot);
+                    }
                     break Popped::Blocked;
                 }
-                Popped::Empty => break Popped::Empty,
+                last @ (Popped::Empty | Popped::Behind) => break last,
             }
         };
         if count > 0 && port.schedule_notify() {
             self.to_notify.push(slot);
         }
         (count, last)
+    }
+
+    /// Follows [`Popped::Behind`]. Returns the sibling that has the earliest entry, which may be `slot` itself.
+    /// Returns `None` if that entry has to wait, and blocks `slot` with it.
+    #[inline(never)]
+    pub(crate) fn find_earliest(&mut self, slot: u32) -> Option<u32> {
+        let siblings = self.siblings.of(self.ports.get(slot)?.send_order()?);
+        let serial_of = |&it: &u32| Some((self.ports.get_mut(it)?.first_serial()?, it));
+        let (_, earliest) = siblings.iter().filter_map(serial_of).min()?;
+        let port = self.ports.get_mut(earliest)?;
+        if earliest == slot {
+            port.set_next();
+        } else if port.is_held() {
+            let hold = port.hold();
+            let port = self.ports.get_mut(slot)?;
+            port.share_hold(hold);
+            port.take_ticket(&mut self.last_ticket);
+            self.blocked.push(slot);
+            return None;
+        }
+        Some(earliest)
+    }
+
+    /// Wakes the sends that wait for the queues of `slot` and its siblings to drain, if waiting longer is useless.
+    #[cold]
+    fn end_drain(&self, slot: u32, is_overdue: bool) {
+        let Some(order) = self.ports.get(slot).and_then(ProducerPort::send_order) else {
+            return;
+        };
+        let ports = || (self.siblings.of(order).iter()).filter_map(|&it| self.ports.get(it));
+        if is_overdue
+            || ports().any(ProducerPort::is_held)
+            || !ports().any(ProducerPort::has_entries)
+        {
+            order.end_drain();
+            ports().for_each(|it| it.signal().space_freed());
+        }
+    }
+
+    /// Lets the entries that are queued for `topic` pass its limits, because a termination waits for them. Passes
+    /// newly activated slots to `queue`.
+    ///
+    /// It leaves out forwarders. A full disk would hold their entries, and a refusal loses none.
+    pub(crate) fn make_last_call(&mut self, topic: &str, mut queue: impl FnMut(u32)) {
+        self.retry_blocked(&mut queue);
+        for (slot, port) in self.ports.iter_mut() {
+            if port.has_entries() && port.signal().is_of(topic) && !port.is_forwarder() {
+                port.make_last_call();
+                if port.activate() {
+                    queue(slot);
+                }
+            }
+        }
+    }
+
+    /// See [`ProducerPort::has_last_entries`].
+    pub(crate) fn has_last_entries(&self, topic: &str, number: Option<u64>) -> bool {
+        (self.ports.values()).any(|it| it.has_last_entries(number) && it.signal().is_of(topic))
     }
 
     /// Defers a close request behind the producer's backlog. Returns it if there is none.
@@ -268,7 +354,7 @@ impl Producers {
             self.to_notify.push(id.slot);
         }
         if port.is_finished() {
-            self.ports.remove(id.slot);
+            self.remove(id.slot);
         }
     }
 
@@ -335,6 +421,9 @@ impl Producers {
         while let Some(slot) = self.to_notify.pop() {
             if let Some(port) = self.ports.get_mut(slot) {
                 port.notify();
+                if let Some(is_overdue) = port.send_order().and_then(|it| it.is_drain_overdue()) {
+                    self.end_drain(slot, is_overdue);
+                }
             }
         }
     }

@@ -432,6 +432,11 @@ impl Inbox {
         });
     }
 
+    /// See [`Producers::make_last_call`].
+    pub(crate) fn make_last_call(&mut self, topic: &str) {
+        (self.producers).make_last_call(topic, |it| self.sources.push_back(Source::Producer(it)));
+    }
+
     /// Refuses further pushes and drops what is queued, which fails the pending replies. Returns
     /// the number of control and data items dropped.
     pub(crate) fn close(&mut self) -> (u64, u64) {
@@ -537,8 +542,23 @@ impl Inbox {
         self.finish_close(slot, last);
         match last {
             Popped::Entry | Popped::LastEntry => (count, Taken::Consumed),
-            Popped::Empty | Popped::Blocked => (count, Taken::Nothing),
+            Popped::Behind if self.serve_earliest(slot) => (count, Taken::Consumed),
+            Popped::Empty | Popped::Blocked | Popped::Behind => (count, Taken::Nothing),
         }
+    }
+
+    /// Lets the sibling with the earliest entry trade places with the front source, which is the producer in
+    /// `slot`. Returns `false` if that is blocked instead.
+    #[inline(never)]
+    fn serve_earliest(&mut self, slot: u32) -> bool {
+        let Some(earliest) = self.producers.find_earliest(slot) else {
+            return false;
+        };
+        self.activate(earliest);
+        let index = (self.sources.iter()).position(|&it| it == Source::Producer(earliest));
+        self.sources
+            .swap(0, index.expect("an active producer is queued"));
+        true
     }
 
     /// Queues a producer's deferred close after its last entry.

@@ -89,8 +89,12 @@ impl Locations {
     /// Replaces the global topic id in `request` with the local one.
     pub(crate) fn localize(&self, request: &mut Request) {
         if let Some(topic) = request.topic_mut() {
-            *topic = self.topics.get(*topic).1;
+            *topic = self.local_id(*topic);
         }
+    }
+
+    pub(crate) fn local_id(&self, global: TopicId) -> TopicId {
+        self.topics.get(global).1
     }
 
     pub(crate) fn global_id(&self, local: TopicId) -> TopicId {

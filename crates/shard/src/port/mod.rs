@@ -65,6 +65,7 @@ pub use precedence::{Precedence, Precedences, RequestOrder};
 pub use producer::handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use producer::publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub use producer::receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
+pub use producer::send_order::SendOrder;
 pub use producer::tail_sender::Outline;
 pub(crate) use ready::ReadyBits;
 pub use ready::for_each_bit;
@@ -164,6 +165,14 @@ impl Control {
             | Control::Backup(_)
             | Control::Barrier(_)
             | Control::Stats { .. } => Address::Shard,
+        }
+    }
+
+    /// Returns the number by which later sends wait for this request, if they do.
+    pub(crate) fn precedence_number(&self) -> Option<u64> {
+        match self {
+            Control::Request { reply, .. } => reply.precedence().number(),
+            _ => None,
         }
     }
 

@@ -58,7 +58,7 @@ impl Precedences {
     pub fn begin(&self, topic: TopicId) -> Precedence {
         let link = self.lock().row(topic).link(&self.shards);
         Precedence {
-            _links: Box::new([link]),
+            links: Box::new([link]),
         }
     }
 
@@ -67,7 +67,7 @@ impl Precedences {
         let mut table = self.lock();
         let links = table.topics.values_mut().map(|it| it.link(&self.shards));
         Precedence {
-            _links: links.collect(),
+            links: links.collect(),
         }
     }
 
@@ -192,7 +192,14 @@ impl EarlierRequests for Mark {
 /// A request's place before later sends. They wait until it is dropped.
 #[derive(Debug, Default)]
 pub struct Precedence {
-    _links: Box<[Arc<Link>]>,
+    links: Box<[Arc<Link>]>,
+}
+
+impl Precedence {
+    /// Returns the number of a request that addresses one topic.
+    pub(super) fn number(&self) -> Option<u64> {
+        self.links.first().map(|it| it.number)
+    }
 }
 
 /// Requests are answered in any order. Each link keeps the next one alive, so a link is dropped only

@@ -61,6 +61,10 @@ pub struct ReplyTo<T> {
 }
 
 impl<T> ReplyTo<T> {
+    pub(super) fn precedence(&self) -> &Precedence {
+        &self.precedence
+    }
+
     pub(super) fn set_precedence(&mut self, precedence: Precedence) {
         self.precedence = precedence;
     }

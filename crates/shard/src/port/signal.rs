@@ -12,7 +12,7 @@ use pelton_sys::fork::CloseOnFork;
 
 use super::UserWaker;
 use super::memory::WaitQueue;
-use super::{WakerSeat, WakerSet};
+use super::{SendOrder, WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +73,8 @@ pub struct ProducerSignal {
     pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
+    /// Set before the producer is attached, if it is one of several queues of a handle.
+    pub(crate) send_order: OnceLock<Arc<SendOrder>>,
     /// The topic's shared tail. It is set before the producer is attached, unless it has a watermark.
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.
@@ -104,6 +106,10 @@ impl ProducerSignal {
         self.passes_quota.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn is_of(&self, topic: &str) -> bool {
+        self.wait_queue.get().is_some_and(|it| it.topic() == topic)
+    }
+
     /// Returns the index of the shard that owns the topic.
     #[inline]
     #[must_use]
@@ -127,10 +133,10 @@ impl ProducerSignal {
     #[must_use]
     pub fn obstacle(&self) -> Option<Obstacle> {
         Some(match self.state() {
-            ProducerState::Open => match self.handled.load(Ordering::Relaxed) {
-                it if it == Handled::Taken as u8 => return None,
-                it if it == Handled::HeldByQuota as u8 => Obstacle::BacklogQuota,
-                _ => Obstacle::Full,
+            ProducerState::Open => match self.handled() {
+                Handled::Taken => return None,
+                Handled::HeldByQuota => Obstacle::BacklogQuota,
+                Handled::Held => Obstacle::Full,
             },
             ProducerState::DiskFull | ProducerState::NoSegment => Obstacle::DiskFull,
             ProducerState::Poisoned => Obstacle::LogPoisoned,
@@ -138,6 +144,14 @@ impl ProducerSignal {
             ProducerState::Fenced => Obstacle::Fenced,
             ProducerState::Stopping | ProducerState::Closed => Obstacle::Closed,
         })
+    }
+
+    pub(crate) fn handled(&self) -> Handled {
+        match self.handled.load(Ordering::Relaxed) {
+            it if it == Handled::Taken as u8 => Handled::Taken,
+            it if it == Handled::HeldByQuota as u8 => Handled::HeldByQuota,
+            _ => Handled::Held,
+        }
     }
 
     pub(crate) fn set_handled(&self, handled: Handled) {

@@ -1,12 +1,14 @@
-//! Requests that wait for a producer or a handler which is closing.
+//! Requests that wait for a producer or a handler which is closing, or for queued entries.
 //!
 //! A producer's close follows its queued entries, and a handler's its outputs, so later requests would
 //! overtake them. An open would then be refused or get a stale last sequence, and the topic could not
-//! be deleted.
+//! be deleted. A termination follows the entries that were queued when it arrived.
 
-use pelton_broker::{ConsumerId, ConsumerOp, Now, Request};
+use pelton_broker::{Broker, ConsumerId, ConsumerOp, Now, Request, TopicOp};
 
+use crate::event_loop::inbox::Inbox;
 use crate::mesh::message::Redirected;
+use crate::migration::locations::Locations;
 use crate::port::{Control, Precedence, Stamped};
 use crate::turn::Shard;
 
@@ -20,6 +22,12 @@ impl Shard {
     /// the close of a handler with outputs in flight.
     pub(super) fn wait_for_close(&mut self, mut item: Stamped, now: Now) -> Option<Stamped> {
         let must_wait = self.follows_close(&item, now)
+            || follows_entries(
+                &mut item,
+                &mut self.inbox,
+                &self.broker,
+                self.migrations.locations(),
+            )
             || closed_consumer(&item).is_some_and(|id| self.begin_handler_close(id, now));
         if !must_wait {
             return Some(item);
@@ -58,6 +66,25 @@ impl Shard {
             self.on_redirected(Redirected::Control(Box::new(item)), now);
         }
     }
+}
+
+/// Returns whether the item is a termination that has to wait for entries.
+fn follows_entries(item: &mut Stamped, inbox: &mut Inbox, broker: &Broker, at: &Locations) -> bool {
+    let Control::Request {
+        request: Request::Topic(id, TopicOp::Terminate),
+        ..
+    } = item.control
+    else {
+        return false;
+    };
+    let Some(topic) = broker.topic_name(at.local_id(id)) else {
+        return false;
+    };
+    // Only the first attempt counts the entries, or a busy producer could put it off for ever.
+    if !std::mem::replace(&mut item.fenced, true) {
+        inbox.make_last_call(topic);
+    }
+    (inbox.producers()).has_last_entries(topic, item.control.precedence_number())
 }
 
 fn closed_consumer(item: &Stamped) -> Option<ConsumerId> {

@@ -121,6 +121,10 @@ impl Shard {
         work.data = appends + (ITEMS_PER_TURN_MAX - budget);
         if !is_drained {
             self.drain_lanes(budget, &mut published, now, work);
+            // A termination may have been waiting for these entries.
+            if !self.after_close.is_empty() {
+                self.retry_after_close(now);
+            }
         }
         if published.entries > 0 {
             work.published = published.entries;

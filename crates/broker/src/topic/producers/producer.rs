@@ -4,7 +4,10 @@ use pelton_storage::Encoding;
 
 use super::dedup::SequenceScope;
 use super::refusals::Barrier;
-use crate::api::{Numbered, OpenProducer, ProducerId, Refusal, StopOn, TopicId, producer_number};
+use crate::api::{
+    Exemption, Numbered, OpenProducer, ProducerId, Publish, Refusal, StopOn, TopicId,
+    producer_number,
+};
 
 /// An attached producer.
 #[derive(Debug)]
@@ -106,12 +109,12 @@ impl Producer {
 
     /// Returns whether a quota that holds producers does so for this one, instead of refusing its entry.
     pub(in crate::topic) fn waits_at_quota(&self) -> bool {
-        !self.passes_quota && (self.stop_on == StopOn::Never || self.is_forwarder())
+        self.stop_on == StopOn::Never || self.is_forwarder()
     }
 
-    /// See [`OpenProducer::passes_quota`].
-    pub(in crate::topic) fn passes_quota(&self) -> bool {
-        self.passes_quota
+    /// Returns whether `entry` is a follow-up, or passes the quota for another reason.
+    pub(in crate::topic) fn passes_quota(&self, entry: &Publish<'_>) -> bool {
+        self.passes_quota || entry.exemption != Exemption::None
     }
 
     pub(in crate::topic) fn is_waiting(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use super::producer::Producer;
 use super::turns::Room;
+use crate::api::Publish;
 use crate::context::Ctx;
 use crate::topic::Topic;
 
@@ -27,13 +28,14 @@ impl Topic {
     pub(in crate::topic) fn wait_for_turn(
         &mut self,
         producer: &mut Producer,
+        entry: &Publish<'_>,
         cx: &Ctx,
     ) -> Option<Room> {
         let room = self.gate.turns.as_ref()?.is_behind(producer.id())?;
         let may_pass = match room {
-            Room::Quota => !producer.waits_at_quota(),
             // The first in line may be waiting for the job that has sent this follow-up.
-            Room::Memory if producer.passes_quota() => true,
+            _ if producer.passes_quota(entry) => true,
+            Room::Quota => !producer.waits_at_quota(),
             // The first in line is too large for the reserve, and waits for the acks of another topic. This
             // entry may be the reply or the output that has to precede those acks.
             Room::Memory => self.is_empty(&cx.log),

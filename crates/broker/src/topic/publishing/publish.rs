@@ -18,8 +18,9 @@ use pelton_storage::{Durability, IdHash, NewEntry, Refused, Ticket};
 use super::appends::Added;
 use super::receipts::{Append, ReceiptQueue};
 use crate::api::{
-    BacklogPolicy, Chunk, ChunkAction, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Numbered, Outcome,
-    OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal, SendFallback, StopOn, TopicId,
+    BacklogPolicy, Chunk, ChunkAction, Effect, Exemption, Handled, MESSAGES_PER_ENTRY_MAX,
+    Numbered, Outcome, OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal,
+    SendFallback, StopOn, TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -288,7 +289,7 @@ impl Producers {
             }
         };
         if let Some(turns) = &mut topic.gate.turns
-            && !producer.passes_quota()
+            && !producer.passes_quota(entry)
             && turns.is_room_reserved(topic.info.slot, &cx.log)
         {
             return self.on_backlog_full(id, entry, topics, subs, cx);
@@ -486,12 +487,16 @@ impl Producers {
             ..new_entry(entry, producer, cx.now.wall_ms)
         };
         let (topic, is_forwarder) = (producer.topic(), producer.is_forwarder());
-        let origin = match producer.passes_quota() {
-            _ if is_forwarder => Origin::Output,
+        let origin = match producer.passes_quota(entry) {
             true => Origin::FollowUp,
+            false if is_forwarder => Origin::Output,
             false => Origin::Send,
         };
-        match topics.make_room(topic, &new, origin, subs, cx) {
+        let verdict = match topics.make_room(topic, &new, origin, subs, cx) {
+            Verdict::Waits(_) if entry.exemption == Exemption::Full => Verdict::Passes,
+            verdict => verdict,
+        };
+        match verdict {
             Verdict::Passes => {
                 let (is_follow_up, state) = (origin == Origin::FollowUp, &mut topics[topic]);
                 let bytes = match is_follow_up {
@@ -625,11 +630,10 @@ impl Topic {
             return Ok(chunk);
         }
         match exceeded {
-            None => {
-                (self.wait_for_turn(producer, cx)).map_or(Ok(chunk), |it| Err(Rejection::Waits(it)))
-            }
+            None => (self.wait_for_turn(producer, entry, cx))
+                .map_or(Ok(chunk), |it| Err(Rejection::Waits(it))),
             // It does not join the line, whose first may be waiting for the job that has sent it.
-            Some(_) if producer.passes_quota() => Ok(chunk),
+            Some(_) if producer.passes_quota(entry) => Ok(chunk),
             Some(policy)
                 if producer.is_forwarder()
                     || (producer.waits_at_quota()

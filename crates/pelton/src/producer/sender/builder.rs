@@ -57,10 +57,10 @@ impl SenderBuilder {
         Pending::of_future(self.partitions[0].topic().wait_policy(), async move {
             let mut partitions = Vec::new();
             for options in self.partitions {
-                let options = options.for_clones()?.over_quota();
+                let options = options.for_clones()?.over_quota().in_one_order();
                 partitions.push(Partition::new(options.clone(), options.begin().await?));
             }
-            Ok(Sender::new(self.topic, partitions))
+            Ok(Sender::new(self.topic, partitions, false))
         })
     }
 }

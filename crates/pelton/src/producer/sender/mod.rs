@@ -1,7 +1,7 @@
 //! One handle for all threads and tasks.
 //!
 //! Each thread sends through [`Producer`](crate::Producer)s of its own, so a send shares nothing with other
-//! threads that a producer does not. A task uses those of the thread that polls it, and holds none while it
+//! threads but the count that keeps their [order](pelton_shard::port::SendOrder). A task uses those of the thread that polls it, and holds none while it
 //! waits.
 
 mod builder;
@@ -21,7 +21,7 @@ use crossbeam_utils::CachePadded;
 
 pub(super) use self::outcomes::Outcomes;
 use self::queue::{Partition, Queue};
-use super::Receipt;
+use super::{Receipt, job_outputs};
 use crate::Position;
 use crate::error::{SendError, StoreError, TrySendError};
 use crate::message::{Message, partition_of};
@@ -38,8 +38,9 @@ pub use builder::SenderBuilder;
 /// bytes or a string.
 ///
 /// # Order
-/// The sends of one thread keep their order. A task can move between threads, so its sends keep theirs only
-/// if it awaits each receipt, as [`store_async`](Sender::store_async) does.
+/// A send that has returned precedes any later send of this sender and its clones, on any thread or task.
+/// Only the [follow-ups](crate::workers::Workers#sends-of-jobs) of jobs overtake other sends, which a quota
+/// may be holding.
 ///
 /// On a partitioned topic, order and positions are per partition. A message goes to the
 /// [partition of](crate::PartitionedTopic::partition_of) its key, or else of its [id](Message::id). Other
@@ -81,6 +82,7 @@ struct Shared {
     /// The queues for the follow-ups of jobs. In the others, they would wait behind the sends that
     /// a quota holds.
     follow_ups: OnceBox<Sender>,
+    is_for_follow_ups: bool,
 }
 
 /// The state of one thread.
@@ -114,12 +116,13 @@ impl Local {
 }
 
 impl Sender {
-    fn new(topic: String, partitions: Vec<Partition>) -> Sender {
+    fn new(topic: String, partitions: Vec<Partition>, is_for_follow_ups: bool) -> Sender {
         Sender(Arc::new(Shared {
             topic,
             partitions,
             threads: PerThread::default(),
             follow_ups: OnceBox::default(),
+            is_for_follow_ups,
         }))
     }
 
@@ -128,8 +131,26 @@ impl Sender {
     pub(crate) fn for_follow_ups(&self) -> &Sender {
         self.0.follow_ups.get_or_init(|| {
             let partitions = self.0.partitions.iter().map(Partition::for_follow_ups);
-            Sender::new(self.0.topic.clone(), partitions.collect())
+            Sender::new(self.0.topic.clone(), partitions.collect(), true)
         })
+    }
+
+    /// Returns the sender whose queues take a message that is sent now, on this thread.
+    #[inline(always)]
+    fn for_caller(&self) -> &Sender {
+        match job_outputs::is_in_job() {
+            true => self.for_job(),
+            false => self,
+        }
+    }
+
+    #[inline(never)]
+    fn for_job(&self) -> &Sender {
+        let engine_id = self.wait_policy().engine_id();
+        match !self.0.is_for_follow_ups && job_outputs::is_follow_up(engine_id, &self.0.topic) {
+            true => self.for_follow_ups(),
+            false => self,
+        }
     }
 
     /// Returns the topic's name.
@@ -169,9 +190,7 @@ impl Sender {
 
     /// Sends a message without waiting for storage. Blocks while this thread's queue is full.
     ///
-    /// A later send of another thread can overtake the message. So jobs that run
-    /// [in order by key](crate::workers::WorkersBuilder::by_key) need [`Sender::store`] to keep
-    /// that order in what they forward.
+    /// Within a job, the job's ack [waits for the message](crate::workers::Workers#sends-of-jobs).
     ///
     /// On a memory topic, most receipts are complete at once, possibly just before those of earlier
     /// sends.
@@ -182,8 +201,8 @@ impl Sender {
     /// queued. Later failures are reported by the [`Receipt`] and by [`Sender::flush`].
     #[inline(always)]
     pub fn send<'m>(&self, message: impl Into<Message<'m>>) -> Result<Receipt, SendError> {
-        let message = message.into();
-        self.with_local(
+        let (message, this) = (message.into(), self.for_caller());
+        this.with_local(
             #[inline(always)]
             |local| {
                 let index = local.route(&message);
@@ -192,7 +211,7 @@ impl Sender {
                     return Ok(receipt);
                 }
                 // Not a tail call, for the same reason as in `Producer::send`.
-                let receipt = queue.send(&self.0.partitions[index], &message.for_slow_path())?;
+                let receipt = queue.send(&this.0.partitions[index], &message.for_slow_path())?;
                 Ok(receipt)
             },
         )
@@ -223,16 +242,16 @@ impl Sender {
         message: impl Into<Message<'m>>,
         timeout: Duration,
     ) -> Result<Receipt, TrySendError<()>> {
-        let message = message.into();
-        let sent = self.with_local(|local| {
+        let (message, this) = (message.into(), self.for_caller());
+        let sent = this.with_local(|local| {
             let index = local.route(&message);
             if !local.queues[index].is_open() {
-                local.open_others(index, &self.0.partitions);
+                local.open_others(index, &this.0.partitions);
             }
             let queue = &mut local.queues[index];
             match queue.append(&message) {
                 None => {
-                    queue.send_timeout(&self.0.partitions[index], &message.for_slow_path(), timeout)
+                    queue.send_timeout(&this.0.partitions[index], &message.for_slow_path(), timeout)
                 }
                 appended => Ok(appended),
             }
@@ -254,11 +273,12 @@ impl Sender {
         message: impl Into<Message<'m>>,
     ) -> Result<Receipt, SendError> {
         let (message, mut partition, mut wait) = (message.into(), None, Default::default());
+        let this = self.for_caller();
         poll_fn(|context| -> Poll<Result<Receipt, SendError>> {
-            self.with_local(|local| {
+            this.with_local(|local| {
                 let index = *partition.get_or_insert_with(|| local.route(&message));
                 Ok(local.queues[index].poll_send(
-                    &self.0.partitions[index],
+                    &this.0.partitions[index],
                     &message,
                     &mut wait,
                     context,

@@ -7,6 +7,7 @@ use std::task::Waker;
 use crate::error::ReceiptError;
 use crate::port::{AtomicArc, ProducerSignal, ProducerState, ReceiptPage, WakerSeat};
 use crate::producer::appends::Appends;
+use crate::producer::job_outputs;
 use crate::producer::receipt::{first_failure, is_complete};
 
 /// The numbers count the entries that were queued. One that is appended to a shared tail is stored at once, or
@@ -168,5 +169,6 @@ impl Unflushed {
         let mut all = earlier.chain(pages.open.iter().map(|it| (it, self.end)));
         all.find_map(|(page, end)| first_failure(page, self.start..end))
             .or(appended)
+            .inspect(|_| job_outputs::forget_flushed(&self.outcomes.signal))
     }
 }

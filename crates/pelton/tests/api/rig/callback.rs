@@ -86,8 +86,6 @@ pub(super) fn handler(
 #[derive(Clone)]
 pub(super) struct Destination {
     pub(super) sender: pelton::Sender,
-    /// Whether the same workers serve that topic, so that a plain send could wait for its own job.
-    pub(super) is_own: bool,
 }
 
 impl Destination {
@@ -95,10 +93,11 @@ impl Destination {
         let original = job.message();
         let mut copy = Message::new(original.payload);
         (copy.key, copy.event_time_ms) = (original.key, original.event_time_ms);
-        job.ack_after(match self.is_own || !number.is_multiple_of(3) {
-            true => job.send_follow_up_async(&self.sender, copy).await?,
-            false => self.sender.send_async(copy).await?,
-        });
+        match number % 3 {
+            0 => drop(self.sender.send_async(copy).await?),
+            1 => drop(job.send_follow_up_async(&self.sender, copy).await?),
+            _ => job.ack_after(job.send_follow_up_async(&self.sender, copy).await?),
+        }
         Ok(())
     }
 }

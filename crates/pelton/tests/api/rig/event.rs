@@ -148,7 +148,7 @@ pub(super) enum Refusal {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum How {
     Ack,
-    /// A job has passed its follow-up to `ack_after` and returned. It is acked at a time that the
+    /// A job has sent its copy and returned. It is acked at a time that the
     /// program cannot see, unless it fails or is taken back first.
     AckLater,
     /// The last unacked message of the delivery is acked.

@@ -13,8 +13,8 @@ use pelton::BacklogPolicy::{ProducerException, ProducerRequestHold};
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::workers::{Job, JobError, Stop, Workers, WorkersBuilder};
 use pelton::{
-    Engine, Idle, Message, Obstacle, Policy, ProducerAccess, ReceiptError, Sender, Topic, Warning,
-    Why,
+    Engine, Idle, Message, Obstacle, Policy, Producer, ProducerAccess, ReceiptError, Sender, Topic,
+    Warning, Why,
 };
 
 use super::Scene;
@@ -63,6 +63,13 @@ impl Scene {
 
     fn sender(&mut self, topic: &Topic) -> Sender {
         self.driver.run_until(topic.sender().begin()).unwrap()
+    }
+
+    /// Opens a producer whose first entry the quota holds. A follow-up cannot overtake that.
+    fn held_producer(&mut self, topic: &Topic) -> Producer {
+        let mut producer = self.driver.run_until(topic.producer().begin()).unwrap();
+        producer.try_send("held").unwrap();
+        producer
     }
 
     /// Polls workers that never stop, for `time`.
@@ -261,24 +268,27 @@ fn the_quota_of_its_own_topic_does_not_hold_the_commit_of_a_job() {
 }
 
 #[test]
-fn async_jobs_that_wait_in_plain_sends_are_a_cycle() {
+fn async_jobs_that_wait_behind_held_sends_are_a_cycle() {
     for (durability, wait) in [(Memory, "receipt"), (Synced, "room"), (Written, "flush")] {
         let mut it = Scene::new(1);
-        let (topic, sender, workers) = it.full_queue(durability, |it| it);
+        let (topic, _, workers) = it.full_queue(durability, |it| it);
+        let producers = RefCell::new(Vec::from_iter((0..4).map(|_| it.held_producer(&topic))));
         let mut running = pin!(workers.run_async(pending::<()>(), async |job| {
+            let mut producer = producers.borrow_mut().pop().unwrap();
             match wait {
                 _ if job.payload() != b"x" => {}
-                "receipt" => drop(sender.store_async("y").await?),
+                "receipt" => drop(producer.send_async("y").await?.await?),
                 "room" => {
                     for _ in 0..1_100 {
-                        drop(sender.send_async("y").await?);
+                        drop(producer.send_async("y").await?);
                     }
                 }
                 _ => {
-                    drop(sender.send_async("y").await?);
-                    sender.flush_async().await?;
+                    drop(producer.send_async("y").await?);
+                    producer.flush_async().await?;
                 }
             }
+            producers.borrow_mut().push(producer);
             OK
         }));
         it.work(running.as_mut(), 3 * SECOND);
@@ -308,11 +318,13 @@ fn async_jobs_that_wait_in_plain_sends_are_a_cycle() {
 }
 
 #[test]
-fn a_job_that_times_out_in_a_plain_send_is_reported_without_a_long_wait() {
+fn a_job_that_times_out_behind_a_held_send_is_reported_without_a_long_wait() {
     let mut it = Scene::new(1);
-    let (_topic, sender, workers) = it.full_queue(Memory, |it| it.timeout(SECOND / 5).attempts(3));
+    let (topic, _, workers) = it.full_queue(Memory, |it| it.timeout(SECOND / 5).attempts(3));
+    let producer = RefCell::new(it.held_producer(&topic));
     let running = workers.run_async(pending::<()>(), async |_| {
-        sender.store_async("y").await.map(drop)
+        let receipt = producer.borrow_mut().try_send("y").unwrap();
+        receipt.await.map(drop)
     });
     let mut running = pin!(running);
     it.work(running.as_mut(), SECOND * 5 / 2);
@@ -321,7 +333,7 @@ fn a_job_that_times_out_in_a_plain_send_is_reported_without_a_long_wait() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it polls for seconds")]
-fn threads_that_wait_in_plain_sends_are_a_cycle() {
+fn threads_that_wait_behind_held_sends_are_a_cycle() {
     let run = |waiting| {
         let engine = Engine::in_memory().waiting(waiting).open().unwrap();
         let topic = engine.topic("t").open().unwrap();
@@ -329,8 +341,11 @@ fn threads_that_wait_in_plain_sends_are_a_cycle() {
         let sender = topic.sender().open().unwrap();
         sender.store("x").unwrap();
         topic.update_policy(|it| *it = tiny_quota()).unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        producer.send("held").unwrap();
+        let producer = Arc::new(std::sync::Mutex::new(producer));
         let work = move |job: &Job| match job.payload() {
-            b"x" => sender.store("y").map(drop),
+            b"x" => producer.lock().unwrap().send("y").unwrap().wait().map(drop),
             _ => Ok(()),
         };
         let signal = stop.clone();
@@ -364,7 +379,8 @@ fn threads_that_wait_in_plain_sends_are_a_cycle() {
 fn ordinary_backpressure_is_no_cycle() {
     for case in ["slow jobs", "one waits", "downstream", "other engine"] {
         let (mut it, mut other) = (Scene::new(1), Scene::new(1));
-        let (_topic, sender, workers) = it.full_queue(Memory, |it| it);
+        let (topic, sender, workers) = it.full_queue(Memory, |it| it);
+        let own = RefCell::new(it.held_producer(&topic));
         let (_other_topic, foreign, _other_workers) = other.full_queue(Memory, |it| it);
         let out = it.topic("out", Memory, 1);
         let (_consumer, downstream) = (it.consumer(&out), it.sender(&out));
@@ -375,7 +391,10 @@ fn ordinary_backpressure_is_no_cycle() {
         let started = Cell::new(0);
         let mut running = pin!(workers.run_async(pending::<()>(), async |_| {
             match (case, started.replace(started.get() + 1)) {
-                ("one waits", 0) => sender.store_async("y").await,
+                ("one waits", 0) => {
+                    let receipt = own.borrow_mut().try_send("y").unwrap();
+                    receipt.await.map_err(Into::into)
+                }
                 ("downstream", _) => downstream.store_async("y").await,
                 ("other engine", _) => foreign.store_async("y").await,
                 _ => pending().await,

@@ -324,7 +324,7 @@ fn the_quota_of_a_later_topic_holds_neither_a_follow_up_nor_a_commit() {
 }
 
 #[test]
-fn a_plain_send_that_waits_for_a_later_topic_is_reported_as_a_cycle() {
+fn a_send_behind_one_that_waits_for_a_later_topic_is_reported_as_a_cycle() {
     for timeout in [600 * SECOND, 2 * SECOND] {
         let (mut f, bulk) = two_topics(Memory);
         let workers = f.workers(|it| {
@@ -332,10 +332,12 @@ fn a_plain_send_that_waits_for_a_later_topic_is_reported_as_a_cycle() {
                 .timeout(timeout)
                 .backoff(Duration::ZERO, SECOND)
         });
-        let sender = f.driver.run_until(bulk.sender().begin()).unwrap();
+        let producer = RefCell::new(f.driver.run_until(bulk.producer().begin()).unwrap());
         f.fill(&bulk);
+        let send = || producer.borrow_mut().try_send("f").unwrap();
+        drop(send());
         f.starts(workers, async |job| match letter(job) {
-            'U' => Ok(sender.store_async("f").await.map(drop)?),
+            'U' => Ok(send().await.map(drop)?),
             _ => OK,
         });
         assert!(f.warnings(Warning::WaitCycle) > 0, "{timeout:?}");

@@ -252,9 +252,10 @@ fn a_result_for_a_terminated_topic_uses_an_attempt() {
 fn a_refusal_excuses_only_the_attempt_that_has_seen_it() {
     let mut f = Fixture::new(Memory);
     let workers = f.workers(|it| it.attempts(2).backoff(SECOND, SECOND));
-    let sender = f.sender();
+    let (out, sender) = f.destination("out", Memory);
+    f.driver.run_until(sender.store_async("full")).unwrap();
     f.send("j");
-    let refuse = f.topic.update_policy_async(|it| {
+    let refuse = out.update_policy_async(|it| {
         it.backlog_quota.limit_size = 1;
         it.backlog_quota.policy = pelton::BacklogPolicy::ProducerException;
     });

@@ -10,6 +10,7 @@ use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
 
+use super::send_order::{SendOrder, Sibling};
 use super::slot_memory::SlotMemory;
 use super::tail_sender::{SentSequences, TailSender};
 use crate::port::memory::Borrower;
@@ -52,6 +53,11 @@ impl UnattachedProducer {
         (UnattachedProducer { ring, signal }, ports)
     }
 
+    /// Makes its entries keep their order with those of the other producers that have `order`.
+    pub fn share_order(&self, order: Arc<SendOrder>) {
+        self.signal.send_order.get_or_init(|| order);
+    }
+
     /// Completes the handle with the id from the shard's reply.
     ///
     /// # Panics
@@ -68,6 +74,7 @@ impl UnattachedProducer {
             .expect("the shard has opened the producer");
         ProducerHandle {
             memory: SlotMemory::new(Borrower::new(Arc::clone(queue))),
+            sibling: signal.send_order.get().cloned().map(Sibling::new),
             ring,
             signal,
             id,
@@ -102,6 +109,7 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     order: Option<Arc<RequestOrder>>,
     /// The requests up to this number are answered, or an entry in the ring waits for them.
     followed: u64,
+    sibling: Option<Sibling>,
 }
 
 impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
@@ -212,10 +220,17 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         let Some(tail) = &mut self.tail else {
             return false;
         };
-        if !tail.is_ring_drained {
-            tail.is_ring_drained = tail.is_open() && self.ring.free() == self.ring.capacity();
+        if !tail.is_all_drained {
             if !tail.is_ring_drained {
-                return false;
+                tail.is_ring_drained = tail.is_open() && self.ring.free() == self.ring.capacity();
+                if !tail.is_ring_drained {
+                    return false;
+                }
+            }
+            match &self.sibling {
+                None => tail.is_all_drained = true,
+                Some(it) if it.order.is_drained() => {}
+                Some(_) => return false,
             }
         }
         (!self.has_new_requests() || self.unanswered_requests().is_none()) && self.signal.is_open()
@@ -314,6 +329,16 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// Returns the number of entries that the shard has not taken from the ring.
     pub fn queued(&mut self) -> usize {
         self.ring.capacity() - self.ring.free()
+    }
+
+    /// Returns whether a wait for the ring to drain is over. It covers the rings of siblings too, because
+    /// their entries also keep this handle from the shared tail. The shard wakes it as for space.
+    pub fn poll_drained(&mut self) -> bool {
+        let mut is_empty = || self.ring.free() == self.ring.capacity();
+        match &mut self.sibling {
+            Some(sibling) => sibling.poll_drained(is_empty),
+            None => is_empty(),
+        }
     }
 
     /// Returns the receipt pages.
@@ -448,6 +473,10 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
                 fill(slot);
                 if sequence.is_multiple_of(RECEIPTS_PER_PAGE as u64) {
                     slot.set_page(self.pages.start_page(&self.signal, sequence));
+                }
+                // Last, because the siblings cannot append until this entry has been taken.
+                if let Some(serial) = self.sibling.as_mut().and_then(Sibling::issue) {
+                    slot.set_serial(serial);
                 }
             },
         );

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pelton_broker::storage::IdHash;
-use pelton_broker::{Chunk, Numbered, OutputId, Publish as Entry};
+use pelton_broker::{Chunk, Exemption, Numbered, OutputId, Publish as Entry};
 
 use crate::port::ReceiptPage;
 use crate::port::memory::{Reservation, SlotAccount, SlotCharge};
@@ -43,6 +43,9 @@ struct Rare {
     extras: PublishExtras,
     page: Option<Arc<ReceiptPage>>,
     mark: Option<Mark>,
+    exemption: Exemption,
+    /// See [`Sibling::issue`](super::send_order::Sibling::issue).
+    serial: Option<u64>,
 }
 
 impl Publish {
@@ -55,6 +58,12 @@ impl Publish {
     #[inline(always)]
     pub fn extras_mut(&mut self) -> &mut PublishExtras {
         &mut self.rare.get_or_insert_default().extras
+    }
+
+    /// Marks the entry as the follow-up of a job.
+    #[cold]
+    pub fn set_follow_up(&mut self) {
+        self.rare.get_or_insert_default().exemption = Exemption::FollowUp;
     }
 
     /// Calls `prefetch` on the cache lines outside the slot: the attributes, and the start of a body.
@@ -75,7 +84,7 @@ impl Publish {
     #[inline(always)]
     pub(crate) fn clear_extras(&mut self) {
         if let Some(rare) = &mut self.rare {
-            rare.extras = PublishExtras::default();
+            (rare.extras, rare.exemption) = (PublishExtras::default(), Exemption::None);
         }
     }
 
@@ -90,16 +99,27 @@ impl Publish {
         self.rare.as_mut()?.page.take_if(|_| true)
     }
 
+    #[inline(never)]
+    pub(super) fn set_serial(&mut self, serial: u64) {
+        self.rare.get_or_insert_default().serial = Some(serial);
+    }
+
+    #[inline]
+    pub(crate) fn take_serial(&mut self) -> Option<u64> {
+        self.rare.as_mut()?.serial.take_if(|_| true)
+    }
+
     /// Makes this entry, and with it the following ones, wait for earlier requests.
     pub(super) fn set_mark(&mut self, mark: Mark) {
         self.rare.get_or_insert_default().mark = Some(mark);
     }
 
-    /// Returns whether the entry has to wait for a request. If so, `shard` gets a turn when that may
-    /// have changed. `slot` is that of the producer.
+    /// Returns the number of the request for which the entry has to wait. `shard` then gets a turn when that
+    /// may have changed. `slot` is that of the producer.
     #[inline(always)]
-    pub(crate) fn awaits_request(&mut self, shard: u32, slot: u32) -> bool {
-        self.rare.as_ref().is_some_and(|it| it.mark.is_some()) && self.poll_mark(shard, slot)
+    pub(crate) fn awaited_request(&mut self, shard: u32, slot: u32) -> Option<u64> {
+        let number = self.rare.as_ref()?.mark.as_ref()?.number;
+        self.poll_mark(shard, slot).then_some(number)
     }
 
     #[cold]
@@ -109,7 +129,8 @@ impl Publish {
             return true;
         }
         // Otherwise every later entry in this slot would miss the shard's path for plain ones.
-        if rare.page.is_none() && rare.extras == PublishExtras::default() {
+        let is_plain = rare.extras == PublishExtras::default() && rare.exemption == Exemption::None;
+        if rare.page.is_none() && is_plain {
             self.rare = None;
         }
         false
@@ -139,6 +160,7 @@ impl Publish {
             output: extras.output,
             id: extras.id.as_ref(),
             needs_sync: extras.needs_sync,
+            exemption: (self.rare.as_ref()).map_or(Exemption::None, |it| it.exemption),
         }
     }
 }

@@ -57,6 +57,8 @@ pub(super) struct TailSender {
     appended: u64,
     /// Whether the shard has taken all entries from the ring. Otherwise an append would overtake them.
     pub(super) is_ring_drained: bool,
+    /// The same, but never set for a handle that must also look at the rings of its siblings.
+    pub(super) is_all_drained: bool,
 }
 
 impl TailSender {
@@ -67,6 +69,7 @@ impl TailSender {
             wall_clock: WallClock::new(clock),
             appended: 0,
             is_ring_drained: false,
+            is_all_drained: false,
         }
     }
 
@@ -190,7 +193,7 @@ impl TailSender {
     /// Records that the next entry goes through the ring.
     #[inline(never)]
     pub(super) fn use_ring(&mut self) {
-        self.is_ring_drained = false;
+        (self.is_ring_drained, self.is_all_drained) = (false, false);
         // The shard may close the tail for that entry, and could then not reuse the block.
         self.appender.leave();
     }

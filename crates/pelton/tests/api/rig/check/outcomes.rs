@@ -14,6 +14,8 @@ use crate::rig::step::Step;
 pub(super) struct Outcomes {
     /// The last entry with a sequence number that each topic has stored.
     numbered: BTreeMap<usize, usize>,
+    /// The number of entries that had been sent when each topic was terminated.
+    terminated_at: BTreeMap<usize, usize>,
 }
 
 impl Checker for Outcomes {
@@ -39,7 +41,10 @@ impl Checker for Outcomes {
                     }
                     Outcome::Refused(Refusal::Quota) => topic.may_refuse() && !entry.is_follow_up,
                     Outcome::Refused(Refusal::Terminated) => {
+                        let is_earlier = self.terminated_at.get(&entry.topic) > Some(&serial);
+                        // After a restart, the program sends some entries again.
                         history.topics[entry.topic].is_terminated
+                            && !(is_earlier && entry.run == history.restarts)
                     }
                     Outcome::Refused(Refusal::DelayTooLong) => {
                         entry.due.is_some() && matches!(topic.limits[0], Limit::Ttl { .. })
@@ -50,6 +55,9 @@ impl Checker for Outcomes {
                 if entry.sequence.is_some() && matches!(outcome, Outcome::Stored(_)) {
                     self.numbered.insert(entry.topic, serial);
                 }
+            }
+            Event::Terminated { topic } if !history.topics[topic].is_terminated => {
+                self.terminated_at.insert(topic, history.entries.len());
             }
             Event::Resumed { topic, last } => {
                 let stored = self.numbered.get(&topic).map(|&it| &history.entries[it]);

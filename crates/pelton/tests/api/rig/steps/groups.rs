@@ -235,8 +235,7 @@ impl Run<'_, '_> {
         let mut to = None;
         if let Some(&topic) = plan.destinations.first() {
             let sender = self.ask(self.process.topics[topic].parts[0].sender().begin())?;
-            let is_own = (self.plan.served(sub)).any(|it| self.plan.subs[it].topic == topic);
-            to = Some(Destination { sender, is_own });
+            to = Some(Destination { sender });
         }
         let mut reporters = BTreeMap::from([(topic_name(plan.topic), (self.reporter(by), to))]);
         if let Some(later) = plan.fallback {

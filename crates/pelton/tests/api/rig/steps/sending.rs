@@ -1,6 +1,7 @@
 //! Producers and their sends.
 
 use std::collections::VecDeque;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::{
@@ -49,12 +50,6 @@ impl Outlet {
     }
 
     fn send(&mut self, messages: &[Message<'_>]) -> Result<Receipt, Option<SendError>> {
-        fn cause<T>(error: TrySendError<T>) -> Option<SendError> {
-            match error {
-                TrySendError::Failed { error, .. } => Some(error),
-                _ => None,
-            }
-        }
         match (&mut self.handle, messages) {
             (Handle::Sender(it), &[only]) => it.try_send(only).map_err(cause),
             (Handle::Producer(it), &[only]) => it.try_send_message(only).map_err(cause),
@@ -62,6 +57,28 @@ impl Outlet {
             _ => unreachable!("only a producer that is open sends batches"),
         }
     }
+}
+
+fn cause<T>(error: TrySendError<T>) -> Option<SendError> {
+    match error {
+        TrySendError::Failed { error, .. } => Some(error),
+        _ => None,
+    }
+}
+
+/// Calls `run` on a second thread, and waits for it. That is always the same thread, because a new one would take over
+/// the queues of whichever has exited, and a seed could not be repeated.
+fn on_second_thread<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
+    thread_local! {
+        static CALLS: mpsc::Sender<Box<dyn FnOnce() + Send>> = {
+            let (calls, received) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
+            std::thread::spawn(|| received.into_iter().for_each(|call| call()));
+            calls
+        };
+    }
+    let (reply, result) = mpsc::channel();
+    CALLS.with(|it| it.send(Box::new(move || drop(reply.send(run())))).unwrap());
+    result.recv().unwrap()
 }
 
 fn outcome_of_send(error: Option<SendError>) -> Outcome {
@@ -302,7 +319,19 @@ impl Run<'_, '_> {
             &self.judge.history.entries[serial],
         );
         let sequence = entry.sequence.or(outlet.sequences.and_then(|it| it.1));
-        let sent = entry.with_messages(serial, sequence, self.judge.now(), |it| outlet.send(it));
+        let now = self.judge.now();
+        let sent = match &outlet.handle {
+            // A first send can find its queue unopened, which a resend must not.
+            Handle::Sender(sender) if serial.is_multiple_of(3) && entry.id.is_none() => {
+                let (sender, entry) = (sender.clone(), entry.clone());
+                on_second_thread(move || {
+                    entry.with_messages(serial, sequence, now, move |it| {
+                        sender.try_send(it[0]).map_err(cause)
+                    })
+                })
+            }
+            _ => entry.with_messages(serial, sequence, now, |it| outlet.send(it)),
+        };
         match sent {
             Ok(receipt) => outlet.waiting.push_back((serial, receipt)),
             Err(error) => {

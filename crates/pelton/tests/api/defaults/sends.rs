@@ -1,0 +1,327 @@
+//! With default options, sends keep their order, and an ack, a termination and a stop all wait for them.
+
+use std::cell::Cell;
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::sync::{Barrier, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::thread;
+use std::time::Duration;
+
+use pelton::Durability::{Memory, Synced, Written};
+use pelton::workers::{Job, JobError, Stop};
+use pelton::{BacklogPolicy, Consumer, Engine, Message, Policy, ReceiptError, Topic};
+
+use crate::common::{memory, small, stats_of, subscribed};
+use crate::fixture::Fixture;
+
+/// No shared tail takes a message of this size.
+const LARGE: usize = 17_000;
+const OK: Result<(), JobError> = Ok(());
+
+fn numbered(number: u32, bytes: usize) -> Vec<u8> {
+    let mut payload = number.to_le_bytes().to_vec();
+    payload.resize(bytes, 0);
+    payload
+}
+
+fn number_of(payload: &[u8]) -> u32 {
+    u32::from_le_bytes(payload[..4].try_into().unwrap())
+}
+
+/// Receives up to the end of the topic.
+fn numbers(consumer: &mut Consumer) -> Vec<u32> {
+    let number = |message: Result<pelton::ReceivedMessage, _>| {
+        let message = message.unwrap();
+        let number = number_of(message.payload());
+        message.ack();
+        number
+    };
+    consumer.messages().map(number).collect()
+}
+
+/// Any backlog is at this quota.
+fn tiny_quota(policy: &mut Policy) {
+    policy.backlog_quota.limit_size = 1;
+}
+
+impl Fixture {
+    fn update(&mut self, topic: &Topic, update: impl Fn(&mut Policy)) {
+        (self.driver.run_until(topic.update_policy_async(update))).unwrap();
+    }
+
+    fn backlog_of(&mut self, topic: &Topic) -> u64 {
+        self.driver.run_until(topic.begin_subscriptions()).unwrap()[0].backlog_messages
+    }
+
+    /// Polls a future for half a second.
+    fn poll_briefly<T>(&mut self, mut future: Pin<&mut impl Future<Output = T>>) -> Option<T> {
+        (0..100).find_map(|_| {
+            self.driver.run_for(Duration::from_millis(5));
+            match future
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+            {
+                Poll::Ready(output) => Some(output),
+                Poll::Pending => None,
+            }
+        })
+    }
+}
+
+#[test]
+fn a_job_is_acked_only_when_its_sends_are_stored() {
+    for way in ["sender", "producer", "burst"] {
+        let mut it = Fixture::new(Synced);
+        let (out, sender) = it.destination("out", Memory);
+        it.update(&out, tiny_quota);
+        it.driver.run_until(sender.store_async("full")).unwrap();
+        let producer = Mutex::new(it.driver.run_until(out.producer().begin()).unwrap());
+        let workers = it.topic.workers("s").concurrency(2).begin();
+        let workers = it.driver.run_until(workers).unwrap();
+        it.send("ab");
+        // The two jobs share a task, and only the first sends.
+        let mut running = pin!(workers.run_async(pending::<()>(), async |job| {
+            match way {
+                _ if job.payload() != b"a" => {}
+                "sender" => drop(sender.send_async("x").await?),
+                "producer" => drop(producer.lock().unwrap().send("x")?),
+                _ => drop(
+                    producer
+                        .lock()
+                        .unwrap()
+                        .try_send_each(&mut ["x"].into_iter())?,
+                ),
+            }
+            OK
+        }));
+        let topic = it.topic.clone();
+        it.poll_briefly(running.as_mut());
+        assert_eq!(it.backlog_of(&topic), 1, "{way}");
+
+        it.update(&out, |it| it.backlog_quota.limit_size = -1);
+        it.poll_briefly(running.as_mut());
+        assert_eq!(
+            (it.backlog_of(&topic), it.backlog_of(&out)),
+            (0, 2),
+            "{way}"
+        );
+    }
+}
+
+#[test]
+fn a_failed_send_is_retried_with_its_job_unless_the_job_has_seen_the_error() {
+    for way in ["send", "store", "flush"] {
+        let mut it = Fixture::new(Synced);
+        let (out, sender) = it.destination("out", Memory);
+        it.driver.run_until(sender.store_async("full")).unwrap();
+        it.update(&out, |it| {
+            tiny_quota(it);
+            it.backlog_quota.policy = BacklogPolicy::ProducerException;
+        });
+        let workers = it.driver.run_until(it.topic.workers("s").begin()).unwrap();
+        it.send("a");
+        let runs = Cell::new(0);
+        let mut running = pin!(workers.run_async(pending::<()>(), async |_| {
+            runs.set(runs.get() + 1);
+            match way {
+                "store" => drop(sender.store_async("x").await.unwrap_err()),
+                _ => drop(sender.send_async("x").await?),
+            }
+            if way == "flush" {
+                sender.flush_async().await.unwrap_err();
+            }
+            OK
+        }));
+        (0..10).for_each(|_| _ = it.poll_briefly(running.as_mut()));
+        let state = (runs.get() > 1, it.backlog_of(&it.topic.clone()));
+        assert_eq!(
+            state,
+            if way == "send" { (true, 1) } else { (false, 0) },
+            "{way}"
+        );
+    }
+}
+
+#[test]
+fn a_worker_goes_on_while_the_sends_of_its_jobs_are_synced() {
+    let mut it = Fixture::new(Synced);
+    let (_out, sender) = it.destination("out", Synced);
+    let workers = it.driver.run_until(it.topic.workers("s").begin()).unwrap();
+    it.send("abc");
+    let runs = Cell::new(0);
+    let mut running = pin!(workers.run_async(pending::<()>(), async |_| {
+        runs.set(runs.get() + 1);
+        sender.send_async("x").await.map(drop)
+    }));
+    it.run_briefly();
+    // Without a turn of the shard, no send is stored.
+    for _ in 0..10 {
+        let _ = running
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()));
+    }
+    assert_eq!(runs.get(), 3);
+}
+
+#[test]
+fn jobs_that_send_to_their_own_full_topic_drain_it() {
+    for is_sender in [true, false] {
+        let mut it = Fixture::new(Synced);
+        let (topic, sender) = it.destination("t", Synced);
+        let producer = Mutex::new(it.driver.run_until(topic.producer().begin()).unwrap());
+        it.send("aa");
+        it.update(&topic, tiny_quota);
+        drop(sender.try_send("held").unwrap());
+        let workers = it.driver.run_until(topic.workers("s").begin()).unwrap();
+        let runs = Cell::new(0);
+        let running = pin!(workers.run_async(pending::<()>(), async |job| {
+            runs.set(runs.get() + 1);
+            match is_sender {
+                _ if job.payload() != b"a" => {}
+                true => drop(sender.store_async("b").await?),
+                false => drop(producer.lock().unwrap().send("b")?),
+            }
+            OK
+        }));
+        it.poll_briefly(running);
+        assert_eq!((runs.get(), it.backlog_of(&topic)), (5, 0));
+    }
+}
+
+#[test]
+fn keyed_jobs_forward_in_the_order_of_their_keys() {
+    let engine = memory();
+    let jobs = engine.topic("jobs").open().unwrap();
+    let workers = jobs.workers("s").by_key().concurrency(4).open().unwrap();
+    let (out, mut consumer) = subscribed(&engine, "out", "s");
+    let (to_jobs, to_out) = (jobs.sender().open().unwrap(), out.sender().open().unwrap());
+    for number in 0..400 {
+        let (payload, key) = (numbered(number, 4), [(number % 4) as u8]);
+        to_jobs.send(Message::new(&payload).key(&key)).unwrap();
+    }
+    jobs.terminate().unwrap();
+    let forward = move |job: &Job| {
+        let output = numbered(number_of(job.payload()), LARGE);
+        to_out.send(&output).map(drop)
+    };
+    workers.run(Stop::new(), forward).unwrap();
+    assert_eq!(stats_of(&engine, "out", "s").backlog_messages, 400);
+    out.terminate().unwrap();
+    let mut outputs = numbers(&mut consumer);
+    outputs.sort_by_key(|it| it % 4);
+    assert!(outputs.is_sorted_by_key(|it| (it % 4, *it)));
+}
+
+/// No turn runs between the sends, so each queue has all its entries when the shard first looks.
+#[test]
+fn threads_that_send_in_turn_keep_their_order() {
+    for (durability, is_full) in [
+        (Memory, false),
+        (Memory, true),
+        (Written, false),
+        (Synced, true),
+    ] {
+        let mut it = Fixture::new(durability);
+        let (topic, sender) = it.destination("t", durability);
+        let (next, sent) = (Mutex::new(0), Barrier::new(4));
+        let send = |bytes| {
+            let mut next = next.lock().unwrap();
+            let is_sent = sender.try_send(&numbered(*next, bytes)).is_ok();
+            *next += u32::from(is_sent);
+        };
+        let rounds = Barrier::new(3);
+        thread::scope(|scope| {
+            for own in 0..3 {
+                let (send, sent, rounds) = (&send, &sent, &rounds);
+                scope.spawn(move || {
+                    // The first send begins to open the thread's queue.
+                    send(4);
+                    (0..2).for_each(|_| _ = sent.wait());
+                    for round in 0..120 {
+                        if round % 3 == own || round % 7 == own {
+                            send(if round % 5 == 0 { LARGE } else { 4 });
+                        }
+                        rounds.wait();
+                    }
+                });
+            }
+            sent.wait();
+            it.run_briefly();
+            if is_full {
+                it.update(&topic, tiny_quota);
+            }
+            sent.wait();
+        });
+        let count = *next.lock().unwrap();
+        assert!(count > 120);
+        let mut consumer = it.driver.run_until(topic.subscribe("s").begin()).unwrap();
+        for expected in 0..count {
+            let message = it.driver.run_until(consumer.recv_message_async()).unwrap();
+            assert_eq!(number_of(message.payload()), expected);
+            message.ack();
+        }
+    }
+}
+
+#[test]
+fn tasks_that_change_threads_keep_their_order() {
+    const TASKS: u32 = 8;
+    const SENDS: u32 = 2_000;
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = (tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(4)
+        .build())
+    .unwrap();
+    for engine in [memory(), small(dir.path()).open().unwrap()] {
+        let (topic, mut consumer) = subscribed(&engine, "t", "s");
+        let sender = topic.sender().open().unwrap();
+        let stream = |task: u32| {
+            let sender = sender.clone();
+            runtime.spawn(async move {
+                for index in 0..SENDS {
+                    let bytes = if index % 100 == 0 { LARGE } else { 4 };
+                    let payload = numbered(task * SENDS + index, bytes);
+                    sender.send_async(&payload).await.unwrap();
+                }
+            })
+        };
+        for task in Vec::from_iter((0..TASKS).map(stream)) {
+            runtime.block_on(task).unwrap();
+        }
+        topic.terminate().unwrap();
+        let mut received = numbers(&mut consumer);
+        received.sort_by_key(|it| it / SENDS);
+        assert!(received.into_iter().eq(0..TASKS * SENDS));
+    }
+}
+
+#[test]
+fn a_termination_admits_earlier_sends_past_every_limit_and_no_later_one() {
+    for (durability, has_quota) in [
+        (Memory, false),
+        (Memory, true),
+        (Synced, false),
+        (Synced, true),
+    ] {
+        let world = Engine::simulated(1).memory_backlog_bytes(1 << 20);
+        let mut it = Fixture::open(world, durability);
+        let (topic, sender) = it.destination("t", durability);
+        if has_quota {
+            it.update(&topic, tiny_quota);
+        }
+        for number in 0..100 {
+            sender.try_send(&numbered(number, LARGE)).unwrap();
+            it.producer.try_send(numbered(number, LARGE)).unwrap();
+            if number == 50 {
+                it.run_briefly();
+            }
+        }
+        let terminating = topic.begin_terminate();
+        let late = sender.try_send("late").unwrap();
+        it.driver.run_until(terminating).unwrap();
+        assert_eq!(it.driver.run_until(late), Err(ReceiptError::Terminated));
+        it.driver.run_until(it.producer.flush_async()).unwrap();
+        assert_eq!(it.backlog_of(&topic), 200);
+    }
+}

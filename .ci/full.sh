@@ -118,7 +118,7 @@ prometheus() {
   PELTON_SERVICE=$target/debug/examples/scraped_service bash tests/clients/prometheus.sh
 }
 
-build_old_releases() { PELTON=$optimized bash tests/cluster/build_old.sh; }
+build_old_release() { PELTON=$optimized bash tests/cluster/build_old.sh; }
 
 # Every fault under load, with the history checker. The scenarios mostly wait, so two clusters share them.
 cluster_1() { PELTON=$optimized PART=1/2 bash tests/cluster/run.sh; }

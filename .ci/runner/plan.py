@@ -67,7 +67,7 @@ COMPUTING, WAITING = Lane.COMPUTING, Lane.WAITING
 BUILD = ("build",)
 OPTIMIZED = ("build_campaigns",)
 RELEASE = ("build_release",)
-CLUSTER_NEEDS = (*BUILD, *OPTIMIZED, "cluster_tools", "build_old_releases")
+CLUSTER_NEEDS = (*BUILD, *OPTIMIZED, "cluster_tools", "build_old_release")
 # Cargo locks the directory that it builds in. A second step would only wait there, and keep its place in a lane.
 LINT_DIR, CAMPAIGN_DIR, RELEASE_DIR, C_DIR = ("target/lint",), ("target/campaign",), ("target/release",), ("target/libpelton",)
 RUST_CLIENTS = ("the workspace of tests/clients/rust.sh",)
@@ -115,7 +115,7 @@ DEFAULT = (
 # What `.ci/run full` adds.
 FULL = (
     Step("build_campaigns", lane=COMPUTING, is_urgent=True, holds=CAMPAIGN_DIR, prepares=True),
-    Step("build_old_releases", (*BUILD, *OPTIMIZED), lane=COMPUTING, is_urgent=True, prepares=True),
+    Step("build_old_release", (*BUILD, *OPTIMIZED), lane=COMPUTING, is_urgent=True, prepares=True),
     Step("cluster_1", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
     Step("cluster_2", CLUSTER_NEEDS, CLUSTER, lane=WAITING, is_urgent=True),
     Step("build_release", lane=COMPUTING, holds=RELEASE_DIR, prepares=True),

@@ -14,6 +14,8 @@ PLAIN = [f"{DEFAULT}/plain-{index}" for index in range(2 * SHARDS)]
 DEEP, PARTED, TYPED = (f"{DEFAULT}/{name}" for name in ("deep", "parted", "typed"))
 # More than the single node's log holds, so that some of it is in packs.
 BACKLOG = [random.Random(index).randbytes(64 << 10) for index in range(96)]
+# The messages of frozen backups must not expire.
+TTL_S = 2_000_000_000
 
 
 def import_directory(cluster):
@@ -37,15 +39,15 @@ def import_directory(cluster):
     verify(cluster.nodes)
 
 
-def fill(node):
-    node.call("POST", f"{NAMESPACE}/messageTTL", 3600)
+def fill(node, backlog=BACKLOG):
+    node.call("POST", f"{NAMESPACE}/messageTTL", TTL_S)
     node.call("PUT", f"{topic_path(PARTED)}/partitions", 3)
     with connect([node]) as client:
         for topic in [*PLAIN, DEEP, PARTED]:
             for subscription in ("s", "untouched"):
                 subscribe(client, topic, subscription).close()
         node.call("POST", f"{topic_path(DEEP)}/maxUnackedMessagesOnConsumer", 500)
-        send(client, DEEP, BACKLOG)
+        send(client, DEEP, backlog)
         send(client, PARTED, numbers(*range(30)))
         for topic in PLAIN:
             send(client, topic, numbers(*range(10)))
@@ -53,14 +55,14 @@ def fill(node):
         client.create_producer(TYPED, schema=pulsar.schema.StringSchema()).close()
 
 
-def verify(nodes):
+def verify(nodes, backlog=BACKLOG):
     for node in nodes:
-        same(node.get(f"{NAMESPACE}/messageTTL"), 3600)
+        same(node.get(f"{NAMESPACE}/messageTTL"), TTL_S)
         same(node.get(f"{topic_path(DEEP)}/maxUnackedMessagesOnConsumer"), 500)
         same(node.get(f"{topic_path(PARTED)}/partitions")["partitions"], 3)
         same(node.get("/admin/v2/schemas/public/default/typed/schema")["type"], "STRING")
     with connect(nodes) as client:
-        same(read(client, DEEP), BACKLOG)
+        same(read(client, DEEP), backlog)
         parts = [[int(payload) for payload in read(client, f"{PARTED}-partition-{index}")] for index in range(3)]
         same(sorted(parts), [list(range(first, 30, 3)) for first in range(3)])
         for topic in PLAIN:

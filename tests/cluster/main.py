@@ -12,12 +12,12 @@ import unittest
 from pathlib import Path
 
 import faults
+import old_backups
 import one_port
 import placement
 import recovery
 import spread
 import steps
-import upgrades
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
 from compat import compat, compat_attempts, compat_spread, freeze
@@ -31,6 +31,7 @@ from refusals import isolated_nats, refusals
 from resends import resent_backlog
 from security import credentials, secured
 from spread_features import spread_features
+from upgrades import rolling_upgrade
 
 TESTS = {"import": import_directory, "compat": compat} | {
     s.__name__: s
@@ -39,8 +40,8 @@ TESTS = {"import": import_directory, "compat": compat} | {
 TESTS |= {s.__name__: s for s in (pair_atomic, resent_backlog, *recovery.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS, *steps.SCENARIOS)}
-TESTS |= {"compat_attempts": compat_attempts} | upgrades.SCENARIOS
-SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
+TESTS |= {s.__name__: s for s in (compat_attempts, rolling_upgrade)} | old_backups.SCENARIOS
+SCENARIOS = TESTS | {s.__name__: s for s in (bench, bench_packs, freeze, *old_backups.GENERATORS)}
 
 
 def print_infra(infra):

@@ -4,13 +4,13 @@
 #   run.sh               every scenario; REPEAT=20 runs each 20 times, and PART=1/2 the first of two halves
 #   run.sh SCENARIO...   only these; `run.sh list` names them
 #   run.sh bench         speed beside its targets, and `bench_packs` takeovers with many packs; both need a release build
-#   run.sh freeze        writes a fixture for `compat`; see crates/cluster/tests/README.md
+#   run.sh freeze        writes a fixture, as do `freeze_directory` and `freeze_cluster_backup`; see crates/cluster/tests/README.md
 #   run.sh up            a cluster of three nodes to try out, until Ctrl-C
 #   run.sh infra         only NATS and SeaweedFS, until Ctrl-C
 #
 # `pair`, `pair_atomic` and the benchmarks need the examples pair_member and cluster_rates, built beside the binary.
 # The scenarios that end in `_off` need pelton-unsafe there, which build_unsafe.sh builds.
-# Those that end in a commit need pelton-COMMIT there, which build_old.sh builds; PELTON_72DCD2D and the like name other paths.
+# `rolling_upgrade` needs pelton-old there, which build_old.sh builds; PELTON_OLD names another path.
 # `late_step` and the scenarios of steps.py repeat each kill 20 times; TIMES names another number.
 # Missing programs are installed in the cache of tests/cache.sh.
 # NATS_SERVER, WEED and PYTHON (with pulsar-client and nkeys) name others.

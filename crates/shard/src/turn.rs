@@ -64,7 +64,7 @@ use crate::placement::routes::Routes;
 use crate::port::warnings;
 use crate::port::{Lanes, ReplyTo, Shared, Stamped, StopRequest};
 use crate::stats::TurnWork;
-use crate::wall_clock::WallClock;
+use crate::wall_clock::{ClockSteps, WallClock};
 
 /// A broker and the parts that connect it to handles, other shards and the disk.
 pub(crate) struct Shard {
@@ -72,6 +72,7 @@ pub(crate) struct Shard {
     routes: Arc<Routes>,
     clock: Clock,
     wall_clock: WallClock,
+    clock_steps: ClockSteps,
     inbox: Inbox,
     broker: Broker,
     consumers: Consumers,
@@ -134,6 +135,7 @@ impl Shard {
     ) -> Shard {
         Shard {
             wall_clock: WallClock::new(&clock),
+            clock_steps: ClockSteps::new(&clock),
             inbox: Inbox::new(
                 Arc::clone(&links.shared),
                 links.lanes,
@@ -282,7 +284,7 @@ impl Shard {
         let wall_ms = self.wall_clock.refresh(mono_ns, &self.clock);
         let now = Now { mono_ns, wall_ms };
         self.broker.run_watchdog(now);
-        self.broker.shrink(now);
+        self.broker.run_upkeep(now, self.clock_steps.observe(now));
         if self.cycles.poll_due(mono_ns) {
             self.search_cycles(now);
         }

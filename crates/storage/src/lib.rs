@@ -102,7 +102,7 @@ pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::id_marks::MarksFit;
-pub use topic::ids::ID_MEMORY_BYTES;
+pub use topic::ids::{ClockStep, ID_MEMORY_BYTES};
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
 pub use topic::{Condensation, Kept, Opening, Reconciled, TailRun, TailSize, TailView, Thinned};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A handle checks the counter against the kernel's clock whenever a reading differs from its last
 /// one above this many bits: every 17 ms, and at once after a larger jump in either direction.
@@ -14,11 +14,11 @@ const TOLERANCE_NS: u64 = 10_000;
 /// A monotonic nanosecond clock. All handles in a process share one origin.
 ///
 /// Reads the time stamp counter if it is invariant (11 ns, against 28 ns for `Instant`) and the
-/// kernel's monotonic clock otherwise. A handle used by one thread never goes backwards, even if
+/// kernel's clock otherwise. A handle used by one thread never goes backwards, even if
 /// the counters of two CPUs differ, so each thread should have its own clone.
 ///
-/// A suspend or a VM migration may reset the counter or make it jump. The clock then continues from
-/// the kernel's monotonic clock.
+/// It follows `CLOCK_BOOTTIME`, which never steps and goes on in a suspend. A suspend or a VM migration
+/// may stop the counter, reset it or make it jump. The clock then continues from the kernel's.
 pub struct Clock {
     source: Source,
     /// The last value returned. An atomic maximum would double the cost of a read, so this is a
@@ -37,23 +37,30 @@ struct Origin {
     /// Nanoseconds per 2^32 ticks if `clock` reads the time stamp counter, and otherwise 0. A call of
     /// `clock` is inlined only with LTO, and takes twice the instructions.
     tick_scale: u64,
-    started: Instant,
-    /// Added to the counter, wrapping, to give nanoseconds since `started`.
+    /// Reads the kernel's clock.
+    kernel_ns: fn() -> u64,
+    started_ns: u64,
+    /// Added to the counter, wrapping, to give nanoseconds since `started_ns`.
     offset_ns: AtomicU64,
 }
 
 impl Origin {
-    fn new(clock: quanta::Clock) -> Origin {
+    fn new(clock: quanta::Clock, kernel_ns: fn() -> u64) -> Origin {
         let (before, raw, after) = (ticks(), clock.raw(), ticks());
         let is_counter = before != 0 && (before..=after).contains(&raw);
         let origin = Origin {
             tick_scale: u64::from(is_counter) * clock.delta_as_nanos(0, 1 << 32),
             clock,
-            started: Instant::now(),
+            kernel_ns,
+            started_ns: kernel_ns(),
             offset_ns: AtomicU64::new(0),
         };
         origin.read_checked();
         origin
+    }
+
+    fn elapsed_ns(&self) -> u64 {
+        (self.kernel_ns)().saturating_sub(self.started_ns)
     }
 
     #[inline(always)]
@@ -84,9 +91,9 @@ impl Origin {
     /// mistaken for a jump, and corrects the offset if they disagree.
     #[cold]
     fn read_checked(&self) -> u64 {
-        let before = nanos(self.started.elapsed());
+        let before = self.elapsed_ns();
         let counter = self.counter_ns();
-        let after = nanos(self.started.elapsed());
+        let after = self.elapsed_ns();
         let read = counter.wrapping_add(self.offset_ns.load(Ordering::Relaxed));
         if (before.saturating_sub(TOLERANCE_NS)..=after + TOLERANCE_NS).contains(&read) {
             return read;
@@ -96,6 +103,15 @@ impl Origin {
             .store(before.wrapping_sub(counter), Ordering::Relaxed);
         before
     }
+}
+
+/// Returns the nanoseconds since the system started, including its suspends.
+pub(crate) fn boot_time_ns() -> u64 {
+    // SAFETY: a timespec contains only integers; all zeros is a valid value.
+    let mut now: libc::timespec = unsafe { std::mem::zeroed() };
+    // SAFETY: `now` is writable. Every supported kernel has this clock, so the call cannot fail.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
+    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
 /// Returns the time stamp counter, or 0 on an architecture without one.
@@ -120,7 +136,7 @@ impl Clock {
     #[must_use]
     pub fn new() -> Self {
         static ORIGIN: OnceLock<Origin> = OnceLock::new();
-        let origin = ORIGIN.get_or_init(|| Origin::new(quanta::Clock::new()));
+        let origin = ORIGIN.get_or_init(|| Origin::new(quanta::Clock::new(), boot_time_ns));
         Self {
             source: Source::Real(origin),
             last_ns: AtomicU64::new(0),
@@ -239,12 +255,12 @@ mod tests {
         const DAY_NS: u64 = 86_400_000_000_000;
         let (source, counter) = quanta::Clock::mock();
         counter.increment(DAY_NS);
-        let origin: &Origin = Box::leak(Box::new(Origin::new(source)));
+        let origin: &Origin = Box::leak(Box::new(Origin::new(source, boot_time_ns)));
         let clock = Clock {
             source: Source::Real(origin),
             last_ns: AtomicU64::new(0),
         };
-        let kernel_ns = || nanos(origin.started.elapsed());
+        let kernel_ns = || origin.elapsed_ns();
         for value in [0, 9 * DAY_NS, 2 * DAY_NS] {
             std::thread::sleep(Duration::from_millis(1));
             counter.decrement(counter.value());
@@ -254,6 +270,22 @@ mod tests {
             counter.increment(500_u64);
             assert!(clock.now_ns() > now, "frozen after a jump to {value}");
         }
+    }
+
+    #[test]
+    fn the_clock_includes_a_suspend_in_which_the_counter_has_stopped() {
+        const NIGHT_NS: u64 = 8 * 3_600_000_000_000;
+        static KERNEL_NS: AtomicU64 = AtomicU64::new(1);
+        let (source, counter) = quanta::Clock::mock();
+        let origin = Origin::new(source, || KERNEL_NS.load(Ordering::Relaxed));
+        let clock = Clock {
+            source: Source::Real(Box::leak(Box::new(origin))),
+            last_ns: AtomicU64::new(0),
+        };
+        let (before, awake_ns) = (clock.now_ns(), 1_u64 << CHECK_BITS);
+        counter.increment(awake_ns);
+        KERNEL_NS.fetch_add(NIGHT_NS + awake_ns, Ordering::Relaxed);
+        assert_eq!(clock.now_ns() - before, NIGHT_NS + awake_ns);
     }
 
     /// Case CLOCK-BACKWARDS: both time sources step backwards.

@@ -2,7 +2,7 @@
 
 use std::cell::LazyCell;
 
-use pelton_storage::{ID_MEMORY_BYTES, MemoryUse};
+use pelton_storage::{ClockStep, ID_MEMORY_BYTES, MemoryUse};
 
 use super::Broker;
 use crate::api::{Explanation, MemoryPart, Now, Paged, Reason, TopicId, TopicMemory, Why};
@@ -74,11 +74,12 @@ impl Broker {
         Paged { content: sum, next }
     }
 
-    /// Frees the capacity that bursts have left in some topics and subscriptions. Call it about ten
-    /// times a second while the shard is awake.
+    /// Applies the `steps` of the wall clock, and frees the capacity that bursts have left in some topics and
+    /// subscriptions. Call it about ten times a second while the shard is awake, at the start of a turn.
     #[cold]
-    pub fn shrink(&mut self, now: Now) {
+    pub fn run_upkeep(&mut self, now: Now, steps: impl Iterator<Item = ClockStep>) {
         self.cx.now = now;
+        steps.for_each(|step| self.topics.step_ids(step, &mut self.cx));
         (self.shrinker).run(&mut self.topics, &mut self.subs, &mut self.cx);
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::Shared;
-use pelton::{BacklogPolicy, InitialPosition, Policy};
+use pelton::{BacklogPolicy, InitialPosition, Message, Policy};
 
 use crate::fixture::Fixture;
 
@@ -80,6 +80,39 @@ fn messages_from_the_future_do_not_keep_later_ones() {
             f.driver.run_for(30 * SECOND);
             let mut consumer = f.join(Shared, |it| it.initial(InitialPosition::Earliest));
             assert_eq!(f.read(&mut consumer), "c", "case {case}, {durability:?}");
+        }
+    }
+}
+
+fn is_duplicate(f: &mut Fixture, id: u32) -> bool {
+    let id = id.to_le_bytes();
+    let mut receipt = f.producer.send_message(Message::new(b"x").id(&id)).unwrap();
+    f.driver.run_until(&mut receipt).unwrap();
+    receipt.is_duplicate()
+}
+
+#[test]
+fn an_id_is_remembered_for_its_window_whatever_the_wall_clock_does() {
+    for step_ms in [-DAY_MS, 15 * 60_000] {
+        for durability in [Memory, Synced] {
+            let mut f = Fixture::new(durability);
+            let _consumer = f.join(Shared, |it| it);
+            assert!(!is_duplicate(&mut f, 0));
+            f.driver.run_for(300 * SECOND);
+            // The producer and the shard notice the step at different points of this stream.
+            for id in 1..100 {
+                if id == 40 {
+                    f.world.step_wall_clock(step_ms);
+                }
+                assert!(!is_duplicate(&mut f, id));
+                f.driver.run_for(SECOND / 150);
+            }
+            assert!((0..100).all(|id| is_duplicate(&mut f, id)), "{step_ms}");
+            f.driver.run_for(590 * SECOND);
+            assert!((1..100).all(|id| is_duplicate(&mut f, id)), "{step_ms}");
+            assert!(!is_duplicate(&mut f, 0), "{step_ms}");
+            f.driver.run_for(20 * SECOND);
+            assert!((1..100).all(|id| !is_duplicate(&mut f, id)), "{step_ms}");
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::position::Position;
 use crate::topic::id_marks::MarksFit;
-use crate::topic::ids::SentIds;
+use crate::topic::ids::{ClockStep, SentIds};
 
 impl Log {
     /// Like [`Log::append`], and remembers the entry's id as durably as the entry. A durable topic
@@ -58,17 +58,12 @@ impl Log {
         });
     }
 
-    #[inline]
-    fn ids(&self, slot: TopicSlot) -> Option<&SentIds> {
-        self.topics.get(slot)?.ids()
-    }
-
     /// Returns the position and the publish time of the entry that was appended with an id, even if
     /// it has been trimmed.
     #[must_use]
     #[inline]
     pub fn find_id(&self, slot: TopicSlot, id: IdHash) -> Option<(Position, u64)> {
-        let sent = self.ids(slot)?.find(id)?;
+        let sent = self.topics.ids(slot)?.find(id)?;
         Some((sent.position, sent.publish_ms))
     }
 
@@ -76,23 +71,33 @@ impl Log {
     #[must_use]
     #[inline]
     pub fn id_count(&self, slot: TopicSlot) -> u64 {
-        self.ids(slot).map_or(0, SentIds::len)
+        self.topics.ids(slot).map_or(0, SentIds::len)
     }
 
     /// Returns how the table of marks suits a topic's ids.
     #[must_use]
     pub fn id_marks_fit(&self, slot: TopicSlot) -> MarksFit {
-        self.ids(slot).map(SentIds::marks_fit).unwrap_or_default()
+        self.topics
+            .ids(slot)
+            .map(SentIds::marks_fit)
+            .unwrap_or_default()
     }
 
     /// Forgets the oldest ids until at most `count_max` are left. A restart may bring them back.
     /// Returns the number that is left and the publish time of the oldest, unless there is none.
     #[inline(always)]
     pub fn truncate_ids(&mut self, slot: TopicSlot, count_max: u64) -> Option<(u64, u64)> {
-        self.ids(slot)?;
+        self.topics.ids(slot)?;
         let ids = self.topics.ids_mut(slot);
         ids.truncate(count_max);
         Some((ids.len(), ids.oldest()?.publish_ms))
+    }
+
+    /// Keeps the ages of a topic's ids as they were before a step of the wall clock.
+    pub fn step_ids(&mut self, slot: TopicSlot, step: ClockStep) {
+        if self.topics.ids(slot).is_some() {
+            self.topics.ids_mut(slot).follow(step);
+        }
     }
 
     /// Adds ids of another log, oldest first. The next checkpoint stores them.

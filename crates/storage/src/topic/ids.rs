@@ -25,6 +25,29 @@ pub const ID_MEMORY_BYTES: u64 = 128;
 const CAPACITY_MIN: usize = 8;
 const BUCKETS_PER_ID: usize = 2;
 
+/// A step of the wall clock, which has also changed the apparent age of every id.
+///
+/// Each thread notices a step by itself, so for a moment new ids can have the time of either clock. The
+/// step is therefore applied twice: at once to all ids, and after that moment to those that were sent in it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClockStep {
+    /// Negative for a step back.
+    pub ms: i64,
+    /// The new clock's time when the shard noticed it.
+    pub seen_ms: u64,
+    /// Whether this is the second time.
+    pub is_settled: bool,
+}
+
+impl ClockStep {
+    /// All ids whose clock is in doubt were sent within this time of [`ClockStep::seen_ms`].
+    pub const DOUBT_MS: u64 = 1_000;
+
+    fn is_near(self, ms: u64) -> bool {
+        ms.abs_diff(self.seen_ms) <= ClockStep::DOUBT_MS
+    }
+}
+
 /// The secret of the bucket function. Anyone can compute the hash of an id, so without it a sender could
 /// choose ids that form one long chain.
 #[derive(Clone, Copy, Debug)]
@@ -243,6 +266,22 @@ impl SentIds {
     pub(crate) fn truncate(&mut self, count_max: u64) {
         while self.len() > count_max {
             self.forget_oldest();
+        }
+    }
+
+    /// Moves the times of the ids to the new clock.
+    pub(crate) fn follow(&mut self, step: ClockStep) {
+        let mut is_recent = true;
+        for Link { sent, .. } in self.ring.iter_mut().rev() {
+            if is_recent && step.is_near(sent.publish_ms) {
+                continue;
+            }
+            let moved_ms = sent.publish_ms.saturating_add_signed(step.ms);
+            is_recent &= step.is_near(moved_ms);
+            if step.is_settled && !is_recent {
+                break;
+            }
+            sent.publish_ms = moved_ms;
         }
     }
 

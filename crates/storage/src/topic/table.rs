@@ -125,6 +125,11 @@ impl Topics {
         self.get_or_default(slot).ids_mut(seed)
     }
 
+    #[inline]
+    pub(crate) fn ids(&self, slot: TopicSlot) -> Option<&SentIds> {
+        self.get(slot)?.ids()
+    }
+
     /// Opens a topic. A durable one takes over what recovery found under its key.
     pub(crate) fn open(&mut self, key: TopicKey, durability: Durability) -> TopicSlot {
         let mut topic = Topic {

@@ -9,12 +9,16 @@ use std::time::Duration;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::clock::boot_time_ns;
 use crate::event::notify::Notifier;
 use crate::event::sockets::{Ready, Sockets, ready_of};
 use crate::syscall::check;
 
 /// Shorter timeouts use the timerfd, because epoll rounds up to whole milliseconds.
 const TIMER_BELOW_NS: u64 = 2_000_000;
+/// The timeout of epoll stops in a suspend, so a longer wait continues on the timerfd. Arming that takes a
+/// system call, which a poller that is woken often would otherwise make for each wait.
+const EPOLL_MAX_NS: u64 = 1_000_000_000;
 const NS_PER_MS: u64 = 1_000_000;
 const NS_PER_S: u64 = 1_000_000_000;
 const EVENTS_PER_POLL: usize = 128;
@@ -52,7 +56,7 @@ impl Poller {
         let notifier = Notifier::new()?;
         let flags = libc::TFD_CLOEXEC | libc::TFD_NONBLOCK;
         // SAFETY: timerfd_create takes two integers and accesses no user memory.
-        let fd = check(unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, flags) })?;
+        let fd = check(unsafe { libc::timerfd_create(libc::CLOCK_BOOTTIME, flags) })?;
         // SAFETY: the descriptor was just created and has no other owner.
         let timer = unsafe { OwnedFd::from_raw_fd(fd) };
         // Registration is edge-triggered, so neither descriptor has to be read.
@@ -126,13 +130,29 @@ impl Poller {
     /// Waits for a notification, a socket event or the timeout. `None` waits indefinitely and 0
     /// does not block.
     ///
-    /// Timeouts below 2 ms use the timerfd; longer ones are rounded down to milliseconds. A
-    /// notification sent before the call is not lost.
+    /// Timeouts below 2 ms use the timerfd; longer ones may be rounded down to milliseconds. A
+    /// suspend delays the end by at most a second. A notification sent before the call is not lost.
     ///
     /// # Errors
     /// If a descriptor is invalid. Timeouts and signals are not errors.
     pub fn wait(&mut self, timeout_ns: Option<u64>) -> io::Result<Woken> {
-        let timed = matches!(timeout_ns, Some(1..TIMER_BELOW_NS));
+        match timeout_ns {
+            Some(ns) if ns > EPOLL_MAX_NS => self.wait_long(ns),
+            _ => self.wait_once(timeout_ns, matches!(timeout_ns, Some(1..TIMER_BELOW_NS))),
+        }
+    }
+
+    fn wait_long(&mut self, ns: u64) -> io::Result<Woken> {
+        let end_ns = boot_time_ns().saturating_add(ns);
+        let woken = self.wait_once(Some(EPOLL_MAX_NS), false)?;
+        if !woken.timed_out {
+            return Ok(woken);
+        }
+        self.wait_once(Some(end_ns.saturating_sub(boot_time_ns()).max(1)), true)
+    }
+
+    /// Uses the timerfd if `timed`, and otherwise the timeout of epoll.
+    fn wait_once(&mut self, timeout_ns: Option<u64>, timed: bool) -> io::Result<Woken> {
         let poll_timeout = match timeout_ns {
             Some(ns) if timed => {
                 self.set_timer(ns)?;
@@ -274,6 +294,17 @@ mod tests {
             let tokens: Vec<_> = poller.events.iter().map(|event| event.token()).collect();
             assert_eq!(tokens, [super::TIMER]);
         }
+    }
+
+    #[test]
+    fn a_wait_of_over_a_second_ends_on_the_timer_that_runs_in_a_suspend() {
+        let (clock, ns) = (Clock::new(), super::EPOLL_MAX_NS + 20_000_000);
+        let mut poller = Poller::new().expect("a poller");
+        let start = clock.now_ns();
+        assert!(poller.wait(Some(ns)).expect("a wait").timed_out);
+        assert!(clock.now_ns() - start >= ns - 100_000);
+        let tokens: Vec<_> = poller.events.iter().map(|event| event.token()).collect();
+        assert_eq!(tokens, [super::TIMER]);
     }
 
     #[test]

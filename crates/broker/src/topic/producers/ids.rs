@@ -1,14 +1,14 @@
 //! Idempotent sends: recognizes ids that were sent before, and forgets them when they leave the window.
 
 use pelton_metrics::Warning;
-use pelton_storage::{Durability, IdHash, Position};
+use pelton_storage::{ClockStep, Durability, IdHash, Position};
 
 use crate::api::{IdWindow, Refusal, RequestError, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 use crate::subscription::{Subscriptions, TopicInfo};
-use crate::topic::Topic;
 use crate::topic::tail::slot::TailSlot;
+use crate::topic::{Topic, Topics};
 use crate::tracking::Charge;
 
 /// The most old ids that are forgotten in one turn.
@@ -26,6 +26,8 @@ pub(in crate::topic) struct Ids {
     /// window counts only from the first one on.
     window: u32,
     deadline: Deadline,
+    /// The wall clock has just stepped, so the times of the newest ids may be wrong, and none expires.
+    is_in_doubt: bool,
 }
 
 impl Ids {
@@ -78,6 +80,23 @@ impl Ids {
     }
 }
 
+impl Topics {
+    /// Keeps a step of the wall clock from changing how long ids are remembered.
+    pub(crate) fn step_ids(&mut self, step: ClockStep, cx: &mut Ctx) {
+        // A topic that has arrived since the step has got its times from the shard that it has left.
+        let is_affected = |it: &&Topic| match step.is_settled {
+            true => it.ids.is_in_doubt,
+            false => it.ids.charged > 0,
+        };
+        for id in Vec::from_iter(self.iter().filter(is_affected).map(|it| it.info.id)) {
+            let topic = &mut self[id];
+            topic.ids.is_in_doubt = !step.is_settled;
+            cx.log.step_ids(topic.info.slot, step);
+            topic.apply_id_window(cx);
+        }
+    }
+}
+
 impl Topic {
     pub(crate) fn check_id_window(&self, window: IdWindow, cx: &Ctx) -> Result<(), RequestError> {
         let why = if window.ids == 0 || window.millis == 0 {
@@ -101,7 +120,7 @@ impl Topic {
     ) -> Result<Option<Position>, Refusal> {
         let window = self.policy.id_window;
         if let Some((position, publish_ms)) = cx.log.find_id(self.info.slot, id)
-            && cx.now.wall_ms < publish_ms.saturating_add(window.millis)
+            && (cx.now.wall_ms < publish_ms.saturating_add(window.millis) || self.ids.is_in_doubt)
         {
             return Ok(Some(match self.info.durability {
                 Durability::NonPersistent => Position::NOWHERE,
@@ -128,7 +147,7 @@ impl Topic {
                 break (0, u64::MAX);
             };
             let expires_ms = oldest_ms.saturating_add(window.millis);
-            if expires_ms > cx.now.wall_ms || expired == EXPIRED_MAX {
+            if expires_ms > cx.now.wall_ms || expired == EXPIRED_MAX || self.ids.is_in_doubt {
                 break (count, expires_ms);
             }
             (count_max, expired) = (count - 1, expired + 1);

@@ -31,7 +31,9 @@ fn is_in_window(first: usize, second: usize, history: &History<'_>) -> bool {
     // The engine rounds the time of a send down to a millisecond.
     let age = history.now - original.sent.min(history.entries[second].sent);
     let is_young = age + Duration::from_millis(1) <= time;
-    is_young && !history.has_clock_steps && !original.may_be_lost && others.count() < ids as usize
+    // Only a running engine can tell a step of the wall clock from time that has passed.
+    let may_look_older = history.has_clock_steps && original.run != history.restarts;
+    is_young && !may_look_older && !original.may_be_lost && others.count() < ids as usize
 }
 
 impl Checker for Ids {

@@ -4,6 +4,7 @@ import collections
 import time
 
 from clients import connect, numbers, read, same, send, subscribe
+from cluster import Cluster
 from features import series
 from node import pelton, topic_path
 from processes import kill_all
@@ -165,4 +166,28 @@ def interleaved(cluster):
     cluster.wait_shards("the other three are even", is_even)
 
 
-SCENARIOS = (move_and_drain, capacity, full_nodes, interleaved)
+def memory_backlog(cluster: Cluster) -> None:
+    """A node that joins gets no shard with messages in memory, even if they are newer than the last load sample."""
+    flags = ["--durability", "memory"]
+    n1 = cluster.add_node("n1", flags)
+    cluster.start_nodes()
+    before = cluster.wait_shards("all shards are served", bool)
+    topics = [cluster.topic_on(shard, "volatile") for shard in range(6)]
+    with connect([n1]) as client:
+        for topic in topics:
+            subscribe(client, topic).close()
+            send(client, topic, numbers(1, 2))
+        n2 = cluster.add_node("n2", flags)
+        cluster.start_nodes()
+        time.sleep(BALANCER_S)
+        same([it["epoch"] for it in cluster.shards()], [it["epoch"] for it in before])
+        for topic in topics:
+            same(read(client, topic), numbers(1, 2))
+    command(n1, "cluster", "move", "0", "n2")
+    same(owners(cluster)[0], "n2")
+    for topic in topics[1:]:
+        n1.call("POST", f"{topic_path(topic)}/subscription/s/skip_all")
+    cluster.wait_shards("the empty shards move", lambda now: sum(it["owner"] == n2.name for it in now) > 1)
+
+
+SCENARIOS = (move_and_drain, capacity, full_nodes, interleaved, memory_backlog)

@@ -1,7 +1,7 @@
 //! Statistics, explanations, load reports and health checks.
 
 use pelton_metrics::ShardMetrics;
-use pelton_storage::SegmentId;
+use pelton_storage::{Durability, SegmentId};
 
 use super::Broker;
 use crate::api::{
@@ -307,13 +307,29 @@ impl Broker {
         (slowest.get_or_insert_with(|| Box::new(Slowest::new()))).recent(now_ns)
     }
 
-    /// Returns the load of each topic that was active since the last call. Idle topics cost
-    /// nothing.
-    pub fn take_loads(&mut self) -> Vec<TopicLoad> {
-        let active = std::mem::take(&mut self.cx.scheduler.active).into_iter();
-        active
-            .filter_map(|id| Some(self.topics.get_mut(id)?.take_load(&self.subs, &self.cx.log)))
-            .collect()
+    /// Returns the load of each topic that was active since the last call, and whether a memory topic
+    /// was among them or has messages. Idle topics cost nothing.
+    pub fn take_loads(&mut self) -> (Vec<TopicLoad>, bool) {
+        let (scheduler, log) = (&mut self.cx.scheduler, &self.cx.log);
+        let (mut loads, mut uses_memory) = (Vec::new(), false);
+        for id in std::mem::take(&mut scheduler.active) {
+            let Some(topic) = self.topics.get_mut(id) else {
+                continue;
+            };
+            if topic.info().durability == Durability::Memory {
+                scheduler.may_hold_messages.insert(id);
+                uses_memory = true;
+            }
+            loads.push(topic.take_load(&self.subs, log));
+        }
+        while !uses_memory && let Some(&id) = scheduler.may_hold_messages.first() {
+            let topic = self.topics.get(id);
+            uses_memory = topic.is_some_and(|it| log.backlog_messages(it.info().slot, 0) > 0);
+            if !uses_memory {
+                scheduler.may_hold_messages.remove(&id);
+            }
+        }
+        (loads, uses_memory)
     }
 
     /// Adds the time that a consumer's handler spent on the shard's thread to its topic's load.

@@ -45,6 +45,8 @@ pub(crate) struct Scheduler {
     pub(crate) to_evict: WorkList<TopicId>,
     /// Topics with load to report. Without a balancer this is every topic, so removal must not scan.
     pub(crate) active: OrderedSet<TopicId>,
+    /// The memory topics that have reported load, and have not been found empty since.
+    pub(crate) may_hold_messages: OrderedSet<TopicId>,
     /// Topics that have had a lossy subscription or a continuous view since memory was last short.
     pub(crate) share_holders: OrderedSet<TopicId>,
     /// Topics whose sends have had to wait for room since the last search for cycles.
@@ -81,6 +83,7 @@ impl Scheduler {
             to_trim,
             to_evict,
             active,
+            may_hold_messages,
             share_holders,
             full_topics,
             tails,
@@ -88,7 +91,7 @@ impl Scheduler {
         for list in [published, to_trim, to_evict] {
             list.remove(id);
         }
-        for set in [active, share_holders, full_topics] {
+        for set in [active, may_hold_messages, share_holders, full_topics] {
             set.remove(&id);
         }
         tails.forget(id);

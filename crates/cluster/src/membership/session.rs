@@ -63,8 +63,8 @@ pub(crate) struct Session {
     /// The catalog's records, and the revision of their last change.
     pub(crate) records: watch::Receiver<(SharedRecords, u64)>,
     pub(crate) phase: watch::Sender<Phase>,
-    /// The shards that run on this node, each with its last load.
-    pub(crate) running: watch::Sender<BTreeMap<u32, (ReplicatedVolume, f64)>>,
+    /// The shards that run on this node, each with the activity of its last load sample.
+    pub(crate) running: watch::Sender<BTreeMap<u32, (ReplicatedVolume, Activity)>>,
     /// Their last measured sizes.
     pub(crate) sizes: watch::Sender<BTreeMap<u32, ShardSize>>,
     /// The last failure that may lie with this node, unless it has started a shard since.
@@ -274,10 +274,10 @@ impl Session {
     }
 
     pub(crate) fn activity(&self) -> BTreeMap<u32, Activity> {
-        let activity = |(volume, load): &(ReplicatedVolume, f64)| Activity {
+        let activity = |(volume, sampled): &(ReplicatedVolume, Activity)| Activity {
             sequence: volume.sequence(),
             lag_ms: volume.lag().as_millis() as u64,
-            load: *load,
+            ..*sampled
         };
         self.running
             .borrow()

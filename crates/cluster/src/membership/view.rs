@@ -146,6 +146,9 @@ pub(crate) struct Activity {
     pub(crate) lag_ms: u64,
     /// In percent of one CPU.
     pub(crate) load: f64,
+    /// Whether a move would lose messages, because memory topics are not replicated.
+    #[serde(default)]
+    pub(crate) has_memory_messages: bool,
 }
 
 #[derive(Debug)]
@@ -283,6 +286,18 @@ impl View {
 
     /// Returns whether the balancer may move a shard.
     pub(crate) fn is_movable(&self, shard: u32) -> bool {
+        self.may_leave(shard) && !self.activity(shard).has_memory_messages
+    }
+
+    /// Returns whether a shard's handover is one that an operator has asked for, by a pin or a drain.
+    pub(crate) fn is_directed(&self, shard: u32) -> bool {
+        let (ownership, _) = self.ownership(shard);
+        ownership.owner.is_some_and(|id| self.is_drained(&id))
+            || (ownership.successor).is_some_and(|id| self.is_pinned_to(shard, &id))
+    }
+
+    /// Returns whether a shard is served by a node that it is not pinned to.
+    pub(crate) fn may_leave(&self, shard: u32) -> bool {
         self.ownerships.get(&shard).is_some_and(|(ownership, _)| {
             ownership.is_stable()
                 && !ownership

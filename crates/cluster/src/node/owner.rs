@@ -14,7 +14,7 @@ use super::calls;
 use crate::error::{Error, Result};
 use crate::jetstream::nats::retry_during_election;
 use crate::membership::session::{Access, Session};
-use crate::membership::view::{NO_ROOM, Ownership, Phase};
+use crate::membership::view::{Activity, NO_ROOM, Ownership, Phase};
 use crate::options::is_disabled;
 use crate::volume::ReplicatedVolume;
 
@@ -122,7 +122,7 @@ impl Tenure {
     /// Starts the engine, serves and stops it. The volume is closed afterwards.
     async fn run(&self, volume: &ReplicatedVolume, began: Instant) -> Result<()> {
         let (shard, running) = (self.shard, &self.session.running);
-        running.send_modify(|all| drop(all.insert(shard, (volume.clone(), 0.0))));
+        running.send_modify(|all| drop(all.insert(shard, (volume.clone(), Activity::default()))));
         let (host, shared) = (Arc::clone(&self.host), Arc::new(volume.clone()));
         let mut start = spawn_blocking(move || host.start(shard, shared));
         let mut has_started = false;
@@ -199,9 +199,56 @@ impl Tenure {
         };
         tokio::select! {
             result = fails_alone => result,
-            result = self.renew_until(volume, |ownership| ownership.successor.is_some()) => result,
+            result = self.renew_until_handover(volume) => result,
             _ = async { phase.wait_for(|it| *it != Phase::Serving).await.is_ok() } => Ok(()),
         }
+    }
+
+    /// Returns once the shard has a successor that it may go to.
+    ///
+    /// The coordinator plans with samples that are seconds old, and one of 0.7.0 does not consider memory
+    /// topics at all. So the owner refuses a move that would lose messages, unless an operator wants it.
+    async fn renew_until_handover(&self, volume: Option<&ReplicatedVolume>) -> Result<()> {
+        loop {
+            self.renew_until(volume, |it| it.successor.is_some())
+                .await?;
+            let is_directed = || self.session.view.borrow().is_directed(self.shard);
+            let decide = async {
+                if !is_directed() && self.has_memory_messages().await {
+                    self.edit_ownership(|it| it.successor = None).await;
+                    // The view may go straight from this successor to the next.
+                    time::sleep(ROUND).await;
+                    return false;
+                }
+                true
+            };
+            tokio::select! {
+                may_go = decide => if may_go { return Ok(()) },
+                result = self.renew_until(volume, |it| it.successor.is_none()) => result?,
+            }
+        }
+    }
+
+    /// Also asks the engine, for what has happened since the last sample. One that hangs is given up
+    /// by [`Tenure::sample_load`].
+    async fn has_memory_messages(&self) -> bool {
+        let Some(sample) = self.host.load(self.shard) else {
+            return self.last_activity().has_memory_messages;
+        };
+        let has_now = sample.await.is_ok_and(|it| it.has_memory_messages);
+        self.update_activity(|it| it.has_memory_messages |= has_now);
+        self.last_activity().has_memory_messages
+    }
+
+    fn last_activity(&self) -> Activity {
+        let running = self.session.running.borrow();
+        running.get(&self.shard).map(|it| it.1).unwrap_or_default()
+    }
+
+    fn update_activity(&self, update: impl FnOnce(&mut Activity)) {
+        self.session.running.send_modify(|all| {
+            all.entry(self.shard).and_modify(|it| update(&mut it.1));
+        });
     }
 
     /// Extends the volume's lease with every heartbeat. The bucket's changes arrive in order, so a
@@ -234,8 +281,8 @@ impl Tenure {
         let mut mean = MeanLoad::default();
         let report = |load: ShardLoad| {
             let mean = mean.add(load.sample.report().score);
-            session.running.send_modify(|all| {
-                all.entry(shard).and_modify(|it| it.1 = mean);
+            self.update_activity(|it| {
+                (it.load, it.has_memory_messages) = (mean, load.has_memory_messages);
             });
         };
         let has_lease = || session.view.borrow().has_ownership_lease();

@@ -159,7 +159,7 @@ impl Balancer {
     /// Exchanges a shard that is pinned to a full node for one of that node's. This needs no room
     /// anywhere, since each owner waits for its old shard to stop before it starts the new one.
     fn swap_for_pin(&self, view: &View, shards: u32) -> Option<Vec<Change>> {
-        let mut unmet = (0..shards).filter(|it| view.pin(*it).is_some() && view.is_movable(*it));
+        let mut unmet = (0..shards).filter(|it| view.pin(*it).is_some() && view.may_leave(*it));
         unmet.find_map(|shard| {
             let from = view.ownership(shard).0.owner?;
             let from = view.candidates().find(|id| **id == from)?;

@@ -33,6 +33,7 @@ fn loaded(load: f64, noise: f64, seed: u64) -> BTreeMap<u32, Activity> {
         sequence: 7,
         lag_ms: 0,
         load: load + noise * rng.f64(),
+        has_memory_messages: false,
     };
     (0..SHARDS).map(|shard| (shard, activity())).collect()
 }
@@ -227,6 +228,40 @@ impl Cluster {
         let (all, _) = amend(&self.view, self.shards, directive).map_err(|it| format!("{it:?}"))?;
         self.view.apply(DIRECTIVES_KEY, &to_json(&all), 1).unwrap();
         Ok(())
+    }
+}
+
+#[test]
+fn only_an_operator_moves_a_shard_with_messages_in_memory() {
+    for seed in 0..20 {
+        // Even loads are levelled by the number of shards, and uneven ones by the balancer's strategy.
+        let mut cluster = Cluster::new(SHARDS, [0.0, 90.0][seed as usize % 2], seed);
+        let held = 0..9;
+        for (shard, activity) in &mut cluster.loads {
+            activity.has_memory_messages = held.contains(shard);
+        }
+        let owner = |it: &Cluster, shard| it.view.ownership(shard).0.owner.unwrap();
+        for ids in ["a", "b c"] {
+            cluster.add(ids, SHARDS);
+            cluster.rounds(100);
+        }
+        for shard in 0..SHARDS {
+            assert_eq!(
+                owner(&cluster, shard) == "a",
+                held.contains(&shard),
+                "seed {seed}"
+            );
+        }
+        cluster.direct(&Directive::Pin(0, "b".into())).unwrap();
+        cluster.rounds(1);
+        assert_eq!(owner(&cluster, 0), "b");
+        cluster
+            .loads
+            .values_mut()
+            .for_each(|it| it.has_memory_messages = false);
+        cluster.add("a b c", SHARDS);
+        cluster.rounds(100);
+        assert!(cluster.counts(0)[0] < 8, "seed {seed}");
     }
 }
 

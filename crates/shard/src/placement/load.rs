@@ -116,6 +116,7 @@ impl LoadWindow {
         ShardLoad {
             sample,
             topics: loads.into_iter().map(named).collect(),
+            has_memory_messages: false,
         }
     }
 }

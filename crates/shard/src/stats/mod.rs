@@ -85,4 +85,6 @@ pub struct ShardLoad {
     pub sample: ShardSample,
     /// The topic name of each unit.
     pub topics: Vec<(UnitId, String)>,
+    /// Whether a memory topic has messages, or has had some since the last sample.
+    pub has_memory_messages: bool,
 }

@@ -73,8 +73,10 @@ impl Shard {
                 self.observer
                     .sample_load(now.mono_ns, self.inbox.data_depth());
                 self.broker.reconcile_awake_tails(now);
-                let topics = self.broker.take_loads();
-                reply.send(self.observer.take_load(self.shared.index, round, topics));
+                let (topics, has_memory_messages) = self.broker.take_loads();
+                let mut load = self.observer.take_load(self.shared.index, round, topics);
+                load.has_memory_messages = has_memory_messages;
+                reply.send(load);
             }
             Control::Memory(reply) => {
                 self.broker.reconcile_tails(now);

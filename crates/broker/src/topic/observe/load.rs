@@ -84,6 +84,7 @@ impl Load {
 
     pub(in crate::topic) fn leave_shard(&mut self, id: TopicId, cx: &mut Ctx) {
         cx.scheduler.active.remove(&id);
+        cx.scheduler.may_hold_messages.remove(&id);
         self.queued = false;
         self.hot = None;
     }

@@ -234,8 +234,7 @@ typedef struct pelton_attributes {
     const char *const *properties;
     // When the event happened, in Unix milliseconds. The engine does not interpret it.
     uint64_t event_time_ms;
-    // Delays the delivery until this Unix time. An `exclusive` or `failover` consumer ignores that
-    // unless it has the option `delayed_delivery`.
+    // Delays the delivery until this Unix time. Later messages overtake it.
     uint64_t deliver_at_ms;
     // Like `deliver_at_ms`, but relative to the send. Set at most one of them.
     uint64_t deliver_after_ns;
@@ -421,7 +420,7 @@ pelton_status pelton_set_log_callback(pelton_log_callback callback,
 PELTON_NO_PLT
 pelton_status pelton_ack(pelton_message *message);
 
-// Has the message redelivered, after the consumer's backoff if it has one. Fails like `pelton_ack`.
+// Has the message redelivered, after the consumer's backoff. Fails like `pelton_ack`.
 //
 // In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
 // those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
@@ -434,8 +433,7 @@ pelton_status pelton_reject(pelton_message *message);
 // Acks, nacks or rejects, with an error for a failure. `how` is a `PELTON_SETTLE_` constant.
 pelton_status pelton_settle(pelton_message *message, int32_t how, pelton_error **error);
 
-// Has the message redelivered after `delay_ns`. An `exclusive` or `failover` consumer without a
-// backoff keeps the order instead, and ignores the delay.
+// Has the message redelivered after `delay_ns`. An ordered subscription, or the key, waits for it.
 pelton_status pelton_nack_after(pelton_message *message,
                                 uint64_t delay_ns,
                                 pelton_error **error);

@@ -29,8 +29,7 @@ pub struct pelton_attributes {
     pub(crate) properties: Pairs<'static>,
     /// When the event happened, in Unix milliseconds. The engine does not interpret it.
     pub event_time_ms: u64,
-    /// Delays the delivery until this Unix time. An `exclusive` or `failover` consumer ignores that
-    /// unless it has the option `delayed_delivery`.
+    /// Delays the delivery until this Unix time. Later messages overtake it.
     pub deliver_at_ms: u64,
     /// Like `deliver_at_ms`, but relative to the send. Set at most one of them.
     pub deliver_after_ns: u64,

@@ -135,7 +135,7 @@ pub extern "C" fn pelton_ack(message: Option<&mut pelton_message>) -> pelton_sta
     )
 }
 
-/// Has the message redelivered, after the consumer's backoff if it has one. Fails like `pelton_ack`.
+/// Has the message redelivered, after the consumer's backoff. Fails like `pelton_ack`.
 ///
 /// In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
 /// those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
@@ -168,8 +168,7 @@ pub extern "C" fn pelton_settle(
     })
 }
 
-/// Has the message redelivered after `delay_ns`. An `exclusive` or `failover` consumer without a
-/// backoff keeps the order instead, and ignores the delay.
+/// Has the message redelivered after `delay_ns`. An ordered subscription, or the key, waits for it.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_nack_after(
     message: Option<&mut pelton_message>,

@@ -98,7 +98,7 @@ pub(crate) const CONSUMER: &Table<SubscribeBuilder> = &[
     ("ack_timeout", |b, v| Ok(b.ack_timeout(duration(v)?))),
     ("allow_out_of_order_delivery", |b, v| flag(b, v, SubscribeBuilder::allow_out_of_order_delivery)),
     ("attempts", |b, v| Ok(b.attempts(number(v)?))),
-    ("delayed_delivery", |b, v| flag(b, v, SubscribeBuilder::delayed_delivery)),
+    ("delayed_delivery", |b, v| flag(b, v, |b| b)),
     ("initial", |b, v| Ok(b.initial(parse_initial(v)?))),
     ("keep_newest", |b, v| Ok(b.keep_newest(number(v)?))),
     ("keep_newest_bytes", |b, v| Ok(b.keep_newest_bytes(size(v)?))),

@@ -45,15 +45,24 @@ pub(crate) struct Removed {
     pub(crate) first: u64,
     /// The ordinal after the last.
     pub(crate) end: u64,
-    /// Their unacked messages, or 0 if they were cancelled.
+    /// Their unacked messages, or 0 unless they are [lost](Fate::Lost).
     pub(crate) messages: u64,
     /// The messages that the consumer had been given by then, which include the entries.
     pub(crate) delivered: u64,
     /// The messages that were stale by then. Older copies of the entries can be among them.
     pub(crate) stale: u64,
-    /// Whether they were cancelled, and must not be received. Otherwise they have expired, or were evicted
-    /// or trimmed, and are missed if the consumer skips them.
-    pub(crate) is_cancelled: bool,
+    pub(crate) fate: Fate,
+}
+
+/// What has become of entries that a consumer held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// They have expired, or were evicted or trimmed, and are missed if the consumer skips them.
+    Lost,
+    /// They must not be received.
+    Cancelled,
+    /// They will come again, after the retry of an earlier entry with their key.
+    Recalled,
 }
 
 /// A consumer's question whether anything is ready for it.
@@ -238,7 +247,7 @@ impl Notices {
     pub(crate) fn push_removed(&self, removed: Removed) {
         let unread = self.removed.get_or_init(Queue::default);
         unread.push(removed);
-        if removed.is_cancelled || unread.len() >= UNREAD_MAX {
+        if removed.fate != Fate::Lost || unread.len() >= UNREAD_MAX {
             self.raise_attention();
         }
     }

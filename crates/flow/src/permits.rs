@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::Messages;
 use crate::acks::AckCounter;
 use crate::counted::Counted;
-use crate::notices::{Notices, Question, Removed};
+use crate::notices::{Fate, Notices, Question, Removed};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use crate::timings::{Timing, Timings};
 
@@ -495,11 +495,8 @@ impl Account {
         self.delivered += messages.0;
     }
 
-    /// Answers the consumer's request for a rewind. With `has_rewound`, all deliveries so far are stale.
-    pub fn answer_rewind(&self, has_rewound: bool) {
-        if has_rewound {
-            self.mark_stale();
-        }
+    /// Answers the consumer's request for a rewind. It must follow the notices of what is stale.
+    pub fn answer_rewind(&self) {
         self.permits.rewinds.fetch_add(1, Ordering::Release);
     }
 
@@ -524,7 +521,7 @@ impl Account {
     /// without an ack. It counts them as [missed](crate::Removals) if its application never gets them.
     pub fn report_removed(&self, ordinals: Range<u64>, messages: u64) {
         if self.accepts_removals {
-            self.push_removed(ordinals, messages, false);
+            self.push_removed(ordinals, messages, Fate::Lost);
         }
     }
 
@@ -532,18 +529,25 @@ impl Account {
     #[cold]
     pub fn report_cancelled(&self, ordinal: u64) {
         if self.accepts_leases {
-            self.push_removed(ordinal..ordinal + 1, 0, true);
+            self.push_removed(ordinal..ordinal + 1, 0, Fate::Cancelled);
         }
     }
 
-    fn push_removed(&self, ordinals: Range<u64>, messages: u64, is_cancelled: bool) {
+    /// Tells the consumer to skip the copies of an entry that it has been given so far, because the entry
+    /// will come again. Only the library's handles can do that.
+    #[cold]
+    pub fn report_recalled(&self, ordinal: u64) {
+        self.push_removed(ordinal..ordinal + 1, 0, Fate::Recalled);
+    }
+
+    fn push_removed(&self, ordinals: Range<u64>, messages: u64, fate: Fate) {
         self.permits.notices.push_removed(Removed {
             first: ordinals.start,
             end: ordinals.end,
             messages,
             delivered: self.delivered,
             stale: self.stale(),
-            is_cancelled,
+            fate,
         });
     }
 

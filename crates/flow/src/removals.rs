@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::notices::{FinalCounts, Received, Removed};
+use crate::notices::{Fate, FinalCounts, Received, Removed};
 use crate::permits::Granter;
 
 /// The removed entries that a consumer may still have in its queue.
@@ -18,7 +18,11 @@ pub struct Removals {
     ranges: BTreeMap<u64, Removed>,
     /// The keys of `ranges` in the order of their notices, which is the order in which they are passed.
     order: VecDeque<u64>,
-    /// No cancelled entry is at or after this place.
+    /// For each entry that was recalled, the place before which its copies are stale.
+    recalled: BTreeMap<u64, u64>,
+    /// The same, in the order of the notices.
+    recalls: VecDeque<(u64, u64)>,
+    /// No cancelled or recalled entry is at or after this place.
     cancelled_end: u64,
     /// The messages in all notices that have been read.
     noticed: u64,
@@ -31,11 +35,11 @@ impl Removals {
     }
 
     /// Like [`Removals::update`], and returns whether the entry that the consumer has received last
-    /// was cancelled. `update` keeps no notice of that entry, because it is no longer in the queue.
+    /// was cancelled or recalled. `update` keeps no notice of that entry, because it is no longer in the queue.
     pub fn update_within(&mut self, granter: &Granter, ordinal: u64) -> bool {
         let mut is_cancelled = self.is_cancelled(ordinal);
         self.read(granter, |it| {
-            is_cancelled |= it.is_cancelled && (it.first..it.end).contains(&ordinal);
+            is_cancelled |= it.fate != Fate::Lost && (it.first..it.end).contains(&ordinal);
         });
         is_cancelled
     }
@@ -47,13 +51,22 @@ impl Removals {
         {
             self.ranges.remove(&first);
         }
+        while let Some((ordinal, end)) = self.recalls.pop_front_if(|it| it.1 <= received) {
+            if self.recalled.get(&ordinal) == Some(&end) {
+                self.recalled.remove(&ordinal);
+            }
+        }
         while let Some(removed) = granter.notices().pop_removed() {
             on_notice(&removed);
             self.noticed += removed.messages;
-            if removed.is_cancelled {
+            if removed.fate != Fate::Lost {
                 self.cancelled_end = removed.delivered;
             }
-            if removed.delivered > received && self.ranges.insert(removed.first, removed).is_none()
+            if removed.fate == Fate::Recalled {
+                self.recalled.insert(removed.first, removed.delivered);
+                self.recalls.push_back((removed.first, removed.delivered));
+            } else if removed.delivered > received
+                && self.ranges.insert(removed.first, removed).is_none()
             {
                 self.order.push_back(removed.first);
             }
@@ -68,10 +81,17 @@ impl Removals {
     /// Returns whether an entry was cancelled.
     #[must_use]
     pub fn is_cancelled(&self, ordinal: u64) -> bool {
-        self.find(ordinal).is_some_and(|it| it.is_cancelled)
+        self.find(ordinal)
+            .is_some_and(|it| it.fate == Fate::Cancelled)
     }
 
-    /// Returns whether a cancelled entry may be at or after `place`.
+    /// Returns whether the copy of an entry at `place` was recalled.
+    #[must_use]
+    pub fn is_recalled(&self, ordinal: u64, place: u64) -> bool {
+        self.recalled.get(&ordinal).is_some_and(|&end| place < end)
+    }
+
+    /// Returns whether a cancelled or recalled entry may be at or after `place`.
     #[must_use]
     pub fn has_cancelled_from(&self, place: u64) -> bool {
         place < self.cancelled_end
@@ -83,7 +103,8 @@ impl Removals {
     /// entry was removed counts.
     #[must_use]
     pub fn is_lost(&self, ordinal: u64, place: u64) -> bool {
-        (self.find(ordinal)).is_some_and(|it| !it.is_cancelled && it.stale <= place)
+        (self.find(ordinal)).is_some_and(|it| it.fate == Fate::Lost && it.stale <= place)
+            && !self.is_recalled(ordinal, place)
     }
 
     /// Starts to examine the queue of a closing consumer, whose first entry is at `place`. Notices that

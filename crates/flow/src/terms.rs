@@ -66,6 +66,8 @@ pub struct LeaseRules {
     /// The topic's age limit in milliseconds, or 0 if only the entries' own deadlines apply. It is
     /// `None` if no entry can expire.
     pub max_age_ms: Option<u64>,
+    /// The topic's maximum delivery lag or 0, if an entry that is taken may have a deadline.
+    pub max_lag_ms: Option<u64>,
     /// Whether the takes are paid with rate tokens.
     pub is_rated: bool,
 }

@@ -42,16 +42,6 @@ macro_rules! warnings {
 }
 
 warnings! {
-    /// An entry was redelivered at once, after it had returned ten times in quick succession.
-    RedeliveryLoop = "redelivery_loop" {
-        text: "keeps redelivering an entry that is nacked or dropped",
-        remedy: "reject the entry, or subscribe with a redelivery_backoff",
-    }
-    /// An Exclusive or Failover subscription delivered an entry before its delivery time.
-    DelayIgnored = "delay_ignored" {
-        text: "delivers delayed messages early because it is Exclusive or Failover",
-        remedy: "subscribe as Shared, or with delayed_delivery",
-    }
     /// A seek, or a new subscription or reader, skipped entries from its target on because they were
     /// acked and removed. Counts these requests, not messages.
     SeekOutOfRange = "seek_out_of_range" {

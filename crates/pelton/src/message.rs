@@ -154,8 +154,8 @@ impl<'a> Message<'a> {
 
     /// Delays delivery until the given Unix time in milliseconds; 0 means no delay.
     ///
-    /// Only Shared and KeyShared subscriptions delay messages. The others deliver immediately, in
-    /// order, unless they set [`delayed_delivery`](crate::SubscribeBuilder::delayed_delivery). A
+    /// Later messages overtake it, and it joins the order when it is due. An exactly-once stage waits
+    /// for it instead. Readers and consumers of the compacted view ignore delays. A
     /// batch uses its latest time. The topic's [`Policy`](crate::Policy) can disable or limit delays.
     /// A delay that does not end at least 100 ms before the topic's TTL is refused as
     /// [`DelayTooLong`](crate::ReceiptError::DelayTooLong).
@@ -173,9 +173,9 @@ impl<'a> Message<'a> {
     /// # let topic = engine.topic("orders").open()?;
     /// # let mut producer = topic.producer().open()?;
     /// use std::time::Duration;
-    /// use pelton::{Message, SubscriptionKind};
+    /// use pelton::Message;
     ///
-    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// let mut consumer = topic.subscribe("billing").open()?;
     /// producer.send_message(Message::from("later").deliver_after(Duration::from_secs(3600)))?;
     /// producer.send("now")?;
     /// assert_eq!(consumer.recv_message()?.payload(), b"now");

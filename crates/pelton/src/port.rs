@@ -12,8 +12,8 @@ pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, AttemptLimit, COMPACTION_SUBSCRIPTION, Claim, ConsumerId,
     ConsumerOp, Delay, Delays, DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption,
     JobEnd, JobOrigin, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool,
-    Numbered, Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap,
-    ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, SlowJob, StopOn,
+    Numbered, Offer, OfferPart, Offered, OnDelay, OnGap, OpenProducer, OpenedProducer, OutputId,
+    Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, SlowJob, StopOn,
     SubmittedWrite, Subscribe, SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId,
     TopicOp, WriteOutcome, WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
 };

@@ -38,7 +38,8 @@ impl Chunk {
 
     /// Returns the chunk that an entry is, if any.
     #[inline]
-    pub(crate) fn at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
+    #[must_use]
+    pub fn at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
         let meta = block.meta(slot);
         if meta.properties_bytes == 0 || meta.messages != 1 {
             return None;

@@ -447,9 +447,27 @@ pub struct Run {
     pub missed: u64,
     /// The unacked messages, as in [`crate::AckPart::still`], if the run is one partially acked batch.
     pub still: Option<Box<[u64]>>,
+    /// The topic's maximum delivery lag or 0, if an entry may have a [deadline](Run::deadline_ms).
+    pub max_lag_ms: Option<u64>,
 }
 
 impl Run {
+    /// Returns the Unix millisecond from which an entry is late on a topic with this maximum delivery
+    /// lag, or `u64::MAX`.
+    #[must_use]
+    pub fn deadline_ms(entry: &pelton_storage::EntryMeta, max_lag_ms: u64) -> u64 {
+        let due_ms = entry.publish_ms.max(entry.deliver_at_ms);
+        pelton_flow::expires_ms(due_ms, max_lag_ms, entry.deadline_ms)
+    }
+
+    /// Returns how many entries precede the first that has a deadline.
+    #[must_use]
+    pub fn before_deadline(&self, max_lag_ms: u64) -> u32 {
+        let slots = self.first_slot..self.first_slot + self.count;
+        let has_none = |&it: &u32| Run::deadline_ms(&self.block.meta(it), max_lag_ms) == u64::MAX;
+        slots.take_while(has_none).count() as u32
+    }
+
     /// Returns the unacked messages of the entry in a slot of the block.
     pub fn messages_at(&self, slot: u32) -> u32 {
         match self.still {

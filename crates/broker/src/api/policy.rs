@@ -109,7 +109,8 @@ pub struct Policy {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Backoff {
-    /// The delay after the first nack; 0 disables the backoff.
+    /// The delay after the first nack. With 0 in a policy, a consumer of the library retries at once the
+    /// first time, and then after 100 ms, doubling to a minute. A Pulsar client has only its own delay.
     #[serde(rename = "initialMillis", alias = "initialMs")]
     pub initial_ms: u64,
     /// The factor applied for each further nack.
@@ -319,10 +320,6 @@ impl Policy {
         self.dispatch_rate.check()?;
         self.subscription_dispatch_rate.check()
     }
-
-    pub(crate) fn limits_attempts(&self) -> bool {
-        super::Limits::of(self).is_some()
-    }
 }
 
 impl Retention {
@@ -365,6 +362,13 @@ impl BacklogQuota {
 }
 
 impl Backoff {
+    /// The library's default, which applies from the second nack on.
+    pub(crate) const AFTER_FIRST_RETRY: Backoff = Backoff {
+        initial_ms: 100,
+        multiplier: 2.0,
+        max_ms: 60_000,
+    };
+
     /// Returns the delay in nanoseconds after the `count`-th nack, counting from 1.
     #[must_use]
     pub fn delay_ns(&self, count: u32) -> u64 {

@@ -238,10 +238,14 @@ pub enum Why {
         /// When the first one is due, Unix milliseconds.
         next_due_unix_ms: u64,
     },
-    /// Nacked entries wait for their redelivery delay.
+    /// Nacked entries wait for their redelivery delay. On an Exclusive or Failover subscription, so do
+    /// all later ones.
     RedeliveryDelay {
         /// Entries that wait.
         entries: u64,
+        /// The oldest of them.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
         /// When the first one is due, Unix milliseconds.
         next_due_unix_ms: u64,
     },
@@ -709,11 +713,14 @@ impl fmt::Display for Why {
             Why::Damaged { entries, .. } => {
                 write!(f, "{entries} entries cannot be read and were skipped")
             }
-            Why::RedeliveryDelay { entries, .. } => {
+            Why::RedeliveryDelay {
+                entries, position, ..
+            } => {
                 write!(
                     f,
                     "{entries} nacked entries wait for their redelivery delay"
-                )
+                )?;
+                position.map_or(Ok(()), |it| write!(f, ", the oldest at {it}"))
             }
             Why::Delayed { entries, .. } => {
                 write!(f, "{entries} entries are scheduled for delayed delivery")

@@ -25,23 +25,24 @@ pub enum Settlement {
     AckPart(Box<AckPart>),
     /// Acks everything up to and including an entry. Exclusive and Failover only.
     AckCumulative(Position),
-    /// Like [`Settlement::AckCumulative`], for the entries strictly between two others.
+    /// Like [`Settlement::AckCumulative`], for the entries strictly between two others, except those that
+    /// were overtaken during their delay.
     AckBetween(Box<[Position; 2]>),
-    /// Redelivers an entry after the policy's backoff, and raises its redelivery count. An Exclusive or
-    /// Failover subscription is rewound to its first unacked entry instead.
+    /// Redelivers an entry after a backoff, and raises its redelivery count. For a Pulsar client, an
+    /// Exclusive or Failover subscription is rewound to its first unacked entry instead.
     Nack(Position),
     /// Nacks everything that the consumer holds.
     NackAll,
     /// Dead-letters an entry immediately. A subscription without dead letters discards and counts it.
     Reject(Position),
-    /// Rewinds the subscription, if a [`DeliveryOp::NackForRewind`] has asked for that. The consumer gets
-    /// an [answer](pelton_flow::Account::answer_rewind) in either case.
+    /// Takes back what would overtake the entries that an ordered consumer has returned since its last
+    /// rewind, if any. The consumer gets an [answer](pelton_flow::Account::answer_rewind) in either case.
     Rewind,
     /// Like [`Settlement::NackAll`], with the answer of a [`Settlement::Rewind`]. Only what the application
     /// has received counts as an attempt.
     Redeliver(Received),
-    /// Like [`Settlement::Redeliver`], except that the consumer keeps the entries before this one.
-    RewindFrom(Position),
+    /// Like [`Settlement::Rewind`], for a handler, which has dropped entries even if its nack was ignored.
+    RewindAll,
     /// Settles nothing, but asks whether anything is ready for a consumer. The answer is a delivery, or
     /// else a [confirmation](pelton_flow::Notices::confirm_drained).
     AskIfDrained(Question),
@@ -103,16 +104,15 @@ pub enum DeliveryOp {
     NackLater(Delay),
     /// Redelivers the entry after this delay, which uses no attempt.
     Postpone(Delay),
-    /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
-    NackForRewind,
-    /// Reports that a [`DeliveryOp::NackForRewind`] was meant to have a delay.
-    IgnoredDelay,
     /// Redelivers the entry without raising its redelivery count.
     Release,
     /// See [`Settlement::Reject`].
     Reject,
     /// A worker of a pool has claimed the entry after its deadline or TTL, and has not started it.
     Expired,
+    /// Another consumer has skipped the entry because its deadline has passed. That holds for any
+    /// delivery of it, so the number is not compared.
+    Late,
     /// A worker of a pool returns this many messages that it has not started, which is no attempt
     /// and refunds their rate tokens.
     Unstarted(u32),
@@ -182,7 +182,7 @@ impl Settlement {
             | Self::Rewind
             | Self::Redeliver(_)
             | Self::OfDelivery { .. }
-            | Self::RewindFrom(_)
+            | Self::RewindAll
             | Self::AskIfDrained(_)
             | Self::NoteError(_)
             | Self::NoteSlow(_)

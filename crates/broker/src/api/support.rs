@@ -15,8 +15,6 @@ pub enum SubscribeOption {
     Attempts,
     /// A consumer's own redelivery delays.
     RedeliveryBackoff,
-    /// Holding entries until their delivery times.
-    DelayedDelivery,
     /// The key hashes that a consumer gets.
     KeyRanges,
     /// Moving a key without waiting for its acks.
@@ -27,12 +25,6 @@ pub enum SubscribeOption {
     ManualPermits,
     /// The name [`crate::COMPACTION_SUBSCRIPTION`], which makes a durable subscription the view.
     ViewName,
-    /// The delay of a single nack.
-    NackDelay,
-    /// The limits of the dead-letter policy.
-    AttemptLimits,
-    /// The redelivery delays of the policy.
-    PolicyBackoff,
     /// The action that `on_drop` sets for a dropped delivery.
     OnDrop,
     /// A first redelivery delay that is longer than the longest.
@@ -58,8 +50,6 @@ pub struct Subscriber {
     pub is_stage: bool,
     /// Whether the consumer is a pool.
     pub is_pool: bool,
-    /// Whether a nack rewinds the subscription.
-    pub rewinds: bool,
 }
 
 /// A consumer's level of support for an option.
@@ -125,7 +115,7 @@ impl SubscribeOption {
                 );
             }
             Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout | Self::Attempts => true,
-            Self::RedeliveryBackoff | Self::DelayedDelivery | Self::MessageTimes => of.has_backlog,
+            Self::RedeliveryBackoff | Self::MessageTimes => of.has_backlog,
             Self::LatencyHistograms => of.has_backlog,
             Self::LongFirstDelay => false,
             Self::KeyRanges => of.kind == KeyShared || (of.kind == Exclusive && !of.is_durable),
@@ -133,7 +123,6 @@ impl SubscribeOption {
             Self::PriorityLevel => matches!(of.kind, Shared | Failover),
             Self::ManualPermits | Self::OnDrop => !of.is_handler && !of.is_stage,
             Self::ViewName => !of.is_durable,
-            Self::NackDelay | Self::AttemptLimits | Self::PolicyBackoff => !of.rewinds,
         };
         match is_honoured {
             true => Support::Honoured,
@@ -149,17 +138,12 @@ impl SubscribeOption {
             Self::ReadCompacted => "read_compacted",
             Self::AckTimeout => "ack_timeout",
             Self::Attempts => "attempts",
-            Self::RedeliveryBackoff | Self::PolicyBackoff | Self::LongFirstDelay => {
-                "redelivery_backoff"
-            }
-            Self::DelayedDelivery => "delayed_delivery",
+            Self::RedeliveryBackoff | Self::LongFirstDelay => "redelivery_backoff",
             Self::KeyRanges => "key_ranges",
             Self::OutOfOrder => "allow_out_of_order_delivery",
             Self::PriorityLevel => "priority_level",
             Self::ManualPermits => "manual_permits",
             Self::ViewName => "subscription",
-            Self::NackDelay => "nack_after",
-            Self::AttemptLimits => "dead_letter",
             Self::OnDrop => "on_drop",
             Self::MessageTimes => "deliver_at",
             Self::LatencyHistograms => "latency_histograms",
@@ -176,9 +160,6 @@ impl SubscribeOption {
             Self::RedeliveryBackoff => {
                 "ignores redelivery_backoff, because a non-persistent topic redelivers nothing; use a \
                  memory topic"
-            }
-            Self::DelayedDelivery => {
-                "ignores delayed_delivery, because a non-persistent topic keeps nothing; use a memory topic"
             }
             Self::KeyRanges => {
                 "ignores key_ranges; subscribe as KeyShared, or as Exclusive and non_durable"
@@ -204,18 +185,6 @@ impl SubscribeOption {
             Self::ViewName => {
                 "is taken for the topic's compacted view, so it cannot seek, and quotas and expiry ignore \
                  it; use another name"
-            }
-            Self::NackDelay => {
-                "ignores the delay of nack_after, because a nack rewinds it; subscribe as Shared, or with \
-                 a redelivery_backoff"
-            }
-            Self::AttemptLimits => {
-                "ignores max_deliveries and max_redeliver_count, because a nack rewinds it; subscribe as \
-                 Shared, or with a redelivery_backoff"
-            }
-            Self::PolicyBackoff => {
-                "ignores the policy's redelivery_backoff, because a nack rewinds it; subscribe as Shared, \
-                 or with a redelivery_backoff of its own"
             }
         }
     }

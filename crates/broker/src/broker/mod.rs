@@ -201,7 +201,7 @@ impl Broker {
             } => subs.apply_to_delivery(consumer, DeliveryId { ordinal, number }, op, cx),
             Settlement::Rewind => subs.rewind(consumer, None, cx),
             Settlement::Redeliver(received) => subs.rewind(consumer, Some(received), cx),
-            Settlement::RewindFrom(position) => subs.rewind_from(consumer, position, cx),
+            Settlement::RewindAll => subs.rewind_all(consumer, cx),
         }
     }
 

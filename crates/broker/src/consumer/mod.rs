@@ -5,6 +5,7 @@ mod cap;
 mod demand;
 
 use pelton_flow::{Account, Average, Entries, Granter, Messages};
+use pelton_ordered::OrderedSet;
 use pelton_storage::ReadLease;
 
 use self::activity::Activity;
@@ -55,6 +56,9 @@ pub(crate) struct Consumer {
     attempts: AttemptLimit,
     account: Account,
     is_pool: bool,
+    is_embedded: bool,
+    /// See [`Subscribe::keeps_order`].
+    keeps_order: bool,
     /// True while the selector considers this consumer.
     listed: bool,
     parked: bool,
@@ -74,8 +78,8 @@ pub(crate) struct Consumer {
     missed: u64,
     unwritable_ns: Option<u64>,
     end_notified: bool,
-    /// True from a nack until the rewind that it asks for.
-    wants_rewind: bool,
+    /// The key hashes of the entries that it has returned since its last rewind, if it keeps the order.
+    returned_keys: OrderedSet<u32>,
     /// How many leases in a row were revoked before the application had taken them from the ring.
     missed_leases: u8,
     /// How many entries its handler was last measured to take in a short turn, or else 0.
@@ -101,6 +105,8 @@ impl Consumer {
         now_ns: u64,
     ) -> Self {
         Self {
+            is_embedded: request.is_embedded,
+            keeps_order: !is_pool && request.keeps_order(),
             id: ConsumerId {
                 slot: request.slot,
                 serial,
@@ -125,7 +131,7 @@ impl Consumer {
             missed: 0,
             unwritable_ns: None,
             end_notified: false,
-            wants_rewind: false,
+            returned_keys: OrderedSet::new(),
             missed_leases: 0,
             handler_entries: 0,
             unacked: 0,
@@ -157,8 +163,20 @@ impl Consumer {
         self.priority_level
     }
 
-    pub(crate) fn backoff(&self) -> Option<&Backoff> {
-        self.backoff.as_deref()
+    /// See [`Subscribe::is_embedded`].
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.is_embedded
+    }
+
+    /// Returns the delay after the `count`-th nack of an entry, given the backoff of the `policy`.
+    pub(crate) fn backoff_ns(&self, policy: &Backoff, count: u32) -> u64 {
+        match &self.backoff {
+            Some(own) => own.delay_ns(count),
+            None if policy.initial_ms > 0 => policy.delay_ns(count),
+            // A Pulsar client has waited before its nack.
+            None if !self.is_embedded || count == 1 => 0,
+            None => Backoff::AFTER_FIRST_RETRY.delay_ns(count - 1),
+        }
     }
 
     /// Returns the limits after which an entry that fails with this consumer is given up.
@@ -202,7 +220,7 @@ impl Consumer {
         self.activity = Activity::default();
         self.average = Average::default();
         (self.parked, self.blocked, self.end_notified) = (false, false, false);
-        (self.unacked, self.wants_rewind) = (0, false);
+        (self.unacked, self.returned_keys) = (0, OrderedSet::new());
         self.reset_demand();
         self.sent_ns = now_ns;
         self.set_writable(true, paused, now_ns);
@@ -226,12 +244,17 @@ impl Consumer {
         unparked
     }
 
-    pub(crate) fn want_rewind(&mut self) {
-        self.wants_rewind = true;
+    /// Records that it has returned an entry with this key, which its next rewind keeps from being
+    /// overtaken.
+    pub(crate) fn want_rewind(&mut self, key_hash: u32) {
+        if self.keeps_order {
+            self.returned_keys.insert(key_hash);
+        }
     }
 
-    pub(crate) fn take_rewind(&mut self) -> bool {
-        std::mem::take(&mut self.wants_rewind)
+    /// Returns the keys for which it wants a rewind, once.
+    pub(crate) fn take_rewind(&mut self) -> OrderedSet<u32> {
+        std::mem::take(&mut self.returned_keys)
     }
 
     pub(crate) fn set_paused(&mut self, paused: bool) {
@@ -287,7 +310,7 @@ impl Consumer {
 
     /// Returns whether only its permits limit what it receives, and it can enforce those itself.
     pub(crate) fn can_hold_lease(&self) -> bool {
-        self.is_handle() && !self.blocked && self.open && !self.wants_rewind
+        self.is_handle() && !self.blocked && self.open && self.returned_keys.is_empty()
     }
 
     /// Returns whether a new read lease would be used. After a few missed ones the application must ask

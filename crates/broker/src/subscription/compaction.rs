@@ -123,6 +123,7 @@ impl View<'_> {
             count,
             redeliveries: 0,
             missed: 0,
+            max_lag_ms: None,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The consumers of a subscription, and the type that the first of them has set.
 
 use super::pool::Pools;
-use crate::api::{AttemptLimit, Policy, Subscribe, SubscriptionKind};
+use crate::api::{AttemptLimit, OnDelay, Policy, Subscribe, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -10,7 +10,10 @@ use crate::keys::look_ahead_limit;
 #[derive(Debug)]
 pub(crate) struct Members {
     kind: SubscriptionKind,
-    reorders: Reorders,
+    on_delay: OnDelay,
+    /// False if it is Exclusive or Failover and has had only Pulsar clients since the first attached.
+    /// Their nacks rewind it, without a count or a delay.
+    has_retries: bool,
     /// Whether it is from before a restart, and has had no consumer since.
     is_unknown: bool,
     /// Whether a consumer has named a limit on attempts, since the first of them attached.
@@ -23,7 +26,8 @@ impl Default for Members {
     fn default() -> Self {
         Self {
             kind: SubscriptionKind::Shared,
-            reorders: Reorders::SHARED,
+            on_delay: OnDelay::Overtake,
+            has_retries: true,
             is_unknown: false,
             has_named_limit: false,
             ports: Vec::new(),
@@ -38,8 +42,19 @@ impl Members {
     }
 
     #[inline]
-    pub(crate) fn reorders(&self) -> Reorders {
-        self.reorders
+    pub(crate) fn has_retries(&self) -> bool {
+        self.has_retries
+    }
+
+    /// Returns whether no entry is delivered before its delivery time.
+    #[inline]
+    pub(crate) fn honors_delays(&self, policy: &Policy) -> bool {
+        self.on_delay != OnDelay::Ignore && policy.delayed_delivery_enabled
+    }
+
+    /// Returns whether an early entry is set aside, so that later ones overtake it.
+    pub(crate) fn parks_delayed(&self, policy: &Policy) -> bool {
+        self.on_delay == OnDelay::Overtake && policy.delayed_delivery_enabled
     }
 
     #[inline]
@@ -93,7 +108,20 @@ impl Members {
     pub(super) fn set_type(&mut self, first: &Subscribe) {
         (self.is_unknown, self.has_named_limit) = (false, false);
         self.kind = first.kind;
-        self.reorders = Reorders::of(first);
+        self.has_retries = !first.kind.is_single();
+        self.on_delay = match first.kind.is_single() {
+            true => OnDelay::Ignore,
+            false => OnDelay::Overtake,
+        };
+        self.adopt_rules(first);
+    }
+
+    /// Adds the rules of a consumer to those of the others, because it may become the active one.
+    pub(super) fn adopt_rules(&mut self, request: &Subscribe) {
+        if self.kind.is_single() {
+            self.on_delay = self.on_delay.max(request.delays.delivery);
+            self.has_retries |= request.is_embedded;
+        }
     }
 
     /// Returns whether attempts have to be counted exactly, and stored.
@@ -115,33 +143,5 @@ impl Members {
     /// Makes the consumers warn of their acks from now on, because the log is about to close.
     pub(crate) fn refuse_later_acks(&self, cx: &Ctx) {
         self.attached(cx).for_each(|it| it.account().refuse_acks());
-    }
-}
-
-/// The causes for which later entries overtake an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reorders {
-    /// Its delivery time.
-    pub(crate) delays: bool,
-    /// A nack. Otherwise that rewinds the subscription.
-    pub(crate) nacks: bool,
-}
-
-impl Reorders {
-    const SHARED: Reorders = Reorders {
-        delays: true,
-        nacks: true,
-    };
-
-    pub(crate) fn of(request: &Subscribe) -> Reorders {
-        match request.kind.is_single() {
-            true => Reorders {
-                delays: request.delays.delivery,
-                nacks: request.delays.redelivery.is_some()
-                    || request.delays.ack_timeout_ms > 0
-                    || request.attempts.is_named(),
-            },
-            false => Reorders::SHARED,
-        }
     }
 }

@@ -5,7 +5,6 @@ use pelton_ordered::CompactSort;
 use super::Subscription;
 use super::compaction::Compacted;
 use super::deliveries::{ALL, Exit};
-use super::members::Reorders;
 use super::redelivery::Return;
 use crate::api::{
     AttemptLimit, ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait,
@@ -48,10 +47,6 @@ impl Subscription {
                 subscription,
                 limit,
             })
-        } else if consumers > 0 && Reorders::of(request) != self.members.reorders() {
-            Err(self.info.not_possible(
-                "has consumers that differ in delayed_delivery, or in having a redelivery_backoff, attempts or an ack_timeout: use each on all of them or on none",
-            ))
         } else if consumers > 0 && request.read_compacted != self.reads_compacted() {
             Err(self.info.not_possible(
                 "has consumers that differ in read_compacted: use it on all of them or on none",
@@ -85,8 +80,9 @@ impl Subscription {
             self.retry_unreadable(&cx.log);
             self.members.set_type(&request);
             self.compacted = request.read_compacted.then(Box::<Compacted>::default);
-            if !self.members.reorders().nacks {
-                // A cumulative ack would cover a delayed entry that the consumer never saw.
+            self.per_entry.overtaken = None;
+            self.cursor.restart_cumulative();
+            if !self.members.has_retries() {
                 self.release_redeliveries(u64::MAX, cx);
                 self.per_entry.history.end_restored_delays();
             }
@@ -96,6 +92,7 @@ impl Subscription {
             }
         }
         self.selector.assign_keys(&request, &self.info.topic.name)?;
+        self.members.adopt_rules(&request);
         if let Some(probation) = self.probation.as_mut().filter(|_| is_first) {
             // A remote client does not crash with the engine, and without a limit no entry is given up.
             let has_limits = AttemptLimit::of(&request).under(&self.policy).is_some();
@@ -150,9 +147,9 @@ impl Subscription {
         if is_first {
             self.backpressure
                 .apply_caps(&self.members, &self.policy, &mut cx.consumers);
-            if !self.honors_delays() {
-                self.release_delayed(cx);
-            }
+        }
+        if !self.members.parks_delayed(&self.policy) {
+            self.release_delayed(cx);
         }
         let step = self
             .selector

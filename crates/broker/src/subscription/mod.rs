@@ -363,7 +363,7 @@ impl Subscription {
             .apply_caps(&self.members, &self.policy, &mut cx.consumers);
         self.selector.set_policy(&self.policy);
         self.update_pause(cx);
-        if !self.honors_delays() {
+        if !self.members.parks_delayed(&self.policy) {
             self.release_delayed(cx);
         }
         self.check_ack_ranges(cx);

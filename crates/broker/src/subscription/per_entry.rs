@@ -8,6 +8,7 @@ use std::ops::Range;
 use super::deliveries::Deliveries;
 use super::dispatch::chunks::Chunks;
 use super::redelivery::Redeliveries;
+use super::redelivery::overtaken::Overtaken;
 use crate::selector::Selector;
 
 #[derive(Debug, Default)]
@@ -17,6 +18,8 @@ pub(crate) struct PerEntry {
     /// The numbers and timeouts of held entries.
     pub(super) deliveries: Deliveries,
     pub(super) chunks: Chunks,
+    /// Present while there is such an entry. Each also has a history, so that its ack finds it.
+    pub(super) overtaken: Option<Box<Overtaken>>,
     /// Whether the selector counts each held entry under its key.
     has_keys: bool,
 }
@@ -41,8 +44,30 @@ impl PerEntry {
     #[inline(always)]
     pub(super) fn forget(&mut self, ordinal: u64) {
         self.deliveries.end(ordinal);
-        self.history.forget(ordinal);
+        if !self.history.is_empty() {
+            self.forget_history(ordinal);
+        }
         self.chunks.forget(ordinal);
+    }
+
+    #[inline(never)]
+    fn forget_history(&mut self, ordinal: u64) {
+        self.history.forget(ordinal);
+        self.overtaken.take_if(|it| it.remove(ordinal));
+    }
+
+    /// Records that later entries may have overtaken one whose delay has ended. None from the ordinal
+    /// `first_waiting` on is delivered.
+    pub(super) fn on_overtaken(&mut self, ordinal: u64, first_waiting: u64) {
+        self.history.track(ordinal);
+        (self.overtaken)
+            .get_or_insert_with(|| Box::new(Overtaken::new(first_waiting)))
+            .insert(ordinal);
+    }
+
+    /// Records that the one consumer which receives has given back all that it held.
+    pub(super) fn on_rewound(&mut self) {
+        self.overtaken.iter_mut().for_each(|it| it.restart());
     }
 
     /// Ends the delivery of an entry that is not acked.

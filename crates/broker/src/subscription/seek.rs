@@ -271,6 +271,7 @@ impl Subscription {
         }
         self.release = Release::default();
         self.delayed.clear();
+        self.per_entry.overtaken = None;
         self.lease_state.forget_left_behind();
         self.cursor.reset(ordinal, part);
         if let Some(pool) = self.selector.keyed_pool_mut() {

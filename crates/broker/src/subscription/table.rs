@@ -222,7 +222,7 @@ impl Subscriptions {
             && sub.members.kind().is_single()
         {
             let start = cx.log.ordinal_after(sub.slot(), after).max(sub.floor());
-            sub.ack_except_letters(start..end, cx);
+            sub.ack_in_order(start..end, cx);
         }
     }
 
@@ -280,23 +280,24 @@ impl Subscriptions {
         let Some(consumer) = cx.consumers.current(id) else {
             return;
         };
-        let rewinds = consumer.take_rewind() || forced.is_some();
-        consumer
-            .account()
-            .answer_rewind(rewinds && consumer.unacked() > 0);
-        cx.effects.push_back(Effect::Wake { consumer: id });
-        if rewinds {
-            self.nack_all(id, forced.unwrap_or(Received::ALL), cx);
+        let (sub, port) = (consumer.sub(), Port(id.slot));
+        if let Some(received) = forced {
+            if consumer.unacked() > 0 {
+                consumer.account().mark_stale();
+            }
+            self.nack_all(id, received, cx);
         }
+        self.collect_earlier_acks(port, cx);
+        self[sub].rewind_for_retries(port, cx);
+        cx.consumers[port].account().answer_rewind();
+        cx.effects.push_back(Effect::Wake { consumer: id });
     }
 
     #[cold]
-    pub(crate) fn rewind_from(&mut self, id: ConsumerId, position: Position, cx: &mut Ctx) {
-        if let Some(sub) = self.of_consumer(id, false, cx) {
-            // The entry may have expired while it waited for its handler.
-            let first = cx.log.ordinal_at_or_after(sub.slot(), position);
-            cx.consumers[Port(id.slot)].account().answer_rewind(true);
-            sub.rewind_from(Port(id.slot), first, cx);
+    pub(crate) fn rewind_all(&mut self, id: ConsumerId, cx: &mut Ctx) {
+        if let Some(consumer) = cx.consumers.current(id) {
+            consumer.want_rewind(0);
+            self.rewind(id, None, cx);
         }
     }
 

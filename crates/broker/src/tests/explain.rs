@@ -334,6 +334,7 @@ fn redelivery_delay_reports_its_end() {
     world.run_until_idle();
     let delay = Why::RedeliveryDelay {
         entries: 1,
+        position: Some(position),
         next_due_unix_ms: 150,
     };
     assert_eq!(world.why(), [(100, delay)]);

@@ -18,13 +18,11 @@
 //!
 //! | Warning | Remedy |
 //! |---|---|
-//! | [`Warning::RedeliveryLoop`] | [`SubscribeBuilder::redelivery_backoff`] |
-//! | [`Warning::DelayIgnored`] | [`SubscribeBuilder::delayed_delivery`] |
 //! | [`Warning::SeekOutOfRange`] | [`Policy::retention`] |
 //! | [`Warning::ReaderOvertaken`] | [`Policy::retention`], or [`ReaderBuilder::fail_on_gap`] |
 //! | [`Warning::NewestDropped`], [`Warning::ViewFull`] | [`Builder::memory_backlog_bytes`] |
 //! | [`Warning::WaitCycle`] | [`Job::send_follow_up`](workers::Job::send_follow_up), or remove the limit of one topic that [`Why::WaitCycle`] names |
-//! | [`Warning::OptionIgnored`] | Another [kind](SubscribeBuilder::kind), or [`SubscribeBuilder::redelivery_backoff`] |
+//! | [`Warning::OptionIgnored`] | Another [kind](SubscribeBuilder::kind) |
 //! | [`Warning::BacklogDiscarded`] | [`Topic::terminate`], then receive until the end |
 //! | [`Warning::StaleAck`] | [`Write::ack`] |
 //!

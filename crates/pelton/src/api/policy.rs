@@ -32,12 +32,9 @@
 //!
 //! A message can have a [delivery time](Message::deliver_at_ms) and a
 //! [deadline](Message::deadline_ms). A [`Policy`] can give every message a deadline or a time to
-//! live. A message past its deadline is not dispatched. An expired message is acknowledged, even
+//! live. A message past its deadline is not received. An expired message is acknowledged, even
 //! while a consumer holds it. Both are counted in [`SubscriptionStats`] and cost neither permits nor
 //! reads. These times use the wall clock, so adjusting it changes which messages are due.
-//!
-//! Exclusive and Failover subscriptions ignore delivery times unless their consumers ask for
-//! [`SubscribeBuilder::delayed_delivery`].
 //!
 //! # Dead letters
 //!

@@ -20,7 +20,7 @@ use crate::ignored::is_reversed;
 use crate::pending::Pending;
 use crate::port::{
     Account, AttemptLimit, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter,
-    KeepNewest, KeyShared, NewPool, OnGap, Ports, ShardCall, Subscribe, SubscribeOption,
+    KeepNewest, KeyShared, NewPool, OnDelay, OnGap, Ports, ShardCall, Subscribe, SubscribeOption,
     Subscriber, Support, UnattachedConsumer, nanos,
 };
 use crate::stop::Stop;
@@ -55,6 +55,7 @@ pub struct SubscribeBuilder {
     priority_level: i32,
     key_shared: KeyShared,
     delays: Delays,
+    ignores_delays: bool,
     is_exactly_once: bool,
     is_handler: bool,
     is_pool: bool,
@@ -89,6 +90,7 @@ impl SubscribeBuilder {
             priority_level: 0,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
+            ignores_delays: false,
             is_exactly_once: false,
             is_handler: false,
             is_pool: false,
@@ -264,18 +266,14 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Delays the redelivery of an entry that this consumer nacks or drops. The delay starts at
+    /// Sets the delays before the retries of an entry that this consumer nacks or drops. The delay starts at
     /// `initial` and doubles with each nack, up to `max`. Both are rounded up to milliseconds.
     /// `max` also caps the first delay, so if `initial` exceeds it, every delay is `max`. If either is
     /// zero, there is no delay.
     ///
-    /// Without a backoff, an entry that always fails returns at once, over and over. This one
-    /// replaces the [policy's](crate::Policy::redelivery_backoff).
-    ///
-    /// An Exclusive or Failover subscription then handles a nack as a Shared one does, instead of
-    /// rewinding: later entries overtake the nacked one, and redelivery counts and
-    /// [dead-letter](crate::policy#dead-letters) limits apply. Cumulative acks fail, and either all of its
-    /// consumers set a backoff or none.
+    /// It replaces the [policy's](crate::Policy::redelivery_backoff). Without either, the first retry is
+    /// immediate, and later ones wait 100 ms, doubling to a minute. An ordered subscription, or the key,
+    /// [waits for the retry](crate::Delivery::nack).
     ///
     /// # Examples
     /// ```
@@ -323,13 +321,9 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Makes an Exclusive or Failover subscription hold each entry until its
-    /// [delivery time](crate::Message::deliver_at_ms), as the other kinds always do.
-    ///
-    /// Later entries overtake one that is held. Cumulative acks therefore fail, and either all
-    /// consumers of the subscription set this or none.
-    pub fn delayed_delivery(mut self) -> SubscribeBuilder {
-        self.delays.delivery = true;
+    /// Makes it deliver delayed entries at once, as a reader does.
+    pub(super) fn ignore_delays(mut self) -> SubscribeBuilder {
+        self.ignores_delays = true;
         self
     }
 
@@ -342,8 +336,8 @@ impl SubscribeBuilder {
     /// also get what it has prefetched, and its keys or its active role, until it receives again.
     ///
     /// The timeout must not be zero. It is rounded up to milliseconds and capped at about 49 days. On an
-    /// Exclusive or Failover subscription, it gives up strict order as a
-    /// [backoff](SubscribeBuilder::redelivery_backoff) does. Handlers and stages cannot have one.
+    /// ordered subscription it [rewinds](crate::Delivery::nack) as any nack does, and cumulative acks
+    /// fail. Handlers and stages cannot have one.
     ///
     /// Each receive of a [`Consumer`] with a timeout notifies the shard, which makes it slower. In
     /// a batch, the time counts from the receive of each message. While an atomic write waits, no
@@ -541,9 +535,7 @@ impl SubscribeBuilder {
                 coop: Coop::new(&builder.topic.engine.clock),
                 topic: builder.topic,
                 subscription: builder.subscription,
-                is_ordered: builder.kind.is_single()
-                    && builder.delays == Delays::default()
-                    && builder.attempts == AttemptLimit::Policy,
+                is_ordered: builder.kind.is_single() && !builder.has_ack_timeout,
                 name: builder.name,
             })
         })
@@ -644,13 +636,25 @@ impl SubscribeBuilder {
         matches!(self.attempts, AttemptLimit::Own(_))
     }
 
-    /// Returns whether a nack redelivers every unacknowledged entry.
+    /// Returns whether a nack takes back the prefetched entries that would overtake the retry.
     fn rewinds(&self) -> bool {
-        self.kind.is_single()
-            && self.delays.redelivery.is_none()
-            && !self.has_ack_timeout
-            && !self.has_attempts()
+        self.key_shared.is_ordered(self.kind)
+            && !self.is_pool
             && self.topic.durability != Durability::NonPersistent
+    }
+
+    fn on_delay(&self) -> OnDelay {
+        // In a compacted view, a delayed value would replace a newer one.
+        if self.ignores_delays
+            || self.read_compacted
+            || self.subscription == COMPACTION_SUBSCRIPTION
+        {
+            OnDelay::Ignore
+        } else if self.is_exactly_once {
+            OnDelay::Wait
+        } else {
+            OnDelay::Overtake
+        }
     }
 
     /// Makes opening fail unless entries arrive in order, and numbers the outputs of a handler.
@@ -667,23 +671,17 @@ impl SubscribeBuilder {
 
     /// Returns why an entry could overtake another.
     fn reordering(&self) -> Option<&'static str> {
-        Some(match self.delays {
-            _ if !self.kind.is_single() => {
+        if !self.kind.is_single() {
+            Some(
                 "a Shared or KeyShared subscription does not; use Exclusive or Failover, and \
-                 partition the topic to work in parallel"
-            }
-            _ if self.topic.durability == Durability::NonPersistent => {
-                "those of a non-persistent topic have no position; use a memory topic"
-            }
-            Delays { delivery: true, .. } => "delayed_delivery lets later ones overtake; remove it",
-            Delays {
-                redelivery: Some(_),
-                ..
-            } => "redelivery_backoff lets later ones overtake; postpone the entry instead",
-            _ if self.has_ack_timeout => "ack_timeout lets later ones overtake; remove it",
-            _ if self.has_attempts() => "attempts lets later ones overtake; remove it",
-            _ => return None,
-        })
+                 partition the topic to work in parallel",
+            )
+        } else if self.topic.durability == Durability::NonPersistent {
+            Some("those of a non-persistent topic have no position; use a memory topic")
+        } else {
+            let why = "an ack_timeout can give up an entry whose outputs are still being stored; remove it";
+            self.has_ack_timeout.then_some(why)
+        }
     }
 
     /// Returns the names of the options that are set, but have no effect on a consumer of this type of
@@ -693,16 +691,13 @@ impl SubscribeBuilder {
     /// This call does not look at policies or messages, but the warning covers those too. These
     /// have no effect:
     ///
-    /// - The delays of `nack_after` and `postpone`, and the policy's backoff and limits of
-    ///   attempts, on a subscription that rewinds.
     /// - `key_ranges` on Shared, Failover and durable Exclusive subscriptions.
     /// - `allow_out_of_order_delivery`, except on KeyShared.
     /// - `priority_level` on Exclusive and KeyShared.
-    /// - `redelivery_backoff`, `delayed_delivery` and `latency_histograms` on a non-persistent
+    /// - `redelivery_backoff` and `latency_histograms` on a non-persistent
     ///   topic.
     /// - `manual_permits` and `on_drop` for a handler or a stage.
-    /// - A message's id, delivery time or deadline when it is forwarded, and the two times on a
-    ///   non-persistent topic.
+    /// - A message's delivery time or deadline on a non-persistent topic.
     /// - The first delay of a backoff, if it is longer than the maximum.
     /// - `messages_per_second(0)` and `bytes_per_second(0)`, which set no limit.
     ///
@@ -732,7 +727,6 @@ impl SubscribeBuilder {
             is_handler: self.is_handler,
             is_stage: self.is_exactly_once,
             is_pool: self.is_pool,
-            rewinds: self.rewinds(),
         };
         let options = [
             (KeepNewest, self.keep_newest.is_some()),
@@ -740,7 +734,6 @@ impl SubscribeBuilder {
             (AckTimeout, self.has_ack_timeout),
             (Attempts, self.has_attempts()),
             (RedeliveryBackoff, self.delays.redelivery.is_some()),
-            (DelayedDelivery, self.delays.delivery),
             (KeyRanges, !self.key_shared.ranges.is_empty()),
             (OutOfOrder, self.key_shared.allow_out_of_order_delivery),
             (PriorityLevel, self.priority_level != 0),
@@ -842,7 +835,10 @@ impl SubscribeBuilder {
             consumer: self.name.clone(),
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
-            delays: self.delays,
+            delays: Delays {
+                delivery: self.on_delay(),
+                ..self.delays
+            },
             attempts: match self.attempts {
                 AttemptLimit::Policy if self.is_exactly_once => AttemptLimit::Unlimited,
                 limit => limit,

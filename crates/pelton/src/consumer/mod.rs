@@ -378,15 +378,15 @@ impl Consumer {
         self.handle.signal().at_end() && !self.has_entry()
     }
 
-    /// Acknowledges all entries of the subscription up to and including `delivery`.
+    /// Acknowledges `delivery` and all entries that were delivered before it. A delayed entry that it has
+    /// overtaken is not among them.
     ///
     /// The deliveries covered can then be dropped or acknowledged with no further effect. A batch of
     /// which [`Consumer::recv_message`] has returned only a part is left out.
     ///
     /// # Errors
-    /// Fails unless the subscription is Exclusive or Failover, has no
-    /// [delayed delivery](SubscribeBuilder::delayed_delivery), [backoff](SubscribeBuilder::redelivery_backoff)
-    /// or [ack timeout](SubscribeBuilder::ack_timeout), and `delivery` came from this consumer.
+    /// Fails unless the subscription is Exclusive or Failover, the consumer has no
+    /// [ack timeout](SubscribeBuilder::ack_timeout), and `delivery` came from it.
     ///
     /// # Examples
     /// ```

@@ -31,6 +31,7 @@ impl ReaderBuilder {
             .kind(SubscriptionKind::Exclusive)
             .initial(start)
             .on_drop(OnDrop::Keep)
+            .ignore_delays()
             .non_durable();
         ReaderBuilder { subscribe }
     }

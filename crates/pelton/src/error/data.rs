@@ -533,11 +533,11 @@ pub enum SelectError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// Cumulative acks require an Exclusive or Failover subscription that delivers in order.
+    /// Cumulative acks require an Exclusive or Failover subscription without an ack timeout.
     #[error(
         "acking cumulatively on subscription {subscription:?} of {topic:?} failed: it is Shared \
-         or KeyShared, or has delayed_delivery or a redelivery_backoff; ack each delivery, or \
-         subscribe as Exclusive without them"
+         or KeyShared, or has an ack_timeout; ack each delivery, or subscribe as Exclusive \
+         without one"
     )]
     CumulativeOnShared {
         /// The topic.

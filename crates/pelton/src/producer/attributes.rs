@@ -1,10 +1,10 @@
 //! The attributes of an entry, combined from its messages.
 
+use super::Output;
 use crate::Clock;
 use crate::message::Message;
 use crate::port::{
-    Numbered, Outline, OutputId, Overlap, ProducerSignal, PublishExtras, payload_offset,
-    stored_hash,
+    Numbered, Outline, Overlap, ProducerSignal, PublishExtras, payload_offset, stored_hash,
 };
 
 #[derive(Default)]
@@ -31,11 +31,12 @@ impl EntryAttributes {
     }
 
     /// Makes the entry an output of a handler or a stage. Only those of an exactly-once stage have an id.
-    pub(super) fn set_output(&mut self, id: Option<OutputId>, needs_sync: bool) {
-        self.extras = (id.is_some() || needs_sync).then(|| PublishExtras {
-            output: id,
+    pub(super) fn set_output(&mut self, output: &Output<'_>, needs_sync: bool) {
+        let has_extras = output.id.is_some() || output.times.is_some() || needs_sync;
+        self.extras = has_extras.then(|| PublishExtras {
+            output: output.id,
             needs_sync,
-            ..PublishExtras::default()
+            ..output.times.copied().unwrap_or_default()
         });
     }
 

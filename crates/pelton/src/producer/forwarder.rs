@@ -13,11 +13,12 @@ use super::attributes::EntryAttributes;
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::Durability;
 use crate::context::TopicContext;
-use crate::error::ProducerError;
+use crate::error::{ForwardError, ProducerError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
-    Awaited, Outline, OutputId, ProducerId, ProducerState, needs_sync_before_ack, payload_offset,
+    Awaited, Outline, OutputId, ProducerId, ProducerState, PublishExtras, needs_sync_before_ack,
+    payload_offset,
 };
 
 /// The size of a forwarder's queue. It is small because outputs only pass through it on their way
@@ -35,7 +36,6 @@ pub struct Forwarder {
     pub(crate) destination: Arc<Destination>,
     /// The index of this destination in the outbox that used it last. It may be out of date.
     pub(crate) index_hint: usize,
-    has_warned: bool,
 }
 
 impl Forwarder {
@@ -46,29 +46,29 @@ impl Forwarder {
         builder.begin_as(|producer| Forwarder {
             destination: Arc::new(Destination::new(producer)),
             index_hint: 0,
-            has_warned: false,
         })
     }
 
-    /// Warns of the first message with options, which an output cannot have. Inlining removes the test
-    /// where the caller builds a plain message.
-    #[inline(always)]
-    pub(crate) fn check_options(&mut self, message: &Message<'_>) {
-        if message.has_extras() && !self.has_warned {
-            self.warn_of_options();
-        }
-    }
-
+    /// Returns the times of a message that has options. It fails if they include an id or a sequence.
     #[cold]
-    fn warn_of_options(&mut self) {
-        self.has_warned = true;
-        pelton_shard::warning!(
-            self.destination.topic.warnings(),
-            OptionIgnored,
-            "a forward to topic {:?} ignores the message's id, sequence id, delivery time and deadline; \
-             use a sender for those, or exactly_once against duplicates",
-            self.topic()
-        );
+    pub(crate) fn times_of(
+        &self,
+        message: &Message<'_>,
+    ) -> Result<Box<PublishExtras>, ForwardError> {
+        if message.id.is_some() || message.sequence.is_some() {
+            return Err(ForwardError::Refused {
+                topic: self.topic().to_owned(),
+                why:
+                    "an output cannot have an id or a sequence; use exactly_once against duplicates"
+                        .into(),
+            });
+        }
+        let clock = &self.destination.topic.engine.clock;
+        Ok(Box::new(PublishExtras {
+            deliver_at_ms: message.deliver.unix_ms(clock),
+            deadline_ms: message.deadline.unix_ms(clock),
+            ..PublishExtras::default()
+        }))
     }
 
     /// Returns the topic's name.
@@ -134,6 +134,8 @@ pub(crate) struct Output<'a> {
     pub(crate) messages: u32,
     pub(crate) key_hash: u32,
     pub(crate) id: Option<OutputId>,
+    /// Its delivery time and its deadline, if it has one.
+    pub(crate) times: Option<&'a PublishExtras>,
 }
 
 /// The result of offering an output.
@@ -197,7 +199,7 @@ impl Outlet {
     #[inline(always)]
     pub(crate) fn append(&mut self, output: &Output<'_>) -> bool {
         match &mut self.port {
-            Some(port) => port.append(output),
+            Some(port) => output.times.is_none() && port.append(output),
             None => false,
         }
     }
@@ -268,8 +270,8 @@ impl Port {
             self.producer.handle.signal().wait_for_space(waker);
         }
         // An exactly-once output always goes through the queue, because the shard has to check its
-        // id. So does one that needs a sync, because only a receipt can report that.
-        if output.id.is_none() && !self.needs_sync {
+        // id. So does one that needs a sync, because only a receipt can report that, and one with times.
+        if output.id.is_none() && !self.needs_sync && output.times.is_none() {
             if self.append(output) {
                 return Offered::Stored;
             }
@@ -320,7 +322,7 @@ impl Port {
         }
         let mut attributes = EntryAttributes::single(None, self.taken_ns);
         (attributes.messages, attributes.key_hash) = (output.messages, output.key_hash);
-        attributes.set_output(output.id, self.needs_sync);
+        attributes.set_output(output, self.needs_sync);
         producer.push(&attributes, |_, slot| {
             slot.resize(body.len()).copy_from_slice(body);
         });

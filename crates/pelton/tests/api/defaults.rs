@@ -1,6 +1,9 @@
 //! With default options, an accepted message is handled in the promised order, or a call fails.
 
 mod batches;
+mod delays;
 mod keeping;
 mod letters;
+mod letters;
+mod retries;
 mod sends;

@@ -67,23 +67,6 @@ fn a_delayed_message_arrives_on_time_without_blocking_others() {
 }
 
 #[test]
-fn an_exclusive_subscription_ignores_delays() {
-    let engine = memory();
-    let (topic, mut consumer) = subscribed(&engine, "t", "s");
-    let mut producer = topic.producer().open().unwrap();
-    let hour = Duration::from_secs(3_600);
-    producer
-        .send_message(Message::from("a").deliver_after(hour))
-        .unwrap();
-    producer.send("b").unwrap();
-    for expected in [b"a", b"b"] {
-        let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
-        assert_eq!(delivery.payload(), expected);
-        delivery.ack();
-    }
-}
-
-#[test]
 fn a_batch_uses_its_latest_times() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
@@ -267,7 +250,7 @@ fn the_delivery_lag_of_a_scheduled_message_counts_from_its_delivery_time() {
         assert_eq!(it.stats().backlog_entries, 1);
         let mut consumer = it.join(SubscriptionKind::Shared, |it| it);
         assert_eq!(it.read(&mut consumer), "");
-        it.driver.run_for(Duration::from_secs(6));
+        it.driver.run_for(Duration::from_millis(4_400));
         assert_eq!(it.read(&mut consumer), "a");
     }
 }

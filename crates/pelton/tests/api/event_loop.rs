@@ -74,7 +74,7 @@ impl Loop {
     fn open(&mut self, engine: &Engine, durability: Durability) -> (Topic, Producer, Consumer) {
         let topic = engine.topic(format!("{durability:?}"));
         let topic = self.wait(topic.durability(durability).begin());
-        let consumer = self.wait(topic.subscribe("s").delayed_delivery().begin());
+        let consumer = self.wait(topic.subscribe("s").begin());
         let producer = self.wait(topic.producer().begin());
         (topic, producer, consumer)
     }

@@ -153,13 +153,13 @@ fn discarded_messages_cost_no_manual_permits() {
 }
 
 #[test]
-fn only_the_unacked_part_of_a_batch_returns_and_later_batches_follow_it() {
+fn only_the_unacked_part_of_a_batch_returns_and_later_messages_follow_it() {
     each(|_, _, builder, mut producer| {
         let mut consumer = builder.open().unwrap();
         for batch in [["a", "b", "c"], ["d", "e", "f"]] {
             producer.send_batch(batch).unwrap().wait().unwrap();
         }
-        for (index, expected) in b"abcbdef".iter().enumerate() {
+        for (index, expected) in b"abbcdef".iter().enumerate() {
             let message = consumer.recv_message().unwrap();
             assert_eq!(message.payload(), [*expected]);
             match index {

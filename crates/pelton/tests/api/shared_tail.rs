@@ -101,7 +101,7 @@ fn a_nack_under_a_lease_redelivers_the_entry_or_rewinds() {
         b.nack();
         let taken = fixture.take(&mut consumer);
         assert_eq!(letters(&taken), again);
-        assert_eq!(taken[0].redelivery_count(), u32::from(kind == Shared));
+        assert_eq!(taken[0].redelivery_count(), 1);
         // The next entry brings a new lease.
         append(&mut fixture, "d");
         assert_eq!(fixture.read(&mut consumer), "d");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::{Delivery, Fault, InitialPosition, KeyRange, Message, Verdict, Warning};
+use pelton::{Delivery, Fault, InitialPosition, KeyRange, Verdict, Warning};
 
 use crate::common::{LONG, small};
 use crate::fixture::Fixture;
@@ -69,26 +69,6 @@ fn a_shutdown_logs_the_backlog_of_a_memory_topic_that_no_consumer_has() {
     };
     assert_logged(&shut_down(1), &[&["backlog_discarded", r#"topic "t""#]]);
     assert_logged(&shut_down(3), &[]);
-}
-
-#[test]
-fn a_rewind_logs_the_delay_and_the_limits_that_it_ignores() {
-    let retry = |kind| {
-        logged(|| {
-            let mut f = Fixture::new(Synced);
-            f.limit_attempts(3, 0);
-            let mut consumer = f.join(kind, |it| it);
-            f.send("a");
-            f.next(&mut consumer).unwrap().nack_after(60 * SECOND);
-            f.run_briefly();
-        })
-    };
-    let expected: [&[&str]; 2] = [
-        &["option_ignored", "nack_after", "redelivery_backoff"],
-        &["option_ignored", "max_deliveries", "Shared"],
-    ];
-    assert_logged(&retry(Exclusive), &expected);
-    assert_logged(&retry(Shared), &[]);
 }
 
 #[test]
@@ -167,28 +147,6 @@ fn an_exactly_once_stage_logs_a_less_durable_destination() {
     };
     assert_logged(&forward(Written), &[&["output_less_durable", r#""to""#]]);
     assert_logged(&forward(Synced), &[]);
-}
-
-#[test]
-fn the_ids_of_outputs_are_logged_once() {
-    let forward = |output: Message<'static>| {
-        logged(|| {
-            let mut f = Fixture::new(Synced);
-            let to = f.driver.run_until(f.engine.topic("to").begin()).unwrap();
-            let _outputs = f.driver.run_until(to.subscribe("s").begin()).unwrap();
-            let mut to = f.driver.run_until(to.begin_forwarder()).unwrap();
-            let handler = f.topic.subscribe("s").begin_handler(move |it| {
-                it.forward(&mut to, output).unwrap();
-                Verdict::Ack
-            });
-            let _guard = f.driver.run_until(handler).unwrap();
-            f.send("ab");
-            f.run_briefly();
-        })
-    };
-    let plain = Message::from("x").key(b"k");
-    assert_logged(&forward(plain.id(b"1")), &[&["option_ignored", r#""to""#]]);
-    assert_logged(&forward(plain), &[]);
 }
 
 #[test]

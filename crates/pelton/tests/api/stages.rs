@@ -25,8 +25,7 @@ fn a_stage_refuses_every_option_that_reorders_entries() {
     for builder in [
         topic.subscribe("s").kind(SubscriptionKind::Shared),
         topic.subscribe("s").kind(SubscriptionKind::KeyShared),
-        topic.subscribe("s").redelivery_backoff(LONG, LONG),
-        topic.subscribe("s").delayed_delivery(),
+        topic.subscribe("s").ack_timeout(LONG),
         unstored.open().unwrap().subscribe("s"),
     ] {
         let error = builder.exactly_once().open().unwrap_err();

@@ -253,7 +253,7 @@ fn nack_after_is_never_early() {
 fn release_keeps_the_redelivery_count_and_redeliver_unacked_raises_it() {
     let counts =
         |all: &[Delivery]| -> Vec<_> { all.iter().map(Delivery::redelivery_count).collect() };
-    for (kind, count) in [(Exclusive, 0), (Failover, 0), (Shared, 1), (KeyShared, 1)] {
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
         let mut fixture = Fixture::new(Memory);
         let mut consumer = fixture.join(kind, |it| it);
         fixture.send("abc");
@@ -261,13 +261,12 @@ fn release_keeps_the_redelivery_count_and_redeliver_unacked_raises_it() {
         held.remove(1).ack();
         held.remove(0).release();
         let again = fixture.take(&mut consumer);
-        assert_eq!((letters(&again), counts(&again)), ("a".into(), vec![0]));
+        let expected = if kind.is_single() { "ac" } else { "a" };
+        assert_eq!(letters(&again), expected);
+        assert_eq!(counts(&again), vec![0; expected.len()]);
         consumer.redeliver_unacked();
         let again = fixture.take(&mut consumer);
-        assert_eq!(
-            (letters(&again), counts(&again)),
-            ("ac".into(), vec![count; 2])
-        );
+        assert_eq!((letters(&again), counts(&again)), ("ac".into(), vec![1; 2]));
     }
 }
 

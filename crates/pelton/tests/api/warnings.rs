@@ -4,10 +4,10 @@ use std::io::{self, Write};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::{
-    AckError, Consumer, DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy,
-    SubscribeBuilder, SubscribeError, Verdict, Warning, Why,
+    DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy, SubscribeBuilder,
+    SubscribeError, Verdict, Warning, Why,
 };
 
 use crate::common::LONG;
@@ -28,11 +28,7 @@ impl Fixture {
         metrics.unwrap().merged().counters.warnings(kind)
     }
 
-    fn drop_deliveries(&mut self, consumer: &mut Consumer, count: usize) {
-        (0..count).for_each(|_| drop(self.driver.run_until(consumer.recv_async()).unwrap()));
-    }
-
-    fn send_delayed(&mut self, letters: &[&str], delay: Duration) {
+    pub(crate) fn send_delayed(&mut self, letters: &[&str], delay: Duration) {
         let messages = letters
             .iter()
             .map(|&it| Message::from(it).deliver_after(delay));
@@ -47,36 +43,8 @@ impl Fixture {
 }
 
 #[test]
-fn an_entry_that_keeps_returning_is_counted_on_every_kind() {
-    for kind in [Exclusive, Failover, Shared, KeyShared] {
-        for on_drop in [OnDrop::Nack, OnDrop::Release] {
-            let mut fixture = Fixture::new(Durability::Memory);
-            let mut consumer = fixture.join(kind, |it| it.on_drop(on_drop));
-            fixture.send("p");
-            fixture.drop_deliveries(&mut consumer, 9);
-            assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 0);
-            fixture.drop_deliveries(&mut consumer, 91);
-            assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 91, "{kind:?}");
-        }
-    }
-}
-
-#[test]
-fn slow_retries_and_single_retries_are_no_loop() {
-    let mut fixture = Fixture::new(Durability::Memory);
-    let mut consumer = fixture.join(Shared, |it| it.on_drop(OnDrop::Nack));
-    fixture.send(&"x".repeat(50));
-    fixture.drop_deliveries(&mut consumer, 50);
-    for _ in 0..20 {
-        fixture.driver.run_for(SECOND);
-        fixture.drop_deliveries(&mut consumer, 50);
-    }
-    assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 0);
-}
-
-#[test]
-fn a_backoff_spaces_out_a_poison_message_and_lets_others_pass() {
-    for kind in [Exclusive, Failover, Shared, KeyShared] {
+fn a_backoff_spaces_out_a_poison_message_and_lets_other_keys_pass() {
+    for kind in [Shared, KeyShared] {
         let mut fixture = Fixture::new(Durability::Synced);
         let mut consumer = fixture.join(kind, with_backoff);
         fixture.send("p");
@@ -95,7 +63,6 @@ fn a_backoff_spaces_out_a_poison_message_and_lets_others_pass() {
             let seen = (poison.payload(), poison.redelivery_count(), waited_s);
             assert_eq!(seen, (&b"p"[..], count, delay_s), "{kind:?}");
         }
-        assert_eq!(fixture.warnings(Warning::RedeliveryLoop), 0);
     }
 }
 
@@ -134,47 +101,6 @@ fn the_longest_backoff_overflows_nothing() {
 }
 
 #[test]
-fn ignored_delays_are_counted_even_if_they_were_sent_before_the_consumer_came() {
-    for kind in [Exclusive, Failover] {
-        let mut fixture = Fixture::new(Durability::Synced);
-        fixture.create_subscription("s").unwrap();
-        fixture.send_delayed(&["a"], SECOND);
-        fixture.send_delayed(&["b", "c"], LONG);
-        fixture.send("d");
-        fixture.driver.run_for(2 * SECOND);
-        let mut consumer = fixture.join(kind, |it| it);
-        assert_eq!(fixture.read(&mut consumer), "abcd");
-        assert_eq!(fixture.warnings(Warning::DelayIgnored), 2, "a was due");
-
-        fixture.set_policy(&Policy {
-            delayed_delivery_enabled: false,
-            ..Policy::default()
-        });
-        fixture.send_delayed(&["e"], LONG);
-        assert_eq!(fixture.read(&mut consumer), "e");
-        assert_eq!(fixture.warnings(Warning::DelayIgnored), 2);
-    }
-}
-
-#[test]
-fn delayed_delivery_holds_an_entry_on_every_kind_and_across_a_restart() {
-    for kind in [Exclusive, Failover, Shared, KeyShared] {
-        let mut fixture = Fixture::new(Durability::Synced);
-        let mut consumer = fixture.join(kind, SubscribeBuilder::delayed_delivery);
-        fixture.send_delayed(&["a"], LONG);
-        fixture.send("b");
-        assert_eq!(fixture.read(&mut consumer), "b");
-
-        let mut fixture = fixture.after_power_cut();
-        let mut consumer = fixture.join(kind, SubscribeBuilder::delayed_delivery);
-        assert_eq!(fixture.read(&mut consumer), "b");
-        fixture.driver.run_for(LONG);
-        assert_eq!(fixture.read(&mut consumer), "a");
-        assert_eq!(fixture.warnings(Warning::DelayIgnored), 0);
-    }
-}
-
-#[test]
 fn delayed_entries_that_a_later_ttl_removes_are_counted() {
     for durability in [Durability::Memory, Durability::Synced] {
         for is_attached in [true, false] {
@@ -198,11 +124,11 @@ fn delayed_entries_that_a_later_ttl_removes_are_counted() {
 
 #[test]
 fn a_delayed_entry_that_expires_after_it_could_be_delivered_is_not_counted() {
-    for (kind, waited) in [(Exclusive, Duration::ZERO), (Shared, 200 * SECOND)] {
+    for kind in [Exclusive, Shared] {
         let mut fixture = Fixture::new(Durability::Memory);
         let mut consumer = fixture.join(kind, |it| it);
         fixture.send_delayed(&["a"], 100 * SECOND);
-        fixture.driver.run_for(waited);
+        fixture.driver.run_for(200 * SECOND);
         let held = fixture.take(&mut consumer);
         assert_eq!(letters(&held), "a");
         fixture.set_policy(&Policy {
@@ -213,40 +139,6 @@ fn a_delayed_entry_that_expires_after_it_could_be_delivered_is_not_counted() {
         assert_eq!(fixture.stats().expired_messages, 1);
         assert_eq!(fixture.warnings(Warning::ExpiredBeforeDue), 0);
     }
-}
-
-#[test]
-fn no_cumulative_ack_covers_an_entry_that_was_overtaken() {
-    for option in [SubscribeBuilder::delayed_delivery, with_backoff] {
-        let mut fixture = Fixture::new(Durability::Memory);
-        let mut consumer = fixture.join(Failover, option);
-        fixture.send("a");
-        let deliveries = fixture.take(&mut consumer);
-        let error = consumer.ack_cumulative(&deliveries[0]).unwrap_err();
-        assert!(matches!(error, AckError::CumulativeOnShared { .. }));
-        let error = fixture.try_join(Failover, |it| it).unwrap_err();
-        assert!(
-            error.to_string().contains("all of them or on none"),
-            "{error}"
-        );
-        drop(fixture.join(Failover, option));
-    }
-}
-
-#[test]
-fn a_later_consumer_without_the_options_gets_what_was_held_in_order() {
-    let mut fixture = Fixture::new(Durability::Memory);
-    let mut consumer = fixture.join(Exclusive, |it| with_backoff(it).delayed_delivery());
-    fixture.send_delayed(&["a"], LONG);
-    fixture.send("b");
-    assert_eq!(fixture.read(&mut consumer), "b");
-    drop(consumer);
-    fixture.send("c");
-    let mut consumer = fixture.join(Exclusive, |it| it);
-    let deliveries = fixture.take(&mut consumer);
-    assert_eq!(letters(&deliveries), "abc");
-    consumer.ack_cumulative(&deliveries[2]).unwrap();
-    assert_eq!(fixture.stats().backlog_messages, 0);
 }
 
 #[test]
@@ -298,20 +190,25 @@ fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
     let _default = tracing::subscriber::set_default(subscriber);
 
     let mut fixture = Fixture::new(Durability::Memory);
-    let mut consumer = fixture.join(Exclusive, |it| it.on_drop(OnDrop::Nack));
-    fixture.send_delayed(&["p"], LONG);
-    fixture.drop_deliveries(&mut consumer, 1_000);
-    fixture.driver.run_for(60 * SECOND);
-    fixture.send_delayed(&["q"], LONG);
-    fixture.run_briefly();
+    for (name, pause) in [("first", 10), ("second", 60), ("third", 10)] {
+        fixture.set_policy(&Policy::default());
+        fixture.create_subscription(name).unwrap();
+        fixture.send_delayed(&["p"], 1_000 * SECOND);
+        fixture.set_policy(&Policy {
+            message_ttl_seconds: 5,
+            ..Policy::default()
+        });
+        fixture.driver.run_for(pause * SECOND);
+        let unsubscribe = fixture.topic.begin_unsubscribe(name);
+        fixture.driver.run_until(unsubscribe).unwrap();
+    }
 
-    let subscription = r#"subscription "s" of topic "t""#;
-    for expected in [
-        ["delay_ignored", subscription, "delayed_delivery"],
-        ["redelivery_loop", subscription, "redelivery_backoff"],
-        ["delay_ignored", subscription, "delayed_delivery"],
-    ] {
+    for name in ["first", "third"] {
         let line = lines.recv_timeout(LONG).unwrap();
-        assert!(expected.iter().all(|part| line.contains(part)), "{line}");
+        let subscription = format!(r#"subscription "{name}" of topic "t""#);
+        assert!(
+            line.contains("expired_before_due") && line.contains(&subscription),
+            "{line}"
+        );
     }
 }

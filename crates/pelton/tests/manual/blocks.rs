@@ -87,15 +87,12 @@ sender.flush()?;
 }
 
 ("docs/embedding/EMBEDDING.md", 3) => {
-let mut consumer = topic
-    .subscribe("billing")
-    .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60))
-    .open()?;
+let mut consumer = topic.subscribe("billing").open()?;
 for message in consumer.messages() {
     let message = message?;
     match bill(message.payload()) {
         Ok(()) => message.ack(),
-        Err(_) => message.nack(), // retries after 100 ms, 200 ms, 400 ms...
+        Err(_) => message.nack(), // it comes next again
     }
 }
 }

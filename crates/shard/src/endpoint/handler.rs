@@ -40,6 +40,8 @@ pub(crate) struct HandlerPort {
     window: u32,
     /// Whether a nack rewinds the subscription, so that the entries after it come again.
     rewinds: bool,
+    /// Whether a rewind waits for the outputs of earlier entries, which it would otherwise repeat.
+    awaits_rewind: bool,
     /// The first may be partly handled, but still has the messages of all its entries.
     runs: VecDeque<Run>,
     skipped: Skipped,
@@ -90,6 +92,7 @@ impl HandlerPort {
             handler,
             granter,
             rewinds,
+            awaits_rewind: false,
             runs: VecDeque::new(),
             skipped: Skipped::default(),
             forwarding: Forwarding::default(),
@@ -119,7 +122,7 @@ impl HandlerPort {
     pub(super) fn reset(&mut self, granter: Granter) -> bool {
         self.runs.clear();
         self.skipped = Skipped::default();
-        self.postponed_until_ns = None;
+        (self.postponed_until_ns, self.awaits_rewind) = (None, false);
         self.handler.with(|it| it.reset());
         granter.ask_always();
         self.granter = granter;
@@ -134,7 +137,10 @@ impl HandlerPort {
     /// Returns whether the handler takes no entry now.
     #[inline(always)]
     pub(crate) fn is_waiting(&self) -> bool {
-        self.forwarding.is_blocked || self.postponed_until_ns.is_some() || self.closing.is_some()
+        self.forwarding.is_blocked
+            || self.awaits_rewind
+            || self.postponed_until_ns.is_some()
+            || self.closing.is_some()
     }
 
     /// Returns whether a shard has yet to store or refuse one of its outputs.
@@ -229,6 +235,9 @@ impl HandlerPort {
             Some(forwarding) => self.forwarding = forwarding,
             None => verdicts.panicked = true,
         }
+        if self.awaits_rewind && !self.forwarding.is_pending {
+            (self.awaits_rewind, verdicts.rewinds) = (false, true);
+        }
         if let Some(start_ns) = start_ns {
             let took_ns = clock.now_ns() - start_ns;
             let runs = if is_large {
@@ -283,11 +292,21 @@ impl HandlerPort {
         while run.count > 0 && !self.forwarding.is_blocked {
             // The calls pause after a sampled entry, so that its ack is timed.
             let (first, count) = (end - u64::from(run.count), run.count);
-            let most = match read_ns.and_then(|ns| Some(timings.job_timer()?.admits_call(ns))) {
+            let mut most = match read_ns.and_then(|ns| Some(timings.job_timer()?.admits_call(ns))) {
                 Some(true) => 1,
                 Some(false) => count.min(CALLS_PER_READING),
                 None => count,
             };
+            if let Some(max_lag_ms) = run.max_lag_ms {
+                most = most.min(in_time(run, max_lag_ms, clock));
+                if most == 0 {
+                    verdicts.late.push(first);
+                    (run.first_slot, run.count) = (run.first_slot + 1, count - 1);
+                    self.skipped
+                        .count_missed(mem::take(&mut run.missed), &self.granter);
+                    continue;
+                }
+            }
             run.count = timings.through_next(first, most);
             let mut delivery = HandlerDelivery::new(run, &self.waker, is_stopping, is_short);
             let called = self.handler.with(|it| it.call_while_acked(&mut delivery));
@@ -321,7 +340,7 @@ impl HandlerPort {
                         Some(entries) => verdicts.record(verdict, &entries),
                     }
                     if verdict == Verdict::Nack && self.rewinds {
-                        verdicts.rewinds = true;
+                        self.awaits_rewind = true;
                         self.skipped.truncate(run, 1, &self.granter);
                     }
                 }
@@ -341,6 +360,19 @@ impl HandlerPort {
             verdicts.granted |= self.granter.grant(run.messages) == Grant::Ring;
         }
     }
+}
+
+/// Returns how many of the next entries of a run can be handled without another look at the clock, or 0
+/// if the first is past its deadline.
+#[cold]
+fn in_time(run: &Run, max_lag_ms: u64, clock: &Clock) -> u32 {
+    let deadline_ms = Run::deadline_ms(&run.block.meta(run.first_slot), max_lag_ms);
+    if deadline_ms == u64::MAX {
+        return run.before_deadline(max_lag_ms);
+    }
+    // The handler collects the chunks of a message, and could not drop those that it has.
+    let is_chunk = || pelton_broker::Chunk::at(&run.block, run.first_slot).is_some();
+    u32::from(clock.wall_ms() < deadline_ms || is_chunk())
 }
 
 /// Describes the `calls` for the next entries of a run, of which the first has the ordinal `first`.

@@ -31,6 +31,12 @@ impl Skipped {
         }
     }
 
+    /// Leaves it to the next run to report the messages that were missed before a skipped entry.
+    pub(super) fn count_missed(&mut self, messages: u64, granter: &Granter) {
+        self.missed += messages;
+        granter.notices().raise_attention();
+    }
+
     /// Drops all but `kept` entries of the next run, because of a rewind. They come again, unless they
     /// have been removed.
     #[cold]

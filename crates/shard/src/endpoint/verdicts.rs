@@ -3,9 +3,8 @@
 use std::mem;
 use std::ops::Range;
 
-use pelton_broker::flow::Received;
 use pelton_broker::storage::{EntryBuf, Position};
-use pelton_broker::{Broker, ConsumerId, Event, Now, Settlement, SlowJob};
+use pelton_broker::{Broker, ConsumerId, DeliveryId, DeliveryOp, Event, Now, Settlement, SlowJob};
 
 use crate::port::Verdict;
 
@@ -18,7 +17,9 @@ pub(crate) struct Verdicts {
     acked: Vec<(Position, u32)>,
     nacked: Vec<Position>,
     rejected: Vec<Position>,
-    /// A nack has ended the run early.
+    /// The ordinals of the entries that were skipped because their deadlines had passed.
+    pub(super) late: Vec<u64>,
+    /// The handler has dropped the entries behind a nack, and is done with all others.
     pub(super) rewinds: bool,
     /// The dispatcher was waiting for the permits that the handler returned.
     pub(super) granted: bool,
@@ -45,6 +46,7 @@ impl Verdicts {
         self.acked.is_empty()
             && self.nacked.is_empty()
             && self.rejected.is_empty()
+            && self.late.is_empty()
             && !self.rewinds
             && !self.granted
             && !self.panicked
@@ -110,18 +112,15 @@ impl Verdicts {
         for position in self.rejected.drain(..) {
             settle(broker, consumer, &Settlement::Reject(position), now);
         }
-        if mem::take(&mut self.rewinds) {
-            let rewind = match self.nacked[..] {
-                // Earlier entries may be acked already, and only wait for their forwards.
-                [position] => Settlement::RewindFrom(position),
-                // The chunks of other messages may lie between these.
-                _ => Settlement::Redeliver(Received::ALL),
-            };
-            self.nacked.clear();
-            settle(broker, consumer, &rewind, now);
+        for ordinal in self.late.drain(..) {
+            let delivery = DeliveryId { ordinal, number: 0 };
+            settle(broker, consumer, &delivery.with(DeliveryOp::Late), now);
         }
         for position in self.nacked.drain(..) {
             settle(broker, consumer, &Settlement::Nack(position), now);
+        }
+        if mem::take(&mut self.rewinds) {
+            settle(broker, consumer, &Settlement::RewindAll, now);
         }
         if mem::take(&mut self.granted) {
             let _ = broker.handle(Event::Granted { consumer }, now);

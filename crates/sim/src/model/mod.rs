@@ -463,13 +463,11 @@ impl Oracle {
                     DeliveryOp::NackLater(delay) => {
                         sub.nack((at, index), Some(delay.as_ms() * 1_000_000), ack, now);
                     }
-                    DeliveryOp::NackForRewind => _ = sub.wants_rewind.insert(at),
                     DeliveryOp::Release => _ = sub.states.insert(index, State::Replay),
                     _ => unreachable!("no step sends {command:?}"),
                 }
             }
-            (Settlement::Rewind, _) if !sub.wants_rewind.remove(&at) => {}
-            (Settlement::NackAll | Settlement::Rewind | Settlement::Redeliver(_), _) => {
+            (Settlement::NackAll | Settlement::Redeliver(_), _) => {
                 for index in sub.held_by(at) {
                     match prefetched.contains(&index) {
                         true => _ = sub.states.insert(index, State::Replay),

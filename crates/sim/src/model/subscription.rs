@@ -45,8 +45,6 @@ pub(crate) struct Subscription {
     /// Delivered, unacked entries.
     pub(crate) states: BTreeMap<usize, State>,
     pub(crate) redeliveries: BTreeMap<usize, u32>,
-    /// Consumers whose next request for a rewind takes effect.
-    pub(crate) wants_rewind: BTreeSet<usize>,
     pub(crate) restored: RestoredDelays,
     /// Attached consumers, in arrival order.
     pub(crate) consumers: Vec<usize>,
@@ -115,7 +113,6 @@ impl Subscription {
             waits_until_ns: None,
             states: BTreeMap::new(),
             redeliveries: BTreeMap::new(),
-            wants_rewind: BTreeSet::new(),
             restored: RestoredDelays::default(),
             consumers: Vec::new(),
             election: None,

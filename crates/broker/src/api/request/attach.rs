@@ -126,7 +126,8 @@ pub struct Subscribe {
     pub attempts: crate::AttemptLimit,
     /// Replaces the subscription's limit. Must match it if consumers are attached.
     pub keep_newest: Option<KeepNewest>,
-    /// Whether the consumer runs in the engine's process, so that an entry can crash both.
+    /// Whether the consumer runs in the engine's process, so that an entry can crash both. Its nacks
+    /// then follow the library's rules, and otherwise Pulsar's.
     pub is_embedded: bool,
     /// Whether the subscription skips what compaction has removed, when its first consumer attaches
     /// and after each seek. Must match the attached consumers.
@@ -154,6 +155,12 @@ impl Subscribe {
     /// Returns whether a new subscription would read the compacted view from its start.
     pub(crate) fn wants_whole_view(&self) -> bool {
         self.read_compacted && self.initial == InitialPosition::Earliest
+    }
+
+    /// Returns whether a retry has to precede the entries that the consumer has prefetched. Unless it
+    /// is a pool, it then follows each nack with a [`Settlement::Rewind`](crate::Settlement::Rewind).
+    pub(crate) fn keeps_order(&self) -> bool {
+        self.is_embedded && self.key_shared.is_ordered(self.kind)
     }
 
     /// Creates a request for an unnamed consumer of a durable Shared subscription, which starts at
@@ -260,17 +267,28 @@ pub(crate) fn is_internal_subscription(name: &str) -> bool {
     name == COMPACTION_SUBSCRIPTION || name.starts_with(ADMIN_READER_PREFIX)
 }
 
-/// The delays that a consumer asks for. With any, later entries overtake earlier ones even on an
-/// Exclusive or Failover subscription, which then ignores cumulative acks.
+/// The delays that a consumer asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Delays {
-    /// Whether delivery times apply, as they always do on Shared and KeyShared subscriptions.
-    pub delivery: bool,
-    /// Replaces the policy's backoff for this consumer's nacks, which then never rewind.
+    /// Applies to Exclusive and Failover subscriptions. The others always [overtake](OnDelay::Overtake).
+    pub delivery: OnDelay,
+    /// Replaces the policy's backoff, and the default one, for this consumer's nacks.
     pub redelivery: Option<Backoff>,
     /// The time from a [`crate::DeliveryOp::Start`] after which an unsettled entry is nacked, or 0.
-    /// With a timeout, nacks never rewind.
     pub ack_timeout_ms: u32,
+}
+
+/// What a subscription does with an entry whose delivery time has not come. If its consumers differ,
+/// the last of their variants applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OnDelay {
+    /// Delivers it at once.
+    #[default]
+    Ignore,
+    /// Delivers later entries until it is due.
+    Overtake,
+    /// Delivers nothing until it is due, so that positions always ascend.
+    Wait,
 }
 
 /// The key assignment of a KeyShared subscription. The first consumer determines the mode.
@@ -280,6 +298,15 @@ pub struct KeyShared {
     pub ranges: Vec<KeyRange>,
     /// Whether entries of a key may be delivered out of order rather than wait.
     pub allow_out_of_order_delivery: bool,
+}
+
+impl KeyShared {
+    /// Returns whether a subscription of this `kind` promises an order, of all entries or of each key's.
+    #[must_use]
+    pub fn is_ordered(&self, kind: SubscriptionKind) -> bool {
+        kind.is_single()
+            || (kind == SubscriptionKind::KeyShared && !self.allow_out_of_order_delivery)
+    }
 }
 
 /// How the consumers of a subscription share its entries.
@@ -292,8 +319,7 @@ pub enum SubscriptionKind {
     Failover,
     /// Any number of consumers, round robin among those with permits.
     Shared,
-    /// Any number of consumers; entries of one key go to one of them, in order. A nack breaks that order,
-    /// except in a pool.
+    /// Any number of consumers; entries of one key go to one of them, in order.
     #[serde(rename = "Key_Shared")]
     KeyShared,
 }

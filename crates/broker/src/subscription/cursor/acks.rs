@@ -264,47 +264,62 @@ impl Subscription {
         self.after_acks(cx);
     }
 
-    /// Acks everything through `last`, except for its messages in `unacked`.
+    /// Acks what was delivered up to and including `last`, except for its messages in `unacked`.
     pub(in crate::subscription) fn ack_cumulative(
         &mut self,
         last: u64,
         unacked: &[u64],
         cx: &mut Ctx,
     ) {
-        if self.members.reorders().delays || self.members.reorders().nacks {
+        if !self.members.kind().is_single() {
             return cx.metrics.count(Counter::AcksCumulativeOnShared);
         }
         let whole = unacked.iter().all(|&word| word == 0);
         let end = last + u64::from(whole);
-        if cx.dead_letters.is_empty()
+        if let Some(overtaken) = &self.per_entry.overtaken {
+            let (mut earlier, mut others_end) = overtaken.before(last);
+            if !self.per_entry.chunks.is_empty() {
+                // A chunk beyond `last` may be of a message that the application has not received.
+                others_end = others_end.min(end);
+            }
+            if overtaken.first_in(last..last + 1).is_none() {
+                others_end = end;
+            } else if whole {
+                earlier.push(last);
+            }
+            let rest = self.cursor.advance_cumulative(others_end);
+            self.ack_in_order(rest, cx);
+            for ordinal in earlier {
+                if !self.cursor.state(ordinal).is_leaving() {
+                    self.ack(ordinal..ordinal + 1, cx);
+                }
+            }
+        } else if cx.dead_letters.is_empty()
             && !cx.has_committing_inputs
             && self.per_entry.chunks.is_empty()
+            && self.delayed.entries() == 0
         {
             self.ack(self.floor()..end, cx);
         } else {
-            // A dead letter may hold back the floor for a long time, so each entry is visited once.
+            // An entry may hold back the floor for a long time, so each is visited once.
             let rest = self.cursor.advance_cumulative(end);
-            self.ack_except_letters(rest, cx);
+            self.ack_in_order(rest, cx);
         }
         if !whole {
             self.ack_batch(last, unacked, cx);
         }
     }
 
-    /// A dead letter is acked only when its copy is durable, and likewise the input of an atomic write.
-    pub(in crate::subscription) fn ack_except_letters(
-        &mut self,
-        mut rest: Range<u64>,
-        cx: &mut Ctx,
-    ) {
+    /// Acks a range, except for the entries that are delayed or overtaken. A dead letter is acked only when
+    /// its copy is durable, and likewise the input of an atomic write.
+    pub(in crate::subscription) fn ack_in_order(&mut self, mut rest: Range<u64>, cx: &mut Ctx) {
+        let stays = |it: State| it.is_leaving() || it == State::DeliveryDelay;
         while !rest.is_empty() {
-            let letter = self
-                .cursor
-                .window()
-                .find(rest.clone(), State::is_leaving)
-                .unwrap_or(rest.end);
-            self.ack(rest.start..letter, cx);
-            rest.start = letter + 1;
+            let overtaken = self.per_entry.overtaken.as_ref();
+            let end = (overtaken.and_then(|it| it.first_in(rest.clone()))).unwrap_or(rest.end);
+            let end = (self.cursor.window().find(rest.start..end, stays)).unwrap_or(end);
+            self.ack(rest.start..end, cx);
+            rest.start = end + 1;
         }
     }
 

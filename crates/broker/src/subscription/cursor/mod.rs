@@ -338,6 +338,11 @@ impl Cursor {
         first..end
     }
 
+    /// Makes the next cumulative ack visit the entries that earlier ones have left out.
+    pub(crate) fn restart_cumulative(&mut self) {
+        self.cumulative_end = 0;
+    }
+
     pub(crate) fn swept(&self) -> u64 {
         self.swept.max(self.window.floor())
     }

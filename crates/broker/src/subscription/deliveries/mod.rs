@@ -5,7 +5,7 @@
 //!
 //! | Consumer | A delivery has *started* | It is *current* |
 //! |---|---|---|
-//! | A ring, a handler or a connection | Once the consumer says that it has received it | Until the consumer's next rewind or failover |
+//! | A ring, a handler or a connection | Once the consumer says that it has received it | Until the consumer's next rewind or failover, or the entry's next delivery |
 //! | The same, with an ack timeout | Once its timeout runs | While that timeout runs |
 //! | A pool | Once a worker has claimed it | Until the entry is offered again |
 //!
@@ -70,7 +70,10 @@ impl Deliveries {
             && match of.has_ack_timeout() {
                 _ if of.is_pool() => self.numbers.is_latest(ordinal, number),
                 true => self.numbers.timed(ordinal) == Some(number),
-                false => number > of.account().stale(),
+                false => {
+                    number > of.account().stale()
+                        && self.numbers.get(ordinal).is_none_or(|it| it <= number)
+                }
             }
     }
 

@@ -76,8 +76,8 @@ impl Subscription {
                             .has_started(first, Some(received), &self.pools);
                     let why = if has_started { why } else { Return::Unreceived };
                     self.end_delivery(port, first, cx);
-                    if cx.consumers[port].is_pool() {
-                        // Only a number tells the next delivery to a pool from this one.
+                    if cx.consumers[port].is_pool() || why == Return::Released {
+                        // Only a number tells the next delivery from this one.
                         self.per_entry.history.track(first);
                     }
                     self.retry(port, first, messages as u32, why, cx);
@@ -102,6 +102,8 @@ impl Subscription {
         }
         if matches!(exit, Exit::Ack) {
             self.ack(ordinals, cx);
+        } else if held > 0 && ordinals == ALL {
+            self.per_entry.on_rewound();
         }
         held
     }

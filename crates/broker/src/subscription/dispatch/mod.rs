@@ -93,7 +93,7 @@ pub(crate) enum OfferOutcome {
     },
     /// The entry is damaged and was skipped.
     Damaged,
-    /// The entry is being read or waits for memory. The read, a timer, a skip or a seek
+    /// The entry is being read, or waits for memory or for a retry. The read, a timer, a skip or a seek
     /// schedules the next pass.
     Pending,
     /// The entry has to be fetched.
@@ -313,7 +313,7 @@ impl Subscription {
         Candidate::unread(cursor, ready_end, is_blocked)
     }
 
-    /// Parks a candidate that is early, and discards one that has expired.
+    /// Parks a candidate that is early or waits for it, and discards one that has expired.
     #[inline(never)]
     pub(in crate::subscription) fn screen(
         &mut self,
@@ -328,6 +328,15 @@ impl Subscription {
         match self.timings().of(candidate.ordinal, cx) {
             Timing::Due if self.delayed.entries() == 0 => Screened::Due,
             Timing::Due => self.follow_delayed(candidate, cx),
+            Timing::NotBefore(due_ms) if !self.members.parks_delayed(&self.policy) => {
+                match self.follow_delayed(candidate, cx) {
+                    Screened::Due => {
+                        self.delayed.await_next_in_order(due_ms);
+                        Screened::EndOfPass
+                    }
+                    earlier_first => earlier_first,
+                }
+            }
             Timing::NotBefore(_) => {
                 // The entries of a run cost less than single ones.
                 let examined =

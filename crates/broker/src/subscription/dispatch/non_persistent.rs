@@ -113,6 +113,7 @@ impl Subscription {
                 redeliveries: 0,
                 missed: self.missed.take_before(u64::MAX),
                 still: None,
+                max_lag_ms: None,
             };
             consumer.count_missed(run.missed);
             let consumer = consumer.id();

@@ -2,7 +2,7 @@
 //!
 //! | Stage | Decides |
 //! |---|---|
-//! | `check_limits` | Whether a delay from before a restart, the rate limits and the memory allow a delivery |
+//! | `check_limits` | Whether redelivery delays, the rate limits and the memory allow a delivery |
 //! | `find_run` | Which entries are due, and in one block in memory |
 //! | `check_first` | Whether the history of the first entry, or its being a chunk, lets it go now |
 //! | `take` | How many entries the permits, caps and tokens cover. Those are held from then on. |
@@ -139,9 +139,16 @@ impl Subscription {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> Result<(), OfferOutcome> {
-        if self.per_entry.history.has_restored_delay(ordinal) && self.resume_delay(ordinal, cx) {
-            pass.examine();
-            return Err(OfferOutcome::Parked);
+        if !self.per_entry.history.is_empty() {
+            if self.members.kind().is_single() && self.per_entry.history.has_delayed_before(ordinal)
+            {
+                return Err(OfferOutcome::Pending);
+            }
+            if self.per_entry.history.has_restored_delay(ordinal) && self.resume_delay(ordinal, cx)
+            {
+                pass.examine();
+                return Err(OfferOutcome::Parked);
+            }
         }
         if let Some(allowance) = &pass.allowance
             && !self
@@ -399,8 +406,7 @@ impl Subscription {
         let (ordinals, mut missed) = (ordinal..ordinal + u64::from(taken.count), 0);
         if found.is_special {
             let size = (taken.messages, taken.bytes);
-            missed =
-                self.after_special_run(ordinals.clone(), size, port, (found.recorded, state), cx);
+            missed = self.after_special_run(ordinals, size, port, (found.recorded, state), cx);
         }
         let run = Run {
             missed,
@@ -411,6 +417,7 @@ impl Subscription {
             messages: taken.messages,
             redeliveries: taken.redeliveries,
             still: taken.still,
+            max_lag_ms: self.is_timed.then(|| self.policy.max_delivery_lag_millis),
         };
         match is_pool {
             true => self.offer_to_pool(
@@ -422,9 +429,6 @@ impl Subscription {
                 cx,
             ),
             false => cx.effects.push_back(Effect::HandOver { consumer, run }),
-        }
-        if self.is_timed {
-            (self.warnings).check_delays(ordinals, &self.info, &self.members, &self.policy, cx);
         }
     }
 
@@ -448,6 +452,9 @@ impl Subscription {
         let needs_numbers = state == State::Replay
             && self.members.counts_attempts(&self.policy)
             && !cx.consumers[port].is_pool();
+        if let Some(overtaken) = &mut self.per_entry.overtaken {
+            overtaken.on_delivered(run.clone());
+        }
         let prefetch_max = self.prefetch_bytes_max(&cx.log);
         let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));
         let has_share = (recorded.zip(self.probation.as_ref())).is_some_and(|(recorded, it)| {

@@ -14,6 +14,7 @@ use crate::selector::Selector;
 use crate::subscription::cursor::window::{State, Window};
 use crate::subscription::dispatch::reads::read_failed;
 use crate::subscription::members::Members;
+use crate::subscription::redelivery::timing::Timing;
 use crate::subscription::{SubInfo, Subscription};
 
 /// The order in which reasons are listed.
@@ -221,6 +222,21 @@ impl Subscription {
         if let Some(reason) = self.delayed.awaited().and_then(read_reason) {
             return Some(reason);
         }
+        if self.members.kind().is_single() {
+            let next = self.replay.first_waiting(self.cursor.first_unread());
+            if self.per_entry.history.has_delayed_before(next) {
+                return self.timer_reasons(cx).next();
+            }
+            if !self.members.parks_delayed(&self.policy)
+                && let Timing::NotBefore(next_due_unix_ms) = self.timings().of(next, cx)
+            {
+                let why = Why::Delayed {
+                    entries: 1,
+                    next_due_unix_ms,
+                };
+                return Some(cx.now.reason(self.stats.stalled_ns(), why));
+            }
+        }
         if let Some(ordinal) = self.replay.next_for(&self.selector) {
             return read_reason(ordinal);
         }
@@ -257,7 +273,8 @@ impl Subscription {
     }
 
     fn timer_reasons(&self, cx: &Ctx) -> impl Iterator<Item = Reason> {
-        let redelivery = self.per_entry.history.reason(self.stats.sent_ns(), cx.now);
+        let position_of = |ordinal| cx.log.position(self.slot(), ordinal);
+        let redelivery = (self.per_entry.history).reason(position_of, self.stats.sent_ns(), cx.now);
         let delayed = self.delayed.next_due_ms().map(|next_due_unix_ms| {
             let why = Why::Delayed {
                 entries: self.delayed.entries(),

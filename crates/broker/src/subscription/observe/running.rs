@@ -257,7 +257,10 @@ impl Subscription {
     pub(crate) fn totals(&self, cx: &Ctx) -> SubscriptionTotals {
         let (jobs, pools) = (Jobs::new(&self.cursor, &self.pools), self.pools.each());
         let running = pools.map(|(port, workers, offered)| jobs.count(port, workers, offered, cx));
-        let (next_due_ms, delays) = (self.delayed.next_due_ms(), self.honors_delays());
+        let (next_due_ms, delays) = (
+            self.delayed.next_due_ms(),
+            self.members.honors_delays(&self.policy),
+        );
         let due_ms = (self.cursor).oldest_due_ms(
             self.slot(),
             next_due_ms,

@@ -78,7 +78,7 @@ impl Subscription {
             Some(Why::ReadMemoryFull { .. } | Why::MemoryFull { .. }) => Wait::ReadMemoryFull,
             _ if self.reads.unreadable_count() > 0 => Wait::ReadFailed,
             None => self.wait_for_consumer(cx),
-            Some(_) if has_replay => self.wait_for_consumer(cx),
+            Some(_) if has_replay && !self.members.kind().is_single() => self.wait_for_consumer(cx),
             Some(Why::AwaitDurable { .. }) if cx.is_poisoned() => Wait::LogPoisoned,
             Some(Why::AwaitDurable { .. }) => Wait::AwaitDurable,
             Some(Why::Delayed { .. }) => Wait::Delayed,

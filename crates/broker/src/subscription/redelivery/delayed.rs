@@ -34,10 +34,6 @@ fn delay_of(ordinal: u64, cursor: &Cursor, slot: TopicSlot, log: &Log) -> Option
 }
 
 impl Subscription {
-    pub(in crate::subscription) fn honors_delays(&self) -> bool {
-        self.members.reorders().delays && self.policy.delayed_delivery_enabled
-    }
-
     /// Parks a candidate until its delivery time, with the early entries that follow an unread one.
     /// Returns their number.
     pub(in crate::subscription) fn delay(
@@ -70,14 +66,14 @@ impl Subscription {
         end - first
     }
 
-    /// Keeps a due candidate from overtaking due entries that are not released yet, where order matters.
+    /// Keeps a candidate from overtaking due entries that are not released yet, where order matters.
     pub(in crate::subscription) fn follow_delayed(
         &mut self,
         candidate: Candidate,
         cx: &mut Ctx,
     ) -> Screened {
         let Candidate { ordinal, state, .. } = candidate;
-        if self.honors_delays() {
+        if self.members.parks_delayed(&self.policy) {
             // It may be the next chunk of one of them.
             let has_time = || {
                 cx.log
@@ -102,10 +98,10 @@ impl Subscription {
 
     pub(crate) fn on_delivery_timer(&mut self, cx: &mut Ctx) {
         self.delayed.cancel_timer(self.info.id, &mut cx.scheduler);
-        match self.selector {
-            Selector::KeyedPool(_) => self.schedule(cx),
-            _ => self.release_delayed(cx),
+        if self.delayed.take_next_in_order().is_some() || self.selector.keyed_pool().is_some() {
+            self.schedule(cx);
         }
+        self.release_delayed(cx);
     }
 
     /// Releases some due entries and sets the timer. Whatever stops it ends with a pass, which calls it
@@ -118,7 +114,7 @@ impl Subscription {
         let mut work = 0;
         while let Some((start, until_ms)) = self
             .delayed
-            .next_due_group(cx.now.wall_ms, self.honors_delays())
+            .next_due_group(cx.now.wall_ms, self.members.parks_delayed(&self.policy))
             && work < RELEASE_WORK_MAX
             && self.may_release(cx)
         {
@@ -161,9 +157,13 @@ impl Subscription {
             .is_single()
             .then(|| self.cursor.first_unread());
         for ordinal in due {
-            match unread.is_some_and(|it| it < ordinal) {
-                true => self.cursor.mark_unread(ordinal),
-                false => self.queue_replay(&cx.log, ordinal),
+            match unread {
+                Some(unread) if unread < ordinal => self.cursor.mark_unread(ordinal),
+                Some(unread) if self.members.has_retries() => {
+                    (self.per_entry).on_overtaken(ordinal, self.replay.first_waiting(unread));
+                    self.queue_replay(&cx.log, ordinal);
+                }
+                _ => self.queue_replay(&cx.log, ordinal),
             }
         }
         Some(examined)
@@ -223,14 +223,14 @@ impl Subscription {
 
 impl DelayedIndex {
     /// Returns the next group to release, and the time up to which its entries are due. All are due
-    /// unless the subscription `honors_delays`.
+    /// unless the subscription `parks_delayed` entries.
     pub(in crate::subscription) fn next_due_group(
         &mut self,
         now_ms: u64,
-        honors_delays: bool,
+        parks_delayed: bool,
     ) -> Option<(u64, u64)> {
         let due = self.next_in_round(now_ms);
-        match honors_delays {
+        match parks_delayed {
             true => due,
             false => self.first_group().zip(Some(u64::MAX)),
         }

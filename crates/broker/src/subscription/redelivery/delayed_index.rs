@@ -83,6 +83,8 @@ pub(crate) struct DelayedIndex {
     round_ms: u64,
     /// One past the entry whose index page is being read.
     awaited_end: Option<NonZeroU64>,
+    /// The time of the next entry, if the subscription waits for that instead of parking it.
+    next_in_order_ms: Option<NonZeroU64>,
     entries: u64,
     messages: u64,
     deadline: Deadline,
@@ -262,9 +264,19 @@ impl DelayedIndex {
             .cancel(WallTimer::DelayedDelivery(id), &mut self.deadline);
     }
 
+    /// Makes the timer fire for an entry that keeps its place in the order.
+    pub(crate) fn await_next_in_order(&mut self, due_ms: u64) {
+        self.next_in_order_ms = NonZeroU64::new(due_ms);
+    }
+
+    pub(super) fn take_next_in_order(&mut self) -> Option<NonZeroU64> {
+        self.next_in_order_ms.take()
+    }
+
     /// Sets the timer for the next round. Passes continue the current one.
     pub(crate) fn arm_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
         let at_ms = self.queue.next_due().filter(|_| !self.is_in_round());
+        let at_ms = crate::api::earlier(at_ms, self.next_in_order_ms.map(NonZeroU64::get));
         let timer = WallTimer::DelayedDelivery(id);
         scheduler
             .wall_timers

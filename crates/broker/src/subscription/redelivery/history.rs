@@ -2,19 +2,19 @@
 
 use std::ops::Range;
 
-use pelton_storage::{Attempts, Running};
+use pelton_storage::{Attempts, Position, Running};
 
 use super::errors::LastErrors;
 use super::records::{Due, Record, Records};
 use super::timers::Timers;
-use crate::api::{Backoff, Limits, Now, Reason, Why};
+use crate::api::{Limits, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
 use crate::subscription::members::Members;
 
 /// Why an entry returns from its consumer unacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Return {
-    /// Redelivered after `delay_ns`, or else the policy's backoff. Raises the redelivery count.
+    /// Redelivered after `delay_ns`, or else its consumer's backoff. Raises the redelivery count.
     Nacked { delay_ns: Option<u64> },
     /// Waits like a nacked entry, but uses no attempt and keeps its redelivery count.
     Postponed { delay_ns: Option<u64> },
@@ -67,10 +67,10 @@ impl Redeliveries {
         (self.records.get(ordinal)).map_or_else(Attempts::default, |it| it.attempts)
     }
 
-    /// Returns the redelivery count of an entry. A subscription that rewinds always reports 0.
+    /// Returns the redelivery count of an entry. It is 0 on a subscription without retries.
     #[inline]
     pub(crate) fn count(&self, ordinal: u64, members: &Members) -> u32 {
-        match self.is_empty() || !members.reorders().nacks {
+        match self.is_empty() || !members.has_retries() {
             true => 0,
             false => self.attempts(ordinal).nacks,
         }
@@ -104,15 +104,7 @@ impl Redeliveries {
         self.records.get(ordinal).is_some_and(|it| it.is_retry)
     }
 
-    #[inline(always)]
     pub(crate) fn forget(&mut self, ordinal: u64) {
-        if !self.is_empty() {
-            self.remove(ordinal);
-        }
-    }
-
-    #[inline(never)]
-    fn remove(&mut self, ordinal: u64) {
         if self.has_any_in(&(ordinal..ordinal + 1)) {
             self.errors.iter_mut().for_each(|it| it.remove(ordinal));
             self.disarm(ordinal);
@@ -138,7 +130,7 @@ impl Redeliveries {
         &mut self,
         ordinal: u64,
         why: Return,
-        backoff: &Backoff,
+        backoff_ns: impl FnOnce(u32) -> u64,
         now: Now,
     ) -> bool {
         self.errors.iter_mut().for_each(|it| it.on_retry(ordinal));
@@ -161,7 +153,7 @@ impl Redeliveries {
                 ..Attempts::default()
             };
             record.is_retry = true;
-            let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(next));
+            let delay_ns = delay_ns.unwrap_or_else(|| backoff_ns(next));
             // Without a new delay, its age goes on counting from the end of the last one.
             if delay_ns > 0 || timers.is_some_and(|it| it.ns_of(record.due) > now.mono_ns) {
                 record.due = Due::MonoNs(now.mono_ns.saturating_add(delay_ns));
@@ -256,11 +248,23 @@ impl Redeliveries {
         }
     }
 
-    pub(crate) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
+    /// Returns whether an entry before this one waits.
+    #[inline(never)]
+    pub(crate) fn has_delayed_before(&self, ordinal: u64) -> bool {
+        self.delayed_entries() > 0 && self.records.waiting(0..ordinal).next().is_some()
+    }
+
+    pub(crate) fn reason(
+        &self,
+        position_of: impl FnOnce(u64) -> Option<Position>,
+        sent_ns: u64,
+        now: Now,
+    ) -> Option<Reason> {
         let timers = self.timers.as_ref()?;
         let why = Why::RedeliveryDelay {
             entries: timers.waiting(),
             next_due_unix_ms: now.wall_ms_at(timers.exact_next_due_ns(&self.records)?),
+            position: self.delayed().next().and_then(position_of),
         };
         Some(now.reason(sent_ns.max(timers.since_ns()), why))
     }
@@ -437,12 +441,9 @@ mod tests {
     #[test]
     fn an_explicit_delay_overrides_the_backoff_and_still_counts() {
         let mut state = Redeliveries::default();
-        let backoff = Backoff {
-            initial_ms: 1,
-            ..Backoff::default()
-        };
-        assert!(!state.on_retry(7, nacked(Some(0)), &backoff, at(0)));
-        assert!(state.on_retry(7, nacked(None), &backoff, at(5)));
+        let backoff = |count| u64::from(count) * 1_000_000;
+        assert!(!state.on_retry(7, nacked(Some(0)), backoff, at(0)));
+        assert!(state.on_retry(7, nacked(None), backoff, at(5)));
         state.arm(7, None, at(5));
         assert_eq!(
             (state.attempts(7).nacks, state.next_due_ns()),
@@ -455,16 +456,20 @@ mod tests {
         let mut state = Redeliveries::default();
         for ordinal in 0..2_000 {
             let delay_ns = Some((ordinal + 1) * 1_000_000);
-            state.on_retry(ordinal, nacked(delay_ns), &Backoff::default(), at(0));
+            state.on_retry(ordinal, nacked(delay_ns), |_| 0, at(0));
             state.arm(ordinal, None, at(0));
         }
         (0..1_500).for_each(|it| state.forget(it));
-        let why = state.reason(0, at(0)).unwrap().why;
+        let why = state
+            .reason(|entry| Some(Position { ledger: 1, entry }), 0, at(0))
+            .unwrap()
+            .why;
         assert!(
             matches!(
                 why,
                 Why::RedeliveryDelay {
                     entries: 500,
+                    position: Some(Position { entry: 1_500, .. }),
                     next_due_unix_ms: 2_501
                 }
             ),
@@ -479,7 +484,7 @@ mod tests {
     fn the_next_time_is_that_of_the_earliest_entry_that_still_waits() {
         let mut state = Redeliveries::default();
         for (ordinal, delay_ns) in [(1, 30), (2, 10), (3, 20), (5_000, 25), (5_001, 25)] {
-            assert!(state.on_retry(ordinal, nacked(Some(delay_ns)), &Backoff::default(), at(0)));
+            assert!(state.on_retry(ordinal, nacked(Some(delay_ns)), |_| 0, at(0)));
             state.arm(ordinal, Some(9), at(0));
         }
         state.forget(2);

@@ -1,4 +1,9 @@
 //! Nacks, redelivery counts and redelivery delays.
+//!
+//! An entry that its consumer returns waits for its delay, and is then queued. Two things keep later
+//! entries from overtaking it on an ordered subscription. Dispatch holds them back while it waits, and a
+//! *rewind* takes back those that the consumer has prefetched. The consumer asks for that before it
+//! receives again, so what the application acks meanwhile is not repeated.
 
 pub(super) mod dead_letter;
 pub(super) mod delayed;
@@ -7,6 +12,7 @@ mod errors;
 pub(super) mod expiry;
 pub(super) mod history;
 mod letters;
+pub(super) mod overtaken;
 pub(super) mod probation;
 mod ranges;
 mod records;
@@ -47,8 +53,15 @@ impl Subscription {
         if self.cursor.state(ordinal) != State::Held(port) {
             return cx.metrics.count(Counter::NacksNotHeld);
         }
-        if !self.members.reorders().nacks && matches!(why, Return::Nacked { .. }) {
-            return self.nack_all(port, Received::ALL, cx);
+        let consumer = &mut cx.consumers[port];
+        match why {
+            Return::Nacked { .. } if self.members.kind().is_single() && !consumer.is_embedded() => {
+                return self.nack_all(port, Received::ALL, cx);
+            }
+            Return::Nacked { .. } | Return::Postponed { .. } | Return::Released => {
+                consumer.want_rewind(cx.log.key_hash(self.slot(), ordinal).unwrap_or(0));
+            }
+            Return::Rejected | Return::Ended | Return::Unreceived | Return::Rewound => {}
         }
         let chunks = self.per_entry.chunks.entries_with(ordinal);
         for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
@@ -59,31 +72,53 @@ impl Subscription {
         self.schedule(cx);
     }
 
-    /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions without a
-    /// backoff preserve order by rewinding to the first unacked entry.
+    /// Redelivers everything a consumer holds. For a Pulsar client, an Exclusive or Failover subscription
+    /// starts again from its first unacked entry, at once and without counting an attempt.
     pub(in crate::subscription) fn nack_all(
         &mut self,
         port: Port,
         received: Received,
         cx: &mut Ctx,
     ) {
-        if !self.members.reorders().nacks {
-            return self.rewind_from(port, 0, cx);
+        if self.members.kind().is_single() && !cx.consumers[port].is_embedded() {
+            self.stats.next_read_epoch();
+            self.stats.count_failed(1);
+            self.take_back(ALL, None, Exit::REWIND, cx);
+        } else {
+            let why = Return::Nacked { delay_ns: None };
+            self.take_back(ALL, Some(port), Exit::Return(why, received), cx);
         }
-        let why = Return::Nacked { delay_ns: None };
-        self.take_back(ALL, Some(port), Exit::Return(why, received), cx);
         self.wake_unblocked(cx);
         self.schedule(cx);
     }
 
-    /// Redelivers the held entries from the ordinal `first` on, in order, because the consumer at `port` has
-    /// nacked one.
-    pub(in crate::subscription) fn rewind_from(&mut self, port: Port, first: u64, cx: &mut Ctx) {
-        self.stats.next_read_epoch();
-        self.stats.count_failed(1);
-        self.warnings
-            .check_nack_policies(&self.policy, port, &self.info, &self.members, cx);
-        self.take_back(first..u64::MAX, None, Exit::REWIND, cx);
+    /// Takes back what would overtake the entries that the consumer at `port` has returned since the last
+    /// call. That is all that it holds, or on a Key_Shared subscription its entries with the same keys.
+    pub(in crate::subscription) fn rewind_for_retries(&mut self, port: Port, cx: &mut Ctx) {
+        let keys = cx.consumers[port].take_rewind();
+        if keys.is_empty() {
+            return;
+        }
+        // A handler cannot skip single entries, and has started none of those that it holds.
+        if self.members.kind().is_single() || !cx.consumers[port].is_handle() {
+            self.stats.next_read_epoch();
+            cx.consumers[port].account().mark_stale();
+            self.take_back(ALL, Some(port), Exit::REWIND, cx);
+            if self.selector.active() == Some(port) {
+                self.per_entry.on_rewound();
+            }
+        } else {
+            let has_key = |&it: &u64| {
+                (cx.log.key_hash(self.slot(), it)).is_some_and(|it| it != 0 && keys.contains(&it))
+            };
+            let held = self.cursor.window().runs(ALL, |it| it == State::Held(port));
+            for ordinal in Vec::from_iter(held.flatten().filter(has_key)) {
+                cx.consumers[port].account().report_recalled(ordinal);
+                // Only a number tells its next delivery from this one.
+                self.per_entry.history.track(ordinal);
+                self.take_back(ordinal..ordinal + 1, Some(port), Exit::REWIND, cx);
+            }
+        }
         self.wake_unblocked(cx);
         self.schedule(cx);
     }
@@ -135,8 +170,7 @@ impl Subscription {
         if matches!(why, Return::Nacked { .. } | Return::Postponed { .. }) {
             self.follow_wall_clock(cx);
         }
-        let own = cx.consumers[port].backoff();
-        let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
+        let backoff = |count| cx.consumers[port].backoff_ns(&self.policy.redelivery_backoff, count);
         if self
             .per_entry
             .history
@@ -145,8 +179,6 @@ impl Subscription {
             self.await_redelivery(ordinal, cx);
         } else {
             self.queue_replay(&cx.log, ordinal);
-            self.warnings
-                .watch_redelivery(ordinal, messages, &self.info, cx);
         }
         self.store_attempts(ordinal, cx);
         // The entry may have passed its deadline while it was held. The sweep for deadlines skips

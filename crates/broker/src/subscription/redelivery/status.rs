@@ -53,7 +53,7 @@ impl Subscription {
             State::DeliveryDelay | State::Unread | State::Replay => cx
                 .log
                 .hints(self.slot(), ordinal)
-                .filter(|_| state == "delayed" || self.honors_delays())
+                .filter(|_| state == "delayed" || self.members.honors_delays(&self.policy))
                 .map(|it| it.deliver_at_ms),
             _ => None,
         };

@@ -4,7 +4,8 @@ use pelton_flow::Messages;
 use pelton_metrics::{Counter, ShardCounter, Warning};
 
 use super::history::Return;
-use crate::api::{DeliveryId, DeliveryOp, Interruption, SubscribeOption};
+use super::timing::Undeliverable;
+use crate::api::{DeliveryId, DeliveryOp, Interruption};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::Subscription;
@@ -52,13 +53,17 @@ impl Subscription {
                     .deliveries
                     .extend(delivery, consumer, time.as_ns(), now_ns)
             }
-            DeliveryOp::IgnoredDelay => self.warnings.check_option(
-                SubscribeOption::NackDelay,
-                port,
-                &self.info,
-                &self.members,
-                cx,
-            ),
+            DeliveryOp::Late if window.get(ordinal) == State::Held(port) => {
+                let chunks = self.per_entry.chunks.entries_with(ordinal);
+                self.nack(port, ordinal, Return::Unreceived, cx);
+                // The clock or the policy may have changed, but later entries have overtaken it.
+                for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
+                    if self.cursor.state(at) == State::Replay {
+                        self.discard_undeliverable(at, Undeliverable::Late, cx);
+                    }
+                }
+            }
+            DeliveryOp::Late => {}
             // Nothing has kept the entry while the application had it.
             DeliveryOp::Reject
                 if !(self.info.durable && self.info.topic.has_backlog()) && !is_current() =>
@@ -74,7 +79,6 @@ impl Subscription {
                 let delay_ns = Some(delay.as_ns());
                 self.nack(port, ordinal, Return::Postponed { delay_ns }, cx)
             }
-            DeliveryOp::NackForRewind => cx.consumers[port].want_rewind(),
             DeliveryOp::Release => self.nack(port, ordinal, Return::Released, cx),
             DeliveryOp::Expired | DeliveryOp::Unstarted(_) => {
                 let unstarted = match op {
@@ -106,7 +110,7 @@ impl Subscription {
     /// Nacks the entries whose ack timeouts have passed. All acks must have been collected, and there
     /// must be no leases.
     pub(crate) fn nack_timed_out(&mut self, cx: &mut Ctx) {
-        let (now_ns, mut hung) = (cx.now.mono_ns, Vec::new());
+        let (now_ns, mut hung, mut failed) = (cx.now.mono_ns, Vec::new(), Vec::new());
         for _ in 0..TIMED_OUT_MAX {
             let Some((ordinal, number)) = self.per_entry.deliveries.pop_timed_out(now_ns) else {
                 break;
@@ -136,8 +140,15 @@ impl Subscription {
                 }
                 cx.consumers[port].account().mark_timed_out(number);
                 self.nack(port, ordinal, Return::Nacked { delay_ns: None }, cx);
+                if !failed.contains(&port) {
+                    failed.push(port);
+                }
             }
         }
+        // These consumers do not know of their failures, and so will ask for no rewind.
+        failed
+            .into_iter()
+            .for_each(|port| self.rewind_for_retries(port, cx));
         hung.into_iter().for_each(|port| self.bypass_hung(port, cx));
         for port in self.ports().to_vec() {
             if stalls_at_ns(port, self.ports(), cx).is_some_and(|it| it <= now_ns) {
@@ -204,6 +215,9 @@ impl Subscription {
             {
                 self.nack(port, ordinal, Return::Unreceived, cx);
             }
+        }
+        if self.selector.active() == Some(port) {
+            self.per_entry.on_rewound();
         }
         if cx.consumers[port].unacked() == 0 {
             self.suspend_consumer(port, cx);

@@ -99,7 +99,7 @@ impl Subscription {
     pub(in crate::subscription) fn timings(&self) -> Timings<'_> {
         Timings {
             is_timed: self.is_timed,
-            honors_delays: self.honors_delays(),
+            honors_delays: self.members.honors_delays(&self.policy),
             slot: self.slot(),
             policy: &self.policy,
             ranges: self.selector.reader_ranges(),

@@ -21,8 +21,6 @@ use crate::shards::Shards;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDrop {
     /// Redeliver the entry, like [`Delivery::nack`](crate::Delivery::nack). This is the default.
-    ///
-    /// Set a [backoff](crate::SubscribeBuilder::redelivery_backoff), or it returns at once.
     #[default]
     Nack,
     /// Redeliver the entry without increasing its redelivery count.
@@ -36,7 +34,7 @@ pub enum OnDrop {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::consumer) struct AckOptions {
     pub(in crate::consumer) on_drop: OnDrop,
-    /// Whether a nack redelivers every unacknowledged entry.
+    /// Whether a nack takes back the prefetched entries that would overtake the retry.
     pub(in crate::consumer) rewinds: bool,
     /// The ack timeout, or 0.
     pub(in crate::consumer) timeout_ms: u32,
@@ -286,18 +284,18 @@ impl Acker {
         delay: Option<Delay>,
         is_alone: bool,
     ) {
+        let op = delay.map_or(DeliveryOp::Nack, DeliveryOp::NackLater);
+        self.retry(delivery, op, is_alone);
+    }
+
+    /// Applies an `op` after which the entry comes again, and keeps the order if there is one.
+    pub(super) fn retry(&self, delivery: DeliveryId, op: DeliveryOp, is_alone: bool) {
         if !self.rewinds.is_enabled() {
-            return self.apply(
-                delivery,
-                delay.map_or(DeliveryOp::Nack, DeliveryOp::NackLater),
-            );
-        }
-        if delay.is_some_and(|it| it > Delay(0)) {
-            self.apply(delivery, DeliveryOp::IgnoredDelay);
+            return self.apply(delivery, op);
         }
         self.end_job(|it| it == delivery.ordinal, JobEnd::Settled);
-        self.apply_again_if_moved(delivery, DeliveryOp::NackForRewind);
-        // A rewind redelivers every unacked entry. If the application holds no other, rewind now.
+        self.apply_again_if_moved(delivery, op);
+        // A rewind redelivers unacked entries. If the application holds no other, rewind now.
         // Otherwise put it off until the next receive, so that the entries it acks before then are
         // not repeated, and wake the consumer in case it is already waiting in one.
         if is_alone && !self.rewinds.has_kept() {
@@ -308,12 +306,9 @@ impl Acker {
         self.signal.notify();
     }
 
-    /// A subscription that rewinds has neither delays nor attempts, so there this is a nack.
-    pub(in crate::consumer) fn postpone(&self, delivery: DeliveryId, delay: Delay, is_alone: bool) {
-        match self.rewinds.is_enabled() {
-            true => self.nack(delivery, Some(delay), is_alone),
-            false => self.apply(delivery, DeliveryOp::Postpone(delay)),
-        }
+    /// Returns whether a delivery that is dropped comes again.
+    pub(super) fn returns_dropped(&self) -> bool {
+        self.options.on_drop != OnDrop::Keep
     }
 
     /// Asks for a rewind. The consumer receives nothing until the answer.
@@ -332,16 +327,6 @@ impl Acker {
         granter.answered_rewinds() < requests
     }
 
-    pub(in crate::consumer) fn release(&self, delivery: DeliveryId, is_alone: bool) {
-        // On an ordered subscription, a released entry should come next, ahead of the prefetched
-        // ones. That takes a rewind, which would also redeliver any other entries that the
-        // application holds. So rewind only if it holds none.
-        match self.rewinds.is_enabled() && is_alone && !self.rewinds.has_kept() {
-            true => self.nack(delivery, None, is_alone),
-            false => self.apply(delivery, DeliveryOp::Release),
-        }
-    }
-
     /// Rejects an entry, or the chunks of a message.
     pub(in crate::consumer) fn reject(&self, entries: &[Position]) {
         let consumer = self.id;
@@ -357,7 +342,7 @@ impl Acker {
         }
         match self.options.on_drop {
             OnDrop::Nack => self.nack(delivery, None, is_alone),
-            OnDrop::Release => self.release(delivery, is_alone),
+            OnDrop::Release => self.retry(delivery, DeliveryOp::Release, is_alone),
             OnDrop::Keep => self.rewinds.record_kept(),
         }
     }

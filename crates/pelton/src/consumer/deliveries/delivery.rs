@@ -40,6 +40,11 @@ impl Delivery {
         self.held.as_ref().expect("it has not been consumed")
     }
 
+    /// See [`DeliveryId::number`].
+    pub(in crate::consumer) fn number(&self) -> u32 {
+        self.held().number
+    }
+
     /// Returns the entry and its unacknowledged messages, without settling anything.
     #[inline(always)]
     pub(in crate::consumer) fn into_parts(mut self) -> (Held, Option<AckSet>) {
@@ -83,22 +88,19 @@ impl Delivery {
 
     /// Negatively acknowledges the entry, so that it is redelivered.
     ///
-    /// A Shared or KeyShared subscription redelivers this entry, possibly to another consumer, and
-    /// increments its [`Entry::redelivery_count`]. An Exclusive or Failover subscription preserves
-    /// order by rewinding, unless it has a [backoff](crate::SubscribeBuilder::redelivery_backoff):
-    /// the next entry received is its first unacknowledged one, and the others follow. Entries that
-    /// are acknowledged before the next receive do not return. A nack returns no permits.
+    /// The first retry is immediate, and later ones wait for a
+    /// [backoff](crate::SubscribeBuilder::redelivery_backoff). Each increments
+    /// [`Entry::redelivery_count`]. A nack returns no permits.
     ///
-    /// On a rewind, the consumer discards what it has prefetched, and a handler is not called for
-    /// the remaining entries that it was handed with the nacked one.
+    /// A Shared subscription delivers other entries meanwhile. An Exclusive or Failover one waits for
+    /// the retry, and *rewinds*: the next entry received is its first unacknowledged one, and the others
+    /// follow. A KeyShared one does the same for the entry's key. So an entry that always fails holds
+    /// up the later ones until it is [rejected](Delivery::reject) or has used its
+    /// [attempts](crate::SubscribeBuilder::attempts).
     ///
-    /// - If the program still holds other deliveries, the rewind starts only with its next receive.
-    ///   A `try_recv` finds nothing until the shard has carried it out.
-    /// - `recv_message` first finishes the batch that it is in, because a nack takes effect only
-    ///   when the whole batch is settled.
-    /// - A loop that drops every delivery without an ack receives the same entry forever. If it
-    ///   does so quickly, it gets the warning `redelivery_loop`. Call [`Delivery::keep`] to move on
-    ///   without an ack.
+    /// If the program still holds other deliveries, the rewind starts only with its next receive, so
+    /// those that it acknowledges until then do not return. A `try_recv` finds nothing until the shard
+    /// has carried it out.
     ///
     /// # Examples
     /// ```
@@ -157,11 +159,10 @@ impl Delivery {
         self.held().ack_by_position();
     }
 
-    /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
-    /// policy.
+    /// Like [`Delivery::nack`], but redelivers after `delay` instead of the backoff.
     ///
-    /// The delay is rounded up to milliseconds, or beyond 24 days to seconds. A subscription that
-    /// rewinds ignores it. On a durable topic it is stored like an ack, and so survives a restart.
+    /// The delay is rounded up to milliseconds, or beyond 24 days to seconds. On a durable topic it is
+    /// stored like an ack, and so survives a restart.
     pub fn nack_after(self, delay: Duration) {
         self.into_parts().0.nack(Some(delay.into()));
     }
@@ -169,9 +170,8 @@ impl Delivery {
     /// Like [`Delivery::nack_after`], but uses no attempt: the entry's redelivery count stays as it is,
     /// and it cannot become a dead letter by this.
     ///
-    /// The entry keeps its position, so it needs no room in a backlog quota. In a
-    /// [keyed pool](crate::SharedConsumer#keyed-pools) that runs one message of a key at a time,
-    /// the later messages of its key wait for it. It is not delivered early, also after a restart
+    /// The entry keeps its position, so it needs no room in a backlog quota. As after a nack,
+    /// an ordered subscription or its key waits for it. It is not delivered early, also after a restart
     /// once the delay is stored, but a TTL or a deadline still ends it.
     ///
     /// # Examples
@@ -192,8 +192,7 @@ impl Delivery {
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
     ///
-    /// On a subscription that [rewinds](Delivery::nack), it comes next if the program holds no other
-    /// delivery. Otherwise prefetched entries overtake it, and a cumulative ack of those covers it.
+    /// It has no backoff. An ordered subscription [rewinds](Delivery::nack).
     ///
     /// # Examples
     /// ```

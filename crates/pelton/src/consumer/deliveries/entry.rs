@@ -159,8 +159,7 @@ impl<'a> Entry<'a> {
         self.missed
     }
 
-    /// Returns how often the entry was nacked or has timed out. Always 0 on a subscription that
-    /// [rewinds](crate::Delivery::nack).
+    /// Returns how often the entry was nacked or has timed out.
     ///
     /// On a durable topic, the count survives a restart if attempts are limited or the
     /// entry has had a redelivery delay.

@@ -118,11 +118,11 @@ impl Held {
     }
 
     pub(in crate::consumer) fn postpone(self, delay: Delay) {
-        self.acker().postpone(self.id(), delay, self.is_alone());
+        (self.acker()).retry(self.id(), DeliveryOp::Postpone(delay), self.is_alone());
     }
 
     pub(in crate::consumer) fn release(self) {
-        self.acker().release(self.id(), self.is_alone());
+        (self.acker()).retry(self.id(), DeliveryOp::Release, self.is_alone());
     }
 
     pub(in crate::consumer) fn reject(self) {

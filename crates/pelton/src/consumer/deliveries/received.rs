@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pelton_codec::native::Frame;
 
+use super::acks::Acker;
 use super::held::Held;
 use crate::Position;
 use crate::consumer::{Delivery, Entry};
@@ -24,6 +25,9 @@ use crate::port::{AckSet, Data, Delay, DeliveryOp, Settlement};
 /// every message of the batch is settled, and apply to all of its unacknowledged messages together.
 /// If they differ, the order of precedence is nack, postpone, release, drop and reject, so no message is
 /// discarded because another was rejected. The batch waits for the longest delay that was asked for.
+///
+/// On an ordered subscription, the messages that have not been received yet follow the retry. They belong
+/// to its entry, and so become a dead letter with it after the last attempt.
 #[must_use = "a message that is dropped without an ack is redelivered by default"]
 pub struct ReceivedMessage(
     /// `None` only within a method that consumes the message.
@@ -85,6 +89,10 @@ impl Tally {
 fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay: Delay, messages: u32) {
     let own = Some((outcome, delay));
     let Some(settled) = tally.map_or(own, |it| it.record(outcome, delay, messages)) else {
+        if ends_batch(outcome, held.acker()) {
+            // The consumer gives back the rest with its next receive.
+            held.acker().counter().notices().raise_attention();
+        }
         return;
     };
     match settled {
@@ -103,6 +111,12 @@ fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay: Delay, mes
         (NACK, Delay(0)) => held.nack(None),
         (_, delay) => held.nack(Some(delay)),
     }
+}
+
+/// Returns whether a message with this outcome comes again, and the rest of its batch has to follow it.
+#[inline]
+fn ends_batch(outcome: Outcome, acker: &Acker) -> bool {
+    outcome >= DROP && acker.rewinds.is_enabled() && (outcome > DROP || acker.returns_dropped())
 }
 
 #[inline(never)]
@@ -458,6 +472,12 @@ impl IntoMessages {
     /// Returns whether a message that it has yielded will be redelivered.
     pub(in crate::consumer) fn is_returning(&self) -> bool {
         (self.tally.as_ref()).is_some_and(|it| it.outcome.load(Ordering::Relaxed) > REJECT)
+    }
+
+    /// Returns whether the remaining messages would overtake the retry of one on an ordered subscription.
+    pub(in crate::consumer) fn awaits_retry(&self) -> bool {
+        (self.tally.as_ref().zip(self.held.as_ref()))
+            .is_some_and(|(it, held)| ends_batch(it.outcome.load(Ordering::Relaxed), held.acker()))
     }
 
     /// Returns the entry, unless all of its messages have been yielded.

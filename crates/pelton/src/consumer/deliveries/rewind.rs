@@ -1,6 +1,6 @@
-//! Keeps the order of an Exclusive or Failover subscription across a nack.
+//! Keeps the order of a subscription, or of a key, across a nack.
 //!
-//! A nack rewinds the subscription, so the entries that the consumer has prefetched will come again.
+//! A nack rewinds either, so entries that the consumer has prefetched will come again.
 //! It therefore receives nothing until the shard has answered, and then discards them.
 //!
 //! While the application holds other deliveries, the rewind waits for its next receive. Those that it
@@ -26,7 +26,7 @@ impl Rewinds {
         }
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(in crate::consumer) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
@@ -42,9 +42,13 @@ impl Rewinds {
         self.is_deferred.store(true, Ordering::SeqCst);
     }
 
+    pub(in crate::consumer) fn is_deferred(&self) -> bool {
+        self.is_deferred.load(Ordering::SeqCst)
+    }
+
     /// Returns once whether a rewind was deferred.
     pub(super) fn take_deferred(&self) -> bool {
-        self.is_deferred.load(Ordering::SeqCst) && self.is_deferred.swap(false, Ordering::SeqCst)
+        self.is_deferred() && self.is_deferred.swap(false, Ordering::SeqCst)
     }
 
     pub(in crate::consumer) fn requests(&self) -> u64 {

@@ -29,6 +29,11 @@ impl OpenBatch {
     pub(in crate::consumer) fn give_back(&mut self) {
         self.rest.iter_mut().for_each(IntoMessages::give_back);
     }
+
+    /// See [`IntoMessages::awaits_retry`].
+    pub(super) fn awaits_retry(&self) -> bool {
+        self.rest.as_ref().is_some_and(IntoMessages::awaits_retry)
+    }
 }
 
 /// What a poll for a message has found.

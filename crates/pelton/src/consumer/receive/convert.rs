@@ -52,6 +52,13 @@ impl Converter {
         }
     }
 
+    pub(super) fn next_meta(&self) -> Option<EntryMeta> {
+        match self.ready.front()? {
+            Ready::Entry(converted, ..) => Some(converted.entry.meta),
+            Ready::Failure(..) => None,
+        }
+    }
+
     /// Returns the ordinal and the messages of each converted entry that has not been received.
     pub(super) fn unreceived(&self) -> impl Iterator<Item = (u64, u32)> {
         self.ready.iter().filter_map(|ready| match ready {
@@ -260,21 +267,30 @@ impl Consumer {
     /// The entries of several producers interleave. If `delivery` lies within a chunked message, the
     /// ack leaves out its chunks, or a crash would lose that message. It also leaves out a batch that
     /// the application has only begun to receive.
+    ///
+    /// After a rewind, the shard knows only the order of the new deliveries, in which a delayed entry can
+    /// precede this one. So the ack of a stale delivery leaves out such entries too.
     pub(in crate::consumer) fn send_cumulative(&self, delivery: &Delivery, unacked: &[u64]) {
         let (acker, position) = (&self.acker, delivery.position());
         let (consumer, mut bounds) = (acker.id(), self.converter.chunks_before(position));
         let open = self.open_batch().filter(|it| it.position() < position);
         bounds.extend(open.map(Held::position));
         bounds.sort_unstable();
-        let Some(&first) = bounds.first() else {
+        let granter = self.handle.granter();
+        if granter.answered_rewinds() < acker.rewinds.requests()
+            || granter.is_revoked(delivery.number())
+        {
+            bounds.insert(0, Position::default());
+        } else if let Some(&first) = bounds.first() {
+            let batch = open.filter(|it| it.position() == first);
+            let whole = AckSet::full(batch.map_or(1, Held::batch_messages));
+            acker.ack_part(first, whole.words().into(), true);
+        } else {
             return match unacked {
                 [] => acker.push_ack(Data::new(consumer, Settlement::AckCumulative(position))),
                 _ => acker.ack_part(position, unacked.into(), true),
             };
-        };
-        let batch = open.filter(|it| it.position() == first);
-        let whole = AckSet::full(batch.map_or(1, Held::batch_messages));
-        acker.ack_part(first, whole.words().into(), true);
+        }
         bounds.push(position);
         for &bounds in bounds.array_windows() {
             let bounds = Box::new(bounds);

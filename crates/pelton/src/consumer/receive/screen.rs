@@ -1,7 +1,7 @@
 //! The slow path of a receive, which examines each prefetched entry before the application gets it.
 //!
-//! It skips the entries that the shard has taken back, dropped or cancelled since their dispatch. It also
-//! reports missed messages, starts ack timeouts, times jobs for the flight recorder, copies entries
+//! It skips the entries that the shard has taken back, dropped or cancelled since their dispatch, and
+//! those that are past their deadlines. It also reports missed messages, starts ack timeouts, times jobs for the flight recorder, copies entries
 //! while memory is short, and holds back all entries after a stop. A receive comes here only while the
 //! attention flag of the consumer's notices is set, so none of this costs other consumers anything.
 
@@ -40,6 +40,10 @@ pub(in crate::consumer) struct Screen {
     /// The number of messages that had been received at the last [`Settlement::AskIfDrained`]. It
     /// keeps a consumer that polls from asking the same question again.
     asked_at: Option<u64>,
+    /// Deadlines are checked until this many messages have been received.
+    deadlines_end: u64,
+    /// The topic's maximum delivery lag for those, or 0.
+    max_lag_ms: u64,
 }
 
 impl Screen {
@@ -85,6 +89,41 @@ impl Screen {
 }
 
 impl Consumer {
+    /// Sends the receives of the current run, which is new, to the slow path if an entry has a deadline.
+    /// Returns whether it does.
+    #[inline(always)]
+    pub(super) fn watch_deadlines(&mut self) -> bool {
+        let max_lag_ms = self.current.as_ref().and_then(|it| it.max_lag_ms);
+        max_lag_ms.is_some_and(|it| self.find_deadline(it))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn find_deadline(&mut self, max_lag_ms: u64) -> bool {
+        let has_one = |run: &&Run| run.before_deadline(max_lag_ms) < run.count;
+        let Some(run) = self.current.as_ref().filter(has_one) else {
+            return false;
+        };
+        let end = self.handle.granter().received_total() + u64::from(run.messages);
+        (self.screen.deadlines_end, self.screen.max_lag_ms) = (end, max_lag_ms);
+        self.handle.notices().raise_attention();
+        true
+    }
+
+    /// Returns whether the entry that is `next` is past its deadline.
+    fn is_late(&self, next: Next) -> bool {
+        if self.handle.granter().received_total() >= self.screen.deadlines_end {
+            return false;
+        }
+        let meta = match (next, &self.current) {
+            (Next::Run, Some(run)) => Some(run.block.meta(run.first_slot + self.taken)),
+            _ => self.converter.next_meta(),
+        };
+        meta.is_some_and(|it| {
+            Run::deadline_ms(&it, self.screen.max_lag_ms) <= self.topic.engine.clock.wall_ms()
+        })
+    }
+
     /// Finds the next entry while the attention flag is set, and discards those that the
     /// application must not receive.
     ///
@@ -162,7 +201,7 @@ impl Consumer {
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
         // missed messages are yet to be reported, an exemption is being counted down, entries are
-        // to be copied, a cancelled entry may be queued, or jobs are timed.
+        // to be copied, a cancelled entry or one with a deadline may be queued, or jobs are timed.
         let (screen, notices) = (&mut self.screen, self.handle.notices());
         let timer = self.handle.granter().timings().job_timer();
         let is_needed = awaits_rewind
@@ -170,6 +209,7 @@ impl Consumer {
             || notices.awaits_demand()
             || screen.unreported > 0
             || screen.spared > 0
+            || self.handle.granter().received_total() < screen.deadlines_end
             || (!notices.needs_attention() && timer.is_some_and(JobTimer::is_armed))
             || notices.wants_copy(self.handle.granter().received_total())
             || (screen.removals()).has_cancelled_from(self.handle.granter().received_total());
@@ -180,10 +220,10 @@ impl Consumer {
     }
 
     /// Returns whether the batch that the consumer is in the middle of ends early, because it has
-    /// been cancelled or the consumer has stopped.
+    /// been cancelled, the consumer has stopped, or the rest would overtake the retry of a message.
     #[inline(never)]
     pub(super) fn is_batch_cut_short(&mut self, ordinal: u64) -> bool {
-        if self.is_stopped() {
+        if self.is_stopped() || self.batch.awaits_retry() {
             self.batch.give_back();
             return true;
         }
@@ -250,29 +290,36 @@ impl Consumer {
         // A cancelled entry was removed on purpose, so it is not missed. One that a lossy
         // subscription has dropped is.
         let received = self.handle.granter().received_total();
-        let is_withdrawn = is_stale || self.screen.removals().is_cancelled(ordinal);
+        let is_withdrawn = is_stale
+            || self.screen.removals().is_cancelled(ordinal)
+            || self.screen.removals().is_recalled(ordinal, received);
         // A stale entry normally comes again, but not if it had been removed by then.
         let is_lost = self.screen.removals().is_lost(ordinal, received);
         let is_dropped = ordinal < self.handle.notices().dropped_end() && self.screen.spared == 0;
-        let Some(delivery) = (is_withdrawn || is_dropped)
+        let is_late = !(is_withdrawn || is_dropped) && self.is_late(next);
+        let Some(delivery) = (is_withdrawn || is_dropped || is_late)
             .then(|| self.take_queued())
             .flatten()
         else {
             return false;
         };
-        if is_lost || !is_withdrawn {
+        // The shard counts a late entry as missed when it removes it.
+        let is_dropped = is_dropped && !is_withdrawn;
+        if is_lost || is_dropped {
             self.screen.unreported += u64::from(delivery.message_count());
         }
-        self.screen.has_skipped |= !is_withdrawn;
+        self.screen.has_skipped |= is_dropped;
         // The skipped entry has used permits. An automatic window replaces them by itself. With
         // manual permits, the application would wait for messages that it has granted and never
         // gets, so grant them again.
         if self.window.is_manual() {
             self.handle.grant(delivery.message_count());
         }
-        // Dropping a `Delivery` would apply the `OnDrop` action, but the shard has already taken
-        // this entry back. Its parts can be dropped without settling anything.
-        drop(delivery.into_parts());
+        // Dropping a `Delivery` would apply the `OnDrop` action, but its parts settle nothing.
+        let (held, _) = delivery.into_parts();
+        if is_late {
+            self.acker.apply_again_if_moved(held.id(), DeliveryOp::Late);
+        }
         true
     }
 

@@ -208,7 +208,9 @@ impl Consumer {
             } else if self.take_leased() {
                 // The run was finished, and the shared tail had more. Those entries come before
                 // anything in the ring.
-                return Some(Next::Run);
+                if !self.watch_deadlines() {
+                    return Some(Next::Run);
+                }
             } else if self.handle.is_empty() {
                 // There is nothing to receive. A shard that is short of memory holds back entries
                 // that would only be prefetched, so record that the application wants one, and
@@ -219,7 +221,7 @@ impl Consumer {
             }
         }
         let next = self.pop_next();
-        // Popping can set the attention flag: a run may report missed messages, and a reset brings
+        // Popping can set the attention flag: a run may have deadlines or missed messages, and a reset brings
         // new notices. The entry that was just found must then be screened too.
         match MAY_SCREEN && self.handle.notices().needs_attention() {
             true => self.next_screened(),
@@ -253,6 +255,7 @@ impl Consumer {
             // The run is finished, or a seek has revoked it.
             self.drop_run();
             if self.take_leased() {
+                self.watch_deadlines();
                 continue;
             }
             let popped = self.handle.pop();
@@ -265,6 +268,7 @@ impl Consumer {
                         self.handle.notices().raise_attention();
                     }
                     (self.current, self.taken) = (Some(run), 0);
+                    self.watch_deadlines();
                 }
                 // The handle has stored the lease. The next iteration reads from it.
                 Some(Popped::Lease) => {}

@@ -43,8 +43,7 @@ pub struct HandlerDelivery<'a> {
 impl HandlerDelivery<'_> {
     /// Publishes a message to another topic, provided that the handler returns [`Verdict::Ack`].
     ///
-    /// The key, payload, properties and event time are forwarded. Ids and delivery options are ignored,
-    /// with the warning `option_ignored`.
+    /// A delay or a deadline counts from this call.
     ///
     /// The current entry is acknowledged after everything forwarded is stored. While a destination
     /// takes nothing, the handler is not called, and [`Engine::explain`](crate::Engine::explain) says
@@ -52,11 +51,10 @@ impl HandlerDelivery<'_> {
     /// [exactly once](crate::SubscribeBuilder::exactly_once).
     ///
     /// # Errors
-    /// Fails, sending nothing, if the message is too large, or the entry would have more than 2^20
-    /// outputs or 1 GiB of them. A retry fails too, so return [`Verdict::Reject`].
+    /// Fails, sending nothing, if the message is too large or has an id or a sequence, or the entry would
+    /// have more than 2^20 outputs or 1 GiB of them. A retry fails too, so return [`Verdict::Reject`].
     #[inline]
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
-        to.check_options(&message);
         self.outbox().stage_message(to, &message)
     }
 

@@ -26,7 +26,9 @@ use super::numbering::Numbering;
 use crate::consumer::Entry;
 use crate::error::{ForwardError, StageError};
 use crate::message::{KEY_BYTES_MAX, Message, frame};
-use crate::port::{ConsumerSignal, Forwarding, OutputId, ProducerState, stored_hash};
+use crate::port::{
+    ConsumerSignal, Forwarding, OutputId, ProducerState, PublishExtras, stored_hash,
+};
 use crate::producer::{Destination, Forwarder, Offered, Outlet, Output, Receipt};
 use crate::{Durability, Obstacle, Position};
 
@@ -81,15 +83,17 @@ struct Staged {
     body: Range<usize>,
     messages: u32,
     key_hash: u32,
+    times: Option<Box<PublishExtras>>,
 }
 
 impl Staged {
     #[inline(always)]
-    fn output<'a>(&self, bodies: &'a [u8], id: Option<OutputId>) -> Output<'a> {
+    fn output<'a>(&'a self, bodies: &'a [u8], id: Option<OutputId>) -> Output<'a> {
         Output {
             body: &bodies[self.body.clone()],
             messages: self.messages,
             key_hash: self.key_hash,
+            times: self.times.as_deref(),
             id,
         }
     }
@@ -159,9 +163,16 @@ impl<T> Outbox<T> {
     ) -> Result<(), ForwardError> {
         let is_key_valid = message.key.is_none_or(|key| key.len() <= KEY_BYTES_MAX);
         self.check(to, message.framed_bytes(), is_key_valid)?;
+        let times = match message.has_extras() {
+            true => Some(to.times_of(&message.for_slow_path())?),
+            false => None,
+        };
         let (to, start) = (self.outlet_of(to), self.bodies.len());
         frame(&mut self.bodies, message);
         self.push(to, start, 1, message.key.map_or(0, stored_hash));
+        if let Some((times, staged)) = times.zip(self.staged.last_mut()) {
+            staged.times = Some(times);
+        }
         Ok(())
     }
 
@@ -259,6 +270,7 @@ impl<T> Outbox<T> {
             body: start..self.bodies.len(),
             messages,
             key_hash,
+            times: None,
         });
     }
 
@@ -324,6 +336,7 @@ impl<T> Outbox<T> {
             messages: entry.batch_messages(),
             key_hash: entry.stored_hash(),
             id: None,
+            times: None,
         };
         self.has_shortcuts && self.outlets[to].append(&output)
     }

@@ -49,8 +49,6 @@ use crate::wait::Waiter;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Stage {
-    /// The entry that was dropped unsettled, which comes next unless a seek has revoked it.
-    again: Option<Delivery>,
     outbox: Outbox<Delivery>,
     consumer: Consumer,
 }
@@ -64,7 +62,6 @@ impl Stage {
         );
         let signal = Arc::clone(consumer.handle.signal());
         Stage {
-            again: None,
             outbox: Outbox::new(signal, consumer.topic.durability, Some(numbering)),
             consumer,
         }
@@ -179,14 +176,14 @@ impl Stage {
         if self.consumer.topic.wait_policy().is_forked() {
             return Some(Err(self.consumer.closed().into()));
         }
-        if self.outbox.advance(waker, Delivery::ack).is_blocked {
+        let outputs = self.outbox.advance(waker, Delivery::ack);
+        // A rewind would repeat the entries whose outputs are not stored yet.
+        if outputs.is_blocked || (outputs.is_pending && self.consumer.acker.rewinds.is_deferred()) {
             // The wait for a destination is not part of the last entry's job.
             self.consumer.acker.end_job(|_| true, JobEnd::NextReceive);
             return self.end_while_blocked(waker).map(Err);
         }
-        let again = (self.again.take())
-            .filter(|it| self.consumer.is_current(it.acker()) && !self.consumer.is_stopped());
-        let found = again.map(Ok).or_else(|| self.consumer.take_or_end(waker))?;
+        let found = self.consumer.take_or_end(waker)?;
         Some(found.map_err(StageError::from))
     }
 
@@ -224,8 +221,8 @@ impl fmt::Debug for Stage {
 
 /// An entry that a [`Stage`] has received. Dereferences to [`Delivery`], for its messages.
 ///
-/// If it is dropped unsettled, what was forwarded is discarded, and it is the next entry again,
-/// unless the subscription has been moved by a seek.
+/// If it is dropped unsettled, what was forwarded is discarded, and it is [nacked](Delivery::nack). So it is
+/// the next entry again, after the backoff.
 #[must_use = "an entry that is dropped without an ack is received again"]
 pub struct StageDelivery<'a> {
     /// `None` only within a method that consumes it.
@@ -236,14 +233,12 @@ pub struct StageDelivery<'a> {
 impl StageDelivery<'_> {
     /// Publishes a message to another topic, provided that this entry is then acknowledged.
     ///
-    /// The key, payload, properties and event time are forwarded. Ids and delivery options are ignored,
-    /// with the warning `option_ignored`.
+    /// A delay or a deadline counts from this call.
     ///
     /// # Errors
     /// Same as [`HandlerDelivery::forward`](crate::HandlerDelivery::forward).
     #[inline]
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
-        to.check_options(&message);
         self.stage.borrow_mut().outbox.stage_message(to, &message)
     }
 
@@ -290,7 +285,9 @@ impl Deref for StageDelivery<'_> {
 
 impl Drop for StageDelivery<'_> {
     fn drop(&mut self) {
-        self.stage.get_mut().again = self.delivery.take();
+        if let Some(delivery) = self.delivery.take() {
+            delivery.nack();
+        }
     }
 }
 

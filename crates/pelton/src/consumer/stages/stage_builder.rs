@@ -12,8 +12,8 @@ impl SubscribeBuilder {
     /// A destination recognizes an output by the source topic, the subscription's name and the entry's
     /// position, so it needs no policy. The guarantee has these conditions:
     ///
-    /// - Entries arrive in order: the subscription is Exclusive or Failover, without a backoff or
-    ///   delayed delivery. Opening fails otherwise.
+    /// - Entries arrive in order: the subscription is Exclusive or Failover, and opening fails
+    ///   otherwise. So the stage waits for a retry, and for a delayed entry.
     /// - An entry that is handled again has the same number of outputs for each topic.
     /// - The destination survives the crash: a memory topic forgets what it has stored.
     /// - Other effects of your code can repeat.

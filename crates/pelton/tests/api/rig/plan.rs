@@ -289,7 +289,7 @@ pub(super) struct SubPlan {
     /// Each consumer or pool picks one of each.
     pub(super) windows: Vec<u32>,
     pub(super) timeouts: Vec<Option<Duration>>,
-    /// The first and the longest delay.
+    /// The first and the longest delay, unless it has the default backoff.
     pub(super) backoff: Option<(Duration, Duration)>,
     /// The first is the one at each start, and [`Step::SetRate`] picks any.
     pub(super) rates: Vec<Option<Rate>>,
@@ -387,13 +387,24 @@ impl SubPlan {
     /// Returns whether a failure takes back only its own job. Otherwise a rewind or a failover can
     /// take back any.
     pub(super) fn is_individual(&self) -> bool {
-        let has_option = self.backoff.is_some() || !self.timeouts.contains(&None);
-        self.is_shared() || (self.kind == Exclusive && has_option)
+        self.kind == Shared || self.is_pool()
+    }
+
+    /// Returns whether it waits for a delayed entry, instead of letting later ones overtake it.
+    pub(super) fn is_exactly_once(&self) -> bool {
+        matches!(self.style, Style::ExactHandler | Style::Stage)
     }
 
     /// Returns the delay after a nack that follows so many others.
     pub(super) fn backoff_after(&self, nacks: u32) -> Duration {
-        let (first, longest) = self.backoff.unwrap_or_default();
-        first.saturating_mul(1 << nacks.min(20)).min(longest)
+        let ((first, longest), doublings) = match (self.backoff, nacks) {
+            (Some(own), _) => (own, nacks),
+            (None, 1..) if self.style != Style::Workers => (
+                (Duration::from_millis(100), Duration::from_secs(60)),
+                nacks - 1,
+            ),
+            (None, _) => return Duration::ZERO,
+        };
+        first.saturating_mul(1 << doublings.min(20)).min(longest)
     }
 }

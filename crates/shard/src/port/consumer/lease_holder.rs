@@ -103,6 +103,7 @@ impl LeaseHolder {
                     redeliveries: 0,
                     missed: 0,
                     still: None,
+                    max_lag_ms: self.reader.lease().rules().max_lag_ms,
                 });
             }
         }

@@ -1,6 +1,7 @@
 //! The steps that return entries. The server names an entry by its position. The library names one
 //! delivery of it, which is ignored once it is stale.
 
+use pelton_broker::flow::Received;
 use pelton_broker::storage::Position;
 use pelton_broker::{Delay, DeliveryOp, Settlement};
 
@@ -17,8 +18,11 @@ impl World {
             let op = delay_ms.map_or(DeliveryOp::Nack, |ms| DeliveryOp::NackLater(Delay(ms)));
             return self.give_back(consumer, at, op);
         }
-        self.give_back(consumer, at, DeliveryOp::NackForRewind)?;
-        self.rewind(consumer, &Settlement::Rewind)
+        // These consumers follow Pulsar's rules, under which the nack returns all that they hold.
+        match self.held_positions(consumer).contains(&at) {
+            true => self.rewind(consumer, &Settlement::Redeliver(Received::ALL)),
+            false => self.rewind(consumer, &Settlement::Rewind),
+        }
     }
 
     /// Returns everything that a consumer holds. `pick` chooses how, and how much was prefetched.
@@ -51,7 +55,7 @@ impl World {
         match pick % 3 {
             0 => self.send(consumer, &stale.with(DeliveryOp::Release)),
             _ if self.rewinds(consumer) => {
-                self.send(consumer, &stale.with(DeliveryOp::NackForRewind))?;
+                self.send(consumer, &stale.with(DeliveryOp::Nack))?;
                 self.rewind(consumer, &Settlement::Rewind)
             }
             1 => self.send(consumer, &stale.with(DeliveryOp::Nack)),

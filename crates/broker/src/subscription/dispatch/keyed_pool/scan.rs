@@ -92,7 +92,9 @@ impl KeyedPass<'_> {
                 self.sub.discard_undeliverable(ordinal, why, self.cx);
                 return UPDATE_COST;
             }
-            if self.sub.honors_delays() && is_delayed(self.sub.slot(), ordinal, self.cx) {
+            if self.sub.members.parks_delayed(&self.sub.policy)
+                && is_delayed(self.sub.slot(), ordinal, self.cx)
+            {
                 return self.delay(Candidate {
                     ordinal,
                     end,
@@ -126,9 +128,9 @@ impl KeyedPass<'_> {
         let due_ms = self.sub.delayed.next_due_ms()?;
         let stored_ms = self.cx.log.publish_ms(self.sub.slot(), next);
         let until_ms = due_ms.min(self.cx.now.wall_ms);
-        let honors_delays = self.sub.honors_delays();
+        let parks_delayed = self.sub.members.parks_delayed(&self.sub.policy);
         (self.sub.delayed)
-            .next_due_group(until_ms.min(stored_ms.unwrap_or(u64::MAX)), honors_delays)
+            .next_due_group(until_ms.min(stored_ms.unwrap_or(u64::MAX)), parks_delayed)
     }
 
     /// Queues the due jobs of a group. Returns how many it has examined, or `None` without a page.

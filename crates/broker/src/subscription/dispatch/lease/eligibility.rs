@@ -106,7 +106,11 @@ impl Subscription {
             && !delayed.is_in_round()
             && !release.is_behind()
             // Otherwise the delayed entries are delivered first.
-            && (delayed.entries() == 0 || self.honors_delays());
+            && (delayed.entries() == 0 || members.parks_delayed(&self.policy))
+            // Later entries wait for a retry.
+            && !(members.kind().is_single() && per_entry.history.delayed_entries() > 0)
+            // Only a pass records the order of the deliveries.
+            && per_entry.overtaken.is_none();
         let mut has_room =
             !backpressure.blocked() && !rate.waits_for_tokens() && !self.lags(&cx.log);
         let mut has_replay = replay.first().is_some();

@@ -82,8 +82,10 @@ impl Subscription {
             return false;
         };
         let max_age_ms = self.policy.restrictions().max_age_ms;
+        let max_lag_ms = self.policy.max_delivery_lag_millis;
         let rules = LeaseRules {
             max_age_ms: (max_age_ms != 0 || tail.credit.takes_deadlines).then_some(max_age_ms),
+            max_lag_ms: (max_lag_ms != 0 || tail.credit.takes_deadlines).then_some(max_lag_ms),
             is_rated: room != Amounts::UNLIMITED,
             filter: Filter::All,
         };

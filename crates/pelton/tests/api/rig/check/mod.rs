@@ -15,6 +15,7 @@ mod killer;
 mod letters;
 mod loss;
 mod order;
+mod ordered_retries;
 mod outcomes;
 mod payloads;
 mod peek;
@@ -63,6 +64,7 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(attempts::Attempts),
         Box::new(backoff::Backoff),
         Box::new(order::Order::default()),
+        Box::new(ordered_retries::OrderedRetries::default()),
         Box::new(keys::Keys::default()),
         Box::new(key_limits::KeyLimits::default()),
         Box::new(rate::Rates::default()),

@@ -19,7 +19,7 @@ pub(super) struct Order {
     highest: BTreeMap<(usize, usize, usize), usize>,
     /// The last entry that has started for the first time, by subscription, partition and key.
     first_starts: BTreeMap<(usize, usize, Option<u32>), Position>,
-    /// The last delivery of each Exclusive consumer that rewinds.
+    /// The last delivery of each Exclusive consumer without an ack timeout.
     deliveries: BTreeMap<usize, (Position, u8)>,
     /// How often each such consumer may still go back.
     rewinds: BTreeMap<usize, u32>,
@@ -62,7 +62,8 @@ impl Order {
             history.attempts[attempt].entry,
         );
         let (plan, entry) = (&history.plan.subs[by.sub], &history.entries[serial]);
-        if plan.kind == Exclusive && !plan.is_individual() {
+        let joins_late = entry.due.is_some() && !plan.is_exactly_once();
+        if plan.kind == Exclusive && by.timeout.is_none() && !joins_late {
             let place = (seen.position, seen.messages[0].label.index);
             if self
                 .deliveries
@@ -75,15 +76,7 @@ impl Order {
             }
         }
         // A delayed entry joins the order when it is due, and a suspect of a crash waits its turn.
-        let is_exempt = (entry.due.is_some() && plan.is_shared())
-            || (history.crashes > 0 && plan.kind == Shared);
-        // Without a dead-letter policy, `redeliver_unacked` also nacks what a consumer has only
-        // prefetched, and such an entry then waits for its backoff.
-        let may_be_in_backoff = !by.is_pool
-            && plan.backoff.is_some()
-            && history.plan.topic_of(by.sub).attempts.is_none()
-            && history.job(by.sub, serial).nacks[1] > 0;
-        let is_exempt = is_exempt || may_be_in_backoff;
+        let is_exempt = joins_late || (history.crashes > 0 && plan.kind == Shared);
         // A consumer can still receive what was evicted from its window, after its key has moved on.
         let may_be_late = !by.is_pool
             && plan.members > 1

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pelton::{Durability, Position};
+use pelton::{Durability, Position, SubscriptionKind};
 
 use super::Checker;
 use crate::rig::event::{Event, How};
@@ -42,7 +42,7 @@ impl Checker for Pipeline {
             } => {
                 let attempt = &history.attempts[attempt];
                 let sub = &plan.subs[attempt.by.sub];
-                if sub.forwards() && sub.is_shared() && sub.backoff.is_some() {
+                if sub.forwards() && sub.kind == SubscriptionKind::Shared {
                     self.late.insert((attempt.by.sub, attempt.entry));
                 }
             }
@@ -71,7 +71,7 @@ impl Checker for Pipeline {
                     .all(|&it| plan.topics[it].durability == Durability::Synced);
                 let is_exact =
                     plan.subs[sub].style != Style::Handler && (is_synced || history.restarts == 0);
-                if original.due.is_some() && plan.subs[sub].is_shared() {
+                if original.due.is_some() && !plan.subs[sub].is_exactly_once() {
                     self.late.insert((sub, seen.serial()));
                 }
                 for label in seen.labels() {

@@ -192,8 +192,8 @@ impl<'p> History<'p> {
         (entry.sent, entry.run) = (self.now, self.restarts);
         entry.expires_ms[0] = entry.expires_ms[0].min(expiry_ms(topic.limit, self.wall_ms));
         topic.entries.push(serial);
-        for (sub, plan) in self.plan.subs_of(entry.topic) {
-            let earliest = entry.due.filter(|_| plan.is_shared()).unwrap_or_default();
+        for (sub, _) in self.plan.subs_of(entry.topic) {
+            let earliest = entry.due.unwrap_or_default();
             let latest = Duration::MAX;
             let job = match entry.producer {
                 Some(_) => Job::new(State::Waiting { earliest, latest }, Some(entry.messages)),

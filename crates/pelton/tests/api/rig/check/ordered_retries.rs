@@ -1,0 +1,115 @@
+//! On an ordered subscription, no later entry of the partition or of the key starts between a failure and
+//! its retry, and the retry does not start before its delay. `Keys` and `Backoff` check that for pools.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pelton::SubscriptionKind::KeyShared;
+
+use super::Checker;
+use crate::rig::event::{Event, How};
+use crate::rig::history::History;
+
+#[derive(Default)]
+pub(super) struct OrderedRetries {
+    /// The last attempt at each entry and its redelivery count, by subscription and entry.
+    latest: BTreeMap<(usize, usize), (usize, u32)>,
+    /// The entries that have failed and not started since, with the earliest time of the retry.
+    failed: BTreeMap<(usize, usize), Duration>,
+    /// The entries that may have left their subscriptions.
+    settled: BTreeSet<(usize, usize)>,
+    /// By subscription, the number of attempts at its last failure. The earlier ones may be stale.
+    stale_end: BTreeMap<usize, usize>,
+}
+
+impl OrderedRetries {
+    fn on_start(&mut self, sub: usize, entry: usize, history: &History<'_>) {
+        if let Some(earliest) = self.failed.remove(&(sub, entry)) {
+            assert!(
+                earliest <= history.now,
+                "s{sub} retries entry {entry} before {earliest:?}"
+            );
+        }
+        let (later, is_keyed) = (
+            &history.entries[entry],
+            history.plan.subs[sub].kind == KeyShared,
+        );
+        for (&(_, failed), _) in self.failed.range((sub, 0)..=(sub, usize::MAX)) {
+            let earlier = &history.entries[failed];
+            let is_behind = later.partition == earlier.partition
+                && later.position > earlier.position
+                && (!is_keyed || (later.key.is_some() && later.key == earlier.key));
+            assert!(
+                !(is_behind
+                    && history.is_owed(sub, failed)
+                    && history.job(sub, failed).deaths == 0),
+                "entry {entry} overtakes the retry of {failed} in s{sub}"
+            );
+        }
+    }
+
+    fn on_settled(&mut self, attempt: usize, how: How, history: &History<'_>) {
+        let (by, entry) = (
+            history.attempts[attempt].by,
+            history.attempts[attempt].entry,
+        );
+        let (job, plan) = ((by.sub, entry), &history.plan.subs[by.sub]);
+        let latest = self.latest.get(&job).filter(|it| it.0 == attempt);
+        let delay = match how {
+            How::Nack => latest.map_or(Duration::ZERO, |it| plan.backoff_after(it.1)),
+            How::NackAfter(delay) | How::Postpone(delay) => delay,
+            How::Release => Duration::ZERO,
+            How::Extend(_) | How::AckPart => return,
+            _ => return self.on_left(job),
+        };
+        let stale_end = self.stale_end.insert(by.sub, history.attempts.len());
+        // The nack of a stale delivery is ignored, and with it its delay.
+        let is_current = plan.members == 1 && by.timeout.is_none() && stale_end <= Some(attempt);
+        if latest.is_some() && !self.settled.contains(&job) {
+            self.failed
+                .insert(job, history.now + delay * u32::from(is_current));
+        }
+    }
+
+    fn on_left(&mut self, job: (usize, usize)) {
+        self.failed.remove(&job);
+        self.settled.insert(job);
+    }
+}
+
+impl Checker for OrderedRetries {
+    fn check(&mut self, event: &Event, history: &History<'_>) {
+        let is_checked = |attempt: usize| {
+            let plan = &history.plan.subs[history.attempts[attempt].by.sub];
+            !plan.is_individual() && !plan.writes()
+        };
+        match *event {
+            Event::Started {
+                attempt,
+                entry,
+                ref seen,
+            } if is_checked(attempt) => {
+                let sub = history.attempts[attempt].by.sub;
+                self.on_start(sub, entry, history);
+                // The nack of a part takes effect only with the last part that the program holds.
+                if !seen.is_part {
+                    (self.latest).insert((sub, entry), (attempt, seen.redeliveries));
+                }
+            }
+            Event::Settled { attempt, how } if is_checked(attempt) => {
+                self.on_settled(attempt, how, history);
+            }
+            Event::Cancelled { sub, entry, .. } => self.on_left((sub, entry)),
+            Event::TakenBack { sub, .. } => _ = self.stale_end.insert(sub, history.attempts.len()),
+            Event::SeekBegun { .. }
+            | Event::Sought { .. }
+            | Event::Doubted { .. }
+            | Event::Deleted { .. }
+            | Event::Stopped { .. } => {
+                self.latest.clear();
+                self.failed.clear();
+            }
+            _ => {}
+        }
+    }
+}

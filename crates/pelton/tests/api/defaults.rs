@@ -4,6 +4,5 @@ mod batches;
 mod delays;
 mod keeping;
 mod letters;
-mod letters;
 mod retries;
 mod sends;

@@ -6,8 +6,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::vec::Drain;
 
-use super::Receipt;
+use super::{Producer, Receipt};
 use crate::port::ProducerSignal;
 use crate::shed::push_shedding;
 use crate::unsynced::{Unsynced, WrittenTopic};
@@ -18,23 +19,19 @@ thread_local! {
     static IS_IN_JOB: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What the running job has sent.
-#[derive(Default)]
-pub(crate) struct Outputs {
-    /// The sends that are not known to be stored, each with the address of its producer's signal.
-    receipts: Vec<(Receipt, usize)>,
-    written: Unsynced,
-}
-
-impl Outputs {
-    /// Returns the receipts that may be outstanding, and the `Written` topics of all sends.
-    pub(crate) fn into_parts(self) -> (impl Iterator<Item = Receipt>, Unsynced) {
-        (self.receipts.into_iter().map(|it| it.0), self.written)
-    }
+/// A send of the running job that is not known to be stored.
+pub(crate) struct Sent {
+    pub(crate) receipt: Receipt,
+    /// Whether its receipt waits for no disk.
+    pub(crate) is_in_memory: bool,
+    /// The address of its producer's signal.
+    producer: usize,
 }
 
 struct Collector {
-    outputs: Outputs,
+    sent: Vec<Sent>,
+    /// The `Written` topics of all its sends.
+    written: Unsynced,
     engine_id: u32,
     serves: Box<dyn Fn(&str) -> bool + Send + Sync>,
 }
@@ -49,7 +46,8 @@ impl JobOutputs {
         serves: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) -> JobOutputs {
         JobOutputs(Some(Collector {
-            outputs: Outputs::default(),
+            sent: Vec::new(),
+            written: Unsynced::default(),
             engine_id,
             serves: Box::new(serves),
         }))
@@ -68,13 +66,14 @@ impl JobOutputs {
         run()
     }
 
-    /// Removes the sends of the job that has just ended on this thread.
+    /// Passes the sends of the job that has just ended on this thread to `adopt`, if there are any.
     #[inline]
-    pub(crate) fn take() -> Option<Outputs> {
-        with_collector(|Collector { outputs, .. }| {
-            let has_any = !outputs.receipts.is_empty() || !outputs.written.is_empty();
-            has_any.then(|| std::mem::take(outputs))
-        })?
+    pub(crate) fn drain(adopt: impl FnOnce(Drain<'_, Sent>, Unsynced)) {
+        with_collector(|Collector { sent, written, .. }| {
+            if !sent.is_empty() || !written.is_empty() {
+                adopt(sent.drain(..), std::mem::take(written));
+            }
+        });
     }
 
     fn swap(&mut self) {
@@ -99,11 +98,15 @@ pub(super) fn is_follow_up(engine_id: u32, topic: &str) -> bool {
 
 /// Records a send of the job on this thread.
 #[inline(never)]
-pub(super) fn record(receipt: &Receipt, producer: &Arc<ProducerSignal>) {
+pub(super) fn record(receipt: &Receipt, producer: &Producer) {
     record_written(receipt.written_topic());
     if !receipt.is_stored() {
-        let sent = (receipt.duplicate(), Arc::as_ptr(producer).addr());
-        with_collector(|it| push_shedding(&mut it.outputs.receipts, sent, |it| !it.0.is_stored()));
+        let sent = Sent {
+            receipt: receipt.duplicate(),
+            is_in_memory: !producer.topic.durability.is_stored(),
+            producer: Arc::as_ptr(producer.handle.signal()).addr(),
+        };
+        with_collector(|it| push_shedding(&mut it.sent, sent, |it| !it.receipt.is_stored()));
     }
 }
 
@@ -111,21 +114,21 @@ pub(super) fn record(receipt: &Receipt, producer: &Arc<ProducerSignal>) {
 #[inline(never)]
 pub(super) fn record_written(topic: WrittenTopic) {
     if topic.is_some() {
-        with_collector(|it| it.outputs.written.add(topic));
+        with_collector(|it| it.written.add(topic));
     }
 }
 
 /// Leaves a failed send to the job on this thread, which has read the error from its receipt.
 #[cold]
 pub(super) fn forget(receipt: &Receipt) {
-    with_collector(|it| it.outputs.receipts.retain(|it| !it.0.is_same(receipt)));
+    with_collector(|it| it.sent.retain(|it| !it.receipt.is_same(receipt)));
 }
 
 /// Like [`forget`], for the sends of a producer whose flush has failed.
 #[cold]
 pub(super) fn forget_flushed(producer: &Arc<ProducerSignal>) {
     let producer = Arc::as_ptr(producer).addr();
-    with_collector(|it| (it.outputs.receipts).retain(|it| it.1 != producer || it.0.is_pending()));
+    with_collector(|it| (it.sent).retain(|it| it.producer != producer || it.receipt.is_pending()));
 }
 
 #[inline]

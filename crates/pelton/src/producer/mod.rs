@@ -723,7 +723,7 @@ impl Producer {
     fn record_for_job(&mut self) {
         let sequence = self.handle.sent().wrapping_sub(1);
         let receipt = self.handle.pages().receipt(sequence, self.receipt_wait);
-        job_outputs::record(&receipt, self.handle.signal());
+        job_outputs::record(&receipt, self);
     }
 
     #[inline(always)]

@@ -265,17 +265,17 @@ impl Receipt {
     }
 
     /// Like [`Receipt::poll_result`], for a wait beside that of the program. It does not count as a wait
-    /// of the job on this thread.
+    /// of the job on this thread. `register` must put `waker` into a seat among the flushes of a producer.
     pub(crate) fn poll_seated(
         &self,
-        seat: &OnceBox<WakerSeat>,
+        register: impl FnOnce(&ProducerSignal),
         waker: &Waker,
     ) -> Option<Result<Position, ReceiptError>> {
         let Some((page, _)) = self.place() else {
             return self.poll_result(Some(waker));
         };
         self.try_get().or_else(|| {
-            (seat.get_or_init(|| page.producer.join_flushes())).register(waker);
+            register(&page.producer);
             self.try_get()
         })
     }

@@ -52,7 +52,7 @@ impl Producer {
             Some(appends) => Receipt::appended(position, appends),
         };
         if job_outputs::is_in_job() {
-            job_outputs::record(&receipt, self.handle.signal());
+            job_outputs::record(&receipt, self);
         }
         receipt
     }

@@ -5,10 +5,9 @@
 //! topic has to be synced after its receipts, the reply to that request settles the job in the same
 //! way.
 
-use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Poll, Wake, Waker};
+use std::task::{Wake, Waker};
 
 use crossbeam_utils::atomic::AtomicCell;
 
@@ -44,20 +43,17 @@ impl Job {
     /// job's thread or task.
     #[inline]
     pub(super) fn adopt_outputs(&self, has_succeeded: bool) {
-        if let Some(outputs) = JobOutputs::take()
-            && has_succeeded
-            && !self.is_committed()
-        {
-            let (receipts, mut unsynced) = outputs.into_parts();
+        JobOutputs::drain(|sent, mut unsynced| {
             unsynced.keep_needed_for(self.durability());
-            let mut receipts = receipts.filter(|it| !it.is_stored()).peekable();
-            if receipts.peek().is_some() || !unsynced.is_empty() {
+            let mut sent = sent.filter(|it| !it.receipt.is_stored()).peekable();
+            let has_any = sent.peek().is_some() || !unsynced.is_empty();
+            if has_any && has_succeeded && !self.is_committed() {
                 self.replacements().add(|all| {
-                    receipts.for_each(|it| all.add(it, false));
+                    sent.for_each(|it| all.add(it.receipt, it.is_in_memory));
                     all.unsynced.merge(unsynced);
                 });
             }
-        }
+        });
     }
 
     /// Returns whether the worker itself has to wait for the job's receipts.
@@ -74,17 +70,15 @@ impl Job {
     /// Waits for the job's receipts, so that the ack no longer has to. Only within
     /// a batch of a keyed pool does it also wait for their syncs.
     pub(super) async fn await_receipts(&self, is_keyed: bool) -> Result<(), JobError> {
-        let Replacements { receipts, unsynced } = self.replacements().take().unwrap_or_default();
-        for awaited in receipts {
-            let outcome = poll_fn(|context| {
-                let outcome = awaited.poll(context.waker());
-                if outcome.is_none() {
-                    awaited.receipt.note_wait();
-                }
-                outcome.map_or(Poll::Pending, Poll::Ready)
-            });
-            outcome.await?;
+        let Replacements {
+            mut receipts,
+            unsynced,
+        } = self.replacements().take().unwrap_or_default();
+        for awaited in receipts.drain(..) {
+            awaited.wait().await?;
         }
+        // The next job reuses the buffer.
+        self.replacements().recycle(|it| it.receipts = receipts);
         if is_keyed && self.is_in_batch() {
             sync(unsynced)
                 .await

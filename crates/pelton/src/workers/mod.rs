@@ -77,7 +77,7 @@ pub use tasks::Task;
 ///
 /// Between durable topics the ack also waits for a sync, so neither a crash nor a power cut keeps it and
 /// loses the messages. The job's [timeout](WorkersBuilder::timeout), a stop and the later jobs of its key
-/// all treat it as running until then. Its worker runs other jobs meanwhile, except while the
+/// all treat it as running until then. Its worker runs other jobs during a write to disk, except while the
 /// destination is full, and within a batch of a keyed pool.
 ///
 /// A send to a topic that these workers serve is a *follow-up*, which no backlog quota holds or refuses.

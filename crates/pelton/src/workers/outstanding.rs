@@ -26,6 +26,14 @@ impl<L: Default> Outstanding<L> {
         self.has_any.store(true, Ordering::Relaxed);
     }
 
+    /// Calls `restore` to give the list an empty buffer, unless something has been added since it was taken.
+    pub(super) fn recycle(&self, restore: impl FnOnce(&mut L)) {
+        let mut list = self.lock();
+        if !self.has_any() {
+            restore(&mut list);
+        }
+    }
+
     #[inline]
     pub(super) fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)

@@ -1,10 +1,11 @@
 //! The messages for which a job's ack waits.
 
-use std::task::Waker;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
 
 use crate::Receipt;
 use crate::error::{Failure, ReceiptError};
-use crate::port::{OnceBox, WakerSeat};
+use crate::port::{OnceBox, ProducerSignal, WakerSeat};
 use crate::shed::push_shedding;
 use crate::unsynced::Unsynced;
 
@@ -16,12 +17,12 @@ pub(super) struct Replacements {
 }
 
 impl Replacements {
-    pub(super) fn add(&mut self, receipt: Receipt, is_named: bool) {
+    pub(super) fn add(&mut self, receipt: Receipt, is_awaited_by_worker: bool) {
         if !receipt.is_stored() {
             let awaited = Awaited {
                 receipt,
                 seat: OnceBox::default(),
-                is_named,
+                is_awaited_by_worker,
             };
             push_shedding(&mut self.receipts, awaited, |it| !it.receipt.is_stored());
         }
@@ -31,23 +32,44 @@ impl Replacements {
 /// One receipt. The program may be waiting for the same send, so this wait has a seat of its own.
 #[derive(Debug)]
 pub(super) struct Awaited {
-    pub(super) receipt: Receipt,
+    receipt: Receipt,
     seat: OnceBox<WakerSeat>,
-    /// Whether the job has passed it to [`Job::ack_after`](super::Job::ack_after).
-    is_named: bool,
+    /// Whether the job has passed it to [`Job::ack_after`](super::Job::ack_after), or it needs only a turn
+    /// of its shard. A late ack would then cost more than the wait.
+    is_awaited_by_worker: bool,
 }
 
 impl Awaited {
     pub(super) fn poll(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
-        Some(self.receipt.poll_seated(&self.seat, waker)?.map(drop))
+        let register =
+            |it: &ProducerSignal| self.seat.get_or_init(|| it.join_flushes()).register(waker);
+        Some(self.receipt.poll_seated(register, waker)?.map(drop))
+    }
+
+    /// Waits on the job's own thread or task.
+    pub(super) async fn wait(self) -> Result<(), ReceiptError> {
+        let mut seat = None;
+        poll_fn(|context| {
+            let waker = context.waker();
+            let register = |it: &ProducerSignal| {
+                seat.get_or_insert_with(|| it.join_flushes())
+                    .register(waker)
+            };
+            let outcome = self.receipt.poll_seated(register, waker);
+            if outcome.is_none() {
+                self.receipt.note_wait();
+            }
+            outcome.map_or(Poll::Pending, |it| Poll::Ready(it.map(drop)))
+        })
+        .await
     }
 
     /// Returns whether the worker has to wait for it, and not start another job.
     ///
-    /// Waiting for every send would limit a worker to one job for each sync. So it waits only for a
-    /// topic that is holding its senders, unless the job has asked for this receipt.
+    /// Waiting for every send would limit a worker to one job for each sync. So it waits for most
+    /// only while their topic is holding its senders.
     pub(super) fn holds_worker(&self) -> bool {
-        self.receipt.is_subject_to_quota() && (self.is_named || self.receipt.is_held())
+        self.receipt.is_subject_to_quota() && (self.is_awaited_by_worker || self.receipt.is_held())
     }
 }
 

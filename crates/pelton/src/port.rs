@@ -22,10 +22,10 @@ pub(crate) use pelton_shard::port::{
     CloseReason, ConsumerHandle, ConsumerSignal, Control, Data, Forwarding, Handle, Handler,
     HandlerDelivery as ShardDelivery, JobWatch, LeasedPool, MoveTopic, NoReply, Outline, PoolPort,
     Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState,
-    PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
-    ReplyFrom, RequestOrder, Route, Settlement, ShardCall, ShardHandle, ShardStats,
-    UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat, WorkerSeat, WorkerSet, block_on,
-    on_shard_thread, reply,
+    PublishExtras, PushError, QuotaPass, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages,
+    ReceiptState, ReplyFrom, RequestOrder, Route, SendOrder, Settlement, ShardCall, ShardHandle,
+    ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat, WorkerSeat,
+    WorkerSet, block_on, on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{
     Announced, AtomicArc, Lender, Loan, OnceBox, Passage, Place, Queue, Replied, ReplyState,

@@ -521,7 +521,7 @@ impl SubscribeBuilder {
                     shards,
                     (&builder.topic.name, builder.ack_options()),
                 ),
-                stop_link: StopLink::new(&builder.stops, &handle),
+                stop_link: StopLink::new(&builder.stops, &builder.topic, &handle),
                 handle,
                 window,
                 current: None,

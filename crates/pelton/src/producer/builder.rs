@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use pelton_shard::port::SendOrder;
-
 use super::Producer;
 use crate::Durability;
 use crate::ProducerAccess;
@@ -11,7 +9,7 @@ use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::ProducerError;
 use crate::pending::Pending;
-use crate::port::{OpenProducer, ShardCall, StopOn, UnattachedProducer};
+use crate::port::{OpenProducer, SendOrder, ShardCall, StopOn, UnattachedProducer};
 use crate::unsynced::WrittenTopic;
 use crate::wait::Waiter;
 

@@ -155,9 +155,7 @@ impl WorkersBuilder {
     /// A batch counts under the key of its first message. If one of its jobs has to be retried, the
     /// later ones wait for it, and become a dead letter together with it.
     ///
-    /// The jobs of a key can run on different threads. So to keep their order in another topic,
-    /// they must forward with [`Sender::store`](crate::Sender::store), or pass the receipt of each
-    /// send to [`Job::ack_after`](super::Job::ack_after).
+    /// A job's ack [waits for its sends](super::Workers#sends-of-jobs), so those keep the key's order too.
     ///
     /// An attempt that has timed out does not count against its key, so one key whose jobs hang can
     /// use up all threads. It can also still forward its message later. An id prevents a repeat,

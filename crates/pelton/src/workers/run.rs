@@ -17,7 +17,7 @@ use super::slow_jobs::{SlowJob, SlowJobs};
 use crate::error::WorkersError;
 use crate::pending::Pending;
 use crate::port::UserWaker;
-use crate::stop::Stoppable;
+use crate::stop::{Link, Stop, Stoppable};
 use crate::{Durability, SharedConsumer};
 
 /// How long a stop waits for the acks to be stored. A disk that is stalled, or so full that even the space
@@ -102,6 +102,12 @@ impl Run {
             subscription: self.subscription().to_owned(),
             cause,
         }));
+    }
+
+    /// Counts the workers among the loops that `stop` ends, until the result is dropped.
+    pub(super) fn link(&self, stop: &Stop) -> Vec<Arc<Link>> {
+        let sources = self.workers.pools.iter().flat_map(SharedConsumer::sources);
+        sources.map(|it| stop.link(it)).collect()
     }
 
     fn abandon(&self) -> Report {

@@ -14,6 +14,7 @@ use super::sleep::sleep;
 use super::slow_jobs::CHECK_INTERVAL;
 use super::worker::Worker;
 use crate::error::WorkersError;
+use crate::stop::Stop;
 
 /// One worker, which [`Workers::run_async_on`] passes to its spawner.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -21,7 +22,7 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 impl Workers {
     /// Runs async jobs until `stop` has completed and the workers have [stopped](Workers#stopping).
     ///
-    /// `stop` is any future, such as a [`Stop`](super::Stop).
+    /// `stop` is any future, such as a [`Stop`].
     ///
     /// It works on any executor, and needs no timer from it. The jobs run concurrently within the calling
     /// task, so they can borrow and need not be `Send`. To use several threads, see
@@ -102,9 +103,17 @@ async fn supervise(run: &Run, stop: impl Future, mut drive: impl FnMut(&Waker)) 
     let mut stop = pin!(stop);
     let mut grace = pin!(sleep(&run.workers.topic, run.workers.options.grace_period));
     let mut checks = pin!(report_slow_jobs(run));
+    let mut links = Vec::new();
     poll_fn(|context| {
-        if !run.is_stopped(None) && stop.as_mut().poll(context).is_ready() {
-            run.stop(Ok(()));
+        if !run.is_stopped(None) {
+            let (polled, signals) = Stop::find_polled(|| stop.as_mut().poll(context).is_ready());
+            if !signals.is_empty() {
+                let new = Vec::from_iter(signals.iter().map(|it| run.link(it)));
+                links.splice(.., new);
+            }
+            if polled {
+                run.stop(Ok(()));
+            }
         }
         drive(context.waker());
         let _never_ready = checks.as_mut().poll(context);

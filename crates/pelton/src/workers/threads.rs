@@ -46,6 +46,7 @@ impl Workers {
         }
         let guard = RunGuard::new(self);
         let run = &guard.run;
+        let _links = run.link(&stop);
         stop.attach(run);
         let mut threads = Threads {
             spares: Spares::new(run),

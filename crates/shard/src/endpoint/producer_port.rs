@@ -303,8 +303,12 @@ impl ProducerPort {
             // An exemption replaces only a wait. A quota that refuses entries still does so.
             loop {
                 if let Some(handled) = held {
+                    let (requests, home) = (self.signal.requests.get(), self.signal.home());
+                    let has_pass =
+                        || requests.is_some_and(|it| it.poll_pass(entry.arrived_ns, home, id.slot));
                     let exemption = match sequence < self.last_call {
                         true => Exemption::Full,
+                        false if has_pass() => Exemption::FollowUp,
                         false => Exemption::None,
                     };
                     if exemption <= entry.exemption {

@@ -61,7 +61,7 @@ pub(crate) use control::stop::{StopFlag, StopRequest};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use pelton_rings::{UserWaker, WakerSeat};
 pub(crate) use pelton_rings::{WakerSet, catch_panic};
-pub use precedence::{Precedence, Precedences, RequestOrder};
+pub use precedence::{Precedence, Precedences, QuotaPass, RequestOrder};
 pub use producer::handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use producer::publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub use producer::receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};

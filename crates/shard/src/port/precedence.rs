@@ -93,6 +93,8 @@ impl Row {
                 begun: AtomicU64::new(0),
                 answered: AtomicU64::new(0),
                 waiter: AtomicU64::new(NO_WAITER),
+                passes: AtomicU64::new(0),
+                passed_before_ns: AtomicU64::new(0),
                 shards: Arc::clone(shards),
             });
             self.order = Arc::downgrade(&order);
@@ -128,6 +130,9 @@ pub struct RequestOrder {
     /// The shard and the slot of a producer whose entry waits. One is enough, because a topic's
     /// producers are on one shard, and a turn retries all of them.
     waiter: AtomicU64,
+    /// The number of [`QuotaPass`]es, and when the last one was dropped.
+    passes: AtomicU64,
+    passed_before_ns: AtomicU64,
     shards: Arc<[ShardHandle]>,
 }
 
@@ -154,13 +159,53 @@ impl RequestOrder {
         Some(Box::new(Mark { order, number }))
     }
 
+    /// Makes the topic take the entries that it holds, and those that are sent until the result is dropped,
+    /// as it takes the follow-ups of jobs.
+    pub fn pass_quota(self: &Arc<Self>) -> QuotaPass {
+        self.passes.fetch_add(1, Ordering::SeqCst);
+        self.wake_waiter();
+        QuotaPass(Arc::clone(self))
+    }
+
+    /// Returns whether a [`QuotaPass`] covers an entry. If not, `shard` gets a turn once one does.
+    pub(crate) fn poll_pass(&self, arrived_ns: u64, shard: u32, slot: u32) -> bool {
+        self.set_waiter(shard, slot);
+        self.passes.load(Ordering::SeqCst) > 0
+            || arrived_ns < self.passed_before_ns.load(Ordering::SeqCst)
+    }
+
+    fn set_waiter(&self, shard: u32, slot: u32) {
+        let waiter = u64::from(shard) << 32 | u64::from(slot);
+        // A held entry is offered in every turn, and each store would take the line from the senders.
+        if self.waiter.load(Ordering::SeqCst) != waiter {
+            self.waiter.store(waiter, Ordering::SeqCst);
+        }
+    }
+
     fn record_answered(&self, number: u64) {
         self.answered.fetch_max(number, Ordering::SeqCst);
+        self.wake_waiter();
+    }
+
+    fn wake_waiter(&self) {
         let waiter = self.waiter.swap(NO_WAITER, Ordering::SeqCst);
         if waiter != NO_WAITER {
             // The request may have ended on another thread. This bit gives the shard a turn.
             self.shards[(waiter >> 32) as usize].appended(waiter as u32);
         }
+    }
+}
+
+/// See [`RequestOrder::pass_quota`].
+#[derive(Debug)]
+pub struct QuotaPass(Arc<RequestOrder>);
+
+impl Drop for QuotaPass {
+    fn drop(&mut self) {
+        // The entries that were sent meanwhile may still be in their rings.
+        let end_ns = self.0.shards[0].now_ns() + 1;
+        self.0.passed_before_ns.fetch_max(end_ns, Ordering::SeqCst);
+        self.0.passes.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -176,8 +221,7 @@ impl Mark {
     pub(super) fn poll(&self, shard: u32, slot: u32) -> bool {
         let is_answered = || self.order.is_answered(self.number);
         is_answered() || {
-            let waiter = u64::from(shard) << 32 | u64::from(slot);
-            self.order.waiter.store(waiter, Ordering::SeqCst);
+            self.order.set_waiter(shard, slot);
             is_answered()
         }
     }

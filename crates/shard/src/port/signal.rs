@@ -12,7 +12,7 @@ use pelton_sys::fork::CloseOnFork;
 
 use super::UserWaker;
 use super::memory::WaitQueue;
-use super::{SendOrder, WakerSeat, WakerSet};
+use super::{RequestOrder, SendOrder, WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +75,8 @@ pub struct ProducerSignal {
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
     /// Set before the producer is attached, if it is one of several queues of a handle.
     pub(crate) send_order: OnceLock<Arc<SendOrder>>,
+    /// The requests that its entries follow, set before the first send.
+    pub(crate) requests: OnceLock<Arc<RequestOrder>>,
     /// The topic's shared tail. It is set before the producer is attached, unless it has a watermark.
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.

@@ -125,6 +125,7 @@ impl SubscribeBuilder {
                 topic: Arc::clone(&self.topic),
                 options: self.ack_options(),
                 next: OnceLock::new(),
+                _links: self.stops.iter().map(|it| it.link(&self.topic)).collect(),
             }
         });
         parts.push(Arc::clone(&part));

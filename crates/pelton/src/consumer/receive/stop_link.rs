@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
+use crate::context::TopicContext;
 use crate::port::{AckSender, AtomicArc, ConsumerHandle, ConsumerSignal};
 use crate::shards::Shards;
-use crate::stop::{Stop, Stoppable};
+use crate::stop::{Link, Stop, Stoppable};
 
 /// The parts of a consumer that the thread which gives the signal has to reach.
 #[derive(Debug)]
@@ -16,18 +17,21 @@ pub(in crate::consumer) struct StopLink {
     signal: Arc<ConsumerSignal>,
     /// Leads to the notices that the consumer reads now. A seek replaces those.
     counter: AtomicArc<AckSender>,
+    _links: Box<[Arc<Link>]>,
 }
 
 impl StopLink {
     /// Makes each of `stops` end the receives of a consumer, for as long as that keeps the result.
     pub(in crate::consumer) fn new(
         stops: &[Stop],
+        topic: &Arc<TopicContext>,
         handle: &ConsumerHandle<Shards>,
     ) -> Option<Arc<StopLink>> {
         stops.first()?;
         let link = Arc::new(StopLink {
             signal: Arc::clone(handle.signal()),
             counter: AtomicArc::new(Some(Arc::new(handle.ack_sender()))),
+            _links: stops.iter().map(|it| it.link(topic)).collect(),
         });
         stops.iter().for_each(|it| it.attach(&link));
         Some(link)

@@ -395,6 +395,11 @@ impl SharedConsumer {
         self.seat.set_receiving();
     }
 
+    /// Returns the topic, or each of its partitions.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &Arc<crate::context::TopicContext>> {
+        self.parts.iter().map(|it| &it.topic)
+    }
+
     /// Returns a clone that does not keep the pool open. Neither do its own clones.
     pub(crate) fn weak_clone(&self) -> SharedConsumer {
         SharedConsumer::new(Arc::clone(&self.parts), Arc::new(()))

@@ -12,7 +12,7 @@ use crate::error::{RecvError, SubscribeError};
 use crate::port::{
     Claim, ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
 };
-use crate::stop::Stoppable;
+use crate::stop::{Link, Stoppable};
 
 /// The pool's consumer on one topic or partition.
 #[derive(Debug)]
@@ -23,6 +23,7 @@ pub(crate) struct Part {
     pub(in crate::consumer) options: AckOptions,
     /// The next partition. The list only grows, so workers read it without a lock.
     pub(in crate::consumer) next: OnceLock<Arc<Part>>,
+    pub(in crate::consumer) _links: Box<[Arc<Link>]>,
 }
 
 impl Part {

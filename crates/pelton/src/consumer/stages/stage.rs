@@ -115,7 +115,8 @@ impl Stage {
     }
 
     /// Blocks until all outputs are stored, and the acks of their entries too. A quota or a full disk
-    /// can hold them for any time; to give up, drop the stage.
+    /// can hold them for any time, unless one [`Stop`](crate::workers::Stop) has ended this stage and the
+    /// destination's consumer. To give up, drop the stage.
     ///
     /// # Errors
     /// Fails like [`Consumer::flush_acks`], and if a destination takes no more outputs.

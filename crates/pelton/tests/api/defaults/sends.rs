@@ -10,9 +10,12 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::workers::{Job, JobError, Stop};
-use pelton::{BacklogPolicy, Consumer, Engine, Message, Policy, ReceiptError, Topic};
+use pelton::{
+    BacklogPolicy, Consumer, Engine, InitialPosition, Message, Policy, ReceiptError, RecvError,
+    Topic,
+};
 
-use crate::common::{memory, small, stats_of, subscribed};
+use crate::common::{memory, small, stats_of, subscribed, until};
 use crate::fixture::Fixture;
 
 /// No shared tail takes a message of this size.
@@ -324,4 +327,105 @@ fn a_termination_admits_earlier_sends_past_every_limit_and_no_later_one() {
         it.driver.run_until(it.producer.flush_async()).unwrap();
         assert_eq!(it.backlog_of(&topic), 200);
     }
+}
+
+#[test]
+fn one_stop_ends_a_chain_of_loops() {
+    for way in ["store", "flush", "stage", "workers"] {
+        let (engine, stop) = (memory(), Stop::new());
+        let [first, second] = ["first", "second"].map(|it| engine.topic(it).open().unwrap());
+        for topic in [&first, &second] {
+            (topic.create_subscription("s", InitialPosition::Earliest)).unwrap();
+        }
+        second.update_policy(tiny_quota).unwrap();
+        let mut last = second.subscribe("s").stop_on(&stop).open().unwrap();
+        let sender = second.sender().open().unwrap();
+        sender.store("full").unwrap();
+        let mut producer = first.producer().open().unwrap();
+        (0..600).for_each(|_| drop(producer.send("x").unwrap()));
+
+        let (subscribing, started) = (first.subscribe("s").stop_on(&stop), Barrier::new(2));
+        thread::scope(|scope| {
+            scope.spawn(|| match way {
+                "workers" => {
+                    let (workers, to) = (first.workers("s").open().unwrap(), sender.clone());
+                    started.wait();
+                    let forward = move |job: &Job| to.store(job.payload()).map(drop);
+                    let report = workers.run(stop.clone(), forward).unwrap();
+                    assert!(report.unfinished.is_empty());
+                }
+                "stage" => {
+                    let mut stage = subscribing.exactly_once().open().unwrap();
+                    let mut to = second.forwarder().unwrap();
+                    started.wait();
+                    while let Ok(entry) = stage.recv() {
+                        entry.forward_entry(&mut to).unwrap();
+                        entry.ack();
+                    }
+                    stage.close().unwrap();
+                }
+                _ => {
+                    let mut consumer = subscribing.open().unwrap();
+                    started.wait();
+                    for message in consumer.messages() {
+                        for _ in 0..2 {
+                            match way {
+                                "store" => drop(sender.store("x").unwrap()),
+                                _ => drop(sender.send("x").unwrap()),
+                            }
+                        }
+                        message.unwrap().ack();
+                    }
+                    consumer.close().unwrap();
+                    sender.flush().unwrap();
+                }
+            });
+            started.wait();
+            until("a send waits at the quota", || {
+                let mut all = engine
+                    .explain()
+                    .unwrap()
+                    .into_iter()
+                    .flat_map(|it| it.reasons);
+                all.any(|it| it.why == pelton::Why::BacklogQuota)
+            });
+            stop.stop();
+            assert!(matches!(last.recv(), Err(RecvError::Stopped { .. })));
+            last.close().unwrap();
+        });
+        let backlog = |topic| stats_of(&engine, topic, "s").backlog_messages;
+        let outputs = if matches!(way, "store" | "flush") {
+            2
+        } else {
+            1
+        };
+        assert_eq!(
+            backlog("second") - 1,
+            outputs * (600 - backlog("first")),
+            "{way}"
+        );
+    }
+}
+
+#[test]
+fn a_quota_holds_again_once_the_stopped_loops_have_closed() {
+    let (mut it, stop) = (Fixture::new(Memory), Stop::new());
+    let (out, sender) = it.destination("out", Memory);
+    it.update(&out, tiny_quota);
+    it.driver.run_until(sender.store_async("full")).unwrap();
+    let first = it.topic.subscribe("s").stop_on(&stop).begin();
+    let first = it.driver.run_until(first).unwrap();
+    let workers = it.driver.run_until(out.workers("s").begin()).unwrap();
+    let hang = async |_| pending::<Result<(), JobError>>().await;
+    let mut second = Box::pin(workers.run_async(stop.clone(), hang));
+    it.poll_briefly(second.as_mut());
+    let mut held = pin!(sender.store_async("held"));
+    assert!(it.poll_briefly(held.as_mut()).is_none());
+
+    stop.stop();
+    drop(second);
+    it.poll_briefly(held).unwrap().unwrap();
+    drop(first);
+    it.run_briefly();
+    assert!(it.poll_briefly(pin!(sender.store_async("later"))).is_none());
 }

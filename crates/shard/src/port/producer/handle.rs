@@ -139,6 +139,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
 
     /// Makes each entry wait for the requests that `order` has counted before it is sent.
     pub fn follow_requests(&mut self, order: Arc<RequestOrder>) {
+        self.signal.requests.get_or_init(|| Arc::clone(&order));
         self.order = Some(order);
     }
 

@@ -1,5 +1,8 @@
 //! The signal that stops workers and ends receives.
 
+mod chain;
+
+use std::cell::RefCell;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -7,8 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 
+use self::chain::Chain;
+pub(crate) use self::chain::Link;
+use crate::context::TopicContext;
 use crate::port::UserWaker;
 use crate::shed::push_shedding;
+
+thread_local! {
+    /// The signals that have had their first poll within [`Stop::find_polled`].
+    static POLLED: RefCell<Option<Vec<Stop>>> = const { RefCell::new(None) };
+}
 
 /// Stops [workers](crate::workers::Workers::run), and ends the receives of
 /// [consumers](crate::SubscribeBuilder::stop_on), from any thread or from a job.
@@ -17,6 +28,9 @@ use crate::shed::push_shedding;
 ///
 /// It is also a future that completes once the signal is given. So a clone can be the stop of
 /// [`Workers::run_async`](crate::workers::Workers::run_async), or end a wait within a job.
+///
+/// One signal ends a chain of loops, where each sends to the topic of the next. From the stop until all its
+/// consumers and workers have closed, no backlog quota of their topics holds a send.
 ///
 /// # Examples
 /// ```
@@ -55,6 +69,7 @@ struct Listeners {
     has_begun: bool,
     targets: Vec<Weak<dyn Stoppable>>,
     tasks: Vec<Weak<UserWaker>>,
+    chain: Chain,
 }
 
 /// What a [`Stop`] acts on: a run of workers, a pool or a consumer.
@@ -82,7 +97,7 @@ impl Stop {
         // not return before they have stopped.
         let mut listeners = self.lock();
         listeners.has_begun = true;
-        let targets = listeners.targets.clone();
+        let (targets, _links) = (listeners.targets.clone(), listeners.chain.release());
         drop(listeners);
         (targets.iter().filter_map(Weak::upgrade)).for_each(|it| it.on_stop());
 
@@ -104,6 +119,28 @@ impl Stop {
         add(&mut listeners.targets, Arc::downgrade(target) as _);
     }
 
+    /// Counts a loop that receives from `topic` among those that this signal ends, until the result is dropped.
+    pub(crate) fn link(&self, topic: &Arc<TopicContext>) -> Arc<Link> {
+        let mut listeners = self.lock();
+        let link = listeners.chain.add(topic);
+        let _links = listeners.has_begun.then(|| listeners.chain.release());
+        drop(listeners);
+        link
+    }
+
+    /// Calls `poll`, and also returns the signals that it has polled for the first time. That is how async
+    /// workers, whose stop can be any future, find the chain that they belong to.
+    pub(crate) fn find_polled<T>(poll: impl FnOnce() -> T) -> (T, Vec<Stop>) {
+        struct Restore(Option<Vec<Stop>>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                POLLED.set(self.0.take());
+            }
+        }
+        let _outer = Restore(POLLED.replace(Some(Vec::new())));
+        (poll(), POLLED.take().unwrap_or_default())
+    }
+
     fn is_given(&self) -> bool {
         self.signal.is_given.load(Ordering::Acquire)
     }
@@ -122,6 +159,10 @@ impl Future for Stop {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if self.task.is_none() {
+            // The thread-local may already be destroyed during thread exit.
+            let _ = POLLED.try_with(|it| it.borrow_mut().as_mut().map(|it| it.push(self.clone())));
+        }
         if self.task.is_none() && !self.is_given() {
             let task = Arc::default();
             add(&mut self.lock().tasks, Arc::downgrade(&task));

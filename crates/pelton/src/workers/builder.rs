@@ -150,7 +150,7 @@ impl WorkersBuilder {
 
     /// Runs the jobs of each [key](crate::Message::key) one at a time and in order, also across retries.
     /// It is the same as a [`key_concurrency`](WorkersBuilder::key_concurrency) of 1, and the later
-    /// of the two calls applies.
+    /// of the two calls applies. The jobs without a key share one, on each partition.
     ///
     /// A batch counts under the key of its first message. If one of its jobs has to be retried, the
     /// later ones wait for it, and become a dead letter together with it.

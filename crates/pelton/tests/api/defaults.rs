@@ -3,6 +3,7 @@
 mod batches;
 mod delays;
 mod keeping;
+mod keyless;
 mod letters;
 mod retries;
 mod sends;

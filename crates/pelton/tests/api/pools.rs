@@ -376,11 +376,9 @@ fn a_key_waits_for_its_retry_and_other_jobs_do_not() {
     f.limit_attempts(2, 0);
     let at = ["1", "2", "3"].map(|it| send(&mut f, Message::from(it).key(b"k")));
     f.send("x");
-    for keyless in ["y", "z"] {
-        send(&mut f, keyless.into());
-    }
+    send(&mut f, "y".into());
     let mut running = take(&mut f, &mut pool);
-    assert_eq!(letters(&running), "1xyz");
+    assert_eq!(letters(&running), "1xy");
     for expected in ["1", "2", "2", "3"] {
         let first = at[usize::from(running[0].payload()[0] - b'1')];
         assert!(

@@ -280,7 +280,7 @@ impl KeyQueues {
     #[inline(always)]
     fn next_job(&self, id: KeyId) -> Option<Turn> {
         let key = &self.keys[id];
-        if !key.is_keyless()
+        if !self.is_exempt(key)
             && (key.running >= self.concurrency || self.keys.follows_wide_keys(key, &self.delayed))
         {
             return None;
@@ -292,19 +292,26 @@ impl KeyQueues {
     /// Returns whether a job has to wait for the delayed ones of its key.
     fn follows_delayed(&self, turn: &Turn) -> bool {
         let key = &self.keys[turn.key];
-        match self.keeps_order(key) {
+        match self.keeps_order() {
             true => !turn.is_returned || self.delayed.of(key.hash).next() < Some(turn.ordinal),
             false => !turn.is_returned && key.backing_off + key.retries >= self.retries_max(key),
         }
     }
 
-    fn keeps_order(&self, key: &Key) -> bool {
-        self.concurrency == 1 && !key.is_keyless()
+    fn keeps_order(&self) -> bool {
+        self.concurrency == 1
+    }
+
+    /// Returns whether no limit applies to a key. The jobs without a key are one key like any other
+    /// where order is promised.
+    #[inline(always)]
+    fn is_exempt(&self, key: &Key) -> bool {
+        key.is_keyless() && !self.keeps_order()
     }
 
     /// Returns the number of jobs that may wait for a retry before a key starts only retries.
     fn retries_max(&self, key: &Key) -> u32 {
-        match key.is_keyless() {
+        match self.is_exempt(key) {
             true => self.keyless_waiting_max,
             false => BACKING_OFF_MAX,
         }
@@ -344,7 +351,7 @@ impl KeyQueues {
             .next_job(id)
             .filter(|_| self.throttled_until_ns(id).is_none());
         match (turn, self.turns.line_of(id)) {
-            (None, _) if self.keys[id].is_keyless() => {
+            (None, _) if self.is_exempt(&self.keys[id]) => {
                 self.has_keyless_wait |= self.keys[id].queue.len() > 0;
                 self.turns.remove(id);
             }
@@ -448,7 +455,8 @@ impl KeyQueues {
     /// Returns the rates, if they apply to this key.
     #[inline]
     fn rates_of(&mut self, id: KeyId) -> Option<&mut KeyRates> {
-        (self.rates.as_deref_mut()).filter(|_| !self.keys[id].is_keyless())
+        let applies = self.rates.is_some() && !self.is_exempt(&self.keys[id]);
+        self.rates.as_deref_mut().filter(|_| applies)
     }
 
     #[inline]

@@ -122,7 +122,7 @@ impl KeyQueues {
         let own = self.overruns.jobs.iter().find(|it| it.ordinal == ordinal);
         own.is_some_and(|own| {
             self.overruns.timeout_ns.is_some()
-                && !self.keys[own.key].is_keyless()
+                && !self.is_exempt(&self.keys[own.key])
                 && 2 * self.overruns.jobs_of(own.key).count() >= self.concurrency as usize
         })
     }
@@ -176,7 +176,7 @@ impl KeyQueues {
             return false;
         }
         let hung = (self.overruns.jobs.iter())
-            .filter(|it| it.since_ns + HUNG_NS <= now_ns && !self.keys[it.key].is_keyless());
+            .filter(|it| it.since_ns + HUNG_NS <= now_ns && !self.is_exempt(&self.keys[it.key]));
         let mut keys = Vec::from_iter(hung.map(|it| u64::from(it.key)));
         keys.sort_unstable();
         let is_due = (keys.chunk_by(u64::eq)).any(|it| it.len() >= self.concurrency as usize);

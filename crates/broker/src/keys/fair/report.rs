@@ -16,7 +16,8 @@ pub(crate) struct KeyReport {
     /// The routing hash, or 0 for the jobs without a key.
     pub(crate) hash: u16,
     pub(crate) name: Option<String>,
-    pub(crate) is_keyless: bool,
+    /// See [`KeyQueues::is_exempt`].
+    pub(crate) is_exempt: bool,
     pub(crate) waiting: u64,
     /// The job that a busy key waits for, or else the key's next job.
     pub(crate) ordinal: Option<u64>,
@@ -45,7 +46,7 @@ impl KeyQueues {
 
     /// Counts the keys that have waiting jobs. Linear in the keys.
     pub(crate) fn waiting_keys(&self) -> u64 {
-        let keys = self.keys.iter().filter(|it| !it.1.is_keyless());
+        let keys = self.keys.iter().filter(|it| !self.is_exempt(it.1));
         keys.filter(|it| it.1.waiting() > 0).count() as u64
     }
 
@@ -105,7 +106,7 @@ impl KeyQueues {
     /// Returns the jobs that would be offered next, if none ended meanwhile.
     pub(crate) fn startable(&self) -> impl Iterator<Item = u64> {
         self.turns.all().flat_map(|id| {
-            let places = match self.keys[id].is_keyless() {
+            let places = match self.is_exempt(&self.keys[id]) {
                 true => u32::MAX,
                 false => self.concurrency - self.keys[id].running,
             };
@@ -190,7 +191,7 @@ impl KeyQueues {
         };
         KeyReport {
             hash: narrow_hash(key.hash),
-            is_keyless: key.is_keyless(),
+            is_exempt: self.is_exempt(key),
             name: (!key.name.is_empty()).then(|| match std::str::from_utf8(&key.name) {
                 Ok(text) => text.to_owned(),
                 Err(_) => key.name.escape_ascii().to_string(),
@@ -204,7 +205,7 @@ impl KeyQueues {
     /// Returns the oldest of the jobs that keep a key from starting another.
     fn blocking_job(&self, id: KeyId) -> Option<u64> {
         let key = &self.keys[id];
-        if key.running < self.concurrency || key.is_keyless() {
+        if key.running < self.concurrency || self.is_exempt(key) {
             return self.delayed.of(key.hash).next();
         }
         let own = self

@@ -65,7 +65,9 @@ impl Model {
         let mut waiting = self
             .jobs(key, State::Ready)
             .chain(self.jobs(key, State::Queued));
-        waiting.next().filter(|_| key == 0 || places < limit)
+        waiting
+            .next()
+            .filter(|_| (key == 0 && limit > 1) || places < limit)
     }
 }
 

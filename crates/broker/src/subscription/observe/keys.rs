@@ -58,9 +58,9 @@ pub(super) fn explain(pool: &KeyedPool, slot: TopicSlot, cx: &Ctx) -> Vec<Why> {
         jobs: queued,
         resting_keys: pool.queues.resting_keys(),
     });
-    // Only their retries keep jobs without a key from starting.
+    // Only their retries keep jobs without limits from starting.
     let keyless = longest.iter().find_map(|it| match it.wait {
-        KeyWait::Busy { backing_off, .. } if it.is_keyless => Some(Why::RetriesFull {
+        KeyWait::Busy { backing_off, .. } if it.is_exempt => Some(Why::RetriesFull {
             entries: backing_off.into(),
         }),
         _ => None,

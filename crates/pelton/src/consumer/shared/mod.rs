@@ -57,10 +57,12 @@ use crate::wait::{WaitPolicy, Waiter};
 /// message in backoff gives up its place, and a key with 100 of those starts only retries. A
 /// message that has timed out or was cancelled keeps its place until its thread receives again.
 ///
-/// Messages without a key share one turn, and have no limits. A delayed message joins its key when it
-/// is due. All consumers of the subscription must be pools with the same limits.
-/// Once the retries of messages without a key take half of the memory that the subscription may use,
-/// only those retries start, and no new message without a key.
+/// A delayed message joins its key when it is due. All consumers of the subscription must be pools with
+/// the same limits.
+///
+/// Messages without a key share one key, so with a limit of 1 those of a partition run in order. With a
+/// higher one, that key has no limits. Once its retries take half of the memory that the subscription may
+/// use, it starts only retries.
 ///
 /// A worker that hangs counts towards its key's limit only in
 /// [`Workers::run`](crate::workers::Workers::run), or if the pool's own blocking receives are used.

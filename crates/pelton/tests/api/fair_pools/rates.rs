@@ -60,13 +60,25 @@ fn retries_count_and_other_jobs_go_on() {
     let mut scene = limited(1, hourly(2));
     scene.send("a1 a2");
     (0..2).for_each(|_| scene.next().nack());
-    scene.send("b1 -1 -2 -3");
-    assert_eq!(words(&scene.start()), "b1 -1 -2 -3");
+    scene.send("b1 -1");
+    assert_eq!(words(&scene.start()), "b1 -1");
     let whys = scene.whys();
     assert!(
         matches!(&whys[0], Why::KeyRateLimited { key: Some(key), waiting: 2, .. } if key == "a"),
         "{whys:?}"
     );
+}
+
+#[test]
+fn the_rate_applies_to_jobs_without_a_key_only_if_keys_keep_their_order() {
+    let mut scene = limited(2, hourly(1));
+    scene.send("-1 -2 -3");
+    assert_eq!(words(&scene.start()), "-1 -2 -3");
+
+    let mut scene = limited(1, hourly(2));
+    scene.send("-1 -2 -3");
+    (0..2).for_each(|_| scene.next().ack());
+    assert_eq!(words(&scene.start()), "");
 }
 
 #[test]

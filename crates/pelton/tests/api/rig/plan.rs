@@ -315,6 +315,11 @@ pub(super) struct SubPlan {
 }
 
 impl SubPlan {
+    /// Returns the key whose limits apply to an entry with this `key` in a keyed pool.
+    pub(super) fn limited_key(&self, key: Option<u32>) -> Option<u32> {
+        key.or((self.is_keyed_pool() && self.key_concurrency == 1).then_some(u32::MAX))
+    }
+
     pub(super) fn new(
         topic: usize,
         style: Style,

@@ -355,7 +355,7 @@ fn a_full_queue_uses_no_attempt_only_if_its_topic_holds_the_sends() {
 #[test]
 fn failing_jobs_without_a_key_stop_no_key() {
     let mut f = Fixture::open(Engine::simulated(1).tracking_bytes(10 << 20), Synced);
-    let workers = f.workers(|it| it.concurrency(4).by_key().backoff(HOUR, HOUR));
+    let workers = f.workers(|it| it.concurrency(4).key_concurrency(2).backoff(HOUR, HOUR));
     // This is the share of a memory limit of 64 MiB.
     f.flood(120_000, b'e', None);
     let (sender, world) = (f.sender(), &f.world);

@@ -33,7 +33,10 @@ impl Checker for KeyLimits {
         let plan = &history.plan.subs[by.sub];
         // Limits apply to the first job of a batch.
         let is_rest = seen.is_part && seen.messages[0].label.index > 0;
-        let Some(key) = sent.key.filter(|_| plan.is_keyed_pool() && !is_rest) else {
+        let Some(key) = plan
+            .limited_key(sent.key)
+            .filter(|_| plan.is_keyed_pool() && !is_rest)
+        else {
             return;
         };
         let running = self

@@ -1,5 +1,5 @@
 //! With a limit of 1, a key's job starts only after the previous one is acked or a dead letter.
-//! A delayed job takes its place in that order when it is due.
+//! A delayed job takes its place in that order when it is due. The jobs without a key share one.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use crate::rig::history::{Entry, History, State};
 
 #[derive(Default)]
 pub(super) struct Keys {
-    /// The entry that has started last, by subscription and key.
-    last: BTreeMap<(usize, u32), usize>,
+    /// The entry that has started last, by subscription, partition and key.
+    last: BTreeMap<(usize, usize, u32), usize>,
 }
 
 impl Checker for Keys {
@@ -29,12 +29,15 @@ impl Checker for Keys {
                     && !(sent.due.is_some() && history.has_clock_steps);
                 // The rest of a batch may follow its own timeout.
                 let is_rest = seen.is_part && history.job(by.sub, entry).starts > 0;
-                let Some(key) = sent.key.filter(|_| is_ordered && !is_rest) else {
+                let Some(key) = plan
+                    .limited_key(sent.key)
+                    .filter(|_| is_ordered && !is_rest)
+                else {
                     return;
                 };
                 let Some(last) = self
                     .last
-                    .insert((by.sub, key), entry)
+                    .insert((by.sub, sent.partition, key), entry)
                     .filter(|&it| it != entry)
                 else {
                     return;

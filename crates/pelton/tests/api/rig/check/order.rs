@@ -85,7 +85,9 @@ impl Order {
         let is_promised = match plan.kind {
             Shared => is_alone,
             // Two pools can each have a job of a key that allows several at once.
-            KeyShared => entry.key.is_some() && (plan.key_concurrency == 1 || is_alone),
+            KeyShared => {
+                plan.limited_key(entry.key).is_some() && (plan.key_concurrency == 1 || is_alone)
+            }
             _ => true,
         };
         if is_promised && !(is_exempt || may_be_late) && history.job(by.sub, serial).starts == 0 {

@@ -61,7 +61,9 @@ impl Turns {
         self.overtaken
             .retain(|it, _| *it != lane && ready.contains(it));
         let window = plan.windows[0] as usize;
-        let on_offer = lane.1.map_or(window, |_| window.min(plan.key_concurrency));
+        let on_offer = plan
+            .limited_key(lane.1)
+            .map_or(window, |_| window.min(plan.key_concurrency));
         // A turn makes its offers before it collects acks. So the ack that has freed a key counts
         // only from the next turn on, and time passes with each turn.
         let overtaken =

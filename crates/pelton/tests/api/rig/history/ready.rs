@@ -30,7 +30,7 @@ impl History<'_> {
             if job.starts > 0
                 && !job.is_finished()
                 && !is_due(job)
-                && let Some(key) = self.entries[entry].key
+                && let Some(key) = plan.limited_key(self.entries[entry].key)
             {
                 let has_left =
                     plan.key_concurrency > 1 && matches!(job.state, State::Waiting { .. });
@@ -49,14 +49,16 @@ impl History<'_> {
             .jobs
             .iter()
             .filter(move |it| !known.is_paused && is_due(it.1));
-        (due.map(|it| *it.0))
-            .filter(move |&it| self.is_owed(sub, it) && self.entries[it].key.is_none_or(&is_free))
+        (due.map(|it| *it.0)).filter(move |&it| {
+            self.is_owed(sub, it) && plan.limited_key(self.entries[it].key).is_none_or(&is_free)
+        })
     }
 
     /// Charges a job that starts to the rate of its key.
     pub(super) fn charge_key(&mut self, sub: usize, entry: usize) {
         let entry = &self.entries[entry];
-        if let Some((rate, key)) = self.plan.subs[sub].key_rate.zip(entry.key) {
+        let plan = &self.plan.subs[sub];
+        if let Some((rate, key)) = plan.key_rate.zip(plan.limited_key(entry.key)) {
             let paid = self.subs[sub].keys_paid.entry(key).or_default();
             *paid = self.now.max(*paid) + rate.time_of(entry.messages);
         }

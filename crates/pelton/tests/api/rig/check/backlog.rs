@@ -16,6 +16,7 @@ fn count(sub: usize, only_running: bool, history: &History<'_>) -> [u64; 2] {
         let (is_sure, may_count) = match job.state {
             State::Running { attempt } => (history.is_current(attempt), true),
             State::Waiting { .. } => (!only_running, !only_running),
+            State::Dead => (false, job.is_letter_put_off && !only_running),
             state => (false, state == State::Unsure && !only_running),
         };
         let all = history.entries[entry].messages;

@@ -32,7 +32,8 @@ impl Checker for Letters {
                 && !history.topics[history.plan.subs[at].topic].has_copies
             {
                 for (&entry, job) in sub.jobs.iter().filter(|it| it.1.state == State::Dead) {
-                    let is_due = matches!(moment, Moment::Drained) || job.changed <= sub.quiet;
+                    let is_due = matches!(moment, Moment::Drained)
+                        || (job.changed <= sub.quiet && !job.is_letter_put_off);
                     let is_missing =
                         job.letters == 0 && !job.has_late_ack && history.is_owed(at, entry);
                     assert!(

@@ -57,6 +57,8 @@ pub(in crate::rig) struct Job {
     /// How often it may have become a dead letter, and how many letters have been read.
     pub(in crate::rig) deaths: u32,
     pub(in crate::rig) letters: u32,
+    /// Whether a restart may have come before its letter, which then waits until a pass reaches the job.
+    pub(in crate::rig) is_letter_put_off: bool,
     /// The number of the last event that has changed what the engine stores about it.
     pub(in crate::rig) changed: u64,
 }
@@ -75,6 +77,7 @@ impl Job {
             has_late_part: false,
             deaths: 0,
             letters: 0,
+            is_letter_put_off: false,
             changed: 0,
         }
     }

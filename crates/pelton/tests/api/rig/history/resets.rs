@@ -154,6 +154,7 @@ impl History<'_> {
                 (job.nacks[0], job.deliveries[0]) = (0, 0);
             }
             job.messages.take_if(|_| !is_stored);
+            job.is_letter_put_off |= job.state == State::Dead && job.changed > sub.quiet;
             job.deaths += u32::from(job.deaths > 0 && job.changed > sub.quiet);
             let was = job.state;
             job.state = match was {

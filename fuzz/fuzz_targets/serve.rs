@@ -175,7 +175,7 @@ fn check(data: &[u8]) {
         {
             server.drain();
             let report = runtime.shutdown(TIMEOUT, false);
-            assert!(report.clean, "{report}");
+            assert!(report.stored, "{report}");
         }
     });
 }

@@ -85,7 +85,12 @@ static void a_backup_has_the_backlog(queue q) {
 
 static void a_shutdown_closes_the_handles(queue q) {
     pelton_message message = {0};
+    store(q, "c", NULL);
+    store(q, "d", NULL);
+    pelton_message late[] = {receive(q, "c"), receive(q, "d")};
     OK(pelton_engine_shutdown(q.engine, PELTON_FOREVER, &error));
+    CHECK(pelton_ack(&late[0]) == PELTON_CLOSED);
+    FAILS(PELTON_CLOSED, "unacknowledged", pelton_ack_many(&late[1], 1, &error));
     FAILS(PELTON_CLOSED, "shard 0", pelton_engine_health(q.engine, &error));
     FAILS(PELTON_CLOSED, "closed", pelton_send(q.producer, "x", 1, 0, NULL, &error));
     FAILS(PELTON_CLOSED, "closed", pelton_recv(q.consumer, PELTON_FOREVER, &message, &error));

@@ -87,7 +87,9 @@ void each_kind_of_send_arrives(const pelton::Topic &topic) {
 
     auto reply = producer.send_request("price", 1h);
     assert(!reply.wait(1ms) && !reply.poll(notifier));
-    assert(consumer.recv().reply("3") && reply.wait() && reply.payload() == "3");
+    auto request = consumer.recv();
+    assert(request.reply("3") && reply.wait() && reply.payload() == "3");
+    request.ack();
 }
 
 // A caller that passes on the time that it has left can arrive at zero or less.

@@ -170,7 +170,7 @@ fn check(file_system: &str, kill: Kill, round: u64) {
     );
     sent.receipted.extend(more.receipted);
     match round % 2 {
-        0 => assert!(engine.shutdown(DEADLINE).clean),
+        0 => assert!(engine.shutdown(DEADLINE).stored),
         _ => drop(engine.abort()),
     }
     drop(engine);

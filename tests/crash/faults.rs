@@ -208,7 +208,7 @@ fn full_disk_rejects_publishes_until_acks_free_space() {
         drop((producer, consumer));
         let report = engine.shutdown(DEADLINE);
         println!("{report}");
-        assert!(report.clean, "{report}");
+        assert!(report.stored, "{report}");
         drop(engine);
 
         std::fs::remove_file(balloon).expect("room again");
@@ -235,7 +235,7 @@ fn full_disk_rejects_publishes_until_acks_free_space() {
         };
         receipt.wait().expect("it is stored");
         assert!(balloon.exists(), "acks made the room");
-        assert!(engine.shutdown(DEADLINE).clean);
+        assert!(engine.shutdown(DEADLINE).stored);
     });
 }
 
@@ -249,7 +249,7 @@ fn a_read_only_disk_is_refused_and_unchanged() {
     let engine = open(&dir);
     drop(subscribe(&engine));
     let sent = send(&mut producer(&engine), 0, 100);
-    assert!(engine.shutdown(DEADLINE).clean);
+    assert!(engine.shutdown(DEADLINE).stored);
     drop(engine);
     disk.remount("ro");
     let before = files(disk.path());
@@ -292,7 +292,7 @@ fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
     drop(consumer);
     let report = engine.shutdown(DEADLINE);
     println!("{report}");
-    assert!(!report.clean && report.running.is_empty(), "{report}");
+    assert!(!report.stored && report.running.is_empty(), "{report}");
 }
 
 /// Checks that a topic on a poisoned log rejects publishes.
@@ -389,7 +389,7 @@ fn mapped_write_fails(root: &Path) {
     // A backup omits the tail file, so it would lack the last entry.
     let backup = driver.run_until(engine.begin_backup(root.join("backup")));
     check_text(&backup.expect_err("the log is incomplete"), &[]);
-    assert!(!driver.shutdown(DEADLINE).expect("a report").clean);
+    assert!(!driver.shutdown(DEADLINE).expect("a report").stored);
     engine.shutdown(DEADLINE);
     drop(sent.check(&dir));
 }

@@ -142,7 +142,7 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
     backlog.send_until_refused(&engine);
     let consumer = backlog.consume(&engine, None, |number| number % 100 != 0);
     let report = engine.shutdown(DEADLINE);
-    assert!(report.clean, "{report}");
+    assert!(report.stored, "{report}");
     drop((consumer, engine));
 
     let balloon = fill(root);
@@ -171,7 +171,7 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
     backlog.await_room(&mut sender);
     drop(sender);
     assert!(!packs(root).is_empty() && balloon.exists());
-    assert!(engine.shutdown(DEADLINE).clean);
+    assert!(engine.shutdown(DEADLINE).stored);
     drop((topic, engine));
 
     let engine = open(root, LOG_BYTES);
@@ -308,7 +308,7 @@ fn a_copy_of_a_stopped_directory_leaves_both_room_for_acks() {
         let engine = open(root, 1 << 30);
         drop(subscribe(&engine));
         assert!(!backlog.send(&engine, 1_500));
-        assert!(engine.shutdown(DEADLINE).clean);
+        assert!(engine.shutdown(DEADLINE).stored);
         drop(engine);
         let mut copy = Command::new("cp");
         copy.args(["-a", "--sparse=auto", "data", "copy"])

@@ -192,7 +192,7 @@ fn a_tail_without_room_in_the_log_is_delivered_and_consumers_free_the_disk() {
     let even = Vec::from_iter(all.iter().copied().step_by(2));
     let _consumer = victim.consume(&engine, &even, |_| true);
     assert!(Some(&await_room(&engine)) > victim.sent.last());
-    assert!(engine.shutdown(DEADLINE).clean);
+    assert!(engine.shutdown(DEADLINE).stored);
     assert!(!data.join(TAIL).exists());
     let stats = open(&data).stats().expect("it is open");
     let backlog = stats.subscription("t", "s").map(|it| it.backlog_entries);
@@ -206,12 +206,12 @@ fn a_tail_that_waits_is_stored_once_the_other_file_is_gone() {
     };
     let (disk, data) = kill_before_a_roll(&mut victim);
     let all = Vec::from_iter(0..victim.sent.len());
-    assert!(!open(&data).shutdown(Duration::from_millis(100)).clean);
+    assert!(!open(&data).shutdown(Duration::from_millis(100)).stored);
 
     let engine = open(&data);
     fs::remove_file(disk.path().join("balloon")).expect("it exists");
     let new = await_room(&engine);
-    assert!(engine.shutdown(DEADLINE).clean);
+    assert!(engine.shutdown(DEADLINE).stored);
     assert!(!data.join(TAIL).exists());
     let engine = open(&data);
     (engine.topic("t").open().expect("a topic").cancel("s", new)).expect("it is queued");

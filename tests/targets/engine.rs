@@ -64,7 +64,7 @@ pub(crate) fn shutdown(_: &str) -> Option<f64> {
         scope.spawn(move || while producer.send([7; 64]).is_ok() {});
         receive(&mut consumer);
         Some(millis(|| {
-            assert!(engine.shutdown(Duration::from_secs(60)).clean)
+            assert!(engine.shutdown(Duration::from_secs(60)).stored)
         }))
     })
 }

@@ -381,7 +381,8 @@ pelton_status pelton_engine_open_in_memory(const char *const *options,
 // Commits queued sends and acks, and stops the engine. Calls that wait on other threads return.
 //
 // Blocks for at most `timeout_ns`, plus 2 seconds for disk I/O in flight. Returns `PELTON_UNKNOWN` if
-// work was left. All handles must still be closed.
+// work was left, a memory topic had a backlog, or a send has failed unseen. All handles must still be
+// closed.
 pelton_status pelton_engine_shutdown(const pelton_engine *engine,
                                      uint64_t timeout_ns,
                                      pelton_error **error);
@@ -416,11 +417,12 @@ pelton_status pelton_set_log_callback(pelton_log_callback callback,
                                       pelton_error **error);
 
 // Acknowledges the message, so that its subscription does not deliver it again. Returns
-// `PELTON_INVALID` if it is null or already settled.
+// `PELTON_INVALID` if it is null or already settled. Returns `PELTON_CLOSED` if its consumer has closed
+// or the engine has shut down: the message is then freed, but stays unacknowledged.
 PELTON_NO_PLT
 pelton_status pelton_ack(pelton_message *message);
 
-// Has the message redelivered, after the consumer's backoff. Fails like `pelton_ack`.
+// Has the message redelivered, after the consumer's backoff. Fails if it is null or settled.
 //
 // In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
 // those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.

@@ -52,7 +52,8 @@ pub extern "C" fn pelton_engine_open_in_memory(
 /// Commits queued sends and acks, and stops the engine. Calls that wait on other threads return.
 ///
 /// Blocks for at most `timeout_ns`, plus 2 seconds for disk I/O in flight. Returns `PELTON_UNKNOWN` if
-/// work was left. All handles must still be closed.
+/// work was left, a memory topic had a backlog, or a send has failed unseen. All handles must still be
+/// closed.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_engine_shutdown(
     engine: Option<&pelton_engine>,

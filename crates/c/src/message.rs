@@ -117,8 +117,26 @@ fn take(message: Option<&mut pelton_message>) -> Outcome<ReceivedMessage> {
     required(message, "message")?.take().ok_or_else(settled)
 }
 
+#[cold]
+fn too_late() -> Failure {
+    Failure::new(
+        pelton_status::PELTON_CLOSED,
+        "the consumer has closed or the engine has shut down, so the message stays unacknowledged; \
+         settle messages before that",
+    )
+}
+
+/// Acks or rejects a message. Either would otherwise seem to have ended it.
+#[inline(always)]
+fn finish(message: ReceivedMessage, settle: impl FnOnce(ReceivedMessage)) -> Outcome {
+    let is_late = message.is_closed();
+    settle(message);
+    if is_late { Err(too_late()) } else { Ok(()) }
+}
+
 /// Acknowledges the message, so that its subscription does not deliver it again. Returns
-/// `PELTON_INVALID` if it is null or already settled.
+/// `PELTON_INVALID` if it is null or already settled. Returns `PELTON_CLOSED` if its consumer has closed
+/// or the engine has shut down: the message is then freed, but stays unacknowledged.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_ack(message: Option<&mut pelton_message>) -> pelton_status {
     // There is no error to fill in, so a failure needs no text.
@@ -128,14 +146,11 @@ pub extern "C" fn pelton_ack(message: Option<&mut pelton_message>) -> pelton_sta
     call(
         None,
         #[inline(always)]
-        move || {
-            message.ack();
-            Ok(())
-        },
+        move || finish(message, ReceivedMessage::ack),
     )
 }
 
-/// Has the message redelivered, after the consumer's backoff. Fails like `pelton_ack`.
+/// Has the message redelivered, after the consumer's backoff. Fails if it is null or settled.
 ///
 /// In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
 /// those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
@@ -159,9 +174,9 @@ pub extern "C" fn pelton_settle(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || match how {
-        PELTON_SETTLE_ACK => take(message).map(ReceivedMessage::ack),
+        PELTON_SETTLE_ACK => finish(take(message)?, ReceivedMessage::ack),
         PELTON_SETTLE_NACK => take(message).map(ReceivedMessage::nack),
-        PELTON_SETTLE_REJECT => take(message).map(ReceivedMessage::reject),
+        PELTON_SETTLE_REJECT => finish(take(message)?, ReceivedMessage::reject),
         _ => Err(Failure::invalid(format!(
             "`how` is {how}; use a PELTON_SETTLE_ constant"
         ))),
@@ -208,8 +223,13 @@ pub unsafe extern "C" fn pelton_ack_many(
             return Err(Failure::invalid(text));
         }
         let taken = messages.iter_mut().filter_map(pelton_message::take);
-        taken.for_each(ReceivedMessage::ack);
-        Ok(())
+        let mut outcome = Ok(());
+        taken.for_each(|it| {
+            if let Err(failure) = finish(it, ReceivedMessage::ack) {
+                outcome = Err(failure);
+            }
+        });
+        outcome
     })
 }
 

@@ -71,11 +71,6 @@ warnings! {
     }
     /// An option or a policy has no effect where it is used. Counts those uses.
     OptionIgnored = "option_ignored" {}
-    /// A shutdown discarded messages of a memory topic that no consumer had been given.
-    BacklogDiscarded = "backlog_discarded" {
-        text: "loses its backlog in this shutdown, because the topic is in memory",
-        remedy: "terminate the topic and receive until its end first, or use a durable topic",
-    }
     /// A delivery that had been taken back got a plain ack, on a subscription whose entries are otherwise
     /// acked by atomic writes. Counts entries.
     StaleAck = "stale_ack" {

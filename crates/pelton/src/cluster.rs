@@ -273,7 +273,7 @@ impl Host for Engines {
         let engine = self.active().take();
         engine.is_none_or(|engine| {
             engine.give_up(Loss::NotOwner, DROP_DEADLINE);
-            engine.shutdown(DROP_DEADLINE).clean
+            engine.shutdown(DROP_DEADLINE).stored
         })
     }
 

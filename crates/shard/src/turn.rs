@@ -35,7 +35,7 @@ mod respell;
 mod wait;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pelton_broker::{Broker, ConsumerId, Effect, Now, Warned};
@@ -97,6 +97,8 @@ pub(crate) struct Shard {
     observer: Observer,
     cycles: Cycles,
     shutdown: Option<Shutdown>,
+    /// Of the producers that were opened here, wherever their topics are now.
+    unseen_failures: Arc<AtomicU64>,
     migrations: Migrations,
 }
 
@@ -154,6 +156,7 @@ impl Shard {
             observer,
             cycles: links.cycles,
             shutdown: None,
+            unseen_failures: Arc::default(),
             migrations: Migrations::new(links.shared.index),
             shared: links.shared,
             routes: links.routes,
@@ -503,9 +506,15 @@ impl Shard {
         }
         let shutdown = self.shutdown.as_ref();
         let abandoned = self.inbox.producers().abandoned();
+        let stored = clean && abandoned == 0;
+        let discarded_messages = shutdown.map_or(0, Shutdown::discarded_messages);
+        let unseen_failures = self.unseen_failures.load(Ordering::SeqCst);
         let mut report = ShardReport {
             shard: self.shared.index,
-            clean: clean && abandoned == 0,
+            clean: stored && discarded_messages == 0 && unseen_failures == 0,
+            stored,
+            discarded_messages,
+            unseen_failures,
             drained_entries: shutdown
                 .map_or(0, |it| it.drained_entries(self.observer.entries_total())),
             refused_entries: refused_entries + abandoned,

@@ -202,7 +202,7 @@ pub(super) fn compare(run: &Run, durability: Durability, quota_bytes: i64) {
         let engine = run.builder().shards(1).open().unwrap();
         let rate = Round::new(run.size, has_bad_jobs).run(&engine, durability, quota_bytes);
         let report = engine.shutdown(LONG);
-        assert!(report.clean, "{report:?}");
+        assert!(report.stored, "{report:?}");
         std::fs::remove_dir_all(run.dir.join("data")).unwrap();
         rate
     };

@@ -243,10 +243,10 @@ pub(super) fn unacked(run: &Run) {
 /// Opens an engine again and again in one process, each time to write a backlog and read it.
 pub(super) fn reopen(run: &Run) {
     for _ in 0..4 {
-        assert!(numbered(run, LIMIT_MIB, run.size).shutdown(LONG).clean);
+        assert!(numbered(run, LIMIT_MIB, run.size).shutdown(LONG).stored);
         let engine = run.parked().memory_limit(LIMIT_MIB * MIB).open().unwrap();
         drain(run, &engine, 0..run.size);
-        assert!(engine.shutdown(LONG).clean);
+        assert!(engine.shutdown(LONG).stored);
         run.note("closed_mib", memory_mib("VmRSS"));
     }
     check_limit(run, LIMIT_MIB);

@@ -158,7 +158,7 @@ impl Run {
 
     pub(super) fn restart(&self, engine: Engine) -> Engine {
         self.phase("restart", || {
-            assert!(engine.shutdown(LONG).clean);
+            assert!(engine.shutdown(LONG).stored);
             self.parked().open().unwrap()
         })
     }

@@ -30,7 +30,7 @@ impl Served {
 
     pub(super) fn restart(self, run: &Run) -> Served {
         self.server.shutdown(LONG);
-        assert!(self.engine.shutdown(LONG).clean);
+        assert!(self.engine.shutdown(LONG).stored);
         Served::start(run)
     }
 

@@ -162,7 +162,7 @@ pub(super) fn write_interleaved(run: &Run) {
     }
     producers.into_iter().for_each(|it| it.close().unwrap());
     run.pack_all(&engine, 0);
-    assert!(engine.shutdown(LONG).clean);
+    assert!(engine.shutdown(LONG).stored);
 }
 
 pub(super) fn cold_drain(run: &Run) {

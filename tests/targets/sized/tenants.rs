@@ -91,7 +91,7 @@ fn p99_us(run: &Run, name: &str, is_keyed: bool, has_trouble: bool) -> f64 {
         waits
     });
     assert_eq!(waits.len() as u64, jobs);
-    assert!(engine.shutdown(LONG).clean);
+    assert!(engine.shutdown(LONG).stored);
     std::fs::remove_dir_all(run.dir.join("data")).unwrap();
     let [p50, p99] = [50, 99].map(|it| percentile(it, waits.clone()));
     run.note(&format!("{name}_p50_us"), p50);

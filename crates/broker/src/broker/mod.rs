@@ -269,21 +269,23 @@ impl Broker {
     }
 
     /// Begins an orderly shutdown: refuses new publishes, commits the accepted ones and marks the
-    /// log closed.
-    pub fn close(&mut self) {
+    /// log closed. Returns the messages that memory topics lose.
+    pub fn close(&mut self) -> u64 {
         self.disable_tails();
         self.producers.close();
         self.scans.cancel(&mut self.cx);
         self.release_letters();
+        let mut discarded = 0;
         for id in self.subs.iter().map(|it| it.info().id).collect::<Vec<_>>() {
             self.subs[id].on_clock_check(&mut self.cx);
             self.subs[id].members().refuse_later_acks(&self.cx);
             self.subs.collect_all_acks(id, &mut self.cx);
             let appended = self.topics[self.subs[id].info().topic.id].messages();
-            self.subs[id].before_shutdown(appended, &mut self.cx);
+            discarded += self.subs[id].before_shutdown(appended, &mut self.cx);
         }
         self.record_acks();
         self.close_log_if_idle();
+        discarded
     }
 
     /// A pending metadata change may still append, and nothing may follow the close mark.

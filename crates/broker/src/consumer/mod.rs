@@ -96,6 +96,13 @@ pub(crate) struct Consumer {
     sent_ns: u64,
 }
 
+/// A shard that is aborted closes no consumer, and their acks are lost all the same.
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        self.account.refuse_acks();
+    }
+}
+
 impl Consumer {
     pub(crate) fn new(
         request: Subscribe,

@@ -61,7 +61,7 @@ use self::members::Members;
 use self::missed::Missed;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
-use self::observe::warnings::{Warnings, warn_of_discarded_backlog};
+use self::observe::warnings::Warnings;
 use self::per_entry::PerEntry;
 use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::probation::Probation;
@@ -452,13 +452,15 @@ impl Subscription {
         }
     }
 
-    /// Stores what the next run needs to know, and warns of what a shutdown loses. The topic has had
-    /// `appended` messages, and the acks so far must have been collected.
-    pub(crate) fn before_shutdown(&mut self, appended: u64, cx: &mut Ctx) {
+    /// Stores what the next run needs to know, and returns the unacked messages that the shutdown discards.
+    /// The topic has had `appended` messages, and the acks so far must have been collected.
+    pub(crate) fn before_shutdown(&mut self, appended: u64, cx: &mut Ctx) -> u64 {
         self.store_search(cx);
-        if self.keeps_backlog() {
-            let backlog = self.stats.backlog_messages(appended);
-            warn_of_discarded_backlog(backlog, &self.members, &self.info, cx);
+        match self.keeps_backlog()
+            && self.info.topic.durability == pelton_storage::Durability::Memory
+        {
+            true => self.stats.backlog_messages(appended),
+            false => 0,
         }
     }
 

@@ -408,7 +408,7 @@ pub(crate) fn close(bench: &mut Bench<'_>, engine: &Engine) -> Result<(), LoadEr
     bench.trace = engine.trace().map_err(LoadError::engine)?;
     bench.progress("stopping the engine");
     let report = engine.shutdown(SHUTDOWN_TIMEOUT);
-    if report.clean {
+    if report.stored {
         return Ok(());
     }
     Err(LoadError::engine(format!(

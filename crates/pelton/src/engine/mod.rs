@@ -363,8 +363,9 @@ impl Engine {
     /// Shuts the engine down gracefully.
     ///
     /// Queued entries and acks are made durable, receipts are completed, and handles are closed.
-    /// Blocks for at most `wait`, plus up to 2 seconds for disk I/O in flight. The report describes
-    /// any unfinished work.
+    /// Blocks for at most `wait`, plus up to 2 seconds for disk I/O in flight. The report is not
+    /// [clean](ShutdownReport::clean) if work is unfinished, a memory topic has a backlog, or a send has
+    /// failed unseen.
     ///
     /// Repeated or concurrent calls wait for the same shutdown. On a thread that runs a shard, this
     /// starts the shutdown and returns immediately.

@@ -761,6 +761,7 @@ impl Producer {
             return Some(Ok(()));
         };
         self.handle.signal().report_failure(sent);
+        self.handle.signal().unseen.see(sent);
         job_outputs::forget_flushed(self.handle.signal());
         Some(Err(blame_fork(error, self.topic.wait_policy())))
     }

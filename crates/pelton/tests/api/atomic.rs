@@ -162,7 +162,7 @@ fn a_write_waits_for_a_quota_and_is_checked_again() {
         .for_each(Delivery::ack);
     assert_eq!(f.read(&mut out.consumer), "cc");
     assert_eq!(receipts[1].try_get(), Some(Err(WriteError::Conflict)));
-    assert!(!f.driver.shutdown(LONG).unwrap().clean);
+    assert!(!f.driver.shutdown(LONG).unwrap().stored);
     assert!(matches!(
         receipts[3].try_get(),
         Some(Err(WriteError::Refused {

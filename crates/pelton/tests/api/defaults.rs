@@ -7,3 +7,4 @@ mod keyless;
 mod letters;
 mod retries;
 mod sends;
+mod shutdown;

@@ -189,7 +189,7 @@ fn a_loss_ends_the_receipts() {
         }
         sender.wait_until_files_are_lost();
         assert_eq!(sender.failures(FailureKind::FilesLost), 1);
-        assert!(!sender.engine.shutdown(LONG).clean);
+        assert!(!sender.engine.shutdown(LONG).stored);
     }
 }
 
@@ -204,7 +204,7 @@ fn an_idle_engine_reports_a_loss_in_its_health_backups_and_shutdown() {
             sender.engine.backup(root.join("backup")).unwrap_err();
             assert!(!root.join("backup").exists());
         },
-        |sender, _| assert!(!sender.engine.shutdown(LONG).clean),
+        |sender, _| assert!(!sender.engine.shutdown(LONG).stored),
     ];
     for (lose, cause) in LOSSES {
         for check in checks {
@@ -244,7 +244,7 @@ fn an_engine_whose_directory_was_deleted_leaves_a_new_one_alone() {
         assert!(new.send(2));
         old.send(1);
     }
-    assert!(!old.engine.shutdown(LONG).clean && new.engine.shutdown(LONG).clean);
+    assert!(!old.engine.shutdown(LONG).stored && new.engine.shutdown(LONG).stored);
     assert_holds(&dir, &new.receipted);
 }
 
@@ -260,6 +260,6 @@ fn a_log_that_is_restored_under_a_running_engine_is_not_changed() {
     fs::remove_file(dir.join("LOCK")).unwrap();
     assert!(matches!(small(&dir).open(), Err(OpenError::Lock(_))));
     until("the receipts end", || !running.send(1));
-    assert!(!running.engine.shutdown(LONG).clean);
+    assert!(!running.engine.shutdown(LONG).stored);
     assert_holds(&dir, &first.receipted);
 }

@@ -373,7 +373,7 @@ fn an_engine_stops_while_its_topics_move() {
         };
         some_turns(&engine);
         let report = engine.shutdown(LONG);
-        assert!(report.clean, "{report}");
+        assert!(report.stored, "{report}");
         for thread in [sender, receiver, mover] {
             thread.join().unwrap();
         }

@@ -187,7 +187,7 @@ fn a_shutdown_at_any_step_of_a_move_keeps_publishes_and_acks() {
             migration.consumer.try_recv().unwrap().unwrap().ack();
             let receipt = migration.send(1);
             let report = migration.driver.shutdown(LONG).unwrap();
-            assert!(report.clean && report.took_ns < 1_000_000_000);
+            assert!(report.stored && report.took_ns < 1_000_000_000);
             receipt.try_get().unwrap().unwrap();
             if durability.is_stored() {
                 assert_eq!(migration.reopen().receive(), [1]);

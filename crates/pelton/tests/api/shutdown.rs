@@ -154,7 +154,7 @@ fn shut_down_at_a_quota(action: BacklogPolicy, is_held_before: bool, is_dropped:
     let _kept = (!is_dropped).then_some(it.producer);
     let report = it.driver.shutdown(LONG).unwrap();
     assert_eq!(receipts.iter().filter(|it| it.wait().is_ok()).count(), 2);
-    assert_eq!((report.clean, report.refused_entries), (false, 8));
+    assert_eq!((report.stored, report.refused_entries), (false, 8));
 }
 
 #[test]

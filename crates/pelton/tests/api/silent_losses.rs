@@ -43,7 +43,7 @@ fn an_ack_after_a_shutdown_is_logged_if_it_would_have_been_stored() {
             f.send("abc");
             f.next(&mut consumer).unwrap().ack();
             f.run_briefly();
-            assert!(f.driver.shutdown(LONG).unwrap().clean);
+            assert!(f.driver.shutdown(LONG).unwrap().stored);
             settle(consumer.try_recv().unwrap().unwrap());
             settle(consumer.try_recv().unwrap().unwrap());
         })
@@ -54,21 +54,6 @@ fn an_ack_after_a_shutdown_is_logged_if_it_would_have_been_stored() {
     );
     assert_logged(&work(Synced, Delivery::keep), &[]);
     assert_logged(&work(Memory, Delivery::ack), &[]);
-}
-
-#[test]
-fn a_shutdown_logs_the_backlog_of_a_memory_topic_that_no_consumer_has() {
-    let shut_down = |window| {
-        logged(|| {
-            let mut f = Fixture::new(Memory);
-            let _consumer = f.join(Shared, |it| it.window(window));
-            f.send("abc");
-            f.run_briefly();
-            assert!(f.driver.shutdown(LONG).unwrap().clean);
-        })
-    };
-    assert_logged(&shut_down(1), &[&["backlog_discarded", r#"topic "t""#]]);
-    assert_logged(&shut_down(3), &[]);
 }
 
 #[test]

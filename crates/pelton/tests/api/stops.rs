@@ -390,7 +390,7 @@ fn stop_many_threads(engine: &Engine, durability: Durability) {
         let left = stats_of(engine, "t", name).backlog_messages;
         assert_eq!(left + acks.load(SeqCst), sent + 1, "{name}");
     }
-    assert!(engine.shutdown(Duration::from_secs(60)).clean);
+    assert!(engine.shutdown(Duration::from_secs(60)).stored);
 }
 
 #[test]

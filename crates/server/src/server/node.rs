@@ -219,7 +219,7 @@ impl Host for ClusterServer {
         stopped.is_none_or(|(server, runtime)| {
             let is_aborted = server.shared.is_draining();
             let _ = server.stop(DRAIN_TIMEOUT).wait_timeout(DRAIN_TIMEOUT);
-            runtime.shutdown(STOP_TIMEOUT, is_aborted).clean
+            runtime.shutdown(STOP_TIMEOUT, is_aborted).stored
         })
     }
 

@@ -35,9 +35,18 @@ const DISK_GRACE: Duration = Duration::from_secs(1);
 pub struct ShardReport {
     /// Index of the shard.
     pub shard: u32,
+    /// Whether nothing was lost: all is [`stored`](ShardReport::stored), no message was discarded, and no
+    /// send has failed unseen.
+    pub clean: bool,
     /// Whether every entry that was queued when the shutdown began is as durable as promised, the
     /// log is marked clean, and none of the shard's files was deleted or replaced.
-    pub clean: bool,
+    pub stored: bool,
+    /// The unacked messages of memory topics, including prefetched ones and dead letters. A message counts
+    /// once for each durable subscription that is not lossy.
+    pub discarded_messages: u64,
+    /// The sends of this run that were accepted and then refused, without the program having learnt of it
+    /// from their receipt, from a later failed receipt of the same handle, or from a flush. A batch counts once.
+    pub unseen_failures: u64,
     /// Entries accepted from producer rings after the shutdown began.
     pub drained_entries: u64,
     /// Queued entries that were refused and are not stored.
@@ -69,6 +78,7 @@ pub(crate) struct Shutdown {
     idle_entries: Option<u64>,
     /// An upper bound of the requests and settlements that were queued at the start and still are.
     earlier_items: usize,
+    discarded_messages: u64,
     clean: bool,
 }
 
@@ -90,6 +100,7 @@ impl Shutdown {
             entries_at_start,
             idle_entries: None,
             earlier_items: usize::MAX,
+            discarded_messages: 0,
             clean: false,
         }
     }
@@ -110,7 +121,7 @@ impl Shutdown {
             Phase::Draining if is_drained() && !broker.has_queued_writes() => {
                 self.phase = Phase::Closing;
                 self.just_closed = true;
-                broker.close();
+                self.discarded_messages = broker.close();
             }
             Phase::Closing
                 if broker.is_quiescent()
@@ -170,6 +181,10 @@ impl Shutdown {
 
     pub(crate) fn is_clean(&self) -> bool {
         self.clean
+    }
+
+    pub(crate) fn discarded_messages(&self) -> u64 {
+        self.discarded_messages
     }
 
     pub(crate) fn started_ns(&self) -> u64 {

@@ -266,7 +266,7 @@ impl Driver {
     #[must_use]
     pub fn report(&self) -> Option<&ShardReport> {
         let reports = self.shards.iter().filter_map(|it| it.guard.report());
-        reports.min_by_key(|report| report.clean)
+        reports.min_by_key(|report| (report.stored, report.clean))
     }
 
     /// Drives an orderly shutdown for at most `wait`, plus up to 1 s for the disk.

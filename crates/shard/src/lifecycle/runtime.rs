@@ -128,10 +128,13 @@ impl ExitGuard {
 pub struct ShutdownReport {
     /// The reports of the shards that exited normally, in order.
     pub shards: Vec<ShardReport>,
+    /// Whether nothing was lost: all is [`stored`](ShutdownReport::stored), no memory topic had
+    /// [a backlog](ShardReport::discarded_messages), and no send has [failed unseen](ShardReport::unseen_failures).
+    pub clean: bool,
     /// Whether every entry that was queued when the shutdown began is as durable as promised, on all
     /// shards. A send that races with the shutdown may still be refused, as its receipt shows.
     /// False if files of the data directory were deleted or replaced while the engine was running.
-    pub clean: bool,
+    pub stored: bool,
     /// Shards whose thread panicked.
     pub panicked: Vec<u32>,
     /// Shards that did not exit in time, e.g. because a handler is blocking. The directory stays
@@ -162,6 +165,11 @@ impl fmt::Display for ShutdownReport {
             total(|shard| shard.drained_entries)
         )?;
         let incomplete = [
+            (
+                total(|shard| shard.discarded_messages),
+                "messages of memory topics discarded",
+            ),
+            (total(|shard| shard.unseen_failures), "sends failed unseen"),
             (total(|shard| shard.refused_entries), "entries refused"),
             (
                 total(|shard| shard.unknown_entries),
@@ -392,7 +400,6 @@ impl Runtime {
             };
         }
         let mut report = ShutdownReport {
-            clean: true,
             waited: true,
             ..ShutdownReport::default()
         };
@@ -404,10 +411,7 @@ impl Runtime {
             let exited = exit.exited.wait(Some(Duration::from_nanos(left_ns)));
             match (exited, exit.report.get()) {
                 (false, _) => report.running.push(index),
-                (_, Some(shard)) => {
-                    report.clean &= shard.clean;
-                    report.shards.push(shard.clone());
-                }
+                (_, Some(shard)) => report.shards.push(shard.clone()),
                 (_, None) => report.panicked.push(index),
             }
         }
@@ -415,7 +419,9 @@ impl Runtime {
             // The shards that open the directory next are other threads.
             pelton_sys::release_free_memory();
         }
-        report.clean &= report.running.is_empty() && report.panicked.is_empty();
+        let have_exited = report.running.is_empty() && report.panicked.is_empty();
+        report.stored = have_exited && report.shards.iter().all(|it| it.stored);
+        report.clean = have_exited && report.shards.iter().all(|it| it.clean);
         report.took_ns = self.clock.now_ns() - started_ns;
         if !report.clean && !abort {
             pelton_sys::log!(ERROR, "unclean_shutdown", "{report}");

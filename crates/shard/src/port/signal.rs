@@ -12,6 +12,7 @@ use pelton_sys::fork::CloseOnFork;
 
 use super::UserWaker;
 use super::memory::WaitQueue;
+use super::producer::unseen::UnseenFailures;
 use super::{RequestOrder, SendOrder, WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
@@ -93,6 +94,8 @@ pub struct ProducerSignal {
     /// The flushes of other handles that wait for its receipts.
     flushes: WakerSet,
     failures_seen: AtomicU64,
+    /// The refusals that the report of a shutdown would count.
+    pub unseen: UnseenFailures,
 }
 
 impl ProducerSignal {

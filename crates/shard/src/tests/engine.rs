@@ -62,7 +62,7 @@ fn every_entry_is_receipted_delivered_in_order_and_acked() {
             });
         }
     });
-    assert!(runtime.shutdown(super::harness::TIMEOUT, false).clean);
+    assert!(runtime.shutdown(super::harness::TIMEOUT, false).stored);
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn panic_in_a_handlers_drop_does_not_kill_the_shard() {
     // This one is dropped at shutdown.
     open_handler(handle, topic, 10, handler(Held));
     let report = runtime.shutdown(TIMEOUT, false);
-    assert!(report.clean, "{report}");
+    assert!(report.stored, "{report}");
 }
 
 #[test]
@@ -424,7 +424,7 @@ fn driven_engine_progresses_only_in_the_callers_turns() {
     assert_eq!(driver.run_once().items, 0);
     driver.park(std::time::Duration::from_micros(100));
     let report = driver.shutdown(super::harness::TIMEOUT).unwrap();
-    assert!(report.clean && driver.is_done() && runtime.is_stopped());
+    assert!(report.stored && driver.is_done() && runtime.is_stopped());
 }
 
 #[test]

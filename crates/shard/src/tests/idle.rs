@@ -215,5 +215,5 @@ fn a_busy_shard_still_stops() {
     let (handle, topic) = memory_topic(&runtime, "busy");
     let mut producer = TestProducer::open(handle, topic, 16);
     assert!(is_stored(producer.send(b"x").unwrap().wait()));
-    assert!(runtime.shutdown(TIMEOUT, false).clean);
+    assert!(runtime.shutdown(TIMEOUT, false).stored);
 }

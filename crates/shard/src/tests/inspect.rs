@@ -42,7 +42,7 @@ pub(super) fn populate(dir: &Path, entries: u32) {
         let received = consumer.recv().unwrap();
         consumer.ack(&received);
     }
-    assert!(runtime.shutdown(TIMEOUT, false).clean);
+    assert!(runtime.shutdown(TIMEOUT, false).stored);
 }
 
 /// Every file under `dir` with its bytes.

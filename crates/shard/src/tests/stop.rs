@@ -69,7 +69,7 @@ fn shutdown_hang_ends_under_constant_publishing_and_completes_every_receipt() {
     }
     let report = runtime.shutdown(TIMEOUT, false);
     assert!(
-        report.clean && report.waited && report.took_ns < 5_000_000_000,
+        report.stored && report.waited && report.took_ns < 5_000_000_000,
         "{report:?}"
     );
     assert_eq!(report.shards.len(), 2);
@@ -113,7 +113,7 @@ fn shutdown_hang_producer_blocked_on_a_full_ring_is_released() {
     is_blocked.recv_timeout(TIMEOUT).unwrap();
     let report = runtime.shutdown(TIMEOUT, false);
     assert!(
-        !report.clean
+        !report.stored
             && report.shards[0].refused_entries == 8
             && report.took_ns < crate::nanos(TIMEOUT),
         "a stop does not wait for consumers: {report:?}"
@@ -138,7 +138,7 @@ fn shutdown_hang_immediately_after_startup() {
         })
         .unwrap();
         let report = runtime.shutdown(TIMEOUT, false);
-        assert!(report.clean, "{report:?}");
+        assert!(report.stored, "{report:?}");
         assert_eq!(report.shards.len(), shards);
     }
     drop(open(options()).unwrap());
@@ -166,7 +166,7 @@ fn shutdown_hang_twice_and_from_two_threads_gives_one_report() {
     assert_eq!(reports[0].shards, reports[1].shards);
     let again = runtime.shutdown(Duration::ZERO, true);
     assert_eq!(again.shards, reports[0].shards);
-    assert!(again.clean && runtime.is_stopped());
+    assert!(again.stored && runtime.is_stopped());
 }
 
 #[test]
@@ -221,7 +221,10 @@ fn shutdown_hang_blocked_handler_is_reported_and_shutdown_returns() {
     producer.send(b"x").unwrap();
     is_in.recv_timeout(TIMEOUT).unwrap();
     let report = runtime.shutdown(Duration::from_millis(10), false);
-    assert_eq!((report.running.as_slice(), report.clean), (&[0][..], false));
+    assert_eq!(
+        (report.running.as_slice(), report.stored),
+        (&[0][..], false)
+    );
     drop(go);
     let report = runtime.shutdown(TIMEOUT, false);
     assert!(
@@ -243,7 +246,7 @@ fn abort_refuses_and_counts_queued_entries() {
     runtime.start_shutdown(TIMEOUT, true);
     drop(go);
     let report = runtime.shutdown(TIMEOUT, true);
-    assert!(!report.clean);
+    assert!(!report.stored);
     assert_eq!(report.shards[0].refused_entries, 64);
     let states: Vec<_> = queued.iter().map(TestReceipt::wait).collect();
     assert!(states.iter().all(|&state| refused(state)), "{states:?}");
@@ -262,7 +265,7 @@ fn drain_accepts_the_entries_queued_at_its_start() {
     runtime.start_shutdown(TIMEOUT, false);
     drop(go);
     let report = runtime.shutdown(TIMEOUT, false);
-    assert!(report.clean, "{report:?}");
+    assert!(report.stored, "{report:?}");
     assert!(queued.iter().all(|receipt| is_stored(receipt.wait())));
     assert_eq!(report.shards[0].refused_entries, 0);
 }
@@ -319,7 +322,7 @@ fn shutdown_keeps_stored_entries_and_marks_the_log_clean() {
             .map(|i| producer.send(&i.to_be_bytes()).unwrap())
             .collect();
         let report = runtime.shutdown(TIMEOUT, false);
-        assert!(report.clean, "{report:?}");
+        assert!(report.stored, "{report:?}");
         assert!(receipts.iter().all(|receipt| is_stored(receipt.wait())));
         assert_eq!(subscribed.signal.closed(), Some(CloseReason::EngineStopped));
         // The directory is unlocked even though the old runtime has not been dropped.

@@ -171,6 +171,10 @@ impl Shard {
                             .wait_queue
                             .get_or_init(|| self.reservations.queue(topic, args.passes_quota));
                         (signal.passes_quota).store(args.passes_quota, Ordering::Relaxed);
+                        // A client is sent each failure, and a forwarder's input stays unacked.
+                        if args.encoding == Encoding::Native && !kind.is_forwarder {
+                            signal.unseen.count_in(&self.unseen_failures);
+                        }
                         if args.encoding == Encoding::Native
                             && let Some(tail) = self.broker.share_tail(args.topic)
                         {

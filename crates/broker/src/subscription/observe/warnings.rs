@@ -52,18 +52,3 @@ impl Warnings {
         }
     }
 }
-
-/// Counts the messages of a memory topic's `backlog` that the consumers will never get, because of a
-/// shutdown.
-pub(crate) fn warn_of_discarded_backlog(
-    backlog: u64,
-    members: &Members,
-    info: &SubInfo,
-    cx: &mut Ctx,
-) {
-    if info.topic.durability == Durability::Memory {
-        let held = members.attached(cx).map(|it| it.unacked()).sum();
-        let messages = backlog.saturating_sub(held);
-        Warner::default().warn(Warning::BacklogDiscarded, messages, info.names(), cx);
-    }
-}

@@ -353,8 +353,13 @@ impl Acker {
     }
 
     #[inline(always)]
+    pub(super) fn refuses_acks(&self) -> bool {
+        self.counter.notices().refuses_acks()
+    }
+
+    #[inline(always)]
     fn check_acks_apply(&self) {
-        if self.counter.notices().refuses_acks() {
+        if self.refuses_acks() {
             self.warn_of_lost_ack();
         }
     }

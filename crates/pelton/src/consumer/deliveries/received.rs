@@ -248,6 +248,13 @@ impl ReceivedMessage {
         self.message().reply(payload)
     }
 
+    /// Returns whether its consumer has closed or the engine has shut down, so that an ack has no effect.
+    #[must_use]
+    #[inline(always)]
+    pub fn is_closed(&self) -> bool {
+        self.unsettled().held.acker().refuses_acks()
+    }
+
     /// Acknowledges this message. See [`Delivery::ack`].
     ///
     /// # Examples

@@ -168,6 +168,7 @@ impl Unflushed {
         let earlier = pages.failed.iter().map(|it| (it, u64::MAX));
         let mut all = earlier.chain(pages.open.iter().map(|it| (it, self.end)));
         all.find_map(|(page, end)| first_failure(page, self.start..end))
+            .inspect(|_| self.outcomes.signal.unseen.see(self.end))
             .or(appended)
             .inspect(|_| job_outputs::forget_flushed(&self.outcomes.signal))
     }

@@ -174,8 +174,8 @@ impl<'r, 'w> Run<'r, 'w> {
                 "a shutdown runs out of time: {report:?}"
             );
             let may_wait = self.plan.is_tight() || self.plan.has(Step::Limit);
-            assert!(report.clean || may_wait, "{report:?}");
-            is_clean = report.clean;
+            assert!(report.stored || may_wait, "{report:?}");
+            is_clean = report.stored;
             if !may_wait {
                 self.collect();
             }

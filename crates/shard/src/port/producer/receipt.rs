@@ -331,6 +331,8 @@ impl ReceiptPage {
             }
             Outcome::Unknown => UNKNOWN,
             Outcome::Refused(refusal) => {
+                let end = self.first_sequence + indices.end as u64;
+                self.producer.unseen.add(indices.len() as u64, end);
                 let code = REFUSALS.iter().position(|&known| known == refusal);
                 REFUSED + code.unwrap_or(0) as u64
             }

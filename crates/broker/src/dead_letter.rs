@@ -12,7 +12,7 @@ use pelton_ordered::OrderedMap;
 pub(crate) use pelton_storage::DeadReason;
 use pelton_storage::{Log, TopicSlot};
 
-use crate::api::Settings;
+use crate::api::{Settings, SourceGate};
 use crate::ids::SubId;
 use crate::scheduler::DueQueue;
 
@@ -97,6 +97,8 @@ pub(crate) struct DeadLetters {
     /// Bytes in flight, by token.
     sent: OrderedMap<u64, u64>,
     retries: DueQueue,
+    /// Of the subscriptions that have sent a letter from this shard.
+    gates: OrderedMap<SubId, SourceGate>,
 }
 
 impl DeadLetters {
@@ -137,6 +139,17 @@ impl DeadLetters {
 
     pub(crate) fn cancel(&mut self, sub: SubId) {
         self.jobs.retain(|_, job| job.entry.sub != sub);
+        self.gates.remove(&sub);
+    }
+
+    /// Returns the gate that goes with each letter of `sub`.
+    pub(crate) fn gate_of(&mut self, sub: SubId) -> SourceGate {
+        self.gates.entry(sub).or_default().clone()
+    }
+
+    /// Returns whether too many letters of `sub` are unread.
+    pub(crate) fn is_gate_closed(&self, sub: SubId) -> bool {
+        self.gates.get(&sub).is_some_and(SourceGate::is_closed)
     }
 
     pub(crate) fn requeue_due(&mut self, now_ns: u64) {

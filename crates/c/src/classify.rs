@@ -111,7 +111,7 @@ classify! {
     ReceiptError {
         Invalid => PELTON_INVALID,
         Terminated | Fenced | DelayTooLong | BacklogQuota => PELTON_REFUSED,
-        PartlyDuplicate | IdMemoryFull | ViewFull | Unclaimed => PELTON_REFUSED,
+        PartlyDuplicate | IdMemoryFull | ViewFull | Unclaimed | UnreadLetters => PELTON_REFUSED,
         IdUnsupported => PELTON_UNSUPPORTED,
         DiskFull | NoSegment | Poisoned { .. } => PELTON_IO,
         Closed => PELTON_CLOSED,

@@ -160,13 +160,6 @@ warnings! {
         text: "refuses messages with new ids, because the shard's memory for ids is full",
         remedy: "shorten the windows of its topics with set_id_window, or raise the memory limit",
     }
-    /// Unread dead letters take more than a quarter of the backlog of a shard's memory topics.
-    /// Counts how often this was found, not messages.
-    DeadLettersUnread = "dead_letters_unread" {
-        text: "has most of the unread dead letters that take over a quarter of the shard's \
-            backlog, and sends to memory topics will wait once that is full",
-        remedy: "ack or return the letters, or give the topic a backlog quota that evicts",
-    }
     /// A job has run for longer than the `warn_after` of its workers. Counts attempts.
     JobSlow = "job_slow" {}
     /// An ack on a durable topic came after a shutdown or the close of its consumer. Consecutive

@@ -229,6 +229,7 @@ impl RemoteLetter {
 
     pub(crate) fn decode(self) -> Option<Letter> {
         Some(Letter {
+            source: None,
             topic: self.topic,
             durability: *DURABILITIES.get(self.durability)?,
             initial_subscription: self.initial_subscription,

@@ -562,6 +562,8 @@ pub enum Refusal {
     ViewFull,
     /// The topic keeps as many entries as it may for a subscriber that has yet to come.
     Unclaimed,
+    /// Too many of the topic's dead letters are unread in memory.
+    UnreadLetters,
 }
 
 /// Whether the log accepts publishes.

@@ -1,6 +1,7 @@
 //! Messages between the cores of different shards.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use pelton_flow::{Allotment, AllotmentRequest, DispatchRate, Limits, Refund, ScopeKind, Unit};
 use pelton_storage::{Durability, Encoding};
@@ -27,7 +28,37 @@ pub struct Letter {
     pub body: Vec<u8>,
     /// The format of `body`.
     pub encoding: Encoding,
+    /// Absent if the letter is returned to its source, or comes from another engine.
+    pub source: Option<SourceGate>,
 }
+
+/// Lets the shard of a dead-letter topic make a subscription's topic refuse sends, while too many of its
+/// letters are unread.
+#[derive(Clone, Debug, Default)]
+pub struct SourceGate(Arc<AtomicBool>);
+
+impl SourceGate {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_closed(&self, is_closed: bool) {
+        self.0.store(is_closed, Ordering::Relaxed);
+    }
+
+    /// Returns false if this is the last reference.
+    pub(crate) fn has_source(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
+impl PartialEq for SourceGate {
+    fn eq(&self, other: &SourceGate) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for SourceGate {}
 
 /// The property of a letter that lists the unacked messages of its batch, if others are acked. A
 /// thinned batch of a compacted view lists the messages that it still has in the same way. The

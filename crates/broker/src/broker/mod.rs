@@ -165,7 +165,11 @@ impl Broker {
                 self.drain_log();
             }
             Event::Meta(done) => self.on_metadata_done(done),
-            Event::DeadLettered { token, stored } => subs.on_dead_lettered(token, stored, cx),
+            Event::DeadLettered { token, stored } => {
+                if let Some(source) = subs.on_dead_lettered(token, stored, cx) {
+                    self.topics.on_unread_letters(source, subs, cx);
+                }
+            }
             Event::Limit { from, message } => self.on_limit_message(from, message),
             Event::Tick => self.tick(),
         }
@@ -285,7 +289,7 @@ impl Broker {
         }
         self.record_acks();
         self.close_log_if_idle();
-        discarded
+        discarded + self.topics.unclaimed_in_memory(&self.subs, &self.cx.log)
     }
 
     /// A pending metadata change may still append, and nothing may follow the close mark.

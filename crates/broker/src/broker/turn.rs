@@ -117,6 +117,9 @@ impl Broker {
         if !self.cx.scheduler.to_evict.is_empty() {
             self.topics.evict(&mut self.subs, &mut self.cx);
         }
+        if self.cx.unread_letters.is_at_bound() {
+            self.topics.count_unread_letters(&self.subs, &mut self.cx);
+        }
         self.record_acks();
         self.topics.trim(&mut self.subs, &mut self.cx);
         if self.cx.log.is_maintenance_due(self.cx.now.mono_ns) {

@@ -115,7 +115,8 @@ fn is_fault_of_write(why: Refusal) -> bool {
         | Refusal::IdMemoryFull
         | Refusal::IdUnsupported
         | Refusal::ViewFull
-        | Refusal::Unclaimed => false,
+        | Refusal::Unclaimed
+        | Refusal::UnreadLetters => false,
     }
 }
 

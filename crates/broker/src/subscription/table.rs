@@ -245,7 +245,7 @@ impl Subscriptions {
             && let Some(consumer) = cx.consumers.current(id)
             && !self[consumer.sub()].info.topic.has_backlog()
         {
-            self[consumer.sub()].count_unkept_reject();
+            self[consumer.sub()].stats.count_unkept_reject();
         } else if let Some((sub, ordinal)) = self.resolve(id, position, false, cx) {
             sub.nack(Port(id.slot), ordinal, why, cx);
         }

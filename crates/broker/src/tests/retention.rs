@@ -502,6 +502,7 @@ fn a_dead_letter_counts_towards_the_quota_of_its_topic() {
     world.policy(limits(10, 60, BacklogPolicy::ConsumerBacklogEviction));
     let deliver = |world: &mut World| {
         let letter = Letter {
+            source: None,
             topic: "t".to_owned(),
             durability: Durability::Synced,
             initial_subscription: "s".to_owned(),

@@ -13,6 +13,7 @@ fn letter(topic: &str, bytes: usize) -> Letter {
     let mut properties = Vec::new();
     push_property(&mut properties, "name", "value");
     Letter {
+        source: None,
         topic: topic.to_owned(),
         durability: Durability::Synced,
         initial_subscription: "s".to_owned(),
@@ -108,7 +109,7 @@ fn letters_are_stored_in_order_once_the_log_has_room() {
 
 #[test]
 fn waiting_letters_fail_with_the_log_and_at_a_shutdown() {
-    let ends: [fn(&mut World); 2] = [|it| it.disk.let_go(false), |it| it.broker.close()];
+    let ends: [fn(&mut World); 2] = [|it| it.disk.let_go(false), |it| _ = it.broker.close()];
     for end in ends {
         let mut world = with_waiting_letters();
         end(&mut world);
@@ -152,6 +153,7 @@ fn a_held_letter_is_not_overtaken_during_a_metadata_write() {
     world.begin(dead_letter("t", 20_000));
     // This one first creates its subscription, and the last one queues behind that write.
     let second = Letter {
+        source: None,
         initial_subscription: "other".to_owned(),
         ..letter("t", 2)
     };

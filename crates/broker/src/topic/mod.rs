@@ -105,6 +105,8 @@ struct Appends {
 /// The conditions that can stop a publish.
 #[derive(Debug, Default)]
 struct Gate {
+    /// Whether too many of its dead letters were unread when it last looked.
+    has_unread_letters: bool,
     /// True if any check is needed, so that a plain publish tests one flag.
     needs_checks: bool,
     terminated: bool,
@@ -206,6 +208,7 @@ impl Topic {
     fn update_gate(&mut self) {
         let restrictions = self.policy.restrictions();
         self.gate.needs_checks = self.gate.terminated
+            || self.gate.has_unread_letters
             || self.access.has_blocked()
             || self.is_frozen()
             || self.has_line()

@@ -374,6 +374,14 @@ pub enum ReceiptError {
          if it may drop them, give it a retention or a TTL, or make it non-persistent"
     )]
     Unclaimed,
+    /// The topic's [dead letters](crate::policy#dead-letters) are in memory and have no consumer, and such
+    /// messages take a quarter of [`memory_backlog_bytes`](crate::Builder::memory_backlog_bytes).
+    #[error(
+        "the entry was not stored: too many of the topic's dead letters are unread in memory; consume \
+         or return them (by default they are in TOPIC-SUBSCRIPTION-DLQ), or give that topic a TTL or a \
+         backlog quota that evicts"
+    )]
+    UnreadLetters,
 }
 
 /// An error receiving an entry.

@@ -191,6 +191,15 @@ impl Receipt {
             .transpose()
     }
 
+    /// Keeps a refusal out of the report of the shutdown, because the message will be sent again.
+    pub(crate) fn excuse_failure(&self) {
+        if let Outcome::Paged { page, index, .. } = &*self.0
+            && let ReceiptState::Refused(_) = page.get(*index)
+        {
+            (page.producer.unseen).see(page.first_sequence + u64::from(*index) + 1);
+        }
+    }
+
     /// Returns whether a backlog quota can make this receipt wait.
     pub(crate) fn is_subject_to_quota(&self) -> bool {
         matches!(&*self.0, Outcome::Paged { page, .. } if !page.producer.passes_quota())
@@ -381,6 +390,7 @@ pub(crate) fn refusal_error(refusal: Refusal, reason: impl FnOnce() -> String) -
         Refusal::IdMemoryFull => ReceiptError::IdMemoryFull,
         Refusal::ViewFull => ReceiptError::ViewFull,
         Refusal::Unclaimed => ReceiptError::Unclaimed,
+        Refusal::UnreadLetters => ReceiptError::UnreadLetters,
         Refusal::IdUnsupported => ReceiptError::IdUnsupported,
         Refusal::PartlyDuplicate => ReceiptError::PartlyDuplicate,
     };
@@ -401,6 +411,7 @@ impl ReceiptError {
                 | IdMemoryFull
                 | ViewFull
                 | Unclaimed
+                | UnreadLetters
         )
     }
 

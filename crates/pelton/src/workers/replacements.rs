@@ -39,6 +39,13 @@ pub(super) struct Awaited {
     is_awaited_by_worker: bool,
 }
 
+/// An attempt ends at its first failed send, without looking at the others.
+impl Drop for Awaited {
+    fn drop(&mut self) {
+        self.receipt.excuse_failure();
+    }
+}
+
 impl Awaited {
     pub(super) fn poll(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
         let register =

@@ -231,5 +231,5 @@ fn the_futures_can_be_spawned() {
         producer.flush_async().await.unwrap();
         engine.begin_shutdown(LONG).await
     });
-    assert!(report.clean);
+    assert!(report.stored);
 }

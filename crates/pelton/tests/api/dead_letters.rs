@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use pelton::{
     BacklogPolicy, Consumer, DeadLetter, Driver, Durability, Engine, InitialPosition, Message,
-    Policy, Producer, SubscriptionKind, Topic, Verdict, Warning,
+    Policy, Producer, ReceiptError, SubscriptionKind, Topic, Verdict,
 };
 
 use crate::common::{LONG, eventually, memory, shared, small};
 use crate::first_message::FirstMessage;
-use crate::silent_losses::logged;
 
 fn policy(max_redeliver_count: u32) -> Policy {
     Policy {
@@ -287,45 +286,71 @@ impl Failing {
         })
     }
 
-    fn warnings(&mut self) -> u64 {
-        let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
-        stats.merged().counters.warnings(Warning::DeadLettersUnread)
+    /// Sends a job to the first queue, and returns its outcome.
+    fn store(&mut self) -> Result<(), ReceiptError> {
+        let receipt = self.queues[0].0.send("job").unwrap();
+        self.driver.run_until(receipt).map(drop)
     }
 }
 
 #[test]
-fn unread_letters_are_warned_of_long_before_they_stop_the_queues() {
+fn unread_letters_make_their_source_refuse_sends_until_they_are_read_or_deleted() {
     // With eight queues, no dead-letter topic alone takes much of the memory.
-    for (queues, bytes) in [(1, 15_000), (8, 3_000)] {
+    for (queues, bytes, is_deleted) in [(1, 15_000, false), (8, 3_000, true)] {
         let mut it = Failing::new();
         (0..queues).for_each(|n| it.add_queue(&format!("t{n}"), 0));
-        let warned = (0..1_000).position(|_| {
-            assert!(it.fail(1, bytes));
-            it.warnings() > 0
-        });
-        let further = (0..1_000).position(|_| !it.fail(1, bytes));
-        let (warned, further) = (warned.unwrap(), further.unwrap());
-        assert!(
-            (warned..4 * warned).contains(&further),
-            "{warned} {further}"
-        );
+        let rounds = (0..1_000).position(|_| !it.fail(1, bytes)).unwrap();
+        let unread = (rounds * queues * bytes) as u64;
+        let quarter = Failing::BACKLOG_BYTES / 4;
+        // Each topic's blocks count in whole.
+        assert!((quarter / 4..2 * quarter).contains(&unread), "{unread}");
+        // The others may reach the bound a little later.
+        (0..20).for_each(|_| _ = it.fail(1, bytes));
+        let error = it.store().unwrap_err();
+        assert!(error == ReceiptError::UnreadLetters && error.to_string().contains("DLQ"));
+
+        let subscribe = it.open("t0-s-DLQ", 0)[0].subscribe("dlq");
+        let _reader = match is_deleted {
+            true => {
+                let deleting = it.engine.begin_delete_topic("t0-s-DLQ");
+                it.driver.run_until(deleting).map(|_| None).unwrap()
+            }
+            false => Some(it.driver.run_until(subscribe.begin()).unwrap()),
+        };
+        it.driver.run_for(Duration::from_millis(1));
+        it.store().unwrap();
     }
 }
 
 #[test]
-fn the_warning_of_unread_letters_names_their_topic_and_the_remedy() {
-    let lines = logged(|| {
-        let mut it = Failing::new();
-        it.add_queue("t", 0);
-        assert!((0..6).all(|_| it.fail(1, 120_000)));
-    });
-    let parts = ["dead_letters_unread", r#"topic "t-s-DLQ""#, "evict"];
-    let is_warning = |line: &&String| parts.iter().all(|it| line.contains(it));
-    assert_eq!(lines.iter().filter(is_warning).count(), 1, "{lines:#?}");
+fn a_queue_drains_into_unread_letters_on_any_shard_and_no_send_hangs() {
+    let engine = Engine::in_memory().shards(2);
+    let engine = engine.memory_backlog_bytes(4 << 20).open().unwrap();
+    for shard in [0, 1] {
+        let name = format!("t{shard}");
+        let (topic, dead) = (engine.topic(&name).open().unwrap(), format!("{name}-s-DLQ"));
+        engine.topic(&dead).open().unwrap();
+        engine.move_topic(&name, 0, "test").unwrap();
+        engine.move_topic(&dead, shard, "test").unwrap();
+        let guard = topic.subscribe("s").handler(|_| Verdict::Reject).unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        let mut stored = 0;
+        let error = loop {
+            let receipt = producer.send([0; 5_000]).unwrap();
+            match receipt.wait_timeout(LONG).map(Option::unwrap) {
+                Ok(_) => stored += 1,
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(error, ReceiptError::UnreadLetters);
+        eventually(&engine, (&dead, "dlq"), |it| it.backlog_messages == stored);
+        drop((guard, producer));
+        engine.delete_topic(&dead).unwrap();
+    }
 }
 
 #[test]
-fn letters_that_are_read_get_no_warning() {
+fn letters_that_are_read_stop_no_send() {
     let mut it = Failing::new();
     it.add_queue("t", 0);
     let subscribe = it.open("t-s-DLQ", 0)[0].subscribe("dlq");
@@ -334,7 +359,6 @@ fn letters_that_are_read_get_no_warning() {
         assert!(it.fail(1, 15_000));
         std::iter::from_fn(|| reader.try_recv().unwrap()).for_each(|it| it.ack());
     }
-    assert_eq!(it.warnings(), 0);
 }
 
 #[test]
@@ -372,7 +396,6 @@ fn an_evicting_quota_on_the_dead_letter_topic_keeps_the_queue_running() {
             jobs += per_round;
         }
         it.driver.run_for(Duration::from_millis(100));
-        assert_eq!(it.warnings(), 0, "{case:?}");
         let stats = it.driver.run_until(it.engine.begin_stats()).unwrap();
         let letters = stats.subscription(dead[0].name(), "dlq").unwrap();
         assert_eq!(letters.evicted_messages + letters.backlog_messages, jobs);

@@ -42,7 +42,7 @@ pub struct ShardReport {
     /// log is marked clean, and none of the shard's files was deleted or replaced.
     pub stored: bool,
     /// The unacked messages of memory topics, including prefetched ones and dead letters. A message counts
-    /// once for each durable subscription that is not lossy.
+    /// once for each durable subscription that is not lossy, or once if it waits for its first subscriber.
     pub discarded_messages: u64,
     /// The sends of this run that were accepted and then refused, without the program having learnt of it
     /// from their receipt, from a later failed receipt of the same handle, or from a flush. A batch counts once.

@@ -195,7 +195,9 @@ impl Observer {
             Outcome::Refused(Refusal::Terminated) => Counter::RefusedTerminated,
             Outcome::Refused(Refusal::Fenced) => Counter::RefusedFenced,
             Outcome::Refused(Refusal::DelayTooLong) => Counter::RefusedDelay,
-            Outcome::Refused(Refusal::BacklogQuota | Refusal::Unclaimed) => Counter::RefusedBacklog,
+            Outcome::Refused(
+                Refusal::BacklogQuota | Refusal::Unclaimed | Refusal::UnreadLetters,
+            ) => Counter::RefusedBacklog,
             Outcome::Refused(
                 Refusal::Malformed
                 | Refusal::PartlyDuplicate

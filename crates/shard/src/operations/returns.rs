@@ -212,6 +212,7 @@ fn letter_of(run: &Run, slot: u32) -> Result<Letter, &'static str> {
         unacked.push_to(&mut properties);
     }
     Ok(Letter {
+        source: None,
         topic: topic.to_owned(),
         durability: Default::default(),
         initial_subscription: subscription.to_owned(),

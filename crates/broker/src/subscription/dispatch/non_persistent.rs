@@ -129,11 +129,6 @@ impl Subscription {
         self.missed.add(messages.into());
     }
 
-    /// Counts the reject of an entry that is gone already. Its size is not known, so it counts as one message.
-    pub(crate) fn count_unkept_reject(&mut self) {
-        self.stats.count_removed(Removal::Rejected, 1);
-    }
-
     fn drop_next(&mut self, messages: Option<u32>) {
         let messages = messages.unwrap_or(0);
         self.count_dropped(messages);

@@ -136,6 +136,11 @@ impl Stats {
         self.history.removed[cause as usize] += messages;
     }
 
+    /// Counts the reject of an entry that is gone already. Its size is not known, so it counts as one message.
+    pub(crate) fn count_unkept_reject(&mut self) {
+        self.count_removed(Removal::Rejected, 1);
+    }
+
     pub(crate) fn count_returned(&mut self, messages: u32) {
         self.history.returned_messages += u64::from(messages);
     }

@@ -4,14 +4,12 @@ use std::ops::Range;
 
 use pelton_metrics::Warning;
 use pelton_ordered::OrderedMap;
-use pelton_storage::Durability;
 
 use crate::api::SubscribeOption;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::cursor::window::{State, Window};
 use crate::subscription::info::SubInfo;
-use crate::subscription::members::Members;
 use crate::warning::Warner;
 
 #[derive(Debug, Default)]

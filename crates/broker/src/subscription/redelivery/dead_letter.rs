@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use super::letters::Letters;
-use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, Effect};
+use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, Effect, TopicId};
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
@@ -51,12 +51,13 @@ impl Subscriptions {
         }
     }
 
+    /// Returns the letter's source if that has to refuse sends from now on.
     pub(crate) fn on_dead_lettered(
         &mut self,
         token: u64,
         stored: Result<(), String>,
         cx: &mut Ctx,
-    ) {
+    ) -> Option<TopicId> {
         if let Err(error) = stored {
             cx.dead_letters.fail(token, error, cx.now.mono_ns);
         } else if let Some(entry) = cx.dead_letters.complete(token) {
@@ -67,7 +68,9 @@ impl Subscriptions {
             } else if sub.cursor.state(ordinal) == State::DeadLettering {
                 sub.discard(ordinal..ordinal + 1, Removal::DeadLettered, cx);
             }
+            return (cx.dead_letters.is_gate_closed(entry.sub)).then_some(sub.info.topic.id);
         }
+        None
     }
 }
 
@@ -160,7 +163,8 @@ impl Subscription {
         {
             return wait;
         }
-        let letter = self.letters().copy_of(entry, &block, at);
+        let mut letter = self.letters().copy_of(entry, &block, at);
+        letter.source = Some(cx.dead_letters.gate_of(entry.sub));
         if crate::api::may_be_same_topic(&letter.topic, &self.info.topic.name) {
             return SendOutcome::Refused(
                 "it is the entry's own topic, which would loop: configure another",

@@ -83,6 +83,7 @@ impl Letters<'_> {
             properties,
             body: block.body(at).to_vec(),
             encoding: meta.encoding,
+            source: None,
         }
     }
 

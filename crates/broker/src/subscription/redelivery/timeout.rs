@@ -68,7 +68,7 @@ impl Subscription {
             DeliveryOp::Reject
                 if !(self.info.durable && self.info.topic.has_backlog()) && !is_current() =>
             {
-                self.count_unkept_reject()
+                self.stats.count_unkept_reject()
             }
             _ if !is_current() => cx.metrics.count(Counter::NacksNotHeld),
             DeliveryOp::Nack => self.nack(port, ordinal, nacked(None), cx),

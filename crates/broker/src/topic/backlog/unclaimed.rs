@@ -8,7 +8,8 @@ use pelton_storage::{Durability, Log};
 
 use crate::api::Policy;
 use crate::context::Ctx;
-use crate::subscription::TopicInfo;
+use crate::subscription::{Subscriptions, TopicInfo};
+use crate::topic::Topics;
 
 /// The unclaimed entries of one topic.
 #[derive(Debug, Default)]
@@ -122,5 +123,18 @@ impl Unclaimed {
 
     fn first(&self, topic: &TopicInfo, log: &Log) -> u64 {
         self.start.max(log.first(topic.slot))
+    }
+}
+
+impl Topics {
+    /// Counts the unclaimed messages of memory topics, which a shutdown discards.
+    pub(crate) fn unclaimed_in_memory(&self, subs: &Subscriptions, log: &Log) -> u64 {
+        let in_memory = (self.iter()).filter(|it| it.info.durability == Durability::Memory);
+        let counts = in_memory.filter(|it| it.unclaimed.is_active).map(|it| {
+            let passed = it.subs_in(subs).map(|sub| sub.passed_end());
+            let first = passed.fold(it.unclaimed.first(&it.info, log), u64::max);
+            log.backlog_messages(it.info.slot, first)
+        });
+        counts.sum()
     }
 }

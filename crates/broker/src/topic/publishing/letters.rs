@@ -4,7 +4,7 @@ use pelton_metrics::Warning;
 use pelton_storage::{Log, NewEntry, Refused, SubKey, Ticket};
 
 use super::appends::Added;
-use crate::api::{AckSet, Chunk, Letter, Properties, RequestError, Resource, TopicId};
+use crate::api::{AckSet, Chunk, Letter, RequestError, Resource, SendFallback, TopicId};
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
 use crate::topic::Topics;
@@ -99,35 +99,43 @@ impl Topics {
         if let Some(turns) = &mut topic.gate.turns {
             turns.on_letter(true, end);
         }
-        // A letter that is returned to its source has lost the properties of its origin.
-        if !topic.is_stored()
-            && Properties::of(&letter.properties)
-                .get("REAL_TOPIC")
-                .is_some()
-        {
-            self.warn_of_unread_letters(id, entry.payload_bytes(), subs, cx);
+        if let Some(source) = letter.source.as_ref().filter(|_| !topic.is_stored()) {
+            let (bytes, limit) = (
+                Log::buffer_bytes(entry.payload_bytes()),
+                cx.log.backlog_max(),
+            );
+            if (cx.unread_letters).add(&topic.info.name, source, bytes, limit) {
+                self.count_unread_letters(subs, cx);
+            }
         }
         Ok(Some(appended.ticket))
     }
 
-    /// Follows the append of a dead letter of `bytes` to the memory topic `id`.
-    fn warn_of_unread_letters(
-        &self,
-        id: TopicId,
-        bytes: usize,
-        subs: &Subscriptions,
-        cx: &mut Ctx,
-    ) {
+    /// Counts the dead letters in memory that subscriptions without a consumer keep.
+    #[cold]
+    pub(crate) fn count_unread_letters(&self, subs: &Subscriptions, cx: &mut Ctx) {
         let log = &cx.log;
         let unread_bytes = |name: &str| {
             let topic = self.named(name).filter(|it| !it.is_stored())?;
-            let keeping = topic.subs_in(subs).filter(|it| it.keeps_backlog());
-            let first = keeping.map(Subscription::floor).min();
+            let unread =
+                (topic.subs_in(subs)).filter(|it| it.keeps_backlog() && it.ports().is_empty());
+            let first = unread.map(Subscription::floor).min();
             Some(first.map_or(0, |it| log.memory_bytes_from(topic.info.slot, it)))
         };
-        let sizes = (Log::buffer_bytes(bytes), log.backlog_memory().1);
-        if let Some(topic) = (cx.unread_letters).add(&self[id].info.name, sizes, unread_bytes) {
-            cx.warn(Warning::DeadLettersUnread, 1, (&topic, None));
-        }
+        (cx.unread_letters).count((log.backlog_max(), cx.unclaimed.memory_bytes), unread_bytes);
+    }
+
+    /// Sends each publish to the topic `id` through the checks, because too many of its dead letters are unread.
+    #[cold]
+    pub(crate) fn on_unread_letters(
+        &mut self,
+        id: TopicId,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        let topic = &mut self[id];
+        topic.gate.has_unread_letters = true;
+        topic.update_gate();
+        topic.close_tail_for(SendFallback::Limit, subs, cx);
     }
 }

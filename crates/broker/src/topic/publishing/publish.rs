@@ -625,6 +625,19 @@ impl Topic {
         if !continues && !self.unclaimed.has_room(&self.info, entry.body.len(), cx) {
             return refuse(Refusal::Unclaimed);
         }
+        if self.gate.has_unread_letters {
+            // The shard of the letters does not report that they were read.
+            if !self
+                .subs
+                .iter()
+                .any(|&it| cx.dead_letters.is_gate_closed(it))
+            {
+                self.gate.has_unread_letters = false;
+                self.update_gate();
+            } else if !continues && !producer.passes_quota(entry) {
+                return refuse(Refusal::UnreadLetters);
+            }
+        }
         let exceeded = self.check_quota(subs, cx);
         if continues || producer.has_had_turn() {
             return Ok(chunk);
@@ -669,7 +682,11 @@ impl Topic {
         let deduplicates = self.policy.deduplication_enabled;
         let is_transient = matches!(
             why,
-            Refusal::DiskFull | Refusal::BacklogQuota | Refusal::ViewFull | Refusal::Unclaimed
+            Refusal::DiskFull
+                | Refusal::BacklogQuota
+                | Refusal::ViewFull
+                | Refusal::Unclaimed
+                | Refusal::UnreadLetters
         );
         let stops = match producer.stop_on() {
             StopOn::Never => false,

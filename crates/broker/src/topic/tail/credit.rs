@@ -57,6 +57,7 @@ impl Topic {
         } = self;
         let Gate {
             terminated,
+            has_unread_letters,
             // See `is_frozen`.
             export: _,
             // It follows from the other fields.
@@ -68,6 +69,9 @@ impl Topic {
         } = gate;
         if *terminated || self.is_frozen() || access.has_blocked() {
             return Err(SendFallback::Access);
+        }
+        if *has_unread_letters {
+            return Err(SendFallback::Limit);
         }
         let restrictions = policy.restrictions();
         // Appends to the tail would overtake the producers that wait.

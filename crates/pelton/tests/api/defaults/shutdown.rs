@@ -26,6 +26,13 @@ fn the_backlog_of_a_memory_topic_is_counted_even_if_it_is_prefetched() {
 }
 
 #[test]
+fn messages_that_wait_for_their_first_subscriber_are_counted() {
+    let mut f = Fixture::new(Memory);
+    f.send("abc");
+    assert_eq!(shut_down(&mut f).discarded_messages, 3);
+}
+
+#[test]
 fn the_report_of_an_engine_names_what_was_lost() {
     let engine = Engine::in_memory().open().unwrap();
     let topic = engine.topic("t").open().unwrap();

@@ -117,6 +117,10 @@ pub(super) fn describe(state: ReceiptState) -> Option<(ServerError, &'static str
                 NotAllowed,
                 "the topic is full of messages that nobody has read: subscribe to it, or set a retention or a TTL",
             ),
+            Refusal::UnreadLetters => (
+                NotAllowed,
+                "too many of the topic's dead letters are unread in memory: consume or return them, or give their topic a TTL",
+            ),
             Refusal::ViewFull => (
                 NotAllowed,
                 "the compacted topic has no memory for a new key or a larger value",

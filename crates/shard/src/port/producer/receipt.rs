@@ -113,7 +113,7 @@ const DUPLICATE_NOWHERE: u64 = 5;
 const DUPLICATE_FAR: u64 = 6;
 const REFUSED: u64 = 7;
 const REFUSED_LAST: u64 = REFUSED + REFUSALS.len() as u64 - 1;
-const REFUSALS: [Refusal; 15] = [
+const REFUSALS: [Refusal; 16] = [
     Refusal::DiskFull,
     Refusal::NoSegment,
     Refusal::Poisoned,
@@ -129,6 +129,7 @@ const REFUSALS: [Refusal; 15] = [
     Refusal::IdUnsupported,
     Refusal::ViewFull,
     Refusal::Unclaimed,
+    Refusal::UnreadLetters,
 ];
 
 impl ReceiptPage {

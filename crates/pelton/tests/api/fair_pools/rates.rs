@@ -1,5 +1,7 @@
 //! The rate of each key.
 
+use std::time::Duration;
+
 use pelton::Durability::Memory;
 use pelton::{Delivery, DispatchRate, Why};
 
@@ -59,7 +61,7 @@ fn each_key_starts_its_burst_and_then_exactly_its_rate() {
 fn retries_count_and_other_jobs_go_on() {
     let mut scene = limited(1, hourly(2));
     scene.send("a1 a2");
-    (0..2).for_each(|_| scene.next().nack());
+    (0..2).for_each(|_| scene.next().nack_after(Duration::ZERO));
     scene.send("b1 -1");
     assert_eq!(words(&scene.start()), "b1 -1");
     let whys = scene.whys();

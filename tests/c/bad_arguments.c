@@ -57,7 +57,7 @@ static void options_that_the_kind_would_ignore(queue q) {
     };
     pelton_consumer *consumer = NULL;
     for (size_t i = 0; i < sizeof all / sizeof *all; i++) {
-        INVALID("needs the `kind` key_shared",
+        INVALID("needs a KeyShared subscription",
                 pelton_consumer_open(q.topic, "new", all[i], &consumer, &error));
     }
     FAILS(PELTON_NOT_FOUND, "new", pelton_topic_unsubscribe(q.topic, "new", &error));

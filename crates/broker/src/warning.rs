@@ -2,7 +2,7 @@
 
 use pelton_metrics::Warning;
 
-use crate::api::{Effect, SubscribeOption, Warned};
+use crate::api::{Effect, Warned};
 use crate::context::Ctx;
 
 /// The time between two reports of one warning for one topic or subscription.
@@ -23,20 +23,10 @@ impl Warner {
         self.report((kind, None), messages, names, cx);
     }
 
-    /// Like [`Warner::warn`], for one use of an option that has no effect.
-    pub(crate) fn warn_of_option(
-        &mut self,
-        option: SubscribeOption,
-        names: Names<'_>,
-        cx: &mut Ctx,
-    ) {
-        self.report((Warning::OptionIgnored, Some(option)), 1, names, cx);
-    }
-
     #[cold]
     fn report(
         &mut self,
-        (kind, option): (Warning, Option<SubscribeOption>),
+        (kind, text): (Warning, Option<&'static str>),
         messages: u64,
         (topic, subscription): Names<'_>,
         cx: &mut Ctx,
@@ -48,7 +38,7 @@ impl Warner {
                 kind,
                 topic: topic.to_owned(),
                 subscription: subscription.map(str::to_owned),
-                option,
+                text,
             })));
         }
     }
@@ -64,13 +54,13 @@ impl Ctx {
 
     /// Like [`Ctx::warn`], for one use of an option that has no effect.
     #[cold]
-    pub(crate) fn warn_of_option(&mut self, option: SubscribeOption, names: Names<'_>) {
-        self.report_rare((Warning::OptionIgnored, Some(option)), 1, names);
+    pub(crate) fn warn_of_option(&mut self, text: &'static str, names: Names<'_>) {
+        self.report_rare((Warning::OptionIgnored, Some(text)), 1, names);
     }
 
     fn report_rare(
         &mut self,
-        what: (Warning, Option<SubscribeOption>),
+        what: (Warning, Option<&'static str>),
         messages: u64,
         names: Names<'_>,
     ) {

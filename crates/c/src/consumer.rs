@@ -105,7 +105,6 @@ fn open(
 ) -> Outcome {
     let out = required(consumer, "consumer")?;
     let builder = options::apply(options::CONSUMER, builder, options)?;
-    options::check_consumer(&builder)?;
     out.write(Box::new(pelton_consumer {
         inner: builder.open()?,
         deferred: Deferred::new(None),

@@ -201,24 +201,6 @@ fn check_topic(options: Pairs) -> Outcome {
     Ok(())
 }
 
-/// Refuses two of the options that the builder would ignore for this kind of subscription. The others
-/// get a warning, as in Rust, since released programs may set them.
-pub(crate) fn check_consumer(builder: &SubscribeBuilder) -> Outcome {
-    let refusal = builder
-        .ignored_options()
-        .into_iter()
-        .find_map(|name| match name {
-            "key_ranges" => {
-                Some("`key_ranges` needs the `kind` key_shared, or exclusive with `non_durable`")
-            }
-            "allow_out_of_order_delivery" => {
-                Some("`allow_out_of_order_delivery` needs the `kind` key_shared")
-            }
-            _ => None,
-        });
-    refusal.map_or(Ok(()), |text| Err(Failure::invalid(text)))
-}
-
 fn find<'a>(mut options: Pairs<'a>, wanted: &str) -> Outcome<Option<&'a str>> {
     while let Some((name, value)) = options.pop("options")? {
         if name == wanted {

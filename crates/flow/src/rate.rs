@@ -133,8 +133,7 @@ pub struct DispatchRate {
 impl DispatchRate {
     /// Creates a limit in messages per second with a one-second burst.
     ///
-    /// **A rate of 0 is no limit, and does not halt delivery,** so setting it gives the warning
-    /// `option_ignored`. To remove a limit, use [`DispatchRate::default`].
+    /// Setting a rate of 0 fails. To remove a limit, use [`DispatchRate::default`].
     #[must_use]
     pub fn messages_per_second(messages: i64) -> Self {
         Self {
@@ -146,7 +145,7 @@ impl DispatchRate {
         }
     }
 
-    /// Creates a limit in stored bytes per second with a one-second burst. A rate of 0 is no limit,
+    /// Creates a limit in stored bytes per second with a one-second burst. A rate of 0 is refused,
     /// as in [`DispatchRate::messages_per_second`].
     #[must_use]
     pub fn bytes_per_second(bytes: i64) -> Self {

@@ -1,28 +1,22 @@
-//! Finds the settings of policies, rates and engines that have no effect.
+//! Finds the settings of policies, rates and engines that would have no effect, so that their calls can fail.
 //!
-//! Released programs may pass them, so they get the warning `option_ignored` instead of an error.
-//! Each text names the setting and the remedy. `SubscribeOption` does the same for the options of a
-//! consumer.
+//! Each text names the setting and the remedy.
 
-use pelton_shard::Warnings;
+use crate::port::COMPACTION_SUBSCRIPTION;
+use crate::{DispatchRate, Durability, Policy};
 
-use crate::{Backoff, DispatchRate, Durability, Policy};
-
-/// The settings that are checked, each with whether it is ignored and the text for that case.
+/// The settings that are checked, each with whether it would be ignored and the text for that case.
 pub(crate) type Checks<const N: usize> = [(bool, &'static str); N];
 
-/// Gives a warning about `subject` for each check that applies.
-#[inline(never)]
-pub(crate) fn warn(to: &Warnings, subject: &str, checks: &[(bool, &str)]) {
-    for (_, text) in checks.iter().filter(|it| it.0) {
-        pelton_shard::warning!(to, OptionIgnored, "{subject} ignores {text}");
-    }
+/// Fails with the text of the first check that applies.
+pub(crate) fn check(checks: &[(bool, &'static str)]) -> Result<(), &'static str> {
+    checks.iter().find(|it| it.0).map_or(Ok(()), |it| Err(it.1))
 }
 
-/// Returns whether the first delay is longer than the maximum. A maximum of zero means no delay at
-/// all.
-pub(crate) fn is_reversed(backoff: Backoff) -> bool {
-    (1..backoff.initial_ms).contains(&backoff.max_ms)
+/// Refuses the name that would turn a subscription into the topic's compacted view.
+pub(crate) fn check_subscription_name(name: &str) -> Result<(), &'static str> {
+    let text = "the subscription of that name holds the compacted view; use another name";
+    check(&[(name == COMPACTION_SUBSCRIPTION, text)])
 }
 
 pub(crate) fn in_rate(rate: &DispatchRate) -> Checks<4> {
@@ -30,64 +24,69 @@ pub(crate) fn in_rate(rate: &DispatchRate) -> Checks<4> {
         (
             // The default is 0 too, but has no period.
             rate.messages.max(rate.bytes) == 0 && rate.period_s > 0,
-            "a rate of 0, which is no limit; halt delivery with set_paused or a Stop, or remove the \
-             limit with DispatchRate::default()",
+            "the rate is 0; halt delivery with set_paused or a Stop, or remove the limit with \
+             DispatchRate::default()",
         ),
         (
             rate.burst_messages.is_some() && rate.messages <= 0 && rate.bytes > 0,
-            "burst_messages, because its rate limits only bytes; set burst_bytes",
+            "burst_messages is set, but the rate limits only bytes; set burst_bytes",
         ),
         (
             rate.burst_bytes.is_some() && rate.bytes <= 0 && rate.messages > 0,
-            "burst_bytes, because its rate limits only messages; set burst_messages",
+            "burst_bytes is set, but the rate limits only messages; set burst_messages",
         ),
         (
             [rate.burst_messages, rate.burst_bytes].contains(&Some(0)),
-            "a burst of 0, and allows 1; leave it out for the default",
+            "the burst is 0; leave it out for the default",
         ),
     ]
 }
 
-/// Warns of the engine's limit, which has no publish rate to follow.
-pub(crate) fn warn_of_engine_rate(to: &Warnings, rate: &DispatchRate) {
-    let relative = "relative_to_publish_rate, so its rate is fixed; limit each topic instead";
-    warn(
-        to,
-        "the engine",
-        &[(rate.relative_to_publish_rate, relative)],
-    );
-    warn(to, "the engine", &in_rate(rate));
+/// Checks the engine's limit, which has no publish rate to follow.
+pub(crate) fn check_engine_rate(rate: &DispatchRate) -> Result<(), &'static str> {
+    let relative = "the engine's rate cannot be relative_to_publish_rate; limit each topic instead";
+    check(&[(rate.relative_to_publish_rate, relative)])?;
+    check(&in_rate(rate))
 }
 
-pub(crate) fn warn_of_policy(
-    to: &Warnings,
-    (topic, durability): (&str, Durability),
+/// Checks a change of a topic's policy. A stored policy or a server's admin API may have set a value that has
+/// no effect, which must not block the changes of other fields.
+pub(crate) fn check_policy(
+    durability: Durability,
+    old: &Policy,
+    new: &Policy,
+) -> Result<(), &'static str> {
+    let mut changes = in_policy(durability, old).zip(in_policy(durability, new));
+    let added = changes.find(|((was, _), (is, _))| *is && !was);
+    added.map_or(Ok(()), |(_, (_, text))| Err(text))
+}
+
+fn in_policy(
+    durability: Durability,
     policy: &Policy,
-) {
-    let (subject, quota) = (format!("topic {topic:?}"), &policy.backlog_quota);
-    let (backoff, keeps_nothing) = (
-        policy.redelivery_backoff,
-        durability == Durability::NonPersistent,
-    );
+) -> impl Iterator<Item = (bool, &'static str)> {
+    let (backoff, quota) = (policy.redelivery_backoff, &policy.backlog_quota);
+    let keeps_nothing = durability == Durability::NonPersistent;
     let checks = [
         (
             backoff.initial_ms > backoff.max_ms,
-            "the initial_ms of its redelivery_backoff, because max_ms is lower; raise that",
+            "the initial_ms of redelivery_backoff is above its max_ms; raise that",
         ),
         (
             policy.dispatcher_max_round_robin_batch_size == 0,
-            "a dispatcher_max_round_robin_batch_size of 0, and uses 1; set it to at least 1",
+            "dispatcher_max_round_robin_batch_size is 0; set it to at least 1",
         ),
         (
             keeps_nothing && (quota.limit_size >= 0 || quota.limit_time >= 0),
-            "its backlog_quota, because it is non-persistent; use a memory topic",
+            "a non-persistent topic has no backlog for a backlog_quota; use a memory topic",
         ),
         (
             keeps_nothing && (policy.message_ttl_seconds > 0 || policy.max_delivery_lag_millis > 0),
-            "its TTL and maximum delivery lag, because it is non-persistent; use a memory topic",
+            "a non-persistent topic keeps no message for a TTL or a maximum delivery lag; use a memory topic",
         ),
     ];
-    warn(to, &subject, &checks);
-    warn(to, &subject, &in_rate(&policy.dispatch_rate));
-    warn(to, &subject, &in_rate(&policy.subscription_dispatch_rate));
+    let rates = [&policy.dispatch_rate, &policy.subscription_dispatch_rate];
+    checks
+        .into_iter()
+        .chain(rates.into_iter().flat_map(in_rate))
 }

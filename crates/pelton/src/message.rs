@@ -282,6 +282,15 @@ impl<'a> Message<'a> {
         )
     }
 
+    /// Returns whether it has a delivery time or a deadline.
+    #[inline(always)]
+    pub(crate) fn has_times(&self) -> bool {
+        !matches!(
+            (self.deliver, self.deadline),
+            (Timestamp::Unset, Timestamp::Unset)
+        )
+    }
+
     /// Returns whether it has a delivery time, with which no shared tail takes it.
     #[inline(always)]
     pub(crate) fn is_delayed(&self) -> bool {

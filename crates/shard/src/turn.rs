@@ -306,7 +306,7 @@ impl Shard {
                 kind: Warning::WaitCycle,
                 topic: forward.source,
                 subscription: Some(forward.subscription),
-                option: None,
+                text: None,
             };
             self.observer.counters().add_warnings(warned.kind, 1);
             warnings::log(self.shared.index, &warned);

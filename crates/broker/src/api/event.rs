@@ -423,8 +423,8 @@ pub struct Warned {
     pub topic: String,
     /// The subscription, unless it concerns the whole topic.
     pub subscription: Option<String>,
-    /// The subject of a [`Warning::OptionIgnored`].
-    pub option: Option<crate::SubscribeOption>,
+    /// The text, for a kind that has none of its own.
+    pub text: Option<&'static str>,
 }
 
 /// Consecutive entries of one block for one consumer.

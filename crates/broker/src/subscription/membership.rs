@@ -98,9 +98,6 @@ impl Subscription {
             let has_limits = AttemptLimit::of(&request).under(&self.policy).is_some();
             probation.set_suspended(!(request.is_embedded && has_limits));
         }
-        for &option in &request.ignored {
-            self.warnings.warn_of_option(option, &self.info, cx);
-        }
         if request.has_histograms {
             self.samples.add_histograms(&self.info, cx);
         }

@@ -242,16 +242,21 @@ impl<'a> Bench<'a> {
     ) -> Result<Builder, LoadError> {
         let builder = match durability {
             Durability::Memory => Engine::in_memory(),
-            _ => Engine::builder(self.work()?.sub(name)?),
+            _ => self.builder_on_disk(name)?,
         };
         let idle = self.options.idle.unwrap_or_default();
         let builder = builder.flight_recorder(self.options.trace);
-        let builder = builder.mapped_tail(self.options.workload.mapped_tail);
         let builder = builder.pin(self.options.pin);
         let mut builder = builder.shards(self.options.shards()).idle(idle);
         if let Some(cpus) = &self.options.cpus {
             builder = builder.cpus(cpus.iter().copied());
         }
+        Ok(builder)
+    }
+
+    fn builder_on_disk(&mut self, name: &str) -> Result<Builder, LoadError> {
+        let builder = Engine::builder(self.work()?.sub(name)?);
+        let builder = builder.mapped_tail(self.options.workload.mapped_tail);
         Ok(match self.options.disk {
             None => builder,
             Some(DiskDriver::Auto) => builder.disk(Disk::Auto),

@@ -1,6 +1,6 @@
 //! The `key-churn` scenario: checks per-key order while KeyShared consumers join and leave.
 
-use pelton::Engine;
+use pelton::{Durability, Engine};
 use pelton_metrics::Counter;
 
 use crate::bench::close;
@@ -45,9 +45,11 @@ pub(crate) fn run(bench: &mut Bench<'_>, seconds: f64) -> Result<Part, LoadError
         in_flight: Some(IN_FLIGHT),
         ..Shape::one_to_one(bench.options)
     };
-    let builder = bench.builder(shape.durability, "engine")?;
-    let engine = builder.tail_bytes(TAIL_BYTES).open();
-    let engine = engine.map_err(LoadError::engine)?;
+    let mut builder = bench.builder(shape.durability, "engine")?;
+    if shape.durability != Durability::Memory {
+        builder = builder.tail_bytes(TAIL_BYTES);
+    }
+    let engine = builder.open().map_err(LoadError::engine)?;
     let topic = engine.topic(TOPIC).durability(shape.durability).open();
     let topic = topic.map_err(LoadError::engine)?;
     let mut session = Session::bulk(bench, &engine, vec![topic], &shape)?;

@@ -1,7 +1,8 @@
 //! The `ack-holes` scenario: ack cost, memory use and crash recovery time with a million ack holes.
 
 use pelton::{
-    Consumer, Engine, InitialPosition, Message, OnDrop, Policy, Position, SubscriptionKind, Topic,
+    Consumer, Durability, Engine, InitialPosition, Message, OnDrop, Policy, Position,
+    SubscriptionKind, Topic,
 };
 
 use crate::bench::close;
@@ -25,10 +26,11 @@ const TOPIC: &str = "holes";
 pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> {
     let shape = Shape::one_to_one(bench.options);
     let mut part = Part::new("ack-holes", durability_name(shape.durability));
-    // Collection would run during the later steps, and count as the cost of their acks.
-    let builder = bench
-        .builder(shape.durability, "holes")?
-        .log_bytes(u64::MAX);
+    let mut builder = bench.builder(shape.durability, "holes")?;
+    if shape.durability != Durability::Memory {
+        // Collection would run during the later steps, and count as the cost of their acks.
+        builder = builder.log_bytes(u64::MAX);
+    }
     let engine = builder.open().map_err(LoadError::engine)?;
     let (topic, mut consumer) = open(&engine, &shape)?;
     let clock = engine.clock();

@@ -22,7 +22,6 @@
 //! | [`Warning::ReaderOvertaken`] | [`Policy::retention`], or [`ReaderBuilder::fail_on_gap`] |
 //! | [`Warning::NewestDropped`], [`Warning::ViewFull`] | [`Builder::memory_backlog_bytes`] |
 //! | [`Warning::WaitCycle`] | [`Job::send_follow_up`](workers::Job::send_follow_up), or remove the limit of one topic that [`Why::WaitCycle`] names |
-//! | [`Warning::OptionIgnored`] | Another [kind](SubscribeBuilder::kind) |
 //! | [`Warning::StaleAck`] | [`Write::ack`] |
 //!
 //! The other kinds of [`Warning`] are rare, and their log lines give the remedy.

@@ -1,5 +1,6 @@
 //! Consumer and subscription configuration.
 
+mod conflicts;
 mod pool;
 
 use std::sync::Arc;
@@ -16,12 +17,10 @@ use super::stages::outbox::Outbox;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
-use crate::ignored::is_reversed;
 use crate::pending::Pending;
 use crate::port::{
-    Account, AttemptLimit, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter,
-    KeepNewest, KeyShared, NewPool, OnDelay, OnGap, Ports, ShardCall, Subscribe, SubscribeOption,
-    Subscriber, Support, UnattachedConsumer, nanos,
+    Account, AttemptLimit, ConsumerId, ConsumerSignal, Delays, Granter, KeepNewest, KeyShared,
+    NewPool, OnDelay, OnGap, Ports, ShardCall, Subscribe, UnattachedConsumer, nanos,
 };
 use crate::stop::Stop;
 use crate::wait::Waiter;
@@ -451,8 +450,8 @@ impl SubscribeBuilder {
     /// - **Exclusive and [non-durable](SubscribeBuilder::non_durable):** the ranges are a filter. Other
     ///   entries are skipped, and do not count as [missed](crate::Entry::missed). Ranges may overlap, and one
     ///   that ends before it starts matches nothing.
-    /// - **Shared, Failover or durable Exclusive:** the ranges have no effect, which is
-    ///   [warned of](SubscribeBuilder::ignored_options). A filter would take the other keys from the subscription's other or later consumers too.
+    /// - **Shared, Failover or durable Exclusive:** opening fails, because a filter would take the other keys
+    ///   from the subscription's other or later consumers too.
     ///
     /// Entries without a key are spread over all hashes. An empty list is the same as not calling this.
     pub fn key_ranges(mut self, ranges: impl IntoIterator<Item = KeyRange>) -> SubscribeBuilder {
@@ -645,10 +644,7 @@ impl SubscribeBuilder {
 
     fn on_delay(&self) -> OnDelay {
         // In a compacted view, a delayed value would replace a newer one.
-        if self.ignores_delays
-            || self.read_compacted
-            || self.subscription == COMPACTION_SUBSCRIPTION
-        {
+        if self.ignores_delays || self.read_compacted {
             OnDelay::Ignore
         } else if self.is_exactly_once {
             OnDelay::Wait
@@ -681,106 +677,6 @@ impl SubscribeBuilder {
         } else {
             let why = "an ack_timeout can give up an entry whose outputs are still being stored; remove it";
             self.has_ack_timeout.then_some(why)
-        }
-    }
-
-    /// Returns the names of the options that are set, but have no effect on a consumer of this type of
-    /// subscription or topic. Opening succeeds with them, and gives an
-    /// [`OptionIgnored`](crate::Warning::OptionIgnored) warning for each.
-    ///
-    /// This call does not look at policies or messages, but the warning covers those too. These
-    /// have no effect:
-    ///
-    /// - `key_ranges` on Shared, Failover and durable Exclusive subscriptions.
-    /// - `allow_out_of_order_delivery`, except on KeyShared.
-    /// - `priority_level` on Exclusive and KeyShared.
-    /// - `redelivery_backoff` and `latency_histograms` on a non-persistent
-    ///   topic.
-    /// - `manual_permits` and `on_drop` for a handler or a stage.
-    /// - A message's delivery time or deadline on a non-persistent topic.
-    /// - The first delay of a backoff, if it is longer than the maximum.
-    /// - `messages_per_second(0)` and `bytes_per_second(0)`, which set no limit.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// let builder = topic.subscribe("billing").priority_level(1);
-    /// assert_eq!(builder.ignored_options(), ["priority_level"]);
-    /// assert!(builder.kind(pelton::SubscriptionKind::Shared).ignored_options().is_empty());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    #[must_use]
-    pub fn ignored_options(&self) -> Vec<&'static str> {
-        // That name has an unwanted effect, and not none.
-        let options = self.ignored().filter(|&it| it != SubscribeOption::ViewName);
-        options.map(SubscribeOption::name).collect()
-    }
-
-    /// Returns each option that is set and that not every consumer honours, with its effect on this one.
-    fn support(&self) -> impl Iterator<Item = (SubscribeOption, Support)> {
-        use SubscribeOption::*;
-        let subscriber = Subscriber {
-            kind: self.kind,
-            is_durable: self.durable,
-            has_backlog: self.topic.durability != Durability::NonPersistent,
-            is_handler: self.is_handler,
-            is_stage: self.is_exactly_once,
-            is_pool: self.is_pool,
-        };
-        let options = [
-            (KeepNewest, self.keep_newest.is_some()),
-            (ReadCompacted, self.read_compacted),
-            (AckTimeout, self.has_ack_timeout),
-            (Attempts, self.has_attempts()),
-            (RedeliveryBackoff, self.delays.redelivery.is_some()),
-            (KeyRanges, !self.key_shared.ranges.is_empty()),
-            (OutOfOrder, self.key_shared.allow_out_of_order_delivery),
-            (PriorityLevel, self.priority_level != 0),
-            (ManualPermits, !self.auto),
-            (OnDrop, self.on_drop.is_some()),
-            (LatencyHistograms, self.has_histograms),
-            (
-                LongFirstDelay,
-                self.delays.redelivery.is_some_and(is_reversed),
-            ),
-            (ViewName, self.subscription == COMPACTION_SUBSCRIPTION),
-        ];
-        let set = options.into_iter().filter(|&(_, is_set)| is_set);
-        set.map(move |(option, _)| (option, option.support(subscriber)))
-    }
-
-    fn ignored(&self) -> impl Iterator<Item = SubscribeOption> {
-        (self.support()).filter_map(|(option, it)| (it == Support::Warned).then_some(option))
-    }
-
-    fn invalid_option(&self) -> Option<&'static str> {
-        match self.keep_newest {
-            Some(KeepNewest { messages: 0, .. }) => {
-                Some("keep_newest is zero; keep at least one message")
-            }
-            Some(KeepNewest { bytes: 0, .. }) => {
-                Some("keep_newest_bytes is zero; keep at least one byte")
-            }
-            _ if self.is_pool && self.kind.is_single() => {
-                Some("a pool needs a Shared or KeyShared subscription")
-            }
-            _ if self.is_pool && self.topic.durability == Durability::NonPersistent => Some(
-                "a non-persistent topic keeps no message until a worker of a pool is free; use a memory topic",
-            ),
-            _ if self.is_handler && !self.stops.is_empty() => Some(
-                "a handler has no receive for stop_on to end; close its guard, or use a consumer",
-            ),
-            _ if self.has_ack_timeout && self.delays.ack_timeout_ms == 0 => {
-                Some("ack_timeout is zero; leave it out for no timeout")
-            }
-            _ if self.attempts == AttemptLimit::Own(0) => {
-                Some("attempts is zero, so nothing would be delivered; use 1 for no retries")
-            }
-            _ => self.support().find_map(|(_, support)| match support {
-                Support::Refused(why) => Some(why),
-                Support::Honoured | Support::Warned => None,
-            }),
         }
     }
 
@@ -847,7 +743,6 @@ impl SubscribeBuilder {
             has_histograms: self.has_histograms,
             is_embedded: true,
             pool,
-            ignored: self.ignored().collect(),
             ..Subscribe::shared(self.topic.id, self.subscription.clone(), account)
         };
         let call = ShardCall::subscribe(request, ports);

@@ -517,6 +517,7 @@ impl Builder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(mut self) -> Result<Engine, OpenError> {
+        self.check_effects(Mode::Threads)?;
         self.options.shards = match self.shards {
             ShardCount::Default => default_shards(self.options.dir.as_deref()),
             ShardCount::Auto => self.options.auto_shards(),
@@ -528,7 +529,6 @@ impl Builder {
         let runtime = pelton_shard::open(options)?;
         let mut engine = Engine::new(runtime, log, waiting, Ownership::default());
         engine.serve_control(control)?;
-        self.warn_of_ignored(&engine, Mode::Threads);
         Ok(engine)
     }
 
@@ -540,20 +540,20 @@ impl Builder {
     /// # Errors
     /// Fails like [`Builder::open`], and if more than one shard is configured.
     pub fn open_driven(self) -> Result<(Engine, Driver), OpenError> {
+        self.check_effects(Mode::Driven)?;
         let control = self.reserve_control()?;
         let (options, waiting) = self.clone().resolve()?;
         let log = options.log.clone();
         let driven = pelton_shard::open_driven(options)?;
         let (mut engine, driver) = Engine::driven(driven, log, waiting);
         engine.serve_control(control)?;
-        self.warn_of_ignored(&engine, Mode::Driven);
         Ok((engine, driver))
     }
 
-    /// Warns of the options that do nothing in an engine of this kind.
-    pub(super) fn warn_of_ignored(&self, engine: &Engine, mode: Mode) {
+    /// Refuses the options that would do nothing in an engine of this kind.
+    pub(super) fn check_effects(&self, mode: Mode) -> Result<(), OpenError> {
         let (log, default) = (&self.options.log, EngineOptions::default());
-        let (memory, to) = (&self.options.memory, engine.warnings());
+        let memory = &self.options.memory;
         if self.options.dir.is_none() && mode != Mode::Pair {
             let checks = [
                 (self.disk.is_some(), "disk"),
@@ -571,25 +571,30 @@ impl Builder {
                 (memory.keeps_tail_bytes, "tail_bytes"),
                 (memory.keeps_reads_bytes, "reads_in_flight_bytes"),
             ];
-            ignored::warn(to, "an engine without a directory", &checks);
+            ignored::check(&checks).map_err(|option| {
+                OpenError::Options(format!(
+                    "{option} needs a data directory; use Engine::builder, or remove the option"
+                ))
+            })?;
         }
         let is_auto = matches!(self.shards, ShardCount::Auto);
         let checks = [
             (
                 mode == Mode::Driven && self.options.idle != default.idle,
-                "idle, because its driver decides when it waits",
+                "idle has no effect, because the driver decides when the engine waits",
             ),
             (
                 mode == Mode::Pair && self.disk.is_some(),
-                "disk, because a pair has no local log",
+                "disk has no effect, because a pair has no local log",
             ),
             (
                 mode == Mode::Pair && is_auto,
-                "auto_shards, because a pair has one shard",
+                "auto_shards has no effect, because a pair has one shard",
             ),
         ];
-        ignored::warn(to, "the engine", &checks);
-        ignored::warn_of_engine_rate(to, &self.options.dispatch_rate.unwrap_or_default());
+        let rate = self.options.dispatch_rate.unwrap_or_default();
+        let checked = ignored::check(&checks).and(ignored::check_engine_rate(&rate));
+        checked.map_err(|why| OpenError::Options(why.to_owned()))
     }
 
     /// Sets the memory with which each shard tracks unacked entries and ids.

@@ -194,7 +194,7 @@ impl Engine {
     /// Existing token debt carries over, and raising the rate does not cause a burst.
     ///
     /// # Errors
-    /// Fails if the change cannot be stored.
+    /// Fails if the rate is 0 or relative, or the change cannot be stored.
     pub fn set_dispatch_rate(&self, rate: DispatchRate) -> Result<(), RateError> {
         let of = ENGINE.to_owned();
         self.wait_policy().call(RateError::WouldBlock { of }, || {
@@ -204,7 +204,10 @@ impl Engine {
 
     /// The non-blocking form of [`Engine::set_dispatch_rate`].
     pub fn begin_set_dispatch_rate(&self, rate: DispatchRate) -> Pending<Result<(), RateError>> {
-        crate::ignored::warn_of_engine_rate(self.warnings(), &rate);
+        if let Err(why) = crate::ignored::check_engine_rate(&rate) {
+            let of = ENGINE.to_owned();
+            return Pending::ready(Err(RateError::Invalid { of, why }));
+        }
         let request = Request::Shard(ShardOp::SetDispatchRate(rate));
         let to_error = |failure| RateError::new(ENGINE.to_owned(), failure);
         // Shard 0 distributes the limit to the others.
@@ -475,11 +478,6 @@ impl Engine {
                 result => result,
             })
         })
-    }
-
-    /// Returns the place to report the warnings about the whole engine.
-    pub(crate) fn warnings(&self) -> &pelton_shard::Warnings {
-        self.runtime.handle(0).warnings()
     }
 
     #[cfg(feature = "server")]

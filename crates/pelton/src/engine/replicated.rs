@@ -25,6 +25,7 @@ impl Builder {
 
     /// Checks the options of the active engine, and opens the standby.
     pub(crate) fn open_standby(self) -> Result<Engine, OpenError> {
+        self.check_effects(Mode::Pair)?;
         drop(self.reserve_control()?);
         let (options, _) = self.clone().resolve()?;
         options.check_replicated()?;
@@ -37,7 +38,6 @@ impl Builder {
         ownership.lose(Loss::NotOwner);
         let runtime = pelton_shard::open(standby)?;
         let engine = Engine::new(runtime, options.log, Some(Idle::Park), ownership);
-        self.warn_of_ignored(&engine, Mode::Pair);
         Ok(engine)
     }
 

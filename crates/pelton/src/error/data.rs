@@ -41,6 +41,16 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
+    /// A message for a non-persistent topic has a delivery time or a deadline.
+    #[error(
+        "sending to {topic:?} failed: a non-persistent topic keeps no message for a delay or a \
+         deadline; use a memory topic"
+    )]
+    #[non_exhaustive]
+    NonPersistent {
+        /// The topic.
+        topic: String,
+    },
     /// The entry exceeds the size limit.
     #[error(
         "sending {bytes} bytes to {topic:?} failed: an entry may have at most {max}; send less \

@@ -326,6 +326,14 @@ request_error! {
 request_error! {
     /// An error changing a rate limit.
     pub enum RateError {
+        /// The rate, or a part of it, would have no effect.
+        #[error("changing the rate limit of {of} failed: {why}")]
+        Invalid {
+            /// A description of the subscription or engine.
+            of: String,
+            /// The setting and the remedy.
+            why: &'static str,
+        },
         /// There is no such subscription, or no such topic any more.
         #[error(
             "changing the rate limit of {of} failed: not found; check the names, or subscribe \

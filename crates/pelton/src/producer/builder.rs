@@ -90,8 +90,7 @@ impl ProducerBuilder {
     /// Sets the epoch that [`Producer::topic_epoch`] returned for an earlier producer.
     ///
     /// Opening with an exclusive [access](ProducerBuilder::access) then fails if another producer
-    /// has had that in the meantime. A producer with shared access ignores the epoch, with a
-    /// warning.
+    /// has had that in the meantime. With shared access, opening always fails.
     pub fn topic_epoch(mut self, epoch: u64) -> ProducerBuilder {
         self.topic_epoch = Some(epoch);
         self
@@ -194,12 +193,11 @@ impl ProducerBuilder {
             return Pending::ready(Err(ProducerError::InvalidQueue { topic, queue, max }));
         }
         if topic_epoch.is_some() && access == ProducerAccess::Shared {
-            pelton_shard::warning!(
-                topic.warnings(),
-                OptionIgnored,
-                "a producer of {:?} ignores topic_epoch, because its access is Shared; use Exclusive",
-                topic.name
-            );
+            return Pending::ready(Err(ProducerError::Refused {
+                topic: topic.name.clone(),
+                why: "topic_epoch needs an exclusive access; set that, or remove the epoch"
+                    .to_owned(),
+            }));
         }
         let (unattached, ports) = UnattachedProducer::new(queue);
         order.into_iter().for_each(|it| unattached.share_order(it));

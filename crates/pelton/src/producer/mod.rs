@@ -453,6 +453,9 @@ impl Producer {
         if message.sequence.is_some() && self.is_shared {
             return Err(self.sequence_error());
         }
+        if message.has_times() && self.topic.durability == Durability::NonPersistent {
+            return Err(self.times_error());
+        }
         if let Some(id) = message
             .id
             .filter(|it| !(1..=ID_BYTES_MAX).contains(&it.len()))
@@ -502,6 +505,12 @@ impl Producer {
     fn id_error(&self, bytes: usize) -> SendError {
         let (topic, max) = (self.topic.name.clone(), ID_BYTES_MAX);
         SendError::InvalidId { topic, bytes, max }
+    }
+
+    #[cold]
+    fn times_error(&self) -> SendError {
+        let topic = self.topic.name.clone();
+        SendError::NonPersistent { topic }
     }
 
     #[cold]

@@ -217,7 +217,6 @@ impl ServerBuilder {
             return Err(ServerError::WouldBlock);
         }
         let claim = context.link.claim().ok_or(ServerError::AlreadyServing)?;
-        crate::ignored::warn(engine.warnings(), "the server", &self.ignored());
         let ports = ShardPorts {
             shards: engine.shards(),
             base: self.shard_port_base,
@@ -270,15 +269,15 @@ impl ServerBuilder {
             (
                 self.pulsar.is_none()
                     && (self.shard_port_base != 0 || self.advertised_host.is_some()),
-                "shard_port_base and advertised_host, because it has no port for Pulsar clients",
+                "shard_port_base and advertised_host need pulsar",
             ),
             (
                 self.admin.is_none() && !hosts.is_empty(),
-                "allowed_hosts, because it has no admin port",
+                "allowed_hosts needs admin",
             ),
             (
                 !hosts.iter().all(|it| is_host(it)),
-                "one of its allowed_hosts, which no request can match; give HOST, HOST:PORT or *",
+                "no request can match one of the allowed_hosts; give HOST, HOST:PORT or *",
             ),
         ]
     }
@@ -296,6 +295,8 @@ impl ServerBuilder {
             "anonymous_role is empty"
         } else if ports.contains(&0) {
             "an advertised port cannot be 0"
+        } else if let Err(why) = crate::ignored::check(&self.ignored()) {
+            why
         } else {
             return Ok(());
         };

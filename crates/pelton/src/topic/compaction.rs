@@ -34,10 +34,6 @@ impl Topic {
     /// A new subscription without `read_compacted` may get superseded messages that are still
     /// stored.
     ///
-    /// The name `__compaction` is refused only after this call. Before it, a durable subscription
-    /// of that name becomes the view, and gets the warning `option_ignored`: its acks remove
-    /// messages from the view, it cannot seek, and backlog quotas ignore it.
-    ///
     /// While the view is behind, as after a restart, a subscribe or a seek with `read_compacted`
     /// waits until it has caught up, and fails if a disk error prevents that.
     ///

@@ -22,6 +22,7 @@ use crate::context::TopicContext;
 use crate::error::{
     DeleteError, PauseError, PositionError, ProducerError, RateError, TerminateError,
 };
+use crate::ignored;
 use crate::pending::Pending;
 use crate::port::{Request, SubscriptionOp, TopicOp};
 use crate::producer::{Forwarder, ProducerBuilder, SenderBuilder};
@@ -267,7 +268,7 @@ impl Topic {
     /// does not cause a burst.
     ///
     /// # Errors
-    /// Fails if the subscription does not exist or the change cannot be stored.
+    /// Fails if the rate is 0, the subscription does not exist or the change cannot be stored.
     pub fn set_subscription_dispatch_rate(
         &self,
         subscription: &str,
@@ -288,8 +289,9 @@ impl Topic {
         rate: Option<DispatchRate>,
     ) -> Pending<Result<(), RateError>> {
         let of = self.describe(subscription);
-        let checks = crate::ignored::in_rate(&rate.unwrap_or_default());
-        crate::ignored::warn(self.inner.warnings(), &of, &checks);
+        if let Err(why) = ignored::check(&ignored::in_rate(&rate.unwrap_or_default())) {
+            return Pending::ready(Err(RateError::Invalid { of, why }));
+        }
         let request = Request::Subscription(
             self.inner.id,
             subscription.to_owned(),

@@ -43,7 +43,7 @@ impl Topic {
     /// with the new one, so it should have no other effects.
     ///
     /// # Errors
-    /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
+    /// Fails if a new value is invalid or would have no effect, or the policy cannot be stored. The previous policy then stays in
     /// effect.
     ///
     /// # Examples
@@ -86,17 +86,16 @@ impl Topic {
         loop {
             let mut updated = expected.clone();
             update(&mut updated);
+            if let Err(why) = ignored::check_policy(self.inner.durability, &expected, &updated) {
+                let topic = self.inner.name.clone();
+                return Err(PolicyError::Invalid { topic, why });
+            }
             let call = ShardCall::replace_policy(topic, expected, updated.clone());
             match self.inner.request(call, identity).await.map_err(to_error)? {
                 Some(current) => expected = current,
-                None => return Ok(updated).inspect(|it| self.warn_of_policy(it)),
+                None => return Ok(updated),
             }
         }
-    }
-
-    fn warn_of_policy(&self, policy: &Policy) {
-        let topic = &self.inner;
-        ignored::warn_of_policy(topic.warnings(), (&topic.name, topic.durability), policy);
     }
 
     /// Limits the producer names that [deduplication](Policy::deduplication_enabled) remembers. With

@@ -5,6 +5,7 @@ mod delays;
 mod keeping;
 mod keyless;
 mod letters;
+mod options;
 mod retries;
 mod sends;
 mod shutdown;

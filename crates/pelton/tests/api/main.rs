@@ -52,7 +52,6 @@ mod forwarding;
 mod gaps;
 mod handlers;
 mod held_syncs;
-mod ignored_options;
 mod latency;
 mod lease_terms;
 mod lone_messages;

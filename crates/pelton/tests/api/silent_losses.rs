@@ -1,11 +1,11 @@
-//! Losses and ignored options that released programs may rely on, and that therefore get a warning.
+//! Losses that no call can report, and that therefore get a warning.
 
 use std::sync::mpsc;
 use std::time::Duration;
 
-use pelton::Durability::{Memory, NonPersistent, Synced, Written};
-use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::{Delivery, Fault, InitialPosition, KeyRange, Verdict, Warning};
+use pelton::Durability::{Memory, Synced, Written};
+use pelton::SubscriptionKind::Shared;
+use pelton::{Delivery, Fault, InitialPosition, Verdict, Warning};
 
 use crate::common::{LONG, small};
 use crate::fixture::Fixture;
@@ -54,36 +54,6 @@ fn an_ack_after_a_shutdown_is_logged_if_it_would_have_been_stored() {
     );
     assert_logged(&work(Synced, Delivery::keep), &[]);
     assert_logged(&work(Memory, Delivery::ack), &[]);
-}
-
-#[test]
-fn each_option_without_effect_opens_with_a_warning() {
-    let (ranges, order, level) = (
-        "key_ranges",
-        "allow_out_of_order_delivery",
-        "priority_level",
-    );
-    for (durability, kind, expected) in [
-        (Memory, Exclusive, &[ranges, order, level][..]),
-        (Memory, Failover, &[ranges, order]),
-        (Memory, Shared, &[ranges, order]),
-        (Memory, KeyShared, &[level]),
-        (NonPersistent, KeyShared, &["redelivery_backoff", level]),
-    ] {
-        let mut f = Fixture::new(durability);
-        let _consumer = f.join(kind, |it| {
-            let builder = it.key_ranges([KeyRange { first: 0, last: 9 }]);
-            let builder = builder.allow_out_of_order_delivery().priority_level(1);
-            let builder = builder.redelivery_backoff(SECOND, SECOND);
-            assert_eq!(builder.ignored_options(), expected);
-            builder
-        });
-        assert_eq!(f.warnings(Warning::OptionIgnored), expected.len() as u64);
-    }
-    let mut f = Fixture::new(Memory);
-    let handler = f.topic.subscribe("__compaction").manual_permits();
-    let _guard = (f.driver.run_until(handler.begin_handler(|_| Verdict::Ack))).unwrap();
-    assert_eq!(f.warnings(Warning::OptionIgnored), 2);
 }
 
 #[test]

@@ -195,12 +195,3 @@ fn histograms_outlast_a_consumer_and_a_move_and_go_with_their_subscription() {
     let _again = driver.run_until(subscribe.begin()).unwrap();
     assert_eq!(count(&mut driver), None);
 }
-
-#[test]
-fn a_non_persistent_topic_warns_of_the_option() {
-    let mut f = Fixture::new(Durability::NonPersistent);
-    let builder = f.topic.subscribe("s").latency_histograms();
-    assert_eq!(builder.ignored_options(), ["latency_histograms"]);
-    let _consumer = f.driver.run_until(builder.begin()).unwrap();
-    assert_eq!(series(&page(&f.engine, &mut f.driver), "ack", "s"), None);
-}

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use pelton_broker::{SubscribeOption, Warned};
+use pelton_broker::Warned;
 use pelton_metrics::{Counters, Warning};
 use pelton_sys::logging::{Level, Site};
 
@@ -73,6 +73,6 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
         None => format!("topic {topic:?}"),
     };
     let (text, remedy) = warned.kind.wording();
-    let text = warned.option.map_or(text, SubscribeOption::warning);
+    let text = warned.text.unwrap_or(text);
     SITES[warned.kind as usize].log(Some(shard), format_args!("{subject} {text}{remedy}"));
 }

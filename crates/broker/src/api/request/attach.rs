@@ -137,8 +137,6 @@ pub struct Subscribe {
     pub has_histograms: bool,
     /// The properties of a new subscription. An existing one keeps its own.
     pub properties: SubscriptionProperties,
-    /// The options that were set although they have no effect, each of which gets a warning.
-    pub ignored: Vec<crate::SubscribeOption>,
     /// The limits that it is subject to.
     pub limits: SubscribeLimits,
     /// The shard's side of its permits.
@@ -185,7 +183,6 @@ impl Subscribe {
             read_compacted: false,
             has_histograms: false,
             properties: SubscriptionProperties::new(),
-            ignored: Vec::new(),
             pool: None,
             limits: SubscribeLimits::default(),
             account,

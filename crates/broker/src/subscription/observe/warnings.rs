@@ -3,9 +3,7 @@
 use std::ops::Range;
 
 use pelton_metrics::Warning;
-use pelton_ordered::OrderedMap;
 
-use crate::api::SubscribeOption;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::cursor::window::{State, Window};
@@ -14,23 +12,10 @@ use crate::warning::Warner;
 
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
-    /// Few subscriptions ever need one.
-    warners: Option<Box<Warners>>,
-}
-
-#[derive(Debug, Default)]
-struct Warners {
     stale_ack: Warner,
-    options: OrderedMap<SubscribeOption, Warner>,
 }
 
 impl Warnings {
-    pub(crate) fn warn_of_option(&mut self, option: SubscribeOption, info: &SubInfo, cx: &mut Ctx) {
-        let warner = self.warners.get_or_insert_default().options.entry(option);
-        let names = info.names();
-        warner.or_default().warn_of_option(option, names, cx);
-    }
-
     /// Counts the entries among `acked` that the consumer at `port` no longer holds. Others are acked
     /// together with their outputs, which the next attempt at these would have stored.
     #[cold]
@@ -45,8 +30,8 @@ impl Warnings {
         let is_stale =
             |it: &State| *it != State::Held(port) && *it != State::Acked && !it.is_leaving();
         if let stale @ 1.. = acked.map(|it| window.get(it)).filter(is_stale).count() {
-            let warner = &mut self.warners.get_or_insert_default().stale_ack;
-            warner.warn(Warning::StaleAck, stale as u64, info.names(), cx);
+            self.stale_ack
+                .warn(Warning::StaleAck, stale as u64, info.names(), cx);
         }
     }
 }

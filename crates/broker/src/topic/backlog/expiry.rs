@@ -11,7 +11,7 @@ use pelton_ordered::OrderedSet;
 use pelton_storage::{Durability, Hints, Log, Position, TopicSlot};
 
 use super::activity::Activity;
-use crate::api::{Policy, ReceiveFallback, SubscribeOption, TopicId};
+use crate::api::{Policy, ReceiveFallback, TopicId};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::{Deadline, DueQueue, WallTimer};
@@ -230,7 +230,9 @@ impl Topic {
     ) {
         if self.info.durability == Durability::NonPersistent {
             if hints.deliver_at_ms | hints.deadline_ms != 0 {
-                cx.warn_of_option(SubscribeOption::MessageTimes, (&self.info.name, None));
+                let text = "ignores the delivery times and deadlines of messages, because it is \
+                            non-persistent; use a memory topic";
+                cx.warn_of_option(text, (&self.info.name, None));
             }
             return;
         }

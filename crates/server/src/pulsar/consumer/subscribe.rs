@@ -145,7 +145,6 @@ impl Opening {
             pool: None,
             is_embedded: false,
             has_histograms: false,
-            ignored: Vec::new(),
             topic,
             subscription: self.claim.name().to_owned(),
             kind: self.kind,

@@ -6,6 +6,7 @@ Starts its own server behind a proxy. The proxy drops a chosen receipt and cuts 
 client resends exactly the chunks under test.
 """
 import contextlib
+import itertools
 import json
 import os
 import queue
@@ -175,9 +176,10 @@ def reused_sequence(server):
 
 def permanent_refusal(server):
     """Only the refused message fails, even without a send timeout."""
-    for deduplication in (True, False):
+    limits = [("delayedDelivery", {"active": True, "maxDeliveryDelayInMillis": 1000}), ("messageTTL", 600)]
+    for deduplication, (policy, limit) in itertools.product((True, False), limits):
         topic, results = server.topic(deduplication), queue.Queue()
-        server.request("POST", f"{topic}/delayedDelivery", {"active": True, "maxDeliveryDelayInMillis": 1000})
+        server.request("POST", f"{topic}/{policy}", limit)
         with connect(server.urls[0]) as client:
             consumer = client.subscribe(topic, "s")
             producer = client.create_producer(topic, send_timeout_millis=0)

@@ -83,18 +83,6 @@ warnings! {
         text: "refuses new keys, because the compacted views of its shard are full",
         remedy: "delete keys, or raise memory_backlog_bytes",
     }
-    /// A Pulsar client's message was accepted, although the topic's TTL ends before its delay.
-    DelayBeyondTtl = "delay_beyond_ttl" {
-        text: "accepts messages whose delay is longer than its TTL, so they expire before they \
-            are due",
-        remedy: "raise messageTTL, or shorten the delay",
-    }
-    /// A Pulsar client's batch was dropped because it starts with a duplicate, although it also has new
-    /// messages. Counts batches.
-    PartlyDuplicate = "partly_duplicate" {
-        text: "has dropped a batch with new messages, because it starts with a duplicate",
-        remedy: "continue after the producer's last sequence id, or resend without batching",
-    }
     /// A dead letter was stored without the properties that name its origin, because they did not fit.
     OriginDropped = "origin_dropped" {
         text: "has stored a dead letter without the properties of its origin, because they do \

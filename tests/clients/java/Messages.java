@@ -18,6 +18,7 @@ final class Messages {
             "size_limit", Messages::sizeLimit,
             "metadata", Messages::metadata,
             "deduplication", Messages::deduplication,
+            "partly_duplicate", Messages::partlyDuplicate,
             "schemas", Messages::schemas);
 
     private static final int MESSAGE_BYTES_MAX = 5 << 20;
@@ -103,6 +104,27 @@ final class Messages {
                 producer.newMessage().sequenceId(3).value(3).send();
             }
             Check.equal(Fixture.take(consumer, 4), Check.range(0, 4));
+        }
+    }
+
+    /** Only that batch fails. Without a send timeout, a client that resent it would never finish. */
+    static void partlyDuplicate(Fixture it) throws Exception {
+        try (var consumer = it.consumer(SubscriptionType.Exclusive).subscribe()) {
+            it.admin("POST", "/deduplicationEnabled", "true");
+            var builder = it.batchingProducer(4).producerName("p").sendTimeout(0, TimeUnit.SECONDS);
+            try (var producer = builder.clone().create()) {
+                Fixture.send(producer, 0, 4);
+            }
+            try (var producer = builder.initialSequenceId(1).create()) {
+                var sends = Check.range(2, 10).stream().map(producer::sendAsync).toList();
+                producer.flushAsync();
+                for (var send : sends.subList(0, 4)) {
+                    Check.fails(PulsarClientException.NotAllowedException.class, () -> send.get(Check.TIMEOUT_S, TimeUnit.SECONDS));
+                }
+                sends.get(7).get(Check.TIMEOUT_S, TimeUnit.SECONDS);
+                Check.equal(producer.getLastDisconnectedTimestamp(), 0L);
+            }
+            Check.equal(Fixture.take(consumer, 8), List.of(0, 1, 2, 3, 6, 7, 8, 9));
         }
     }
 

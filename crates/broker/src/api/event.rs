@@ -238,9 +238,6 @@ pub struct Numbered {
 /// The treatment of a batch whose first sequence id is a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overlap {
-    /// The whole batch is a duplicate, as in Pulsar, whose clients would resend a refused batch
-    /// forever.
-    Duplicate,
     /// It is refused unless all of its ids are duplicates.
     Refuse,
     /// It is always refused, because it has messages without an id.
@@ -255,7 +252,7 @@ impl Numbered {
             first,
             last,
             failures_seen: u64::MAX,
-            overlap: Overlap::Duplicate,
+            overlap: Overlap::Refuse,
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::ops::{Deref, DerefMut};
 
-use pelton_storage::Encoding;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -112,7 +111,7 @@ impl Settings {
     }
 
     /// Returns whether the TTL would remove a new entry that is to be delivered after `delay_ms`.
-    pub(crate) fn expires_within(&self, delay_ms: u64) -> bool {
+    fn expires_within(&self, delay_ms: u64) -> bool {
         /// The time that the TTL must leave for delivery. An entry that is due in its last
         /// millisecond usually expires before the shard's timer has fired.
         const DELIVERY_MS: u64 = 100;
@@ -146,18 +145,17 @@ impl Settings {
     /// Returns whether the topic accepts an entry whose delivery time is in the future.
     ///
     /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
-    /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
-    /// clients are accepted here too, with a warning.
+    /// that is due.
     ///
     /// `now` is the start of the turn, and the entry may have been sent since. The maximum then counts
     /// from the send, so that a slow turn does not make the delay longer.
-    pub(crate) fn allows_delay(&self, entry: &Publish<'_>, now: Now, encoding: Encoding) -> bool {
+    pub(crate) fn allows_delay(&self, entry: &Publish<'_>, now: Now) -> bool {
         let max_ms = self.delayed_delivery_max_delay_in_millis;
         let latest_ns = now.mono_ns.saturating_add(TURN_NS_MAX);
         let sent_ms = now.wall_ms_at(entry.arrived_ns.clamp(now.mono_ns, latest_ns));
         let delay_ms = entry.deliver_at_ms.saturating_sub(now.wall_ms);
         (max_ms == 0 || entry.deliver_at_ms.saturating_sub(sent_ms) <= max_ms)
-            && (encoding == Encoding::Pulsar || !self.expires_within(delay_ms))
+            && !self.expires_within(delay_ms)
     }
 }
 

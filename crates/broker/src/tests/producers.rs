@@ -1,6 +1,5 @@
 //! Producer access modes and deduplication.
 
-use pelton_metrics::Warning;
 use pelton_storage::Durability;
 
 use super::disk::FakeDisk;
@@ -284,7 +283,8 @@ fn a_sequence_is_stored_once() {
         let of = world.producer;
         assert!(matches!(world.publish_by(of, batch), Outcome::Stored(_)));
         let overlaps = Some(Numbered::new(9, 12));
-        assert_eq!(world.publish_by(of, overlaps), Outcome::Duplicate);
+        let refused = Outcome::Refused(Refusal::PartlyDuplicate);
+        assert_eq!(world.publish_by(of, overlaps), refused);
         assert!(matches!(world.publish_by(of, None), Outcome::Stored(_)));
         assert_eq!(world.got.len(), 3);
         // Sequence ids are tracked per producer name.
@@ -328,19 +328,6 @@ fn duplicate_is_receipted_once_the_original_is_durable() {
         outcomes[..],
         [Outcome::Stored(_), Outcome::Duplicate]
     ));
-}
-
-#[test]
-fn a_batch_that_is_dropped_with_new_messages_is_warned_of() {
-    let mut world = World::new();
-    world.policy(deduplicates());
-    for (first, warnings) in [(1, 0), (1, 0), (2, 1)] {
-        world.publish_with(|it| {
-            (it.messages, it.numbered) = (2, Some(Numbered::new(first, first + 1)))
-        });
-        assert_eq!(world.take_warnings(Warning::PartlyDuplicate), warnings);
-    }
-    assert_eq!(world.receipts.last().unwrap().outcome, Outcome::Duplicate);
 }
 
 #[test]

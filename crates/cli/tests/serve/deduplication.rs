@@ -4,7 +4,9 @@ use std::time::Instant;
 
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame, send_frame_with};
 use pelton_wire::commands::{AccessMode, CloseProducer, Command, Producer, SubType};
-use pelton_wire::{MessageId, MessageMetadata, NO_ID, ServerError};
+use pelton_wire::{
+    MessageId, MessageMetadata, NO_ID, ServerError, SingleMessageMetadata, push_single,
+};
 
 /// Opens producer `id` with the name `p`, and returns its last stored sequence id.
 fn produce(client: &mut Client, id: u64) -> i64 {
@@ -268,4 +270,40 @@ fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() 
         assert!(since.elapsed() < TIMEOUT, "the log never recovers");
     }
     assert_eq!(server.stat("msgBacklog"), sequence + 2);
+}
+
+fn batch(first: u64, last: u64) -> Vec<u8> {
+    let mut payload = Vec::new();
+    for _ in first..=last {
+        push_single(&SingleMessageMetadata::default(), b"x", &mut payload);
+    }
+    let metadata = MessageMetadata {
+        sequence_id: first,
+        highest_sequence_id: Some(last),
+        num_messages_in_batch: Some((last - first + 1) as i32),
+        ..MessageMetadata::default()
+    };
+    send_frame_with(1, metadata, &payload)
+}
+
+#[test]
+fn a_batch_of_duplicates_and_new_messages_fails_and_the_producer_goes_on() {
+    use Response::{Error, Receipt};
+    let server = deduplicating(&[]);
+    let mut client = server.backlog(SubType::Exclusive, 0);
+    let mut send = |batches: &[(u64, u64)]| {
+        let frames = batches.iter().map(|&(first, last)| batch(first, last));
+        client.write(&Vec::from_iter(frames).concat());
+        Vec::from_iter(batches.iter().map(|_| response(&mut client)))
+    };
+    assert_eq!(send(&[(0, 3), (0, 3), (2, 3)]), [0, 0, 2].map(Receipt));
+    assert_eq!(server.stat("msgBacklog"), 4);
+    // The second time is the resend of a client that has missed both responses.
+    for _ in 0..2 {
+        let expected = [Error(5, ServerError::NotAllowed), Receipt(6)];
+        assert_eq!(send(&[(2, 5), (6, 7)]), expected);
+        assert_eq!(server.stat("msgBacklog"), 6);
+    }
+    assert_eq!(send(&[(4, 5), (2, 5)]), [4, 2].map(Receipt));
+    assert_eq!(server.stat("msgBacklog"), 8);
 }

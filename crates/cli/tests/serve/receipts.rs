@@ -2,9 +2,9 @@
 
 use std::net::Shutdown;
 
-use pelton_testkit::{Client, Server, send_frame};
+use pelton_testkit::{Client, Server, send_frame, send_frame_with};
 use pelton_wire::commands::{AccessMode, AuthResponse, CloseProducer, Command, Producer, SubType};
-use pelton_wire::encode;
+use pelton_wire::{MessageMetadata, encode};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 const SENT: u64 = 600;
@@ -85,4 +85,27 @@ fn before_a_termination_an_unload_or_a_shutdown() {
         server.update("PUT", &format!("{TOPIC}/unload"), "")
     });
     receipted(&[], |server, _| server.terminate());
+}
+
+#[test]
+fn a_send_fails_if_the_ttl_would_end_before_its_delay() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 0);
+    server.post("/admin/v2/persistent/public/default/t/messageTTL", "3600");
+    for (sequence_id, minutes) in [(0, 90), (1, 30)] {
+        let metadata = MessageMetadata {
+            sequence_id,
+            deliver_at_time: Some(pelton::Clock::new().wall_ms().cast_signed() + minutes * 60_000),
+            ..MessageMetadata::default()
+        };
+        client.write(&send_frame_with(1, metadata, b"x"));
+    }
+    let (sequence_id, text) = client.expect("an error", |command| match command {
+        Command::SendError(it) => Some((it.sequence_id, it.message.to_owned())),
+        Command::SendReceipt(_) => panic!("the message would never be delivered"),
+        _ => None,
+    });
+    assert!(sequence_id == 0 && text.contains("messageTTL"), "{text}");
+    client.receipt(1);
+    assert_eq!(server.stat("msgBacklog"), 1);
 }

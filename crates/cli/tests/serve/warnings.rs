@@ -2,8 +2,7 @@
 //!
 //! Each test first does what must not be warned of, so that a needless line would come first.
 
-use pelton_testkit::{Server, send_frame_with};
-use pelton_wire::MessageMetadata;
+use pelton_testkit::Server;
 use pelton_wire::commands::{AckType, SubType};
 use serde_json::json;
 
@@ -86,22 +85,4 @@ fn a_threshold_is_logged_as_off_only_if_none_is_inherited() {
     assert_next(&server, "view_not_compacted", "\"public/default");
     let series = r#"pelton_warnings_total{shard="0",kind="view_not_compacted"}"#;
     assert_eq!(metric(&server, series), 2);
-}
-
-#[test]
-fn a_delay_beyond_the_ttl_is_accepted_and_logged() {
-    let server = Server::start(&["--shards", "1"]);
-    let mut client = server.backlog(SubType::Shared, 0);
-    server.post(&format!("{TOPICS}/t/messageTTL"), "3600");
-    for minutes in [30, 90] {
-        let metadata = MessageMetadata {
-            deliver_at_time: Some(pelton::Clock::new().wall_ms().cast_signed() + minutes * 60_000),
-            ..MessageMetadata::default()
-        };
-        client.write(&send_frame_with(1, metadata, b"x"));
-        client.receipt(0);
-    }
-    assert_next(&server, "delay_beyond_ttl", "default/t");
-    let series = r#"pelton_warnings_total{shard="0",kind="delay_beyond_ttl"}"#;
-    assert_eq!(metric(&server, series), 1);
 }

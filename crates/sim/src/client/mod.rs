@@ -39,6 +39,8 @@ pub(crate) enum Owed {
     Entry(usize),
     /// A duplicate, with the highest sequence id of its producer name.
     DuplicateOf(u64),
+    /// A batch of duplicates and new messages, with its ids above all stored ones.
+    Mixed(Option<pelton_broker::Numbered>),
 }
 
 #[derive(Debug)]

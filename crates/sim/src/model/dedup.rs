@@ -22,6 +22,32 @@ pub(crate) fn numbered(highest: Option<u64>, seed: u64) -> Option<Numbered> {
     Some(Numbered::new(first, last))
 }
 
+/// What deduplication must make of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Novelty {
+    /// None of its messages is stored.
+    New,
+    Duplicate,
+    /// Only some are, so it must be refused. The ids above all stored ones then count as refused.
+    Mixed(Option<Numbered>),
+}
+
+/// Compares `ids` with the highest stored id. `was_refused` tells the ids that were refused and not
+/// stored since.
+pub(crate) fn novelty(
+    ids: Numbered,
+    highest: Option<u64>,
+    was_refused: impl Fn(u64) -> bool,
+) -> Novelty {
+    let is_stored = |id: &u64| Some(*id) <= highest && !was_refused(*id);
+    let stored = (ids.first..=ids.last).filter(is_stored).count() as u64;
+    match highest.filter(|_| stored > 0) {
+        None => Novelty::New,
+        Some(_) if stored > ids.last - ids.first => Novelty::Duplicate,
+        Some(it) => Novelty::Mixed((ids.last > it).then(|| Numbered::new(it + 1, ids.last))),
+    }
+}
+
 impl Entry {
     fn sequence_of(&self, name: &str) -> Option<u64> {
         let (of, sequence) = self.numbered.as_ref()?;
@@ -39,10 +65,9 @@ impl Incarnation {
         of_entries.max().max(self.sequences.get(name).copied())
     }
 
-    /// Whether all these sequences were refused and not stored since.
-    pub(crate) fn was_refused(&self, name: &str, numbers: Numbered) -> bool {
-        (numbers.first..=numbers.last)
-            .all(|it| self.refused.get(&(name.to_owned(), it)) == Some(&true))
+    pub(crate) fn novelty(&self, name: &str, numbers: Numbered) -> Novelty {
+        let was_refused = |it| self.refused.get(&(name.to_owned(), it)) == Some(&true);
+        novelty(numbers, self.highest(name), was_refused)
     }
 
     /// Records the outcome of an entry that was no duplicate.

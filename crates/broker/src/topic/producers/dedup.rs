@@ -45,8 +45,6 @@ pub(in crate::topic) enum Duplicates {
     None,
     /// With the ids above all stored ones, if it has any.
     Some(Option<Numbered>),
-    /// Only the first ones of a Pulsar client's batch. As in Pulsar, the whole batch is dropped.
-    Leading,
     All,
 }
 
@@ -69,8 +67,6 @@ impl Topic {
         let old = Numbered::new(ids.first, ids.highest().min(highest));
         let new = (ids.highest() > highest).then(|| Numbered::new(highest + 1, ids.highest()));
         match ids.overlap {
-            Overlap::Duplicate if new.is_some() => Duplicates::Leading,
-            Overlap::Duplicate => Duplicates::All,
             _ if refused.contains(key, old) => Duplicates::None,
             Overlap::Refuse if new.is_none() && !refused.overlaps(key, old) => Duplicates::All,
             Overlap::Refuse | Overlap::HasUnnumbered => Duplicates::Some(new),

@@ -12,8 +12,8 @@
 //! was stored, was a duplicate or was refused. Or it is *held*: it stays in the ring, and the shard
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
-use pelton_metrics::{ShardCounter, Warning};
-use pelton_storage::{Durability, IdHash, NewEntry, Refused, Ticket};
+use pelton_metrics::ShardCounter;
+use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
 use super::receipts::{Append, ReceiptQueue};
@@ -343,16 +343,6 @@ impl Producers {
             topic.leave_line(&mut self.by_port[id]);
             if may_share {
                 topic.consider_opening_tail(&new, subs, cx);
-            } else if entry.deliver_at_ms > cx.now.wall_ms
-                && topic
-                    .policy
-                    .expires_within(entry.deliver_at_ms - cx.now.wall_ms)
-            {
-                cx.warn(
-                    Warning::DelayBeyondTtl,
-                    entry.messages.into(),
-                    (&topic.info.name, None),
-                );
             }
         }
         if let Some(numbered) = numbered {
@@ -598,10 +588,6 @@ impl Topic {
         match numbered.map(|it| self.duplicates(producer.scope(), it, &cx.log)) {
             None | Some(Duplicates::None) => {}
             Some(Duplicates::All) => return Err(Rejection::Duplicate(Outcome::Duplicate)),
-            Some(Duplicates::Leading) => {
-                cx.warn(Warning::PartlyDuplicate, 1, (&self.info.name, None));
-                return Err(Rejection::Duplicate(Outcome::Duplicate));
-            }
             Some(Duplicates::Some(new)) => {
                 if let Some(new) = new {
                     self.gate.refused.insert(producer.scope().key(), new);
@@ -609,9 +595,7 @@ impl Topic {
                 return refuse(Refusal::PartlyDuplicate);
             }
         }
-        if entry.deliver_at_ms > cx.now.wall_ms
-            && !self.policy.allows_delay(entry, cx.now, producer.encoding())
-        {
+        if entry.deliver_at_ms > cx.now.wall_ms && !self.policy.allows_delay(entry, cx.now) {
             return refuse(Refusal::DelayTooLong);
         }
         // The quota is checked last: an entry must not wait for room only to be refused for another
@@ -689,6 +673,10 @@ impl Topic {
                 | Refusal::UnreadLetters
         );
         let stops = match producer.stop_on() {
+            // A client fails that batch for good, and has no resend for which the later ones could wait.
+            _ if why == Refusal::PartlyDuplicate && producer.encoding() == Encoding::Pulsar => {
+                false
+            }
             StopOn::Never => false,
             StopOn::Quota => why == Refusal::BacklogQuota,
             StopOn::Refusal => is_transient || deduplicates || entry.chunk.is_some(),

@@ -136,7 +136,8 @@ impl Publisher {
         let (code, message) = send.invalid.map_or(failure, InvalidSend::describe);
         out.push(SendError {
             producer_id: key.0,
-            sequence_id: send.sequence_id,
+            // The Java client ignores the error of a batch under any other number, and then resends it.
+            sequence_id: send.highest_sequence_id.max(send.sequence_id),
             error: self.client.error_code(code, send.is_chunk),
             message,
         });

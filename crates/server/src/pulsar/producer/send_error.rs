@@ -125,10 +125,13 @@ pub(super) fn describe(state: ReceiptState) -> Option<(ServerError, &'static str
                 NotAllowed,
                 "the compacted topic has no memory for a new key or a larger value",
             ),
-            Refusal::PartlyDuplicate => (NotAllowed, "a part of the batch is a duplicate"),
+            Refusal::PartlyDuplicate => (
+                NotAllowed,
+                "the batch has both duplicates and new messages, and none was stored: send the new ones again",
+            ),
             Refusal::DelayTooLong => (
                 NotAllowed,
-                "the delivery delay is longer than the topic's policy allows",
+                "the delivery delay is longer than the topic's messageTTL or delayedDelivery allows",
             ),
         },
     })

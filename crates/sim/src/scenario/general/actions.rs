@@ -10,7 +10,7 @@ use pelton_broker::{
 use crate::check::{Check, ensure};
 use crate::client::options::{delay_ms, policy, subscribe_options};
 use crate::client::{AckSet, Owed, Producer, producer_name, producer_request};
-use crate::model::dedup::numbered;
+use crate::model::dedup::{Novelty, numbered};
 use crate::model::key_shared::KEYS;
 use crate::model::request::Operation;
 use crate::model::{Entry, PublishState};
@@ -312,8 +312,11 @@ impl World {
             let highest = life.highest(&name);
             let counts = life.policy().deduplication_enabled && counted;
             let numbers = numbered(highest, number ^ u64::from(size)).filter(|_| counts);
-            let checked = numbers.filter(|&it| !life.was_refused(&name, it));
-            let repeats = highest.filter(|&highest| checked.is_some_and(|it| it.first <= highest));
+            let repeats = match numbers.map(|it| life.novelty(&name, it)) {
+                None | Some(Novelty::New) => None,
+                Some(Novelty::Duplicate) => highest.map(Owed::DuplicateOf),
+                Some(Novelty::Mixed(new)) => Some(Owed::Mixed(new)),
+            };
             let entry = Entry {
                 id: number,
                 body: body(number, size),
@@ -335,7 +338,7 @@ impl World {
             };
             // The age quota is only checked once per second.
             let exceeded_quota = life.exceeded_quota(0).filter(|_| counted);
-            let owed = repeats.map_or(Owed::Entry(life.entries.len()), Owed::DuplicateOf);
+            let owed = repeats.unwrap_or(Owed::Entry(life.entries.len()));
             of.owed.insert(sequence, owed);
             of.next_sequence += 1;
             life.entries

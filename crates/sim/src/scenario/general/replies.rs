@@ -76,7 +76,7 @@ impl World {
                 Outcome::Refused(Refusal::BacklogQuota) => {
                     let before = match owed {
                         Owed::Entry(index) => index,
-                        Owed::DuplicateOf(_) => life.entries.len(),
+                        Owed::DuplicateOf(_) | Owed::Mixed(_) => life.entries.len(),
                     };
                     let last = life.entries.split_off(before);
                     let may_refuse = life.may_refuse_for_quota(self.now.wall_ms);
@@ -85,6 +85,7 @@ impl World {
                 }
                 // No scenario sends enough to reach the bound of a stored topic.
                 Outcome::Refused(Refusal::Unclaimed) => is_in_memory && life.has_unclaimed(),
+                Outcome::Refused(Refusal::PartlyDuplicate) => matches!(owed, Owed::Mixed(_)),
                 Outcome::Refused(_) => false,
                 Outcome::Stored(_)
                 | Outcome::Unstored
@@ -96,6 +97,17 @@ impl World {
             })?;
             let index = match owed {
                 Owed::Entry(index) => index,
+                Owed::Mixed(new) => {
+                    let Outcome::Refused(why) = receipts.outcome else {
+                        return ensure("deduplication", false, || {
+                            format!("{receipts:?} of a batch with duplicates and new messages")
+                        });
+                    };
+                    if let Some(new) = new.filter(|_| why == Refusal::PartlyDuplicate) {
+                        life.set_refused(&producer_name(producer.slot), new, true);
+                    }
+                    continue;
+                }
                 Owed::DuplicateOf(highest) => {
                     let name = producer_name(producer.slot);
                     life.check_repeated(&name, highest, receipts.outcome)?;

@@ -13,7 +13,7 @@ use super::entry::Entry;
 use super::rules::admission::Ids;
 use super::{NAMES, PRODUCERS, World};
 use crate::check::{Check, Violation, ensure, violation};
-use crate::model::dedup::numbered;
+use crate::model::dedup::{Novelty, numbered};
 
 #[derive(Debug)]
 pub(super) struct Producer {
@@ -36,6 +36,8 @@ pub(super) enum Fate {
     Duplicate,
     /// It has the id of the entry with this ordinal.
     DuplicateOf(usize),
+    /// It has both duplicates and new messages, with these ids above all stored ones.
+    Mixed(Option<Ids>),
     Refused,
 }
 
@@ -265,14 +267,18 @@ impl World {
         if self.core.publish(producer.id, entry, self.now) {
             producer.pushed.push(match self.model.original(draft.id) {
                 Some(original) => Fate::DuplicateOf(original),
-                None if self.model.is_duplicate(draft.ids) => Fate::Duplicate,
-                None => Fate::Stored(ordinal),
+                None => match self.model.novelty(draft.ids) {
+                    Novelty::New => Fate::Stored(ordinal),
+                    Novelty::Duplicate => Fate::Duplicate,
+                    Novelty::Mixed(new) => Fate::Mixed(new.map(|it| (producer.name, it))),
+                },
             });
             // A refusal is receipted at once.
             self.pump()?;
             match self.producers[at].pushed[sequence] {
                 Fate::Stored(_) => self.accept(draft, false)?,
                 Fate::Duplicate | Fate::DuplicateOf(_) => self.totals.duplicates += 1,
+                Fate::Mixed(new) => self.model.set_refused(new),
                 Fate::Refused => {
                     let knows_acks = !self.consumers.iter().flatten().any(|it| it.has_acked);
                     self.model.refuse(draft.ids, knows_acks)?;
@@ -301,6 +307,7 @@ impl World {
                 (Fate::Stored(_), Outcome::Refused(Refusal::BacklogQuota | Refusal::Unclaimed)) => {
                     *fate = Fate::Refused
                 }
+                (Fate::Mixed(_), Outcome::Refused(Refusal::PartlyDuplicate)) => {}
                 (fate, outcome) => {
                     let is_duplicate = (fate, outcome) == (Fate::Duplicate, Outcome::Duplicate);
                     ensure("receipts", is_duplicate, || {

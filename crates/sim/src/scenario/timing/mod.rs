@@ -230,7 +230,7 @@ impl World {
         };
         let taken = self.core.publish(self.producer, entry, self.now);
         let delay_ms = deliver_at_ms.saturating_sub(now_ms);
-        if taken && self.encoding == Encoding::Native && self.rules.expires_before(delay_ms) {
+        if taken && self.rules.expires_before(delay_ms) {
             self.next_sequence += 1;
             self.refusals_due += 1;
             self.rules.take_back();

@@ -8,6 +8,7 @@ use pelton_broker::{IdWindow, Numbered};
 use super::Entry;
 use super::{Model, Sub};
 use crate::check::{Check, ensure};
+use crate::model::dedup::{Novelty, novelty};
 
 /// A producer's name and the sequence ids of one of its entries.
 pub(in super::super) type Ids = (&'static str, Numbered);
@@ -35,11 +36,17 @@ impl Model {
         ids.filter(|_| self.policy.deduplication_enabled)
     }
 
-    pub(in super::super) fn is_duplicate(&self, ids: Option<Ids>) -> bool {
-        self.compared(ids).is_some_and(|ids| {
-            Some(ids.1.first) <= self.sequences.highest(ids.0)
-                && !each(ids).all(|it| self.sequences.refused.contains(&it))
+    pub(in super::super) fn novelty(&self, ids: Option<Ids>) -> Novelty {
+        self.compared(ids).map_or(Novelty::New, |(name, ids)| {
+            let was_refused = |id| self.sequences.refused.contains(&(name, id));
+            novelty(ids, self.sequences.highest(name), was_refused)
         })
+    }
+
+    /// Records that the entry with these ids was refused.
+    pub(in super::super) fn set_refused(&mut self, ids: Option<Ids>) {
+        let refused = self.compared(ids).into_iter().flat_map(each);
+        self.sequences.refused.extend(refused);
     }
 
     /// Returns the ordinal of the entry that has this id, if the topic still remembers it.
@@ -79,7 +86,7 @@ impl Model {
     pub(in super::super) fn admit(&mut self, entry: &Entry, ids: Option<Ids>) -> Check {
         let what = || format!("entry {} with {ids:?}", self.entries.len());
         ensure("tail closed", !self.is_terminated, what)?;
-        ensure("stored once", !self.is_duplicate(ids), what)?;
+        ensure("stored once", self.novelty(ids) == Novelty::New, what)?;
         let is_full = |sub: &Sub| {
             self.is_over_quota(self.live(sub).map(|(ordinal, _)| ordinal), entry.publish_ms)
         };
@@ -107,8 +114,7 @@ impl Model {
         ensure("refused over the quota only", is_justified, || {
             format!("entry {}", self.entries.len())
         })?;
-        let refused = self.compared(ids).into_iter().flat_map(each);
-        self.sequences.refused.extend(refused);
+        self.set_refused(ids);
         Ok(())
     }
 }

@@ -301,7 +301,9 @@ fn an_exclusive_consumer_after_a_keyed_pool_gets_the_order_of_the_topic() {
     assert_eq!(words(&scene.start()), "a1 b1");
     let mut f = scene.close();
     let mut consumer = f.join(Exclusive, |it| it);
-    assert_eq!(words(&f.take(&mut consumer)), "a1 a2 b1 c1");
+    assert_eq!(words(&f.take(&mut consumer)), "a1 a2 b1");
+    f.driver.run_for(HOUR);
+    assert_eq!(words(&f.take(&mut consumer)), "c1");
 }
 
 #[test]

@@ -97,7 +97,9 @@ fn check_settings(data: &Path) {
     let due = next(&mut topic("delays").subscribe("s").kind(Shared).open().unwrap());
     assert_eq!(due.payload(), b"due");
     assert_eq!(due.entry().deadline_ms(), YEAR_2200_MS);
-    let future = next(&mut topic("delays").subscribe("all").open().unwrap());
+    let delays = topic("delays");
+    let mut reader = delays.reader(InitialPosition::Earliest).open().unwrap();
+    let future = reader.read_timeout(TIMEOUT).unwrap().unwrap();
     assert_eq!(future.payload(), b"future");
     assert_eq!(future.entry().deliver_at_ms(), YEAR_2200_MS);
 

@@ -1,5 +1,5 @@
 //! The received and the missed messages of a lossy subscription add up at every entry, and it drops
-//! none of the newest. This needs an exact plan, in which its consumers ack at once.
+//! none of the newest. This needs an exact plan, in which its consumers ack at once and no entry is delayed.
 
 use std::collections::BTreeMap;
 

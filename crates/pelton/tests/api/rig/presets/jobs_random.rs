@@ -49,10 +49,19 @@ fn draw(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> Plan {
         keep_newest: Some(world.pick(&[1, 3, 8])),
         ..SubPlan::reader(0)
     };
-    checkers.extend([
-        Box::new(Backlog) as Box<dyn Checker>,
-        Box::new(Feed::new(1, PARTITIONS)),
-    ]);
+    checkers.push(Box::new(Backlog));
+    let forms = &[
+        (8, Form::Plain),
+        (8, Form::Batch),
+        (7, Form::Id),
+        (1, Form::Delayed),
+    ];
+    let forms: &[_] = if world.one_in(2) {
+        checkers.push(Box::new(Feed::new(1, PARTITIONS)));
+        &forms[..3]
+    } else {
+        forms
+    };
     // From the third crash on, a job may be running alone and lose an attempt.
     let crash = world.pick(&[
         Ending::Kill,
@@ -94,12 +103,7 @@ fn draw(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> Plan {
             Step::Run(ms(3)),
         ],
         endings,
-        forms: &[
-            (8, Form::Plain),
-            (8, Form::Batch),
-            (1, Form::Delayed),
-            (7, Form::Id),
-        ],
+        forms,
         keys: 12,
         tick: TICK,
         is_exact: true,

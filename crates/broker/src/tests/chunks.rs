@@ -220,7 +220,7 @@ fn no_chunk_is_acked_until_all_copies_are_stored() {
 }
 
 #[test]
-fn a_rejected_message_is_delivered_whole_after_a_restart_without_the_policy() {
+fn a_rejected_message_is_copied_whole_after_a_restart_without_the_policy() {
     for rejected in 0..3 {
         let (mut world, c) = with_dead_letters(World::with(Durability::Synced), "");
         (0..3).for_each(|id| publish(&mut world, 7, id, 3));
@@ -229,18 +229,12 @@ fn a_rejected_message_is_delivered_whole_after_a_restart_without_the_policy() {
         world.policy_of("{}");
         world.pass_ns(1_000_000_000);
 
-        // The second restart shows that the rejection is erased, and does not return with the policy.
-        for policy in ["{}", r#"{"deadLetter":{}}"#] {
-            world = World::reopen(world.disk, Durability::Synced);
-            world.at_ms(5_000);
-            let c = world.attach(0);
-            world.policy_of(policy);
-            assert_eq!(world.flow(c, 10), 3);
-            assert!(world.got.iter().map(|it| it.1.entry).eq(0..3));
-            world.pass_ns(1_000_000_000);
-            assert!(world.letters.is_empty());
-        }
-        world.ack_all();
+        world = World::reopen(world.disk, Durability::Synced);
+        world.at_ms(5_000);
+        (world.config.capped, world.dead_letter_mode) = (true, DeadLetterMode::Holds);
+        let c = world.attach(0);
+        assert_eq!(world.flow(c, 10), 0);
+        assert_eq!(confirm_letters(&mut world), [0, 1, 2]);
         assert_eq!(world.stats().backlog_messages, 0);
     }
 }

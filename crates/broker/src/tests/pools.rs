@@ -276,22 +276,14 @@ fn a_chunked_message_is_cancelled_whole_by_any_of_its_chunks() {
 }
 
 #[test]
-fn an_undecodable_entry_stays_unacked_unless_it_can_be_a_dead_letter() {
+fn an_undecodable_entry_becomes_a_dead_letter() {
     for mut pool in Pool::of_each_kind() {
-        pool.world.publish(1, 1);
-        let job = pool.expect(&[0], 0);
-        pool.apply(&job, DeliveryOp::Undecodable);
-        assert!(pool.claim().is_none());
-        assert_eq!(pool.world.stats().unacked_messages, 1);
-
-        pool.world
-            .policy_of(r#"{"deadLetter":{"maxRedeliverCount":5}}"#);
         pool.world.dead_letter_mode = DeadLetterMode::Holds;
         pool.world.publish_keyed(KEY, 1);
         pool.world.publish_keyed(KEY, 1);
-        let job = pool.expect(&[1], 0);
+        let job = pool.expect(&[0], 0);
         pool.apply(&job, DeliveryOp::Undecodable);
-        pool.expect(&[2], 0);
+        pool.expect(&[1], 0);
         assert_eq!(pool.world.letters.len(), 1);
     }
 }

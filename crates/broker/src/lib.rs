@@ -60,6 +60,7 @@ pub use pelton_storage as storage;
 pub use api::*;
 pub use broker::{Broker, DetachedTopic, QueueWait};
 pub use isolation::Isolation;
+pub use metadata::LostSubscription;
 pub use rebuild::RebuiltMetadata;
 pub use sampling::Sampler;
 pub use topic::{HotTopic, TopicLoad};

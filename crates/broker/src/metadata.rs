@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_flow::DispatchRate;
-use pelton_metrics::Warning;
 use pelton_ordered::OrderedMap;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
@@ -18,9 +17,7 @@ use crate::api::{
     NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
-use crate::context::Ctx;
 use crate::ids::SubId;
-use crate::warning::Warner;
 
 /// Stands in for the topic name in changes to the engine itself.
 pub(crate) const ENGINE_NAME: &str = "";
@@ -106,6 +103,15 @@ pub(crate) struct Metadata {
     in_flight: OrderedMap<u64, Transaction>,
     /// The waiting requests of each topic that is held or has a write in flight.
     busy: OrderedMap<String, RequestQueue>,
+}
+
+/// A subscription that the log describes, and that is newer than the metadata.
+#[derive(Debug)]
+pub struct LostSubscription {
+    /// The name of its topic.
+    pub topic: String,
+    /// Its name.
+    pub name: String,
 }
 
 /// A recovered record that the rest of the core acts on.
@@ -293,24 +299,10 @@ impl Metadata {
         Ok(None)
     }
 
-    /// Warns of the subscriptions in the log's `descriptions` that are newer than the restored records.
-    /// A subscription is described only after its key is stored, so a crash cannot cause that.
-    pub(crate) fn warn_of_lost_subscriptions(&self, descriptions: &[Vec<u8>], cx: &mut Ctx) {
-        let is_newer =
-            |key: u64| key >> KEY_BITS == u64::from(self.shard) && key & KEY_MASK >= self.next_key;
-        for topic in descriptions
-            .iter()
-            .filter_map(|it| TopicRecord::decode("", it).ok())
-        {
-            for lost in topic.subscriptions.iter().filter(|it| is_newer(it.key)) {
-                Warner::default().warn(
-                    Warning::SubscriptionLost,
-                    1,
-                    (&topic.name, Some(&lost.name)),
-                    cx,
-                );
-            }
-        }
+    /// Returns the subscriptions in the log's `descriptions` that the restored records lack.
+    pub(crate) fn lost_subscriptions(&self, descriptions: &[Vec<u8>]) -> Vec<LostSubscription> {
+        let newer = |it: &Vec<u8>| newer_subscriptions(it, self.shard, self.next_key);
+        descriptions.iter().flat_map(newer).collect()
     }
 
     /// Checks the restored keys against the log, and drops deleted topics from it.
@@ -336,6 +328,24 @@ impl Metadata {
         log.forget_unopened();
         Ok(())
     }
+}
+
+/// Returns the subscriptions in a topic's `description` whose keys `shard` had not issued when it stored
+/// `next_key`. A subscription is described only after its key is stored, so a crash cannot cause that.
+pub(crate) fn newer_subscriptions(
+    description: &[u8],
+    shard: u32,
+    next_key: u64,
+) -> Vec<LostSubscription> {
+    let Ok(topic) = TopicRecord::decode("", description) else {
+        return Vec::new();
+    };
+    let is_newer = |key: u64| key >> KEY_BITS == u64::from(shard) && key & KEY_MASK >= next_key;
+    let newer = topic.subscriptions.iter().filter(|it| is_newer(it.key));
+    Vec::from_iter(newer.map(|it| LostSubscription {
+        topic: topic.name.clone(),
+        name: it.name.clone(),
+    }))
 }
 
 fn amendment_removals(topic: &str, count: u32) -> impl Iterator<Item = Write> {

@@ -10,7 +10,7 @@ use crate::api::{
     DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, SubscriptionRecord, TOPIC_PREFIX, TopicRecord,
     join_amendments,
 };
-use crate::metadata::{KEY_BITS, KEY_MASK};
+use crate::metadata::{KEY_BITS, KEY_MASK, newer_subscriptions};
 
 /// Keys to skip, because some may have been issued that no log shows.
 const KEY_MARGIN: u64 = 1 << 20;
@@ -51,7 +51,9 @@ impl RebuiltMetadata {
         let found = Vec::from_iter(found);
         let is_newer = |&(shard, topic): &(u32, &FoundTopic)| {
             let has_state = topic.last.is_some() || !topic.subs.is_empty();
-            has_state && !topic.is_stray && topic.key.0 & KEY_MASK >= metadata.next_key(shard)
+            let (next_key, text) = (metadata.next_key(shard), topic.description.as_deref());
+            has_state && !topic.is_stray && topic.key.0 & KEY_MASK >= next_key
+                || text.is_some_and(|it| !newer_subscriptions(it, shard, next_key).is_empty())
         };
         metadata.is_from_logs = metadata.is_from_logs || found.iter().any(is_newer);
         let mut nameless = match metadata.is_from_logs {

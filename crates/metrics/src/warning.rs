@@ -107,11 +107,6 @@ warnings! {
             messages are left",
         remedy: "clear its backlog",
     }
-    /// A subscription is gone, because the metadata is older than the log. Counts subscriptions.
-    SubscriptionLost = "subscription_lost" {
-        text: "is gone with its backlog, because meta.redb is older than the log",
-        remedy: "restore the whole directory from one backup",
-    }
     /// A delayed entry was not delivered, because its TTL ended before its delivery time. Counts entries.
     ExpiredBeforeDue = "expired_before_due" {
         text: "has lost delayed messages, because the topic's TTL ended before they were due",

@@ -144,6 +144,17 @@ pub enum OpenError {
         /// The expected path of the folder.
         dir: PathBuf,
     },
+    /// The metadata is older than a subscription in the log.
+    #[error(
+        "meta.redb is older than the log, and lacks subscription {subscription:?} of {topic:?}: rebuild it \
+         with `pelton log repair`, or discard that backlog with Builder::accept_loss"
+    )]
+    OldMetadata {
+        /// The topic.
+        topic: String,
+        /// The first subscription that is missing.
+        subscription: String,
+    },
     /// A shard cannot create and map its tail file.
     #[error("map {}: {source}; use another directory, or open it without mapped_tail", path.display())]
     MapTail {

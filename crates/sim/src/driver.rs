@@ -149,7 +149,9 @@ impl Driver {
         };
         let mut broker = Broker::new(again.log, options);
         let restored = broker.restore(records, &again.cursors, now);
-        restored.map_err(|error| error.to_string())?;
+        if let [lost, ..] = &restored.map_err(|error| error.to_string())?[..] {
+            return Err(format!("the metadata lacks {lost:?}"));
+        }
         let core = Driver {
             broker,
             shard,

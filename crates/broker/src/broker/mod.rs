@@ -30,7 +30,7 @@ use crate::context::{Ctx, Serials};
 use crate::deferred_acks::DeferredAcks;
 use crate::ids::Port;
 use crate::isolation::Isolation;
-use crate::metadata::{Metadata, Restored};
+use crate::metadata::{LostSubscription, Metadata, Restored};
 use crate::rate_limit::RateLimits;
 use crate::scan::Scans;
 use crate::subscription::{Return, Subscriptions};
@@ -96,15 +96,16 @@ impl Broker {
     }
 
     /// Restores this shard's topics from the metadata and the cursors that its log recovered.
+    /// Returns the subscriptions that are newer than the metadata. The first turn discards their backlogs.
     ///
     /// # Errors
-    /// Fails if a record is unreadable or older than the log. Nothing on disk is changed.
+    /// Fails if a record is unreadable or older than a topic in the log. Nothing on disk is changed.
     pub fn restore(
         &mut self,
         records: &[(String, Vec<u8>)],
         cursors: &[CursorState],
         now: Now,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Vec<LostSubscription>, RestoreError> {
         self.cx.now = now;
         let by_key = cursors.iter().map(|it| ((it.topic, it.sub), it)).collect();
         let mut differing = Vec::new();
@@ -129,9 +130,9 @@ impl Broker {
                 None => {}
             }
         }
-        self.metadata
-            .warn_of_lost_subscriptions(&differing, &mut self.cx);
-        self.metadata.finish_restore(cursors, &mut self.cx.log)
+        let lost = self.metadata.lost_subscriptions(&differing);
+        self.metadata.finish_restore(cursors, &mut self.cx.log)?;
+        Ok(lost)
     }
 
     /// Handles one event. Publishes, acks, nacks and grants defer their follow-up work to the next

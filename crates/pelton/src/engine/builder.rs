@@ -419,7 +419,8 @@ impl Builder {
     /// Opens the engine even if log data is missing, and reports the loss. Disabled by default.
     ///
     /// This covers missing files that held live entries, the missing folder of a shard with durable
-    /// topics, and a log that is shorter than when the engine was last opened or closed.
+    /// topics, a log that is shorter than when the engine was last opened or closed, and a `meta.redb`
+    /// that is older than a subscription.
     pub fn accept_loss(mut self, accept: bool) -> Builder {
         self.options.log.accept_loss = accept;
         self

@@ -7,5 +7,6 @@ mod keyless;
 mod letters;
 mod options;
 mod retries;
+mod old_metadata;
 mod sends;
 mod shutdown;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::Shared;
-use pelton::{Delivery, Fault, InitialPosition, Verdict, Warning};
+use pelton::{Delivery, Fault, Verdict, Warning};
 
-use crate::common::{LONG, small};
+use crate::common::LONG;
 use crate::fixture::Fixture;
 use crate::warnings::Lines;
 
@@ -117,25 +117,4 @@ fn an_attempt_on_a_full_disk_is_counted() {
     while (f.producer.send([0; 4_000])).is_ok_and(|it| f.driver.run_until(it).is_ok()) {}
     f.next(&mut consumer).unwrap().nack_after(LONG);
     assert_eq!(f.warnings(Warning::AttemptsNotStored), 1);
-}
-
-#[test]
-fn a_subscription_that_old_metadata_lacks_is_counted() {
-    let dir = tempfile::tempdir().unwrap();
-    let metadata = dir.path().join("meta.redb");
-    let create = |name| {
-        let engine = small(dir.path()).open().unwrap();
-        let topic = engine.topic("t").open().unwrap();
-        topic
-            .create_subscription(name, InitialPosition::Earliest)
-            .unwrap();
-        topic.sender().open().unwrap().store("x").unwrap();
-        let counters = engine.metrics().unwrap().merged().counters;
-        counters.warnings(Warning::SubscriptionLost)
-    };
-    create("first");
-    let old = std::fs::read(&metadata).unwrap();
-    assert_eq!(create("second"), 0);
-    std::fs::write(&metadata, old).unwrap();
-    assert_eq!([create("third"), create("fourth")], [1, 0]);
 }

@@ -409,7 +409,19 @@ impl ShardConfig {
             );
         }
         let mut broker = self.create_broker(recovered.log, true);
-        broker.restore(&self.records, &recovered.cursors, now)?;
+        for lost in broker.restore(&self.records, &recovered.cursors, now)? {
+            let (topic, subscription) = (lost.topic, lost.name);
+            if !self.options.log.accept_loss {
+                return Err(OpenError::OldMetadata {
+                    topic,
+                    subscription,
+                });
+            }
+            self.links.shared.monitor.report(
+                FailureKind::DataLost,
+                format_args!("{META_FILE} lacks subscription {subscription:?} of {topic:?}; its backlog is lost"),
+            );
+        }
         Ok(broker)
     }
 

@@ -225,6 +225,12 @@ fn describe_open_error(error: &OpenError, data: &Path, shards_flag: &str) -> Str
             "{} is missing, but the metadata lists topics in it; restore it from a copy, or keep what is left with `pelton log repair {data}`",
             dir.display()
         ),
+        OpenError::OldMetadata {
+            topic,
+            subscription,
+        } => format!(
+            "meta.redb is older than the log, and lacks subscription {subscription:?} of {topic:?}; rebuild it with `pelton log repair {data}`"
+        ),
         OpenError::Options(text) if text.starts_with("memory_limit") => format!(
             "{}; raise it, or lower {shards_flag}, --max-message-bytes or --memory-backlog-bytes",
             text.replacen("memory_limit", "--memory-limit", 1)

@@ -180,6 +180,7 @@ impl BenchLog {
             DiskOpKind::Sync { .. }
             | DiskOpKind::Prewrite { .. }
             | DiskOpKind::Unlink { .. }
+            | DiskOpKind::Measure
             | DiskOpKind::DropCache { .. } => done(0, None),
         }
     }

@@ -30,7 +30,20 @@ fn packs(root: &Path) -> Vec<PathBuf> {
     Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == "pack")))
 }
 
-fn fill_except(root: &Path, free_bytes: u64) {
+/// Returns the size of the file system and its free bytes.
+fn space(root: &Path) -> (u64, u64) {
+    let output = Command::new("stat")
+        .args(["-fc", "%S %b %a"])
+        .arg(root)
+        .output();
+    let text = String::from_utf8(output.expect("it runs").stdout).expect("digits");
+    let numbers = Vec::from_iter(text.split_whitespace().flat_map(str::parse::<u64>));
+    (numbers[0] * numbers[1], numbers[0] * numbers[2])
+}
+
+/// Leaves `room_bytes` outside the margin.
+fn fill_except(root: &Path, room_bytes: u64) {
+    let free_bytes = room_bytes + space(root).0 / 20;
     let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
     let balloon = balloon.expect("it exists");
     let bytes = balloon.metadata().expect("it exists").len() - free_bytes;
@@ -178,6 +191,24 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
     backlog.consume(&engine, None, |_| false);
     let stats = engine.stats().expect("the engine answers");
     assert!(stats.topic("doomed").is_none() && stats.subscription(TOPIC, "holder").is_none());
+}
+
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn a_backlog_leaves_the_margin_free_however_often_its_program_restarts() {
+    let (folder, mut backlog) = (folder(), Backlog::default());
+    fill_except(folder.path(), 40 << 20);
+    for _ in 0..6 {
+        let engine = Engine::builder(folder.path().join("data")).open();
+        let engine = engine.expect("it opens");
+        drop(subscribe(&engine));
+        backlog.send_until_refused(&engine);
+        assert!(engine.shutdown(DEADLINE).clean);
+        let (total, free) = space(folder.path());
+        assert!(free >= total / 20, "{free} of {total} bytes are free");
+    }
+    assert!(backlog.numbers.len() > 5_000, "{}", backlog.numbers.len());
+    backlog.consume(&open(folder.path(), 1 << 30), None, |_| false);
 }
 
 #[test]

@@ -19,13 +19,13 @@ pub(crate) use pelton_shard::broker::{
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,
-    CloseReason, ConsumerHandle, ConsumerSignal, Control, Data, Forwarding, Handle, Handler,
-    HandlerDelivery as ShardDelivery, JobWatch, LeasedPool, MoveTopic, NoReply, Outline, PoolPort,
-    Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState,
-    PublishExtras, PushError, QuotaPass, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages,
-    ReceiptState, ReplyFrom, RequestOrder, Route, SendOrder, Settlement, ShardCall, ShardHandle,
-    ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat, WorkerSeat,
-    WorkerSet, block_on, on_shard_thread, reply,
+    CloseReason, ConsumerHandle, ConsumerSignal, Control, Data, Exemption, Forwarding, Handle,
+    Handler, HandlerDelivery as ShardDelivery, JobWatch, LeasedPool, MoveTopic, NoReply, Outline,
+    PoolPort, Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal,
+    ProducerState, PublishExtras, PushError, QuotaPass, RECEIPTS_PER_PAGE, ReceiptPage,
+    ReceiptPages, ReceiptState, ReplyFrom, RequestOrder, Route, SendOrder, Settlement, ShardCall,
+    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat,
+    WorkerSeat, WorkerSet, block_on, on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{
     Announced, AtomicArc, Lender, Loan, OnceBox, Passage, Place, Queue, Replied, ReplyState,

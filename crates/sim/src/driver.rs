@@ -327,7 +327,7 @@ impl Driver {
                     meta.begin(self.shard, op);
                 }
                 Effect::LogState(LogState::Poisoned(_)) => out.push(Output::Poisoned),
-                Effect::LogState(LogState::Open | LogState::DiskFull)
+                Effect::LogState(LogState::Open | LogState::AtMargin | LogState::DiskFull)
                 | Effect::Stages { .. }
                 | Effect::Warning(_) => {}
                 Effect::Reset {

@@ -26,7 +26,7 @@ pub enum Refused {
     /// Longer than `entry_bytes_max`, or than a segment can hold.
     #[error("the entry exceeds the log's size limit")]
     TooLarge,
-    /// The disk is full. [`LogEvent::DiskFull`] reports when space is available again.
+    /// The disk is full, or only its margin is left. [`LogEvent::DiskFull`] or [`LogEvent::AtMargin`] reports when space is available again.
     #[error("the disk is full")]
     DiskFull,
     /// A write or sync failed. Appends are refused until the log is reopened.
@@ -77,6 +77,9 @@ pub enum LogEvent {
     },
     /// The disk became full (`true`) or has space again (`false`).
     DiskFull(bool),
+    /// Appends began (`true`) or ceased (`false`) to be refused unless the margin is
+    /// [lent](crate::Log::lend_margin). [`LogEvent::DiskFull`] overrides this, so it may be repeated after one.
+    AtMargin(bool),
     /// A call refused with `NoMemory` or `NoBuffer` can be retried.
     Room,
     /// A roll found no spare, so a segment is allocated without zeroing.

@@ -153,6 +153,8 @@ pub enum DiskOpKind {
         /// Segment to remove.
         segment: SegmentId,
     },
+    /// Report the [room](crate::Options::room_bytes) that the log has now. Only a log with that option asks.
+    Measure,
     /// Drop the synced pages at the start of a segment from the page cache (advice only).
     DropCache {
         /// Segment that was written to.

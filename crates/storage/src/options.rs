@@ -98,6 +98,9 @@ pub struct Options {
     /// The last block known to have been synced, or 0. A log that ends before it has lost data; see
     /// [`crate::Log::synced_sequence`].
     pub reached: u64,
+    /// The bytes by which the files can grow before they reach the margin of their disk, which is closed to
+    /// sends. Without it, sends may fill the disk.
+    pub room_bytes: Option<u64>,
     /// Reports missing segments or a truncated log instead of failing to open.
     pub accept_loss: bool,
     /// Reads the producer's publish time from a body, so that packs can record its bounds.
@@ -138,6 +141,7 @@ impl Default for Options {
             log_id: 0,
             opened_us: None,
             reached: 0,
+            room_bytes: None,
             accept_loss: false,
             publish_time: None,
         }

@@ -19,6 +19,7 @@ pub(crate) enum OpClass {
     Allocation,
     Store,
     Link,
+    Measure,
     Advice,
 }
 
@@ -31,6 +32,7 @@ impl OpClass {
             DiskOpKind::Read { .. } => OpClass::Read,
             DiskOpKind::Store { .. } => OpClass::Store,
             DiskOpKind::Link { .. } => OpClass::Link,
+            DiskOpKind::Measure => OpClass::Measure,
             DiskOpKind::DropCache { .. } => OpClass::Advice,
             DiskOpKind::Create { .. }
             | DiskOpKind::Recycle { .. }

@@ -15,6 +15,7 @@ use crate::read::Fetcher;
 use crate::read::plan::Demand;
 use crate::segment::Io;
 use crate::segment::allocator::Allocator;
+use crate::segment::margin::{Allowance, Margin};
 use crate::segment::size::block_bytes_max;
 use crate::segment::table::Segments;
 use crate::stats::LogStats;
@@ -46,6 +47,10 @@ struct Admission {
     starved_ns: u64,
     /// The value of the last `DiskFull` event.
     disk_full: bool,
+    /// The margin leaves sends no further segment, so each is checked.
+    is_near_margin: bool,
+    /// Whether the last `AtMargin` event was `true`, and no `DiskFull` has followed.
+    at_margin: bool,
     /// The largest block refused since the disk became full.
     refused_bytes: usize,
     /// The log space that is reserved for what producers can append to the tails of durable topics.
@@ -69,13 +74,15 @@ impl Admission {
             true => self.gather_bytes_max.min(size.current() / 2),
             false => self.gather_bytes_max,
         };
-        self.is_on_last_segment =
-            is_limited && segments.active().is_some() && !allocator.has_spare_for_entries(segments);
+        self.is_on_last_segment = self.is_near_margin
+            || is_limited
+                && segments.active().is_some()
+                && !allocator.has_spare_for_entries(segments);
         // A check of each append would slow down a fast stream. So there is none while the open
         // segment holds all that can be accepted before the next flush.
         let turn_bytes = (self.waiting_bytes_max + self.tail_bytes_max(allocator)) as usize;
         self.block_bytes_max = match self.is_on_last_segment {
-            _ if self.is_draining || allocator.is_full() => 0,
+            _ if self.is_draining || self.is_near_margin || allocator.is_full() => 0,
             false => block_bytes_max(size.current()),
             true if writer.has_room_for(turn_bytes, allocator, segments) => {
                 self.waiting_bytes_max as usize
@@ -105,6 +112,13 @@ impl Admission {
     fn report_disk_full(&mut self, full: bool, events: &mut Events) {
         if std::mem::replace(&mut self.disk_full, full) != full {
             events.push_back(LogEvent::DiskFull(full));
+            self.at_margin = false;
+        }
+    }
+
+    fn report_margin(&mut self, is_refusing: bool, events: &mut Events) {
+        if !self.disk_full && std::mem::replace(&mut self.at_margin, is_refusing) != is_refusing {
+            events.push_back(LogEvent::AtMargin(is_refusing));
         }
     }
 
@@ -126,6 +140,7 @@ pub(crate) struct Store {
     writer: Writer,
     fetcher: Fetcher,
     admission: Admission,
+    margin: Option<Margin>,
     collector: Collector,
     evictor: Evictor,
     links: Links,
@@ -141,23 +156,28 @@ impl Store {
         segments: Segments,
         writer: Writer,
     ) -> Store {
-        let allocator = Allocator::new(options, log_id, &segments);
+        let mut allocator = Allocator::new(options, log_id, &segments);
+        let io = Io {
+            segments,
+            ..Io::default()
+        };
+        let margin = Margin::new(options, allocator.size().current(), &io);
+        margin.iter().for_each(|it| allocator.follow(it));
         let mut admission = Admission {
             gather_bytes_max: options.gather_bytes_max,
             overcommits: options.overcommits,
+            is_near_margin: (margin.as_ref()).is_some_and(|it| it.allowance() != Allowance::Ample),
             ..Admission::default()
         };
-        admission.fit(&writer, &allocator, &segments);
+        admission.fit(&writer, &allocator, &io.segments);
         Store {
-            collector: Collector::new(options, &segments),
+            collector: Collector::new(options, &io.segments),
             evictor: Evictor::new(options.index_bytes),
             links: Links::default(),
             missing: MissingEntries::default(),
             observed: (0, false),
-            io: Io {
-                segments,
-                ..Io::default()
-            },
+            io,
+            margin,
             allocator,
             writer,
             fetcher: Fetcher::new(options),
@@ -310,6 +330,71 @@ impl Store {
         (self.admission).fit(&self.writer, &self.allocator, &self.io.segments);
     }
 
+    /// Like [`Store::fit_admission`], after a change that may concern the margin.
+    #[inline(never)]
+    fn follow_files(&mut self, events: &mut Events) {
+        let (is_writable, admission) = (self.is_writable(), &mut self.admission);
+        if let Some(margin) = self.margin.as_mut().filter(|_| is_writable) {
+            margin.update(self.allocator.size().current(), &mut self.io);
+            self.allocator.follow(margin);
+            admission.report_margin(margin.is_refusing(), events);
+            let is_near = margin.allowance() != Allowance::Ample;
+            if std::mem::replace(&mut admission.is_near_margin, is_near) != is_near {
+                events.push_back(match is_near {
+                    true => LogEvent::NoRoomForTails,
+                    false => LogEvent::Room,
+                });
+                self.collector.on_acks();
+            }
+        }
+        self.fit_admission();
+    }
+
+    /// See [`crate::Log::lend_margin`].
+    pub(crate) fn lend_margin(&mut self, is_lent: bool) -> bool {
+        let margin = self.margin.as_mut().filter(|it| it.is_lent() != is_lent);
+        margin.map(|it| it.lend(is_lent)).is_some()
+    }
+
+    /// Refuses a block of `bytes`, or `with_tails` including what tails have reserved, if it would take
+    /// the files into the margin.
+    fn check_margin(
+        &mut self,
+        (bytes, with_tails): (usize, usize),
+        events: &mut Events,
+    ) -> Result<(), Refused> {
+        let Some(margin) = self.margin.as_mut().filter(|it| !it.is_lent()) else {
+            return Ok(());
+        };
+        // Without some space for records, each restart would soon roll the log, and give sends a new segment.
+        let for_records = self.allocator.size().current() as usize / 16;
+        let fits = match margin.allowance() {
+            _ if !self.allocator.can_afford(bytes) => return Err(Refused::DiskFull),
+            Allowance::Ample => true,
+            Allowance::LastSegment => {
+                !margin.is_refusing()
+                    && (self.writer).fits_active(with_tails + for_records, &self.io.segments)
+            }
+            Allowance::Overdrawn => false,
+        };
+        if !fits {
+            margin.refuse();
+            self.admission.report_margin(true, events);
+            return Err(Refused::DiskFull);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the collector may write only packs that free more space than they take.
+    fn is_short_of_space(&self) -> bool {
+        // Outputs that go on beyond the ceiling must not leave an ever longer log.
+        let is_short = |margin: &Margin| {
+            margin.is_reached(self.allocator.size().current())
+                && !(margin.allowance() == Allowance::Overdrawn && self.collector.is_behind())
+        };
+        self.allocator.is_full() || self.margin.as_ref().is_some_and(is_short)
+    }
+
     /// Like [`Store::admit`], for the acks of an atomic write without entries. Acks are what frees a full
     /// disk, so these may use the space that is reserved for records.
     pub(crate) fn admit_acks(
@@ -336,13 +421,12 @@ impl Store {
         now_ns: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
-        let (allocator, with_tails) = (
-            &mut self.allocator,
-            bytes + self.admission.tail_bytes as usize,
-        );
-        if bytes > block_bytes_max(allocator.size().max()) {
+        let with_tails = bytes + self.admission.tail_bytes as usize;
+        if bytes > block_bytes_max(self.allocator.size().max()) {
             return Err(Refused::TooLarge);
         }
+        self.check_margin((bytes, with_tails), events)?;
+        let allocator = &mut self.allocator;
         if allocator.size().holds(bytes)
             && (self.writer).has_room_for(with_tails, allocator, &self.io.segments)
         {
@@ -368,7 +452,7 @@ impl Store {
             admission.are_tails_suspended || admission.disk_full || admission.is_draining;
         // Acks and small commits take whole pages, so on a full disk no reservation would last.
         let has_room = self.is_writable()
-            && !allocator.is_full()
+            && !(allocator.is_full() || admission.is_near_margin)
             && !(is_refusing || self.holds_appends())
             && self.writer.waiting_bytes() < admission.waiting_bytes_max
             && (self.writer).has_room_for(limit as usize, allocator, &self.io.segments);
@@ -380,6 +464,7 @@ impl Store {
     pub(crate) fn await_tail_room(&mut self) -> bool {
         let is_refusing = self.admission.are_tails_suspended
             || self.admission.disk_full
+            || self.admission.is_near_margin
             || self.allocator.is_full();
         if is_refusing || !self.is_writable() || self.tail_room().is_some() {
             return false;
@@ -424,7 +509,10 @@ impl Store {
             let cursor = topic.0.cursors().get(key.1);
             return cursor.map(|_| self.writer.next_ticket());
         }
-        if topic.0.index().has_extents() || self.allocator.is_full() {
+        if topic.0.index().has_extents()
+            || self.admission.is_near_margin
+            || self.allocator.is_full()
+        {
             self.collector.on_acks();
         }
         self.writer.ack(key, topic, delta)
@@ -457,11 +545,11 @@ impl Store {
         let mut removal = None;
         if self.collector.due_ns() <= now_ns && self.is_writable() {
             let mut parts = Parts {
+                is_disk_full: self.is_short_of_space(),
                 topics,
                 io: &mut self.io,
                 fetcher: &mut self.fetcher,
                 writer: &mut self.writer,
-                is_disk_full: self.allocator.is_full(),
             };
             removal = self.collector.step(&mut parts, readers);
         }
@@ -560,13 +648,14 @@ impl Store {
         }
         let state = (self.io.stats.segments_sealed, self.allocator.is_full());
         if std::mem::replace(&mut self.observed, state) != state {
-            self.fit_admission();
-            self.collector.on_roll(&self.io.segments, state.1);
+            self.follow_files(events);
+            let is_short = self.is_short_of_space();
+            self.collector.on_roll(&self.io.segments, is_short);
             if state.1 && self.admission.tail_bytes > 0 {
                 events.push_back(LogEvent::NoRoomForTails);
             }
         } else if self.admission.is_on_last_segment {
-            self.fit_admission();
+            self.follow_files(events);
         }
         if self.io.segments.packs_mut().take_changed() {
             self.collector.on_acks();
@@ -615,6 +704,12 @@ impl Store {
         let mut wake_by = |ns: u64| deadline = Some(deadline.map_or(ns, |old| old.min(ns)));
         if let Some(retry_ns) = self.allocator.next_deadline(&self.io.segments) {
             wake_by(retry_ns);
+        }
+        if self.admission.is_near_margin
+            && self.is_writable()
+            && let Some(measure_ns) = self.margin.as_ref().and_then(Margin::next_deadline)
+        {
+            wake_by(measure_ns);
         }
         if self.collector.due_ns() != u64::MAX && self.is_writable() {
             wake_by(self.collector.due_ns());
@@ -669,7 +764,12 @@ impl Store {
             OpClass::Link => self.links.on_done(done, &mut self.writer, io),
             OpClass::Allocation => {
                 self.allocator.on_done(done, io);
-                self.fit_admission();
+                self.follow_files(events);
+            }
+            OpClass::Measure => {
+                let bytes = self.allocator.size().current();
+                (self.margin.iter_mut()).for_each(|it| it.on_measured(&done, bytes, io));
+                self.follow_files(events);
             }
             OpClass::Advice => {}
         }

@@ -192,6 +192,8 @@ pub enum Exemption {
     /// All limits apply.
     #[default]
     None,
+    /// It is the output of a job, and may use the margin of the disk.
+    Output,
     /// It passes the backlog quota, and may use the memory that is reserved for the follow-ups of jobs.
     FollowUp,
     /// It waits for nothing that only a consumer can free.
@@ -568,6 +570,8 @@ pub enum Refusal {
 pub enum LogState {
     /// Publishes are accepted.
     Open,
+    /// Only the margin of the disk is left. Publishes are refused, except for outputs and follow-ups.
+    AtMargin,
     /// Publishes are refused until acks free a segment or disk space is freed.
     DiskFull,
     /// A write or sync failed. Publishes are refused until the engine is reopened.

@@ -349,7 +349,10 @@ impl Broker {
                 self.for_each_stored_tail(CLOSE_FOR_ROOM);
                 self.release_letters();
             }
-            LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),
+            LogEvent::DiskFull(false) | LogEvent::AtMargin(false) => {
+                cx.effects.push_back(Effect::LogState(LogState::Open))
+            }
+            LogEvent::AtMargin(true) => cx.effects.push_back(Effect::LogState(LogState::AtMargin)),
             LogEvent::Room => {
                 self.scans.wake();
                 subs.wake_starved(cx);

@@ -359,6 +359,7 @@ impl Volume for ReplicatedVolume {
             // A write is durable once it completes, and a new segment is all zeros.
             DiskOpKind::Sync { .. }
             | DiskOpKind::Prewrite { .. }
+            | DiskOpKind::Measure
             | DiskOpKind::DropCache { .. } => {
                 return finish(Ok(0), None);
             }

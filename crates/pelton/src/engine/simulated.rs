@@ -126,6 +126,13 @@ impl Simulation {
         self
     }
 
+    /// Lets the files of a shard take `bytes` before they reach the margin of its disk. The first call
+    /// must precede the open.
+    #[doc(hidden)]
+    pub fn limit_disk_of(&self, shard: usize, bytes: u64) {
+        self.world.limit_disk(shard, bytes);
+    }
+
     /// Opens a single-shard engine on the simulated disk.
     ///
     /// # Errors

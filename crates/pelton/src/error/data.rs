@@ -92,9 +92,9 @@ pub enum SendError {
         /// The maximum.
         max: u32,
     },
-    /// The disk is full.
+    /// The disk is full, or only its last 5% or 1 GiB are left, whichever is smaller.
     #[error(
-        "sending to {topic:?} failed: the disk under {} is full; ack or delete backlog, or make space",
+        "sending to {topic:?} failed: the disk under {} is full or nearly so; ack or delete backlog, or make space",
         dir.display()
     )]
     DiskFull {

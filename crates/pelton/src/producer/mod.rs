@@ -45,7 +45,9 @@ use crate::message::{
     ID_BYTES_MAX, KEY_BYTES_MAX, Message, Timestamp, frame, frame_in_place, framed_bytes,
 };
 use crate::ownership::Loss;
-use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash};
+use crate::port::{
+    Body, Exemption, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash,
+};
 use crate::reply::Mailbox;
 use crate::shards::Shards;
 use crate::unsynced::WrittenTopic;
@@ -586,7 +588,7 @@ impl Producer {
         // Read the state once. `DiskFull` can change back to `Open`, so a second read for the error
         // could find no cause.
         let state = self.handle.signal().state();
-        if state != ProducerState::Open {
+        if state != ProducerState::Open && !self.may_use_margin(state) {
             return Err(self.state_error(state));
         }
         if self.handle.is_closed() {
@@ -649,7 +651,11 @@ impl Producer {
             self.handle.signal().failures_seen()
         });
         let (mut fits_slot, is_in_job) = (!message.has_extras(), job_outputs::is_in_job());
-        let is_follow_up = is_in_job && self.marks_follow_up();
+        let exemption = if is_in_job {
+            self.job_exemption()
+        } else {
+            Exemption::None
+        };
         self.handle.prefetch();
         self.handle.push(
             self.arrival_ns(message.intended_ns),
@@ -675,8 +681,8 @@ impl Producer {
                         slot.arrived_ns = self.clock.now_ns();
                     }
                 }
-                if is_follow_up {
-                    slot.set_follow_up();
+                if exemption != Exemption::None {
+                    slot.set_exemption(exemption);
                 }
             },
         );
@@ -698,7 +704,11 @@ impl Producer {
             self.handle.note_id(numbered.last);
         }
         let is_in_job = job_outputs::is_in_job();
-        let is_follow_up = is_in_job && self.marks_follow_up();
+        let exemption = if is_in_job {
+            self.job_exemption()
+        } else {
+            Exemption::None
+        };
         self.handle.prefetch();
         self.handle.push(
             arrived_ns,
@@ -710,8 +720,8 @@ impl Producer {
                 if let Some(extras) = extras {
                     slot.set_extras(extras);
                 }
-                if is_follow_up {
-                    slot.set_follow_up();
+                if exemption != Exemption::None {
+                    slot.set_exemption(exemption);
                 }
             },
         );
@@ -720,11 +730,28 @@ impl Producer {
         }
     }
 
-    /// Returns whether the next entry is a follow-up, and the shard cannot tell that from its producer.
+    /// Returns what the next entry of a job may pass, unless the shard can tell that from its producer.
     #[inline(never)]
-    fn marks_follow_up(&self) -> bool {
-        !self.handle.signal().passes_quota()
-            && job_outputs::is_follow_up(self.receipt_wait.engine_id(), &self.topic.name)
+    fn job_exemption(&self) -> Exemption {
+        let signal = self.handle.signal();
+        if signal.passes_quota() {
+            Exemption::None
+        } else if job_outputs::is_follow_up(self.receipt_wait.engine_id(), &self.topic.name) {
+            Exemption::FollowUp
+        } else if signal.is_at_margin() {
+            // The mark takes an entry off the plain path, so it is set only where it matters.
+            Exemption::Output
+        } else {
+            Exemption::None
+        }
+    }
+
+    /// Returns whether `state` does not apply, because a job sends and the disk has its margin left.
+    #[cold]
+    fn may_use_margin(&self, state: ProducerState) -> bool {
+        state == ProducerState::DiskFull
+            && self.handle.signal().is_at_margin()
+            && job_outputs::is_in_job()
     }
 
     /// Makes the ack of the job on this thread wait for the entry pushed last.

@@ -33,7 +33,9 @@ impl FileGuard {
     #[inline]
     pub(super) fn admit(&mut self, op: DiskOp, now_ns: u64) -> Result<DiskOp, DiskDone> {
         match op.kind {
-            DiskOpKind::Read { .. } | DiskOpKind::DropCache { .. } => return Ok(op),
+            DiskOpKind::Read { .. } | DiskOpKind::Measure | DiskOpKind::DropCache { .. } => {
+                return Ok(op);
+            }
             DiskOpKind::Write { segment, .. }
             | DiskOpKind::Commit { segment, .. }
             | DiskOpKind::Sync { segment } => {

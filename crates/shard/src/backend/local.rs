@@ -328,6 +328,10 @@ impl LocalDisk {
                     false => (Kind::Task, task(FileTask::Unlink { path })),
                 }
             }
+            DiskOpKind::Measure => {
+                let (dir, shares) = (self.dir.clone(), self.folders.len());
+                (Kind::Task, task(FileTask::Measure { dir, shares }))
+            }
             DiskOpKind::DropCache { segment, bytes } => (
                 Kind::Task,
                 task(FileTask::DropCache {

@@ -130,6 +130,14 @@ impl World {
         self.inner.borrow_mut().maps_tails = is_mapped;
     }
 
+    /// Sets the bytes that the files of a shard can take before they reach the margin of its disk. Only an
+    /// engine that is opened after the first call looks for a margin.
+    pub fn limit_disk(&self, shard: usize, bytes: u64) {
+        self.for_shard(shard).inner.borrow_mut().devices[shard]
+            .disk
+            .bytes_max = Some(bytes);
+    }
+
     /// Returns a random number below `n`, which must not be 0.
     #[must_use]
     pub fn below(&self, n: u64) -> u64 {

@@ -73,6 +73,23 @@ pub(crate) struct ProducerPort {
     buffer_bytes: usize,
 }
 
+/// What the state of the log means for durable producers.
+#[derive(Debug)]
+pub(super) struct LogSignal {
+    pub(super) state: ProducerState,
+    pub(super) reason: Option<String>,
+    /// It does not apply to forwarders and follow-ups.
+    pub(super) spares_outputs: bool,
+}
+
+impl LogSignal {
+    pub(super) const OPEN: LogSignal = LogSignal {
+        state: ProducerState::Open,
+        reason: None,
+        spares_outputs: false,
+    };
+}
+
 /// What the shard must know about a new producer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProducerKind {
@@ -137,9 +154,15 @@ impl ProducerPort {
     }
 
     /// Reports the state of the log to the handle if its topic is durable.
-    pub(super) fn set_log_state(&self, (state, reason): &(ProducerState, Option<String>)) {
+    pub(super) fn set_log_state(&self, log: &LogSignal) {
+        let is_output = self.kind.is_forwarder || self.signal.passes_quota();
+        let log = match log.spares_outputs && is_output {
+            true => &LogSignal::OPEN,
+            false => log,
+        };
         if self.kind.is_durable {
-            self.signal.set(*state, reason.as_deref());
+            (self.signal.is_at_margin).store(log.spares_outputs, Ordering::Relaxed);
+            self.signal.set(log.state, log.reason.as_deref());
         }
     }
 

@@ -7,7 +7,7 @@ use pelton_broker::storage::SharedTail;
 use pelton_broker::{Handled, LogState, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
-use crate::endpoint::producer_port::{Popped, ProducerKind, ProducerPort};
+use crate::endpoint::producer_port::{LogSignal, Popped, ProducerKind, ProducerPort};
 use crate::endpoint::siblings::Siblings;
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
 use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
@@ -24,7 +24,7 @@ pub(crate) struct Producers {
     last_ticket: u64,
     /// Slots whose close has had to wait for their entries.
     closing: Vec<u32>,
-    log_state: Option<(ProducerState, Option<String>)>,
+    log_state: Option<LogSignal>,
     stopped: Stopped,
     /// True while the shutdown no longer waits for the broker to have room.
     refuses_blocked: bool,
@@ -155,11 +155,7 @@ impl Producers {
             self.closing.push(slot);
         }
         // Overwrites the state of the previous shard's log.
-        port.set_log_state(
-            self.log_state
-                .as_ref()
-                .unwrap_or(&(ProducerState::Open, None)),
-        );
+        port.set_log_state(self.log_state.as_ref().unwrap_or(&LogSignal::OPEN));
         if self.stopped.includes(&port) {
             port.set_state(ProducerState::Stopping);
             fence(Ordering::SeqCst); // as in `stop`
@@ -381,11 +377,18 @@ impl Producers {
     /// Reports the state of the log to durable producers. `has_space` means that segment creation
     /// failed for a reason other than a full disk.
     pub(crate) fn set_log_state(&mut self, state: LogState, has_space: bool) {
-        let state = match state {
+        let spares_outputs = state == LogState::AtMargin;
+        let (state, reason) = match state {
             LogState::Open => (ProducerState::Open, None),
+            LogState::AtMargin => (ProducerState::DiskFull, None),
             LogState::DiskFull if has_space => (ProducerState::NoSegment, None),
             LogState::DiskFull => (ProducerState::DiskFull, None),
             LogState::Poisoned(error) => (ProducerState::Poisoned, Some(error)),
+        };
+        let state = LogSignal {
+            state,
+            reason,
+            spares_outputs,
         };
         for port in self.ports.values() {
             port.set_log_state(&state);

@@ -180,6 +180,10 @@ impl Monitor {
                 format!("no segment can be created: {error}"),
             ),
             (LogState::DiskFull, None) => (FailureKind::DiskFull, "the disk is full".to_owned()),
+            (LogState::AtMargin, _) => (
+                FailureKind::DiskFull,
+                "the disk is nearly full, and the rest is kept for acks and outputs".to_owned(),
+            ),
             (LogState::Open, _) => {
                 return log!(
                     INFO,

@@ -244,6 +244,10 @@ impl ShardConfig {
         if self.options.mapped_tail {
             tail_file::check_folder(dir)?;
         }
+        let log_options = LogOptions {
+            room_bytes: pelton_sys::room_bytes(dir, data.folders.len()).ok(),
+            ..log_options
+        };
         let (mut recovered, keeps_tail) = self.recover_with_tail(data, &poller, log_options)?;
         let (end, mark) = (recovered.report.end, self.options.log.reached);
         if self.options.log.prepare {

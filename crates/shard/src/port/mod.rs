@@ -46,7 +46,7 @@ use crate::stats::{LaneLevels, LongTurn, ShardLoad, Span};
 use memory::{Borrower, Budget, ClientMemory, MemoryStats, WaitQueue};
 use overflow::{Overflow, overflow};
 
-pub use pelton_broker::Settlement;
+pub use pelton_broker::{Exemption, Settlement};
 
 pub use consumer::handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 pub use consumer::handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};

@@ -70,6 +70,8 @@ pub struct ProducerSignal {
     pub(crate) home: Home,
     /// Set before the producer is attached.
     pub(crate) passes_quota: AtomicBool,
+    /// Set before the state that it explains.
+    pub(crate) is_at_margin: AtomicBool,
     /// The producer's topic if that is `Written`, set before the first send.
     pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
@@ -103,6 +105,13 @@ impl ProducerSignal {
     #[must_use]
     pub fn new() -> ProducerSignal {
         ProducerSignal::default()
+    }
+
+    /// Returns whether [`ProducerState::DiskFull`] means that the margin of the disk is left, which the
+    /// outputs of jobs may use.
+    #[must_use]
+    pub fn is_at_margin(&self) -> bool {
+        self.is_at_margin.load(Ordering::Relaxed)
     }
 
     /// Returns whether the producer is for follow-ups, which no backlog quota holds.

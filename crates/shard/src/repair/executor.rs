@@ -68,6 +68,7 @@ impl Executor {
             // A new file reads as zeros without being prewritten.
             DiskOpKind::Sync { .. }
             | DiskOpKind::Prewrite { .. }
+            | DiskOpKind::Measure
             | DiskOpKind::DropCache { .. } => (Ok(0), None),
         };
         let describe =

@@ -190,6 +190,11 @@ impl Collector {
         self.lag >= self.hold_at && !self.is_stuck
     }
 
+    /// Returns whether a segment is old enough to be collected.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.lag > 0
+    }
+
     /// Schedules a round because entries were acked or trimmed.
     #[inline]
     pub(crate) fn on_acks(&mut self) {

@@ -61,6 +61,8 @@ pub struct Disk {
     linkable: OrderedMap<SegmentId, File>,
     /// Capacity in segments. Packs use reserved space.
     pub files_max: Option<usize>,
+    /// The bytes that the files can take before they reach the margin.
+    pub bytes_max: Option<u64>,
     /// Reads fail if they touch one of these sectors, each given by its file and number.
     pub bad_sectors: Vec<(SegmentId, u64)>,
     /// This many reads in a row are interrupted. Unlike a [`Fault`], they may exhaust the retries.
@@ -96,6 +98,7 @@ impl Disk {
         Disk {
             files: self.files.clone(),
             files_max: self.files_max,
+            bytes_max: self.bytes_max,
             bad_sectors: self.bad_sectors.clone(),
             ..Disk::default()
         }
@@ -107,7 +110,21 @@ impl Disk {
     /// Fails as [`Log::recover`] does.
     pub fn recover(&self, options: &Options) -> Result<Recovered, RecoverError> {
         let mut read = |id, offset, into: &mut [u8]| self.read(id, offset, into);
-        Log::recover(options.clone(), &self.infos(), &mut read)
+        let options = Options {
+            room_bytes: self.room_bytes(),
+            ..options.clone()
+        };
+        Log::recover(options, &self.infos(), &mut read)
+    }
+
+    /// Returns the size of all files.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.files.values().map(|it| it.cached.len() as u64).sum()
+    }
+
+    fn room_bytes(&self) -> Option<u64> {
+        Some(self.bytes_max?.saturating_sub(self.bytes()))
     }
 
     /// Submits an operation and completes it at once.
@@ -428,6 +445,9 @@ impl Disk {
                 self.files.remove(&segment);
                 done(id, Ok(0), None)
             }
+            DiskOpKind::Measure => {
+                done(id, Ok(self.room_bytes().unwrap_or(u64::MAX) as usize), None)
+            }
             DiskOpKind::DropCache { .. } => done(id, Ok(0), None),
             DiskOpKind::Write { .. } => unreachable!("writes complete inline"),
         }
@@ -554,6 +574,7 @@ impl Disk {
         }
         *self = Disk {
             files: std::mem::take(&mut self.files),
+            bytes_max: self.bytes_max,
             ..Disk::default()
         };
     }

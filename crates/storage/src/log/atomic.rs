@@ -41,10 +41,16 @@ impl Log {
             footer_bytes += FOOTER_BYTES_MAX;
         }
         let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
-        match entries.clone().next() {
-            Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut self.events)?,
-            None => store.admit_acks(bytes, now_ns, &mut self.events)?,
+        // A write with acks drains a backlog, so it may use the margin.
+        let is_lent = !acks.is_empty() && store.lend_margin(true);
+        let admitted = match entries.clone().next() {
+            Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut self.events),
+            None => store.admit_acks(bytes, now_ns, &mut self.events),
+        };
+        if is_lent {
+            store.lend_margin(false);
         }
+        admitted?;
         Ok(store.writer_mut().append_all(
             &mut self.topics,
             (entries, acks),
@@ -55,7 +61,7 @@ impl Log {
     }
 
     /// Like [`Log::append`], for an entry that the cursors of `subs` must not get, whatever a crash keeps.
-    /// The caller acks it on them as usual.
+    /// The caller acks it on them as usual. It may use the disk's margin.
     ///
     /// If a durable topic has no room for the entry, all appends are held until it fits. The caller
     /// should therefore retry at once after each [`LogEvent::Room`](crate::LogEvent::Room).
@@ -71,7 +77,10 @@ impl Log {
     ) -> Result<Appended, Refused> {
         let is_stored = self.topics.durability(slot).is_stored();
         let result = if subs.is_empty() || !is_stored {
-            self.append(slot, entry, now_ns)
+            self.lend_margin(true);
+            let appended = self.append(slot, entry, now_ns);
+            self.lend_margin(false);
+            appended
         } else {
             let (ordinal, mut appended) = (self.end(slot), None);
             let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));

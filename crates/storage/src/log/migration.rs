@@ -234,7 +234,11 @@ impl Log {
         let meta = buf.meta(at);
         self.topics.continue_at(slot, meta.position);
         let entry = meta.to_new(buf.properties(at), buf.body(at));
-        self.append(slot, &entry, now_ns)
+        // The original is removed afterwards, so the files do not grow for long.
+        self.lend_margin(true);
+        let appended = self.append(slot, &entry, now_ns);
+        self.lend_margin(false);
+        appended
     }
 
     /// Completes a copy. The topic may be used once the returned ticket is synced.

@@ -11,8 +11,6 @@ use crate::collect::sweep::Removal;
 use crate::entry::TopicSlot;
 use crate::event::Fetch;
 use crate::log::Log;
-use crate::topic::TopicState;
-use crate::topic::index::Index;
 
 impl Log {
     /// Returns whether [`Log::maintain`] has work. [`Log::next_deadline`] covers it.
@@ -28,16 +26,17 @@ impl Log {
         (self.store.as_mut()?).maintain(now_ns, &mut self.topics, readers)
     }
 
+    /// Sets whether appends may grow the files into the disk's margin. Returns whether that is a change.
+    pub fn lend_margin(&mut self, is_lent: bool) -> bool {
+        (self.store.as_mut()).is_some_and(|store| store.lend_margin(is_lent))
+    }
+
     /// Turns entries of a durable topic into holes.
     pub fn remove(&mut self, removal: &Removal) {
         if let (Some(topic), Some(store)) = (self.topics.get_mut(removal.slot), &mut self.store) {
             let (index, _) = topic.index_mut();
             index.remove(&removal.ordinals, store.segments_mut());
         }
-    }
-
-    fn index(&self, slot: TopicSlot) -> Option<&Index> {
-        self.topics.get(slot).map(TopicState::index)
     }
 
     /// Returns the ordinal from which the index has no holes and every record is in memory.
@@ -53,12 +52,13 @@ impl Log {
     #[inline]
     #[must_use]
     pub fn unloaded(&self, slot: TopicSlot, ordinal: u64) -> Option<Range<u64>> {
-        Some(self.index(slot)?.unloaded(ordinal)?.ordinals())
+        Some(self.topics.index(slot)?.unloaded(ordinal)?.ordinals())
     }
 
     /// Returns the ordinals of each page of a pack that is loaded.
     pub fn loaded_pages(&self, slot: TopicSlot) -> impl Iterator<Item = Range<u64>> {
         let extents = self
+            .topics
             .index(slot)
             .into_iter()
             .flat_map(|it| it.loaded_from(0));
@@ -86,7 +86,10 @@ impl Log {
     /// Returns whether the count of messages from `ordinal` on is exact.
     #[must_use]
     pub fn is_exact_from(&self, slot: TopicSlot, ordinal: u64) -> bool {
-        let next = self.index(slot).and_then(|it| it.extent_from(ordinal));
+        let next = self
+            .topics
+            .index(slot)
+            .and_then(|it| it.extent_from(ordinal));
         next.is_none_or(|it| it.is_countable() || ordinal <= it.first())
     }
 
@@ -94,6 +97,7 @@ impl Log {
     #[must_use]
     pub fn entries(&self, slot: TopicSlot) -> u64 {
         let holes = self
+            .topics
             .index(slot)
             .map_or(0, |it| it.count_holes(self.first(slot)));
         let in_memory = self.memory_holes(slot, 0).map(|it| it.end - it.start);
@@ -106,7 +110,7 @@ impl Log {
         match ordinal > self.holes_end(slot).max(self.first(slot)) {
             true => Some(ordinal - 1),
             false if self.topics.durability(slot).is_stored() => {
-                self.index(slot)?.last_before(ordinal)
+                self.topics.index(slot)?.last_before(ordinal)
             }
             false => (self.topics.get(slot)?.buffers().last_before(ordinal))
                 .filter(|&it| it >= self.first(slot)),
@@ -117,7 +121,11 @@ impl Log {
     /// that follow it on the same page without a hole.
     #[must_use]
     pub fn live_from(&self, slot: TopicSlot, ordinal: u64) -> Range<u64> {
-        match self.index(slot).filter(|it| ordinal < it.tail().first()) {
+        match self
+            .topics
+            .index(slot)
+            .filter(|it| ordinal < it.tail().first())
+        {
             Some(index) => index.run_from(ordinal),
             None if ordinal < self.holes_end(slot) => {
                 (self.buffer_from(slot, ordinal)).unwrap_or(self.first(slot)..self.end(slot))
@@ -129,6 +137,7 @@ impl Log {
     /// Returns the holes from `ordinal` on, in order.
     pub fn holes(&self, slot: TopicSlot, ordinal: u64) -> impl Iterator<Item = Range<u64>> {
         let index = self
+            .topics
             .index(slot)
             .filter(|it| it.count_holes(self.first(slot)) > 0);
         let packed = index.into_iter().flat_map(move |it| it.holes(ordinal));
@@ -139,6 +148,7 @@ impl Log {
     /// and its earliest deadline or `u64::MAX`.
     pub fn timed_extents(&self, slot: TopicSlot) -> impl Iterator<Item = (Range<u64>, u64)> {
         let extents = self
+            .topics
             .index(slot)
             .into_iter()
             .flat_map(|it| it.extents_from(0));
@@ -150,6 +160,7 @@ impl Log {
     #[must_use]
     pub fn skip_produced_before(&self, slot: TopicSlot, ordinal: u64, since_ms: u64) -> u64 {
         let extents = self
+            .topics
             .index(slot)
             .into_iter()
             .flat_map(|it| it.extents_from(ordinal));

@@ -9,6 +9,7 @@ use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::queue::{OpId, take_op};
 use crate::segment::Io;
+use crate::segment::margin::Margin;
 use crate::segment::prezero::{PREZERO_BYTES, Prezero, WritePosition};
 use crate::segment::size::{SegmentSize, block_bytes_max};
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
@@ -40,6 +41,10 @@ pub(crate) struct Allocator {
     enabled: bool,
     /// While the disk is full, the time of the next attempt to create a segment.
     retry_ns: Option<u64>,
+    /// The largest size to which segments can grow outside the disk's margin.
+    affordable_bytes: u64,
+    /// Only the spares for records are replaced.
+    is_at_margin: bool,
     prezero: Prezero,
     jobs: Vec<(OpId, Job)>,
 }
@@ -54,6 +59,8 @@ impl Allocator {
             spares_max: options.spares_max as usize,
             enabled: false,
             retry_ns: None,
+            affordable_bytes: u64::MAX,
+            is_at_margin: false,
             prezero: Prezero::default(),
             jobs: Vec::new(),
         }
@@ -67,6 +74,19 @@ impl Allocator {
         &self.size
     }
 
+    /// Keeps new files out of the disk's margin, unless records or a [request](Allocator::request_spare) need them.
+    pub(crate) fn follow(&mut self, margin: &Margin) {
+        self.is_at_margin = margin.is_reached(self.size.current());
+        // Growing takes a new set of spares and a larger reserve.
+        let bytes = margin.room(self.size.current()) / (self.spares_min as u64 + 1);
+        self.affordable_bytes = bytes.checked_ilog2().map_or(0, |bits| 1 << bits);
+    }
+
+    /// Returns whether segments hold a block of `bytes`, or can grow to do so outside the margin.
+    pub(crate) fn can_afford(&self, bytes: usize) -> bool {
+        self.size.holds(bytes) || (2 * bytes as u64).min(self.size.max()) <= self.affordable_bytes
+    }
+
     /// Asks for a spare that holds a block of `bytes`. Returns false if the disk has no room for it.
     pub(crate) fn request_spare(&mut self, bytes: usize, now_ns: u64, segments: &Segments) -> bool {
         let is_coming = (!self.is_full() || self.has_spare_for_entries(segments))
@@ -78,7 +98,7 @@ impl Allocator {
     /// Lets segments grow to `bytes` in the background, if the disk has room.
     pub(crate) fn request_size(&mut self, bytes: u64, now_ns: u64) {
         if !self.is_full() {
-            self.size.request(bytes, now_ns);
+            (self.size).request(bytes.min(self.affordable_bytes), now_ns);
         }
     }
 
@@ -117,7 +137,7 @@ impl Allocator {
     /// Creates missing spares, one at a time.
     pub(crate) fn replenish(&mut self, io: &mut Io) {
         if self.size.can_grow() && !self.is_full() {
-            self.size.follow_use(io);
+            self.size.follow_use(self.affordable_bytes, io);
         }
         let backs_off = self.retry_ns.is_some_and(|at| io.now_ns < at);
         if !backs_off && self.needs_spare(&io.segments) {
@@ -264,7 +284,8 @@ impl Allocator {
             let is_short = self.count_grown_spares(segments) < self.spares_min;
             return self.jobs.is_empty() || is_short && !is_creating();
         }
-        let target = self.spares_min + usize::from(segments.active().is_none());
+        let target = self.spares_min + usize::from(segments.active().is_none())
+            - usize::from(self.is_at_margin);
         let ready = segments.count(SegmentState::Ready);
         // A backup delays recycling until it ends, which must not use up the spares for records.
         let is_short = || ready + 1 < self.spares_min && !is_creating();

@@ -1,6 +1,7 @@
 //! Segment and pack files: their life cycle, creation and reuse.
 
 pub(crate) mod allocator;
+pub(crate) mod margin;
 pub(crate) mod packs;
 pub(crate) mod prezero;
 pub(crate) mod size;

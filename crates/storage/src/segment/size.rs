@@ -88,7 +88,8 @@ impl SegmentSize {
     }
 
     /// Raises the goal to between a quarter and half of what the log holds or has recently written.
-    pub(super) fn follow_use(&mut self, io: &Io) {
+    /// Only records raise it beyond `affordable`.
+    pub(super) fn follow_use(&mut self, affordable: u64, io: &Io) {
         let stats = &io.stats;
         let mut used = io.segments.live_bytes();
         if stats.segments_sealed != self.roll.count {
@@ -110,7 +111,10 @@ impl SegmentSize {
         }
         // On a full disk, a spare has to hold a checkpoint and still have room for acks.
         let records = stats.cursor_bytes_written - self.roll.record_bytes;
-        let wanted = (used / 4).max(3 * records).next_power_of_two();
+        let wanted = (used / 4)
+            .min(affordable)
+            .max(3 * records)
+            .next_power_of_two();
         if wanted > self.wanted && self.request(wanted, io.now_ns) {
             self.wanted = wanted;
         }

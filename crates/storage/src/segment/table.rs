@@ -91,6 +91,14 @@ pub(crate) struct ExtentMemory {
     pub(crate) pinned: u64,
 }
 
+/// The bytes of a log's segments and packs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage {
+    pub(crate) files: u64,
+    /// The part that is not a spare, and will not become one without further acks.
+    pub(crate) held: u64,
+}
+
 /// All segments of a log, and its packs.
 ///
 /// At most one is active, and ids are never reused. A segment is freed only when it is sealed and
@@ -470,6 +478,20 @@ impl Segments {
         self.freed -= 1;
         self.get_mut(slot).state = SegmentState::Removing;
         Some(slot)
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let packs = self.packs.usage().1;
+        let (mut files, mut held) = (packs, packs);
+        for (_, it) in self
+            .iter()
+            .filter(|it| it.1.state != SegmentState::Removing)
+        {
+            let is_unused = it.state == SegmentState::Active && !it.has_entries;
+            files += it.bytes;
+            held += it.bytes * u64::from(it.live.entries > 0 || it.quarantined || is_unused);
+        }
+        Usage { files, held }
     }
 
     pub(crate) fn fill_stats(&self, stats: &mut LogStats) {

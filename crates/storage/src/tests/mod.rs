@@ -16,6 +16,7 @@ mod index_memory;
 mod linger;
 mod mapped_stream;
 mod mapped_tail;
+mod margin;
 mod memory;
 mod partial_acks;
 mod prepare;

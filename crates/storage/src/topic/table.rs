@@ -15,7 +15,7 @@ use crate::segment::table::{SegmentSlot, Segments};
 use crate::shared_tail::SharedTail;
 use crate::topic::cursor::CursorState;
 use crate::topic::ids::{IdSeed, SentIds};
-use crate::topic::index::{Location, Totals};
+use crate::topic::index::{Index, Location, Totals};
 use crate::topic::reads::Place;
 use crate::topic::recovered::RecoveredTopics;
 use crate::topic::{BatchSlot, TopicState};
@@ -123,6 +123,10 @@ impl Topics {
     pub(crate) fn ids_mut(&mut self, slot: TopicSlot) -> &mut SentIds {
         let seed = self.id_seed;
         self.get_or_default(slot).ids_mut(seed)
+    }
+
+    pub(crate) fn index(&self, slot: TopicSlot) -> Option<&Index> {
+        self.get(slot).map(TopicState::index)
     }
 
     #[inline]

@@ -294,6 +294,11 @@ impl Writer {
         allocator: &Allocator,
         segments: &Segments,
     ) -> bool {
+        allocator.has_spare_for_entries(segments) || self.fits_active(bytes, segments)
+    }
+
+    /// Like [`Writer::has_room_for`], without any spare.
+    pub(crate) fn fits_active(&self, bytes: usize, segments: &Segments) -> bool {
         let waiting = self.batches.iter().map(|it| pages(it.encoded_bytes()));
         let needed = waiting.sum::<usize>() + pages(bytes) + 1;
         let size = BlockSize {
@@ -301,8 +306,7 @@ impl Writer {
             pages: needed + needed * 4 / 5,
             ..BlockSize::default()
         };
-        allocator.has_spare_for_entries(segments)
-            || self.chain.fits(size, reserve_pages(segments), segments)
+        self.chain.fits(size, reserve_pages(segments), segments)
     }
 
     pub(crate) fn has_room_for_batch(&self, allocator: &Allocator, segments: &Segments) -> bool {

@@ -140,6 +140,13 @@ pub enum FileTask {
         /// How much of it, from its start. 0 is all.
         bytes: u64,
     },
+    /// Returns [`room_bytes`](crate::room_bytes).
+    Measure {
+        /// A directory of the file system.
+        dir: AnchoredPath,
+        /// The number of logs that share it.
+        shares: usize,
+    },
     /// Syncs a directory.
     SyncDir {
         /// The directory to sync.

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use crate::disk::op::{FileTask, Fill};
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::SegmentFile;
+use crate::fs::margin::room_bytes;
 use crate::fs::memory::Memory;
 use crate::fs::overwrite::own_blocks;
 use crate::fs::reserve::{Reserve, is_left_copied_on_write, take_space};
@@ -169,6 +170,10 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
                 .map(|()| 0),
             None,
         ),
+        FileTask::Measure { dir, shares } => {
+            let room = room_bytes(&dir, shares);
+            (room.map(|it| it.try_into().unwrap_or(usize::MAX)), None)
+        }
         FileTask::SyncDir { path } => (path.sync_dir().map(|()| 0), None),
         FileTask::Kv(batch) => (
             batch.kv.apply(&batch.writes).map(|()| batch.writes.len()),

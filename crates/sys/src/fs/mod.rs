@@ -9,6 +9,7 @@ pub(crate) mod held_syncs;
 pub(crate) mod kv;
 pub(crate) mod lock;
 pub(crate) mod mapped;
+pub(crate) mod margin;
 pub(crate) mod memory;
 pub(crate) mod overwrite;
 pub(crate) mod reserve;

@@ -114,7 +114,7 @@ impl Producer {
 
     /// Returns whether `entry` is a follow-up, or passes the quota for another reason.
     pub(in crate::topic) fn passes_quota(&self, entry: &Publish<'_>) -> bool {
-        self.passes_quota || entry.exemption != Exemption::None
+        self.passes_quota || entry.exemption >= Exemption::FollowUp
     }
 
     pub(in crate::topic) fn is_waiting(&self) -> bool {

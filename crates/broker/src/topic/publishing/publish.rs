@@ -437,6 +437,17 @@ impl Producers {
         if error == Refused::NoMemory && topic.info.durability == Durability::Memory {
             return self.on_backlog_full(id, entry, topics, subs, cx);
         }
+        // Outputs and follow-ups drain a backlog, so they may use the margin of the disk.
+        if error == Refused::DiskFull
+            && (producer.is_forwarder()
+                || producer.passes_quota(entry)
+                || entry.exemption == Exemption::Output)
+            && cx.log.lend_margin(true)
+        {
+            let handled = self.publish_checked(id, entry, topics, subs, cx);
+            cx.log.lend_margin(false);
+            return handled;
+        }
         // Whatever else it waits for is the same for all topics, and the shard keeps that in order.
         topic.leave_line(producer);
         let why = match error {

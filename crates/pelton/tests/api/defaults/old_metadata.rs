@@ -52,6 +52,9 @@ fn the_loss_has_to_be_accepted_once() {
         let engine = Engine::builder(dir.path()).accept_loss(is_accepted);
         let engine = engine.open().unwrap();
         let losses = engine.health()[0].failures(FailureKind::DataLost);
-        assert_eq!((losses, backlogs(&engine).len()), (u64::from(is_accepted), 0));
+        assert_eq!(
+            (losses, backlogs(&engine).len()),
+            (u64::from(is_accepted), 0)
+        );
     }
 }

@@ -11,7 +11,7 @@ use pelton::{
 
 use super::dice::ms;
 use super::plan::{Plan, topic_name};
-use super::step::Ending;
+use super::step::{Ending, Step};
 
 /// Longer than any timer, delay and clock step together.
 pub(super) const PATIENCE: Duration = Duration::from_secs(200);
@@ -114,6 +114,9 @@ impl<'w> Process<'w> {
 
     pub(super) fn make_room(&mut self) {
         (0..self.plan.shards).for_each(|it| self.world.fault_of(it, Fault::Room));
+        if self.plan.has(Step::FillDisk) {
+            (0..self.plan.shards).for_each(|it| self.world.limit_disk_of(it, u64::MAX));
+        }
         self.is_exhausted = false;
     }
 

@@ -64,6 +64,11 @@ impl<'r, 'w> Run<'r, 'w> {
         is_first: bool,
     ) -> Run<'r, 'w> {
         let plan = judge.history.plan;
+        if plan.has(Step::FillDisk) {
+            // One in four of the engines finds only the margins of its disks.
+            let bytes = if world.one_in(4) { 0 } else { u64::MAX };
+            (0..plan.shards).for_each(|it| world.limit_disk_of(it, bytes));
+        }
         let mut process = Process::start(world, plan);
         // The first time, this shard has no segment yet.
         if plan.has(Step::FillDisk) && world.one_in(4) {

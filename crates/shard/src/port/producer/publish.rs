@@ -60,10 +60,10 @@ impl Publish {
         &mut self.rare.get_or_insert_default().extras
     }
 
-    /// Marks the entry as the follow-up of a job.
+    /// Marks the entry as the output or the follow-up of a job.
     #[cold]
-    pub fn set_follow_up(&mut self) {
-        self.rare.get_or_insert_default().exemption = Exemption::FollowUp;
+    pub fn set_exemption(&mut self, exemption: Exemption) {
+        self.rare.get_or_insert_default().exemption = exemption;
     }
 
     /// Calls `prefetch` on the cache lines outside the slot: the attributes, and the start of a body.

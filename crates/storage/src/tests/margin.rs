@@ -1,0 +1,158 @@
+//! Sends stay out of the disk's margin, and what drains a backlog does not.
+
+use super::{World, seeds};
+use crate::fake::{Disk, Rng};
+use crate::{AckDelta, LogEvent, Options, Refused, SubKey, TopicSlot};
+
+const SUB: SubKey = SubKey(1);
+const SEGMENT: u64 = 256 << 10;
+
+struct Run {
+    world: World,
+    slot: TopicSlot,
+    rng: Rng,
+}
+
+impl Run {
+    fn new(seed: u64, bytes_max: u64) -> Run {
+        let mut rng = Rng(seed);
+        let options = Options {
+            segment_bytes: SEGMENT,
+            first_segment_bytes: SEGMENT >> rng.below(3),
+            log_bytes: SEGMENT << rng.below(3),
+            log_id: 77,
+            ..Options::default()
+        };
+        let mut disk = Disk::default();
+        disk.bytes_max = Some(bytes_max);
+        Run::open(disk, options, rng)
+    }
+
+    fn open(disk: Disk, options: Options, rng: Rng) -> Run {
+        let mut world = World::open(disk, options).unwrap().0;
+        let slot = world.topic(1);
+        world.log.open_sub(slot, SUB, None);
+        world.run_until_idle();
+        Run { world, slot, rng }
+    }
+
+    fn restart(self) -> Run {
+        let options = self.world.options.clone();
+        Run::open(self.world.kill(), options, self.rng)
+    }
+
+    /// Returns whether all of `count` entries were accepted.
+    fn send(&mut self, count: u64) -> bool {
+        let mut left = count;
+        while left > 0 {
+            let body = vec![1; 2_000 + self.rng.below(2_000) as usize];
+            match self.world.append(self.slot, &body) {
+                Ok(_) => left -= 1,
+                Err(Refused::NoMemory) => self.world.run_until_idle(),
+                Err(refused) => {
+                    assert_eq!(refused, Refused::DiskFull);
+                    break;
+                }
+            }
+            if self.rng.one_in(8) {
+                self.world.run_until_idle();
+            }
+        }
+        self.world.run_until_idle();
+        left == 0
+    }
+
+    /// Sends until a rest brings no more room.
+    fn fill(&mut self) {
+        for _ in 0..3 {
+            assert!(!self.send(10_000));
+            self.rest();
+        }
+    }
+
+    fn rest(&mut self) {
+        for _ in 0..3 {
+            self.world.now_ns += 1_000_000_000;
+            self.world.run_until_idle();
+        }
+    }
+
+    fn consume_all_but(&mut self, kept: u64) {
+        let log = &mut self.world.log;
+        let end = log.end(self.slot) - kept;
+        let last = log.position_before(self.slot, end).unwrap();
+        log.ack_record(self.slot, SUB, AckDelta::MarkDelete(last));
+        log.trim(self.slot, end);
+        log.commit_soon();
+        self.world.run_until_idle();
+    }
+
+    fn is_at_margin(&self) -> bool {
+        let mut events = self.world.events.iter().rev();
+        let last = events.find(|it| matches!(it, LogEvent::AtMargin(_)));
+        matches!(last, Some(LogEvent::AtMargin(true)))
+    }
+}
+
+#[test]
+fn a_backlog_ends_at_the_margin_however_often_the_log_is_opened() {
+    for seed in seeds(8, 100) {
+        let bytes_max = 16 * SEGMENT + seed * 50_021 % (8 * SEGMENT);
+        let mut run = Run::new(seed, bytes_max);
+        run.fill();
+        for _ in 0..4 {
+            run = run.restart();
+            run.fill();
+            let bytes = run.world.disk.bytes();
+            assert!(run.is_at_margin(), "seed {seed}");
+            let expected = bytes_max - 3 * SEGMENT..=bytes_max;
+            assert!(
+                expected.contains(&bytes),
+                "seed {seed}: {bytes} {expected:?}"
+            );
+        }
+        run.consume_all_but(0);
+        run.rest();
+        assert!(!run.is_at_margin() && run.send(200), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_stream_goes_on_in_its_segments_when_others_fill_the_disk() {
+    for (seed, backlog) in seeds(8, 100).zip([0, 1_000].into_iter().cycle()) {
+        let mut run = Run::new(seed, u64::MAX / 2);
+        let other = run.world.topic(2);
+        (0..backlog).for_each(|_| _ = run.world.publish(other, &[2; 3_000]));
+        let stream = |run: &mut Run| {
+            for _ in 0..100 {
+                assert!(run.send(4), "seed {seed}");
+                run.consume_all_but(1);
+            }
+            run.world.disk.bytes()
+        };
+        stream(&mut run);
+        run.world.disk.bytes_max = Some(0);
+        let bytes = stream(&mut run);
+        assert!(stream(&mut run) <= bytes + SEGMENT, "seed {seed}");
+        run.fill();
+        assert!(run.world.disk.bytes() <= bytes + SEGMENT, "seed {seed}");
+        run.world.disk.bytes_max = Some(u64::MAX / 2);
+        run.rest();
+        assert!(!run.is_at_margin() && run.send(500), "seed {seed}");
+    }
+}
+
+#[test]
+fn sends_get_nothing_of_what_outputs_take_from_the_margin() {
+    let mut run = Run::new(1, 16 * SEGMENT);
+    run.fill();
+    for _ in 0..20 {
+        assert!(run.world.log.lend_margin(true) && run.send(40));
+        assert!(run.world.log.lend_margin(false) && !run.send(1));
+        run.rest();
+    }
+    assert!(run.world.disk.bytes() > 20 * SEGMENT);
+    run.consume_all_but(0);
+    run.rest();
+    assert!(!run.is_at_margin() && run.send(200));
+}

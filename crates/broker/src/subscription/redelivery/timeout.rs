@@ -66,7 +66,7 @@ impl Subscription {
             DeliveryOp::Late => {}
             // Nothing has kept the entry while the application had it.
             DeliveryOp::Reject
-                if !(self.info.durable && self.info.topic.has_backlog()) && !is_current() =>
+                if !((self.info.durable && self.info.topic.has_backlog()) || is_current()) =>
             {
                 self.stats.count_unkept_reject()
             }

@@ -1,6 +1,5 @@
 //! `pelton consume`: prints messages, and acks them once they are written.
 
-use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt as _;
@@ -132,8 +131,15 @@ pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
 }
 
 /// Some shells and runtimes connect two processes by a socket, which buffers in the same way.
+#[expect(
+    clippy::disallowed_types,
+    reason = "only a `File` can tell the type of a descriptor"
+)]
 fn prints_to_pipe() -> bool {
-    let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
+    let stdout = io::stdout()
+        .as_fd()
+        .try_clone_to_owned()
+        .map(std::fs::File::from);
     let kind = stdout.and_then(|it| it.metadata()).map(|it| it.file_type());
     kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
 }

@@ -1,4 +1,5 @@
 //! With default options, sends keep their order, and an ack, a termination and a stop all wait for them.
+#![expect(clippy::disallowed_types, reason = "an application may use a lock")]
 
 use std::cell::Cell;
 use std::future::pending;

@@ -332,6 +332,7 @@ fn a_job_that_times_out_behind_a_held_send_is_reported_without_a_long_wait() {
 }
 
 #[test]
+#[expect(clippy::disallowed_types, reason = "an application may use a lock")]
 #[expect(clippy::disallowed_methods, reason = "it polls for seconds")]
 fn threads_that_wait_behind_held_sends_are_a_cycle() {
     let run = |waiting| {

@@ -250,13 +250,14 @@ impl Scan {
             }
         };
         let progress = self.step_by_time(since_ms, format, topic, log)?;
-        let has_gap = || topic.has_gap_from(&InitialPosition::Since(since_ms).into(), log, 0);
+        let since = InitialPosition::Since(since_ms).into();
+        let has_gap = || topic.check_start(&since, subs, log).is_err();
         if matches!(progress, Progress::Done)
             && (sought_subscription(&self.request).is_some() || has_gap())
             && self.next <= log.first(slot)
             && self.next == log.first_published_since(slot, since_ms)
         {
-            // The time leads to the same entry, and tells the request whether it is out of range.
+            // The time leads to the same entry, and tells the request whether there is a gap.
             return Ok(progress);
         }
         if let (Progress::Done, Some(start)) = (&progress, start_mut(&mut self.request)) {
@@ -408,7 +409,8 @@ fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
             _,
             SubscriptionOp::Create(start)
             | SubscriptionOp::CreateWithin(start, _)
-            | SubscriptionOp::Seek(SeekTo::Start(start)),
+            | SubscriptionOp::Seek(SeekTo::Start(start))
+            | SubscriptionOp::SeekExactly(SeekTo::Start(start)),
         ) => Some(start),
         _ => None,
     }
@@ -416,7 +418,11 @@ fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
 
 fn sought_subscription(request: &Request) -> Option<(TopicId, &str)> {
     match request {
-        Request::Subscription(topic, name, SubscriptionOp::Seek(_)) => Some((*topic, name)),
+        Request::Subscription(
+            topic,
+            name,
+            SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_),
+        ) => Some((*topic, name)),
         _ => None,
     }
 }

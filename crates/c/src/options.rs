@@ -114,7 +114,7 @@ pub(crate) const CONSUMER: &Table<SubscribeBuilder> = &[
     ("priority_level", |b, v| Ok(b.priority_level(number(v)?))),
     ("read_compacted", |b, v| flag(b, v, SubscribeBuilder::read_compacted)),
     ("redelivery_backoff", backoff),
-    ("require_start", |b, v| flag(b, v, SubscribeBuilder::require_start)),
+    ("require_start", |b, v| flag(b, v, |it| it)),
     ("window", |b, v| Ok(b.window(number(v)?))),
 ];
 

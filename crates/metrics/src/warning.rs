@@ -42,18 +42,6 @@ macro_rules! warnings {
 }
 
 warnings! {
-    /// A seek, or a new subscription or reader, skipped entries from its target on because they were
-    /// acked and removed. Counts these requests, not messages.
-    SeekOutOfRange = "seek_out_of_range" {
-        text: "skips messages from the position of its start or seek on, because they were \
-            acked and removed",
-        remedy: "set a retention that covers them",
-    }
-    /// An entry was removed before a reader or non-durable subscription had received it.
-    ReaderOvertaken = "reader_overtaken" {
-        text: "skips messages that were removed before it read them",
-        remedy: "set a retention that covers its lag, or use a durable subscription",
-    }
     /// The lossy subscriptions of a memory topic lost its newest entry, because the newest entries of a
     /// shard exceeded their share of its memory. Counts entries.
     NewestDropped = "newest_dropped" {

@@ -124,7 +124,11 @@ impl Disturber<'_> {
             Disturbance::Clients => {
                 let _producer = self.topic.producer().open()?;
                 let mut reader = self.topic.reader(InitialPosition::Latest).open()?;
-                reader.read_timeout(Duration::from_millis(10))?;
+                // The measured consumer may release entries before the reader gets them.
+                match reader.read_timeout(Duration::from_millis(10)) {
+                    Ok(_) | Err(pelton::error::RecvError::Gap { .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
             Disturbance::Replay => {
                 let mut reader = self.history()?.reader(InitialPosition::Earliest).open()?;

@@ -349,7 +349,7 @@ pub enum Effect {
         /// The recipient.
         consumer: ConsumerId,
     },
-    /// The subscription has [stopped](super::OnGap::Stop) at a gap. No delivery follows before a seek.
+    /// The subscription has reached a gap. See [`OnGap`](super::OnGap).
     Gap {
         /// The recipient.
         consumer: ConsumerId,

@@ -346,7 +346,7 @@ pub enum Why {
         /// The time until it is called again at the latest.
         retry_in_ms: u64,
     },
-    /// A reader that must not skip entries has reached some that are gone. Ends with a seek.
+    /// The next entries were removed or are damaged. Ends when a receive has reported that.
     Gap,
     /// The subscription's backlog has reached the topic's quota, and sends wait. Ends with its acks.
     BacklogQuota,
@@ -838,7 +838,7 @@ impl fmt::Display for Why {
                 )
             }
             Why::Gap => {
-                f.write_str("entries were removed before the reader got them; seek past them")
+                f.write_str("entries were removed or are damaged; its next receive reports that")
             }
             Why::NotReceiving { consumer } => {
                 write!(

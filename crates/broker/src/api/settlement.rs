@@ -46,6 +46,8 @@ pub enum Settlement {
     /// Settles nothing, but asks whether anything is ready for a consumer. The answer is a delivery, or
     /// else a [confirmation](pelton_flow::Notices::confirm_drained).
     AskIfDrained(Question),
+    /// Settles nothing, but lets dispatch go on after the [gap](crate::OnGap::Stop) that the consumer has reported.
+    PassGap,
     /// Acks deliveries of any consumers together with sends. Its sender is [`crate::ConsumerId::NOBODY`].
     Write(SubmittedWrite),
     /// Settles nothing, but says why a delivery has failed, for the [`crate::ERROR_PROPERTY`] of its dead
@@ -184,6 +186,7 @@ impl Settlement {
             | Self::OfDelivery { .. }
             | Self::RewindAll
             | Self::AskIfDrained(_)
+            | Self::PassGap
             | Self::NoteError(_)
             | Self::NoteSlow(_)
             | Self::Write(_) => None,

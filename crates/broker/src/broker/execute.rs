@@ -2,8 +2,9 @@
 
 use super::Broker;
 use crate::api::{
-    COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, NamedOp, Needs, Reply, Request, RequestError,
-    RequestId, Resource, Response, ShardOp, StorageStats, SubscriptionOp, TopicId, TopicOp,
+    COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, NamedOp, Needs, OnGap, Reply, Request,
+    RequestError, RequestId, Resource, Response, ShardOp, StorageStats, SubscriptionOp, TopicId,
+    TopicOp,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -153,15 +154,19 @@ impl Broker {
     ) -> Response {
         let sub = self.find_sub(topic, &name);
         match op {
-            SubscriptionOp::Create(initial) => {
-                self.ensure_subscription(id, topic, name, initial, Default::default())
-            }
+            SubscriptionOp::Create(initial) => self.ensure_subscription(
+                id,
+                topic,
+                name,
+                (initial, OnGap::Tell),
+                Default::default(),
+            ),
             SubscriptionOp::CreateWithin(initial, limits) => {
-                self.ensure_subscription(id, topic, name, initial, limits)
+                self.ensure_subscription(id, topic, name, (initial, OnGap::Skip), limits)
             }
             SubscriptionOp::CancelSubscribe(token) => self.cancel_subscribe(sub?, token),
             SubscriptionOp::Delete => self.unsubscribe(id, sub?),
-            SubscriptionOp::Seek(_)
+            SubscriptionOp::Seek(_) | SubscriptionOp::SeekExactly(_)
                 if sub.as_ref().is_ok_and(|&it| self.writes.delays_seek(it)) =>
             {
                 self.writes
@@ -169,6 +174,11 @@ impl Broker {
                 Ok(None)
             }
             SubscriptionOp::Seek(to) => self.seek(id, sub?, &to),
+            SubscriptionOp::SeekExactly(to) => {
+                let sub = sub?;
+                self.topics[topic].check_start(&to, &self.subs, &self.cx.log)?;
+                self.seek(id, sub, &to)
+            }
             SubscriptionOp::Skip(to) => self.subs[sub?].skip(to, false, &mut self.cx).map(Some),
             SubscriptionOp::Expire(to) => self.subs[sub?].skip(to, true, &mut self.cx).map(Some),
             SubscriptionOp::PlanSkip { to, after } => {

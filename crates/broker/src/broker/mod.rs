@@ -194,6 +194,7 @@ impl Broker {
                 subs.nack(consumer, position, Return::Nacked { delay_ns: None }, cx);
             }
             Settlement::AskIfDrained(question) => subs.ask_if_drained(consumer, question, cx),
+            Settlement::PassGap => subs.pass_gap(consumer, cx),
             Settlement::Write(ref write) => self.on_write(write),
             Settlement::NoteError(ref note) => subs.note_error(consumer, note.0, &note.1, cx),
             Settlement::NoteSlow(ref job) => subs.note_slow(consumer, job, cx),

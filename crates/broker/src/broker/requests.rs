@@ -209,7 +209,6 @@ impl Broker {
                     name: &request.subscription,
                     key,
                     initial: request.initial,
-                    on_gap: request.on_gap,
                     durable: request.durable,
                 };
                 let sub = self.create_subscription(request.topic, &new);

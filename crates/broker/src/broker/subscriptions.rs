@@ -50,22 +50,13 @@ impl Broker {
             .info()
             .check_first_consumer(&request, topic.policy())?;
         let is_stored = topic.is_stored() && request.durable;
-        if request.on_gap == OnGap::Stop && topic.info().durability == Durability::NonPersistent {
-            let why = "is non-persistent, so its readers can miss entries: use a memory topic";
-            let name = &topic.info().name;
-            return Err(RequestError::not_possible(Resource::Topic, name, why));
-        }
-        if matches!(request.on_gap, OnGap::RefuseStart | OnGap::Stop) {
-            let (start, log) = (request.initial.into(), &self.cx.log);
-            let reads_view = request.wants_whole_view() && topic.view(&self.subs).is_some();
-            if !reads_view && topic.has_gap_from(&start, log, self.cx.now.wall_ms) {
-                return Err(topic.info().gap_error());
-            }
-            if is_stored {
-                // Trimming goes on while the subscription's record is written.
-                let ordinal = topic.initial_ordinal(request.initial, log);
-                self.topics[request.topic].pin(ordinal);
-            }
+        if request.on_gap != OnGap::Skip {
+            self.topics[request.topic].hold_start(
+                request.initial,
+                is_stored,
+                &self.subs,
+                &self.cx,
+            )?;
         }
         self.make_room(request.topic, request.limits);
         let (topic, key) = (request.topic, SubKey(self.metadata.new_key()));
@@ -90,7 +81,7 @@ impl Broker {
         id: RequestId,
         topic: TopicId,
         name: String,
-        initial: InitialPosition,
+        (initial, on_gap): (InitialPosition, OnGap),
         limits: SubscribeLimits,
     ) -> Response {
         check_name(Resource::Subscription, &name)?;
@@ -99,6 +90,10 @@ impl Broker {
             return Ok(Some(Reply::Done));
         }
         self.topics[topic].check_new_sub(&name, limits)?;
+        let is_stored = self.topics[topic].is_stored();
+        if on_gap != OnGap::Skip {
+            self.topics[topic].hold_start(initial, is_stored, &self.subs, &self.cx)?;
+        }
         self.make_room(topic, limits);
         let key = SubKey(self.metadata.new_key());
         let stored = self.new_sub_record(topic, &name, key, initial);
@@ -109,7 +104,6 @@ impl Broker {
             key,
             initial,
         };
-        let is_stored = self.topics[topic].is_stored();
         self.store_sub(id, topic, is_stored, change, stored)
     }
 
@@ -131,13 +125,7 @@ impl Broker {
     pub(super) fn create_subscription(&mut self, topic: TopicId, new: &NewSub<'_>) -> SubId {
         let (topic, subs, cx) = (&mut self.topics[topic], &mut self.subs, &mut self.cx);
         let id = topic.create_sub(new, self.serials, subs, cx);
-        subs[id].set_on_gap(new.on_gap);
-        // One that starts at the earliest entry has asked for whatever is left.
-        if new.initial != InitialPosition::Earliest
-            && topic.has_gap_from(&new.initial.into(), &cx.log, cx.now.wall_ms)
-        {
-            subs[id].warn_out_of_range(cx);
-        }
+        subs[id].reset_gaps(new.initial == InitialPosition::Earliest, cx);
         self.rate_limits.configure_sub(id, topic, subs, cx);
         id
     }
@@ -335,32 +323,14 @@ impl Broker {
 
     pub(super) fn seek(&mut self, id: RequestId, sub_id: SubId, to: &SeekTo) -> Response {
         self.subs[sub_id].info().check_seekable(&self.cx)?;
-        let (topic, log) = (
-            &self.topics[self.subs[sub_id].info().topic.id],
-            &self.cx.log,
-        );
-        let has_gap = topic.has_gap_from(to, log, self.cx.now.wall_ms);
-        if has_gap {
-            self.subs[sub_id].check_may_skip(to)?;
-        }
-        let is_out_of_range = match to {
-            // A reader of the compacted view asks for the latest values, which the view has kept.
-            SeekTo::Start(InitialPosition::Earliest) => {
-                topic.has_lost_its_start(log) && topic.view_of(sub_id, &self.subs).is_none()
-            }
-            _ => has_gap,
-        };
         // Earlier acks must precede the seek in the log.
         self.subs.collect_all_acks(sub_id, &mut self.cx);
         self.record_acks();
         let (sub, cx) = (&mut self.subs[sub_id], &mut self.cx);
         let start = Start::resolve(&cx.log, sub.info().topic.slot, to);
-        if is_out_of_range {
-            sub.warn_out_of_range(cx);
-        }
         let violations = sub.reset_consumers(&mut self.serials, cx);
         self.watchdog.count_permit_violations(violations);
-        sub.reset_gaps(to, cx);
+        sub.reset_gaps(matches!(to, SeekTo::Start(InitialPosition::Earliest)), cx);
         if sub.info().is_stored() {
             self.commits.seek(id, sub, start, cx);
             return Ok(None);

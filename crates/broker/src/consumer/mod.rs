@@ -10,7 +10,7 @@ use pelton_storage::ReadLease;
 
 use self::activity::Activity;
 use self::demand::Receives;
-use crate::api::{AttemptLimit, Backoff, ConsumerId, Effect, Limits, Policy, Subscribe};
+use crate::api::{AttemptLimit, Backoff, ConsumerId, Effect, Limits, OnGap, Policy, Subscribe};
 use crate::ids::{IdMap, Port, SubId};
 
 pub(crate) use cap::Cap;
@@ -56,6 +56,7 @@ pub(crate) struct Consumer {
     attempts: AttemptLimit,
     account: Account,
     is_pool: bool,
+    on_gap: OnGap,
     is_embedded: bool,
     /// See [`Subscribe::keeps_order`].
     keeps_order: bool,
@@ -104,6 +105,10 @@ impl Drop for Consumer {
 }
 
 impl Consumer {
+    pub(crate) fn on_gap(&self) -> OnGap {
+        self.on_gap
+    }
+
     pub(crate) fn new(
         request: Subscribe,
         is_pool: bool,
@@ -127,6 +132,7 @@ impl Consumer {
             backoff: request.delays.redelivery.map(Box::new),
             account: request.account,
             is_pool,
+            on_gap: request.on_gap,
             listed: false,
             parked: false,
             blocked: false,

@@ -269,8 +269,8 @@ impl Subscription {
         }
     }
 
-    pub(super) fn skips_superseded(&self) -> bool {
-        !self.gaps.stops() && self.compacted.as_ref().is_some_and(|it| it.is_continuous)
+    pub(crate) fn skips_superseded(&self) -> bool {
+        self.compacted.as_ref().is_some_and(|it| it.is_continuous)
     }
 
     /// Makes a reader count removed entries as missed again, because the view is gone.

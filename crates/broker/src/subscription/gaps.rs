@@ -1,206 +1,158 @@
-//! Gaps: entries that were removed before a subscription could deliver them.
+//! Gaps: entries that were removed or damaged before a subscription could deliver them.
 //!
-//! A subscription meets one when it starts or seeks at entries that are gone, or when trimming
-//! overtakes a reader. [`OnGap`] says whether it then skips them.
+//! When dispatch reaches one, it tells the consumers whose [`OnGap`] asks for that. If all of them have a
+//! receive that can fail, it then waits until one has reported the gap, so that the error comes between
+//! the entries around it. What a policy drops on purpose is no gap, and is not recorded here.
 
 use std::ops::Range;
 
-use pelton_metrics::Warning;
-use pelton_storage::{Durability, Hints};
+use pelton_ordered::OrderedSet;
 
 use super::Subscription;
+use super::cursor::Cursor;
 use super::cursor::window::State;
-use super::info::SubInfo;
 use super::redelivery::timing::Lifetime;
-use crate::api::{Effect, InitialPosition, OnGap, Policy, RequestError, SeekTo};
+use crate::api::{ConsumerId, Effect, OnGap};
 use crate::context::Ctx;
-use crate::warning::Warner;
+use crate::ids::Port;
 
-/// The first missing entry of a subscription that must not skip any, or `u64::MAX`. Dispatch ends there.
-#[derive(Clone, Copy, Debug)]
-struct Missing(u64);
-
-impl Default for Missing {
-    fn default() -> Missing {
-        Missing(u64::MAX)
-    }
-}
-
-impl Missing {
-    #[inline(always)]
-    fn get(self) -> Option<u64> {
-        (self.0 < u64::MAX).then_some(self.0)
-    }
-}
-
-/// How a subscription reports gaps.
+/// The gaps that a subscription has yet to get past.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
-    mode: OnGap,
-    out_of_range: Warner,
-    overtaken: Warner,
-    missing: Missing,
-    accepted: Option<Box<Accepted>>,
+    ahead: Option<Box<Ahead>>,
+    /// After a start at the earliest entry: the end of the topic, and the messages delivered by then.
+    ///
+    /// That start asks for whatever is left. On a busy topic more entries go before the first
+    /// delivery, and those are no gap either.
+    earliest: Option<(u64, u64)>,
 }
 
-/// The state at a seek to the earliest entry. That seek asks for whatever is left, so the losses up to
-/// then do not stop the subscription again.
-#[derive(Debug)]
-struct Accepted {
-    /// The end of the topic.
-    end: u64,
-    wall_ms: u64,
-    /// The messages that the subscription had delivered.
-    delivered: u64,
-    /// The end of the gaps that were found before. Damage shows only when an entry is read, so it is
-    /// accepted only below this.
-    found_end: u64,
+#[derive(Debug, Default)]
+struct Ahead {
+    /// The first missing ordinal of each gap. There is at least one.
+    starts: OrderedSet<u64>,
+    /// The consumers that know of the first.
+    told: Vec<ConsumerId>,
+}
+
+/// Returns whether any of these entries is ready to be delivered.
+fn has_waiting(cursor: &Cursor, ordinals: Range<u64>) -> bool {
+    let is_waiting = |state| matches!(state, State::Unread | State::Replay);
+    cursor.window().find(ordinals, is_waiting).is_some()
 }
 
 impl Gaps {
-    pub(super) fn set_mode(&mut self, mode: OnGap) {
-        self.mode = mode;
-    }
-
-    pub(super) fn stops(&self) -> bool {
-        self.mode == OnGap::Stop
-    }
-
     /// Returns the end of the entries that may be delivered.
     #[inline(always)]
     pub(super) fn limit(&self, ready_end: u64) -> u64 {
-        ready_end.min(self.missing.0)
+        match &self.ahead {
+            None => ready_end,
+            Some(ahead) => ahead
+                .starts
+                .first()
+                .map_or(ready_end, |&it| it.min(ready_end)),
+        }
     }
 
     #[inline(always)]
     pub(super) fn has_missing(&self) -> bool {
-        self.missing.get().is_some()
+        self.ahead.is_some()
     }
 
-    fn warn(&mut self, kind: Warning, count: u64, names: (&str, Option<&str>), cx: &mut Ctx) {
-        let warner = match kind {
-            Warning::SeekOutOfRange => &mut self.out_of_range,
-            _ => &mut self.overtaken,
-        };
-        if self.mode != OnGap::Ignore {
-            warner.warn(kind, count, names, cx);
+    /// Records a gap, unless it only extends the previous one.
+    pub(super) fn add(&mut self, start: u64, cursor: &Cursor) {
+        let starts = &mut self.ahead.get_or_insert_default().starts;
+        let previous = starts.range(..=start).next_back();
+        if previous.is_none_or(|&it| has_waiting(cursor, it..start)) {
+            starts.insert(start);
         }
     }
 
-    /// Reports that trimming has removed messages that a reader had not been given.
-    pub(super) fn warn_overtaken(&mut self, messages: u64, info: &SubInfo, cx: &mut Ctx) {
-        if messages > 0 && info.topic.durability != Durability::NonPersistent {
-            self.warn(Warning::ReaderOvertaken, messages, info.names(), cx);
+    /// Forgets the first gap, and those that no entry separates from it.
+    fn pass(&mut self, cursor: &Cursor) {
+        let Some(ahead) = &mut self.ahead else { return };
+        ahead.told.clear();
+        let first = ahead.starts.pop_first().unwrap_or(0);
+        while (ahead.starts.first()).is_some_and(|&it| !has_waiting(cursor, first..it)) {
+            ahead.starts.pop_first();
         }
-    }
-}
-
-impl Accepted {
-    /// Expired and damaged entries stay in the log, so a seek backwards meets them again.
-    fn was_lost_before(
-        &self,
-        ordinal: u64,
-        state: State,
-        hints: Option<Hints>,
-        policy: &Policy,
-    ) -> bool {
-        let end_ms = hints.map_or(u64::MAX, |it| Lifetime::of(&it, policy).end_ms());
-        (ordinal < self.end && end_ms <= self.wall_ms)
-            || (ordinal < self.found_end && state == State::Damaged)
+        self.ahead.take_if(|it| it.starts.is_empty());
     }
 }
 
 impl Subscription {
-    pub(crate) fn set_on_gap(&mut self, mode: OnGap) {
-        self.gaps.set_mode(mode);
-    }
-
-    /// Fails if the subscription must not seek to this target, which has a gap after it.
-    pub(crate) fn check_may_skip(&self, to: &SeekTo) -> Result<(), RequestError> {
-        match self.gaps.stops() && !accepts_losses(to) {
-            true => Err(self.info.topic.gap_error()),
-            false => Ok(()),
-        }
-    }
-
-    /// Ends a stop at a gap, before the cursor moves to `to`.
-    pub(crate) fn reset_gaps(&mut self, to: &SeekTo, cx: &mut Ctx) {
-        let earlier_end = self.gaps.accepted.take().map_or(0, |it| it.found_end);
-        let missing_end = std::mem::take(&mut self.gaps.missing)
-            .get()
-            .map_or(0, |it| it + 1);
+    /// Forgets the gaps of a cursor that is being placed, at the `earliest` entry or elsewhere.
+    pub(crate) fn reset_gaps(&mut self, is_earliest: bool, cx: &mut Ctx) {
+        let state = (cx.log.ready_end(self.slot()), self.stats.delivered().1.0);
+        self.gaps = Gaps {
+            ahead: None,
+            earliest: is_earliest.then_some(state),
+        };
         self.backpressure.set_gap_hold(false, cx.now.mono_ns);
-        if self.gaps.stops() && accepts_losses(to) {
-            self.gaps.accepted = Some(Box::new(Accepted {
-                end: cx.log.ready_end(self.slot()),
-                wall_ms: cx.now.wall_ms,
-                delivered: self.stats.delivered().1.0,
-                found_end: earlier_end.max(missing_end),
-            }));
+    }
+
+    /// Records a gap if a reader has yet to deliver one of these entries. Call it before they are removed,
+    /// and [`Subscription::stop_if_at_gap`] afterwards.
+    pub(crate) fn stop_before(&mut self, mut ordinals: Range<u64>, cx: &Ctx) {
+        let is_told = |&port: &Port| cx.consumers[port].on_gap() != OnGap::Skip;
+        if self.is_keeper() || !self.ports().iter().any(is_told) {
+            return;
         }
-    }
-
-    /// Reports that a start or a seek skips entries.
-    pub(crate) fn warn_out_of_range(&mut self, cx: &mut Ctx) {
-        let names = self.info.names();
-        self.gaps.warn(Warning::SeekOutOfRange, 1, names, cx);
-    }
-
-    /// Records the gap, if the subscription must not skip entries and has yet to deliver one of these.
-    /// Call it before they are removed.
-    pub(super) fn stop_before(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
-        if self.gaps.stops()
-            && let Some(missing) = self.first_missed(ordinals, cx)
+        let delivered = self.stats.delivered().1.0;
+        if let Some((end, _)) = self.gaps.earliest.filter(|it| it.1 == delivered) {
+            ordinals.start = ordinals.start.max(end);
+        }
+        let is_undelivered = |state| !matches!(state, State::Held(_) | State::Damaged);
+        while !ordinals.is_empty()
+            && let Some(ordinal) = self.cursor.window().find(ordinals.clone(), is_undelivered)
         {
-            self.gaps.missing = Missing(missing);
-            self.stop_if_at_gap(cx);
-        }
-    }
-
-    /// Stops the subscription once it has delivered all entries before the first missing one.
-    #[cold]
-    pub(super) fn stop_if_at_gap(&mut self, cx: &mut Ctx) {
-        let is_waiting = |state| matches!(state, State::Unread | State::Replay);
-        if let Some(missing) = self.gaps.missing.get()
-            && self.cursor.window().find(0..missing, is_waiting).is_none()
-            && self.backpressure.set_gap_hold(true, cx.now.mono_ns)
-        {
-            for &port in self.ports() {
-                let consumer = cx.consumers[port].id();
-                cx.effects.push_back(Effect::Gap { consumer });
-            }
-        }
-    }
-
-    /// Returns the first undelivered entry among `ordinals` whose loss is not accepted, unless it
-    /// follows a known gap.
-    fn first_missed(&self, mut ordinals: Range<u64>, cx: &Ctx) -> Option<u64> {
-        ordinals.end = self.gaps.limit(ordinals.end);
-        let accepted = self.gaps.accepted.as_deref();
-        // On a busy topic, more entries go between the seek and the reader's first permits. If those
-        // stopped it, it might never get started.
-        if let Some(accepted) = accepted.filter(|it| it.delivered == self.stats.delivered().1.0) {
-            ordinals.start = ordinals.start.max(accepted.end);
-        }
-        let is_undelivered = |state| !matches!(state, State::Held(_));
-        while !ordinals.is_empty() {
-            let ordinal = (self.cursor.window()).find(ordinals.clone(), is_undelivered)?;
-            if !accepted.is_some_and(|it| {
-                it.was_lost_before(
-                    ordinal,
-                    self.cursor.state(ordinal),
-                    cx.log.hints(self.slot(), ordinal),
-                    &self.policy,
-                )
-            }) {
-                return Some(ordinal);
+            let hints = cx.log.hints(self.slot(), ordinal);
+            if hints.is_none_or(|it| Lifetime::of(&it, &self.policy).end_ms() > cx.now.wall_ms) {
+                return self.gaps.add(ordinal, &self.cursor);
             }
             ordinals.start = ordinal + 1;
         }
-        None
     }
-}
 
-fn accepts_losses(to: &SeekTo) -> bool {
-    matches!(to, SeekTo::Start(InitialPosition::Earliest))
+    /// Tells the consumers of the first gap, once the entries before it are delivered. Returns whether
+    /// dispatch has to wait for one of them.
+    #[cold]
+    pub(super) fn stop_if_at_gap(&mut self, cx: &mut Ctx) -> bool {
+        let (missing, is_single) = (self.gaps.limit(u64::MAX), self.members.kind().is_single());
+        // Standbys have missed nothing.
+        let ports = match is_single {
+            true => Vec::from_iter(self.selector.active()),
+            false => self.ports().to_vec(),
+        };
+        let is_ahead = is_single && has_waiting(&self.cursor, 0..missing);
+        let is_reached = !is_ahead && !ports.is_empty();
+        let Some(ahead) = self.gaps.ahead.as_mut().filter(|_| is_reached) else {
+            self.backpressure.set_gap_hold(false, cx.now.mono_ns);
+            return false;
+        };
+        let mut waits = true;
+        for consumer in ports.into_iter().map(|it| &cx.consumers[it]) {
+            waits &= consumer.on_gap() == OnGap::Stop;
+            if consumer.on_gap() != OnGap::Skip && !ahead.told.contains(&consumer.id()) {
+                let consumer = consumer.id();
+                ahead.told.push(consumer);
+                cx.effects.push_back(Effect::Gap { consumer });
+            }
+        }
+        match waits {
+            true => _ = self.backpressure.set_gap_hold(true, cx.now.mono_ns),
+            false => self.pass_gap(None, cx),
+        }
+        waits
+    }
+
+    /// Goes on after the first gap. A consumer that asks for that must have been told of it.
+    #[cold]
+    pub(super) fn pass_gap(&mut self, by: Option<ConsumerId>, cx: &mut Ctx) {
+        if (self.gaps.ahead.as_ref()).is_some_and(|it| by.is_none_or(|id| it.told.contains(&id))) {
+            self.gaps.pass(&self.cursor);
+            self.backpressure.set_gap_hold(false, cx.now.mono_ns);
+            self.schedule(cx);
+        }
+    }
 }

@@ -301,6 +301,13 @@ impl Subscriptions {
         }
     }
 
+    #[cold]
+    pub(crate) fn pass_gap(&mut self, id: ConsumerId, cx: &mut Ctx) {
+        if let Some(sub) = cx.consumers.current(id).map(|it| it.sub()) {
+            self[sub].pass_gap(Some(id), cx);
+        }
+    }
+
     pub(crate) fn on_grant(&mut self, id: ConsumerId, cx: &mut Ctx) {
         let Some(consumer) = cx.consumers.attached(id) else {
             return;

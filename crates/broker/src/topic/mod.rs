@@ -36,8 +36,8 @@ use self::publishing::access::Access;
 use self::tail::slot::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
-    SubscriptionSettings, SubscriptionStats, TopicRecord, TopicStats,
+    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, Settings, SubscriptionSettings,
+    SubscriptionStats, TopicRecord, TopicStats,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
@@ -559,7 +559,6 @@ pub(crate) struct NewSub<'a> {
     pub(crate) name: &'a str,
     pub(crate) key: SubKey,
     pub(crate) initial: InitialPosition,
-    pub(crate) on_gap: OnGap,
     pub(crate) durable: bool,
 }
 
@@ -570,7 +569,6 @@ impl<'a> NewSub<'a> {
             name,
             key,
             initial: InitialPosition::Earliest,
-            on_gap: OnGap::Warn,
             durable: true,
         }
     }

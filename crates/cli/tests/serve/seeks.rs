@@ -279,15 +279,9 @@ fn a_topic_keeps_no_memory_for_an_acked_tail_that_is_gone() {
 }
 
 #[test]
-fn a_seek_that_lands_later_than_asked_is_logged_and_counted() {
+fn the_seek_of_a_client_skips_removed_entries() {
     let dir = tempfile::tempdir().unwrap();
     let start = || start(dir.path(), &["--shards=1", "--acked-tail-entries=2"]);
-    let late = |server: &Server| {
-        metric(
-            server,
-            r#"pelton_warnings_total{shard="0",kind="seek_out_of_range"}"#,
-        )
-    };
     let server = start();
     let mut client = server.backlog(SubType::Exclusive, 0);
     publish_at(&mut client, &[10, 20, 30, 40]);
@@ -296,20 +290,18 @@ fn a_seek_that_lands_later_than_asked_is_logged_and_counted() {
     let ids = consume(&mut client, 4);
     let id = |at: usize| Some(MessageId::new(ids[at].0, ids[at].1));
     let check = |server: &Server, client: &mut Client| {
-        for (id, ms, backlog, count) in [
-            (None, Some(FUTURE_MS), 0, 0),
-            (None, Some(35), 1, 0),
-            (id(2), None, 2, 0),
-            (id(1), None, 2, 1),
-            (None, Some(15), 2, 2),
-            (Some(MessageId::EARLIEST), None, 2, 3),
-            (Some(MessageId::LATEST), None, 0, 3),
+        for (id, ms, backlog) in [
+            (None, Some(FUTURE_MS), 0),
+            (None, Some(35), 1),
+            (id(2), None, 2),
+            (id(1), None, 2),
+            (None, Some(15), 2),
+            (Some(MessageId::EARLIEST), None, 2),
+            (Some(MessageId::LATEST), None, 0),
         ] {
             seek(client, id, ms);
             assert_eq!(server.stat("msgBacklog"), backlog);
-            wait_until(|| late(server) == count);
         }
-        server.expect_log(&["seek_out_of_range", "public/default/t", "retention"]);
     };
     check(&server, &mut client);
     drop(client);

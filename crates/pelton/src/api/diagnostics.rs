@@ -18,8 +18,6 @@
 //!
 //! | Warning | Remedy |
 //! |---|---|
-//! | [`Warning::SeekOutOfRange`] | [`Policy::retention`] |
-//! | [`Warning::ReaderOvertaken`] | [`Policy::retention`], or [`ReaderBuilder::fail_on_gap`] |
 //! | [`Warning::NewestDropped`], [`Warning::ViewFull`] | [`Builder::memory_backlog_bytes`] |
 //! | [`Warning::WaitCycle`] | [`Job::send_follow_up`](workers::Job::send_follow_up), or remove the limit of one topic that [`Why::WaitCycle`] names |
 //! | [`Warning::StaleAck`] | [`Write::ack`] |

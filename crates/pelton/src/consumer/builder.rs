@@ -44,7 +44,6 @@ pub struct SubscribeBuilder {
     kind: SubscriptionKind,
     initial: Option<InitialPosition>,
     read_compacted: bool,
-    on_gap: OnGap,
     durable: bool,
     name: String,
     window: u32,
@@ -79,7 +78,6 @@ impl SubscribeBuilder {
             kind: SubscriptionKind::Exclusive,
             initial: None,
             read_compacted: false,
-            on_gap: OnGap::Warn,
             durable: true,
             name: String::new(),
             window: WINDOW_MESSAGES,
@@ -138,8 +136,8 @@ impl SubscribeBuilder {
     /// Sets where a new subscription starts. The default is [`InitialPosition::Earliest`], the oldest
     /// message that the topic keeps, or `Latest` for a [non-durable](SubscribeBuilder::non_durable) one.
     ///
-    /// An existing subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to
-    /// move it.
+    /// Opening fails with [`SubscribeError::Gap`] if entries from there on were removed. An existing
+    /// subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to move it.
     ///
     /// # Examples
     /// ```
@@ -180,26 +178,10 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Makes opening fail with [`SubscribeError::Gap`], and create nothing, if entries from the
-    /// [initial position](SubscribeBuilder::initial) on were removed. It has no effect on an existing
-    /// subscription. [`PartitionedTopic::subscribe`](crate::PartitionedTopic::subscribe) checks each
-    /// partition on its own, so its failure can leave the subscription on partitions without a gap.
-    ///
-    /// By default the subscription skips them, with a [`SeekOutOfRange`](crate::Warning::SeekOutOfRange)
-    /// warning. The times of removed entries are not kept, so once a topic has removed any, a start
-    /// time must be later than that of its oldest remaining entry.
-    pub fn require_start(self) -> SubscribeBuilder {
-        self.on_gap(OnGap::RefuseStart)
-    }
-
-    pub(super) fn on_gap(self, on_gap: OnGap) -> SubscribeBuilder {
-        SubscribeBuilder { on_gap, ..self }
-    }
-
     /// Makes a new subscription non-durable.
     ///
-    /// It exists only in memory and is deleted with its last consumer. It retains no entries, so
-    /// they may be deleted before it reads them.
+    /// It exists only in memory and is deleted with its last consumer. It keeps no entries that others
+    /// have released, so a receive fails with [`Gap`](crate::RecvError::Gap) if it falls too far behind.
     pub fn non_durable(mut self) -> SubscribeBuilder {
         self.durable = false;
         self
@@ -726,7 +708,10 @@ impl SubscribeBuilder {
                     false => InitialPosition::Latest,
                 }),
             read_compacted: self.read_compacted,
-            on_gap: self.on_gap,
+            on_gap: match self.is_handler || self.is_pool {
+                true => OnGap::Tell,
+                false => OnGap::Stop,
+            },
             durable: self.durable,
             consumer: self.name.clone(),
             priority_level: self.priority_level,

@@ -29,7 +29,9 @@ use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, ConsumerOp, EntryBuf, Lender, Request, Run, Settlement};
+use crate::port::{
+    AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run, Settlement,
+};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Durability, Position, SeekTo};
@@ -138,8 +140,8 @@ impl Consumer {
     /// - [`RecvError::Stopped`] once its [stop](SubscribeBuilder::stop_on) is given.
     /// - [`RecvError::Closed`] if the engine has shut down and no queued entries remain.
     /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
-    /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. Later ones can still be
-    ///   received.
+    /// - [`RecvError::Undecodable`] if the next entry cannot be decoded, or [`RecvError::Gap`] if it was
+    ///   removed or is damaged. Later ones can still be received.
     /// - [`RecvError::WouldBlock`] if no entry is available and this thread runs a shard.
     ///
     /// # Examples
@@ -375,7 +377,7 @@ impl Consumer {
     /// Returns `true` if the topic is [terminated](crate::Topic::terminate) and the subscription
     /// has acknowledged every entry.
     pub fn reached_end(&mut self) -> bool {
-        self.handle.signal().at_end() && !self.has_entry()
+        self.handle.signal().at_end() && !self.handle.signal().at_gap() && !self.has_entry()
     }
 
     /// Acknowledges `delivery` and all entries that were delivered before it. A delayed entry that it has
@@ -578,7 +580,8 @@ impl Consumer {
             return self.take_failure().map(|()| true);
         }
         if !self.waiter.may_block() {
-            return Err(self.end().unwrap_or_else(|| self.would_block()));
+            self.check_end()?;
+            return Err(self.would_block());
         }
         let attempt = |this: &mut Self, waker: Option<&Waker>| {
             if let Some(waker) = waker {
@@ -590,7 +593,7 @@ impl Consumer {
             if this.has_entry() {
                 return Some(Ok(true));
             }
-            end.map(Err)
+            end.map(|it| Err(this.report(it)))
         };
         (self.waiter).note_received(self.handle.granter().received_total() as u32);
         let arrived = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
@@ -613,7 +616,9 @@ impl Consumer {
         let end = self.end();
         match (self.take(), end) {
             (Some(delivery), _) => Some(Ok(delivery)),
-            (None, end) => self.take_failure().err().or(end).map(Err),
+            (None, end) => (self.take_failure().err())
+                .or_else(|| end.map(|it| self.report(it)))
+                .map(Err),
         }
     }
 
@@ -624,7 +629,7 @@ impl Consumer {
         self.take_failure()?;
         // As in `wait_for_entry`, read the end before the last look for an entry.
         match self.end() {
-            Some(end) if !self.has_entry() => Err(end),
+            Some(end) if !self.has_entry() => Err(self.report(end)),
             _ => Ok(()),
         }
     }
@@ -635,7 +640,7 @@ impl Consumer {
         if self.handle.is_closed() {
             return Some(self.closed());
         }
-        // A reader that fails on gaps can reach the end of a topic by passing a gap, and must
+        // A reader can reach the end of a topic by passing a gap, and must
         // report the gap. The shard sets the gap flag before the end flag, so read them in the
         // opposite order: if the end is visible, so is the gap.
         let is_at_end = self.handle.signal().at_end();
@@ -643,6 +648,16 @@ impl Consumer {
             return Some(self.halted());
         }
         is_at_end.then(|| self.end_of_topic())
+    }
+
+    /// Passes on the error that a receive is about to return. A gap is reported once, and dispatch then
+    /// goes on.
+    #[cold]
+    fn report(&self, end: RecvError) -> RecvError {
+        if matches!(end, RecvError::Gap { .. }) && self.handle.signal().take_gap() {
+            (self.acker).push(Data::new(self.acker.id(), Settlement::PassGap));
+        }
+        end
     }
 
     /// Returns whether its [stop](SubscribeBuilder::stop_on) has been given.

@@ -44,7 +44,7 @@ impl<'a> Cursor<'a> {
         let request = Request::Subscription(
             self.topic.id,
             self.subscription.to_owned(),
-            SubscriptionOp::Seek(to),
+            SubscriptionOp::SeekExactly(to),
         );
         self.topic.command(request, self.to_error())
     }

@@ -12,7 +12,6 @@ use super::{Consumer, Delivery, OnDrop, ReceivedMessage, SubscribeBuilder};
 use crate::context::TopicContext;
 use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
-use crate::port::OnGap;
 use crate::stop::Stop;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
 
@@ -59,40 +58,8 @@ impl ReaderBuilder {
     /// See [`SubscribeBuilder::read_compacted`].
     ///
     /// A reader that falls behind can skip further superseded values, but gets the latest of each key.
-    /// That counts as a loss only with [`fail_on_gap`](ReaderBuilder::fail_on_gap).
     pub fn read_compacted(mut self) -> ReaderBuilder {
         self.subscribe = self.subscribe.read_compacted();
-        self
-    }
-
-    /// Makes the reader fail where it would skip entries, as a replay that rebuilds state needs.
-    ///
-    /// - Opening fails with [`SubscribeError::Gap`], and a seek with [`PositionError::Gap`], if entries
-    ///   from that position on were removed. See [`SubscribeBuilder::require_start`] for start times.
-    /// - If an entry is removed, expires or is damaged before the reader gets it, reads return the entries
-    ///   before it and then [`RecvError::Gap`], until the next seek.
-    /// - Opening fails on a non-persistent topic, which drops entries at any time.
-    ///
-    /// To go on after a gap, [seek](Reader::seek) to [`Earliest`](InitialPosition::Earliest). That seek
-    /// is never refused, and accepts the losses up to then. The reader gets every entry that is left,
-    /// including those that it has read before, and fails again only at a new loss.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// use pelton::InitialPosition;
-    /// use pelton::error::SubscribeError;
-    ///
-    /// // Without a subscription or a retention, the topic keeps nothing.
-    /// let position = topic.sender().open()?.store("order 1")?;
-    /// # engine.stats()?;
-    /// let reader = topic.reader(InitialPosition::At(position)).fail_on_gap().open();
-    /// assert!(matches!(reader, Err(SubscribeError::Gap { .. })));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn fail_on_gap(mut self) -> ReaderBuilder {
-        self.subscribe = self.subscribe.on_gap(OnGap::Stop);
         self
     }
 
@@ -114,12 +81,11 @@ impl ReaderBuilder {
 /// [`Topic::reader`](crate::Topic::reader).
 ///
 /// A reader is the only consumer of a [non-durable](SubscribeBuilder::non_durable) subscription,
-/// and acknowledges automatically. It retains nothing: entries that are deleted before it reaches
-/// them are skipped, and counted as `jumped_messages` in its statistics and as a
-/// [`ReaderOvertaken`](crate::Warning::ReaderOvertaken) warning. A start whose entries are gone gives a
-/// [`SeekOutOfRange`](crate::Warning::SeekOutOfRange) warning. [`ReaderBuilder::fail_on_gap`] makes
-/// both an error. Expired entries are skipped without that count or warning, and are an error too
-/// under `fail_on_gap`.
+/// and acknowledges automatically. On a topic with neither a durable subscription nor a retention, that
+/// releases the entries.
+///
+/// A reader skips nothing silently. If its entries were removed before it got them, the open or seek fails with
+/// [`SubscribeError::Gap`] or [`PositionError::Gap`], or one read with [`RecvError::Gap`].
 ///
 /// # Examples
 /// ```
@@ -249,7 +215,7 @@ impl Reader {
     }
 
     /// Returns `true` if the topic has an entry after the last one read, or the next read reports a
-    /// [gap](ReaderBuilder::fail_on_gap).
+    /// [gap](RecvError::Gap).
     ///
     /// Blocks for the shard's reply if no entry is prefetched.
     ///
@@ -330,7 +296,7 @@ impl Reader {
 
     /// Returns `true` if the topic is terminated and every entry has been read.
     pub fn reached_end(&mut self) -> bool {
-        self.consumer.reached_end() && !self.is_at_gap() && self.consumer.open_batch().is_none()
+        self.consumer.reached_end() && self.consumer.open_batch().is_none()
     }
 
     fn is_at_gap(&self) -> bool {

@@ -454,18 +454,21 @@ pub enum RecvError {
         /// The reason.
         cause: crate::DecodeError,
     },
-    /// The next entries were removed before a reader that
-    /// [must not skip any](crate::ReaderBuilder::fail_on_gap) got them. Every later read fails too,
-    /// until a seek.
+    /// The next entries were removed before a reader or a non-durable subscription got them, or are
+    /// damaged. The next receive continues after them. Damaged entries stay in the backlog, and
+    /// [`explain`](crate::Engine::explain) names the first.
+    ///
+    /// What is dropped by `keep_newest`, a TTL, a deadline, an eviction, compaction or a non-persistent
+    /// topic is no gap.
     #[error(
-        "reading {topic:?} failed: its next entries were removed before the reader got them; set a \
-         retention that covers the reader's lag, or seek to Earliest to read what is left"
+        "receiving from subscription {subscription:?} of {topic:?} failed: its next entries were removed or \
+         are damaged; receive again to skip them, and give a reader a retention that covers its lag"
     )]
     #[non_exhaustive]
     Gap {
         /// The topic.
         topic: String,
-        /// The reader's subscription.
+        /// The subscription.
         subscription: String,
     },
     /// A [`PartitionedConsumer`](crate::PartitionedConsumer) could not attach to a partition that
@@ -514,6 +517,18 @@ pub enum RecvError {
 }
 
 impl RecvError {
+    pub(crate) fn gap(topic: &str, subscription: &str) -> RecvError {
+        RecvError::Gap {
+            topic: topic.to_owned(),
+            subscription: subscription.to_owned(),
+        }
+    }
+
+    /// Returns whether it concerns only some entries, so that later ones can still be received.
+    pub(crate) fn is_passing(&self) -> bool {
+        matches!(self, RecvError::Undecodable { .. } | RecvError::Gap { .. })
+    }
+
     #[cold]
     pub(crate) fn undecodable(
         topic: &str,

@@ -5,7 +5,7 @@ use crate::SubscriptionKind;
 use crate::ownership::Loss;
 use crate::port::RequestError;
 
-const GAP: &str = "entries from that position on were removed; start at a later one, or set a \
+const GAP: &str = "entries from that position on were removed; start at Earliest or later, or set a \
     retention that covers it";
 
 request_error! {
@@ -112,9 +112,11 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
-        /// Entries from the requested start on were removed. Returned only with
-        /// [`require_start`](crate::SubscribeBuilder::require_start) or
-        /// [`fail_on_gap`](crate::ReaderBuilder::fail_on_gap).
+        /// Entries from the requested start on were removed, and nothing was created.
+        /// [`Earliest`](crate::InitialPosition::Earliest) starts at whatever is left.
+        ///
+        /// The times of removed entries are not always known. A start time then has to be later than that of the
+        /// oldest entry that is left.
         #[error("subscribing {subscription:?} to {topic:?} failed: {GAP}")]
         #[non_exhaustive]
         Gap {
@@ -255,8 +257,7 @@ request_error! {
             /// The reason.
             why: &'static str,
         },
-        /// Entries from the target on were removed, and the reader
-        /// [must not skip any](crate::ReaderBuilder::fail_on_gap). It has not moved.
+        /// Entries from the target on were removed. The cursor has not moved. See [`SubscribeError::Gap`].
         #[error("seeking in subscription {subscription:?} of {topic:?} failed: {GAP}")]
         #[non_exhaustive]
         Gap {

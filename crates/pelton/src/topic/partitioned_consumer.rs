@@ -346,13 +346,13 @@ impl PartitionedConsumer {
             while index < to {
                 let own = waker.map(|task| self.sleepers.sleep(index, task));
                 match take(&mut self.consumers[index], own).inspect(|_| self.sleepers.wake(index)) {
-                    Some(found @ (Ok(_) | Err(RecvError::Undecodable { .. }))) => {
+                    Some(found) if found.as_ref().err().is_none_or(RecvError::is_passing) => {
                         self.last = index;
                         return Some(found.map(|item| (index, item)));
                     }
                     // A stop does not wait for a partition that is still being attached.
                     Some(Err(error @ RecvError::Stopped { .. })) => return Some(Err(error)),
-                    Some(Err(error)) => (end, ended) = (Some(Err(error)), ended + 1),
+                    Some(found) => (end, ended) = (found.err().map(Err), ended + 1),
                     None => any_open = true,
                 }
                 index = self.sleepers.next_awake(index + 1);

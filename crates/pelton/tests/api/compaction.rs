@@ -84,7 +84,7 @@ fn backlog_bytes(fixture: &mut Fixture) -> u64 {
 }
 
 fn read_all(topic: &Topic) -> Vec<String> {
-    let reader = topic.reader(Earliest).read_compacted().fail_on_gap();
+    let reader = topic.reader(Earliest).read_compacted();
     let (mut reader, mut all) = (reader.open().unwrap(), Vec::new());
     while reader.has_message_available().unwrap() {
         all.extend(texts(&reader.read_timeout(LONG).unwrap().unwrap()));

@@ -2,6 +2,7 @@
 
 mod batches;
 mod delays;
+mod gaps;
 mod keeping;
 mod keyless;
 mod letters;

@@ -256,7 +256,9 @@ fn a_corrupt_entry_is_skipped_and_reported() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("orders").open().unwrap();
-    drop(topic.subscribe("billing").open().unwrap());
+    for name in ["billing", "keyed", "pool", "handler"] {
+        drop(topic.subscribe(name).open().unwrap());
+    }
     let mut producer = topic.producer().open().unwrap();
     for i in 0..200 {
         producer.send(payload(i)).unwrap();
@@ -274,8 +276,13 @@ fn a_corrupt_entry_is_skipped_and_reported() {
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("orders").open().unwrap();
     let mut consumer = topic.subscribe("billing").open().unwrap();
-    for i in (0..200).filter(|&i| i != 7) {
-        let delivery = consumer.recv_timeout(LONG).unwrap().expect("it is intact");
+    for i in 0..200 {
+        let received = consumer.recv_timeout(LONG);
+        if i == 7 {
+            assert!(matches!(received, Err(pelton::RecvError::Gap { .. })));
+            continue;
+        }
+        let delivery = received.unwrap().expect("it is intact");
         assert_eq!(delivery.payload(), payload(i), "entry {i}");
         delivery.ack();
     }
@@ -287,6 +294,30 @@ fn a_corrupt_entry_is_skipped_and_reported() {
     let names_entry = |note: &String| note.contains("\"billing\"") && note.contains("entry 7");
     let notes = &stats.shards[0].notes;
     assert!(notes.iter().any(names_entry), "{notes:?}");
+
+    let gaps_in =
+        |receive: &mut dyn FnMut() -> Result<Option<pelton::Delivery>, pelton::RecvError>| {
+            let is_gap = |_: &u32| match receive() {
+                Ok(delivery) => {
+                    delivery.expect("it is intact").ack();
+                    false
+                }
+                Err(error) => matches!(error, pelton::RecvError::Gap { .. }),
+            };
+            Vec::from_iter((0..200).filter(is_gap))
+        };
+    let keyed = topic
+        .subscribe("keyed")
+        .kind(pelton::SubscriptionKind::KeyShared);
+    let mut keyed = keyed.open().unwrap();
+    assert_eq!(gaps_in(&mut || keyed.recv_timeout(LONG)), [7]);
+    let mut pool = topic.subscribe("pool").open_shared().unwrap();
+    assert_eq!(gaps_in(&mut || pool.recv_timeout(LONG)).len(), 1);
+    let handler = topic.subscribe("handler").handler(|_| pelton::Verdict::Ack);
+    let handler = handler.unwrap();
+    crate::common::until("the handler reports the gap", || {
+        matches!(handler.error(), Some(pelton::RecvError::Gap { .. }))
+    });
 }
 
 /// Shuts down with a backlog in one segment, and returns that segment's path.

@@ -413,7 +413,14 @@ fn trimmed_and_undeliverable_messages_are_reported() {
         let faster = f.topic.subscribe("faster").begin_handler(|_| Verdict::Ack);
         let _faster = f.driver.run_until(faster).unwrap();
         f.send("abcde");
-        assert_eq!(drain(&mut f, &mut consumer), "ab");
+        for letter in ["a", "b"] {
+            let delivery = f.next(&mut consumer).unwrap();
+            assert_eq!(letters(std::slice::from_ref(&delivery)), letter);
+            delivery.ack();
+        }
+        let is_gap = matches!(consumer.try_recv(), Err(pelton::RecvError::Gap { .. }));
+        assert_eq!(is_gap, durability != Durability::NonPersistent);
+        assert_eq!(drain(&mut f, &mut consumer), "");
         f.send("f");
         assert_eq!(drain(&mut f, &mut consumer), "3f");
     }

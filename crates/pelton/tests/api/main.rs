@@ -49,7 +49,6 @@ mod fast_path;
 mod flight_recorder;
 mod footprint;
 mod forwarding;
-mod gaps;
 mod handlers;
 mod held_syncs;
 mod latency;

@@ -695,7 +695,7 @@ fn entries_that_are_acked_before_their_write_are_skipped_and_a_kill_keeps_those_
     assert_eq!(mapped.recover(&copy), [first + 10, first + 11]);
 
     let start = InitialPosition::At(mapped.sent[first]);
-    let reader = mapped.topic.reader(start).fail_on_gap().begin();
+    let reader = mapped.topic.reader(start).begin();
     let error = mapped.driver.run_until(reader).unwrap_err();
     assert!(matches!(error, SubscribeError::Gap { .. }), "{error}");
 }

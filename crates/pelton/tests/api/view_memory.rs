@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use pelton::Durability::Memory;
 use pelton::{
-    Driver, Engine, InitialPosition, Message, Producer, Receipt, ReceiptError, RecvError,
-    SubscribeError, Topic, TrySendError,
+    Driver, Engine, InitialPosition, Message, Producer, Receipt, ReceiptError, Topic, TrySendError,
 };
 
 use crate::common::Random;
@@ -234,9 +233,8 @@ fn readers_that_fall_behind_learn_what_batches_have_lost() {
     let mut table = Table::new(2 << 20);
     let topic = table.topic.clone();
     let reader = || topic.reader(InitialPosition::Earliest).window(1);
-    let readers = [reader(), reader().read_compacted(), reader().fail_on_gap()];
-    let [plain, compacted, mut strict] =
-        readers.map(|it| table.driver.run_until(it.begin()).unwrap());
+    let readers = [reader(), reader().read_compacted()];
+    let [plain, compacted] = readers.map(|it| table.driver.run_until(it.begin()).unwrap());
     send_mostly_superseded(&mut table);
 
     let [plain, compacted] = [plain, compacted].map(|mut reader| {
@@ -253,15 +251,6 @@ fn readers_that_fall_behind_learn_what_batches_have_lost() {
     });
     assert!(plain.1 > 0 && plain.0 + plain.1 == 3 * BATCHES, "{plain:?}");
     assert_eq!(compacted, (plain.0, 0));
-    let error = loop {
-        match table.driver.run_until(strict.read_async()) {
-            Ok(entry) => assert_eq!(entry.messages().count(), 3),
-            Err(error) => break error,
-        }
-    };
-    assert!(matches!(error, RecvError::Gap { .. }), "{error}");
-    let late = table.driver.run_until(reader().fail_on_gap().begin());
-    assert!(matches!(late, Err(SubscribeError::Gap { .. })));
 }
 
 #[test]

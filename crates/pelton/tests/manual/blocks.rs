@@ -318,7 +318,7 @@ events.create_subscription("snapshot", InitialPosition::Earliest)?;
 ("docs/embedding/RECIPES.md", 13) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
-let mut reader = events.reader(start).fail_on_gap().open()?;
+let mut reader = events.reader(start).open()?;
 while reader.has_message_available()? {
     let entry = reader.read()?;
     if Some(entry.position()) > last {

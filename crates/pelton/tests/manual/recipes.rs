@@ -250,7 +250,7 @@ fn event_sourcing(engine: &Engine) -> Outcome {
         let load_snapshot = || Outcome::Ok(snapshot.clone());
         let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
         let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
-        let mut reader = events.reader(start).fail_on_gap().open()?;
+        let mut reader = events.reader(start).open()?;
         while reader.has_message_available()? {
             let entry = reader.read()?;
             if Some(entry.position()) > last {

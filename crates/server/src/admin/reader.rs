@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    ADMIN_READER_PREFIX, DeadlineAction, InitialPosition, OnGap, Run, Subscribe, SubscriptionKind,
+    ADMIN_READER_PREFIX, DeadlineAction, InitialPosition, Run, Subscribe, SubscriptionKind,
 };
 use pelton_shard::{ConsumerHandle, Popped, ShardCall, UnattachedConsumer};
 use tokio::time;
@@ -50,7 +50,6 @@ impl<'a> Reader<'a> {
             kind: SubscriptionKind::Exclusive,
             durable: false,
             initial,
-            on_gap: OnGap::Ignore,
             ..Subscribe::shared(found.id, &name, account)
         };
         let id = call(shard, ShardCall::subscribe(request, ports)).await?;

@@ -281,7 +281,7 @@ impl Consumers {
         }
     }
 
-    /// Tells a consumer that its subscription has stopped at a gap.
+    /// Tells a consumer that its subscription has reached a gap.
     pub(crate) fn set_gap(&mut self, id: ConsumerId) {
         if let Some(port) = find(&mut self.ports, id) {
             port.ending.at_gap = true;
@@ -509,6 +509,7 @@ impl ConsumerPort {
         let ending = mem::take(&mut self.ending);
         if ending.at_gap {
             self.signal.set_at_gap();
+            self.wake_pool();
         }
         if ending.at_end {
             self.signal.set_at_end();

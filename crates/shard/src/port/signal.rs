@@ -362,11 +362,17 @@ impl ConsumerSignal {
         self.at_end.load(Ordering::Acquire)
     }
 
-    /// Whether the subscription has stopped because its next entries are gone.
+    /// Whether the subscription has reached a gap that is not reported yet.
     #[inline]
     #[must_use]
     pub fn at_gap(&self) -> bool {
         self.halts.load(Ordering::Acquire) & AT_GAP != 0
+    }
+
+    /// Records that the gap is being reported. Returns `false` if there is none, or another thread was first.
+    #[cold]
+    pub fn take_gap(&self) -> bool {
+        self.halts.fetch_and(!AT_GAP, Ordering::AcqRel) & AT_GAP != 0
     }
 
     /// Whether [`ConsumerSignal::set_stopped`] was called.

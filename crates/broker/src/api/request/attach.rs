@@ -170,7 +170,7 @@ impl Subscribe {
             subscription: subscription.into(),
             kind: SubscriptionKind::Shared,
             initial: InitialPosition::Earliest,
-            on_gap: OnGap::Warn,
+            on_gap: OnGap::Skip,
             durable: true,
             consumer: String::new(),
             priority_level: 0,
@@ -192,18 +192,16 @@ impl Subscribe {
     }
 }
 
-/// What a new subscription does about a *gap*: entries that were removed before it could deliver them.
+/// What a consumer does about a *gap*: entries that were removed or damaged before it got them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnGap {
-    /// Skips them silently, for a reader that only looks for an entry.
-    Ignore,
-    /// Skips them with a warning.
+    /// Skips them, as Pulsar's clients expect.
     #[default]
-    Warn,
-    /// Refuses the request if its start is gone, and otherwise acts like `Warn`.
-    RefuseStart,
-    /// Never skips: refuses such a start or seek, and stops at a later gap until the next seek. Only
-    /// for a subscription that is not durable, since this is not stored.
+    Skip,
+    /// Refuses a new subscription whose start is gone. At a later gap, the consumer gets an
+    /// [`Effect::Gap`](crate::Effect::Gap) and dispatch goes on.
+    Tell,
+    /// Like `Tell`, but dispatch waits for a [`Settlement::PassGap`](crate::Settlement::PassGap).
     Stop,
 }
 

@@ -29,9 +29,9 @@ pub type SubscriptionProperties = BTreeMap<String, String>;
 #[derive(Clone, Debug)]
 pub enum SubscriptionOp {
     /// Creates a durable subscription without a consumer, unless it exists. Its name is checked by
-    /// [`crate::check_name`].
+    /// [`crate::check_name`]. It is refused if there is a gap after its start.
     Create(InitialPosition),
-    /// Like [`SubscriptionOp::Create`], if the limits allow it.
+    /// Like [`SubscriptionOp::Create`], if the limits allow it. It skips gaps.
     CreateWithin(InitialPosition, SubscribeLimits),
     /// Deletes a subscription that has no consumers.
     Delete,
@@ -40,6 +40,8 @@ pub enum SubscriptionOp {
     /// Moves the cursor, and replies once that is as durable as the topic. Every consumer gets a
     /// [`crate::Effect::Reset`]. Seeks are applied in order.
     Seek(SeekTo),
+    /// Like [`SubscriptionOp::Seek`], but is refused if there is a gap after the target.
+    SeekExactly(SeekTo),
     /// Acks up to 10,000 of the oldest entries, even if consumers hold them.
     Skip(SkipTo),
     /// Like [`SubscriptionOp::Skip`], but counts the messages as expired.
@@ -106,7 +108,9 @@ impl SubscriptionOp {
             }
             Self::CancelSubscribe(_) => Handling::changes(Needs::OwnLeases).behind(Fence::Fenced),
             Self::Delete => changes.behind(Fence::Data),
-            Self::Seek(to) => changes.behind(Fence::Data).looks_up(Lookup::Seek(to)),
+            Self::Seek(to) | Self::SeekExactly(to) => {
+                changes.behind(Fence::Data).looks_up(Lookup::Seek(to))
+            }
             Self::Skip(to) | Self::Expire(to) => changes.looks_up(skip(*to, None)),
             Self::PlanSkip { to, after } => reads.looks_up(skip(*to, *after)),
             // The page that its scan has loaded could be evicted during a wait.

@@ -81,9 +81,7 @@ impl Subscription {
         if set.left() == 0 {
             self.jump(ordinal..ordinal + 1, cx);
         } else if missed > 0 {
-            self.stop_before(ordinal..ordinal + 1, cx);
             self.stats.count_removed(Removal::Trimmed, missed.into());
-            self.gaps.warn_overtaken(missed.into(), &self.info, cx);
             (self.missed).add_at(ordinal..ordinal, missed.into(), self.floor());
             // The rest of the batch may become a hole later, which must not count these again.
             let unacked = (self.cursor.partial(ordinal)).map_or(block.messages(at), AckSet::left);

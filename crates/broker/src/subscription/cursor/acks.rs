@@ -388,7 +388,6 @@ impl Subscription {
     /// Removes entries on the engine's behalf. They are counted under `cause`, not as acked.
     pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
         let before = self.stats.acked();
-        self.stop_before(ordinals.clone(), cx);
         self.samples.remove(&ordinals);
         let mut delivered = self.take_back(ordinals.clone(), None, Exit::Removal, cx);
         if self.has_writes {
@@ -409,7 +408,6 @@ impl Subscription {
 
     /// Moves a non-durable cursor past entries that are being trimmed or removed.
     pub(crate) fn jump(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
-        self.stop_before(ordinals.clone(), cx);
         self.samples.remove(&ordinals);
         self.take_back(ordinals.clone(), None, Exit::Removal, cx);
         let (mut rest, mut missed) = (ordinals.clone(), 0);
@@ -438,7 +436,6 @@ impl Subscription {
             self.per_entry.forget(ordinal);
             rest.start = end;
         }
-        self.gaps.warn_overtaken(missed, &self.info, cx);
         self.cursor.forget(ordinals.clone());
         // Ranges with only holes between them share a count, or a stalled reader would collect them.
         let next = self.cursor.window().next_unacked(ordinals.end);
@@ -447,6 +444,9 @@ impl Subscription {
         self.update_charged_tracking(cx);
         self.wake_unblocked(cx);
         self.arm_timer(cx);
+        if self.gaps.has_missing() {
+            self.stop_if_at_gap(cx);
+        }
     }
 }
 

@@ -105,6 +105,9 @@ impl Subscription {
                     // It can never be delivered, so later entries of its key must not wait for it.
                     self.update_key(&cx.log, next.ordinal, None);
                     self.skip_damaged(cx);
+                    if self.gaps.has_missing() {
+                        return;
+                    }
                 }
                 // The entry waits for a read, for memory, or for its clearance after a crash. The
                 // end of that wait schedules the next pass. `ChunkOf` does not occur, because only

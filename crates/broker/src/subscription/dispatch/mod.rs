@@ -152,6 +152,9 @@ impl Subscription {
         if self.info.topic.durability == Durability::NonPersistent {
             return self.dispatch_non_persistent(pass, cx);
         }
+        if self.gaps.has_missing() && self.stop_if_at_gap(cx) {
+            return;
+        }
         if self.is_lossy() || self.probation.is_some() {
             self.prepare_lossy_pass(pass, cx);
             self.update_probation(cx);
@@ -164,6 +167,9 @@ impl Subscription {
             Selector::KeyShared(_) => self.dispatch_by_key(pass, cx),
             Selector::KeyedPool(_) => keyed_pool::KeyedPass::run(self, pass, cx),
             _ => self.dispatch_in_turn(pass, cx),
+        }
+        if self.gaps.has_missing() {
+            self.stop_if_at_gap(cx);
         }
         cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
         if self.release.is_behind() {
@@ -255,7 +261,10 @@ impl Subscription {
             match self.offer(candidate, port, turn_left, pass, cx) {
                 OfferOutcome::Delivered { entries, .. } => self.selector.took(port, entries),
                 OfferOutcome::Damaged => {
-                    self.discard_undeliverable(candidate.ordinal, Undeliverable::Damaged, cx)
+                    self.discard_undeliverable(candidate.ordinal, Undeliverable::Damaged, cx);
+                    if self.gaps.has_missing() {
+                        break;
+                    }
                 }
                 OfferOutcome::ChunkOf(port) => {
                     chunk_owner = self.route_chunk(candidate, port, cx).then_some(port);
@@ -284,9 +293,6 @@ impl Subscription {
             // The deliveries have ended the wait, but the retry is still being read.
             self.reads.end_wait();
             self.reads.begin_wait(since_ns);
-        }
-        if self.gaps.has_missing() {
-            self.stop_if_at_gap(cx);
         }
     }
 

@@ -283,6 +283,12 @@ impl Subscription {
     ) -> OfferOutcome {
         match log.locate(self.slot(), candidate.ordinal) {
             Place::Damaged | Place::Absent => {
+                // A damaged block has many entries, which are one gap.
+                let ordinal = candidate.ordinal;
+                let follows = ordinal > 0 && self.cursor.state(ordinal - 1) == State::Damaged;
+                if !follows && !self.policy.auto_skip_non_recoverable_data {
+                    self.gaps.add(ordinal, &self.cursor);
+                }
                 self.reads
                     .mark_damaged(candidate.ordinal, &mut self.cursor, now_ns);
                 candidate.pass_over(&mut self.cursor, &mut self.replay);

@@ -110,9 +110,6 @@ impl Subscription {
         why: Undeliverable,
         cx: &mut Ctx,
     ) {
-        if why != Undeliverable::OtherKey {
-            self.stop_before(ordinal..ordinal + 1, cx);
-        }
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
             Undeliverable::Expired => {

@@ -77,13 +77,9 @@ impl Topic {
     /// Moves the non-durable subscriptions past entries that are about to become holes.
     pub(super) fn skip_holes(&self, holes: &[Range<u64>], subs: &mut Subscriptions, cx: &mut Ctx) {
         for &id in &self.subs {
-            let sub = &mut subs[id];
-            if !sub.info().durable {
-                for ordinals in holes {
-                    sub.skip_superseded(ordinals.clone(), cx);
-                    sub.jump(ordinals.clone(), cx);
-                }
-                self.notify_if_ended(sub, cx);
+            if !subs[id].info().durable {
+                (holes.iter()).for_each(|it| self.overtake(id, it.clone(), subs, cx));
+                self.notify_if_ended(&subs[id], cx);
             }
         }
     }

@@ -33,6 +33,14 @@ pub(in crate::topic) struct Quota {
     /// When the oldest entry has to be evicted, or an unfinished check continues.
     deadline: Deadline,
     eviction_queued: bool,
+    /// The end of the entries that an eviction has released.
+    evicted_end: u64,
+}
+
+impl Quota {
+    pub(super) fn evicted_end(&self) -> u64 {
+        self.evicted_end
+    }
 }
 
 /// The backlog of a subscription after an eviction.
@@ -293,7 +301,11 @@ impl Topic {
         for &id in &self.subs {
             let sub = &mut subs[id];
             if sub.keeps_backlog() {
+                let floor = sub.floor();
                 let evicted = evict_from(sub, self.policy.evicting_limits(), cx);
+                if sub.floor() > floor {
+                    self.quota.evicted_end = self.quota.evicted_end.max(sub.floor());
+                }
                 bytes = evicted.bytes.max(bytes);
                 old_at_ms = old_at_ms.min(evicted.old_at_ms);
                 again |= evicted.again;

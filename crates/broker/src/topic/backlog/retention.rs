@@ -33,11 +33,34 @@ pub(in crate::topic) struct Retained {
     pinned: Option<u64>,
     /// Entries before this ordinal exist only as the acked tail.
     recently_acked_end: u64,
+    /// The end of the entries that this run has released, and a Unix millisecond after which none of them
+    /// was published.
+    released: (u64, u64),
 }
 
 impl Retained {
+    /// Keeps the entries from `ordinal` on until [`Topic::unpin`].
+    pub(super) fn pin(&mut self, ordinal: u64) {
+        self.pinned = Some(ordinal);
+    }
+
     pub(super) fn pinned(&self) -> Option<u64> {
         self.pinned
+    }
+
+    /// Returns an upper bound of the publish times of the entries that were trimmed.
+    pub(super) fn released_ms(&self) -> u64 {
+        match self.released {
+            (0, _) => u64::MAX,
+            (_, ms) => ms,
+        }
+    }
+
+    #[inline(always)]
+    fn release(&mut self, end: u64, until_ms: u64) {
+        if end > self.released.0 {
+            self.released = (end, until_ms);
+        }
     }
 
     pub(super) fn is_trim_queued(&self) -> bool {
@@ -72,6 +95,8 @@ struct Within {
     first: u64,
     /// When to look again, in Unix milliseconds.
     due_ms: u64,
+    /// The publish time of the last entry before `first`, if it was in the range.
+    last_ms: Option<u64>,
 }
 
 impl Within {
@@ -83,6 +108,7 @@ impl Within {
         cx: &mut Ctx,
     ) -> Within {
         let (now_ms, mut first, mut due_ms) = (cx.now.wall_ms, start, u64::MAX);
+        let mut last_ms = None;
         let mut bytes = match bytes_max {
             u64::MAX => 0,
             _ => cx.log.bytes_from(slot, first),
@@ -102,10 +128,14 @@ impl Within {
                 break;
             }
             bytes = bytes.saturating_sub(cx.log.bytes(slot, first).unwrap_or(0).into());
-            first += 1;
+            (first, last_ms) = (first + 1, Some(publish_ms));
         }
         first = first.max(cx.log.live_from(slot, first).start.min(end));
-        Within { first, due_ms }
+        Within {
+            first,
+            due_ms,
+            last_ms,
+        }
     }
 }
 
@@ -169,6 +199,7 @@ impl Trimmer {
         if topic.policy.retention.keeps() || topic.unclaimed.is_active() {
             lowest = self.first_kept(topic, lowest, subs, cx);
         }
+        topic.retained.release(lowest, cx.now.wall_ms);
         if self.keeps_tails() {
             lowest = self.keep_tail(topic, lowest, cx);
         }
@@ -223,6 +254,7 @@ impl Trimmer {
             let limits = (retention.age_max_ms(), retention.bytes_max());
             let retained = Within::find(slot, first..acked_to, limits, cx);
             (kept, due_ms) = (retained.first, due_ms.min(retained.due_ms));
+            (topic.retained).release(kept, retained.last_ms.unwrap_or(cx.now.wall_ms));
         }
         let timer = WallTimer::Retention(topic.info.id);
         (cx.scheduler.wall_timers).set(timer, &mut topic.retained.deadline, due_ms);
@@ -309,11 +341,6 @@ impl Topic {
             .push(self.info.id, &mut self.retained.trim_queued);
     }
 
-    /// Keeps the entries from `ordinal` on until [`Topic::unpin`].
-    pub(crate) fn pin(&mut self, ordinal: u64) {
-        self.retained.pinned = Some(ordinal);
-    }
-
     pub(crate) fn unpin(&mut self, cx: &mut Ctx) {
         if self.retained.pinned.take().is_some() {
             self.schedule_trim(cx);
@@ -331,11 +358,9 @@ impl Topic {
     #[inline(never)]
     fn advance_readers(&self, to: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
         for &id in &self.subs {
-            let sub = &mut subs[id];
-            if sub.floor() < to {
-                sub.skip_superseded(0..to, cx);
-                sub.jump(0..to, cx);
-                self.notify_if_ended(sub, cx);
+            if subs[id].floor() < to {
+                self.overtake(id, 0..to, subs, cx);
+                self.notify_if_ended(&subs[id], cx);
             }
         }
     }

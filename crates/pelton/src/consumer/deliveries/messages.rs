@@ -8,11 +8,11 @@ use crate::error::RecvError;
 
 pub(crate) type Received = Result<ReceivedMessage, RecvError>;
 
-/// Turns the result of a receive into an item, and notes if the receiver has nothing more to give. Only an
-/// undecodable entry is worth another receive: any other error would be yielded without end.
+/// Turns the result of a receive into an item, and notes if the receiver has nothing more to give. An error
+/// that lasts would be yielded without end.
 #[inline(always)]
 pub(crate) fn to_item(received: Received, is_over: &mut bool) -> Option<Received> {
-    *is_over = !matches!(received, Ok(_) | Err(RecvError::Undecodable { .. }));
+    *is_over = received.as_ref().is_err_and(|it| !it.is_passing());
     match received {
         Err(RecvError::EndOfTopic { .. } | RecvError::Stopped { .. }) => None,
         item => Some(item),

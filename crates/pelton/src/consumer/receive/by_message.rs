@@ -49,7 +49,7 @@ impl Consumer {
     ///
     /// It ends at a [stop](crate::SubscribeBuilder::stop_on), and when the topic is
     /// [terminated](crate::Topic::terminate) and every message is acknowledged, so
-    /// settle messages as they come. An error is its last item, except for [`RecvError::Undecodable`]. If you
+    /// settle messages as they come. An error is its last item, except for [`RecvError::Undecodable`] and [`RecvError::Gap`]. If you
     /// leave the loop early, the next one continues with the next message, also within a batch.
     ///
     /// # Examples

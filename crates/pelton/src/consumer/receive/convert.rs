@@ -30,7 +30,8 @@ pub(in crate::consumer) struct Converter {
 #[derive(Debug)]
 enum Ready {
     Entry(Arc<Converted>, u32, Option<AckSet>),
-    Failure(Position, DecodeError),
+    /// An entry that cannot be decoded, or else a gap that a stream has put back.
+    Failure(Option<(Position, DecodeError)>),
 }
 
 impl Converter {
@@ -94,7 +95,8 @@ impl Converter {
             // so that is not an error.
             let is_incomplete = matches!(cause, DecodeError::Incomplete { .. });
             if !(is_incomplete && self.was_reassembled(position)) {
-                self.ready.push_back(Ready::Failure(position, cause));
+                self.ready
+                    .push_back(Ready::Failure(Some((position, cause))));
             }
         }
     }
@@ -127,6 +129,10 @@ impl Consumer {
     #[cfg(feature = "stream")]
     pub(crate) fn put_back(&mut self, error: RecvError) {
         let text = error.to_string();
+        if matches!(error, RecvError::Gap { .. }) {
+            pelton_shard::log!(WARN, "gap", "a stream has ended: {text}");
+            return self.converter.ready.push_front(Ready::Failure(None));
+        }
         if let RecvError::Undecodable {
             position, cause, ..
         } = error
@@ -136,7 +142,7 @@ impl Consumer {
                 UndecodableEntry,
                 "a stream has ended: {text}"
             );
-            (self.converter.ready).push_front(Ready::Failure(position, cause));
+            (self.converter.ready).push_front(Ready::Failure(Some((position, cause))));
         }
     }
 
@@ -251,8 +257,11 @@ impl Consumer {
             return None;
         }
         let is_failure = |ready: &mut Ready| matches!(ready, Ready::Failure(..));
-        let Ready::Failure(position, cause) = self.converter.ready.pop_front_if(is_failure)? else {
+        let Ready::Failure(failure) = self.converter.ready.pop_front_if(is_failure)? else {
             return None;
+        };
+        let Some((position, cause)) = failure else {
+            return Some(RecvError::gap(self.topic(), self.subscription()));
         };
         Some(RecvError::undecodable(
             self.topic(),

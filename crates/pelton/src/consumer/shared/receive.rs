@@ -127,6 +127,10 @@ impl SharedConsumer {
             return Some(Err(self.parts.closed()));
         }
         *ended += usize::from(claimer.part.signal.at_end());
+        if claimer.part.signal.at_gap() && claimer.part.signal.take_gap() {
+            let topic = &claimer.part.topic.name;
+            return Some(Err(RecvError::gap(topic, &self.parts.subscription)));
+        }
         let claimed = claimer.claim(&self.seat, &mut self.key_check)?;
         self.claimed = self.claimed.wrapping_add(1);
         if index != self.last {
@@ -147,6 +151,7 @@ impl SharedConsumer {
         // The end of the topic is reported only by a look that finds every partition there.
         let is_idle = !claimer.part.port.has_entry()
             && !claimer.part.signal.at_end()
+            && !claimer.part.signal.at_gap()
             && (!workers.has_questions() || claimer.is_known_drained());
         if is_idle {
             workers.partitions().retire(announced);

@@ -450,13 +450,15 @@ impl HandlerGuard {
         self.signal.closed()
     }
 
-    /// Returns [`RecvError::Undecodable`] for the first entry that could not be decoded.
+    /// Returns [`RecvError::Undecodable`] for the first entry that could not be decoded, or else
+    /// [`RecvError::Gap`] if entries were removed or are damaged.
     ///
     /// The handler is not called for such entries, and continues with the next. They are logged, and
     /// stay unacknowledged until it is detached and another consumer settles them.
     #[must_use]
     pub fn error(&self) -> Option<RecvError> {
-        self.error.get().cloned()
+        let gap = || RecvError::gap(&self.topic.name, &self.subscription);
+        (self.error.get().cloned()).or_else(|| self.signal.at_gap().then(gap))
     }
 
     /// Returns `true` if the topic is terminated and the subscription has acknowledged every entry.

@@ -421,13 +421,23 @@ fn a_stalled_reader_or_lossy_subscription_holds_up_nothing() {
             false => builder.non_durable(),
         });
         queue.pass(JOBS);
-        let mut missed = 0;
-        let numbers = queue.drain(|| {
-            stalled
-                .try_recv()
-                .unwrap()
-                .inspect(|it| missed += it.missed())
-        });
+        let (mut missed, mut gaps, mut numbers) = (0, 0, Vec::new());
+        // Each gap interrupts the receives.
+        loop {
+            let before = gaps;
+            numbers.extend(queue.drain(|| match stalled.try_recv() {
+                Ok(job) => job.inspect(|it| missed += it.missed()),
+                Err(error) => {
+                    assert!(matches!(error, pelton::RecvError::Gap { .. }), "{error}");
+                    gaps += 1;
+                    None
+                }
+            }));
+            if gaps == before {
+                break;
+            }
+        }
+        assert_eq!(gaps > 0, !is_lossy);
         assert!(numbers.is_sorted() && missed > 0);
         assert_eq!(numbers.last(), Some(&(JOBS - 1)));
         assert_eq!(numbers.len() as u64 + missed, JOBS);
@@ -506,7 +516,7 @@ fn check_remains(numbers: &[u64], sent: Range<u64>) {
 }
 
 #[test]
-fn starts_and_seeks_skip_what_is_freed_also_after_a_move() {
+fn starts_and_seeks_fail_at_what_is_freed_also_after_a_move() {
     let mut queue = Queue::with_backoffs();
     queue.pass(JOBS / 2);
     queue.move_topic();
@@ -515,19 +525,22 @@ fn starts_and_seeks_skip_what_is_freed_also_after_a_move() {
     let freed = At(queue.positions[1_234]);
 
     let strict = queue.subscribe("new", Exclusive).initial(freed);
-    let refused = queue.driver.run_until(strict.require_start().begin());
+    let refused = queue.driver.run_until(strict.begin());
     assert!(matches!(refused, Err(SubscribeError::Gap { .. })));
 
     let mut new = queue.open(queue.subscribe("new", Exclusive));
     assert_eq!(queue.backlog("new"), queue.entries());
     check_remains(&queue.drain(|| new.try_recv().unwrap()), 0..JOBS);
     let seek = queue.topic.begin_seek("new", freed);
-    queue.driver.run_until(seek).unwrap();
-    check_remains(&queue.drain(|| new.try_recv().unwrap()), 1_234..JOBS);
+    let refused = queue.driver.run_until(seek);
+    assert!(matches!(refused, Err(pelton::PositionError::Gap { .. })));
 
-    let reader = queue.topic.reader(freed).begin();
+    let reader = queue
+        .topic
+        .reader(pelton::InitialPosition::Earliest)
+        .begin();
     let mut reader = queue.driver.run_until(reader).unwrap();
-    check_remains(&queue.drain(|| reader.try_read().unwrap()), 1_234..JOBS);
+    check_remains(&queue.drain(|| reader.try_read().unwrap()), 0..JOBS);
     drop(reader);
     queue.finish();
 }

@@ -139,6 +139,7 @@ pub(super) enum Refusal {
     Unsent,
     DiskFull,
     MemoryFull,
+    Unclaimed,
     Quota,
     Terminated,
     DelayTooLong,

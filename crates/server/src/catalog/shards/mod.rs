@@ -190,8 +190,8 @@ impl Shards {
     ) -> Result<(), Refusal> {
         let mut found = self.find(topics)?;
         found.retain(|(_, topic)| !topic.subscriptions.iter().any(|it| it == name));
-        let create =
-            |id| Request::Subscription(id, name.to_owned(), SubscriptionOp::Create(initial));
+        let op = || SubscriptionOp::CreateWithin(initial, Default::default());
+        let create = |id| Request::Subscription(id, name.to_owned(), op());
         let requests = found.iter().map(|(path, topic)| (*path, create(topic.id)));
         self.run(requests).map(drop)
     }

@@ -149,7 +149,7 @@ impl Opening {
             subscription: self.claim.name().to_owned(),
             kind: self.kind,
             initial: self.initial,
-            on_gap: broker::OnGap::Warn,
+            on_gap: broker::OnGap::Skip,
             durable: self.is_durable,
             consumer: self.name.clone(),
             priority_level: self.priority_level,

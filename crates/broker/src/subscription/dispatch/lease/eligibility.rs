@@ -66,6 +66,7 @@ impl Subscription {
             pools,
             probation: _, // See `is_on_probation`.
             missed,
+            gaps,
             questions,
             // See `lags`.
             keep_newest: _,
@@ -85,7 +86,6 @@ impl Subscription {
             reads: _,
             memory: _,
             estimates: _,
-            gaps: _,
             wakeup: _,
             // The backlog of a memory topic already limits what lessees can hold. On a durable topic,
             // too many unacked entries block the subscription.
@@ -101,6 +101,7 @@ impl Subscription {
             && !self.is_on_probation()
             // Only a pass can report or answer these.
             && missed.is_empty()
+            && !gaps.has_missing()
             && questions.is_empty() && pools.are_ready_for_lease()
             // A round of due entries has no timer, and only passes continue it.
             && !delayed.is_in_round()

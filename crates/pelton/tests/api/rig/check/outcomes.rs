@@ -39,6 +39,11 @@ impl Checker for Outcomes {
                     Outcome::Refused(Refusal::MemoryFull) => {
                         plan.is_tight() && (entry.id.is_some() || topic.is_compacted)
                     }
+                    // A topic's only subscription is missing while it is created again.
+                    Outcome::Refused(Refusal::Unclaimed) => {
+                        let is_kept = topic.is_retained || plan.subs_of(entry.topic).count() > 1;
+                        topic.durability == pelton::Durability::Memory && !is_kept
+                    }
                     Outcome::Refused(Refusal::Quota) => topic.may_refuse() && !entry.is_follow_up,
                     Outcome::Refused(Refusal::Terminated) => {
                         let is_earlier = self.terminated_at.get(&entry.topic) > Some(&serial);

@@ -20,7 +20,10 @@ impl History<'_> {
     }
 
     pub(super) fn seek(&mut self, sub: usize, to: InitialPosition, is_new: bool) {
-        let is_retained = self.plan.topic_of(sub).is_retained;
+        // A start at a position fails unless all later entries are there, or compaction has removed them.
+        let is_whole =
+            matches!(to, InitialPosition::At(_)) && !self.plan.topic_of(sub).is_compacted;
+        let is_retained = self.plan.topic_of(sub).is_retained || is_whole;
         let (unknown, crashes) = (self.unknown_job(), self.counted_crashes());
         self.subs[sub].has_sought = true;
         self.begin_epoch(sub);

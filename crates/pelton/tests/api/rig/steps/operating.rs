@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use pelton::{InitialPosition, Letters, MoveError};
+use pelton::{InitialPosition, Letters, MoveError, PositionError, SubscribeError};
 
 use crate::common::{submit_policy, try_finish};
 use crate::rig::dice::{Dice, ms};
@@ -94,7 +94,8 @@ impl Run<'_, '_> {
         // A handler would receive before the program learns that the seek has happened.
         let sub = self
             .pick_sub(|it| !(it.forwards() || (self.plan.is_exact && it.keep_newest.is_some())))?;
-        let (to, group) = (self.pick_start(sub), &mut self.groups[sub]);
+        let (mut to, group) = (self.pick_start(sub), &mut self.groups[sub]);
+        let is_position = matches!(to, InitialPosition::At(_));
         let seeks = match (&group.pool, &mut group.members[..]) {
             (Some((_, pool)), _) => vec![pool.begin_seek(to)],
             (_, [only]) => vec![only.consumer()?.begin_seek(to)],
@@ -106,7 +107,16 @@ impl Run<'_, '_> {
         self.overlap();
         // A seek waits until it is stored, which a full disk without a segment prevents.
         let was_exhausted = std::mem::replace(&mut self.process.is_exhausted, true);
-        seeks.into_iter().for_each(|it| _ = self.ask(it));
+        for seek in seeks {
+            let is_gap =
+                |error: &PositionError| is_position && matches!(error, PositionError::Gap { .. });
+            if self.ask_unless(seek, is_gap).is_none() && is_position {
+                // The program goes on with what is left.
+                to = InitialPosition::Earliest;
+                let seek = self.process.parts_of(sub)[0].begin_seek(&self.plan.sub_name(sub), to);
+                self.ask(seek);
+            }
+        }
         self.process.is_exhausted &= was_exhausted;
         self.record(if self.is_broken() {
             Event::Doubted { sub }
@@ -122,7 +132,7 @@ impl Run<'_, '_> {
 
     pub(super) fn resubscribe(&mut self) -> Option<()> {
         let sub = self.pick_sub(SubPlan::is_manual)?;
-        let to = if self.world.one_in(2) {
+        let mut to = if self.world.one_in(2) {
             InitialPosition::Latest
         } else {
             self.pick_start(sub)
@@ -131,7 +141,17 @@ impl Run<'_, '_> {
         self.record(Event::SeekBegun { sub });
         for part in self.process.parts_of(sub) {
             self.ask(part.begin_unsubscribe(&self.plan.sub_name(sub)));
-            self.ask(part.begin_create_subscription(&self.plan.sub_name(sub), to));
+            let (name, is_position) = (
+                self.plan.sub_name(sub),
+                matches!(to, InitialPosition::At(_)),
+            );
+            let is_gap =
+                |error: &SubscribeError| is_position && matches!(error, SubscribeError::Gap { .. });
+            let created = self.ask_unless(part.begin_create_subscription(&name, to), is_gap);
+            if created.is_none() && is_position {
+                to = InitialPosition::Earliest;
+                self.ask(part.begin_create_subscription(&name, to));
+            }
         }
         // What is still on its way may come before or after the new subscription.
         self.record(if self.is_broken() {

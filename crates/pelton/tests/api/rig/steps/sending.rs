@@ -96,6 +96,7 @@ fn outcome_of(receipt: &Receipt) -> Option<Outcome> {
         Ok(position) => return Some(Outcome::Stored(position)),
         Err(ReceiptError::DiskFull) => Refusal::DiskFull,
         Err(ReceiptError::ViewFull | ReceiptError::IdMemoryFull) => Refusal::MemoryFull,
+        Err(ReceiptError::Unclaimed) => Refusal::Unclaimed,
         Err(ReceiptError::BacklogQuota) => Refusal::Quota,
         Err(ReceiptError::Terminated) => Refusal::Terminated,
         Err(ReceiptError::DelayTooLong) => Refusal::DelayTooLong,

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
+use pelton::SubscriptionKind::Exclusive;
 use pelton::{
     Durability, InitialPosition, Message, Policy, Position, PositionError, Reader, RecvError,
-    SubscribeError, Warning, Why,
+    SubscribeError, Why,
 };
 
 use crate::common::{LONG, ONE_MIB, memory, some_turns};
@@ -33,8 +34,8 @@ impl Fixture {
         numbers.map(send).collect()
     }
 
-    fn strict_reader(&mut self, start: InitialPosition) -> Result<Reader, SubscribeError> {
-        let reader = self.topic.reader(start).window(2).fail_on_gap();
+    fn open_reader(&mut self, start: InitialPosition) -> Result<Reader, SubscribeError> {
+        let reader = self.topic.reader(start).window(2);
         self.driver.run_until(reader.begin())
     }
 
@@ -59,10 +60,10 @@ impl Fixture {
 }
 
 #[test]
-fn a_start_whose_entries_are_gone_is_a_warning_or_an_error() {
+fn a_start_whose_entries_are_gone_is_an_error() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut it = Fixture::retaining_one_mib(durability);
-        let mut reader = it.strict_reader(Earliest).unwrap();
+        let mut reader = it.open_reader(Earliest).unwrap();
         let mut positions = it.send_large(0..1);
         let first_ms = reader.try_read().unwrap().unwrap().publish_time_ms();
         drop(reader);
@@ -81,20 +82,17 @@ fn a_start_whose_entries_are_gone_is_a_warning_or_an_error() {
             (Latest, false),
         ];
         for (index, (start, is_gone)) in starts.into_iter().enumerate() {
-            let before = it.warnings(Warning::SeekOutOfRange);
             let name = format!("s{index}");
-            let subscribe = it.topic.subscribe(&name).initial(start);
-            let required = (it.driver).run_until(subscribe.clone().require_start().begin());
-            for error in [required.err(), it.strict_reader(start).err()] {
+            let created = it.topic.begin_create_subscription(&name, start);
+            let created = it.driver.run_until(created);
+            // This finds the subscription only if it was created.
+            let subscribed = it
+                .driver
+                .run_until(it.topic.subscribe(&name).initial(start).begin());
+            for error in [created.err(), subscribed.err(), it.open_reader(start).err()] {
                 let is_gap = matches!(error, Some(SubscribeError::Gap { .. }));
                 assert_eq!((is_gap, error.is_some()), (is_gone, is_gone), "{start:?}");
             }
-            assert_eq!(it.warnings(Warning::SeekOutOfRange), before);
-            // This is a new subscription only if the refusal has created none.
-            it.driver.run_until(subscribe.begin()).unwrap();
-            it.driver.run_until(it.topic.reader(start).begin()).unwrap();
-            let warnings = it.warnings(Warning::SeekOutOfRange) - before;
-            assert_eq!(warnings, 2 * u64::from(is_gone), "{start:?}");
         }
     }
 }
@@ -103,103 +101,100 @@ fn a_start_whose_entries_are_gone_is_a_warning_or_an_error() {
 fn a_position_of_a_memory_topic_is_gone_after_a_restart() {
     let mut it = Fixture::retaining_one_mib(Durability::Memory);
     let position = it.send("a")[0];
-    it.strict_reader(At(position)).unwrap();
-    let error = it
-        .after_power_cut()
-        .strict_reader(At(position))
-        .unwrap_err();
+    it.open_reader(At(position)).unwrap();
+    let error = it.after_power_cut().open_reader(At(position)).unwrap_err();
     assert!(matches!(error, SubscribeError::Gap { .. }), "{error}");
 }
 
 #[test]
-fn a_reader_that_trimming_overtakes_warns_or_stops_until_a_seek() {
+fn a_start_time_after_the_removed_entries_is_no_gap() {
+    let mut it = Fixture::new(Durability::Memory);
+    let mut consumer = it.join(Exclusive, |it| it);
+    let acked = it.send("a")[0];
+    let delivery = it.next(&mut consumer).unwrap();
+    let sent_ms = delivery.publish_time_ms();
+    delivery.ack();
+    it.driver.run_for(Duration::from_secs(10));
+    it.send("b");
+    for to in [At(acked), Since(sent_ms)] {
+        let refused = it.driver.run_until(consumer.begin_seek(to));
+        assert!(matches!(refused, Err(PositionError::Gap { .. })), "{to:?}");
+    }
+    it.seek(Since(sent_ms + 5_000));
+    assert_eq!(it.read(&mut consumer), "b");
+}
+
+#[test]
+fn a_reader_that_trimming_overtakes_fails_once_for_each_gap() {
     for durability in [Durability::Memory, Durability::Synced] {
         let mut it = Fixture::retaining_one_mib(durability);
-        let lenient = it.topic.reader(Earliest).window(2).begin();
-        let mut lenient = it.driver.run_until(lenient).unwrap();
+        let mut reader = it.open_reader(Earliest).unwrap();
         let positions = it.send_large(0..20);
-        assert_eq!(it.warnings(Warning::ReaderOvertaken), 8);
-        let kept = [0, 1].into_iter().chain(10..20);
-        assert_eq!(it.replay(&mut lenient), (kept.collect(), None));
-        drop(lenient);
-
-        let mut reader = it.strict_reader(At(positions[10])).unwrap();
-        it.send_large(20..25);
-        let (numbers, error) = it.replay(&mut reader);
-        assert_eq!(numbers, [10, 11]);
-        assert!(matches!(error, Some(RecvError::Gap { .. })), "{error:?}");
         assert_eq!(it.why(), Why::Gap);
-        let refused = it.seek_reader(&reader, At(positions[12]));
+        let refused = it.seek_reader(&reader, At(positions[2]));
         assert!(matches!(refused, Err(PositionError::Gap { .. })));
-        assert_eq!(it.replay(&mut reader), (Vec::new(), error));
+        let (numbers, error) = it.replay(&mut reader);
+        assert_eq!(numbers, [0, 1]);
+        assert!(matches!(error, Some(RecvError::Gap { .. })), "{error:?}");
+        assert_eq!(it.replay(&mut reader), ((10..20).collect(), None));
+
+        it.send_large(20..35);
+        assert_eq!(it.replay(&mut reader), (vec![20, 21], error));
+        assert_eq!(it.replay(&mut reader), ((25..35).collect(), None));
+
+        // A seek ends a gap that is not reported yet.
+        it.send_large(35..50);
         it.seek_reader(&reader, Earliest).unwrap();
-        assert_eq!(it.replay(&mut reader), ((15..25).collect(), None));
+        assert_eq!(it.replay(&mut reader), ((40..50).collect(), None));
     }
 }
 
 #[test]
-fn an_entry_that_expires_is_a_gap_until_a_seek_to_the_earliest() {
-    let mut it = Fixture::new(Durability::Memory);
-    it.set_policy(&Policy {
-        retention: ONE_MIB,
+fn what_expires_or_is_evicted_is_no_gap() {
+    let expiry = Policy {
         message_ttl_seconds: 1,
         ..Policy::default()
-    });
-    let mut reader = it.strict_reader(Earliest).unwrap();
-    it.send_large(0..3);
-    it.driver.run_for(Duration::from_secs(3));
-    it.send_large(3..4);
-    let (numbers, error) = it.replay(&mut reader);
-    assert_eq!(numbers, [0, 1]);
-    assert!(matches!(error, Some(RecvError::Gap { .. })), "{error:?}");
-
-    // The retention keeps the expired entries in the log.
-    it.seek_reader(&reader, Earliest).unwrap();
-    assert_eq!(it.replay(&mut reader), (vec![3], None));
-    it.send_large(4..8);
-    it.driver.run_for(Duration::from_secs(3));
-    let (numbers, error) = it.replay(&mut reader);
-    assert!(
-        numbers.starts_with(&[4]) && numbers.len() < 4,
-        "{numbers:?}"
-    );
-    assert!(matches!(error, Some(RecvError::Gap { .. })), "{error:?}");
+    };
+    let mut eviction = Policy::default();
+    eviction.backlog_quota.limit_size = 150_000;
+    eviction.backlog_quota.policy = pelton::BacklogPolicy::ConsumerBacklogEviction;
+    for policy in [expiry, eviction] {
+        let mut it = Fixture::new(Durability::Memory);
+        it.set_policy(&policy);
+        drop(it.join(Exclusive, |it| it));
+        let mut reader = it.open_reader(Earliest).unwrap();
+        it.send_large(0..6);
+        it.driver.run_for(Duration::from_secs(3));
+        it.send_large(6..7);
+        let (numbers, error) = it.replay(&mut reader);
+        assert!(numbers.ends_with(&[6]) && numbers.len() <= 3, "{numbers:?}");
+        assert_eq!(error, None);
+    }
 }
 
 #[test]
-fn a_reader_stops_only_when_it_reaches_a_gap_and_can_go_on_past_it() {
-    for durability in [Durability::Memory, Durability::Synced] {
-        let mut it = Fixture::retaining_one_mib(durability);
-        let mut reader = it.strict_reader(Earliest).unwrap();
-        for number in 0..12 {
-            let payload = [number];
-            let message = match number {
-                7 | 9 => Message::new(&payload).deadline_after(Duration::from_secs(1)),
-                _ => Message::new(&payload),
-            };
-            let receipt = it.producer.send_message(message).unwrap();
-            it.driver.run_until(receipt).unwrap();
-        }
-        it.driver.run_for(Duration::from_secs(3));
-        let (numbers, error) = it.replay(&mut reader);
-        assert_eq!(numbers, Vec::from_iter(0..7));
-        assert!(matches!(error, Some(RecvError::Gap { .. })), "{error:?}");
-        it.seek_reader(&reader, Earliest).unwrap();
-        let left = (0..7).chain([8, 10, 11]);
-        assert_eq!(it.replay(&mut reader), (left.collect(), None));
+fn a_missed_deadline_is_no_gap() {
+    let mut it = Fixture::new(Durability::Synced);
+    let mut reader = it.open_reader(Earliest).unwrap();
+    for number in 0..12 {
+        let payload = [number];
+        let message = match number {
+            7 | 9 => Message::new(&payload).deadline_after(Duration::from_secs(1)),
+            _ => Message::new(&payload),
+        };
+        let receipt = it.producer.send_message(message).unwrap();
+        it.driver.run_until(receipt).unwrap();
     }
+    it.driver.run_for(Duration::from_secs(3));
+    let left = (0..7).chain([8, 10, 11]);
+    assert_eq!(it.replay(&mut reader), (left.collect(), None));
 }
 
 #[test]
 fn a_gap_at_the_end_of_a_topic_is_not_taken_for_its_end() {
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();
-    let mut reader = topic
-        .reader(Earliest)
-        .window(1)
-        .fail_on_gap()
-        .open()
-        .unwrap();
+    let mut reader = topic.reader(Earliest).window(1).open().unwrap();
     let _faster = topic.subscribe("s").handler(|_| pelton::Verdict::Ack);
     let mut producer = topic.producer().open().unwrap();
     for payload in ["a", "b"] {
@@ -211,13 +206,15 @@ fn a_gap_at_the_end_of_a_topic_is_not_taken_for_its_end() {
     assert!(reader.has_message_available().unwrap() && !reader.reached_end());
     let error = reader.read_timeout(LONG).unwrap_err();
     assert!(matches!(error, RecvError::Gap { .. }), "{error}");
+    let error = reader.read_timeout(LONG).unwrap_err();
+    assert!(matches!(error, RecvError::EndOfTopic { .. }), "{error}");
 }
 
 #[test]
-fn a_required_start_is_kept_while_its_subscription_is_stored() {
+fn a_start_is_kept_while_its_subscription_is_stored() {
     let mut it = Fixture::retaining_one_mib(Durability::Written);
     let oldest = it.send_large(0..10)[0];
-    let subscribe = it.topic.subscribe("s").initial(At(oldest)).require_start();
+    let subscribe = it.topic.subscribe("s").initial(At(oldest));
     let opening = subscribe.begin();
     for number in 10..15 {
         it.producer.try_send(vec![number; 100_000]).unwrap();
@@ -228,8 +225,9 @@ fn a_required_start_is_kept_while_its_subscription_is_stored() {
 }
 
 #[test]
-fn a_non_persistent_topic_has_no_reader_without_gaps() {
+fn a_non_persistent_topic_has_no_gaps() {
     let mut it = Fixture::new(Durability::NonPersistent);
-    let error = it.strict_reader(Latest).unwrap_err().to_string();
-    assert!(error.contains("non-persistent"), "{error}");
+    let mut reader = it.open_reader(Latest).unwrap();
+    it.send_large(0..5);
+    assert_eq!(it.replay(&mut reader), (vec![0, 1], None));
 }

@@ -260,13 +260,12 @@ impl Pool {
 }
 
 /// Returns a message for each feature. Once they are gone, a stream may cost no more than on any other topic.
-fn every_feature() -> [Message<'static>; 7] {
+fn every_feature() -> [Message<'static>; 6] {
     let plain = Message::from("job");
     [
         plain.key(b"key"),
         plain.properties(&[("a", "b")]),
         plain.id(b"id"),
-        plain.sequence(7),
         Message::new(&[0; 17 << 10]),
         plain.deliver_at_ms(1),
         plain.deadline_after(Duration::from_secs(60)),

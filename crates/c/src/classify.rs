@@ -103,7 +103,7 @@ classify! {
     }
     SendError {
         InvalidId { .. } | IdInBatch { .. } | MixedKeys { .. } | SharedSequence { .. } => PELTON_INVALID,
-        NonPersistent { .. } => PELTON_INVALID,
+        NonPersistent { .. } | NoDeduplication { .. } => PELTON_INVALID,
         TooLarge { .. } | KeyTooLong { .. } | BatchSize { .. } => PELTON_INVALID,
         DiskFull { .. } | NoSegment { .. } | Poisoned { .. } => PELTON_IO,
         Closed { .. } | Forked { .. } => PELTON_CLOSED,

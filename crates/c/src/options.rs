@@ -90,7 +90,8 @@ pub(crate) const PRODUCER: &Table<ProducerBuilder> = &[
     ("allow_mixed_keys", |b, v| flag(b, v, ProducerBuilder::allow_mixed_keys)),
     ("name", |b, v| Ok(b.name(v))),
     ("queue", |b, v| Ok(b.queue(number(v)?))),
-    ("stop_after_refusal", |b, v| flag(b, v, ProducerBuilder::stop_after_refusal)),
+    // Programs for 0.7.0 ask for what every deduplicating producer now does.
+    ("stop_after_refusal", |b, v| flag(b, v, |b| b)),
 ];
 
 #[rustfmt::skip]

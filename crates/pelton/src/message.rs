@@ -209,7 +209,7 @@ impl<'a> Message<'a> {
 
     /// Sets the sequence id used for deduplication.
     ///
-    /// With [`Policy::deduplication_enabled`](crate::Policy::deduplication_enabled), a message is a
+    /// The send fails without [`Policy::deduplication_enabled`](crate::Policy::deduplication_enabled). A message is a
     /// duplicate unless its id is higher than all earlier ids under the same producer name. A
     /// duplicate is not stored: its receipt resolves to
     /// [`Position::NOWHERE`](crate::Position::NOWHERE) once the original is durable. Deduplication
@@ -218,10 +218,9 @@ impl<'a> Message<'a> {
     /// A producer without a
     /// [name](crate::ProducerBuilder::name) is compared only with its own earlier sends.
     ///
-    /// When a full disk or the backlog quota refuses a numbered message, later numbered messages of
-    /// that producer fail with the same error, so that resending them keeps their order. This ends
-    /// once the program has seen the error or resends, and after one second at most. Until the engine
-    /// stops, a number whose receipt was a refusal can be resent even after higher ones were stored.
+    /// If the topic refuses a numbered message, the producer stops, because a higher id would make the resend
+    /// a duplicate. Its later receipts are [`Closed`](crate::ReceiptError::Closed), so open a new producer and
+    /// resend what follows its [`last_sequence`](crate::Producer::last_sequence).
     ///
     /// If `send` itself returned the refusal, retry that number before you send higher ones.
     #[must_use]

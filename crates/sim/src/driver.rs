@@ -329,6 +329,7 @@ impl Driver {
                 Effect::LogState(LogState::Poisoned(_)) => out.push(Output::Poisoned),
                 Effect::LogState(LogState::Open | LogState::AtMargin | LogState::DiskFull)
                 | Effect::Stages { .. }
+                | Effect::Deduplicates { .. }
                 | Effect::Warning(_) => {}
                 Effect::Reset {
                     consumer,

@@ -28,8 +28,7 @@ impl Session {
     /// Deduplication is by producer name, so each client has a producer with a name of its own.
     pub(crate) fn open(orders: &Topic, client: u64) -> Session {
         let producer = orders.producer().name(format!("client-{client}"));
-        // A refused order must not be overtaken, or its resend could count as a duplicate.
-        let state = State::Opening(producer.stop_after_refusal().begin());
+        let state = State::Opening(producer.begin());
         Session { client, state }
     }
 

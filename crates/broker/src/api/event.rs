@@ -230,9 +230,6 @@ pub struct Numbered {
     pub first: u64,
     /// The id of the last message, at least `first`.
     pub last: u64,
-    /// One past the highest [`Publish::sequence`] whose failure the application had seen when it
-    /// sent this entry; 0 if it had seen none.
-    pub failures_seen: u64,
     /// The action for a batch that has duplicates and other messages.
     pub overlap: Overlap,
 }
@@ -247,13 +244,12 @@ pub enum Overlap {
 }
 
 impl Numbered {
-    /// The sequences of a producer that learns of each failure before it sends again.
+    /// The sequences from `first` to `last`.
     #[must_use]
     pub fn new(first: u64, last: u64) -> Numbered {
         Numbered {
             first,
             last,
-            failures_seen: u64::MAX,
             overlap: Overlap::Refuse,
         }
     }
@@ -358,6 +354,13 @@ pub enum Effect {
     Terminated {
         /// The recipient.
         producer: ProducerId,
+    },
+    /// The topic's deduplication has been switched on or off.
+    Deduplicates {
+        /// The recipient.
+        producer: ProducerId,
+        /// The new setting.
+        is_on: bool,
     },
     /// Another producer took exclusive access, so this one's publishes are refused. It must still
     /// be closed.

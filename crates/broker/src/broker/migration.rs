@@ -148,6 +148,7 @@ fn is_for_ports(effect: &Effect, ports: &TopicResources) -> bool {
         | Effect::Active { consumer, .. } => ports.consumers.contains(&consumer.slot),
         Effect::Credit { producer, .. }
         | Effect::Tail { producer, .. }
+        | Effect::Deduplicates { producer, .. }
         | Effect::Terminated { producer }
         | Effect::Fenced { producer } => ports.producers.contains(&producer.slot),
         Effect::Receipts(receipts) => ports.producers.contains(&receipts.producer.slot),

@@ -250,6 +250,13 @@ impl Broker {
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
             Change::Settings(topic, settings, overridden) => {
                 if let Some(topic) = topics.get_mut(topic) {
+                    let is_on = settings.deduplication_enabled;
+                    if is_on != topic.settings().deduplication_enabled {
+                        let producers = self.producers.of(topic.info().id);
+                        (cx.effects).extend(
+                            producers.map(|producer| Effect::Deduplicates { producer, is_on }),
+                        );
+                    }
                     topic.set_settings(settings, overridden, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                 }

@@ -370,46 +370,12 @@ fn after_a_refusal() -> World {
     world
 }
 
-fn publish_unaware(world: &mut World, sequence: u64) -> Outcome {
-    let numbered = Numbered {
-        failures_seen: 0,
-        ..Numbered::new(sequence, sequence)
-    };
-    world.publish_by(world.producer, Some(numbered))
-}
-
 #[test]
-fn entries_behind_a_refusal_are_refused_until_the_resend() {
+fn a_late_resend_of_a_producer_that_does_not_stop_is_stored_once() {
     let world = &mut after_a_refusal();
-    assert_eq!(
-        publish_unaware(world, 2),
-        Outcome::Refused(Refusal::BacklogQuota)
-    );
-    for sequence in [1, 2] {
-        assert!(matches!(
-            publish_unaware(world, sequence),
-            Outcome::Stored(_)
-        ));
-        assert_eq!(publish_unaware(world, sequence), Outcome::Duplicate);
-    }
-}
-
-#[test]
-fn a_producer_that_ignores_receipts_resumes_and_late_resends_are_stored_once() {
-    let world = &mut after_a_refusal();
-    for sequence in [2, 3] {
-        assert!(matches!(
-            publish_unaware(world, sequence),
-            Outcome::Refused(_)
-        ));
-    }
-    world.now.mono_ns += 1_000_000_000;
-    for sequence in [4, 2, 3, 1] {
-        assert!(matches!(
-            publish_unaware(world, sequence),
-            Outcome::Stored(_)
-        ));
-        assert_eq!(publish_unaware(world, sequence), Outcome::Duplicate);
+    for sequence in [2, 1] {
+        assert!(matches!(world.publish_one(sequence), Outcome::Stored(_)));
+        assert_eq!(world.publish_one(sequence), Outcome::Duplicate);
     }
 }
 

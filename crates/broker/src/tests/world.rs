@@ -315,6 +315,7 @@ impl World {
             Effect::Terminated { .. }
             | Effect::Credit { .. }
             | Effect::Tail { .. }
+            | Effect::Deduplicates { .. }
             | Effect::LogState(_) => {}
             other => self.disk.carry_out(other),
         }

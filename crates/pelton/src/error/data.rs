@@ -188,6 +188,16 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
+    /// The message has a sequence id, which its topic would ignore.
+    #[error(
+        "sending to {topic:?} failed: the message has a sequence id, but the topic does not \
+         deduplicate; set its policy deduplication_enabled, or send no sequence id"
+    )]
+    #[non_exhaustive]
+    NoDeduplication {
+        /// The topic.
+        topic: String,
+    },
     /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) could not open another queue.
     /// Each queue is a producer, so none opens while another producer has exclusive access or waits for it.
     #[error(transparent)]

@@ -3,9 +3,7 @@
 use super::Output;
 use crate::Clock;
 use crate::message::Message;
-use crate::port::{
-    Numbered, Outline, Overlap, ProducerSignal, PublishExtras, payload_offset, stored_hash,
-};
+use crate::port::{Numbered, Outline, Overlap, PublishExtras, payload_offset, stored_hash};
 
 #[derive(Default)]
 pub(super) struct EntryAttributes {
@@ -78,10 +76,9 @@ impl EntryAttributes {
     }
 
     #[inline(always)]
-    pub(super) fn extras(&self, signal: &ProducerSignal) -> Option<PublishExtras> {
+    pub(super) fn extras(&self) -> Option<PublishExtras> {
         let mut extras = self.extras?;
         if let Some(numbered) = &mut extras.numbered {
-            numbered.failures_seen = signal.failures_seen();
             numbered.overlap = match self.numbered < self.messages {
                 true => Overlap::HasUnnumbered,
                 false => Overlap::Refuse,
@@ -94,15 +91,10 @@ impl EntryAttributes {
 /// Sets the attributes of an entry of one message in its slot, where they are empty. They are large,
 /// and collecting them in an [`EntryAttributes`] would copy them several times.
 #[inline(always)]
-pub(super) fn write_single(
-    extras: &mut PublishExtras,
-    message: &Message<'_>,
-    failures_seen: u64,
-    clock: &Clock,
-) {
+pub(super) fn write_single(extras: &mut PublishExtras, message: &Message<'_>, clock: &Clock) {
     combine(extras, message, true, clock);
     if let Some(numbered) = &mut extras.numbered {
-        (numbered.failures_seen, numbered.overlap) = (failures_seen, Overlap::Refuse);
+        numbered.overlap = Overlap::Refuse;
     }
 }
 

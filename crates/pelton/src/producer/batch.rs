@@ -24,7 +24,8 @@ impl Producer {
     /// [`allow_mixed_keys`](crate::ProducerBuilder::allow_mixed_keys).
     ///
     /// With deduplication, a batch that has both duplicates and other messages is refused as
-    /// `PartlyDuplicate`. Its sequence numbers above the highest stored one can then be resent.
+    /// `PartlyDuplicate`. Its sequence numbers above the highest stored one can then be resent
+    /// with a new producer.
     ///
     /// # Errors
     /// Fails like [`Producer::send_message`], and if the batch is empty, has different keys or has more

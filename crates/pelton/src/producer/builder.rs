@@ -46,7 +46,7 @@ impl ProducerBuilder {
             queue: QUEUE_ENTRIES,
             opens_over_quota: false,
             passes_quota: false,
-            stop_on: StopOn::Never,
+            stop_on: StopOn::Numbered,
             is_shared: false,
             order: None,
             allows_mixed_keys: false,
@@ -93,18 +93,6 @@ impl ProducerBuilder {
     /// has had that in the meantime. With shared access, opening always fails.
     pub fn topic_epoch(mut self, epoch: u64) -> ProducerBuilder {
         self.topic_epoch = Some(epoch);
-        self
-    }
-
-    /// Stores nothing after an entry that is refused for disk space or a quota, or for any reason on a
-    /// topic with deduplication. Later receipts are [`Closed`](crate::ReceiptError::Closed), so open a
-    /// new producer and resend from [`Producer::last_sequence`] on. A quota that would hold the producer
-    /// refuses its entry instead.
-    ///
-    /// Without this, a higher sequence id can be stored after a refused one, whose resend then counts as
-    /// a duplicate once the engine has restarted.
-    pub fn stop_after_refusal(mut self) -> ProducerBuilder {
-        self.stop_on = StopOn::Refusal;
         self
     }
 

@@ -452,7 +452,7 @@ impl Producer {
 
     #[inline(always)]
     pub(crate) fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
-        if message.sequence.is_some() && self.is_shared {
+        if message.sequence.is_some() && (self.is_shared || !self.handle.may_deduplicate()) {
             return Err(self.sequence_error());
         }
         if message.has_times() && self.topic.durability == Durability::NonPersistent {
@@ -518,7 +518,10 @@ impl Producer {
     #[cold]
     fn sequence_error(&self) -> SendError {
         let topic = self.topic.name.clone();
-        SendError::SharedSequence { topic }
+        match self.is_shared {
+            true => SendError::SharedSequence { topic },
+            false => SendError::NoDeduplication { topic },
+        }
     }
 
     #[cold]
@@ -609,7 +612,6 @@ impl Producer {
 
     #[cold]
     fn state_error(&self, state: ProducerState) -> SendError {
-        self.handle.signal().report_failure(self.handle.sent());
         let topic = self.topic.name.clone();
         if self.topic.wait_policy().is_forked() {
             return SendError::Forked { topic };
@@ -646,10 +648,9 @@ impl Producer {
 
     #[inline(always)]
     fn push_one(&mut self, message: &Message<'_>) {
-        let failures_seen = message.sequence.map_or(0, |sequence| {
+        if let Some(sequence) = message.sequence {
             self.handle.note_id(sequence);
-            self.handle.signal().failures_seen()
-        });
+        }
         let (mut fits_slot, is_in_job) = (!message.has_extras(), job_outputs::is_in_job());
         let exemption = if is_in_job {
             self.job_exemption()
@@ -674,7 +675,7 @@ impl Producer {
                 }
                 (slot.messages, slot.key_hash) = (1, message.key.map_or(0, stored_hash));
                 if message.has_extras() {
-                    write_single(slot.extras_mut(), message, failures_seen, &self.clock);
+                    write_single(slot.extras_mut(), message, &self.clock);
                     // The shard measures a delay from the arrival, so that must not be earlier than
                     // the reading of the clock from which the delivery time was computed.
                     if matches!(message.deliver, Timestamp::After(_)) && message.intended_ns == 0 {
@@ -699,7 +700,7 @@ impl Producer {
     #[inline(always)]
     fn push(&mut self, attributes: &EntryAttributes, fill: impl FnOnce(&mut Vec<u8>, &mut Body)) {
         let arrived_ns = self.arrival_ns(attributes.intended_ns);
-        let extras = attributes.extras(self.handle.signal());
+        let extras = attributes.extras();
         if let Some(numbered) = extras.and_then(|it| it.numbered) {
             self.handle.note_id(numbered.last);
         }
@@ -796,7 +797,6 @@ impl Producer {
         let Some(error) = receipts.take_failure(sent).or(appended) else {
             return Some(Ok(()));
         };
-        self.handle.signal().report_failure(sent);
         self.handle.signal().unseen.see(sent);
         job_outputs::forget_flushed(self.handle.signal());
         Some(Err(blame_fork(error, self.topic.wait_policy())))

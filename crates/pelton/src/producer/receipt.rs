@@ -324,7 +324,6 @@ impl Receipt {
         }
         if let ReceiptState::Refused(_) = state {
             let sequence = page.first_sequence + u64::from(index);
-            page.producer.report_failure(sequence + 1);
             page.producer.unseen.see(sequence + 1);
         }
         Some(outcome(state, &page.producer)?.map_err(|error| {

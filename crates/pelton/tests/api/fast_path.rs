@@ -281,6 +281,7 @@ fn a_pool_returns_to_the_fast_path_after_every_feature_of_a_message() {
     ];
     for (message, retains) in features.iter().flat_map(|&it| [(it, false), (it, true)]) {
         let (mut fixture, mut policy) = (Fixture::new(Memory), Policy::default());
+        policy.deduplication_enabled = message == plain.sequence(7);
         if retains {
             retain(&mut policy);
         }

@@ -138,6 +138,7 @@ fn the_outputs_of_a_stage_are_never_forgotten() {
         }
         source.seek("stage", InitialPosition::Earliest).unwrap();
         let input = run.to_string();
+        (source.update_policy(|it| it.deduplication_enabled = true)).unwrap();
         visit(&source, &[&input], 1);
         let mut stage = source.subscribe("stage").exactly_once().open().unwrap();
         let mut to = target.forwarder().unwrap();

@@ -1,8 +1,7 @@
 //! Producer access modes and deduplication.
 
 use pelton::{
-    BacklogPolicy, Message, Policy, Position, Producer, ProducerAccess, ProducerError,
-    ReceiptError, SendError,
+    Message, Policy, Position, Producer, ProducerAccess, ProducerError, ReceiptError, SendError,
 };
 
 use crate::common::{LONG, memory, receive, small, subscribed};
@@ -107,28 +106,6 @@ fn subscribed_synced(engine: &pelton::Engine) -> (pelton::Topic, pelton::Consume
     (topic, consumer)
 }
 
-#[test]
-fn a_program_may_continue_after_a_refusal_and_resend_later() {
-    let engine = memory();
-    let (topic, mut consumer) = subscribed(&engine, "t", "s");
-    let mut limited = deduplicates();
-    limited.backlog_quota.limit_size = 1;
-    limited.backlog_quota.policy = BacklogPolicy::ProducerException;
-    topic.update_policy(|it| it.clone_from(&limited)).unwrap();
-    let mut producer = topic.producer().name("p").open().unwrap();
-    let mut send = |number: u8| {
-        let sent = producer.send_message(Message::new(&[number]).sequence(number.into()));
-        sent.unwrap().wait()
-    };
-    send(0).unwrap();
-    assert_eq!(send(1), Err(ReceiptError::BacklogQuota));
-    topic.update_policy(|it| *it = deduplicates()).unwrap();
-    send(2).unwrap();
-    assert_ne!(send(1).unwrap(), Position::NOWHERE);
-    assert_eq!(send(1), Ok(Position::NOWHERE));
-    assert_eq!(receive(&mut consumer, 3), [[0], [2], [1]]);
-}
-
 /// Sends a batch in which each message is its own sequence id, except that 0 has none.
 fn send_numbers(producer: &mut Producer, numbers: &[u8]) -> Result<Position, ReceiptError> {
     let messages = numbers.chunks(1).map(|it| match it[0] {
@@ -145,24 +122,30 @@ fn a_batch_of_duplicates_and_new_messages_is_refused() {
         let engine = small(directory.path()).open().unwrap();
         let (topic, mut consumer) = subscribed_synced(&engine);
         topic.update_policy(|it| *it = deduplicates()).unwrap();
-        let mut producer = topic.producer().name(name).open().unwrap();
-        let mut send = |numbers: &[u8]| send_numbers(&mut producer, numbers);
-        let assert_mixed = |receipt: Result<_, ReceiptError>| {
-            assert!(receipt.unwrap_err().to_string().contains("duplicates"));
+        let open = || topic.producer().name(name).open().unwrap();
+        let assert_mixed = |producer: &mut Producer, numbers: &[u8]| {
+            let mut send = |numbers: &[u8]| send_numbers(producer, numbers);
+            assert_eq!(send(numbers), Err(ReceiptError::PartlyDuplicate));
+            // A higher sequence would turn the refused one into a duplicate.
+            assert_eq!(send(&[9]), Err(ReceiptError::Closed));
         };
         if is_restarted {
-            assert_mixed(send(&[3, 4]));
+            assert_mixed(&mut open(), &[3, 4]);
             continue;
         }
-        send(&[1]).unwrap();
-        assert_mixed(send(&[1, 2]));
-        assert_mixed(send(&[1, 0]));
-        // A higher sequence does not turn the refused one into a duplicate.
-        send(&[3]).unwrap();
-        assert_mixed(send(&[1, 2]));
+        for mixed in [[1, 2], [1, 0]] {
+            let mut producer = open();
+            if send_numbers(&mut producer, &[1]).unwrap() != Position::NOWHERE {
+                assert_eq!(receive(&mut consumer, 1), [[1]]);
+            }
+            assert_mixed(&mut producer, &mixed);
+        }
+        let mut producer = open();
+        let mut send = |numbers: &[u8]| send_numbers(&mut producer, numbers);
         send(&[2]).unwrap();
+        send(&[3]).unwrap();
         assert_eq!(send(&[1, 2, 3]), Ok(Position::NOWHERE));
-        assert_eq!(receive(&mut consumer, 3), [[1], [3], [2]]);
+        assert_eq!(receive(&mut consumer, 2), [[2], [3]]);
         consumer.flush_acks().unwrap();
     }
 }
@@ -184,28 +167,4 @@ fn unnamed_producers_do_not_share_their_sequences() {
         assert_eq!(receive(&mut consumer, 2), [[1], [1]]);
         consumer.flush_acks().unwrap();
     }
-}
-
-#[test]
-fn a_producer_that_stops_after_a_refusal_leaves_no_gap() {
-    let engine = memory();
-    let (topic, mut consumer) = subscribed(&engine, "t", "s");
-    let limit = |it: &mut pelton::Policy| {
-        (it.deduplication_enabled, it.backlog_quota.limit_size) = (true, 1);
-    };
-    topic.update_policy(limit).unwrap();
-    let builder = topic.producer().name("p").stop_after_refusal();
-    let mut producer = builder.clone().open().unwrap();
-    let mut send = |sequence| {
-        let receipt = producer.send_message(Message::from("x").sequence(sequence));
-        receipt.unwrap().wait().map(drop)
-    };
-    assert_eq!(
-        [send(1), send(2)],
-        [Ok(()), Err(ReceiptError::BacklogQuota)]
-    );
-    consumer.recv().unwrap().ack();
-    consumer.flush_acks().unwrap();
-    assert_eq!(send(3), Err(ReceiptError::Closed));
-    assert_eq!(builder.open().unwrap().last_sequence(), Some(1));
 }

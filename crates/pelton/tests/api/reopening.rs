@@ -201,7 +201,10 @@ fn an_open_does_not_wait_forever_for_entries_that_have_no_room() {
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
     let mut policy = Policy::default();
-    policy.backlog_quota.limit_size = 1;
+    (
+        policy.backlog_quota.limit_size,
+        policy.deduplication_enabled,
+    ) = (1, true);
     driver
         .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
         .unwrap();

@@ -385,10 +385,17 @@ impl Sender {
         if has_deadline {
             message = message.deadline_after(HOUR);
         }
-        if is_numbered {
-            message = message.sequence(self.messages as u64);
-        }
-        let receipt = self.producer.send_message(message).unwrap();
+        let numbered = is_numbered.then(|| {
+            self.producer
+                .send_message(message.sequence(self.messages as u64))
+        });
+        let receipt = match numbered {
+            // Another thread switches deduplication on and off.
+            None | Some(Err(pelton::SendError::NoDeduplication { .. })) => {
+                self.producer.send_message(message).unwrap()
+            }
+            Some(sent) => sent.unwrap(),
+        };
         self.record(receipt, 1);
     }
 

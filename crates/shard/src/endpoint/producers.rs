@@ -367,6 +367,12 @@ impl Producers {
         }
     }
 
+    pub(crate) fn set_deduplicates(&mut self, id: ProducerId, is_on: bool) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.signal().deduplicates.store(is_on, Ordering::Relaxed);
+        }
+    }
+
     /// See [`pelton_broker::Effect::Tail`].
     pub(crate) fn set_tail(&mut self, id: ProducerId, tail: Arc<SharedTail>) {
         if let Some(port) = find(&mut self.ports, id) {

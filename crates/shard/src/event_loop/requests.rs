@@ -100,7 +100,8 @@ impl PortChange {
     ) {
         match (self, result) {
             (PortChange::OpenProducer { .. }, Ok(Reply::Producer(opened))) => {
-                producers.attach(opened.id)
+                producers.attach(opened.id);
+                producers.set_deduplicates(opened.id, opened.deduplicates);
             }
             (PortChange::OpenProducer { slot }, _) => producers.cancel_open(slot),
             (PortChange::OpenConsumer { .. }, Ok(Reply::Consumer(id))) => consumers.attach(*id),

@@ -72,6 +72,8 @@ pub struct ProducerSignal {
     pub(crate) passes_quota: AtomicBool,
     /// Set before the state that it explains.
     pub(crate) is_at_margin: AtomicBool,
+    /// Whether the topic deduplicates by sequence ids.
+    pub(crate) deduplicates: AtomicBool,
     /// The producer's topic if that is `Written`, set before the first send.
     pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
@@ -95,7 +97,6 @@ pub struct ProducerSignal {
     progress: Bell,
     /// The flushes of other handles that wait for its receipts.
     flushes: WakerSet,
-    failures_seen: AtomicU64,
     /// The refusals that the report of a shutdown would count.
     pub unseen: UnseenFailures,
 }
@@ -170,17 +171,6 @@ impl ProducerSignal {
 
     pub(crate) fn set_handled(&self, handled: Handled) {
         self.handled.store(handled as u8, Ordering::Relaxed);
-    }
-
-    /// Records that the application was told of a failure among the sequences below `end`.
-    pub fn report_failure(&self, end: u64) {
-        self.failures_seen.fetch_max(end, Ordering::Relaxed);
-    }
-
-    /// The highest `end` given to [`ProducerSignal::report_failure`], or 0.
-    #[must_use]
-    pub fn failures_seen(&self) -> u64 {
-        self.failures_seen.load(Ordering::Relaxed)
     }
 
     /// Returns the cause of [`ProducerState::Poisoned`].

@@ -162,6 +162,9 @@ impl Shard {
             Effect::Credit { producer, opening } => {
                 self.inbox.producers_mut().set_credit(producer, opening);
             }
+            Effect::Deduplicates { producer, is_on } => {
+                self.inbox.producers_mut().set_deduplicates(producer, is_on)
+            }
             Effect::Tail { producer, tail } => self.inbox.producers_mut().set_tail(producer, tail),
             Effect::Terminated { producer } => self
                 .inbox

@@ -42,6 +42,8 @@ pub struct OpenProducer {
 pub enum StopOn {
     /// No refusal stops it.
     Never,
+    /// Any refusal of an entry with sequence ids, on a topic with deduplication.
+    Numbered,
     /// An exceeded backlog quota, even if the policy is to hold producers.
     Quota,
     /// Also a full disk, any refused chunk, and any refusal on a topic with deduplication.

@@ -180,6 +180,8 @@ pub struct OpenedProducer {
     pub id: ProducerId,
     /// The topic's epoch, if it ever had an exclusive producer.
     pub topic_epoch: Option<u64>,
+    /// Whether the topic deduplicates, until an [`Effect::Deduplicates`](crate::Effect::Deduplicates).
+    pub deduplicates: bool,
     /// The highest stored sequence id for its name, if deduplication is enabled.
     pub last_sequence: Option<u64>,
     /// The last chunked messages of its name.

@@ -3,7 +3,6 @@
 use pelton_storage::Encoding;
 
 use super::dedup::SequenceScope;
-use super::refusals::Barrier;
 use crate::api::{
     Exemption, Numbered, OpenProducer, ProducerId, Publish, Refusal, StopOn, TopicId,
     producer_number,
@@ -25,7 +24,6 @@ pub(crate) struct Producer {
     passes_quota: bool,
     /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
     stopped: bool,
-    barrier: Option<Barrier>,
     /// The last opening of the shared tail for which it got credit for its sequence ids.
     credit: u64,
     /// Whether it has had its [`Effect::Tail`](crate::Effect::Tail).
@@ -49,7 +47,6 @@ impl Producer {
             stop_on: request.stop_on,
             passes_quota: request.passes_quota,
             stopped: false,
-            barrier: None,
             credit: 0,
             has_tail: false,
             is_waiting: false,
@@ -109,7 +106,7 @@ impl Producer {
 
     /// Returns whether a quota that holds producers does so for this one, instead of refusing its entry.
     pub(in crate::topic) fn waits_at_quota(&self) -> bool {
-        self.stop_on == StopOn::Never || self.is_forwarder()
+        matches!(self.stop_on, StopOn::Never | StopOn::Numbered) || self.is_forwarder()
     }
 
     /// Returns whether `entry` is a follow-up, or passes the quota for another reason.
@@ -155,26 +152,14 @@ impl Producer {
         self.topic = topic;
     }
 
-    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
-    pub(in crate::topic) fn admit(
-        &mut self,
-        numbered: Option<Numbered>,
-        now_ns: u64,
-    ) -> Result<(), Refusal> {
+    /// Checks that it may publish an entry.
+    pub(in crate::topic) fn admit(&self) -> Result<(), Refusal> {
         if self.fenced {
             return Err(Refusal::Fenced);
         }
         if self.stopped {
             return Err(Refusal::Closed);
         }
-        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
-            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
-            self.barrier = None;
-        }
         Ok(())
-    }
-
-    pub(in crate::topic) fn raise_barrier(&mut self, barrier: Barrier) {
-        self.barrier.get_or_insert(barrier);
     }
 }

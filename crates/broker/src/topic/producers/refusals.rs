@@ -1,46 +1,15 @@
 //! Keeps deduplication correct after a refused publish.
 //!
 //! Deduplication compares with the highest stored sequence. If a later entry overtook a refused
-//! one, the resend would look like a duplicate. A [`Barrier`] prevents the overtaking, and
-//! [`RefusedSequences`] recognizes the resend from a producer that moved on regardless.
+//! one, the resend would look like a duplicate. Most producers [stop](crate::StopOn) for that reason.
+//! [`RefusedSequences`] recognizes the resend where a later entry was stored all the same.
 
 use pelton_ordered::OrderedMap;
 
-use crate::api::{Numbered, Refusal};
-
-/// A barrier expires, so that a producer that never reads its receipts is not blocked forever.
-const BARRIER_NS: u64 = 1_000_000_000;
+use crate::api::Numbered;
 
 /// Ranges remembered per topic.
 const RANGES_MAX: usize = 10_000;
-
-/// Refuses the entries that a producer sent before it knew of an earlier refusal.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Barrier {
-    cause: Refusal,
-    /// [`crate::Publish::sequence`] of the refused entry.
-    entry: u64,
-    /// [`Numbered::first`] of the refused entry.
-    first: u64,
-    until_ns: u64,
-}
-
-impl Barrier {
-    pub(crate) fn new(cause: Refusal, entry: u64, numbered: Numbered, now_ns: u64) -> Barrier {
-        Barrier {
-            cause,
-            entry,
-            first: numbered.first,
-            until_ns: now_ns.saturating_add(BARRIER_NS),
-        }
-    }
-
-    /// The refusal for a later entry, or `None` if that entry lifts the barrier.
-    pub(crate) fn blocks(self, numbered: Numbered, now_ns: u64) -> Option<Refusal> {
-        let is_unaware = numbered.failures_seen <= self.entry && numbered.first > self.first;
-        (is_unaware && now_ns < self.until_ns).then_some(self.cause)
-    }
-}
 
 /// Sequences of a topic that were refused and have not been stored since. Kept in memory only.
 #[derive(Debug, Default)]

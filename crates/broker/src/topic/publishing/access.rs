@@ -232,6 +232,7 @@ impl Topic {
         OpenedProducer {
             id,
             topic_epoch: self.access.epoch,
+            deduplicates: self.policy.deduplication_enabled,
             last_sequence: last_sequence(name_hash).filter(|_| self.policy.deduplication_enabled),
             recent_chunks: RecentChunks::load(name_hash, last_sequence),
         }

@@ -28,7 +28,6 @@ use crate::subscription::Subscriptions;
 use crate::topic::Topic;
 use crate::topic::producers::dedup::Duplicates;
 use crate::topic::producers::producer::Producer;
-use crate::topic::producers::refusals::Barrier;
 use crate::topic::producers::turns::Room;
 use crate::topic::shares::{Origin, Verdict};
 use crate::topic::table::Topics;
@@ -576,9 +575,7 @@ impl Topic {
             return refuse(Refusal::Terminated);
         }
         let (numbered, name_hash) = (self.dedup_sequences(entry), producer.name_hash());
-        producer
-            .admit(numbered, cx.now.mono_ns)
-            .map_err(Rejection::Refused)?;
+        producer.admit().map_err(Rejection::Refused)?;
         let last_sequence = |producer| cx.log.last_sequence(self.info.slot, producer);
         let chunk = (entry.numbered.and(entry.chunk))
             .map(|chunk| RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body));
@@ -664,8 +661,7 @@ impl Topic {
     /// would change the order. With deduplication they would also raise the highest sequence id,
     /// and the resend would be dropped as a duplicate. So a producer is stopped if its [`StopOn`]
     /// asks for that. With deduplication, the refused ids are remembered so that the resend is
-    /// recognized, and after a refusal that can pass, a [`Barrier`] refuses the entries that were
-    /// already on their way.
+    /// recognized.
     fn prepare_for_resend(
         &mut self,
         producer: &mut Producer,
@@ -689,6 +685,7 @@ impl Topic {
                 false
             }
             StopOn::Never => false,
+            StopOn::Numbered => deduplicates && entry.numbered.is_some(),
             StopOn::Quota => why == Refusal::BacklogQuota,
             StopOn::Refusal => is_transient || deduplicates || entry.chunk.is_some(),
             StopOn::Permanent => true,
@@ -700,10 +697,6 @@ impl Topic {
             && self.duplicates(scope, numbered, &cx.log) == Duplicates::None
         {
             self.gate.refused.insert(scope.key(), numbered);
-            if is_transient {
-                let barrier = Barrier::new(why, entry.sequence, numbered, cx.now.mono_ns);
-                producer.raise_barrier(barrier);
-            }
         }
     }
 }

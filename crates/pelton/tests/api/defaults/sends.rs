@@ -430,3 +430,53 @@ fn a_quota_holds_again_once_the_stopped_loops_have_closed() {
     it.run_briefly();
     assert!(it.poll_briefly(pin!(sender.store_async("later"))).is_none());
 }
+
+#[test]
+fn a_deduplicating_producer_stops_after_a_refusal_so_that_a_resend_is_stored() {
+    let mut it = Fixture::new(Synced);
+    let (topic, _) = it.destination("t", Synced);
+    it.update(&topic, |it| it.deduplication_enabled = true);
+    let open = |it: &mut Fixture| {
+        let opening = it.topic.producer().name("p").begin();
+        it.driver.run_until(opening).unwrap()
+    };
+    let store = |it: &mut Fixture, producer: &mut pelton::Producer, sequence| {
+        let receipt = producer.send_message(Message::from("x").sequence(sequence));
+        it.driver.run_until(receipt.unwrap()).map(drop)
+    };
+    let mut producer = open(&mut it);
+    assert_eq!(store(&mut it, &mut producer, 1), Ok(()));
+    it.update(&topic, |it| {
+        tiny_quota(it);
+        it.backlog_quota.policy = BacklogPolicy::ProducerException;
+    });
+    assert_eq!(
+        store(&mut it, &mut producer, 2),
+        Err(ReceiptError::BacklogQuota)
+    );
+    it.update(&topic, |it| it.backlog_quota.limit_size = -1);
+    assert_eq!(store(&mut it, &mut producer, 3), Err(ReceiptError::Closed));
+
+    let mut it = it.after_power_cut();
+    let mut producer = open(&mut it);
+    assert_eq!(producer.last_sequence(), Some(1));
+    (2..4).for_each(|sequence| store(&mut it, &mut producer, sequence).unwrap());
+    assert_eq!(it.backlog_of(&it.topic.clone()), 3);
+}
+
+#[test]
+fn a_sequence_id_fails_the_send_while_the_topic_does_not_deduplicate() {
+    let mut it = Fixture::new(Memory);
+    let (topic, _) = it.destination("t", Memory);
+    for is_on in [false, true, false] {
+        it.update(&topic, |it| it.deduplication_enabled = is_on);
+        match it.producer.send_message(Message::from("x").sequence(1)) {
+            Ok(_) => assert!(is_on),
+            Err(error) => {
+                assert!(!is_on && matches!(error, pelton::SendError::NoDeduplication { .. }))
+            }
+        }
+        it.run_briefly();
+    }
+    assert_eq!(it.backlog_of(&topic), 1);
+}

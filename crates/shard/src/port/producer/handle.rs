@@ -149,6 +149,15 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         (self.order.as_ref()).is_some_and(|it| it.begun() != self.followed)
     }
 
+    /// Returns whether the topic deduplicates, or a request that the next entry follows may make it do so.
+    #[inline(always)]
+    pub fn may_deduplicate(&self) -> bool {
+        let deduplicates = || self.signal.deduplicates.load(Ordering::Relaxed);
+        let awaits_request = |it: &Arc<RequestOrder>| !it.is_answered(it.begun());
+        // Such a request can be answered between the two looks.
+        deduplicates() || self.order.as_ref().is_some_and(awaits_request) || deduplicates()
+    }
+
     /// Returns the mark for the next entry, or `None` if all requests so far are answered.
     #[cold]
     fn unanswered_requests(&mut self) -> Option<Mark> {

@@ -38,6 +38,8 @@ pub(in crate::rig) struct Outlet {
     stored: usize,
     /// If it numbers its messages: the next number, and the last that has been stored.
     sequences: Option<(u64, Option<u64>)>,
+    /// Whether the topic has refused one of those, after which it must store none.
+    has_stopped: bool,
 }
 
 impl Outlet {
@@ -142,6 +144,7 @@ impl Run<'_, '_> {
                     waiting: VecDeque::new(),
                     stored: 0,
                     sequences,
+                    has_stopped: false,
                 };
                 self.outlets.push(outlet);
             }
@@ -251,6 +254,7 @@ impl Run<'_, '_> {
                 waiting: VecDeque::from([(serial, receipt)]),
                 stored: 0,
                 sequences: None,
+                has_stopped: false,
             }),
             unsent => self.record(Event::Outcome {
                 entry: serial,
@@ -371,6 +375,15 @@ impl Run<'_, '_> {
                     // The original is the send that was interrupted.
                     outcome = Outcome::Stored(*at);
                 }
+                if outlet.has_stopped {
+                    let is_refused = matches!(outcome, Outcome::Refused(_) | Outcome::Hidden(_));
+                    assert!(is_refused, "entry {entry} is {outcome:?} after a refusal");
+                    if receipt.try_get() == Some(Err(ReceiptError::Closed)) {
+                        outcome = Outcome::Refused(Refusal::Unsent);
+                    }
+                }
+                outlet.has_stopped |=
+                    outlet.sequences.is_some() && matches!(outcome, Outcome::Refused(_));
                 if let (Outcome::Stored(_), Some((_, last))) = (&outcome, &mut outlet.sequences) {
                     *last = history.entries[entry].sequence;
                 }
@@ -434,7 +447,8 @@ impl Run<'_, '_> {
             has_subs && it.partitions == 0 && it.limits.iter().all(may_hold) && !may_pass
         })?;
         let open = |run: &Self| {
-            Vec::from_iter((0..run.outlets.len()).filter(|&it| run.outlets[it].is_open_on(topic)))
+            let can_store = |it: &Outlet| it.is_open_on(topic) && !it.has_stopped;
+            Vec::from_iter((0..run.outlets.len()).filter(|&it| can_store(&run.outlets[it])))
         };
         let stored = |run: &Self| {
             <[usize; 2]>::try_from(open(run))

@@ -487,7 +487,8 @@ fn foreign_files_prevent_opening_and_are_left_intact() {
 
 #[test]
 fn a_zero_read_limit_is_refused() {
-    let error = Engine::in_memory()
+    let dir = tempfile::tempdir().unwrap();
+    let error = Engine::builder(dir.path())
         .reads_in_flight_bytes(0)
         .open()
         .unwrap_err();

@@ -95,23 +95,24 @@ fn key_ranges_filter_a_non_durable_exclusive_subscription_and_no_other_kind() {
     for kind in [Exclusive, Failover, Shared] {
         for is_durable in [false, true] {
             let mut fixture = Fixture::new(Synced);
-            let mut consumer = fixture.join(kind, |it| match is_durable {
+            let opened = fixture.try_join(kind, |it| match is_durable {
                 true => it.key_ranges(ranges),
                 false => it.key_ranges(ranges).non_durable(),
             });
+            assert_eq!(opened.is_ok(), kind == Exclusive && !is_durable);
+            let Ok(mut consumer) = opened else { continue };
             fixture.send("babab");
             let received = fixture.take(&mut consumer);
-            let is_filtered = kind == Exclusive && !is_durable;
-            assert_eq!(letters(&received), if is_filtered { "aa" } else { "babab" });
+            assert_eq!(letters(&received), "aa");
             assert!(received.iter().all(|it| it.missed() == 0));
         }
     }
 }
 
 #[test]
-fn the_maximum_of_a_backoff_caps_its_first_delay_too() {
+fn a_backoff_with_equal_or_zero_bounds_does_not_grow() {
     let seconds = Duration::from_secs;
-    for (initial, max, delay) in [(60, 5, 5), (60, 0, 0), (0, 5, 0)] {
+    for (initial, max, delay) in [(5, 5, 5), (60, 0, 0), (0, 5, 0)] {
         let mut fixture = Fixture::new(Synced);
         let mut consumer = fixture.join(Shared, |it| {
             it.redelivery_backoff(seconds(initial), seconds(max))

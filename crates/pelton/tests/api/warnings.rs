@@ -76,7 +76,11 @@ fn a_backoff_applies_to_a_handler_and_ends_in_a_dead_letter() {
         }),
         ..Policy::default()
     });
-    let handler = with_backoff(fixture.topic.subscribe("s")).begin_handler(|_| Verdict::Nack);
+    let subscribe = fixture
+        .topic
+        .subscribe("s")
+        .redelivery_backoff(SECOND, 4 * SECOND);
+    let handler = subscribe.begin_handler(|_| Verdict::Nack);
     let _guard = fixture.driver.run_until(handler).unwrap();
     fixture.send("p");
     fixture.driver.run_for(2 * SECOND);

@@ -16,7 +16,7 @@ fn send(engine: &Engine) -> [Position; 3] {
 fn run(builder: Builder) -> [Position; 3] {
     let engine = builder.open().unwrap();
     let positions = send(&engine);
-    assert!(engine.shutdown(LONG).clean);
+    assert!(engine.shutdown(LONG).stored);
     positions
 }
 

@@ -140,6 +140,7 @@ pub(super) enum Refusal {
     DiskFull,
     MemoryFull,
     Unclaimed,
+    UnreadLetters,
     Quota,
     Terminated,
     DelayTooLong,

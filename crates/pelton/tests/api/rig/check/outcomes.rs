@@ -44,6 +44,13 @@ impl Checker for Outcomes {
                         let is_kept = topic.is_retained || plan.subs_of(entry.topic).count() > 1;
                         topic.durability == pelton::Durability::Memory && !is_kept
                     }
+                    // The program reads its dead letters only now and then.
+                    Outcome::Refused(Refusal::UnreadLetters) => {
+                        let mut jobs = (plan.subs_of(entry.topic))
+                            .flat_map(|it| history.subs[it.0].jobs.values());
+                        topic.durability == pelton::Durability::Memory
+                            && jobs.any(|it| it.deaths > 0)
+                    }
                     Outcome::Refused(Refusal::Quota) => topic.may_refuse() && !entry.is_follow_up,
                     Outcome::Refused(Refusal::Terminated) => {
                         let is_earlier = self.terminated_at.get(&entry.topic) > Some(&serial);

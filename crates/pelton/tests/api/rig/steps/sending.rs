@@ -99,6 +99,7 @@ fn outcome_of(receipt: &Receipt) -> Option<Outcome> {
         Err(ReceiptError::DiskFull) => Refusal::DiskFull,
         Err(ReceiptError::ViewFull | ReceiptError::IdMemoryFull) => Refusal::MemoryFull,
         Err(ReceiptError::Unclaimed) => Refusal::Unclaimed,
+        Err(ReceiptError::UnreadLetters) => Refusal::UnreadLetters,
         Err(ReceiptError::BacklogQuota) => Refusal::Quota,
         Err(ReceiptError::Terminated) => Refusal::Terminated,
         Err(ReceiptError::DelayTooLong) => Refusal::DelayTooLong,

@@ -49,20 +49,27 @@ impl Forwarder {
         })
     }
 
-    /// Returns the times of a message that has options. It fails if they include an id or a sequence.
+    /// Returns the times of a message that has options. It fails if they include an id or a sequence, or if
+    /// the topic is non-persistent.
     #[cold]
     pub(crate) fn times_of(
         &self,
         message: &Message<'_>,
     ) -> Result<Box<PublishExtras>, ForwardError> {
-        if message.id.is_some() || message.sequence.is_some() {
-            return Err(ForwardError::Refused {
-                topic: self.topic().to_owned(),
-                why:
-                    "an output cannot have an id or a sequence; use exactly_once against duplicates"
-                        .into(),
-            });
-        }
+        let checked = crate::ignored::check(&[
+            (
+                message.id.is_some() || message.sequence.is_some(),
+                "an output cannot have an id or a sequence; use exactly_once against duplicates",
+            ),
+            (
+                self.destination.topic.durability == crate::Durability::NonPersistent,
+                "a non-persistent topic keeps no message for a delay or a deadline; use a memory topic",
+            ),
+        ]);
+        checked.map_err(|why| ForwardError::Refused {
+            topic: self.topic().to_owned(),
+            why: why.into(),
+        })?;
         let clock = &self.destination.topic.engine.clock;
         Ok(Box::new(PublishExtras {
             deliver_at_ms: message.deliver.unix_ms(clock),

@@ -164,6 +164,8 @@ pub(crate) struct Cache {
     eviction: EvictionList,
     tail_limit: TailLimit,
     backlog_bytes: u64,
+    /// The part of it that waits for a first subscriber.
+    unclaimed_bytes: u64,
     backlog_max: BacklogLimit,
     /// Below this, no topic has to wait.
     backlog_bytes_open: u64,
@@ -206,6 +208,7 @@ impl Cache {
                 loan_bytes: 0,
             },
             backlog_bytes: 0,
+            unclaimed_bytes: 0,
             backlog_max,
             backlog_bytes_open: backlog_max.open(),
             held_max: HeldLimit(u64::MAX),
@@ -562,13 +565,17 @@ impl Cache {
 
     /// Returns the part of the backlog that counts against its limit.
     ///
-    /// Trimmed entries that a stalled reader has prefetched cannot be taken back from it. They count
-    /// only up to [`BacklogLimit::unackable_max`], so that readers never stop the producers. The limit on
-    /// [deliveries](Cache::delivery_memory) bounds the rest.
+    /// Trimmed entries that a stalled reader has prefetched cannot be taken back from it, and no ack frees
+    /// unclaimed ones. Together they count only up to [`BacklogLimit::unackable_max`], so that readers never stop
+    /// the producers. The limit on [deliveries](Cache::delivery_memory) bounds the rest.
     fn counted_backlog(&self) -> u64 {
-        let lent = self.pool.lent_memory_bytes();
-        let uncounted = lent.saturating_sub(self.backlog_limit().unackable_max());
+        let unackable = self.pool.lent_memory_bytes() + self.unclaimed_bytes;
+        let uncounted = unackable.saturating_sub(self.backlog_limit().unackable_max());
         self.backlog_bytes.saturating_sub(uncounted)
+    }
+
+    pub(crate) fn set_unclaimed_bytes(&mut self, bytes: u64) {
+        self.unclaimed_bytes = bytes;
     }
 
     /// Returns false if lent memory is certainly within all its limits.

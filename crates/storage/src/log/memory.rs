@@ -94,6 +94,11 @@ impl Log {
         self.topics.cache().backlog_memory()
     }
 
+    /// Sets the part of that backlog which waits for a first subscriber.
+    pub fn set_unclaimed_bytes(&mut self, bytes: u64) {
+        self.topics.cache_mut().set_unclaimed_bytes(bytes);
+    }
+
     /// Returns the configured limit of that backlog.
     #[must_use]
     pub fn backlog_max(&self) -> crate::BacklogLimit {

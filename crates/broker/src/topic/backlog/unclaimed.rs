@@ -69,13 +69,18 @@ impl Unclaimed {
             true => (cx.log).memory_bytes_from(topic.slot, self.first(topic, &cx.log)),
             false => 0,
         };
+        self.charge(bytes, cx);
+    }
+
+    fn charge(&mut self, bytes: u64, cx: &mut Ctx) {
         cx.unclaimed.memory_bytes += bytes;
         cx.unclaimed.memory_bytes -= std::mem::replace(&mut self.charged, bytes);
+        cx.log.set_unclaimed_bytes(cx.unclaimed.memory_bytes);
     }
 
     /// Forgets what depends on the shard, for a topic that leaves it.
     pub(in crate::topic) fn leave_shard(&mut self, cx: &mut Ctx) {
-        cx.unclaimed.memory_bytes -= std::mem::take(&mut self.charged);
+        self.charge(0, cx);
         self.recount_at = 0;
     }
 

@@ -261,6 +261,12 @@ impl Producers {
                 return Handled::HeldByQuota;
             }
             Err(Rejection::Frozen | Rejection::Waits(_)) => return Handled::Held,
+            // A refusal would stop a forwarder for good, although these end once a consumer comes.
+            Err(Rejection::Refused(Refusal::Unclaimed | Refusal::UnreadLetters))
+                if producer.is_forwarder() =>
+            {
+                return Handled::Held;
+            }
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
             Err(Rejection::Duplicate(outcome)) => {
                 cx.metrics.count(ShardCounter::Duplicates);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::InitialPosition::{Earliest, Latest};
 use pelton::SubscriptionKind::Exclusive;
-use pelton::{Engine, Policy, Reader, ReceiptError};
+use pelton::{Engine, Policy, Reader, ReceiptError, Verdict};
 
 use crate::common::{LONG, ONE_MIB, memory, small};
 use crate::fixture::Fixture;
@@ -158,6 +158,30 @@ fn a_feed_without_readers_needs_a_retention_or_a_non_persistent_topic() {
     });
     assert_eq!(fill(&mut it, "t"), None);
     assert_eq!(fill(&mut Fixture::new(NonPersistent), "t"), None);
+}
+
+#[test]
+fn a_handler_waits_at_the_bound_until_a_consumer_comes() {
+    let mut it = with_small_backlog();
+    let filled = fill(&mut it, "out").unwrap() / MESSAGE.len();
+    let out = it.engine.topic("out").durability(Memory).begin();
+    let out = it.driver.run_until(out).unwrap();
+    let mut to = it.driver.run_until(out.begin_forwarder()).unwrap();
+    let handler = it.topic.subscribe("s").begin_handler(move |entry| {
+        entry.forward(&mut to, (&MESSAGE[..]).into()).unwrap();
+        Verdict::Ack
+    });
+    let _guard = it.driver.run_until(handler).unwrap();
+    it.send("abc");
+    it.run_briefly();
+    assert_eq!(it.stats().backlog_messages, 3);
+
+    let mut consumer = it.driver.run_until(out.subscribe("s").begin()).unwrap();
+    for _ in 0..filled + 3 {
+        it.next(&mut consumer).unwrap().ack();
+    }
+    it.run_briefly();
+    assert_eq!(it.stats().backlog_messages, 0);
 }
 
 #[test]

@@ -175,6 +175,20 @@ fn a_non_persistent_topic_refuses_what_needs_a_backlog() {
 }
 
 #[test]
+fn a_delay_is_not_forwarded_to_a_non_persistent_topic() {
+    let mut f = Fixture::new(Memory);
+    let out = f.engine.topic("out").durability(NonPersistent).begin();
+    let out = f.driver.run_until(out).unwrap();
+    let mut to = f.driver.run_until(out.begin_forwarder()).unwrap();
+    let opening = f.topic.subscribe("s").exactly_once().begin();
+    let mut stage = f.driver.run_until(opening).unwrap();
+    f.send("a");
+    let entry = f.driver.run_until(stage.recv_async()).unwrap();
+    let delayed = Message::new(b"a").deliver_after(MS);
+    assert_names(entry.forward(&mut to, delayed), "non-persistent");
+}
+
+#[test]
 fn an_engine_refuses_the_options_of_another_kind() {
     assert_names(Engine::in_memory().mapped_tail(true).open(), "mapped_tail");
     assert_names(Engine::in_memory().log_bytes(1 << 30).open(), "log_bytes");

@@ -5,10 +5,12 @@
 
 enum { ENGINE, TOPIC, PRODUCER, CONSUMER, NOTIFIER, HANDLES, ORDERS = 120 };
 
+// It races with the closes.
 static void *read_and_ack(void *argument) {
     pelton_message *message = argument;
     CHECK(equals(message->data, message->size, "held"));
-    OK(pelton_ack(message));
+    pelton_status status = pelton_ack(message);
+    CHECK(status == PELTON_OK || status == PELTON_CLOSED);
     return NULL;
 }
 
@@ -42,7 +44,8 @@ static void close_in_order(const char *dir, int order) {
     }
     CHECK(pthread_join(thread, NULL) == 0);
 
-    read_and_ack(&after);
+    CHECK(equals(after.data, after.size, "held"));
+    CHECK(pelton_ack(&after) == PELTON_CLOSED);
     OK(pelton_receipt_wait(&receipt, 0, NULL, &error));
     FAILS(PELTON_UNKNOWN, "closed", pelton_reply_wait(&reply, HOUR, &error));
     pelton_receipt_drop(&receipt);

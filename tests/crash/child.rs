@@ -180,6 +180,14 @@ pub(crate) fn subscribe_to(engine: &Engine, topic: &str, kind: SubscriptionKind)
         .expect("the subscription attaches")
 }
 
+/// Opens a consumer that gets a backlog in order, including its delayed messages. `read_compacted` ignores
+/// delays, and skips nothing on a topic without a compacted view.
+pub(crate) fn whole_backlog(engine: &Engine, topic: &str, subscription: &str) -> Consumer {
+    let topic = engine.topic(topic).open().expect("the topic opens");
+    let opened = topic.subscribe(subscription).read_compacted().open();
+    opened.expect("the subscription attaches")
+}
+
 /// Returns the folder for the backups of the data directory `dir`.
 pub(crate) fn backups_of(dir: &Path) -> PathBuf {
     dir.with_extension("backups")

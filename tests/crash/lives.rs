@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use pelton::{Engine, SubscriptionKind};
+use pelton::Engine;
 
 use crate::child::{
     DIR_VARIABLE, FIRST_VARIABLE, SUBSCRIPTION, WORKLOAD_VARIABLE, Workload, backups_of, number,
-    subscribe_to,
+    whole_backlog,
 };
 use crate::first_message::FirstMessage;
 use crate::power::LoopDisk;
@@ -224,8 +224,7 @@ impl CrashLoop {
     }
 
     fn read_backlog(&self, engine: &Engine, topic: &str, seen: &mut BTreeSet<u64>) {
-        // An exclusive subscription ignores delays.
-        let mut consumer = subscribe_to(engine, topic, SubscriptionKind::Exclusive);
+        let mut consumer = whole_backlog(engine, topic, SUBSCRIPTION);
         let stats = engine.stats().expect("the engine answers");
         let backlog = stats
             .subscription(topic, SUBSCRIPTION)

@@ -29,8 +29,7 @@ pub(crate) fn check(engine: &Engine) {
     let stats = engine.stats().expect("the engine answers");
     for (name, subscription, expected) in backlogs {
         let stats = stats.subscription(name, subscription).expect("it exists");
-        let topic = engine.topic(name).open().expect("the topic opens");
-        let mut consumer = topic.subscribe(subscription).open().expect("it attaches");
+        let mut consumer = crate::child::whole_backlog(engine, name, subscription);
         let mut found: Vec<u8> = Vec::new();
         for _ in 0..stats.backlog_entries {
             let delivery = consumer.recv_timeout(crate::faults::DEADLINE);

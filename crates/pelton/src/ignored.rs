@@ -2,7 +2,6 @@
 //!
 //! Each text names the setting and the remedy.
 
-use crate::port::COMPACTION_SUBSCRIPTION;
 use crate::{DispatchRate, Durability, Policy};
 
 /// The settings that are checked, each with whether it would be ignored and the text for that case.
@@ -11,12 +10,6 @@ pub(crate) type Checks<const N: usize> = [(bool, &'static str); N];
 /// Fails with the text of the first check that applies.
 pub(crate) fn check(checks: &[(bool, &'static str)]) -> Result<(), &'static str> {
     checks.iter().find(|it| it.0).map_or(Ok(()), |it| Err(it.1))
-}
-
-/// Refuses the name that would turn a subscription into the topic's compacted view.
-pub(crate) fn check_subscription_name(name: &str) -> Result<(), &'static str> {
-    let text = "the subscription of that name holds the compacted view; use another name";
-    check(&[(name == COMPACTION_SUBSCRIPTION, text)])
 }
 
 pub(crate) fn in_rate(rate: &DispatchRate) -> Checks<4> {

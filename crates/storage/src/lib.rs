@@ -74,7 +74,7 @@ pub use entry::{
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use format::attempts::{Attempts, DeadReason, Running};
 
-pub use cache::pool::{Overhead, condensed_bytes};
+pub use cache::pool::{Overhead, buffer_bytes, condensed_bytes};
 pub use cache::reserve::{RESERVE_STEP_BYTES, ReserveBlocks};
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;

@@ -49,7 +49,7 @@ fn packed(edit: impl Fn(u64, &mut Publish<'_>)) -> World {
 }
 
 impl World {
-    /// Writes to another topic until all entries are packed.
+    /// Writes to another topic until all entries are packed. A reader passes those of that topic.
     pub(super) fn pack(mut self) -> World {
         let (name, durability) = ("u".to_owned(), Durability::Synced);
         let Ok(Reply::Topic(topic)) = self.ask(Request::open_topic(name, durability)) else {
@@ -65,12 +65,15 @@ impl World {
             messages: 1,
             ..Publish::default()
         };
-        for _ in 0..4 {
+        let own = std::mem::replace(&mut self.topic, topic);
+        for slot in 100..104 {
             let producer = opened.id;
             self.send(Event::Publish { producer, entry });
             self.run_until_idle();
+            self.pass_all(slot);
             self.pass_ns(SECOND_NS / 2);
         }
+        self.topic = own;
         assert!(self.broker.log().stats().packs > 0);
         self
     }

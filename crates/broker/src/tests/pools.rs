@@ -214,7 +214,8 @@ fn skipped_offers_and_every_chunk_of_a_cancelled_one_are_refunded() {
             assert_eq!(pool.cancel(last), Cancellation::Cancelled);
         }
         pool.world.publish(30, 1);
-        assert_eq!(std::iter::from_fn(|| pool.claim()).count(), 19);
+        let finished = std::iter::from_fn(|| pool.claim().inspect(|job| pool.ack(job)));
+        assert_eq!(finished.count(), 19);
     }
 }
 

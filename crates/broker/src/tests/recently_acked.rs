@@ -37,7 +37,7 @@ fn acked_tail_is_seekable_but_not_backlog() {
     assert_eq!(world.stats().backlog_messages, 10);
 }
 
-/// Stores one entry in each of 200 topics. Returns the highest number of entries that were kept.
+/// Stores one entry in each of 200 topics, which a reader passes. Returns the highest number of entries that were kept.
 fn fill_idle_topics(world: &mut World) -> u64 {
     let mut most = 0;
     for slot in 1..=200 {
@@ -55,7 +55,10 @@ fn fill_idle_topics(world: &mut World) -> u64 {
         world.producer = opened.id;
         world.publish_with(|entry| entry.body = &BODY);
         world.run_until_idle();
+        world.topic = topic;
         world.pass_ns(200_000_000);
+        world.pass_all(slot);
+        world.run_until_idle();
         let outcome = world.receipts.pop().unwrap().outcome;
         assert!(matches!(outcome, Outcome::Stored(_)), "{slot}: {outcome:?}");
         most = most.max(

@@ -220,6 +220,9 @@ fn retention_without_subscriptions_survives_restart() {
     world.run_until_idle();
     assert_eq!(world.stored(), 10);
     world.policy(Policy::default());
+    assert_eq!(world.stored(), 10, "they wait for a subscriber");
+    world.pass_ns(61_000_000_000);
+    world.policy(keeps(1, -1));
     assert_eq!(world.stored(), 0, "a policy holds for what is there");
 }
 

@@ -564,12 +564,9 @@ fn sole_reader_receives_entries_up_to_its_permits() {
     world.publish(1_500, 1);
     assert_eq!(world.run_until_idle(), 1_000, "over many passes");
     assert_eq!(entries(&mut world), (0..1_000).collect::<Vec<_>>());
-    let stats = world.broker.stats();
-    let topic = &stats.topics[0];
-    assert_eq!(
-        (topic.entries, topic.subscriptions[0].jumped_messages),
-        (0, 500)
-    );
+    assert_eq!(world.flow(r, 1_000), 500, "the others were kept");
+    assert_eq!(entries(&mut world), (1_000..1_500).collect::<Vec<_>>());
+    assert_eq!(world.stats().jumped_messages, 0);
 }
 
 #[test]

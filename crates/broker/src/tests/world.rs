@@ -571,6 +571,14 @@ impl World {
         self.run_until_idle()
     }
 
+    /// Releases the topic's unclaimed entries, with a reader in `slot` that starts after them.
+    pub(super) fn pass_all(&mut self, slot: u32) {
+        let reader = self.subscribe(&format!("r{slot}"), slot, |it| {
+            (it.durable, it.initial) = (false, crate::InitialPosition::Latest);
+        });
+        reader.unwrap();
+    }
+
     /// Sets the policy from JSON.
     pub(super) fn policy_of(&mut self, json: &str) -> usize {
         self.policy(serde_json::from_str(json).unwrap())

@@ -600,7 +600,12 @@ fn a_pool_gives_each_batch_and_chunked_message_to_one_worker() {
         ]);
         let library = dir.open();
         let mut dead = library.dead_letters();
-        let pool = library.subscribe(kind).open_shared().unwrap();
+        // These entries have no key, so a keyed pool with a limit of 1 would run one at a time.
+        let pool = match kind {
+            Shared => library.subscribe(kind),
+            _ => library.subscribe(kind).key_concurrency(2),
+        };
+        let pool = pool.open_shared().unwrap();
         let next = || {
             pool.clone()
                 .recv_timeout(TIMEOUT)

@@ -237,6 +237,8 @@ fn a_full_stderr_blocks_neither_clients_nor_the_exit() {
     }
     drop(server.backlog(SubType::Shared, 3));
     assert!(metric(&server, "pelton_log_lines_suppressed_total") >= 50);
+    let topic = "/admin/v2/persistent/public/default/t?force=true";
+    server.update("DELETE", topic, "");
     server.terminate();
     assert!(
         server

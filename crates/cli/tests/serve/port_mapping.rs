@@ -76,7 +76,8 @@ fn the_first_port_leads_to_the_owner_of_each_topic() {
     }
     server.terminate();
     let report = server.stdout.iter().next().unwrap();
-    assert!(report.starts_with("clean shutdown"), "{report}");
+    let only_loss = "0 entries drained, 3 messages of memory topics discarded";
+    assert!(report.ends_with(only_loss), "{report}");
 }
 
 #[test]

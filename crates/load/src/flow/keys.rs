@@ -5,6 +5,8 @@
 
 use std::iter::repeat_n;
 
+use std::time::Duration;
+
 use pelton::{Delivery, DispatchRate, Message, Policy, Position, Producer, SharedConsumer, Topic};
 
 use super::dispatches::{Dispatch, excess, max_in_window, per_second};
@@ -42,6 +44,8 @@ impl Pool {
         let (mut harness, topic) = limited(&Policy::default())?;
         let mut subscribe = topic
             .subscribe(SUBSCRIPTION)
+            // A backoff would hide the limits of a key whose jobs fail.
+            .redelivery_backoff(Duration::ZERO, Duration::ZERO)
             .key_concurrency(key_concurrency);
         if let Some(rate) = key_rate {
             subscribe = subscribe.key_rate(rate);

@@ -48,13 +48,6 @@ impl Topic {
         initial: InitialPosition,
     ) -> Pending<Result<(), SubscribeError>> {
         let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
-        if let Err(why) = crate::ignored::check_subscription_name(subscription) {
-            return Pending::ready(Err(SubscribeError::InvalidOption {
-                topic,
-                subscription: name,
-                why,
-            }));
-        }
         let request =
             Request::Subscription(self.inner.id, name.clone(), SubscriptionOp::Create(initial));
         self.inner

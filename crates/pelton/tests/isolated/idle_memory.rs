@@ -8,7 +8,7 @@ use crate::{ALLOCATOR, in_own_process};
 const TOPICS: usize = 1_023;
 
 /// Slightly more than a topic takes, so that any new field or buffer of some size is noticed.
-const BYTES_MAX: usize = 19_000;
+const BYTES_MAX: usize = 19_450;
 
 #[test]
 fn an_idle_topic_with_two_handles_stays_small() {

@@ -491,6 +491,12 @@ impl Overhead {
     }
 }
 
+/// Returns what the smallest buffer for an entry of `bytes` counts in the backlog.
+#[must_use]
+pub fn buffer_bytes(bytes: usize) -> u64 {
+    class_charge(class_for(bytes))
+}
+
 /// Returns what entries with `bytes` of payload count in the backlog once they are condensed with the
 /// [nominal](Overhead::Nominal) overhead.
 #[must_use]

@@ -2,7 +2,6 @@
 
 use crate::cache::Home;
 use crate::cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse};
-use crate::cache::pool::{class_charge, class_for};
 use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::topic::reads::Place;
@@ -110,12 +109,6 @@ impl Log {
     #[must_use]
     pub fn memory_bytes_from(&self, slot: TopicSlot, ordinal: u64) -> u64 {
         (self.topics.get(slot)).map_or(0, |it| it.backlog_charge_from(ordinal))
-    }
-
-    /// Returns what the smallest buffer for an entry of `bytes` counts in the backlog.
-    #[must_use]
-    pub fn buffer_bytes(bytes: usize) -> u64 {
-        class_charge(class_for(bytes))
     }
 
     /// Makes room in a memory topic for an entry of `bytes`, regardless of the backlog's limit. Call it

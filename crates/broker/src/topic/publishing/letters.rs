@@ -1,7 +1,7 @@
 //! Appends dead letters, and those that are returned to their source.
 
 use pelton_metrics::Warning;
-use pelton_storage::{Log, NewEntry, Refused, SubKey, Ticket};
+use pelton_storage::{NewEntry, Refused, SubKey, Ticket};
 
 use super::appends::Added;
 use crate::api::{AckSet, Chunk, Letter, RequestError, Resource, SendFallback, TopicId};
@@ -101,7 +101,7 @@ impl Topics {
         }
         if let Some(source) = letter.source.as_ref().filter(|_| !topic.is_stored()) {
             let (bytes, limit) = (
-                Log::buffer_bytes(entry.payload_bytes()),
+                pelton_storage::buffer_bytes(entry.payload_bytes()),
                 cx.log.backlog_max(),
             );
             if (cx.unread_letters).add(&topic.info.name, source, bytes, limit) {

@@ -136,7 +136,7 @@ impl Topics {
             return Verdict::Passes;
         }
         let (bytes, is_feed) = (
-            Log::buffer_bytes(entry.payload_bytes()),
+            pelton_storage::buffer_bytes(entry.payload_bytes()),
             self[id].is_feed(subs),
         );
         if is_feed && let Some(left) = self.shares.lossy_credit.checked_sub(bytes) {

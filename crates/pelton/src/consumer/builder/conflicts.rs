@@ -4,13 +4,12 @@ use super::SubscribeBuilder;
 use crate::Durability;
 use crate::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use crate::ignored::{self, Checks};
-use crate::port::AttemptLimit;
+use crate::port::{AttemptLimit, COMPACTION_SUBSCRIPTION};
 
 impl SubscribeBuilder {
     /// Returns the first such option, with the remedy.
     pub(super) fn invalid_option(&self) -> Option<&'static str> {
-        let checked = ignored::check_subscription_name(&self.subscription)
-            .and(ignored::check(&self.of_values()))
+        let checked = ignored::check(&self.of_values())
             .and(ignored::check(&self.of_pool()))
             .and(ignored::check(&self.of_non_persistent()))
             .and(ignored::check(&self.of_kind()))
@@ -19,9 +18,11 @@ impl SubscribeBuilder {
     }
 
     #[rustfmt::skip]
-    fn of_values(&self) -> Checks<5> {
+    fn of_values(&self) -> Checks<6> {
         let (newest, backoff) = (self.keep_newest, self.delays.redelivery);
         [
+            (self.subscription == COMPACTION_SUBSCRIPTION,
+                "the subscription of that name holds the compacted view; use another name"),
             (newest.is_some_and(|it| it.messages == 0),
                 "keep_newest is zero; keep at least one message"),
             (newest.is_some_and(|it| it.bytes == 0),

@@ -7,8 +7,7 @@ use pelton::Durability::{Memory, NonPersistent};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::metrics::Counter;
 use pelton::{
-    DispatchRate, Engine, Idle, InitialPosition, KeyRange, Message, OnDrop, Policy,
-    SubscribeBuilder, Verdict,
+    DispatchRate, Engine, Idle, KeyRange, Message, OnDrop, Policy, SubscribeBuilder, Verdict,
 };
 
 use crate::fixture::Fixture;
@@ -85,14 +84,10 @@ fn a_first_delay_above_the_maximum_is_refused() {
 }
 
 #[test]
-fn no_subscription_becomes_the_compacted_view() {
+fn no_consumer_opens_on_the_compacted_view() {
     let mut f = Fixture::new(Memory);
     let opening = f.topic.subscribe("__compaction").begin();
     assert_names(f.driver.run_until(opening), "compacted view");
-    let creating = f
-        .topic
-        .begin_create_subscription("__compaction", InitialPosition::Earliest);
-    assert_names(f.driver.run_until(creating), "compacted view");
 }
 
 #[test]

@@ -91,6 +91,8 @@ for durability in memory synced; do
   echo "--- moved under load, $durability"
   start 2 "$work/moved-$durability" --durability "$durability" --balance=false
   timeout 300 "$CARGO_TARGET_DIR/debug/follows" "$url" "$admin" 20
+  # The client exits before its last acks are sent, and a backlog in memory would make the shutdown unclean.
+  curl -sSf -X DELETE "$admin/admin/v2/persistent/public/default/moved?force=true"
   ended
 done
 

@@ -27,13 +27,14 @@ func avro(fields ...string) utils.PostSchemaPayload {
 func TestSchemasAreUploadedListedAndDeleted(t *testing.T) {
 	name := topicIn(t, namespace(t), "t")
 	schemas, topic := admin.Schemas(), name.String()
-	// Without a strategy, these need not be compatible.
-	versions := []utils.PostSchemaPayload{avro(fieldA), avro(requiredC)}
+	versions := []utils.PostSchemaPayload{avro(fieldA), avro(fieldA, optionalB)}
 	for version, schema := range versions {
 		equal(t, must(schemas.GetVersionByPayload(topic, schema))(t), -1)
 		ok(t, schemas.CreateSchemaByPayload(topic, schema))
 		equal(t, must(schemas.GetVersionByPayload(topic, schema))(t), int64(version))
 	}
+	// The default strategy is FULL.
+	refused(t, 409, schemas.CreateSchemaByPayload(topic, avro(requiredC)))
 	all := must(schemas.GetAllSchemas(topic))(t)
 	equal(t, len(all), len(versions))
 	for version, found := range all {

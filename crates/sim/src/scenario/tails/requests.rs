@@ -205,6 +205,13 @@ impl World {
             _ => sub.return_all(at, self.now),
         }
         self.core.send(consumer.id, &command, self.now);
+        // A program settles a delivery once. It holds the entry again only after another receive.
+        if let Some(consumer) = self.consumers[at].as_mut().filter(|_| !is_single) {
+            match command {
+                Settlement::NackAll => consumer.received.clear(),
+                _ => consumer.received.retain(|&it| it != ordinal),
+            }
+        }
         self.pump()
     }
 

@@ -651,12 +651,8 @@ impl Producer {
         if let Some(sequence) = message.sequence {
             self.handle.note_id(sequence);
         }
-        let (mut fits_slot, is_in_job) = (!message.has_extras(), job_outputs::is_in_job());
-        let exemption = if is_in_job {
-            self.job_exemption()
-        } else {
-            Exemption::None
-        };
+        let mut fits_slot = !message.has_extras();
+        let (is_in_job, exemption) = self.job_context();
         self.handle.prefetch();
         self.handle.push(
             self.arrival_ns(message.intended_ns),
@@ -704,12 +700,7 @@ impl Producer {
         if let Some(numbered) = extras.and_then(|it| it.numbered) {
             self.handle.note_id(numbered.last);
         }
-        let is_in_job = job_outputs::is_in_job();
-        let exemption = if is_in_job {
-            self.job_exemption()
-        } else {
-            Exemption::None
-        };
+        let (is_in_job, exemption) = self.job_context();
         self.handle.prefetch();
         self.handle.push(
             arrived_ns,
@@ -728,6 +719,15 @@ impl Producer {
         );
         if is_in_job {
             self.record_for_job();
+        }
+    }
+
+    /// Returns whether a job runs on this thread, and the exemption of its next entry.
+    #[inline(always)]
+    fn job_context(&self) -> (bool, Exemption) {
+        match job_outputs::is_in_job() {
+            true => (true, self.job_exemption()),
+            false => (false, Exemption::None),
         }
     }
 

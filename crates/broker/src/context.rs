@@ -55,7 +55,7 @@ pub(crate) struct Ctx {
 pub(crate) struct UnclaimedLimits {
     /// The most payload bytes for each stored topic.
     pub(crate) stored_bytes_max: u64,
-    /// What all memory topics use of their [share](pelton_storage::BacklogLimit::unclaimed).
+    /// The bytes that all memory topics use of their [share](pelton_storage::BacklogLimit::unclaimed).
     pub(crate) memory_bytes: u64,
 }
 

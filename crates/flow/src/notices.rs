@@ -54,7 +54,7 @@ pub(crate) struct Removed {
     pub(crate) fate: Fate,
 }
 
-/// What has become of entries that a consumer held.
+/// The outcome for entries that a consumer held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// They have expired, or were evicted or trimmed, and are missed if the consumer skips them.

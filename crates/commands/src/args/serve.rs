@@ -273,7 +273,7 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
 
-    /// Allows addresses other than loopback without authentication; whoever reaches them has full access
+    /// Allows addresses other than loopback without authentication, which gives every client full access
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) no_authentication: bool,
 

@@ -468,8 +468,8 @@ pub enum RecvError {
     /// damaged. The next receive continues after them. Damaged entries stay in the backlog, and
     /// [`explain`](crate::Engine::explain) names the first.
     ///
-    /// What is dropped by `keep_newest`, a TTL, a deadline, an eviction, compaction or a non-persistent
-    /// topic is no gap.
+    /// Messages that are dropped by `keep_newest`, a TTL, a deadline, an eviction, compaction or a
+    /// non-persistent topic are not a gap.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} failed: its next entries were removed or \
          are damaged; receive again to skip them, and give a reader a retention that covers its lag"

@@ -169,7 +169,7 @@ impl ServerBuilder {
     }
 
     /// Sets whether the server may listen on addresses other than loopback without authentication,
-    /// which gives full access to whoever reaches them. The default is `false`.
+    /// which gives every client full access. The default is `false`.
     pub fn no_authentication(mut self, allow: bool) -> ServerBuilder {
         self.security.no_authentication = allow;
         self

@@ -194,7 +194,7 @@ impl Subscribe {
     }
 }
 
-/// What a consumer does about a *gap*: entries that were removed or damaged before it got them.
+/// A consumer's response to a *gap*: entries that were removed or damaged before it got them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnGap {
     /// Skips them, as Pulsar's clients expect.
@@ -275,8 +275,8 @@ pub struct Delays {
     pub ack_timeout_ms: u32,
 }
 
-/// What a subscription does with an entry whose delivery time has not come. If its consumers differ,
-/// the last of their variants applies.
+/// The handling of an entry that is not due yet. If a subscription's consumers differ, the last of
+/// their variants applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OnDelay {
     /// Delivers it at once.

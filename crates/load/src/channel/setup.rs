@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
+use pelton::diagnostics::FailureKind;
 use pelton::{Builder, Durability, Engine};
 
 use super::Result;
@@ -95,7 +96,7 @@ impl Setup {
     }
 }
 
-/// Calls `measure`, and fails if that takes much longer than `seconds`.
+/// Calls `measure`, and fails if that takes much longer than `seconds` or fills the disk.
 ///
 /// The measures wait for each message without a timeout, and ignore receipts. If a message is lost,
 /// or refused by a full disk, only shutting the engine down ends that wait.
@@ -105,19 +106,39 @@ pub fn watched<T>(engine: &Engine, seconds: f64, measure: impl FnOnce() -> T) ->
         let (running, ended) = crossbeam_channel::bounded::<()>(0);
         let watchdog = scope.spawn(move || {
             // Waiting a second at a time leaves out the time for which the process is suspended.
-            let times_out =
-                |_| ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout);
-            let is_stuck = (0..patience.as_secs()).all(times_out);
-            is_stuck.then(|| engine.shutdown(Duration::ZERO)).is_some()
+            for _ in 0..patience.as_secs() {
+                if ended.recv_timeout(Duration::from_secs(1)) != Err(RecvTimeoutError::Timeout) {
+                    return false;
+                }
+                if full_disk(engine).is_some() {
+                    break;
+                }
+            }
+            let _ = engine.shutdown(Duration::ZERO);
+            true
         });
         let measured = measure();
         drop(running);
-        match (watchdog.join().expect("it does not panic"), engine.dir()) {
-            (false, _) => Ok(measured),
-            (true, None) => Err("a message did not arrive".into()),
-            (true, Some(_)) => {
-                Err("a message did not arrive; check that the disk of --dir has free space".into())
-            }
+        let is_stuck = watchdog.join().expect("it does not panic");
+        match full_disk(engine) {
+            Some(dir) => Err(format!(
+                "sends failed with DiskFull, because the disk of {} is full or nearly so; free some \
+                 space, or run on another disk",
+                dir.display()
+            )
+            .into()),
+            None if is_stuck => Err("a message did not arrive".into()),
+            None => Ok(measured),
         }
     })
+}
+
+/// Returns the engine's directory if sends were refused for lack of space there.
+fn full_disk(engine: &Engine) -> Option<&Path> {
+    let dir = engine.dir()?;
+    let shards = engine.health();
+    (shards
+        .iter()
+        .any(|it| it.failures(FailureKind::DiskFull) > 0))
+    .then_some(dir)
 }

@@ -33,7 +33,8 @@ pub(crate) struct Ctx {
     pub(crate) consumers: Consumers,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) unread_letters: UnreadLetters,
-    pub(crate) unclaimed: UnclaimedLimits,
+    /// See [`Options::unclaimed_bytes_max`].
+    pub(crate) unclaimed_bytes_max: u64,
     pub(crate) scheduler: Scheduler,
     pub(crate) tracking: Tracking,
     pub(crate) isolation: Isolation,
@@ -50,15 +51,6 @@ pub(crate) struct Ctx {
     log_failure: Option<(String, u64)>,
 }
 
-/// The bounds on the entries that wait for their first subscriber.
-#[derive(Debug)]
-pub(crate) struct UnclaimedLimits {
-    /// The most payload bytes for each stored topic.
-    pub(crate) stored_bytes_max: u64,
-    /// The bytes that all memory topics use of their [share](pelton_storage::BacklogLimit::unclaimed).
-    pub(crate) memory_bytes: u64,
-}
-
 impl Ctx {
     pub(crate) fn new(log: Log, options: &Options) -> Self {
         Self {
@@ -71,10 +63,7 @@ impl Ctx {
             consumers: Consumers::default(),
             dead_letters: DeadLetters::default(),
             unread_letters: UnreadLetters::default(),
-            unclaimed: UnclaimedLimits {
-                stored_bytes_max: options.unclaimed_bytes_max,
-                memory_bytes: 0,
-            },
+            unclaimed_bytes_max: options.unclaimed_bytes_max,
             scheduler: Scheduler::default(),
             metrics: Metrics::default(),
             sampler: Sampler::default(),

@@ -18,6 +18,8 @@ pub struct Options {
     pub dispatch_rate: Option<DispatchRate>,
     /// The retention for entries that only readers have passed, on topics without one of their own.
     pub read_retention: Retention,
+    /// For how long such entries can be read again while their topic gets no new ones and there is room.
+    pub reread_ms: u64,
     /// The payload bytes that nobody has passed at which a stored topic refuses sends.
     pub unclaimed_bytes_max: u64,
     /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
@@ -39,6 +41,7 @@ impl Default for Options {
             durable: false,
             dispatch_rate: None,
             read_retention: Retention::default(),
+            reread_ms: 0,
             unclaimed_bytes_max: 1 << 30,
             acked_tail_entries: 0,
             format: EntryFormat::default(),

@@ -58,7 +58,8 @@ impl Broker {
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
         for topic in content {
             let slot = topic.info().slot;
-            let mut state = size_of::<Topic>() + TOPIC_EXTRA_BYTES + log.topic_bytes(slot);
+            let (in_log, untouched) = log.topic_memory(slot);
+            let mut state = size_of::<Topic>() + TOPIC_EXTRA_BYTES + in_log;
             let mut records = 0;
             for sub in topic.subs_in(&self.subs) {
                 state += size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
@@ -69,7 +70,7 @@ impl Broker {
             sum.state += state as u64;
             sum.tracking += log.id_count(slot) * ID_MEMORY_BYTES;
             sum.tracked_index += records;
-            sum.untouched_backlog += log.untouched_bytes(slot);
+            sum.untouched_backlog += untouched;
         }
         Paged { content: sum, next }
     }

@@ -209,6 +209,7 @@ impl Broker {
                     name: &request.subscription,
                     key,
                     initial: request.initial,
+                    takes_unclaimed: request.takes_unclaimed,
                     durable: request.durable,
                 };
                 let sub = self.create_subscription(request.topic, &new);

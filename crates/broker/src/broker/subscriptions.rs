@@ -125,7 +125,8 @@ impl Broker {
     pub(super) fn create_subscription(&mut self, topic: TopicId, new: &NewSub<'_>) -> SubId {
         let (topic, subs, cx) = (&mut self.topics[topic], &mut self.subs, &mut self.cx);
         let id = topic.create_sub(new, self.serials, subs, cx);
-        subs[id].reset_gaps(new.initial == InitialPosition::Earliest, cx);
+        let takes_what_is_left = new.initial == InitialPosition::Earliest || new.takes_unclaimed;
+        subs[id].reset_gaps(takes_what_is_left, cx);
         self.rate_limits.configure_sub(id, topic, subs, cx);
         id
     }

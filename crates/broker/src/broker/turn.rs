@@ -345,14 +345,19 @@ impl Broker {
             }
             LogEvent::DiskFull(true) => {
                 cx.effects.push_back(Effect::LogState(LogState::DiskFull));
+                self.topics.set_disk_short(true, cx);
                 subs.wake_after_commit(cx);
                 self.for_each_stored_tail(CLOSE_FOR_ROOM);
                 self.release_letters();
             }
             LogEvent::DiskFull(false) | LogEvent::AtMargin(false) => {
-                cx.effects.push_back(Effect::LogState(LogState::Open))
+                cx.effects.push_back(Effect::LogState(LogState::Open));
+                self.topics.set_disk_short(false, cx);
             }
-            LogEvent::AtMargin(true) => cx.effects.push_back(Effect::LogState(LogState::AtMargin)),
+            LogEvent::AtMargin(true) => {
+                cx.effects.push_back(Effect::LogState(LogState::AtMargin));
+                self.topics.set_disk_short(true, cx);
+            }
             LogEvent::Room => {
                 self.scans.wake();
                 subs.wake_starved(cx);

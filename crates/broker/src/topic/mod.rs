@@ -350,6 +350,11 @@ impl Topic {
     ) -> SubId {
         let floor = match self.info.durability {
             Durability::NonPersistent => cx.log.end(self.info.slot),
+            _ if new.takes_unclaimed && self.unclaimed.is_active() => {
+                self.unclaimed.follow(&self.subs, subs);
+                let first = self.unclaimed.first(&self.info, &cx.log);
+                first.min(self.initial_ordinal(new.initial, &cx.log))
+            }
             _ => self.initial_ordinal(new.initial, &cx.log),
         };
         let sub = self.insert_sub(new.name, new.key, new.durable, floor, subs, cx.now);
@@ -385,7 +390,7 @@ impl Topic {
         // Deleting a durable subscription discards its backlog. The view is nobody's backlog.
         match subs[id].info() {
             info if info.is_compaction() => {}
-            info if info.durable => self.unclaimed.pass(cx.log.end(self.info.slot)),
+            info if info.durable => self.unclaimed.discard(cx.log.end(self.info.slot)),
             _ => self.unclaimed.pass(subs[id].passed_end()),
         }
         subs.delete(id, cx);
@@ -559,6 +564,8 @@ pub(crate) struct NewSub<'a> {
     pub(crate) name: &'a str,
     pub(crate) key: SubKey,
     pub(crate) initial: InitialPosition,
+    /// See [`Subscribe::takes_unclaimed`](crate::Subscribe::takes_unclaimed).
+    pub(crate) takes_unclaimed: bool,
     pub(crate) durable: bool,
 }
 
@@ -569,6 +576,7 @@ impl<'a> NewSub<'a> {
             name,
             key,
             initial: InitialPosition::Earliest,
+            takes_unclaimed: false,
             durable: true,
         }
     }

@@ -240,6 +240,17 @@ impl Topics {
         self.trimmer.reclaim_memory(&mut self.by_id, subs, cx);
     }
 
+    /// Records whether sends are refused for lack of space on the disk.
+    #[cold]
+    pub(crate) fn set_disk_short(&mut self, is_short: bool, cx: &mut Ctx) {
+        self.trimmer.set_disk_short(is_short);
+        for topic in self.by_id.values_mut() {
+            if is_short && topic.is_stored() && topic.unclaimed.is_active() {
+                topic.schedule_trim(cx);
+            }
+        }
+    }
+
     /// Has the acked entries behind unacked ones freed, because a send to `waiting` lacks memory.
     pub(super) fn request_sweeps(
         &mut self,

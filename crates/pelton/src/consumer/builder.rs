@@ -134,7 +134,8 @@ impl SubscribeBuilder {
     }
 
     /// Sets where a new subscription starts. The default is [`InitialPosition::Earliest`], the oldest
-    /// message that the topic keeps, or `Latest` for a [non-durable](SubscribeBuilder::non_durable) one.
+    /// message that the topic keeps. A [non-durable](SubscribeBuilder::non_durable) one starts at the oldest
+    /// message that still waits for its first subscriber, or else at the end.
     ///
     /// Opening fails with [`SubscribeError::Gap`] if entries from there on were removed. An existing
     /// subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to move it.
@@ -707,6 +708,7 @@ impl SubscribeBuilder {
                     true => InitialPosition::Earliest,
                     false => InitialPosition::Latest,
                 }),
+            takes_unclaimed: self.initial.is_none() && !self.durable,
             read_compacted: self.read_compacted,
             on_gap: match self.is_handler || self.is_pool {
                 true => OnGap::Tell,

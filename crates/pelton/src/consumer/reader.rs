@@ -82,7 +82,7 @@ impl ReaderBuilder {
 ///
 /// A reader is the only consumer of a [non-durable](SubscribeBuilder::non_durable) subscription,
 /// and acknowledges automatically. On a topic with neither a durable subscription nor a retention, that
-/// releases the entries.
+/// releases the entries. They can be read again for ten minutes, unless more are sent or their room is needed.
 ///
 /// A reader skips nothing silently. If its entries were removed before it got them, the open or seek fails with
 /// [`SubscribeError::Gap`] or [`PositionError::Gap`], or one read with [`RecvError::Gap`].

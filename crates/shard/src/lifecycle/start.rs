@@ -384,6 +384,7 @@ impl ShardConfig {
             durable,
             max_unacked_messages: engine.max_unacked_messages,
             read_retention: engine.read_retention,
+            reread_ms: 10 * 60_000,
             unclaimed_bytes_max: BrokerOptions::default().unclaimed_bytes_max,
             acked_tail_entries: engine.acked_tail_entries,
             format: engine.format,

@@ -574,8 +574,12 @@ impl Cache {
         self.backlog_bytes.saturating_sub(uncounted)
     }
 
-    pub(crate) fn set_unclaimed_bytes(&mut self, bytes: u64) {
-        self.unclaimed_bytes = bytes;
+    pub(crate) fn unclaimed_bytes(&self) -> u64 {
+        self.unclaimed_bytes
+    }
+
+    pub(crate) fn replace_unclaimed(&mut self, old: u64, new: u64) {
+        self.unclaimed_bytes = self.unclaimed_bytes + new - old;
     }
 
     /// Returns false if lent memory is certainly within all its limits.

@@ -63,7 +63,7 @@ impl Log {
     }
 
     /// Like [`Log::memory_use`], without the parts of free blocks that were never written. The
-    /// backlog still includes the [`Log::untouched_bytes`] of each topic.
+    /// backlog still includes [those of each topic](Log::topic_memory).
     #[must_use]
     pub fn resident_memory(&self) -> MemoryUse {
         let mut memory = self.memory_use();
@@ -71,20 +71,17 @@ impl Log {
         memory
     }
 
-    /// Returns the part of a topic's backlog that was never written.
+    /// Returns the memory of a topic's state that [`Log::memory_use`] does not include, and the part of its
+    /// backlog that was never written.
     ///
     /// After a burst, a shared tail has large spare blocks that it may never use. They count in full
     /// against the limits, but take no physical memory yet.
     #[must_use]
-    pub fn untouched_bytes(&self, slot: TopicSlot) -> u64 {
+    pub fn topic_memory(&self, slot: TopicSlot) -> (usize, u64) {
         let topic = self.topics.get(slot);
-        topic.map_or(0, |it| it.buffers().untouched_bytes())
-    }
-
-    /// Returns the memory of a topic's state that [`Log::memory_use`] does not include.
-    #[must_use]
-    pub fn topic_bytes(&self, slot: TopicSlot) -> usize {
-        self.topics.get(slot).map_or(0, |it| it.fixed_bytes())
+        topic.map_or((0, 0), |it| {
+            (it.fixed_bytes(), it.buffers().untouched_bytes())
+        })
     }
 
     /// Returns the bytes of the memory topics' backlog, and its limit.
@@ -93,9 +90,15 @@ impl Log {
         self.topics.cache().backlog_memory()
     }
 
-    /// Sets the part of that backlog which waits for a first subscriber.
-    pub fn set_unclaimed_bytes(&mut self, bytes: u64) {
-        self.topics.cache_mut().set_unclaimed_bytes(bytes);
+    /// Returns the part of that backlog which waits for a first subscriber.
+    #[must_use]
+    pub fn unclaimed_bytes(&self) -> u64 {
+        self.topics.cache().unclaimed_bytes()
+    }
+
+    /// Changes what one topic adds to that part from `old` bytes to `new`.
+    pub fn replace_unclaimed(&mut self, old: u64, new: u64) {
+        self.topics.cache_mut().replace_unclaimed(old, new);
     }
 
     /// Returns the configured limit of that backlog.

@@ -106,6 +106,9 @@ pub struct Subscribe {
     pub kind: SubscriptionKind,
     /// Where a new subscription starts.
     pub initial: InitialPosition,
+    /// Whether a new non-durable subscription starts earlier if it would otherwise skip entries that wait
+    /// for their first subscriber.
+    pub takes_unclaimed: bool,
     /// What happens if entries that the subscription should deliver are gone.
     pub on_gap: OnGap,
     /// Whether the subscription is stored and retains its backlog. A non-durable one is deleted
@@ -172,6 +175,7 @@ impl Subscribe {
             subscription: subscription.into(),
             kind: SubscriptionKind::Shared,
             initial: InitialPosition::Earliest,
+            takes_unclaimed: false,
             on_gap: OnGap::Skip,
             durable: true,
             consumer: String::new(),

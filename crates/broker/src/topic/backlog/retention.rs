@@ -143,6 +143,9 @@ impl Within {
 #[derive(Debug)]
 pub(in crate::topic) struct Trimmer {
     read_retention: Retention,
+    reread_ms: u64,
+    /// Whether sends are refused for lack of space on the disk.
+    is_disk_short: bool,
     tail_entries: u64,
     segments: RecentSegments,
     /// Topics to trim again when `segments` changes. A stale id causes a harmless trim.
@@ -157,6 +160,8 @@ impl Trimmer {
     pub(in crate::topic) fn new(options: &Options) -> Self {
         Self {
             read_retention: options.read_retention,
+            reread_ms: options.reread_ms,
+            is_disk_short: false,
             tail_entries: options.acked_tail_entries,
             segments: RecentSegments::default(),
             with_tail: OrderedSet::new(),
@@ -235,12 +240,12 @@ impl Trimmer {
         let (slot, mut due_ms) = (topic.info.slot, u64::MAX);
         let mut first = cx.log.first(slot);
         if topic.unclaimed.is_active() {
-            (topic.subs.iter()).for_each(|&id| topic.unclaimed.pass(subs[id].passed_end()));
+            topic.unclaimed.follow(&topic.subs, subs);
             let ttl_ms = topic.policy.message_ttl_seconds.saturating_mul(1_000);
             if let Some(age_max_ms) = ttl_ms.checked_sub(1) {
-                let unclaimed = topic.unclaimed.kept_from().max(first)..cx.log.written_end(slot);
-                let alive = Within::find(slot, unclaimed, (age_max_ms, u64::MAX), cx);
-                topic.unclaimed.pass(alive.first);
+                let kept = topic.unclaimed.discarded_end().max(first)..cx.log.written_end(slot);
+                let alive = Within::find(slot, kept, (age_max_ms, u64::MAX), cx);
+                topic.unclaimed.discard(alive.first);
                 due_ms = alive.due_ms;
             }
             topic.unclaimed.recharge(&topic.info, cx);
@@ -250,10 +255,17 @@ impl Trimmer {
         }
         let mut kept = acked_to;
         let is_reclaimed = std::mem::take(&mut topic.retained.reclaim);
+        if topic.unclaimed.is_active() {
+            let needs_room = is_reclaimed || (self.is_disk_short && topic.is_stored());
+            let keep_ms = if needs_room { 0 } else { self.reread_ms };
+            let (from, until_ms) =
+                (topic.unclaimed).readable_from(cx.log.end(slot), keep_ms, cx.now.wall_ms);
+            (kept, due_ms) = (kept.min(from.max(first)), due_ms.min(until_ms));
+        }
         if let Some(retention) = self.retention_of(topic).filter(|_| !is_reclaimed) {
             let limits = (retention.age_max_ms(), retention.bytes_max());
             let retained = Within::find(slot, first..acked_to, limits, cx);
-            (kept, due_ms) = (retained.first, due_ms.min(retained.due_ms));
+            (kept, due_ms) = (kept.min(retained.first), due_ms.min(retained.due_ms));
             (topic.retained).release(kept, retained.last_ms.unwrap_or(cx.now.wall_ms));
         }
         let timer = WallTimer::Retention(topic.info.id);
@@ -316,11 +328,16 @@ impl Trimmer {
             if topic.is_within_reserve(subs, &cx.log) {
                 // Its entries would free nothing for other topics.
                 self.in_memory.insert(id);
-            } else if self.retention_of(topic).is_some() {
+            } else if topic.unclaimed.is_active() || topic.policy.retention.keeps() {
                 topic.retained.reclaim = true;
                 topic.schedule_trim(cx);
             }
         }
+    }
+
+    /// While the disk is short of space, stored topics keep nothing to be read again.
+    pub(in crate::topic) fn set_disk_short(&mut self, is_short: bool) {
+        self.is_disk_short = is_short;
     }
 
     pub(in crate::topic) fn remove(&mut self, topic: &mut Topic, cx: &mut Ctx) {

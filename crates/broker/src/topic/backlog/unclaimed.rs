@@ -4,10 +4,13 @@
 //! They wait for the first subscriber, which may never come. No ack would then end a wait for room, so
 //! at the bound the topic refuses sends.
 
+use std::ops::Range;
+
 use pelton_storage::{Durability, Log};
 
 use crate::api::Policy;
 use crate::context::Ctx;
+use crate::ids::SubId;
 use crate::subscription::{Subscriptions, TopicInfo};
 use crate::topic::Topics;
 
@@ -25,6 +28,23 @@ pub(crate) struct Unclaimed {
     /// at which to scan again.
     full_at: u64,
     recount_at: u64,
+    /// Most topics never have a reader that passes unclaimed entries.
+    passed: Option<Box<Passed>>,
+    /// Earlier entries have expired, or were the backlog of a subscription that is deleted.
+    discarded_end: u64,
+}
+
+/// The passed entries that can still be read again.
+///
+/// They go once a reader gets further in a topic that has grown. A live feed therefore keeps only its last
+/// few entries, and its memory is reused while the CPU has it cached.
+#[derive(Debug, Default)]
+struct Passed {
+    ordinals: Range<u64>,
+    /// The end of the topic when `ordinals` last grew.
+    topic_end: u64,
+    /// The Unix millisecond at which they go in any case.
+    until_ms: u64,
 }
 
 impl Unclaimed {
@@ -63,6 +83,51 @@ impl Unclaimed {
         self.start = self.start.max(end);
     }
 
+    /// Releases what the subscriptions `ids` have passed.
+    pub(in crate::topic) fn follow(&mut self, ids: &[SubId], subs: &Subscriptions) {
+        ids.iter().for_each(|&id| self.pass(subs[id].passed_end()));
+    }
+
+    /// Like [`Unclaimed::pass`], for entries that must not be read again.
+    pub(in crate::topic) fn discard(&mut self, end: u64) {
+        self.pass(end);
+        self.discarded_end = self.discarded_end.max(end);
+    }
+
+    /// Returns the first entry that is unclaimed or can be read again, and the Unix millisecond at which
+    /// that changes. Passed entries are kept for `keep_ms`.
+    pub(in crate::topic) fn readable_from(
+        &mut self,
+        topic_end: u64,
+        keep_ms: u64,
+        now_ms: u64,
+    ) -> (u64, u64) {
+        if self.start == self.discarded_end {
+            return (self.start, u64::MAX);
+        }
+        let passed = self.passed.get_or_insert_default();
+        if self.start > passed.ordinals.end {
+            if std::mem::replace(&mut passed.topic_end, topic_end) < topic_end {
+                passed.ordinals.start = passed.ordinals.end;
+            }
+            passed.ordinals.end = self.start;
+            // It is rounded, so that a live feed seldom moves its timer.
+            passed.until_ms = (now_ms + keep_ms).next_multiple_of(1_000);
+        }
+        if keep_ms == 0 || now_ms >= passed.until_ms {
+            passed.ordinals.start = self.start;
+        }
+        match passed.ordinals.start.max(self.discarded_end) {
+            first if first < self.start => (first, passed.until_ms),
+            _ => (self.start, u64::MAX),
+        }
+    }
+
+    /// Returns the first entry that has neither expired nor been discarded.
+    pub(in crate::topic) fn discarded_end(&self) -> u64 {
+        self.discarded_end
+    }
+
     /// Updates the topic's part of the shard's memory for unclaimed entries.
     pub(in crate::topic) fn recharge(&mut self, topic: &TopicInfo, cx: &mut Ctx) {
         let bytes = match self.is_active && topic.durability == Durability::Memory {
@@ -73,9 +138,8 @@ impl Unclaimed {
     }
 
     fn charge(&mut self, bytes: u64, cx: &mut Ctx) {
-        cx.unclaimed.memory_bytes += bytes;
-        cx.unclaimed.memory_bytes -= std::mem::replace(&mut self.charged, bytes);
-        cx.log.set_unclaimed_bytes(cx.unclaimed.memory_bytes);
+        let old = std::mem::replace(&mut self.charged, bytes);
+        cx.log.replace_unclaimed(old, bytes);
     }
 
     /// Forgets what depends on the shard, for a topic that leaves it.
@@ -104,12 +168,12 @@ impl Unclaimed {
         if topic.durability == Durability::Memory {
             self.recharge(topic, cx);
             let share = cx.log.backlog_max().unclaimed();
-            return (share.bytes - share.reserve).saturating_sub(cx.unclaimed.memory_bytes);
+            return (share.bytes - share.reserve).saturating_sub(cx.log.unclaimed_bytes());
         }
         let (_, appended) = cx.log.appended(topic.slot);
         if appended >= self.recount_at {
             let kept = cx.log.bytes_from(topic.slot, self.first(topic, &cx.log));
-            let room = cx.unclaimed.stored_bytes_max.saturating_sub(kept);
+            let room = cx.unclaimed_bytes_max.saturating_sub(kept);
             (self.full_at, self.recount_at) = (appended + room, appended + room / 2);
         }
         self.full_at - appended
@@ -123,10 +187,10 @@ impl Unclaimed {
             return self.count_room(topic, cx) > 0;
         }
         let share = cx.log.backlog_max().unclaimed();
-        share.has_room(cx.unclaimed.memory_bytes, self.charged, bytes as u64)
+        share.has_room(cx.log.unclaimed_bytes(), self.charged, bytes as u64)
     }
 
-    fn first(&self, topic: &TopicInfo, log: &Log) -> u64 {
+    pub(in crate::topic) fn first(&self, topic: &TopicInfo, log: &Log) -> u64 {
         self.start.max(log.first(topic.slot))
     }
 }

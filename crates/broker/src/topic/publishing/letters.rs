@@ -122,7 +122,7 @@ impl Topics {
             let first = unread.map(Subscription::floor).min();
             Some(first.map_or(0, |it| log.memory_bytes_from(topic.info.slot, it)))
         };
-        (cx.unread_letters).count((log.backlog_max(), cx.unclaimed.memory_bytes), unread_bytes);
+        (cx.unread_letters).count((log.backlog_max(), log.unclaimed_bytes()), unread_bytes);
     }
 
     /// Sends each publish to the topic `id` through the checks, because too many of its dead letters are unread.

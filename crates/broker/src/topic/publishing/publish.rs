@@ -231,15 +231,19 @@ impl Producers {
             true => topic.prepare_checks(entry.id, subs, cx),
             false => topic.bypass_tail(subs, cx),
         }
-        if !topic.unclaimed.has_room(&topic.info, entry.body.len(), cx) {
-            // Readers may have made room since the last trim.
-            topic.close_tail_for(SendFallback::Limit, subs, cx);
-            for &id in &topic.subs {
-                subs.collect_all_acks(id, cx);
-                topic.unclaimed.pass(subs[id].passed_end());
+        let mut has_collected = false;
+        let checked = loop {
+            match topic.check_publish(producer, entry, subs, cx) {
+                // Readers may have made room since the last trim.
+                Err(Rejection::Refused(Refusal::Unclaimed)) if !has_collected => {
+                    has_collected = true;
+                    topic.close_tail_for(SendFallback::Limit, subs, cx);
+                    (topic.subs.iter()).for_each(|&id| subs.collect_all_acks(id, cx));
+                    topic.unclaimed.follow(&topic.subs, subs);
+                }
+                checked => break checked,
             }
-        }
-        let checked = topic.check_publish(producer, entry, subs, cx);
+        };
         if !matches!(checked, Ok(_) | Err(Rejection::Waits(_))) {
             topic.leave_line(producer);
         }

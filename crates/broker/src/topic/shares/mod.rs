@@ -196,7 +196,7 @@ impl Topics {
     fn census(&self, waiting: TopicId, subs: &Subscriptions, cx: &Ctx) -> Census {
         let (log, (used, limit)) = (&cx.log, cx.log.backlog_memory());
         let (lent, _) = log.delivery_memory(self[waiting].info.slot);
-        let unclaimed = cx.unclaimed.memory_bytes;
+        let unclaimed = log.unclaimed_bytes();
         let mut census = Census {
             limit: BacklogLimit(limit),
             stated: log.backlog_max(),

@@ -5,10 +5,10 @@ use std::time::Duration;
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::InitialPosition::{Earliest, Latest};
 use pelton::SubscriptionKind::Exclusive;
-use pelton::{Engine, Policy, Reader, ReceiptError, Verdict};
+use pelton::{Engine, Policy, Reader, ReceiptError, SubscribeBuilder, Verdict};
 
 use crate::common::{LONG, ONE_MIB, memory, small};
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, letters};
 
 const BACKLOG_BYTES: usize = 8 << 20;
 const MESSAGE: [u8; 1_000] = [7; 1_000];
@@ -90,9 +90,91 @@ fn a_reader_releases_only_what_it_has_passed() {
         it.send("abcde");
         read(&mut it, &mut reader, 2);
         drop(reader);
-        it.run_briefly();
+        it.driver.run_for(Duration::from_secs(602));
         assert_eq!(subscribe_and_read(&mut it), "cde");
     }
+}
+
+/// Returns what a new reader gets from the earliest message on.
+fn read_all(it: &mut Fixture) -> String {
+    let (mut reader, mut seen) = (open_reader(it), Vec::new());
+    it.run_briefly();
+    while let Some(delivery) = reader.try_read().unwrap() {
+        seen.push(delivery);
+    }
+    it.run_briefly();
+    letters(&seen)
+}
+
+#[test]
+fn a_topic_can_be_read_again_until_a_reader_passes_a_later_send() {
+    for durability in [Memory, Synced] {
+        let mut it = Fixture::new(durability);
+        it.send("abc");
+        for _ in 0..3 {
+            assert_eq!(read_all(&mut it), "abc");
+        }
+        it.send("d");
+        assert_eq!(read_all(&mut it), "abcd");
+        assert_eq!(read_all(&mut it), "d");
+        it.driver.run_for(Duration::from_secs(602));
+        assert_eq!(read_all(&mut it), "");
+    }
+}
+
+#[test]
+fn what_was_read_gives_way_to_new_messages_in_memory() {
+    let mut it = with_small_backlog();
+    // Together they hold more than the backlog's limit.
+    for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        let stored = fill(&mut it, name).unwrap();
+        assert!(stored > BACKLOG_BYTES / 8, "{name}: {stored}");
+        let topic = it.engine.topic(name).durability(Memory).begin();
+        let topic = it.driver.run_until(topic).unwrap();
+        let mut reader = it.driver.run_until(topic.reader(Earliest).begin()).unwrap();
+        read(&mut it, &mut reader, stored / MESSAGE.len());
+        it.run_briefly();
+    }
+}
+
+#[test]
+fn no_default_start_skips_them() {
+    type Options = fn(SubscribeBuilder) -> SubscribeBuilder;
+    let all: [Options; 3] = [
+        |it| it.non_durable(),
+        |it| it.keep_newest(10),
+        |it| it.non_durable().keep_newest(10),
+    ];
+    for (durability, options) in [Memory, Synced]
+        .into_iter()
+        .flat_map(|it| all.map(|of| (it, of)))
+    {
+        let mut it = Fixture::new(durability);
+        it.send("ab");
+        let mut consumer = it
+            .driver
+            .run_until(options(it.topic.subscribe("s")).begin())
+            .unwrap();
+        it.send("c");
+        assert_eq!(it.finish(&mut consumer), "abc");
+    }
+}
+
+#[test]
+fn a_non_durable_subscription_skips_what_is_claimed() {
+    let mut it = Fixture::new(Memory);
+    let finish = |it: &mut Fixture| {
+        let opening = it.topic.subscribe("feed").non_durable().begin();
+        let mut consumer = it.driver.run_until(opening).unwrap();
+        it.finish(&mut consumer)
+    };
+    it.send("a");
+    assert_eq!(read_all(&mut it), "a");
+    it.send("b");
+    assert_eq!(finish(&mut it), "b");
+    let _durable = it.join(Exclusive, |it| it);
+    it.send("c");
+    assert_eq!(finish(&mut it), "");
 }
 
 #[test]

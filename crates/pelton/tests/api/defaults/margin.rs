@@ -84,3 +84,18 @@ fn workers_drain_a_backlog_at_the_margin_with_plain_sends() {
     let report = f.driver.run_until(running).unwrap();
     assert_eq!((report.succeeded, report.failed), (stored, 0));
 }
+
+#[test]
+fn a_reader_frees_the_disk_at_its_margin_at_once() {
+    let world = Engine::simulated(3);
+    world.limit_disk_of(0, ROOM_BYTES);
+    let mut f = Fixture::open(world, Synced);
+    let stored = fill(&mut f);
+    let reader = f.topic.reader(InitialPosition::Earliest).begin();
+    let mut reader = f.driver.run_until(reader).unwrap();
+    for _ in 0..stored {
+        drop(f.driver.run_until(reader.read_async()).unwrap());
+    }
+    f.driver.run_for(Duration::from_secs(5));
+    f.send("a");
+}

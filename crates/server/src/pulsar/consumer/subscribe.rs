@@ -149,6 +149,7 @@ impl Opening {
             subscription: self.claim.name().to_owned(),
             kind: self.kind,
             initial: self.initial,
+            takes_unclaimed: false,
             on_gap: broker::OnGap::Skip,
             durable: self.is_durable,
             consumer: self.name.clone(),

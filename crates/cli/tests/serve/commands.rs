@@ -262,6 +262,26 @@ fn bad_input_names_its_line_and_what_was_stored() {
 }
 
 #[test]
+fn a_seek_to_messages_that_are_gone_fails_and_moves_nothing() {
+    let server = Server::start(&[]);
+    ok(&server, "topics create t");
+    ok(&server, "subscriptions create t s");
+    ok(&server, "produce t 1 2 3");
+    let first = objects(&ok(&server, "consume t -s s -n 1 --json")).remove(0);
+    ok(&server, "subscriptions skip t s 1");
+    let topic = "/admin/v2/persistent/public/default/t";
+    assert_eq!(server.http("POST", &format!("{topic}/trim"), "").0, 200);
+    for target in [first["id"].as_str().unwrap(), "1h"] {
+        let reason = error(&server, &format!("subscriptions seek t s {target}"), b"");
+        assert!(reason.contains("seek to earliest"), "{reason}");
+        assert_eq!(backlog(&server, "t"), json!(1));
+    }
+    ok(&server, "subscriptions seek t s earliest");
+    // Pulsar's admin clients get Pulsar's answer.
+    server.post(&format!("{topic}/subscription/s/resetcursor/0"), "");
+}
+
+#[test]
 fn subscriptions_are_created_moved_and_deleted_on_all_partitions() {
     let server = Server::start(&["--durability", "written"]);
     for (topic, partitions) in [("t", 0), ("p", 2)] {

@@ -185,7 +185,7 @@ pub(crate) enum SubscriptionsCommand {
         #[arg(long, value_enum, ignore_case = true, default_value_t = Start::Earliest)]
         from: Start,
     },
-    /// Moves a subscription back or forward, within the messages that the topic still has
+    /// Moves a subscription back or forward. Fails if messages after the target are gone
     Seek {
         #[command(flatten)]
         on: OnSubscription,

@@ -63,7 +63,12 @@ impl Change {
 
     fn seek(to: SeekTarget) -> Change {
         let seek = |time: String, scope| {
-            Change::new("moved", Method::POST, format!("/resetcursor{time}"), scope)
+            Change::new(
+                "moved",
+                Method::POST,
+                format!("/resetcursor{time}?exact=true"),
+                scope,
+            )
         };
         match to {
             SeekTarget::Start(start) => {

@@ -16,7 +16,7 @@ use crate::catalog::PolicyField;
 
 /// The parameters that some route reads, other than the names of policies.
 const PARAMETERS: &str = "applied backlogQuotaMap backlogQuotaType bundle checkAllowAutoCreation count \
-    deleteSchema detail excludeConsumers excludePublishers exposeConsumerLevelMetricsInPrometheus \
+    deleteSchema detail exact excludeConsumers excludePublishers exposeConsumerLevelMetricsInPrometheus \
     exposeTopicLevelMetricsInPrometheus force getEarliestTimeInBacklog id initialPosition isGlobal key limit \
     listenerName messagePosition mode node peltonRedirected perPartition replicated search splitCounts \
     subscription topic";

@@ -194,6 +194,9 @@ impl From<RequestError> for HttpError {
         let reason = error.to_string();
         match error {
             RequestError::NotFound { .. } => Self::not_found(reason),
+            RequestError::Gap { .. } => {
+                Self::invalid(reason + "; seek to earliest for those that are left")
+            }
             RequestError::SubscriptionLimit { .. } => Self::conflict(reason),
             RequestError::Metadata { .. }
             | RequestError::Poisoned { .. }

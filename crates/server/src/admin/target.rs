@@ -342,8 +342,15 @@ impl<'a> Subscription<'a> {
             .ok_or_else(|| self.topic.no_subscription(&self.name))
     }
 
-    /// Sends a request about this subscription to its shard and responds with 204.
+    /// Sends a request about this subscription to its shard and responds with 204. A seek skips gaps,
+    /// as in Pulsar, unless the parameter `exact` is set.
     pub(super) async fn call(self, op: SubscriptionOp) -> Result {
+        let op = match op {
+            SubscriptionOp::Seek(to) if self.topic.cx.request().flag("exact", false)? => {
+                SubscriptionOp::SeekExactly(to)
+            }
+            op => op,
+        };
         let request = |topic| Request::Subscription(topic, self.name, op);
         self.topic.call(request).await
     }

@@ -7,6 +7,7 @@ mod commands;
 mod files;
 mod hosts;
 mod public_addresses;
+mod random;
 mod revocation;
 mod secrets;
 mod visibility;

@@ -158,8 +158,6 @@ warnings! {
     }
     /// An entry was not delivered, because it cannot be converted. Counts entries.
     UndecodableEntry = "undecodable_entry" {}
-    /// A compaction threshold was turned off, or has no effect. Counts how often this was found.
-    ViewNotCompacted = "view_not_compacted" {}
     /// A subscription gets no new entries, because too many wait for a retry. Counts how often it began
     /// to wait, not messages.
     RetriesFull = "retries_full" {

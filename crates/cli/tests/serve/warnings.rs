@@ -6,8 +6,6 @@ use pelton_testkit::Server;
 use pelton_wire::commands::{AckType, SubType};
 use serde_json::json;
 
-use crate::failure_reports::metric;
-
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 const TOPICS: &str = "/admin/v2/persistent/public/default";
 
@@ -66,23 +64,4 @@ fn ignored_acks_parameters_and_parts_of_policies_are_logged() {
     ] {
         assert_next(&server, "option_ignored", text);
     }
-}
-
-#[test]
-fn a_threshold_is_logged_as_off_only_if_none_is_inherited() {
-    let server = Server::start(&["--shards", "1"]);
-    let [kept, off] = ["kept", "off"].map(|name| {
-        server.update("PUT", &format!("{TOPICS}/{name}"), "");
-        format!("{TOPICS}/{name}/compactionThreshold")
-    });
-    let inherited = format!("{NAMESPACE}/compactionThreshold");
-    server.post(&inherited, "1000");
-    server.post(&kept, "2000");
-    server.update("DELETE", &kept, "");
-    server.post(&off, "0");
-    assert_next(&server, "view_not_compacted", "default/off");
-    server.update("DELETE", &inherited, "");
-    assert_next(&server, "view_not_compacted", "\"public/default");
-    let series = r#"pelton_warnings_total{shard="0",kind="view_not_compacted"}"#;
-    assert_eq!(metric(&server, series), 2);
 }

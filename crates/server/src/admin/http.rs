@@ -72,9 +72,9 @@ pub(crate) struct Relayed {
     pub(crate) relay: Relay,
 }
 
-/// Starts the admin thread.
+/// Starts the admin thread. Without a listener, it only compacts the topics that have a threshold.
 pub(crate) fn start(
-    listener: std::net::TcpListener,
+    listener: Option<std::net::TcpListener>,
     shared: Arc<Shared>,
     clock: Clock,
     metrics_detail: MetricsDetail,
@@ -82,7 +82,7 @@ pub(crate) fn start(
 ) -> io::Result<AdminHandle> {
     let (node, relayed) = node.unzip();
     let hosts = HostPolicy::new(&shared);
-    listener.set_nonblocking(true)?;
+    (listener.iter()).try_for_each(|it| it.set_nonblocking(true))?;
     let (stop, stopped) = oneshot::channel();
     let (start, started) = reply();
     spawn_named("pelton-admin", move || {
@@ -99,6 +99,7 @@ pub(crate) fn start(
         tasks.spawn_local(async move {
             let compactor = Compactor::new(Arc::clone(&shared), Rc::default());
             task::spawn_local(Rc::clone(&compactor).enforce_thresholds(clock.clone()));
+            let Some(listener) = listener else { return };
             let start_node =
                 |link| Node::start(link, Arc::clone(&shared), clock.clone(), metrics_detail);
             let connections = DescriptorBudget::new(shared.handles.len()).admin_connections();

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
-use pelton_shard::Warnings;
 use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::{Kv, ReplyFrom, Runtime, log, reply, spawn_named};
 use serde_json::Value;
@@ -191,22 +190,6 @@ impl Catalog {
         self.call(Reach::of(&topic.name), move |worker| {
             worker.auto_partition(&topic, count)
         })
-    }
-
-    /// Warns if there is a compaction threshold. It is for a server without the admin API, whose thread
-    /// would run the jobs.
-    pub(crate) fn warn_of_thresholds(&self) {
-        let _no_reply_needed = self.call(Reach::Nothing, |worker| {
-            if worker.policies.any_compaction_threshold() {
-                pelton_shard::warning!(
-                    Warnings::of_process(),
-                    ViewNotCompacted,
-                    "compactionThreshold has no effect without the admin API, so its topics keep every new \
-                     message; serve that API, or use Topic::set_compaction"
-                );
-            }
-            Ok(())
-        });
     }
 
     /// Returns the topics that have a compaction threshold, with that in bytes.

@@ -36,7 +36,7 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running server.
 ///
-/// Dropping it stops the admin API. Pulsar clients are served until the engine stops.
+/// Dropping it stops the admin API and compaction jobs. Pulsar clients are served until the engine stops.
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Shared>,
@@ -237,9 +237,11 @@ impl BoundServer {
             runtime.clock(),
         )
         .map_err(|(shard, source)| StartError::Frontend { shard, source });
-        let start_admin = |listener| {
+        // The logical shards of a cluster's node share the thread of its front server.
+        let needs_thread = self.admin.is_some() || shared.member.is_none();
+        let start_admin = || {
             admin::start(
-                listener,
+                self.admin,
                 Arc::clone(&shared),
                 runtime.clock(),
                 self.metrics_detail,
@@ -247,10 +249,7 @@ impl BoundServer {
             )
             .map_err(StartError::Admin)
         };
-        if self.admin.is_none() && shared.member.is_none() {
-            shared.catalog.warn_of_thresholds();
-        }
-        let admin = frontends.and_then(|()| self.admin.map(start_admin).transpose());
+        let admin = frontends.and_then(|()| needs_thread.then(start_admin).transpose());
         let mut server = Server {
             shared,
             urls: self.urls,

@@ -324,7 +324,6 @@ fn a_view_goes_with_its_threshold_unless_it_has_had_a_job() {
     assert_eq!(views(), [true, true, true, false]);
     it.server.update("DELETE", policy, "");
     assert_eq!(views(), [true, true, false, false]);
-    (it.server).expect_log(&["public/default", "no longer has a compactionThreshold"]);
     assert_eq!(it.view("compacted"), ["a=2"]);
 }
 

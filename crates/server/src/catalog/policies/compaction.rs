@@ -1,6 +1,5 @@
 //! The policy that has a topic compacted whenever it has grown by a number of bytes.
 
-use pelton_shard::Warnings;
 use pelton_shard::broker::{
     COMPACTION_SUBSCRIPTION, CONTINUOUS_PROPERTY, FoundTopic, InitialPosition, Request,
     SubscriptionOp, TopicId,
@@ -20,18 +19,6 @@ pub(in crate::catalog) fn normalize(value: Value) -> Result<Value, String> {
     match value.as_i64() {
         Some(0..) => Ok(value),
         _ => Err("expected a number of bytes, or 0 for never".to_owned()),
-    }
-}
-
-/// Warns if a threshold is turned off. The views that jobs have run on stay, and keep every new message.
-pub(super) fn check_change(scope: &str, old_bytes: u64, new_bytes: u64) {
-    if old_bytes > 0 && new_bytes == 0 {
-        pelton_shard::warning!(
-            Warnings::of_process(),
-            ViewNotCompacted,
-            "{scope:?} no longer has a compactionThreshold, so a topic that was compacted keeps every new \
-             message; compact it by hand, or delete its subscription {COMPACTION_SUBSCRIPTION}"
-        );
     }
 }
 

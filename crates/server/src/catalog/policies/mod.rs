@@ -192,15 +192,6 @@ impl Policies {
         bytes.filter(|&bytes| bytes > 0 && topic.persistent)
     }
 
-    /// Returns the compaction threshold that a scope sets or inherits, or 0.
-    fn effective_threshold(&self, scope: &str) -> u64 {
-        let bytes = match TopicPath::parse(scope) {
-            Ok(topic) if scope.contains("://") => self.compaction_threshold(&topic),
-            _ => self.nearest(&[scope], THRESHOLD_POLICY),
-        };
-        bytes.unwrap_or(0)
-    }
-
     fn nearest<T: DeserializeOwned>(&self, scopes: &[&str], name: &str) -> Option<T> {
         let value = |scope: &&str| self.scopes.get(*scope)?.get(name)?.as_ref();
         T::deserialize(scopes.iter().find_map(value)?).ok()
@@ -339,9 +330,7 @@ impl Policies {
             values.remove(OLD_STRATEGY_POLICY);
         }
         values.insert(name.to_owned(), value);
-        let old_threshold = self.effective_threshold(scope);
         self.store_scope(store, scope, values)?;
-        compaction::check_change(scope, old_threshold, self.effective_threshold(scope));
         self.pending
             .entry(scope.to_owned())
             .or_default()

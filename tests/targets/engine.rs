@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, raise};
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{Engine, Idle};
 
 use crate::data_dir;

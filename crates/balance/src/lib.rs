@@ -6,8 +6,7 @@
 //! its reason, and an event for every hot unit that no move can help.
 //!
 //! ```
-//! # mod pelton { pub use pelton_balance as strategy; }
-//! use pelton::strategy::{Outcome, Policy, Report, ShardId, State, UnitId, UnitLoad, plan};
+//! use pelton_balance::{Outcome, Policy, Report, ShardId, State, UnitId, UnitLoad, plan};
 //!
 //! // Two shards at 60 and 0 points, the first with three topics of 20.
 //! let unit = |unit| UnitLoad { unit: UnitId(unit), load: 20.0 };

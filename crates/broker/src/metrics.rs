@@ -1,8 +1,6 @@
 //! Shard-wide counters and histograms, buffered until the shard collects them.
 
-use pelton_metrics::{
-    Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardCounter, ShardMetrics, Warning,
-};
+use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics, Warning};
 use pelton_storage::Reconciled;
 
 /// Passes that deliver fewer entries are counted with a single increment.
@@ -48,16 +46,12 @@ impl Metrics {
     }
 
     #[cold]
-    pub(crate) fn count(&mut self, counter: impl Into<ShardCounter>) {
-        self.counters.add_any(counter.into(), 1);
+    pub(crate) fn count(&mut self, counter: impl Into<Counter>) {
+        self.counters.add(counter.into(), 1);
     }
 
     /// Counts a fallback from the fast path, if its `cause` has one of the `counters`.
-    pub(crate) fn count_fallback<C: PartialEq>(
-        &mut self,
-        counters: &[(C, ShardCounter)],
-        cause: C,
-    ) {
+    pub(crate) fn count_fallback<C: PartialEq>(&mut self, counters: &[(C, Counter)], cause: C) {
         if let Some(&(_, counter)) = counters.iter().find(|it| it.0 == cause) {
             self.count(counter);
         }

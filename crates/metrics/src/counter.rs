@@ -12,15 +12,11 @@ pub enum Unit {
 }
 
 /// Declares each counter's name, unit, label and help text.
-///
-/// The counters after `@later` exist only in [`ShardCounter`].
 macro_rules! counters {
-    (
-        $($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+
-        @later $($later:tt)*
-    ) => {
+    ($($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+) => {
         /// A per-shard counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
         pub enum Counter {
             $(#[doc = $help] $id,)+
         }
@@ -30,26 +26,15 @@ macro_rules! counters {
             pub const ALL: &[Counter] = &[$(Counter::$id,)+];
         }
 
-        counters!(@all $($id = $name, $unit, $label, $help;)+ $($later)*);
-    };
-    (@all $($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+) => {
-        /// Any counter of a shard. Those of [`Counter`] come first. Not part of the public API.
-        #[doc(hidden)]
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub enum ShardCounter {
-            $(#[doc = $help] $id,)+
-        }
-
-        /// Indexed by [`ShardCounter`] or [`Counter`].
+        /// Indexed by [`Counter`].
         pub(crate) const TABLE: &[Row] = &[
-            $(Row { id: ShardCounter::$id, name: $name, unit: Unit::$unit, label: $label, help: $help },)+
+            $(Row { id: Counter::$id, name: $name, unit: Unit::$unit, label: $label, help: $help },)+
         ];
     };
 }
 
 pub(crate) struct Row {
-    pub(crate) id: ShardCounter,
+    pub(crate) id: Counter,
     pub(crate) name: &'static str,
     pub(crate) unit: Unit,
     pub(crate) label: Option<(&'static str, &'static str)>,
@@ -149,7 +134,7 @@ counters! {
     Enters = "pelton_io_uring_enter_total", Count, None, "Calls of io_uring_enter.";
     RingOverflows = "pelton_io_uring_overflow_total", Count, None, "Completions that did not fit the ring; above 0 is a bug.";
 
-    @later
+    // Deduplication, atomic writes and the fast path.
     Duplicates = "pelton_duplicate_entries_total", Count, None, "Entries that were receipted and not stored again: resends, and repeated outputs of exactly-once stages.";
     AckTimeouts = "pelton_ack_timeouts_total", Count, None, "Deliveries that were nacked because their ack timeout had passed.";
     Writes = "pelton_atomic_writes_total", Count, None, "Atomic writes that were stored.";
@@ -164,13 +149,6 @@ counters! {
     ReceiveFallbackOrder = "pelton_receive_fallbacks_total", Count, Some(("cause", "order")), "Times that receives left the fast path while sends stayed on it, by cause.";
     ReceiveFallbackLimit = "pelton_receive_fallbacks_total", Count, Some(("cause", "limit")), "Times that receives left the fast path while sends stayed on it, by cause.";
     ReceiveFallbackConsumer = "pelton_receive_fallbacks_total", Count, Some(("cause", "consumer")), "Times that receives left the fast path while sends stayed on it, by cause.";
-}
-
-impl From<Counter> for ShardCounter {
-    #[inline]
-    fn from(counter: Counter) -> ShardCounter {
-        TABLE[counter as usize].id
-    }
 }
 
 impl Counter {
@@ -238,21 +216,6 @@ impl Counters {
         self.values[counter as usize]
     }
 
-    /// Like [`Counters::add`], for any counter. Not part of the public API.
-    #[doc(hidden)]
-    #[inline]
-    pub fn add_any(&mut self, counter: ShardCounter, n: u64) {
-        let value = &mut self.values[counter as usize];
-        *value = value.saturating_add(n);
-    }
-
-    /// Like [`Counters::get`], for any counter. Not part of the public API.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn get_any(&self, counter: ShardCounter) -> u64 {
-        self.values[counter as usize]
-    }
-
     /// Adds `n` occurrences of a warning; saturates at `u64::MAX`.
     pub fn add_warnings(&mut self, kind: Warning, n: u64) {
         let value = &mut self.warnings[kind as usize];
@@ -276,7 +239,7 @@ impl Counters {
     /// Adds every value of `other`; saturates.
     pub fn merge(&mut self, other: &Counters) {
         for row in TABLE {
-            self.add_any(row.id, other.get_any(row.id));
+            self.add(row.id, other.get(row.id));
         }
         for &kind in Warning::ALL {
             self.add_warnings(kind, other.warnings(kind));
@@ -288,8 +251,8 @@ impl Counters {
     pub fn since(&self, earlier: &Counters) -> Counters {
         let mut difference = Counters::new();
         for row in TABLE {
-            let increase = self.get_any(row.id).saturating_sub(earlier.get_any(row.id));
-            difference.add_any(row.id, increase);
+            let increase = self.get(row.id).saturating_sub(earlier.get(row.id));
+            difference.add(row.id, increase);
         }
         for &kind in Warning::ALL {
             let increase = self.warnings(kind).saturating_sub(earlier.warnings(kind));
@@ -397,9 +360,7 @@ mod tests {
     #[test]
     fn a_page_declares_each_family_once_and_has_every_counter() {
         let mut shard = ShardMetrics::new();
-        TABLE
-            .iter()
-            .for_each(|row| shard.counters.add_any(row.id, 1));
+        TABLE.iter().for_each(|row| shard.counters.add(row.id, 1));
         let page = shard_page(&[(0, &shard)]);
         for row in TABLE {
             let starting = |start: String| page.lines().filter(|it| it.starts_with(&start)).count();

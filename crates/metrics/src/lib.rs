@@ -21,20 +21,13 @@ mod warning;
 
 pub use hdrhistogram;
 
-#[doc(hidden)]
-pub use counter::ShardCounter;
 pub use counter::{Counter, Counters, Unit};
 pub use histogram::{Histogram, MAX_NS, Summary};
+pub use recorder::Recorder;
 pub use snapshot::{Lapse, SHARD_DIGITS, ShardMetrics};
-pub use stage::{Stage, StageTimes, Stages};
-pub use throttled::{Field, Throttled};
-pub use warning::Warning;
-
-// For Pelton's own crates. They are hidden because crate `pelton` re-exports this one whole.
-#[doc(hidden)]
-pub use {
-    recorder::Recorder,
-    stage::StageRecorder,
-    text::{Kind, Page, shard_page},
-    throttled::{THROTTLED_FAMILIES, ThrottledRow, ThrottledSeries, throttled_page},
+pub use stage::{Stage, StageRecorder, StageTimes, Stages};
+pub use text::{Kind, Page, shard_page};
+pub use throttled::{
+    Field, THROTTLED_FAMILIES, Throttled, ThrottledRow, ThrottledSeries, throttled_page,
 };
+pub use warning::Warning;

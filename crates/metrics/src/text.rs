@@ -254,7 +254,7 @@ fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
         for (shard, metrics) in shards {
             let both = [("shard", shard.as_str()), row.label.unwrap_or_default()];
             let labels = &both[..1 + usize::from(row.label.is_some())];
-            let value = metrics.counters.get_any(row.id);
+            let value = metrics.counters.get(row.id);
             match row.unit {
                 Unit::Count => page.number(labels, value),
                 Unit::Nanos => page.seconds(labels, u128::from(value)),

@@ -165,14 +165,8 @@ pub use pelton_shard::port::Verdict;
 #[doc(inline)]
 pub use pelton_shard::{ShardReport, ShutdownReport};
 
-/// Load-balancing strategies and their parameters.
 #[doc(inline)]
-pub use pelton_shard::balance as strategy;
-// The machine baselines of `pelton bench`.
-#[doc(hidden)]
-pub use pelton_shard::limits;
-#[doc(inline)]
-pub use pelton_shard::{inspect, metrics, repair};
+pub use pelton_shard::{inspect, repair};
 
 // These items were released at the root, and those paths must keep working. They are hidden so
 // that each item is documented once, in its module. Do not add new items here.
@@ -194,8 +188,6 @@ pub use error::{
     SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
     WriteError, WriterError,
 };
-#[doc(hidden)]
-pub use metrics::{ShardMetrics, Warning};
 #[doc(hidden)]
 pub use pipeline::{
     AtomicWriter, AtomicWriterBuilder, CloseReason, Forwarder, HandlerDelivery, HandlerGuard,
@@ -231,3 +223,5 @@ pub use stats::{
 pub use storage::{BackupReport, Disk, DiskReport};
 #[doc(hidden)]
 pub use threading::{Clock, Driver, Idle, SHARDS_MAX, Work};
+#[doc(hidden)]
+pub use {diagnostics::Warning, stats::ShardMetrics};

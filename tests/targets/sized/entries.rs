@@ -4,7 +4,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{Clock, Consumer, Delivery, Engine, Message, SubscriptionKind, Why};
 use pelton_wire::commands::{AckType, Command, InitialPosition, Subscribe};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{
     Builder, Consumer, Engine, HandlerGuard, Idle, Producer, SubscriptionKind, Topic, Verdict,
 };

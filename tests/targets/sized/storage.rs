@@ -6,7 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{Consumer, Engine, Message, SubscriptionKind};
 
 use super::run::{

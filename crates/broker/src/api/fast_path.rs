@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use pelton_metrics::ShardCounter;
+use pelton_metrics::Counter;
 use serde::{Serialize, Serializer};
 
 /// Whether a topic's messages go from senders to receivers without the shard.
@@ -172,28 +172,19 @@ fallbacks! {
 }
 
 /// The counter of each cause that ends the fast path of sends.
-pub const SEND_FALLBACK_COUNTERS: [(SendFallback, ShardCounter); 5] = [
-    (SendFallback::Blocks, ShardCounter::SendFallbackBlocks),
-    (SendFallback::Entry, ShardCounter::SendFallbackEntry),
-    (SendFallback::Request, ShardCounter::SendFallbackRequest),
-    (SendFallback::Limit, ShardCounter::SendFallbackLimit),
-    (SendFallback::Memory, ShardCounter::SendFallbackMemory),
+pub const SEND_FALLBACK_COUNTERS: [(SendFallback, Counter); 5] = [
+    (SendFallback::Blocks, Counter::SendFallbackBlocks),
+    (SendFallback::Entry, Counter::SendFallbackEntry),
+    (SendFallback::Request, Counter::SendFallbackRequest),
+    (SendFallback::Limit, Counter::SendFallbackLimit),
+    (SendFallback::Memory, Counter::SendFallbackMemory),
 ];
 
 /// The counter of each cause that ends the fast path of receives alone.
-pub const RECEIVE_FALLBACK_COUNTERS: [(ReceiveFallback, ShardCounter); 5] = [
-    (
-        ReceiveFallback::Request,
-        ShardCounter::ReceiveFallbackRequest,
-    ),
-    (
-        ReceiveFallback::Stalled,
-        ShardCounter::ReceiveFallbackStalled,
-    ),
-    (ReceiveFallback::Order, ShardCounter::ReceiveFallbackOrder),
-    (ReceiveFallback::Limit, ShardCounter::ReceiveFallbackLimit),
-    (
-        ReceiveFallback::Consumer,
-        ShardCounter::ReceiveFallbackConsumer,
-    ),
+pub const RECEIVE_FALLBACK_COUNTERS: [(ReceiveFallback, Counter); 5] = [
+    (ReceiveFallback::Request, Counter::ReceiveFallbackRequest),
+    (ReceiveFallback::Stalled, Counter::ReceiveFallbackStalled),
+    (ReceiveFallback::Order, Counter::ReceiveFallbackOrder),
+    (ReceiveFallback::Limit, Counter::ReceiveFallbackLimit),
+    (ReceiveFallback::Consumer, Counter::ReceiveFallbackConsumer),
 ];

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pelton_metrics::{ShardCounter, Warning};
+use pelton_metrics::{Counter, Warning};
 use pelton_ordered::OrderedSet;
 use pelton_storage::{AtomicAck, Durability, Ticket};
 
@@ -374,7 +374,7 @@ impl Broker {
             }
         }
         match outcome {
-            WriteOutcome::Conflict => cx.metrics.count(ShardCounter::WriteConflicts),
+            WriteOutcome::Conflict => cx.metrics.count(Counter::WriteConflicts),
             WriteOutcome::JobRefused(..) => {}
             _ => _ = write.writer().stop.get_or_init(|| outcome.clone()),
         }
@@ -394,8 +394,8 @@ impl Broker {
                 }
             }
             cx.metrics.count(match done.outcome {
-                WriteOutcome::Duplicate => ShardCounter::Duplicates,
-                _ => ShardCounter::Writes,
+                WriteOutcome::Duplicate => Counter::Duplicates,
+                _ => Counter::Writes,
             });
             done.write.complete(done.outcome);
         }

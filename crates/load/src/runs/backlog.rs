@@ -110,7 +110,7 @@ fn drop_segments(dir: &Path) -> usize {
                 .is_some_and(|it| it == "log" || it == "pack");
             match () {
                 () if path.is_dir() => drop_segments(&path),
-                () if segment && pelton::limits::drop_page_cache(&path).is_ok() => 1,
+                () if segment && pelton_shard::limits::drop_page_cache(&path).is_ok() => 1,
                 () => 0,
             }
         })

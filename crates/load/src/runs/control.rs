@@ -94,7 +94,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     );
     part.description = "control request latency under overload; control has priority over data";
     results.report(&mut part, &rounds, shape.message_bytes);
-    let cost = pelton::limits::lane_cost((seconds * 1e9) as u64 / 50);
+    let cost = pelton_shard::limits::lane_cost((seconds * 1e9) as u64 / 50);
     part.figures.push((
         "priority lane",
         format!(

@@ -47,7 +47,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
     let Some(first) = first else {
         return Err(LoadError::engine("no published message was delivered"));
     };
-    let before_bytes = pelton::limits::process_rss_bytes();
+    let before_bytes = pelton_shard::limits::process_rss_bytes();
     let mut steps_ns = Vec::new();
     for step in 0..STEPS {
         if bench.stopped() {
@@ -62,7 +62,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
         consumer.flush_acks().map_err(LoadError::engine)?;
         steps_ns.push((shard_cpu_ns() - cpu_ns) as f64 / each as f64);
     }
-    let after_bytes = pelton::limits::process_rss_bytes();
+    let after_bytes = pelton_shard::limits::process_rss_bytes();
     let acked = steps_ns.len() as u64 * (holes / STEPS);
     // Simulate a crash.
     engine.abort();

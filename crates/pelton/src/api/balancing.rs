@@ -2,7 +2,7 @@
 //!
 //! A new topic is assigned to a shard by a hash of its name, so the load can be uneven.
 //! [`Engine::move_topic`] moves one topic while it is in use. [`Engine::balance`] returns a handle to the
-//! load balancer, which chooses such moves by one of the strategies in [`strategy`].
+//! load balancer, which chooses such moves by a [`Strategy`].
 //!
 //! # Multi-hit shedding
 //!
@@ -16,6 +16,11 @@ use crate::*;
 
 pub use crate::engine::Balance;
 
+#[doc(inline)]
+pub use pelton_shard::balance::{
+    AvgParams, MultiHit3Params, MultiHitParams, OverloadParams, PairFillParams, Policy, Reason,
+    Strategy, ThresholdParams, TransferParams, UniformParams,
+};
 #[doc(inline)]
 pub use pelton_shard::port::MoveRecord;
 #[doc(inline)]

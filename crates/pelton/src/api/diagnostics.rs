@@ -37,6 +37,8 @@ pub use pelton_shard::broker::{
     SendFallback, SlowMessage, SubscriptionPath, Why,
 };
 #[doc(inline)]
+pub use pelton_shard::metrics::Warning;
+#[doc(inline)]
 pub use pelton_shard::{
     Activity, DiskOperation, Fact, FactVerdict, FailureKind, HostReport, ShardHealth, Span, Trace,
     Unhealthy, host_report,

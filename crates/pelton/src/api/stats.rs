@@ -9,7 +9,7 @@
 //! | [`Engine::memory`] | [`MemoryStats`] | Each shard's use of memory |
 //! | [`Engine::storage_stats`] | [`StorageStats`] | Each shard's use of the disk |
 //!
-//! The counter and histogram types are in [`metrics`]. To find the cause of a stall, see [`diagnostics`].
+//! [`ShardMetrics`] has the [`Counters`] and the [`Histogram`]s of a shard. To find the cause of a stall, see [`diagnostics`].
 
 // For the links in the documentation above.
 #[cfg(doc)]
@@ -19,8 +19,12 @@ pub use crate::engine::{EngineMetrics, EngineStats, PROMETHEUS_CONTENT_TYPE};
 
 #[doc(inline)]
 pub use pelton_shard::broker::{
-    BrokerStats, ConsumerStats, KeyStats, KeyedPoolStats, StorageStats, SubscriptionStats,
-    Timestamps, Tokens, TopicStats, TopicSummary, Waited,
+    BrokerStats, ConsumerStats, KeyStats, KeyedPoolStats, StorageStats, SubscriptionLatency,
+    SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, WriteCounts,
+};
+#[doc(inline)]
+pub use pelton_shard::metrics::{
+    Counter, Counters, Histogram, ShardMetrics, Stage, Stages, Summary, Throttled,
 };
 #[doc(inline)]
 pub use pelton_shard::port::ShardStats;

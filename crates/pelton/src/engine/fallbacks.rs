@@ -1,7 +1,7 @@
 //! Counts how often messages have left the fast path.
 
 use pelton_shard::broker::{RECEIVE_FALLBACK_COUNTERS, SEND_FALLBACK_COUNTERS};
-use pelton_shard::metrics::ShardCounter;
+use pelton_shard::metrics::Counter;
 
 use crate::{EngineMetrics, ReceiveFallback, SendFallback};
 
@@ -18,9 +18,9 @@ impl EngineMetrics {
         self.occurred(&RECEIVE_FALLBACK_COUNTERS)
     }
 
-    fn occurred<C: Copy>(&self, counters: &[(C, ShardCounter)]) -> impl Iterator<Item = (C, u64)> {
+    fn occurred<C: Copy>(&self, counters: &[(C, Counter)]) -> impl Iterator<Item = (C, u64)> {
         counters.iter().filter_map(|&(cause, counter)| {
-            let count: u64 = self.shards().map(|it| it.counters.get_any(counter)).sum();
+            let count: u64 = self.shards().map(|it| it.counters.get(counter)).sum();
             (count > 0).then_some((cause, count))
         })
     }

@@ -6,11 +6,11 @@ use pelton_shard::exposition::{
     self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, LATENCY_FAMILIES,
     SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
 };
+use pelton_shard::metrics::{Kind, Page, THROTTLED_FAMILIES, shard_page};
 
 use super::Engine;
 use super::stats::{ask_shards, join_all};
 use crate::error::StatsError;
-use crate::metrics::{Kind, Page, THROTTLED_FAMILIES, shard_page};
 use crate::pending::Pending;
 use crate::port::ShardHandle;
 use crate::{

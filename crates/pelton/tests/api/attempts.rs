@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{DeadLetter, Delivery, Durability, OnDrop, Policy, SubscriptionKind, Why};
 
 use crate::common::{eventually, small};

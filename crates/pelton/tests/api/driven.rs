@@ -287,7 +287,7 @@ fn a_future_woken_by_another_thread_wakes_the_driver() {
             }
         }));
         let stats = driver.run_until(engine.begin_stats()).unwrap();
-        wakes = stats.merged().counters.get(pelton::metrics::Counter::Wakes);
+        wakes = stats.merged().counters.get(pelton::stats::Counter::Wakes);
     }
     drop(ask);
     waker_thread.join().unwrap();

@@ -386,7 +386,7 @@ fn the_tail_cache_borrows_unused_memory_for_a_consumer_that_pauses() {
         };
         let entries_read = || {
             let metrics = engine.metrics().unwrap();
-            (metrics.merged().counters).get(pelton::metrics::Counter::EntriesRead)
+            (metrics.merged().counters).get(pelton::stats::Counter::EntriesRead)
         };
 
         assert_eq!(send(2_500), !is_set);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{Durability, Engine, InitialPosition, LookupError, StatsError, SubscriptionKind};
 
 use crate::common::{LONG, memory, receive, small, subscribed};

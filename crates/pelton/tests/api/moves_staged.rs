@@ -400,7 +400,7 @@ fn moves_are_counted_and_timed() {
         .run_until(migration.engine.begin_stats())
         .unwrap()
         .merged();
-    let page = pelton::metrics::shard_page(&[(0, &metrics)]);
+    let page = pelton_shard::metrics::shard_page(&[(0, &metrics)]);
     let (pause_ns, travel_ns) = (record.pause_ns, record.travel_ns);
     for line in [
         r#"pelton_moves_begun_total{shard="0"} 2"#,

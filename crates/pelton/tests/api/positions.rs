@@ -3,7 +3,7 @@
 use pelton::Durability::{Memory, Synced};
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{Fault, Position, SeekTo};
 
 use crate::common::{memory, subscribed};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pelton::metrics::Stage;
+use pelton::stats::Stage;
 use pelton::{Clock, Delivery, Durability, Engine, Message, SubscriptionKind, Why};
 use pelton_control::report::peek::backlogs;
 

@@ -1,7 +1,7 @@
 //! Actions on single deliveries, and their ack timeouts.
 
 use pelton_flow::Messages;
-use pelton_metrics::{Counter, ShardCounter, Warning};
+use pelton_metrics::{Counter, Warning};
 
 use super::history::Return;
 use super::timing::Undeliverable;
@@ -126,7 +126,7 @@ impl Subscription {
                 if cx.consumers[port].seems_hung(number, now_ns) && !hung.contains(&port) {
                     hung.push(port);
                 }
-                cx.metrics.count(ShardCounter::AckTimeouts);
+                cx.metrics.count(Counter::AckTimeouts);
                 self.pools.abort(
                     ordinal..ordinal + 1,
                     Interruption::TimedOut,

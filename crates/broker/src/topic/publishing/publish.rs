@@ -12,7 +12,7 @@
 //! was stored, was a duplicate or was refused. Or it is *held*: it stays in the ring, and the shard
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
-use pelton_metrics::ShardCounter;
+use pelton_metrics::Counter;
 use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
@@ -273,7 +273,7 @@ impl Producers {
             }
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
             Err(Rejection::Duplicate(outcome)) => {
-                cx.metrics.count(ShardCounter::Duplicates);
+                cx.metrics.count(Counter::Duplicates);
                 topic.set_detour(Some(match entry.id {
                     Some(_) => SendFallback::Entry,
                     None => SendFallback::Sequence,

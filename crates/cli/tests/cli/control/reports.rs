@@ -156,7 +156,7 @@ fn top_resets_no_statistics_and_explains_the_fast_path_only_when_it_falls_behind
         waits() == 0
     });
     let counters = engine.stats().unwrap().merged().counters;
-    assert_eq!(counters.get(pelton::metrics::Counter::MessagesIn), sent);
+    assert_eq!(counters.get(pelton::stats::Counter::MessagesIn), sent);
     (0..100).for_each(|_| drop(producer.send("tick").unwrap()));
     wait_until(|| waits() != 0);
 }

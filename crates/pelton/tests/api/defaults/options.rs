@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{
     DispatchRate, Engine, Idle, KeyRange, Message, OnDrop, Policy, SubscribeBuilder, Verdict,
 };

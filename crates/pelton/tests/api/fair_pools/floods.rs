@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pelton::Durability::{Memory, Synced};
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 
 use super::{HOUR, SECOND, Scene, words};
 use crate::volume::volume;

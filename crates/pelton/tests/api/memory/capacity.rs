@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use pelton::Durability::Synced;
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{
     Delivery, DispatchRate, Engine, InitialPosition, Message, OnDrop, SharedConsumer,
     SubscribeBuilder, Warning, Why,

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::Exclusive;
-use pelton::metrics::{Counter, Counters, ShardCounter, Warning};
+use pelton::diagnostics::Warning;
 use pelton::stats::KeyedPoolStats;
+use pelton::stats::{Counter, Counters};
 use pelton::{EngineMetrics, SubscriptionStats, TopicStats};
 
 use super::plan::{Plan, Style, SubPlan, TopicPlan};
@@ -28,8 +29,8 @@ struct Sample<'a> {
 }
 
 impl Sample<'_> {
-    fn has(&self, counter: impl Into<ShardCounter>) -> bool {
-        self.counters.get_any(counter.into()) > 0
+    fn has(&self, counter: impl Into<Counter>) -> bool {
+        self.counters.get(counter.into()) > 0
     }
 
     fn has_acked(&self, style: Style) -> bool {
@@ -60,7 +61,7 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("in: tail with a watermark", |it| {
         it.has_stored() && it.has_tail && it.topic.durability == Synced
     }),
-    ("in: atomic write", |it| it.has(ShardCounter::Writes)),
+    ("in: atomic write", |it| it.has(Counter::Writes)),
     ("in: letter", |it| it.stats.dead_lettered_messages > 0),
     ("out: pass to a ring", |it| {
         it.has_acked(Style::Consumers) && it.topic.durability == Synced
@@ -88,18 +89,16 @@ const SAMPLED: &[(&str, Evidence)] = &[
     }),
     ("ack: handler's verdict", |it| it.has_acked(Style::Handler)),
     ("ack: atomic write", |it| {
-        it.has(ShardCounter::Writes)
-            && it.sub.finish == Settle::Write
-            && it.stats.acked_messages > 0
+        it.has(Counter::Writes) && it.sub.finish == Settle::Write && it.stats.acked_messages > 0
     }),
     ("ack: after a follow-up", |it| {
         it.has_acked(Style::Workers) && !it.sub.destinations.is_empty()
     }),
-    ("ack timeout", |it| it.has(ShardCounter::AckTimeouts)),
-    ("conflict", |it| it.has(ShardCounter::WriteConflicts)),
+    ("ack timeout", |it| it.has(Counter::AckTimeouts)),
+    ("conflict", |it| it.has(Counter::WriteConflicts)),
     ("deadline", |it| it.stats.deadline_dropped_messages > 0),
     ("delay", |it| it.stats.delayed_entries > 0),
-    ("duplicate", |it| it.has(ShardCounter::Duplicates)),
+    ("duplicate", |it| it.has(Counter::Duplicates)),
     ("exactly-once handler", |it| {
         it.has_acked(Style::ExactHandler)
     }),

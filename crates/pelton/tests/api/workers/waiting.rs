@@ -3,7 +3,7 @@
 use std::pin::{Pin, pin};
 
 use pelton::BacklogPolicy::{ConsumerBacklogEviction, ProducerRequestHold};
-use pelton::metrics::Counter;
+use pelton::stats::Counter;
 use pelton::{DispatchRate, Durability, Engine, Fault, Sender, Simulation};
 
 use super::*;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pelton_ordered::OrderedMap;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{FoundTopic, InitialPosition, TopicTotals};
+use pelton_shard::broker::{FoundTopic, InitialPosition, TopicStats};
 use pelton_shard::returns::{Caller as _, return_letters};
 use pelton_shard::{ShardCall, ShardStats, Trace};
 use serde::Serialize;
@@ -14,8 +14,7 @@ use serde_json::{Map, Value, json};
 use crate::protocol::{Request, Response};
 use crate::report::overview::{self, Overview};
 use crate::report::{
-    Backup, Collector, Measured, RATE_NS_MIN, Reported, Selection, Snapshots, explain, peek, stats,
-    total,
+    Backup, Collector, Measured, RATE_NS_MIN, Selection, Snapshots, explain, peek, stats, total,
 };
 use crate::target::{Target, stopped};
 use crate::timer::Timer;
@@ -116,9 +115,9 @@ impl<'a> Answers<'a> {
     async fn overview(&self, selection: Selection) -> Result<Overview, String> {
         let began_ns = self.timer.now_ns();
         let (mut overview, topics) = loop {
-            let (shards, topics) = self.totals().await?;
+            let (shards, topics) = self.scrape().await?;
             let (now_ns, now_unix_ms) = (self.timer.now_ns(), self.target.now_unix_ms());
-            let all = || topics.values().map(|(shard, (stats, _))| (*shard, stats));
+            let all = || topics.values().map(|(shard, stats)| (*shard, stats));
             let activity = self.snapshots.borrow_mut().record(
                 (now_ns, now_unix_ms),
                 now_ns - began_ns,
@@ -146,10 +145,7 @@ impl<'a> Answers<'a> {
         // every second.
         let (fast, others): (Vec<_>, Vec<_>) = (overview.topics.iter())
             .filter(|it| !it.subscriptions.is_empty())
-            .partition(|it| {
-                let (_, (_, totals)) = &topics[&it.name];
-                keeps_up_on_fast_path(it, totals)
-            });
+            .partition(|it| keeps_up_on_fast_path(it, &topics[&it.name].1));
         let explanations = match fast.is_empty() && overview.is_walk_cheaper() {
             true => self.target.explain_all().await?,
             false => {
@@ -163,28 +159,26 @@ impl<'a> Answers<'a> {
     }
 
     /// Returns the statistics of each shard, and by name those of each topic with its shard.
-    async fn totals(
+    async fn scrape(
         &self,
-    ) -> Result<(Vec<ShardStats>, OrderedMap<String, (u32, Reported)>), String> {
+    ) -> Result<(Vec<ShardStats>, OrderedMap<String, (u32, TopicStats)>), String> {
         let (mut shards, mut topics) = (Vec::new(), OrderedMap::new());
         for shard in self.target.shards() {
             let spare = self.spares.borrow_mut().pop().map(|it| it.metrics);
-            let mut totals = shard
-                .totals_in(spare.unwrap_or_default())
+            let mut scraped = shard
+                .scrape_into(spare.unwrap_or_default())
                 .await
                 .map_err(stopped)?;
-            for (mut stats, counts) in totals.take_topics() {
+            for mut stats in std::mem::take(&mut scraped.broker.topics) {
                 stats.name = self.target.full_name(&stats.name);
-                topics.insert(stats.name.clone(), (shard.index(), (stats, counts)));
+                topics.insert(stats.name.clone(), (shard.index(), stats));
             }
             self.collector
                 .borrow_mut()
-                .record_shard(self.timer.now_ns(), &totals.stats);
-            shards.push(totals.stats);
+                .record_shard(self.timer.now_ns(), &scraped);
+            shards.push(scraped);
         }
-        let all = topics
-            .iter()
-            .map(|(name, (_, (_, it)))| (&**name, &*it.subscriptions));
+        let all = topics.values().map(|(_, stats)| stats);
         (self.collector.borrow_mut()).record_latencies(self.timer.now_ns(), all);
         Ok((shards, topics))
     }
@@ -232,7 +226,7 @@ impl<'a> Answers<'a> {
                         .subscriptions
                         .iter()
                         .any(|it| is_wanted(&it.name));
-                    if let Some(mut path) = report.totals.fast_path {
+                    if let Some(mut path) = report.stats.fast_path {
                         path.topic = report.stats.name;
                         path.subscriptions.retain(|it| is_wanted(&it.name));
                         fast_path.push(*path);
@@ -283,8 +277,7 @@ impl<'a> Answers<'a> {
             for topic in topics {
                 let (found, it) = self.target.report(topic).await?;
                 let mut collector = self.collector.borrow_mut();
-                let measured =
-                    collector.record_topic(self.timer.now_ns(), it.shard, (it.stats, it.totals));
+                let measured = collector.record_topic(self.timer.now_ns(), it.shard, it.stats);
                 all.push((*found, measured));
             }
             match all.iter().map(|it| it.1.wait_ns()).max() {
@@ -309,8 +302,8 @@ impl<'a> Answers<'a> {
     }
 }
 
-fn keeps_up_on_fast_path(topic: &overview::Topic, totals: &TopicTotals) -> bool {
-    let mut paths = totals.fast_path.iter().flat_map(|it| &it.subscriptions);
+fn keeps_up_on_fast_path(topic: &overview::Topic, stats: &TopicStats) -> bool {
+    let mut paths = stats.fast_path.iter().flat_map(|it| &it.subscriptions);
     let keeps_up = |it: &overview::Subscription| {
         !it.stuck && it.backlog_messages as f64 <= (it.rate_out * KEEP_UP_SECONDS).ceil()
     };

@@ -4,8 +4,8 @@
 //! Pulsar's names.
 
 use pelton_broker::{
-    ConsumerStats, Delivered, FastPath, StorageStats, SubscriptionLatency, SubscriptionStats,
-    SubscriptionTotals, Tokens, TopicStats,
+    ConsumerStats, FastPath, StorageStats, SubscriptionLatency, SubscriptionStats, Tokens,
+    TopicStats,
 };
 use pelton_metrics::{Histogram, Kind, Page};
 use pelton_sys::{Kv, logging};
@@ -21,52 +21,49 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Reads the value of a series.
 pub type Get<T, V = u64> = fn(&T) -> V;
 
-/// Reads the value of a topic's series.
-pub type GetOfTopic = fn(&TopicStats, Delivered) -> u64;
-
 /// The name, type, help text and value of each family that has a series per topic.
-pub const TOPIC_FAMILIES: [(&str, Kind, &str, GetOfTopic); 7] = [
+pub const TOPIC_FAMILIES: [(&str, Kind, &str, Get<TopicStats>); 7] = [
     (
         "pulsar_in_bytes_total",
         Kind::Counter,
         "Bytes published.",
-        |topic, _| topic.published_bytes,
+        |topic| topic.published_bytes,
     ),
     (
         "pulsar_out_bytes_total",
         Kind::Counter,
         "Bytes delivered.",
-        |_, delivered| delivered.bytes,
+        |topic| topic.delivered_bytes,
     ),
     (
         "pulsar_in_messages_total",
         Kind::Counter,
         "Messages published.",
-        |topic, _| topic.messages,
+        |topic| topic.messages,
     ),
     (
         "pulsar_out_messages_total",
         Kind::Counter,
         "Messages delivered.",
-        |_, delivered| delivered.messages,
+        |topic| topic.delivered_messages,
     ),
     (
         "pulsar_msg_backlog",
         Kind::Gauge,
         "Backlog in messages, summed over subscriptions.",
-        |topic, _| sum(topic, |sub| sub.backlog_messages),
+        |topic| sum(topic, |sub| sub.backlog_messages),
     ),
     (
         "pulsar_storage_size",
         Kind::Gauge,
         "Bytes of retained entries.",
-        |topic, _| topic.bytes,
+        |topic| topic.bytes,
     ),
     (
         "pulsar_storage_backlog_size",
         Kind::Gauge,
         "Bytes from the oldest unacked entry onward.",
-        |topic, _| {
+        |topic| {
             topic
                 .subscriptions
                 .iter()
@@ -163,7 +160,7 @@ pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 3] = [
 ];
 
 /// Returns the value of a subscription, unless it has no such series.
-pub type JobValue = Get<SubscriptionTotals, Option<f64>>;
+pub type JobValue = Get<SubscriptionStats, Option<f64>>;
 
 /// The name, type, help text and value of the families that describe a subscription's jobs.
 pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 8] = [
@@ -189,36 +186,36 @@ pub const JOB_FAMILIES: [(&str, Kind, &str, JobValue); 8] = [
         "pelton_subscription_waiting_keys",
         Kind::Gauge,
         "Keys of a keyed pool that have a waiting job.",
-        |sub| Some(sub.keys?.waiting_keys as f64),
+        |sub| Some(sub.keyed_pool?.waiting_keys as f64),
     ),
     (
         "pelton_subscription_key_queued_jobs",
         Kind::Gauge,
         "Jobs in the queues of those keys.",
-        |sub| Some(sub.keys?.queued_jobs as f64),
+        |sub| Some(sub.keyed_pool?.queued_jobs as f64),
     ),
     (
         "pelton_subscription_throttled_keys",
         Kind::Gauge,
         "Keys that wait for a token of their rate.",
-        |sub| Some(sub.keys?.throttled_keys as f64),
+        |sub| Some(sub.keyed_pool?.throttled_keys as f64),
     ),
     (
         "pelton_subscription_key_throttle_events_total",
         Kind::Counter,
         "Waits of keys for a token.",
-        |sub| Some(sub.keys?.throttle_events as f64),
+        |sub| Some(sub.keyed_pool?.throttle_events as f64),
     ),
     (
         "pelton_subscription_key_throttled_seconds_total",
         Kind::Counter,
         "Time for which keys have waited for tokens, summed over all keys.",
-        |sub| Some(sub.keys?.throttled_us as f64 / 1e6),
+        |sub| Some(sub.keyed_pool?.throttled_us as f64 / 1e6),
     ),
 ];
 
 /// Writes a series of the current family for each subscription of the topic that has `labels`.
-pub fn jobs(page: &mut Page, labels: &[(&str, &str)], subs: &[SubscriptionTotals], get: JobValue) {
+pub fn jobs(page: &mut Page, labels: &[(&str, &str)], subs: &[SubscriptionStats], get: JobValue) {
     for sub in subs {
         if let Some(value) = get(sub) {
             page.decimal(&[labels, &[("subscription", &sub.name)]].concat(), value);
@@ -253,7 +250,7 @@ pub const LATENCY_FAMILIES: [(&str, &str, GetHistogram); 3] = [
 pub fn latencies(
     page: &mut Page,
     labels: &[(&str, &str)],
-    subs: &[SubscriptionTotals],
+    subs: &[SubscriptionStats],
     get: GetHistogram,
 ) {
     for sub in subs {

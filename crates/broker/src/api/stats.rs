@@ -1,11 +1,16 @@
 //! Statistics of topics, subscriptions and consumers. Reading them resets nothing.
 
+use std::sync::Arc;
+
 use pelton_flow::DispatchRate;
 use pelton_metrics::Throttled;
 use pelton_storage::{Durability, LogStats, Position};
 use serde::Serializer;
 
-use super::{ConsumerId, SubscriptionKind, Waited};
+use super::{
+    ConsumerId, FastPath, KeyedPoolStats, SubscriptionKind, SubscriptionLatency, Waited,
+    WriteCounts,
+};
 use crate::keys::{Draining, KeyRange};
 
 /// One part of a walk over a shard's topics in name order, small enough for a turn.
@@ -76,6 +81,7 @@ impl StorageStats {
 
 /// Statistics of a shard's topics.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
+#[non_exhaustive]
 pub struct BrokerStats {
     /// The engine's rate limit.
     pub dispatch_rate: DispatchRate,
@@ -91,6 +97,7 @@ pub struct BrokerStats {
 
 /// The sum over some token buckets, in messages or bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
 pub struct Tokens {
     /// Tokens spent ahead of the rate, because entries are delivered whole.
     pub debt: u64,
@@ -110,6 +117,7 @@ pub struct TopicSummary {
 
 /// Statistics of a topic.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
+#[non_exhaustive]
 pub struct TopicStats {
     /// The name.
     pub name: String,
@@ -119,6 +127,10 @@ pub struct TopicStats {
     pub messages: u64,
     /// Bytes of the bodies published since the engine was opened.
     pub published_bytes: u64,
+    /// Messages delivered since the engine was opened, also by subscriptions that have ended.
+    pub delivered_messages: u64,
+    /// Bytes of their entries.
+    pub delivered_bytes: u64,
     /// Stored entries, including retained ones.
     pub entries: u64,
     /// Bytes of their properties and bodies.
@@ -129,12 +141,21 @@ pub struct TopicStats {
     pub entries_read: u64,
     /// Whether the topic is terminated.
     pub terminated: bool,
+    /// The size limit of its backlog quota.
+    pub backlog_bytes_max: Option<u64>,
+    /// Its writes, from the first one on.
+    #[serde(skip)]
+    pub writes: Option<Box<WriteCounts>>,
+    /// Whether its messages bypass the shard. `None` unless it has had a producer of the library.
+    #[serde(skip)]
+    pub fast_path: Option<Box<FastPath>>,
     /// One per subscription.
     pub subscriptions: Vec<SubscriptionStats>,
 }
 
 /// Statistics of a subscription.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
+#[non_exhaustive]
 pub struct SubscriptionStats {
     /// The name.
     pub name: String,
@@ -231,14 +252,26 @@ pub struct SubscriptionStats {
     pub last: Timestamps,
     /// Time spent waiting, by reason.
     pub waited: Waited,
+    /// Messages that were nacked, rejected or timed out. A rewind counts as one.
+    pub failed_attempts: u64,
+    /// Messages that the workers of pools have received and not settled.
+    pub running_jobs: u64,
+    /// How long the oldest unacked message has been due, or 0.
+    pub oldest_due_age_ms: u64,
     /// Present for KeyShared subscriptions.
     pub keys: Option<KeyStats>,
+    /// Present if its consumers are keyed pools, or its last ones were.
+    pub keyed_pool: Option<KeyedPoolStats>,
+    /// Present if one of its consumers has asked for histograms.
+    #[serde(skip)]
+    pub latency: Option<Arc<SubscriptionLatency>>,
     /// One per consumer.
     pub consumers: Vec<ConsumerStats>,
 }
 
 /// Times of the latest activity in Unix milliseconds, or 0 for never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
 pub struct Timestamps {
     /// The last grant. A grant by a library consumer that was not parked is dated to the preceding
     /// delivery.
@@ -251,6 +284,7 @@ pub struct Timestamps {
 
 /// The key assignment. Consumers are identified by the slot of their [`ConsumerStats::id`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
 pub struct KeyStats {
     /// Whether the consumers chose their ranges.
     pub sticky: bool,
@@ -266,6 +300,7 @@ pub struct KeyStats {
 
 /// Statistics of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize)]
+#[non_exhaustive]
 pub struct ConsumerStats {
     /// The id that it attached with; names need not be unique.
     pub id: ConsumerId,

@@ -1,11 +1,8 @@
-//! The figures of a topic that [`crate::TopicStats`], which cannot grow, has no field for.
+//! The histograms, totals and times that a topic's statistics are made from.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use pelton_metrics::{Histogram, SHARD_DIGITS, Stage, StageTimes};
-
-use super::{FastPath, KeyedPoolStats};
 
 /// The inclusive upper bounds of all but the last of [`WriteCounts::by_size`].
 #[rustfmt::skip]
@@ -14,41 +11,9 @@ const SIZE_BOUNDS: [u32; 8] = [128, 512, 1 << 10, 2 << 10, 4 << 10, 16 << 10, 10
 #[rustfmt::skip]
 const LATENCY_BOUNDS_US: [u64; 9] = [500, 1_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 1_000_000];
 
-/// The figures that a scrape reports beside a topic's statistics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TopicTotals {
-    /// The deliveries.
-    pub delivered: Delivered,
-    /// `None` until the first write.
-    pub writes: Option<Box<WriteCounts>>,
-    /// The size limit of the backlog quota.
-    pub backlog_bytes_max: Option<u64>,
-    /// `None` unless the topic has had a producer of the library.
-    pub fast_path: Option<Box<FastPath>>,
-    /// Those of each subscription.
-    pub subscriptions: Vec<SubscriptionTotals>,
-}
-
-/// The figures that a scrape reports beside a subscription's statistics.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SubscriptionTotals {
-    /// The subscription.
-    pub name: Arc<str>,
-    /// Messages that were nacked, rejected or timed out. A rewind counts as one.
-    pub failed_attempts: u64,
-    /// Messages that the workers of pools have received and not settled.
-    pub running_jobs: u64,
-    /// How long the oldest unacked message has been due, or 0.
-    pub oldest_due_age_ms: u64,
-    /// Present if its consumers are keyed pools, or its last ones were.
-    pub keys: Option<KeyedPoolStats>,
-    /// Present if one of its consumers has asked for
-    /// [histograms](crate::Subscribe::has_histograms).
-    pub latency: Option<Arc<SubscriptionLatency>>,
-}
-
 /// The sampled latencies of one subscription's messages.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct SubscriptionLatency {
     /// From the arrival to the ack.
     pub end_to_end: Histogram,
@@ -98,23 +63,22 @@ impl Eq for SubscriptionLatency {}
 
 /// A topic's delivery totals since the engine was opened, including subscriptions that have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Delivered {
-    /// Entries.
-    pub entries: u64,
-    /// Their messages.
-    pub messages: u64,
-    /// Their bytes.
-    pub bytes: u64,
+pub(crate) struct Delivered {
+    pub(crate) entries: u64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
 }
 
 /// The entries written since the engine was opened. Samples divide them among Pulsar's buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WriteCounts {
     /// The sum of either array.
     pub entries: u64,
-    /// By the size of their properties and body.
+    /// By the size of their properties and body: up to 128 and 512 bytes, 1, 2, 4, 16 and 100 KiB, 1 MiB, and more.
     pub by_size: [u64; SIZE_BOUNDS.len() + 1],
-    /// By the time from their append until they were durable.
+    /// By the time from their append until they were durable: up to 0.5, 1, 5, 10, 20, 50, 100, 200 and
+    /// 1,000 ms, and more.
     pub by_latency: [u64; LATENCY_BOUNDS_US.len() + 1],
 }
 

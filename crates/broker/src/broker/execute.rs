@@ -136,7 +136,6 @@ impl Broker {
             TopicOp::Stats => Ok(Some(Reply::TopicStats {
                 shard: self.options.shard,
                 stats: Box::new(self.topic_stats(self.topics.find(topic)?)),
-                totals: self.topics[topic].totals(&self.subs, &self.cx),
             })),
             TopicOp::Explain => {
                 let explanations = self.explain(Some(topic), self.cx.now, |_, _| {});

@@ -6,7 +6,7 @@ use pelton_storage::{Durability, SegmentId};
 use super::Broker;
 use crate::api::{
     BrokerStats, ConsumerId, Explanation, Forward, Needs, Now, Obstacle, Paged, Reply, RequestId,
-    Response, SlowMessage, Stall, TopicId, TopicStats, TopicSummary, TopicTotals,
+    Response, SlowMessage, Stall, TopicId, TopicStats, TopicSummary,
 };
 use crate::ids::Port;
 use crate::sampling::{Sampler, Slowest};
@@ -18,13 +18,9 @@ impl Broker {
         self.stats_of(&Vec::from_iter(self.topics.iter()), true)
     }
 
-    pub(super) fn stats_page(&self, after: &str) -> Paged<(BrokerStats, Vec<TopicTotals>)> {
+    pub(super) fn stats_page(&self, after: &str) -> Paged<BrokerStats> {
         let Paged { content, next } = self.detailed_page(after);
-        let totals = content
-            .iter()
-            .map(|it| it.totals(&self.subs, &self.cx))
-            .collect();
-        let content = (self.stats_of(&content, after.is_empty()), totals);
+        let content = self.stats_of(&content, after.is_empty());
         Paged { content, next }
     }
 
@@ -71,7 +67,7 @@ impl Broker {
             let throttled = self.rate_limits.throttled(sub.info().id, self.cx.now);
             sub.stats(topic.messages(), throttled, &self.cx)
         });
-        topic.stats(subs.collect(), &self.cx)
+        topic.stats(subs.collect(), &self.subs, &self.cx)
     }
 
     pub(super) fn consumer_stats(&mut self, id: ConsumerId) -> Response {

@@ -37,7 +37,7 @@ use self::tail::slot::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
     Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, Settings, SubscriptionSettings,
-    SubscriptionStats, TopicRecord, TopicStats,
+    TopicRecord,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
@@ -534,22 +534,6 @@ impl Topic {
                 .position_before(self.info.slot, cx.log.ready_end(self.info.slot)),
             epoch: self.access.epoch(),
             times: self.times(subs, &cx.log),
-        }
-    }
-
-    pub(crate) fn stats(&self, subscriptions: Vec<SubscriptionStats>, cx: &Ctx) -> TopicStats {
-        let (reads, entries_read) = cx.log.reads(self.info.slot);
-        TopicStats {
-            name: self.info.name.to_string(),
-            reads,
-            entries_read,
-            producers: self.access.attached() as usize,
-            messages: self.messages(),
-            published_bytes: self.load.bytes_in(),
-            entries: cx.log.entries(self.info.slot),
-            bytes: cx.log.bytes_from(self.info.slot, 0),
-            terminated: self.gate.terminated,
-            subscriptions,
         }
     }
 

@@ -5,7 +5,7 @@
 
 use pelton_ordered::OrderedMap;
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{SubscriptionTotals, TopicStats, TopicTotals};
+use pelton_shard::broker::TopicStats;
 use pelton_shard::metrics::{Histogram, ShardMetrics, Summary};
 
 use super::latencies::Latencies;
@@ -13,9 +13,6 @@ use super::measured::{Measured, Sample};
 
 /// The minimum time between samples. Rates are measured from the second newest one.
 const SAMPLE_NS: u64 = 10_000_000_000;
-
-/// A topic's statistics and totals, as its shard reports them.
-pub type Reported = (TopicStats, TopicTotals);
 
 /// The histograms of a shard whose recent part is reported. Copying all of them would cost several times
 /// as much.
@@ -88,22 +85,18 @@ impl Collector {
     pub fn record_all(
         &mut self,
         now_ns: u64,
-        topics: impl Iterator<Item = (u32, Reported)>,
+        topics: impl Iterator<Item = (u32, TopicStats)>,
     ) -> Vec<Measured> {
         for history in self.topics.values_mut() {
             history.was_scanned = false;
         }
-        let measure = |(shard, topic): (u32, Reported)| {
-            let history = self.history(&topic.0.name);
+        let measure = |(shard, topic): (u32, TopicStats)| {
+            let history = self.history(&topic.name);
             history.was_scanned = true;
             history.measure(now_ns, shard, topic)
         };
         let measured = Vec::from_iter(topics.map(measure));
-        let all = measured.iter();
-        self.record_latencies(
-            now_ns,
-            all.map(|it| (&*it.stats().name, it.subscription_totals())),
-        );
+        self.record_latencies(now_ns, measured.iter().map(Measured::stats));
         self.topics.retain(|_, history| history.was_scanned);
         self.scanned_ns = Some(now_ns);
         measured
@@ -113,7 +106,7 @@ impl Collector {
     pub(crate) fn record_latencies<'a>(
         &mut self,
         now_ns: u64,
-        topics: impl Iterator<Item = (&'a str, &'a [SubscriptionTotals])>,
+        topics: impl Iterator<Item = &'a TopicStats>,
     ) {
         self.latencies.record(now_ns, SAMPLE_NS, topics);
     }
@@ -125,7 +118,7 @@ impl Collector {
     }
 
     /// Records one topic, after discarding its samples that are too old for a current rate.
-    pub fn record_topic(&mut self, now_ns: u64, shard: u32, topic: Reported) -> Measured {
+    pub fn record_topic(&mut self, now_ns: u64, shard: u32, topic: TopicStats) -> Measured {
         let is_stale = |sample: &Sample| now_ns > sample.at_ns() + 2 * SAMPLE_NS;
         // If nothing ever scans all topics, this is what forgets the deleted ones.
         if now_ns >= self.pruned_ns + SAMPLE_NS {
@@ -133,7 +126,7 @@ impl Collector {
             self.topics
                 .retain(|_, it| it.was_scanned || !it.samples.iter().flatten().all(is_stale));
         }
-        let history = self.history(&topic.0.name);
+        let history = self.history(&topic.name);
         for sample in &mut history.samples {
             sample.take_if(|sample| is_stale(sample));
         }
@@ -151,7 +144,7 @@ impl Collector {
     }
 
     fn history(&mut self, topic: &str) -> &mut History {
-        let empty = |at_ns| Sample::new(at_ns, Reported::default());
+        let empty = |at_ns| Sample::new(at_ns, TopicStats::default());
         let new = || History {
             samples: [None, self.scanned_ns.map(empty)],
             was_scanned: false,
@@ -162,7 +155,7 @@ impl Collector {
 
 impl History {
     /// Keeps the topic's statistics as a sample if one is due.
-    fn measure(&mut self, now_ns: u64, shard: u32, topic: Reported) -> Measured {
+    fn measure(&mut self, now_ns: u64, shard: u32, topic: TopicStats) -> Measured {
         let [older, newer] = &mut self.samples;
         if newer
             .as_ref()
@@ -180,13 +173,12 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn topic(name: &str, messages: u64) -> Reported {
-        let stats = TopicStats {
+    fn topic(name: &str, messages: u64) -> TopicStats {
+        TopicStats {
             name: name.into(),
             messages,
             ..TopicStats::default()
-        };
-        (stats, TopicTotals::default())
+        }
     }
 
     #[test]

@@ -1,9 +1,7 @@
 //! The recent latencies of the subscriptions that have histograms of their own.
 
-use std::sync::Arc;
-
 use pelton_ordered::OrderedMap;
-use pelton_shard::broker::SubscriptionTotals;
+use pelton_shard::broker::TopicStats;
 use pelton_shard::metrics::{Histogram, Summary};
 
 /// Samples of one subscription's histogram from arrival to ack.
@@ -18,7 +16,7 @@ struct History {
 
 /// The histories, by topic and subscription.
 #[derive(Debug, Default)]
-pub(super) struct Latencies(OrderedMap<(String, Arc<str>), History>);
+pub(super) struct Latencies(OrderedMap<(String, String), History>);
 
 impl Latencies {
     /// Records the subscriptions of all topics, and forgets those that no longer exist. It keeps a
@@ -27,14 +25,15 @@ impl Latencies {
         &mut self,
         now_ns: u64,
         interval_ns: u64,
-        topics: impl Iterator<Item = (&'a str, &'a [SubscriptionTotals])>,
+        topics: impl Iterator<Item = &'a TopicStats>,
     ) {
         let mut earlier = std::mem::take(&mut self.0);
-        for (topic, sub) in topics.flat_map(|(topic, all)| all.iter().map(move |it| (topic, it))) {
+        let subs = topics.flat_map(|topic| topic.subscriptions.iter().map(move |it| (topic, it)));
+        for (topic, sub) in subs {
             let Some(total) = sub.latency.as_ref().map(|it| &it.end_to_end) else {
                 continue;
             };
-            let names = (topic.to_owned(), Arc::clone(&sub.name));
+            let names = (topic.name.clone(), sub.name.clone());
             let mut history = earlier.remove(&names).unwrap_or_else(|| History {
                 older: None,
                 newer: total.clone(),

@@ -3,10 +3,7 @@
 use std::rc::Rc;
 
 use pelton_ordered::CompactSort;
-use pelton_shard::broker::{
-    ConsumerStats, Delivered, FastPath, SubscriptionStats, SubscriptionTotals, TopicStats,
-    TopicTotals, WriteCounts,
-};
+use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats, WriteCounts};
 
 /// The shortest interval that gives a meaningful rate.
 pub const RATE_NS_MIN: u64 = 500_000_000;
@@ -17,21 +14,21 @@ pub(super) struct Sample {
     at_ns: u64,
     /// Subscriptions are sorted by name, and consumers by id.
     stats: Rc<TopicStats>,
-    writes: Option<Rc<WriteCounts>>,
 }
 
 impl Sample {
-    pub(super) fn new(at_ns: u64, (mut stats, totals): (TopicStats, TopicTotals)) -> Sample {
+    pub(super) fn new(at_ns: u64, mut stats: TopicStats) -> Sample {
         stats
             .subscriptions
             .compact_sort_by(|a, b| a.name.cmp(&b.name));
         for sub in &mut stats.subscriptions {
             sub.consumers.compact_sort_by_key(|consumer| consumer.id);
+            // No rate needs the histograms, which are large.
+            sub.latency = None;
         }
         Sample {
             at_ns,
             stats: Rc::new(stats),
-            writes: totals.writes.map(|it| Rc::new(*it)),
         }
     }
 
@@ -52,7 +49,6 @@ pub struct Measured {
     shard: u32,
     now_ns: u64,
     stats: TopicStats,
-    totals: TopicTotals,
     /// The older one first.
     earlier: [Option<Sample>; 2],
 }
@@ -61,14 +57,13 @@ impl Measured {
     pub(super) fn new(
         shard: u32,
         now_ns: u64,
-        (stats, totals): (TopicStats, TopicTotals),
+        stats: TopicStats,
         earlier: [Option<Sample>; 2],
     ) -> Measured {
         Measured {
             shard,
             now_ns,
             stats,
-            totals,
             earlier,
         }
     }
@@ -81,26 +76,6 @@ impl Measured {
     /// Returns the current statistics.
     pub fn stats(&self) -> &TopicStats {
         &self.stats
-    }
-
-    /// Returns the deliveries of all its subscriptions.
-    pub fn delivered(&self) -> Delivered {
-        self.totals.delivered
-    }
-
-    /// Returns the size limit of its backlog quota.
-    pub fn backlog_bytes_max(&self) -> Option<u64> {
-        self.totals.backlog_bytes_max
-    }
-
-    /// Returns the figures of its subscriptions that their statistics lack.
-    pub fn subscription_totals(&self) -> &[SubscriptionTotals] {
-        &self.totals.subscriptions
-    }
-
-    /// Returns its fast path, if it has had a producer of the library.
-    pub fn fast_path(&self) -> Option<&FastPath> {
-        self.totals.fast_path.as_deref()
     }
 
     /// Returns how much later the topic must be measured again to have rates.
@@ -136,8 +111,8 @@ impl Measured {
 
     /// Returns the increase per second of a count of written entries.
     pub fn write_rate(&self, count: impl Fn(&WriteCounts) -> u64) -> f64 {
-        let now = self.totals.writes.as_deref().map_or(0, &count);
-        self.increase(|sample| sample.writes.as_deref().map(&count), now)
+        let now = self.stats.writes.as_deref().map_or(0, &count);
+        self.increase(|sample| sample.stats.writes.as_deref().map(&count), now)
     }
 
     /// Returns the increase per second of a subscription's counter.

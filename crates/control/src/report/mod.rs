@@ -15,6 +15,6 @@ mod measured;
 
 pub use activity::{Activity, Snapshots};
 pub use backup::Backup;
-pub use collector::{Collector, Reported, Timing};
+pub use collector::{Collector, Timing};
 pub use listing::{Selection, Totals};
 pub use measured::{Measured, RATE_NS_MIN};

@@ -52,9 +52,6 @@ pub fn topic(
     with_client: &dyn Fn(Value, &str, u32) -> Value,
 ) -> Value {
     let (topic, times) = (measured.stats(), &found.times);
-    let totals = measured.subscription_totals().iter();
-    let latencies =
-        OrderedMap::from_iter(totals.filter_map(|it| Some((&*it.name, it.latency.as_ref()?))));
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let explanation = explanations.iter().find(|it| it.subscription == sub.name);
         let reasons = explanation.map_or(&[][..], |it| &it.reasons);
@@ -63,7 +60,7 @@ pub fn topic(
         value["subscriptionProperties"] = properties.map_or_else(|| json!({}), |it| json!(it));
         value["earliestMsgPublishTimeInBacklog"] = 0.into();
         value["lastExpireTimestamp"] = json!(times.expired_ms.get(&sub.name).unwrap_or(&0));
-        if let Some(latency) = latencies.get(&*sub.name) {
+        if let Some(latency) = &sub.latency {
             let summary = |it: &Histogram| Latency::from(it.summary());
             value["pelton"]["latencies"] = json!({
                 "endToEnd": summary(&latency.end_to_end),
@@ -84,11 +81,11 @@ pub fn topic(
         "msgRateIn": measured.rate_in(),
         "msgRateOut": measured.rate_out(),
         "msgInCounter": topic.messages,
-        "msgOutCounter": measured.delivered().messages,
+        "msgOutCounter": topic.delivered_messages,
         "msgThroughputIn": measured.bytes_in(),
         "msgThroughputOut": measured.bytes_out(),
         "bytesInCounter": topic.published_bytes,
-        "bytesOutCounter": measured.delivered().bytes,
+        "bytesOutCounter": topic.delivered_bytes,
         "storageSize": topic.bytes,
         "backlogSize": backlogs.map(|sub| sub.backlog_bytes).max().unwrap_or(0),
         "publishers": [],

@@ -1,7 +1,7 @@
 //! An engine's metrics, and their Prometheus text.
 
 use pelton_ordered::OrderedMap;
-use pelton_shard::broker::{KeyedPoolStats, TopicTotals};
+use pelton_shard::broker::KeyedPoolStats;
 use pelton_shard::exposition::{
     self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, LATENCY_FAMILIES,
     SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
@@ -26,7 +26,7 @@ pub const PROMETHEUS_CONTENT_TYPE: &str = exposition::CONTENT_TYPE;
 pub struct EngineMetrics {
     /// By index, without their topics.
     shards: Vec<ShardStats>,
-    topics: OrderedMap<String, (TopicStats, TopicTotals)>,
+    topics: OrderedMap<String, TopicStats>,
     health: Vec<ShardHealth>,
     storage: Vec<StorageStats>,
     memory: Vec<MemoryStats>,
@@ -57,16 +57,16 @@ impl Engine {
 
     /// The non-blocking form of [`Engine::metrics`].
     pub fn begin_metrics(&self) -> Pending<Result<EngineMetrics, StatsError>> {
-        let shards = self.runtime.handles().iter().map(ShardHandle::totals);
+        let shards = self.runtime.handles().iter().map(ShardHandle::scrape);
         let (shards, health) = (join_all(shards.collect()), self.health());
         let (storage, memory) = (self.begin_storage_stats(), self.begin_memory());
         ask_shards(self.wait_policy(), async move {
             let mut shards = shards.await?;
             // Two shards may report a topic that moves, and Prometheus rejects duplicate series.
-            let topics = shards.iter_mut().flat_map(|it| it.take_topics());
-            let topics = topics.map(|topic| (topic.0.name.clone(), topic)).collect();
+            let topics = shards.iter_mut().flat_map(|it| it.broker.topics.drain(..));
+            let topics = topics.map(|topic| (topic.name.clone(), topic)).collect();
             Ok(EngineMetrics {
-                shards: shards.into_iter().map(|it| it.stats).collect(),
+                shards,
                 topics,
                 health,
                 storage: storage.await?,
@@ -128,20 +128,20 @@ impl EngineMetrics {
 
     /// Returns the statistics of each topic, by name. One that was moving may be missing.
     pub fn topics(&self) -> impl Iterator<Item = &TopicStats> {
-        self.topics.values().map(|(stats, _)| stats)
+        self.topics.values()
     }
 
     /// Returns what [`Engine::explain_fast_path`] does, by name.
     pub fn fast_paths(&self) -> impl Iterator<Item = &FastPath> {
-        (self.topics.values()).filter_map(|(_, totals)| totals.fast_path.as_deref())
+        self.topics().filter_map(|it| it.fast_path.as_deref())
     }
 
     /// Returns the figures of a subscription's keys, if it has a
     /// [keyed pool](crate::SharedConsumer#keyed-pools). Each partition is a topic of its own here.
     #[must_use]
     pub fn keyed_pool(&self, topic: &str, subscription: &str) -> Option<KeyedPoolStats> {
-        let mut all = self.topics.get(topic)?.1.subscriptions.iter();
-        all.find(|it| &*it.name == subscription)?.keys
+        let mut all = self.topics.get(topic)?.subscriptions.iter();
+        all.find(|it| it.name == subscription)?.keyed_pool
     }
 
     /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].
@@ -160,8 +160,8 @@ impl EngineMetrics {
         exposition::memory(&mut page, (0..).zip(&self.memory));
         for (name, kind, help, get) in TOPIC_FAMILIES {
             page.family(name, kind, help);
-            for (topic, totals) in self.topics.values() {
-                page.number(&[("topic", &topic.name)], get(topic, totals.delivered));
+            for topic in self.topics() {
+                page.number(&[("topic", &topic.name)], get(topic));
             }
         }
         for (name, help, get) in SUBSCRIPTION_FAMILIES {
@@ -186,20 +186,20 @@ impl EngineMetrics {
         }
         for (name, kind, help, get) in JOB_FAMILIES {
             page.family(name, kind, help);
-            for (topic, totals) in self.topics.values() {
+            for topic in self.topics() {
                 exposition::jobs(
                     &mut page,
                     &[("topic", &topic.name)],
-                    &totals.subscriptions,
+                    &topic.subscriptions,
                     get,
                 );
             }
         }
         for (name, help, get) in LATENCY_FAMILIES {
             page.family(name, Kind::Histogram, help);
-            for (topic, totals) in self.topics.values() {
+            for topic in self.topics() {
                 let labels = [("topic", &*topic.name)];
-                exposition::latencies(&mut page, &labels, &totals.subscriptions, get);
+                exposition::latencies(&mut page, &labels, &topic.subscriptions, get);
             }
         }
         for (name, help, series) in FAST_PATH_FAMILIES {

@@ -6,9 +6,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_control::report::{Activity, Collector, Measured, RATE_NS_MIN, Reported, Snapshots};
+use pelton_control::report::{Activity, Collector, Measured, RATE_NS_MIN, Snapshots};
 use pelton_shard::broker::{Explanation, FastPath, FoundTopic, TopicId, TopicStats};
-use pelton_shard::port::ShardTotals;
 use pelton_shard::{Clock, Retry, ShardCall, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
 use tokio::time;
@@ -179,24 +178,19 @@ impl Context {
         })
     }
 
-    /// Returns a topic's shard and statistics, or `None` if it does not exist.
-    pub(super) async fn topic_stats(&self, name: &str) -> Result<Option<(u32, TopicStats)>> {
-        let found = self.report_topic(name).await?;
-        Ok(found.map(|(shard, (stats, _))| (shard, stats)))
-    }
-
     /// Returns the fast path of a topic, if it exists and has had a producer of the library.
     pub(super) async fn fast_path(&self, name: &str) -> Result<Option<FastPath>> {
-        let Some((_, (stats, totals))) = self.report_topic(name).await? else {
+        let Some((_, stats)) = self.topic_stats(name).await? else {
             return Ok(None);
         };
-        Ok(totals.fast_path.map(|mut path| {
+        Ok(stats.fast_path.map(|mut path| {
             path.topic = stats.name;
             *path
         }))
     }
 
-    async fn report_topic(&self, name: &str) -> Result<Option<(u32, Reported)>> {
+    /// Returns a topic's shard and statistics, or `None` if it does not exist.
+    pub(super) async fn topic_stats(&self, name: &str) -> Result<Option<(u32, TopicStats)>> {
         let ask = async {
             let (shard, found) = self.find(name).await?;
             call(shard, ShardCall::topic_stats(found.id)).await
@@ -210,7 +204,7 @@ impl Context {
                     .as_ref()
                     .and_then(Member::own_shard);
                 let shard = logical.unwrap_or(report.shard);
-                Ok(Some((shard, (report.stats, report.totals))))
+                Ok(Some((shard, report.stats)))
             }
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
@@ -223,7 +217,7 @@ impl Context {
         loop {
             let mut topics = Vec::new();
             for name in names {
-                if let Some((shard, topic)) = self.report_topic(name).await? {
+                if let Some((shard, topic)) = self.topic_stats(name).await? {
                     let mut collector = self.admin.collector.borrow_mut();
                     topics.push(collector.record_topic(self.clock.now_ns(), shard, topic));
                 }
@@ -264,16 +258,15 @@ impl Context {
         let mut shards = self
             .walk(|number, shard| self.shard_stats(number, shard))
             .await?;
-        let topics = shards.iter_mut().flat_map(|totals| {
-            let shard = totals.stats.shard;
-            totals.take_topics().map(move |mut topic| {
-                self.qualify(&mut topic.0.name);
+        let topics = shards.iter_mut().flat_map(|stats| {
+            let shard = stats.shard;
+            stats.broker.topics.drain(..).map(move |mut topic| {
+                self.qualify(&mut topic.name);
                 (shard, topic)
             })
         });
         let mut collector = self.admin.collector.borrow_mut();
         let topics = collector.record_all(self.clock.now_ns(), topics);
-        let shards = shards.into_iter().map(|it| it.stats).collect();
         Ok(ServerStats { shards, topics })
     }
 
@@ -286,11 +279,11 @@ impl Context {
         stats
     }
 
-    async fn shard_stats(&self, number: u32, shard: &ShardHandle) -> Result<ShardTotals> {
-        let mut totals = shard.totals().await?;
-        totals.stats.shard = number;
-        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &totals.stats);
-        Ok(totals)
+    async fn shard_stats(&self, number: u32, shard: &ShardHandle) -> Result<ShardStats> {
+        let mut stats = shard.scrape().await?;
+        stats.shard = number;
+        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &stats);
+        Ok(stats)
     }
 
     /// Returns the full names of all topics that clients can reach.

@@ -7,7 +7,7 @@ use slab::Slab;
 use crate::endpoint::consumers::Consumers;
 use crate::endpoint::producers::Producers;
 use crate::mesh::message::MovePeer;
-use crate::port::{CloseReason, ReplyTo, RequestResult, ShardTotals};
+use crate::port::{CloseReason, ReplyTo, RequestResult, ShardStats};
 
 /// Pending requests by id. An id is reused after its reply.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) enum Pending {
     },
     Stats {
         spare: Box<ShardMetrics>,
-        reply: ReplyTo<Paged<ShardTotals>>,
+        reply: ReplyTo<Paged<ShardStats>>,
     },
     /// A dead letter from shard `origin`.
     DeadLetter {

@@ -56,7 +56,6 @@ pub use control::backup::{BackupStep, Overwritten};
 pub use control::call::{CallError, CallReply, ShardCall, TopicReport};
 pub use control::frontend::{Frontend, FrontendFactory};
 pub use control::moving::{Barrier, MoveError, MoveRecord, MoveTopic};
-pub use control::pages::ShardTotals;
 pub(crate) use control::stop::{StopFlag, StopRequest};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use pelton_rings::{UserWaker, WakerSeat};
@@ -148,7 +147,7 @@ pub enum Control {
         /// Whether consumers that are behind stay on the fast path, at the cost of less exact figures.
         is_scrape: bool,
         /// The reply channel.
-        reply: ReplyTo<Paged<ShardTotals>>,
+        reply: ReplyTo<Paged<ShardStats>>,
     },
 }
 

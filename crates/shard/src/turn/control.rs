@@ -14,9 +14,7 @@ use crate::event_loop::requests::{Pending, PortChange};
 use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
 use crate::port::memory::MemoryStats;
-use crate::port::{
-    Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, ShardTotals, Stamped,
-};
+use crate::port::{Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, Stamped};
 use crate::turn::Shard;
 
 /// The topics to explain.
@@ -260,10 +258,7 @@ impl Shard {
             Some(Pending::Stats { spare, reply }) => {
                 if let Ok(Reply::StatsPage(page)) = result {
                     let Paged { content, next } = *page;
-                    let content = ShardTotals {
-                        stats: self.take_stats(spare, content.0, now),
-                        topics: content.1,
-                    };
+                    let content = self.take_stats(spare, content, now);
                     reply.send(Paged { content, next });
                 }
             }

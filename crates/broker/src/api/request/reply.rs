@@ -8,7 +8,7 @@ use super::{RequestError, SkipTo};
 use crate::api::{
     BrokerStats, ConsumerId, ConsumerStats, CopyId, Explanation, Paged, Policy, ProducerId, Run,
     Settings, StorageStats, SubscriptionSettings, TopicId, TopicMemory, TopicStats, TopicSummary,
-    TopicTimes, TopicTotals,
+    TopicTimes,
 };
 
 /// The result of a successful request.
@@ -68,17 +68,14 @@ pub enum Reply {
     Stats(Box<BrokerStats>),
     /// The subscriptions that are stalled or have a stalled consumer.
     Explain(Vec<Explanation>),
-    /// The statistics of some topics, and their totals in the same order. Its token totals cover
-    /// only those.
-    StatsPage(Box<Paged<(BrokerStats, Vec<TopicTotals>)>>),
+    /// The statistics of some topics. Its token totals cover only those.
+    StatsPage(Box<Paged<BrokerStats>>),
     /// The statistics of one topic.
     TopicStats {
         /// The shard that owns it.
         shard: u32,
         /// The statistics.
         stats: Box<TopicStats>,
-        /// Its other figures.
-        totals: TopicTotals,
     },
     /// Disk use and collection work.
     StorageStats(Box<StorageStats>),

@@ -3,7 +3,7 @@
 use pelton_metrics::Stage;
 use pelton_storage::TopicSlot;
 
-use crate::api::{NS_PER_MS, PoolWorkers, Reason, SubscriptionTotals, Why};
+use crate::api::{NS_PER_MS, PoolWorkers, Reason, Why};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::sampling::{Origin, Sample};
@@ -254,30 +254,8 @@ impl Subscription {
         self.advance_samples(cx);
     }
 
-    pub(crate) fn totals(&self, cx: &Ctx) -> SubscriptionTotals {
+    pub(super) fn running_jobs(&self, cx: &Ctx) -> u64 {
         let (jobs, pools) = (Jobs::new(&self.cursor, &self.pools), self.pools.each());
-        let running = pools.map(|(port, workers, offered)| jobs.count(port, workers, offered, cx));
-        let (next_due_ms, delays) = (
-            self.delayed.next_due_ms(),
-            self.members.honors_delays(&self.policy),
-        );
-        let due_ms = (self.cursor).oldest_due_ms(
-            self.slot(),
-            next_due_ms,
-            delays,
-            &self.per_entry.history,
-            cx,
-        );
-        SubscriptionTotals {
-            name: self.info.name.clone(),
-            failed_attempts: self.stats.failed_attempts(),
-            running_jobs: running.sum(),
-            oldest_due_age_ms: cx.now.wall_ms - due_ms,
-            keys: self
-                .selector
-                .keyed_pool()
-                .map(|it| it.stats(cx.now.mono_ns)),
-            latency: self.samples.histograms().cloned(),
-        }
+        (pools.map(|(port, workers, offered)| jobs.count(port, workers, offered, cx))).sum()
     }
 }

@@ -301,6 +301,13 @@ impl Subscription {
         let holes = self.cursor.window().acked_entries();
         let keys = self.drains.stats(&self.selector);
         let removed = |cause: Removal| self.stats.history.removed[cause as usize];
+        let due_ms = self.cursor.oldest_due_ms(
+            self.slot(),
+            self.delayed.next_due_ms(),
+            self.members.honors_delays(&self.policy),
+            &self.per_entry.history,
+            cx,
+        );
         SubscriptionStats {
             name: self.info.name.to_string(),
             kind: self.members.kind(),
@@ -351,7 +358,12 @@ impl Subscription {
             mark_delete_unix_ms: cx.now.unix_ms(self.stats.floor_ns),
             last: self.stats.timestamps(&self.members, cx),
             waited: self.stats.waited(cx.now.mono_ns),
+            failed_attempts: self.stats.failed_attempts(),
+            running_jobs: self.running_jobs(cx),
+            oldest_due_age_ms: cx.now.wall_ms - due_ms,
             keys,
+            keyed_pool: (self.selector.keyed_pool()).map(|it| it.stats(cx.now.mono_ns)),
+            latency: self.samples.histograms().cloned(),
             consumers: self
                 .ports()
                 .iter()

@@ -5,7 +5,7 @@
 
 use pelton_storage::{Durability, Log};
 
-use crate::api::{SeekTo, TopicTimes, TopicTotals, WriteCounts};
+use crate::api::{SeekTo, SubscriptionStats, TopicStats, TopicTimes, WriteCounts};
 use crate::context::Ctx;
 use crate::sampling::LOOK_INTERVAL_NS;
 use crate::subscription::{Start, Subscriptions};
@@ -86,13 +86,30 @@ impl Topic {
         }
     }
 
-    pub(crate) fn totals(&self, subs: &Subscriptions, cx: &Ctx) -> TopicTotals {
-        TopicTotals {
-            delivered: self.delivered(subs),
-            writes: self.write_stats.counts.clone(),
+    pub(crate) fn stats(
+        &self,
+        subscriptions: Vec<SubscriptionStats>,
+        subs: &Subscriptions,
+        cx: &Ctx,
+    ) -> TopicStats {
+        let (reads, entries_read) = cx.log.reads(self.info.slot);
+        let delivered = self.delivered(subs);
+        TopicStats {
+            name: self.info.name.to_string(),
+            reads,
+            entries_read,
+            producers: self.access.attached() as usize,
+            messages: self.messages(),
+            published_bytes: self.load.bytes_in(),
+            delivered_messages: delivered.messages,
+            delivered_bytes: delivered.bytes,
+            entries: cx.log.entries(self.info.slot),
+            bytes: cx.log.bytes_from(self.info.slot, 0),
+            terminated: self.gate.terminated,
             backlog_bytes_max: u64::try_from(self.policy.backlog_quota.limit_size).ok(),
+            writes: self.write_stats.counts.clone(),
             fast_path: self.fast_path(subs, cx),
-            subscriptions: (self.subs_in(subs).map(|it| it.totals(cx))).collect(),
+            subscriptions,
         }
     }
 

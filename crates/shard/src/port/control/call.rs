@@ -10,8 +10,7 @@ use pelton_broker::{
     BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
     InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
     Reply, Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
-    SubscriptionOp, TopicId, TopicMemory, TopicOp, TopicStats, TopicSummary, TopicTotals,
-    WriterState,
+    SubscriptionOp, TopicId, TopicMemory, TopicOp, TopicStats, TopicSummary, WriterState,
 };
 
 use crate::port::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
@@ -53,8 +52,6 @@ pub struct TopicReport {
     pub shard: u32,
     /// The statistics.
     pub stats: TopicStats,
-    /// The topic's other figures.
-    pub totals: TopicTotals,
 }
 
 /// Builds a call from a request, the pattern of its reply and the value to return.
@@ -153,7 +150,7 @@ impl ShardCall<()> {
     pub fn topic_stats(topic: TopicId) -> ShardCall<TopicReport> {
         call!(
             Request::Topic(topic, TopicOp::Stats),
-            Reply::TopicStats { shard, stats, totals } => TopicReport { shard, stats: *stats, totals }
+            Reply::TopicStats { shard, stats } => TopicReport { shard, stats: *stats }
         )
     }
 
@@ -261,10 +258,7 @@ impl ShardCall<()> {
 
     /// Sends [`ShardOp::StatsPage`].
     #[must_use]
-    pub fn stats_page(
-        after: String,
-        is_scrape: bool,
-    ) -> ShardCall<Paged<(BrokerStats, Vec<TopicTotals>)>> {
+    pub fn stats_page(after: String, is_scrape: bool) -> ShardCall<Paged<BrokerStats>> {
         let op = ShardOp::StatsPage { after, is_scrape };
         call!(Request::Shard(op), Reply::StatsPage(page) => *page)
     }

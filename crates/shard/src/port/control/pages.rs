@@ -6,9 +6,7 @@
 //! Pages are copied, not kept, so that the shard reuses one page's memory. Otherwise its heap would
 //! grow by the whole result, and faulting that in and reclaiming it takes milliseconds of a turn.
 
-use pelton_broker::{
-    BrokerStats, Explanation, Paged, StorageStats, TopicStats, TopicSummary, TopicTotals,
-};
+use pelton_broker::{BrokerStats, Explanation, Paged, StorageStats, TopicSummary};
 use pelton_metrics::ShardMetrics;
 
 use crate::port::memory::MemoryStats;
@@ -21,43 +19,24 @@ type PageCall<T> = fn(String) -> ShardCall<Paged<T>>;
 
 const FIRST_PAGE: Option<String> = Some(String::new());
 
-/// A shard's statistics, and the totals of its topics.
-#[derive(Debug)]
-pub struct ShardTotals {
-    /// The statistics.
-    pub stats: ShardStats,
-    /// In the order of the topics in `stats`.
-    pub(crate) topics: Vec<TopicTotals>,
-}
-
-impl ShardTotals {
-    /// Removes the topics from the statistics, and returns each with its totals.
-    pub fn take_topics(&mut self) -> impl Iterator<Item = (TopicStats, TopicTotals)> + use<> {
-        let topics = std::mem::take(&mut self.stats.broker.topics);
-        topics.into_iter().zip(std::mem::take(&mut self.topics))
-    }
-}
-
 impl ShardHandle {
     /// Returns the statistics of every topic, and the metrics since the shard started. The first
     /// request is sent immediately.
     pub fn stats(&self) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
         let page = |after| ShardCall::stats_page(after, false);
-        let all = self.stats_pages(Box::default(), false, page);
-        async move { Ok(all.await?.stats) }
+        self.stats_pages(Box::default(), false, page)
     }
 
-    /// Like [`ShardHandle::stats`], but adds the totals of the topics, and takes no consumer off the
-    /// fast path.
-    pub fn totals(&self) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
-        self.totals_in(Box::default())
+    /// Like [`ShardHandle::stats`], but takes no consumer off the fast path.
+    pub fn scrape(&self) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
+        self.scrape_into(Box::default())
     }
 
-    /// Like [`ShardHandle::totals`], and reuses the memory of `spare`.
-    pub fn totals_in(
+    /// Like [`ShardHandle::scrape`], and reuses the memory of `spare`.
+    pub fn scrape_into(
         &self,
         mut spare: Box<ShardMetrics>,
-    ) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
+    ) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
         spare.clear();
         self.stats_pages(spare, true, |after| ShardCall::stats_page(after, true))
     }
@@ -66,8 +45,8 @@ impl ShardHandle {
         &self,
         spare: Box<ShardMetrics>,
         is_scrape: bool,
-        page: PageCall<(BrokerStats, Vec<TopicTotals>)>,
-    ) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
+        page: PageCall<BrokerStats>,
+    ) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
         let shard = self.clone();
         let first = self.ask(|reply| Control::Stats {
             spare,
@@ -77,11 +56,10 @@ impl ShardHandle {
         async move {
             let first = first.await?;
             let rest = shard.pages(first.next, page, first.content, |all, page| {
-                append(&mut all.stats.broker, &page.0);
-                all.topics.extend_from_slice(&page.1);
+                append(&mut all.broker, page);
             });
             let mut all = rest.await?;
-            all.stats.notes.extend(damage_notes(&all.stats.broker));
+            all.notes.extend(damage_notes(&all.broker));
             Ok(all)
         }
     }

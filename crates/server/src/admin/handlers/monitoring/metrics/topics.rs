@@ -171,7 +171,7 @@ impl Writer<'_> {
         let name = "pulsar_storage_backlog_quota_limit";
         let help = "The size limit of the backlog quota in bytes, where there is one.";
         self.per_topic((name, Kind::Gauge, help), |page, labels, topic| {
-            if let Some(bytes) = topic.backlog_bytes_max() {
+            if let Some(bytes) = topic.stats().backlog_bytes_max {
                 page.number(labels, bytes);
             }
         })
@@ -181,7 +181,7 @@ impl Writer<'_> {
     async fn topics(&mut self) -> io::Result<()> {
         for (name, kind, help, get) in TOPIC_FAMILIES {
             self.per_topic((name, kind, help), |page, labels, topic| {
-                page.number(labels, get(topic.stats(), topic.delivered()));
+                page.number(labels, get(topic.stats()));
             })
             .await?;
         }
@@ -199,11 +199,15 @@ impl Writer<'_> {
         &mut self,
         (name, help, series): (&'static str, &str, FastPathSeries),
     ) -> io::Result<()> {
-        if self.topics.iter().all(|(_, it)| it.fast_path().is_none()) {
+        if self
+            .topics
+            .iter()
+            .all(|(_, it)| it.stats().fast_path.is_none())
+        {
             return Ok(());
         }
         self.per_topic((name, Kind::Gauge, help), |page, labels, topic| {
-            if let Some(path) = topic.fast_path() {
+            if let Some(path) = &topic.stats().fast_path {
                 series(page, labels, path);
             }
         })
@@ -239,13 +243,13 @@ impl Writer<'_> {
         }
         for (name, kind, help, get) in JOB_FAMILIES {
             self.per_topic((name, kind, help), |page, labels, topic| {
-                jobs(page, labels, topic.subscription_totals(), get);
+                jobs(page, labels, &topic.stats().subscriptions, get);
             })
             .await?;
         }
         for (name, help, get) in LATENCY_FAMILIES {
             self.per_topic((name, Kind::Histogram, help), |page, labels, topic| {
-                latencies(page, labels, topic.subscription_totals(), get);
+                latencies(page, labels, &topic.stats().subscriptions, get);
             })
             .await?;
         }

@@ -7,6 +7,7 @@ use pelton_broker::{
     Publish, Reply, Request, RequestId, Settlement, ShardOp, Subscribe, TopicId, TopicOp,
     flow::{DispatchRate, Granter},
     storage::{Durability, Log, Options as LogOptions, Position},
+    update,
 };
 
 /// A broker and its unacked deliveries.
@@ -73,11 +74,11 @@ impl World {
     pub(crate) fn limited(consumers: u32, [engine, of_topic, of_each]: [DispatchRate; 3]) -> World {
         let mut world = World::new(consumers);
         world.ask(Request::Shard(ShardOp::SetDispatchRate(engine)));
-        let policy = Box::new(Policy {
+        let policy = Box::new(update!(Policy {
             dispatch_rate: of_topic,
             subscription_dispatch_rate: of_each,
             ..Policy::default()
-        });
+        }));
         let topic = world.topic;
         world.ask(Request::Topic(topic, TopicOp::SetPolicy(policy)));
         for _ in 0..50 {

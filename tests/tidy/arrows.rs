@@ -32,6 +32,7 @@ const ALLOWED: [(&str, &[&str]); 23] = [
             "pelton",
             "pelton-client",
             "pelton-metrics",
+            "pelton-shard",
             "pelton-sys",
             "pelton-wire",
         ],

@@ -12,7 +12,7 @@ use pelton_ordered::OrderedMap;
 pub(crate) use pelton_storage::DeadReason;
 use pelton_storage::{Log, TopicSlot};
 
-use crate::api::{Settings, SourceGate};
+use crate::api::{Policy, SourceGate};
 use crate::ids::SubId;
 use crate::scheduler::DueQueue;
 
@@ -44,7 +44,7 @@ pub(crate) struct DeadEntry {
     pub(crate) ordinal: u64,
     pub(crate) reason: DeadReason,
     /// The policy at the time, used if the dead-letter policy is removed before the copy is stored.
-    pub(crate) policy: Arc<Settings>,
+    pub(crate) policy: Arc<Policy>,
     /// Set once the entry is copied as a part of its chunked message.
     pub(crate) chunk: Option<ChunkCopy>,
 }

@@ -48,6 +48,7 @@ mod topic;
 mod tracking;
 mod unacked_limit;
 mod unread_letters;
+mod update;
 mod warning;
 mod watchdog;
 

@@ -14,7 +14,7 @@ use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
     Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter, MetaOp,
-    NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
+    NEXT_KEY_PREFIX, OpenProducer, Options, Policy, Request, RequestId, RestoreError, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
@@ -43,8 +43,8 @@ pub(crate) enum Change {
         initial: InitialPosition,
     },
     Unsubscribe(SubId),
-    /// Settings, and the overridden fields of their policy.
-    Settings(TopicId, Arc<Settings>, BTreeSet<String>),
+    /// A policy, and its overridden fields.
+    Policy(TopicId, Arc<Policy>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
     /// Sets the limit that a consumer has asked for, and attaches the consumer.

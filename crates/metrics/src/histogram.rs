@@ -316,6 +316,7 @@ impl fmt::Debug for Histogram {
 /// A quantile with fewer than 10 records above it is `None`, printed as "-". With a `count` of zero,
 /// `min` and `max` are 0 and mean nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Summary {
     /// The number of samples.
     pub count: u64,

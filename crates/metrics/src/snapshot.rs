@@ -35,6 +35,7 @@ impl Lapse {
 ///
 /// A set covers a period: the engine's lifetime, or the time since statistics were last requested.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ShardMetrics {
     /// Duration of a busy turn, in nanoseconds.
     pub turn: Histogram,

@@ -10,6 +10,7 @@ use crate::text::{Kind, Page};
 /// written only by the subscription's shard, and saturate at 2^63 - 1. They reset only with a new
 /// engine or subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Throttled {
     /// Passes that ended because a limit had no token.
     pub events: [[u64; 2]; 3],

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
 use pelton_broker::{
-    COMPACTION_SUBSCRIPTION, CONTINUOUS_PROPERTY, DEDUPLICATION_LIMITS, FoundTopic,
-    InheritedPolicy, InitialPosition, NamedOp, Policy, Request, RequestError, Resource,
-    SubscriptionOp, SubscriptionSettings, TopicId, TopicOp, check_name,
+    COMPACTION_SUBSCRIPTION, CONTINUOUS_PROPERTY, FoundTopic, InheritedPolicy, InitialPosition,
+    NamedOp, Policy, Request, RequestError, Resource, SubscriptionOp, SubscriptionSettings,
+    TopicId, TopicOp, check_name,
 };
 pub use pelton_wire::split_partition as parse;
 
@@ -116,7 +116,7 @@ impl Inherited {
     /// of that name, or the others may have changed while it was created.
     #[must_use]
     pub fn missing_from(&self, partition: &FoundTopic) -> Vec<Request> {
-        let (id, current) = (partition.id, &partition.settings.policy);
+        let (id, current) = (partition.id, &partition.policy);
         let create = || SubscriptionOp::Create(InitialPosition::Earliest);
         let missing =
             (self.subscriptions.iter()).filter(|it| !partition.subscriptions.contains(it));
@@ -131,12 +131,6 @@ impl Inherited {
         let policy = self.policy.applied_to(current);
         if policy != *current {
             requests.push(Request::Topic(id, TopicOp::SetPolicy(Box::new(policy))));
-        }
-        let limits = self.policy.deduplication_limits;
-        if self.policy.overridden.contains(DEDUPLICATION_LIMITS)
-            && limits != partition.settings.deduplication_limits
-        {
-            requests.push(Request::Topic(id, TopicOp::SetDeduplicationLimits(limits)));
         }
         requests
     }
@@ -182,13 +176,10 @@ impl FromIterator<Box<FoundTopic>> for Inherited {
                 .extend(found.subscriptions.iter().cloned());
             inherited.narrow_settings([found.subscription_settings.clone()]);
             if inherited.first.is_some() {
-                inherited.policy.keep_shared_with(&found.settings.policy);
+                inherited.policy.keep_shared_with(&found.policy);
             } else {
                 inherited.policy = InheritedPolicy {
-                    policy: found.settings.policy.clone(),
-                    deduplication_limits: (found.settings.deduplication_limits)
-                        .filter(|_| found.overridden.contains(DEDUPLICATION_LIMITS)),
-                    id_window: found.settings.id_window,
+                    policy: found.policy.clone(),
                     overridden: found.overridden.clone(),
                 };
                 inherited.first = Some(found);

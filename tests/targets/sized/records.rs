@@ -141,7 +141,9 @@ pub(super) fn producer_names(run: &Run) {
     // Otherwise the topic keeps the messages too.
     let _sink = topic.subscribe("s").handler(|_| pelton::Verdict::Ack);
     let limits = pelton::DeduplicationLimits::default();
-    topic.set_deduplication_limits(Some(limits)).unwrap();
+    topic
+        .update_policy(|it| it.deduplication_limits = Some(limits))
+        .unwrap();
     run.phase("use", || {
         for mut group in in_groups(run.size, |index| {
             topic.producer().name(format!("p{index}")).begin()

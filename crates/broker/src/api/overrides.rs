@@ -5,20 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::{DeduplicationLimits, IdWindow, Policy};
+use super::Policy;
 
 /// The policy that a new partition gets from the existing ones.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InheritedPolicy {
     /// A valid policy.
     pub policy: Policy,
-    /// The limits, if the program has set them.
-    pub deduplication_limits: Option<DeduplicationLimits>,
-    /// The first partition's window for ids.
-    pub id_window: IdWindow,
     /// The JSON names of its overridden fields.
     pub overridden: BTreeSet<String>,
 }
@@ -53,13 +48,16 @@ impl Policy {
         let mut merged = fields(self);
         merged.retain(|name, _| !names.contains(name));
         merged.extend(fields(other).into_iter().filter(|it| names.contains(&it.0)));
-        serde_json::from_value(Value::Object(merged)).expect("the fields of valid policies")
+        Policy {
+            age_quota: self.age_quota,
+            ..serde_json::from_value(Value::Object(merged)).expect("the fields of valid policies")
+        }
     }
 }
 
-/// Returns the fields of a struct by their JSON names.
-pub(super) fn fields(value: &impl Serialize) -> Map<String, Value> {
-    match serde_json::json!(value) {
+/// Returns the fields of a policy by their JSON names.
+fn fields(policy: &Policy) -> Map<String, Value> {
+    match serde_json::json!(policy) {
         Value::Object(fields) => fields,
         _ => unreachable!("a struct is a JSON object"),
     }

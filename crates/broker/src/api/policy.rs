@@ -3,12 +3,15 @@
 use pelton_flow::DispatchRate;
 use serde::{Deserialize, Serialize};
 
+use super::{DeduplicationLimits, IdWindow};
+
 /// Delays are limited to a year, so that nanoseconds do not overflow.
 const WAIT_MS_MAX: u64 = 365 * 86_400_000;
 
 /// The policy of a topic. It can be changed at any time and takes effect immediately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Policy {
     /// Messages one consumer may hold unacked (Shared, KeyShared); 0 means unlimited.
     pub max_unacked_messages_per_consumer: u64,
@@ -70,6 +73,12 @@ pub struct Policy {
     /// Whether to deduplicate by producer name and sequence id. Entries published while this was
     /// off are not tracked.
     pub deduplication_enabled: bool,
+    /// Limits the producer names that deduplication remembers. With `None`, it remembers all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deduplication_limits: Option<DeduplicationLimits>,
+    /// How long the topic remembers the ids of messages.
+    #[serde(skip_serializing_if = "is_default")]
+    pub id_window: IdWindow,
     /// The age at which messages are removed, even if delivered; 0 means never. The library
     /// refuses a message whose delay does not end at least 100 ms before that age.
     ///
@@ -86,6 +95,10 @@ pub struct Policy {
     pub retention: Retention,
     /// The backlog limits and the action on reaching them.
     pub backlog_quota: BacklogQuota,
+    /// Replaces the age limit of `backlog_quota` by one whose action differs from that of the size limit. Only
+    /// a server sets it, and does so again at each start.
+    #[serde(skip)]
+    pub(crate) age_quota: Option<BacklogQuota>,
     /// Limits on attempts, and the topic for dead letters. Without it, they go to the default topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
@@ -103,6 +116,10 @@ pub struct Policy {
     /// Failover on partitions: how long membership must be stable before a consumer of equal
     /// priority takes over.
     pub failover_rebalance_quiet_millis: u64,
+}
+
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Exponential backoff for nacked entries.
@@ -251,11 +268,14 @@ impl Default for Policy {
             delayed_delivery_max_delay_in_millis: 0,
             delayed_delivery_max_entries_per_subscription: 4_000_000,
             deduplication_enabled: false,
+            deduplication_limits: None,
+            id_window: IdWindow::default(),
             message_ttl_seconds: 0,
             max_delivery_lag_millis: 0,
             deadline_action: DeadlineAction::Drop,
             retention: Retention::default(),
             backlog_quota: BacklogQuota::default(),
+            age_quota: None,
             dead_letter: None,
             subscription_key_shared_use_consistent_hashing: true,
             subscription_key_shared_consistent_hashing_replica_points: 100,

@@ -9,8 +9,9 @@ use serde::{Serialize, Serializer};
 use super::{ConsumerId, Obstacle, SubscriptionKind};
 
 /// Why a subscription, or one of its consumers, is stalled.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Explanation {
     /// Topic name.
     pub topic: String,

@@ -7,7 +7,8 @@ use pelton_ordered::{CompactSort, OrderedMap};
 use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
 
-use super::{KeepNewest, Policy, Settings, StoredSettings, SubscriptionProperties};
+use super::policy::is_default;
+use super::{DeduplicationLimits, IdWindow, KeepNewest, Policy, SubscriptionProperties};
 
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
@@ -42,14 +43,14 @@ pub struct TopicRecord {
     /// Starts with "written" or "synced".
     pub durability: String,
     /// When it was created, in Unix milliseconds. 0 in the records of earlier releases.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub created_ms: u64,
-    /// The policy, or `None` for the default.
+    /// The policy without the fields of `settings`, or `None` for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<Policy>,
-    /// The settings that are not part of the policy.
-    #[serde(default, skip_serializing_if = "StoredSettings::is_empty")]
-    pub settings: StoredSettings,
+    /// The rest of the policy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: StoredApart,
     /// The fields of the policy that the program has changed, by their JSON names. Absent if there
     /// are none and the name is a full one, and in the records of earlier releases.
     #[serde(rename = "pinned", default, skip_serializing_if = "Option::is_none")]
@@ -68,6 +69,16 @@ pub struct TopicRecord {
     /// The stored amendments have numbers below this. Writing the whole record removes them.
     #[serde(skip)]
     pub amendments: u32,
+}
+
+/// The fields of a [`Policy`] that a [`TopicRecord`] stores under another key than the rest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct StoredApart {
+    #[serde(skip_serializing_if = "is_default")]
+    deduplication_limits: Option<DeduplicationLimits>,
+    #[serde(skip_serializing_if = "is_default")]
+    id_window: IdWindow,
 }
 
 /// A change to one subscription, stored after a record that is too large to write for each change.
@@ -152,7 +163,7 @@ impl TopicRecord {
             durability: durability_name(durability).to_owned(),
             created_ms: 0,
             policy: None,
-            settings: StoredSettings::new(),
+            settings: StoredApart::default(),
             overridden: None,
             is_partition: false,
             topic_epoch: None,
@@ -177,7 +188,6 @@ impl TopicRecord {
         if record.durable().is_none() {
             return Err(error(format!("unknown durability {:?}", record.durability)));
         }
-        Settings::from_stored(&record.settings).map_err(|e| error(e.to_string()))?;
         Ok(record)
     }
 
@@ -206,18 +216,23 @@ impl TopicRecord {
         Ok(record)
     }
 
-    /// Returns the settings, or `None` if the topic has none of its own.
-    pub(crate) fn settings(&self) -> Option<Settings> {
-        let policy = self.policy.clone()?;
-        let mut settings = Settings::from_stored(&self.settings).expect("checked when decoded");
-        settings.policy = policy;
-        Some(settings)
+    /// Returns the whole policy, or `None` if the topic has none of its own.
+    pub(crate) fn own_policy(&self) -> Option<Policy> {
+        Some(Policy {
+            deduplication_limits: self.settings.deduplication_limits,
+            id_window: self.settings.id_window,
+            ..self.policy.clone()?
+        })
     }
 
-    pub(crate) fn set_settings(&mut self, settings: &Settings) {
-        self.policy = Some(settings.policy.clone());
-        self.settings = settings.stored();
-        if settings.deduplication_limits.is_some() {
+    pub(crate) fn set_policy(&mut self, policy: &Policy) {
+        let mut rest = policy.clone();
+        self.settings = StoredApart {
+            deduplication_limits: rest.deduplication_limits.take(),
+            id_window: std::mem::take(&mut rest.id_window),
+        };
+        self.policy = Some(rest);
+        if policy.deduplication_limits.is_some() {
             self.set_forgets_names();
         }
     }
@@ -242,12 +257,16 @@ impl TopicRecord {
     /// topic with a short name. The program has therefore set all of such a policy, and what the
     /// namespace has was meant for other topics and must not delete this one's backlog.
     pub(crate) fn overridden_fields(&self) -> BTreeSet<String> {
-        if self.overridden.is_some() || !self.has_short_name() {
-            return self.overridden.clone().unwrap_or_default();
+        let mut fields = self.overridden.clone().unwrap_or_default();
+        if self.overridden.is_none() && self.has_short_name() {
+            fields.extend((self.policy.iter()).flat_map(|it| it.differences(&Policy::default())));
+            fields.extend(DISCARDING_FIELDS.map(String::from));
         }
-        let changed =
-            (self.policy.iter()).flat_map(|policy| policy.differences(&Policy::default()));
-        changed.chain(DISCARDING_FIELDS.map(String::from)).collect()
+        // Only a program sets the window, but releases up to 0.7.0 did not list it.
+        if !is_default(&self.settings.id_window) {
+            fields.insert("idWindow".to_owned());
+        }
+        fields
     }
 
     fn has_short_name(&self) -> bool {
@@ -284,10 +303,6 @@ impl TopicRecord {
     }
 }
 
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
 fn durability_name(durability: Durability) -> &'static str {
     match durability {
         Durability::NonPersistent => "non-persistent",
@@ -307,4 +322,33 @@ pub struct RestoreError {
     pub key: String,
     /// The cause.
     pub why: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_window_and_the_limits_keep_their_stored_keys_and_the_window_is_the_programs() {
+        let policy = Policy {
+            deduplication_limits: Some(DeduplicationLimits::default()),
+            id_window: IdWindow { millis: 5, ids: 7 },
+            ..Policy::default()
+        };
+        let mut record = TopicRecord::new("t", TopicKey(1), 0, Durability::Synced);
+        record.set_policy(&policy);
+        let stored: Value = serde_json::from_slice(&record.encode_short()).unwrap();
+        let limits = json!({"maxIdleNames": 10_000, "maxIdleSeconds": 21_600});
+        let apart = json!({"deduplicationLimits": limits, "idWindow": {"millis": 5, "ids": 7}});
+        assert_eq!(
+            (&stored["policy"], &stored["settings"]),
+            (&json!({}), &apart)
+        );
+
+        let read = TopicRecord::decode("t", &record.encode()).unwrap();
+        assert_eq!(read.own_policy(), Some(policy));
+        assert_eq!(Vec::from_iter(read.overridden_fields()), ["idWindow"]);
+    }
 }

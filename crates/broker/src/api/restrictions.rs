@@ -1,6 +1,6 @@
 //! The settings that decide what producers and consumers may do without the shard.
 
-use super::{Policy, Settings};
+use super::Policy;
 
 /// The settings that restrict what producers and consumers may do without the shard.
 #[derive(Clone, Copy, Debug)]
@@ -17,19 +17,10 @@ pub(crate) struct Restrictions {
     pub(crate) charges_entries: bool,
 }
 
-impl Settings {
-    /// Classifies every setting. The patterns have no `..`, so a new setting does not compile until
+impl Policy {
+    /// Classifies every setting. The pattern has no `..`, so a new setting does not compile until
     /// someone has decided whether the fast path must enforce it.
     pub(crate) fn restrictions(&self) -> Restrictions {
-        let Settings {
-            policy,
-            // It refines `backlog_quota`, and applies only with that.
-            age_quota: _,
-            // Only names without a producer are forgotten.
-            deduplication_limits: _,
-            // See `Ids::credit`.
-            id_window: _,
-        } = self;
         let Policy {
             deduplication_enabled,
             backlog_quota,
@@ -71,7 +62,13 @@ impl Settings {
             delayed_delivery_max_delay_in_millis: _,
             delayed_delivery_max_entries_per_subscription: _,
             deadline_action: _,
-        } = policy;
+            // It refines `backlog_quota`, and applies only with that.
+            age_quota: _,
+            // Only names without a producer are forgotten.
+            deduplication_limits: _,
+            // See `Ids::credit`.
+            id_window: _,
+        } = self;
         let ages_ms = [
             message_ttl_seconds.saturating_mul(1_000),
             *max_delivery_lag_millis,

@@ -66,12 +66,11 @@ impl Broker {
                     false => self.policy(topic),
                 }
             }
-            TopicOp::SetDeduplicationLimits(limits) => {
-                self.set_deduplication_limits(id, topic, limits)
-            }
-            TopicOp::ApplySettings { settings, revert } => {
-                self.apply_settings(id, topic, *settings, &revert)
-            }
+            TopicOp::ApplyPolicy {
+                policy,
+                age_quota,
+                revert,
+            } => self.apply_policy(id, topic, (*policy, age_quota), &revert),
             TopicOp::SetIdWindow(window) => self.set_id_window(id, topic, window),
             TopicOp::AddWriter(writer) => {
                 self.topics.find_mut(topic)?.access_mut().add_writer(writer);

@@ -193,9 +193,9 @@ impl Broker {
                     self.rate_limits
                         .configure(&self.topics[topic], &mut self.subs, &mut self.cx);
                 }
-                if let Some(settings) = record.settings().map(Arc::new) {
+                if let Some(settings) = record.own_policy().map(Arc::new) {
                     let overridden = record.overridden_fields();
-                    self.apply(id, Change::Settings(topic, settings, overridden))?;
+                    self.apply(id, Change::Policy(topic, settings, overridden))?;
                 }
                 return Ok(Some(Reply::Topic(topic)));
             }
@@ -249,16 +249,16 @@ impl Broker {
                 self.subs[sub].set_properties(properties, &mut self.cx);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
-            Change::Settings(topic, settings, overridden) => {
+            Change::Policy(topic, settings, overridden) => {
                 if let Some(topic) = topics.get_mut(topic) {
                     let is_on = settings.deduplication_enabled;
-                    if is_on != topic.settings().deduplication_enabled {
+                    if is_on != topic.policy().deduplication_enabled {
                         let producers = self.producers.of(topic.info().id);
                         (cx.effects).extend(
                             producers.map(|producer| Effect::Deduplicates { producer, is_on }),
                         );
                     }
-                    topic.set_settings(settings, overridden, subs, cx);
+                    topic.set_policy(settings, overridden, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                 }
             }

@@ -8,10 +8,9 @@ use pelton_storage::{Durability, SubKey, Ticket, TopicKey};
 use super::Broker;
 use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
-    ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, IdWindow, InheritedPolicy, Letter,
-    NamedOp, Needs, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId,
-    Resource, Response, Settings, ShardOp, SubscriptionRecord, SubscriptionSettings, TopicId,
-    TopicOp, TopicRecord, check_name,
+    BacklogQuota, ConsumerId, IdWindow, InheritedPolicy, Letter, NamedOp, Needs, OpenProducer,
+    Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource, Response, ShardOp,
+    SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord, check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -55,12 +54,7 @@ impl Broker {
         record.is_partition = is_partition;
         if let Some(inherited) = policy {
             record.set_overridden(&inherited.overridden);
-            record.set_settings(&Settings {
-                policy: inherited.policy,
-                deduplication_limits: inherited.deduplication_limits,
-                id_window: inherited.id_window,
-                ..Settings::default()
-            });
+            record.set_policy(&inherited.policy);
         }
         for name in subscriptions {
             check_name(Resource::Subscription, &name)?;
@@ -138,26 +132,13 @@ impl Broker {
     /// Replaces the policy, and pins the fields that change.
     pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
         let current = self.topics.find(topic)?;
-        let mut settings = current.settings().clone();
-        settings.policy = policy;
-        self.check_settings(topic, &settings)?;
-        let overridden = current.overridden() | &settings.differences(current.policy());
-        let is_stored = current.is_stored();
-        self.change_settings(id, topic, is_stored, settings, overridden)
-    }
-
-    pub(super) fn set_deduplication_limits(
-        &mut self,
-        id: RequestId,
-        topic: TopicId,
-        limits: Option<DeduplicationLimits>,
-    ) -> Response {
-        let current = self.topics.find(topic)?;
-        let (mut settings, mut overridden) =
-            (current.settings().clone(), current.overridden().clone());
-        settings.deduplication_limits = limits;
-        overridden.insert(DEDUPLICATION_LIMITS.to_owned());
-        self.change_settings(id, topic, current.is_stored(), settings, overridden)
+        let policy = Policy {
+            age_quota: current.policy().age_quota,
+            ..policy
+        };
+        self.check_policy(topic, &policy)?;
+        let overridden = current.overridden() | &policy.differences(current.policy());
+        self.change_policy(id, topic, current.is_stored(), policy, overridden)
     }
 
     pub(super) fn set_id_window(
@@ -166,48 +147,45 @@ impl Broker {
         topic: TopicId,
         id_window: IdWindow,
     ) -> Response {
-        let current = self.topics.find(topic)?;
-        current.check_id_window(id_window, &self.cx)?;
-        let settings = Settings {
+        let policy = Policy {
             id_window,
-            ..current.settings().clone()
+            ..self.topics.find(topic)?.policy().clone()
         };
-        let overridden = current.overridden().clone();
-        self.change_settings(id, topic, current.is_stored(), settings, overridden)
+        self.set_policy(id, topic, policy)
     }
 
-    pub(super) fn apply_settings(
+    pub(super) fn apply_policy(
         &mut self,
         id: RequestId,
         topic: TopicId,
-        mut settings: Settings,
+        (mut policy, age_quota): (Policy, Option<BacklogQuota>),
         revert: &BTreeSet<String>,
     ) -> Response {
-        self.check_settings(topic, &settings)?;
-        let current = &self.topics[topic];
+        let current = self.topics.find(topic)?;
         let overridden = current.overridden() - revert;
+        self.check_policy(topic, &policy)?;
         if !overridden.is_empty() {
-            settings.policy = settings.with_fields_of(current.policy(), &overridden);
+            policy = policy.with_fields_of(current.policy(), &overridden);
         }
-        if overridden.contains(DEDUPLICATION_LIMITS) {
-            settings.deduplication_limits = current.settings().deduplication_limits;
-        }
-        settings.id_window = current.settings().id_window;
-        // A setting that the record omits is applied at every start, which must not need a write.
-        let keeps_record = overridden == *current.overridden()
-            && settings.policy == *current.policy()
-            && settings.stored() == current.settings().stored();
+        // The record omits the age quota, which is applied at every start. That must not need a write.
+        policy.age_quota = current.policy().age_quota;
+        let keeps_record = overridden == *current.overridden() && policy == *current.policy();
+        policy.age_quota = age_quota;
         let is_stored = current.is_stored() && !keeps_record;
-        self.change_settings(id, topic, is_stored, settings, overridden)
+        self.change_policy(id, topic, is_stored, policy, overridden)
     }
 
-    fn check_settings(&self, topic: TopicId, settings: &Settings) -> Result<(), RequestError> {
+    fn check_policy(&self, topic: TopicId, policy: &Policy) -> Result<(), RequestError> {
         let topic = self.topics.find(topic)?;
-        if let Err(why) = settings.check() {
+        if let Err(why) = policy.check() {
             let topic = topic.info().name.to_string();
             return Err(RequestError::InvalidPolicy { topic, why });
         }
-        if let Some(dead_letter) = &settings.dead_letter {
+        // The memory limit may have been lowered since the window was set.
+        if policy.id_window != topic.policy().id_window {
+            topic.check_id_window(policy.id_window, &self.cx)?;
+        }
+        if let Some(dead_letter) = &policy.dead_letter {
             check_name(Resource::Subscription, &dead_letter.initial_subscription)?;
             dead_letter
                 .topic
@@ -217,18 +195,18 @@ impl Broker {
         Ok(())
     }
 
-    fn change_settings(
+    fn change_policy(
         &mut self,
         id: RequestId,
         topic: TopicId,
         is_stored: bool,
-        settings: Settings,
+        policy: Policy,
         overridden: BTreeSet<String>,
     ) -> Response {
-        let settings = Arc::new(settings);
-        let change = Change::Settings(topic, Arc::clone(&settings), overridden.clone());
+        let policy = Arc::new(policy);
+        let change = Change::Policy(topic, Arc::clone(&policy), overridden.clone());
         self.change(id, topic, is_stored, change, |record| {
-            record.set_settings(&settings);
+            record.set_policy(&policy);
             record.set_overridden(&overridden);
         })
     }

@@ -20,12 +20,13 @@ impl RateLimits {
             withheld_messages,
             withheld_bytes,
         } = counts.unwrap_or_default();
-        Throttled {
+        crate::update!(Throttled {
             events,
             throttled_ns,
             withheld_messages,
             withheld_bytes,
-        }
+            ..Throttled::default()
+        })
     }
 
     /// Lists the limits that refuse a subscription, or the one at which it waits behind others.

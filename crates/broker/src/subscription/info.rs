@@ -6,7 +6,7 @@ use pelton_storage::{Durability, Log, SubKey, TopicSlot};
 
 use crate::api::{
     ADMIN_READER_PREFIX, COMPACTION_SUBSCRIPTION, CONSUME_READER_PREFIX, NAME_BYTES_MAX, Policy,
-    RequestError, Resource, Settings, Subscribe, TopicId, TopicSummary,
+    RequestError, Resource, Subscribe, TopicId, TopicSummary,
 };
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -154,7 +154,7 @@ impl SubInfo {
     }
 
     /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
-    pub(super) fn dead_letter_topic(&self, policy: &Settings, original: &Policy) -> String {
+    pub(super) fn dead_letter_topic(&self, policy: &Policy, original: &Policy) -> String {
         if let Some(name) = policy.dead_letter_policy(original).topic {
             return name;
         }

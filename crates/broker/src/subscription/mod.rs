@@ -70,7 +70,7 @@ use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
 use crate::api::{
-    KeepNewest, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings, Wait,
+    KeepNewest, Policy, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings, Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -92,7 +92,7 @@ pub(crate) use table::Subscriptions;
 #[derive(Debug)]
 pub(crate) struct Subscription {
     info: SubInfo,
-    policy: Arc<Settings>,
+    policy: Arc<Policy>,
     cursor: Cursor,
     members: Members,
     selector: Selector,
@@ -133,7 +133,7 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     /// Creates a subscription whose first unacked entry is `floor`.
-    pub(crate) fn new(info: SubInfo, policy: Arc<Settings>, floor: u64, now_ns: u64) -> Self {
+    pub(crate) fn new(info: SubInfo, policy: Arc<Policy>, floor: u64, now_ns: u64) -> Self {
         let mut per_entry = PerEntry::default();
         per_entry.deliveries.apply_policy(&policy);
         Self {
@@ -309,7 +309,7 @@ impl Subscription {
         self.start_compactor(cx);
     }
 
-    pub(crate) fn policy(&self) -> &Settings {
+    pub(crate) fn policy(&self) -> &Policy {
         &self.policy
     }
 
@@ -354,7 +354,7 @@ impl Subscription {
     }
 
     /// Applies a new policy, also to pending entries.
-    pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, cx: &mut Ctx) {
+    pub(crate) fn set_policy(&mut self, policy: Arc<Policy>, cx: &mut Ctx) {
         // An offer has the expiry time of the old policy.
         self.take_back(ALL, None, Exit::Stay, cx);
         self.per_entry.deliveries.apply_policy(&policy);

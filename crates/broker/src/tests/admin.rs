@@ -39,7 +39,7 @@ fn lookup_returns_the_policy_without_creating_a_topic() {
         panic!("it exists")
     };
     assert_eq!(
-        (found.id, found.durability, found.settings.policy),
+        (found.id, found.durability, found.policy),
         (world.topic, Durability::Memory, policy)
     );
     let name = "other".to_owned();

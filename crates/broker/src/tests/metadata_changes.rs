@@ -8,8 +8,8 @@ use super::explain::run_until_durable;
 use super::world::World;
 use crate::{
     BacklogQuota, ConsumerOp, Event, InitialPosition, LastPosition, NamedOp, OpenProducer, Outcome,
-    Policy, ProducerAccess, Refusal, Reply, Request, RequestError, Settings, Subscribe,
-    SubscriptionKind, SubscriptionOp, TopicOp,
+    Policy, ProducerAccess, Refusal, Reply, Request, RequestError, Subscribe, SubscriptionKind,
+    SubscriptionOp, TopicOp,
 };
 
 fn delete() -> Request {
@@ -406,23 +406,30 @@ fn settings_are_written_only_if_the_record_changes() {
     let mut world = World::with(Durability::Synced);
     world.disk.holds_meta = true;
     let topic = world.topic;
-    let apply = |settings: &Settings| {
-        let settings = Box::new(settings.clone());
+    let apply = |settings: &Policy| {
+        let (policy, age_quota) = (Box::new(settings.clone()), settings.age_quota);
         let revert = BTreeSet::new();
-        Request::Topic(topic, TopicOp::ApplySettings { settings, revert })
+        Request::Topic(
+            topic,
+            TopicOp::ApplyPolicy {
+                policy,
+                age_quota,
+                revert,
+            },
+        )
     };
-    let mut settings = Settings {
+    let mut settings = Policy {
         age_quota: Some(BacklogQuota::default()),
-        ..Settings::default()
+        ..Policy::default()
     };
     world.begin(apply(&settings));
     assert_eq!(answers(&mut world), ["done"]);
-    assert_eq!(*world.broker.topics()[topic].settings(), settings);
+    assert_eq!(*world.broker.topics()[topic].policy(), settings);
 
     settings.message_ttl_seconds = 5;
     world.begin(apply(&settings));
     assert!(answers(&mut world).is_empty());
     world.disk.end_meta(true);
     assert_eq!(answers(&mut world), ["done"]);
-    assert_eq!(*world.broker.topics()[topic].settings(), settings);
+    assert_eq!(*world.broker.topics()[topic].policy(), settings);
 }

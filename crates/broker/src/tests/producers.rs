@@ -382,13 +382,14 @@ fn a_late_resend_of_a_producer_that_does_not_stop_is_stored_once() {
 impl World {
     fn with_name_limits(max_idle_names: u32) -> World {
         let mut world = World::with(Durability::Synced);
-        world.policy(deduplicates());
         let limits = DeduplicationLimits {
             max_idle_names,
             ..DeduplicationLimits::default()
         };
-        let set = TopicOp::SetDeduplicationLimits(Some(limits));
-        world.ask(Request::Topic(world.topic, set)).unwrap();
+        world.policy(Policy {
+            deduplication_limits: Some(limits),
+            ..deduplicates()
+        });
         world
     }
 
@@ -469,8 +470,7 @@ fn the_most_recent_names_are_remembered_across_crashes() {
 fn earlier_releases_refuse_a_topic_even_after_its_name_limits_are_removed() {
     let mut world = World::with_name_limits(1);
     for _ in 0..2 {
-        let remove = TopicOp::SetDeduplicationLimits(None);
-        world.ask(Request::Topic(world.topic, remove)).unwrap();
+        world.policy(deduplicates());
         let mut records = world.disk.records().into_iter();
         let record = records.find_map(|(key, value)| TopicRecord::decode(&key, &value).ok());
         assert_eq!(

@@ -36,7 +36,7 @@ use self::publishing::access::Access;
 use self::tail::slot::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, Settings, SubscriptionSettings,
+    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, SubscriptionSettings,
     TopicRecord,
 };
 use crate::context::{Ctx, Serials};
@@ -60,7 +60,7 @@ const UNAMENDED_SUBS_MAX: usize = 128;
 pub(crate) struct Topic {
     info: TopicInfo,
     key: TopicKey,
-    policy: Arc<Settings>,
+    policy: Arc<Policy>,
     /// False while the topic uses the default policy, which is not stored.
     has_own_policy: bool,
     /// The fields of the policy that the program has changed.
@@ -117,7 +117,7 @@ struct Gate {
 }
 
 impl Topic {
-    fn new(info: TopicInfo, key: TopicKey, policy: Arc<Settings>) -> Self {
+    fn new(info: TopicInfo, key: TopicKey, policy: Arc<Policy>) -> Self {
         let mut topic = Self {
             unclaimed: Unclaimed::new(info.durability),
             info,
@@ -152,10 +152,6 @@ impl Topic {
     }
 
     pub(crate) fn policy(&self) -> &Policy {
-        &self.policy
-    }
-
-    pub(crate) fn settings(&self) -> &Settings {
         &self.policy
     }
 
@@ -228,7 +224,7 @@ impl Topic {
         let first = cx.log.first(self.info.slot);
         self.entries.messages = cx.log.backlog_messages(self.info.slot, first);
         self.gate.terminated = record.terminated;
-        if let Some(settings) = record.settings() {
+        if let Some(settings) = record.own_policy() {
             self.policy = Arc::new(settings);
             self.has_own_policy = true;
         }
@@ -258,7 +254,7 @@ impl Topic {
             ..TopicRecord::new(&self.info.name, self.key, shard, self.info.durability)
         };
         if self.has_own_policy {
-            record.set_settings(&self.policy);
+            record.set_policy(&self.policy);
         }
         if self.names.had_limits() {
             record.set_forgets_names();
@@ -286,9 +282,9 @@ impl Topic {
         self.amendments = 0;
     }
 
-    pub(crate) fn set_settings(
+    pub(crate) fn set_policy(
         &mut self,
-        settings: Arc<Settings>,
+        settings: Arc<Policy>,
         overridden: BTreeSet<String>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
@@ -522,7 +518,8 @@ impl Topic {
             is_partition: self.is_partition,
             amendments: self.amendments,
             durability: self.info.durability,
-            settings: self.settings().clone(),
+            policy: self.policy().clone(),
+            age_quota: self.policy.age_quota,
             overridden: self.overridden.clone(),
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
             subscription_settings,

@@ -10,7 +10,7 @@ use super::Topic;
 use super::backlog::retention::Trimmer;
 use super::backlog::sweeper::Sweeper;
 use super::shares::Shares;
-use crate::api::{Options, Paged, RequestError, Resource, SendFallback, Settings, TopicId};
+use crate::api::{Options, Paged, Policy, RequestError, Resource, SendFallback, TopicId};
 use crate::context::Ctx;
 use crate::ids::IdMap;
 use crate::scheduler::WallTimer;
@@ -31,7 +31,7 @@ pub(crate) struct Topics {
     by_slot: IdMap<TopicSlot, TopicId>,
     /// The ids of topics that migrated away. Only arriving topics reuse them.
     vacated: Vec<TopicId>,
-    default_policy: Arc<Settings>,
+    default_policy: Arc<Policy>,
     trimmer: Trimmer,
     sweeper: Sweeper,
     pub(super) shares: Shares,

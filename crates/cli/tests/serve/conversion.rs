@@ -10,6 +10,7 @@ use pelton::{
     Consumer, DeadLetter, DecodeError, Delivery, Engine, InitialPosition, Message, Policy,
     Position, RecvError, SubscribeBuilder, SubscriptionKind, Topic, Verdict,
 };
+use pelton_shard::broker::update;
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with, wait_for};
 use pelton_wire::commands::{Ack, Command, SubType};
 use pelton_wire::{
@@ -143,10 +144,10 @@ impl Library {
 
     /// Sets a dead-letter policy, and returns a consumer of the dead letters.
     fn dead_letters(&self) -> Consumer {
-        let policy = Policy {
+        let policy = update!(Policy {
             dead_letter: Some(DeadLetter::default()),
             ..Policy::default()
-        };
+        });
         self.topic
             .update_policy(|it| it.clone_from(&policy))
             .unwrap();

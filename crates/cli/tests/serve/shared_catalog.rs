@@ -3,6 +3,7 @@
 use pelton::{
     BacklogQuota, DeadLetter, DispatchRate, Durability, Engine, Policy, Retention, TopicError,
 };
+use pelton_shard::broker::update;
 use pelton_testkit::{Server, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, GetTopicsOfNamespace, PartitionedMetadata, SubType};
 use serde_json::{Value, json};
@@ -348,7 +349,7 @@ fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
         retention_time_in_minutes: 5,
         retention_size_in_mb: 6,
     };
-    let policy = Policy {
+    let policy = update!(Policy {
         retention,
         message_ttl_seconds: 20,
         delayed_delivery_enabled: false,
@@ -357,7 +358,7 @@ fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
             ..BacklogQuota::default()
         },
         ..Policy::default()
-    };
+    });
     Shared::each_way(|shared| {
         shared.server(|ports| {
             ports.update("PUT", &format!("{TOPICS}/t"), "");
@@ -446,10 +447,10 @@ fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
 
 #[test]
 fn a_partitioned_topic_has_one_policy_on_both_sides() {
-    let policy = Policy {
+    let policy = update!(Policy {
         dispatch_rate: DispatchRate::messages_per_second(100),
         ..Policy::default()
-    };
+    });
     Shared::each_way(|shared| {
         shared.library(|engine| {
             let topic = engine.topic("t").open_partitioned(2).unwrap();
@@ -512,10 +513,10 @@ fn dead_letters_reach_a_topic_that_a_client_created() {
         .open()
         .unwrap();
     let topic = engine.topic("t").open().unwrap();
-    let policy = Policy {
+    let policy = update!(Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     topic.producer().open().unwrap().send("poison").unwrap();

@@ -183,16 +183,18 @@ impl Activity {
 
 #[cfg(test)]
 mod tests {
+    use pelton_shard::broker::update;
+
     use super::*;
 
     /// Records the topic `t` with `sub`, whose deliveries are also the topic's messages.
     fn record(all: &mut Snapshots, at_ms: u64, sub: &SubscriptionStats) -> Option<Activity> {
-        let topic = TopicStats {
+        let topic = update!(TopicStats {
             name: "t".into(),
             messages: sub.delivered_messages,
             subscriptions: vec![sub.clone()],
             ..TopicStats::default()
-        };
+        });
         let now = (at_ms * 1_000_000, at_ms);
         all.record(now, 0, &[], [&topic].into_iter())
     }
@@ -213,10 +215,10 @@ mod tests {
     fn rates_cover_the_time_since_the_newest_usable_snapshot() {
         let mut all = Snapshots::default();
         let mut rate = |at_ms, delivered_messages| {
-            let sub = SubscriptionStats {
+            let sub = update!(SubscriptionStats {
                 delivered_messages,
                 ..SubscriptionStats::default()
-            };
+            });
             let activity = record(&mut all, at_ms, &sub)?;
             assert_eq!(activity.rate_in("t"), activity.flow("t", "").rate_out);
             Some(activity.rate_in("t"))

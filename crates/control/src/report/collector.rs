@@ -169,16 +169,18 @@ impl History {
 
 #[cfg(test)]
 mod tests {
+    use pelton_shard::broker::update;
+
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
 
     fn topic(name: &str, messages: u64) -> TopicStats {
-        TopicStats {
+        update!(TopicStats {
             name: name.into(),
             messages,
             ..TopicStats::default()
-        }
+        })
     }
 
     #[test]

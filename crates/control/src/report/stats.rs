@@ -97,7 +97,7 @@ pub fn topic(
         "earliestMsgPublishTimeInBacklogs": 0,
         "subscriptions": subscriptions.collect::<Map<_, _>>(),
         "replication": {},
-        "deduplicationStatus": if found.settings.deduplication_enabled { "Enabled" } else { "Disabled" },
+        "deduplicationStatus": if found.policy.deduplication_enabled { "Enabled" } else { "Disabled" },
         "pelton": {
             "shard": measured.shard(),
             "producers": topic.producers,

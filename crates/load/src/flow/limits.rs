@@ -1,6 +1,7 @@
 //! Rate limiter timing: oversized entries, long idle periods and wall clock jumps.
 
 use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
+use pelton_shard::broker::update;
 
 use super::dispatches::{Dispatch, excess};
 use super::figure::{Expected, Figure};
@@ -23,10 +24,10 @@ pub(super) fn limited(policy: &Policy) -> Result<(Harness, Topic), LoadError> {
 }
 
 pub(super) fn topic_limit(dispatch_rate: DispatchRate) -> Policy {
-    Policy {
+    update!(Policy {
         dispatch_rate,
         ..Policy::default()
-    }
+    })
 }
 
 /// Dispatches 20 entries of 1,000 messages at 100 messages per second.

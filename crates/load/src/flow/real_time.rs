@@ -3,6 +3,7 @@
 //! In `scopes`, a different scope has the lowest limit in each of three engines.
 
 use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
+use pelton_shard::broker::update;
 
 use super::collector::{Collector, publish};
 use super::dispatches::{Dispatch, excess, merged, per_second};
@@ -50,10 +51,10 @@ pub(super) fn bytes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadEr
         let name = format!("t-partition-{number}");
         topics.push(open(&limited, &name, &Policy::default())?);
     }
-    let policy = Policy {
+    let policy = update!(Policy {
         dispatch_rate: rate(TOPIC_LIMIT),
         ..Policy::default()
-    };
+    });
     topics.push(open(&free, "t", &policy)?);
     let mut collector = Collector::new();
     // Each topic gets 100 KB/s, so 15 s of data covers the burst and the measurement.
@@ -133,11 +134,11 @@ pub(super) fn scopes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadE
             .shards(SHARDS)
             .dispatch_rate(rate(limits.engine));
         let engine = engine.open().map_err(LoadError::engine)?;
-        let policy = Policy {
+        let policy = update!(Policy {
             dispatch_rate: rate(limits.topic),
             subscription_dispatch_rate: rate(limits.subscription),
             ..Policy::default()
-        };
+        });
         for topic in one_per_shard(&engine, &policy)? {
             for number in 0..PER_TOPIC {
                 collector.subscribe(&topic, &format!("s{number}"))?;

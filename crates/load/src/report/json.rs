@@ -308,6 +308,7 @@ impl From<Summary> for Quantiles {
             p999,
             p9999,
             max,
+            ..
         } = summary;
         Quantiles {
             count,

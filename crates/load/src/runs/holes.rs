@@ -4,6 +4,7 @@ use pelton::{
     Consumer, Durability, Engine, InitialPosition, Message, OnDrop, Policy, Position,
     SubscriptionKind, Topic,
 };
+use pelton_shard::broker::update;
 
 use crate::bench::close;
 use crate::bench::{Bench, Shape, shard_cpu_ns};
@@ -106,11 +107,11 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
 fn open(engine: &Engine, shape: &Shape) -> Result<(Topic, Consumer), LoadError> {
     let topic = engine.topic(TOPIC).durability(shape.durability).open();
     let topic = topic.map_err(LoadError::engine)?;
-    let policy = Policy {
+    let policy = update!(Policy {
         max_unacked_messages_per_consumer: 0,
         max_unacked_messages_per_subscription: 0,
         ..Policy::default()
-    };
+    });
     topic
         .update_policy(|it| it.clone_from(&policy))
         .map_err(LoadError::engine)?;

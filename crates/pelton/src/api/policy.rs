@@ -58,5 +58,5 @@ pub use pelton_shard::broker::flow::DispatchRate;
 #[doc(inline)]
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, DeadLetter, DeadlineAction, DeduplicationLimits,
-    Retention,
+    IdWindow, Retention,
 };

@@ -10,6 +10,7 @@ use crate::{Cancellation, Position, SeekTo};
 /// The end of a topic and a subscription's progress, returned by
 /// [`Topic::last_position`](crate::Topic::last_position).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LastPosition {
     /// The last durable entry, even if it has since been deleted; `None` if none is known.
     pub last: Option<Position>,

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_shard::Runtime;
+use pelton_shard::broker::update;
 
 use crate::atomic::AtomicWriterBuilder;
 use crate::context::EngineContext;
@@ -468,13 +469,13 @@ impl Engine {
                 }
             };
             Some(match result.unwrap_or_else(closed) {
-                Err(MoveError::AlreadyThere { topic, to }) => Ok(MoveRecord {
+                Err(MoveError::AlreadyThere { topic, to }) => Ok(update!(MoveRecord {
                     topic,
                     from: to,
                     to,
                     reason: reason.clone(),
                     ..MoveRecord::default()
-                }),
+                })),
                 result => result,
             })
         })

@@ -10,7 +10,7 @@ use crate::message::partition_of;
 use crate::pending::Pending;
 use crate::port::{ShardCall, TopicId, partition};
 use crate::wait::WaitPolicy;
-use crate::{DeduplicationLimits, Durability, InitialPosition, Policy};
+use crate::{Durability, InitialPosition, Policy};
 
 /// A topic split into partitions, opened by
 /// [`TopicBuilder::open_partitioned`](crate::TopicBuilder::open_partitioned).
@@ -91,27 +91,6 @@ impl PartitionedTopic {
             index += 1;
         }
         Ok(())
-    }
-
-    /// Calls [`Topic::set_deduplication_limits`] on every partition.
-    ///
-    /// # Errors
-    /// Returns the error of the first partition that fails. The others keep the new limits.
-    pub fn set_deduplication_limits(
-        &self,
-        limits: Option<DeduplicationLimits>,
-    ) -> Result<(), PolicyError> {
-        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
-        self.wait_policy()
-            .call(would_block, || self.begin_set_deduplication_limits(limits))
-    }
-
-    /// The non-blocking form of [`PartitionedTopic::set_deduplication_limits`].
-    pub fn begin_set_deduplication_limits(
-        &self,
-        limits: Option<DeduplicationLimits>,
-    ) -> Pending<Result<(), PolicyError>> {
-        self.begin_each(move |topic| topic.begin_set_deduplication_limits(limits))
     }
 
     /// Calls [`Topic::set_id_window`] on every partition.

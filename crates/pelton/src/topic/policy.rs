@@ -3,11 +3,13 @@
 use std::convert::identity;
 use std::time::Duration;
 
+use pelton_shard::broker::update;
+
 use super::Topic;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
 use crate::port::{IdWindow, Request, ShardCall, TopicOp, nanos};
-use crate::{DeduplicationLimits, Policy, ignored};
+use crate::{Policy, ignored};
 
 impl Topic {
     /// Returns the topic's policy. Blocks for the shard's reply.
@@ -98,50 +100,6 @@ impl Topic {
         }
     }
 
-    /// Limits the producer names that [deduplication](Policy::deduplication_enabled) remembers. With
-    /// `None`, the default, it remembers all. Blocks until the change is durable.
-    ///
-    /// The limits cover the names that are open now or opened later, and no exactly-once stage.
-    ///
-    /// The sequences of stages do not count towards the limits. A name that no producer has used
-    /// since the limits were set is kept too, because the log cannot distinguish it from a stage's.
-    ///
-    /// The order of the names survives restarts and moves, but their idle time starts again at a
-    /// restart. No crash brings a forgotten sequence back once a producer has opened under its
-    /// name.
-    ///
-    /// # Errors
-    /// Fails if the change cannot be stored. The previous limits then stay in effect.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// let mut limits = pelton::policy::DeduplicationLimits::default();
-    /// limits.max_idle_names = 50_000;
-    /// topic.set_deduplication_limits(Some(limits))?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn set_deduplication_limits(
-        &self,
-        limits: Option<DeduplicationLimits>,
-    ) -> Result<(), PolicyError> {
-        let topic = self.inner.name.clone();
-        let begin = || self.begin_set_deduplication_limits(limits);
-        (self.inner.wait_policy()).call(PolicyError::WouldBlock { topic }, begin)
-    }
-
-    /// The non-blocking form of [`Topic::set_deduplication_limits`].
-    pub fn begin_set_deduplication_limits(
-        &self,
-        limits: Option<DeduplicationLimits>,
-    ) -> Pending<Result<(), PolicyError>> {
-        let topic = self.inner.name.clone();
-        let request = Request::Topic(self.inner.id, TopicOp::SetDeduplicationLimits(limits));
-        self.inner
-            .command(request, |failure| PolicyError::new(topic, failure))
-    }
-
     /// Sets how long the topic remembers the [ids](crate::Message::id) of messages: for `time` after
     /// their first send, and only the newest `ids` of them. The default is 10 minutes and 10,000 ids.
     /// Blocks until the setting is durable.
@@ -172,10 +130,12 @@ impl Topic {
         ids: u32,
     ) -> Pending<Result<(), PolicyError>> {
         let (topic, millis) = (self.inner.name.clone(), nanos(time).div_ceil(1_000_000));
-        let request = Request::Topic(
-            self.inner.id,
-            TopicOp::SetIdWindow(IdWindow { millis, ids }),
-        );
+        let window = update!(IdWindow {
+            millis,
+            ids,
+            ..IdWindow::default()
+        });
+        let request = Request::Topic(self.inner.id, TopicOp::SetIdWindow(window));
         self.inner
             .command(request, |failure| PolicyError::new(topic, failure))
     }

@@ -10,6 +10,7 @@ use pelton::{
     InitialPosition, Message, MoveError, Obstacle, OnDrop, Policy, Position, ReceiptError, Topic,
     Why, WriteError, WriteReceipt, WriterError,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, small, stats_of};
 use crate::first_message::FirstMessage;
@@ -60,10 +61,10 @@ impl Output {
         };
         f.driver
             .run_until(self.topic.update_policy_async(|it| {
-                *it = Policy {
+                *it = update!(Policy {
                     backlog_quota,
                     ..Policy::default()
-                }
+                })
             }))
             .unwrap();
     }
@@ -188,14 +189,14 @@ impl Loop {
             drop(f.driver.run_until(f.topic.subscribe(name).begin()).unwrap());
         }
         f.send("ab");
-        f.set_policy(&Policy {
+        f.set_policy(&update!(Policy {
             backlog_quota: BacklogQuota {
                 limit_size,
                 limit_time,
                 policy: BacklogPolicy::ProducerRequestHold,
             },
             ..Policy::default()
-        });
+        }));
         f.driver.run_for(Duration::from_secs(2));
         let writer = f.engine.atomic_writer().source(&f.topic);
         let writer = writer.destination(&f.topic).begin();
@@ -262,10 +263,10 @@ fn a_write_that_waits_for_its_own_source_is_refused_unless_room_appears() {
 #[test]
 fn a_write_that_passes_its_own_quota_is_still_checked_for_its_delay() {
     let mut it = Loop::new(1, -1, &[]);
-    let mut policy = Policy {
+    let mut policy = update!(Policy {
         delayed_delivery_max_delay_in_millis: 1_000,
         ..Policy::default()
-    };
+    });
     policy.backlog_quota.limit_size = 1;
     it.f.set_policy(&policy);
     let mut write = it.writer.try_write().unwrap().unwrap();

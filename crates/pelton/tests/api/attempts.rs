@@ -5,6 +5,7 @@ use std::time::Duration;
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::stats::Counter;
 use pelton::{DeadLetter, Delivery, Durability, OnDrop, Policy, SubscriptionKind, Why};
+use pelton_shard::broker::update;
 
 use crate::common::{eventually, small};
 use crate::first_message::FirstMessage;
@@ -95,7 +96,7 @@ fn cut_power_after_the_last_attempt(
     end: fn(Delivery),
 ) -> Fixture {
     let mut f = Fixture::new(Durability::Synced);
-    f.set_policy(&Policy {
+    f.set_policy(&update!(Policy {
         dead_letter: Some(DeadLetter {
             max_deliveries,
             max_redeliver_count,
@@ -103,7 +104,7 @@ fn cut_power_after_the_last_attempt(
             ..DeadLetter::default()
         }),
         ..Policy::default()
-    });
+    }));
     let mut consumer = f.join(kind, |it| it.window(1));
     f.send("a");
     while let Some(job) = f.next(&mut consumer) {

@@ -13,6 +13,7 @@ use pelton::{
     BackupError, BackupReport, Clock, DeadLetter, Durability, Engine, Pending, Policy, Producer,
     SubscriptionKind, Topic, inspect,
 };
+use pelton_shard::broker::update;
 use tempfile::TempDir;
 
 use crate::common::{LONG, memory, receive, shared, small, stats_of};
@@ -103,10 +104,10 @@ impl Steps {
 
 /// Keeps 100 messages of backlog while it sends, acks and rejects.
 fn run_clients(topic: &Topic, progress: &Progress, goes_on: impl Fn() -> bool) {
-    let policy = Policy {
+    let policy = update!(Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let subscribe = topic.subscribe("s").kind(SubscriptionKind::Shared);
     let mut consumer = subscribe.open().unwrap();

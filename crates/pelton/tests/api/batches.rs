@@ -9,6 +9,7 @@ use pelton::{
     Consumer, DeadLetter, Durability, Engine, InitialPosition, Message, OnDrop, Policy,
     ReceivedMessage, SendError, Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, block_on, eventually, memory, shared, subscribed};
 use crate::fixture::Fixture;
@@ -116,10 +117,10 @@ fn nacks_and_drops_redeliver_once_after_the_rest_of_the_batch() {
 #[test]
 fn a_batch_is_acked_without_acks_by_index() {
     let (mut fixture, mut consumer) = joined(Durability::Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         acknowledgment_at_batch_index_level_enabled: false,
         ..Policy::default()
-    });
+    }));
     fixture.send_batch("abc");
     let all = take(&mut fixture, &mut consumer);
     all.into_iter().for_each(ReceivedMessage::ack);
@@ -156,10 +157,10 @@ fn messages_that_an_iterator_did_not_yield_are_redelivered() {
 fn only_the_rejected_messages_of_a_batch_are_received_as_dead_letters() {
     let engine = memory();
     let (topic, mut consumer) = shared(&engine, "t", "s");
-    let policy = Policy {
+    let policy = update!(Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let (_, mut dead) = subscribed(&engine, "t-s-DLQ", "dlq");
     let bad = Message::from("bad").properties(&[("own", "1")]);
@@ -272,10 +273,10 @@ fn batches_by_key_keep_each_key_on_one_consumer_and_in_order() {
 #[test]
 fn batches_by_key_keep_sequence_ids_rising() {
     let (mut fixture, mut consumer) = joined(Durability::Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         deduplication_enabled: true,
         ..Policy::default()
-    });
+    }));
     for _ in 0..2 {
         let numbered = (1..).zip(b"aabab".chunks(1));
         let messages = numbered.map(|(id, it)| Message::new(it).key(it).sequence(id));

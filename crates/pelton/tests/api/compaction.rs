@@ -7,6 +7,7 @@ use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::InitialPosition::{Earliest, Latest, Since};
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::{Consumer, Delivery, Engine, Message, Policy, Producer, SubscribeBuilder, Topic};
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, Random, check_cases, memory, small, until};
 use crate::first_message::FirstMessage;
@@ -276,10 +277,10 @@ fn a_tombstone_waits_for_an_absent_consumer_across_a_power_cut() {
 #[test]
 fn values_expire_from_among_holes() {
     let mut fixture = compacted(Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         message_ttl_seconds: 60,
         ..Policy::default()
-    });
+    }));
     for entry in ["old=1", "new=1"] {
         send(&mut fixture, entry);
         churn(&mut fixture, 2_000);

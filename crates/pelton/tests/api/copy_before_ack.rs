@@ -16,6 +16,7 @@ use pelton::{
     Consumer, DeadLetter, Driver, Durability, Engine, Forwarder, HandlerDelivery, Letters, OnDrop,
     Policy, Producer, Simulation, SubscriptionKind, Topic, Verdict,
 };
+use pelton_shard::broker::update;
 use pelton_sys::HeldSyncs;
 
 use crate::common::{LONG, check_seeds, eventually, receive, some_turns, stats_of};
@@ -42,10 +43,10 @@ enum Way {
 }
 
 fn policy() -> Policy {
-    Policy {
+    update!(Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    }
+    })
 }
 
 fn relay(mut to: Forwarder) -> impl FnMut(&HandlerDelivery<'_>) -> Verdict {

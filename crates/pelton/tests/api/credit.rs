@@ -7,6 +7,7 @@ use pelton::SubscriptionKind::Exclusive;
 use pelton::{
     BacklogPolicy, BacklogQuota, Delivery, Message, Policy, Position, Producer, ReceiptError,
 };
+use pelton_shard::broker::update;
 
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
@@ -44,23 +45,23 @@ fn send_id(fixture: &mut Fixture, producer: &mut Producer, id: u8) -> Sent {
 
 fn deduplicating() -> Fixture {
     let mut fixture = Fixture::new(Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         deduplication_enabled: true,
         ..Policy::default()
-    });
+    }));
     fixture
 }
 
 fn with_quota(limit_size: i64, limit_time: i64, policy: BacklogPolicy) -> Fixture {
     let mut fixture = Fixture::new(Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         backlog_quota: BacklogQuota {
             limit_size,
             limit_time,
             policy,
         },
         ..Policy::default()
-    });
+    }));
     fixture
 }
 

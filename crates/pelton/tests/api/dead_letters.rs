@@ -6,18 +6,19 @@ use pelton::{
     BacklogPolicy, Consumer, DeadLetter, Driver, Durability, Engine, InitialPosition, Message,
     Policy, Producer, ReceiptError, SubscriptionKind, Topic, Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, shared, small};
 use crate::first_message::FirstMessage;
 
 fn policy(max_redeliver_count: u32) -> Policy {
-    Policy {
+    update!(Policy {
         dead_letter: Some(DeadLetter {
             max_redeliver_count,
             ..DeadLetter::default()
         }),
         ..Policy::default()
-    }
+    })
 }
 
 /// Returns the payloads and reasons in a dead-letter topic.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pelton::{
     Clock, Durability, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_of, subscribed};
 use crate::first_message::FirstMessage;
@@ -55,10 +56,10 @@ fn a_delayed_message_arrives_on_time_without_blocking_others() {
     second.ack();
     assert_eq!(stats_of(&engine, "t", "s").delayed_entries, 1);
     // With delays disabled, the message is delivered immediately.
-    let policy = Policy {
+    let policy = update!(Policy {
         delayed_delivery_enabled: false,
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     assert_eq!(
         consumer.recv_timeout(LONG).unwrap().unwrap().payload(),
@@ -119,10 +120,10 @@ fn messages_past_their_deadline_are_dropped_and_counted() {
 fn the_time_to_live_also_expires_unacked_messages() {
     let (engine, set_ms) = with_manual_clock();
     let (topic, mut consumer) = shared(&engine, "t", "s");
-    let policy = Policy {
+    let policy = update!(Policy {
         message_ttl_seconds: 1,
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     producer.send("one").unwrap();
@@ -142,10 +143,10 @@ fn the_time_to_live_also_expires_unacked_messages() {
 fn a_delay_beyond_the_policy_is_refused_by_its_receipt() {
     let engine = memory();
     let (topic, _consumer) = shared(&engine, "t", "s");
-    let policy = Policy {
+    let policy = update!(Policy {
         delayed_delivery_max_delay_in_millis: 60_000,
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut producer = topic.producer().open().unwrap();
     let hour = Message::from("m").deliver_after(Duration::from_secs(3_600));
@@ -162,10 +163,10 @@ fn a_delay_beyond_the_policy_is_refused_by_its_receipt() {
 fn a_delay_beyond_the_policy_does_not_wait_for_a_full_quota() {
     let engine = memory();
     let (topic, _consumer) = shared(&engine, "t", "s");
-    let mut policy = Policy {
+    let mut policy = update!(Policy {
         delayed_delivery_max_delay_in_millis: 60_000,
         ..Policy::default()
-    };
+    });
     policy.backlog_quota.limit_size = 1;
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut producer = topic.producer().open().unwrap();
@@ -232,10 +233,10 @@ fn the_delivery_lag_of_a_scheduled_message_counts_from_its_delivery_time() {
     ];
     for (durability, restarts) in cases {
         let mut it = Fixture::new(durability);
-        it.set_policy(&Policy {
+        it.set_policy(&update!(Policy {
             max_delivery_lag_millis: 1_000,
             ..Policy::default()
-        });
+        }));
         drop(it.join(SubscriptionKind::Shared, |it| it));
         send_delayed(&mut it, "a", 10_000).unwrap();
         send_delayed(&mut it, "b", 3_000).unwrap();
@@ -258,10 +259,10 @@ fn the_delivery_lag_of_a_scheduled_message_counts_from_its_delivery_time() {
 #[test]
 fn a_delay_that_the_ttl_would_cut_short_is_refused() {
     let mut it = Fixture::new(Durability::Memory);
-    let mut policy = Policy {
+    let mut policy = update!(Policy {
         message_ttl_seconds: 2,
         ..Policy::default()
-    };
+    });
     it.set_policy(&policy);
     let mut consumer = it.join(SubscriptionKind::Shared, |it| it);
     for delay_ms in [2_100, 2_000, 1_999, 1_950] {

@@ -9,6 +9,7 @@ use pelton::{
     Pending, Policy, ProducerAccess, ReceiptError, RecvError, SendError, SubscriptionKind, Topic,
     TopicError, Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::small;
 use crate::first_message::FirstMessage;
@@ -70,10 +71,10 @@ fn blocking_calls_on_the_driver_thread_return_would_block() {
 /// Makes the blocking calls that change something, which must all refuse to wait.
 fn make_blocking_calls(engine: &Engine, topic: &Topic) {
     let (rate, name) = (DispatchRate::messages_per_second(1), topic.name());
-    let policy = Policy {
+    let policy = update!(Policy {
         message_ttl_seconds: 1,
         ..Policy::default()
-    };
+    });
     let fencing = topic
         .producer()
         .access(ProducerAccess::ExclusiveWithFencing);

@@ -8,6 +8,7 @@ use pelton::{
     Policy, Position, Producer, SeekTo, Simulation, SubscribeBuilder, SubscribeError,
     SubscriptionKind, SubscriptionStats, Topic, Why,
 };
+use pelton_shard::broker::update;
 
 /// Longer than any operation that does not wait for a timer.
 const BRIEF_RUN: Duration = Duration::from_millis(50);
@@ -74,10 +75,10 @@ impl Fixture {
             max_redeliver_count,
             ..DeadLetter::default()
         });
-        self.set_policy(&Policy {
+        self.set_policy(&update!(Policy {
             dead_letter,
             ..Policy::default()
-        });
+        }));
     }
 
     /// Receives one entry, if one arrives without a timer.

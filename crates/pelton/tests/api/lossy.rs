@@ -8,6 +8,7 @@ use pelton::{
     BacklogPolicy, BacklogQuota, Consumer, Durability, Engine, HandlerGuard, InitialPosition,
     Message, Policy, SubscriptionKind, Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{memory, receive, until};
 use crate::first_message::FirstMessage;
@@ -51,10 +52,10 @@ fn the_limit_belongs_to_the_subscription_and_evades_quotas() {
         limit_time: -1,
         policy: BacklogPolicy::ProducerException,
     };
-    f.set_policy(&Policy {
+    f.set_policy(&update!(Policy {
         backlog_quota,
         ..Policy::default()
-    });
+    }));
     drop(f.join(Shared, |it| it));
     let bytes = Message::new(b"a").key(b"a").framed_bytes() as u64;
     drop(f.join(Shared, |it| it.keep_newest_bytes(2 * bytes)));
@@ -138,10 +139,10 @@ fn a_rewind_does_not_hide_what_was_dropped_from_the_window() {
 #[test]
 fn a_rewind_does_not_hide_what_has_expired_in_the_window() {
     let mut f = Fixture::new(Durability::Synced);
-    f.set_policy(&Policy {
+    f.set_policy(&update!(Policy {
         message_ttl_seconds: 10,
         ..Policy::default()
-    });
+    }));
     let mut consumer = f.join(Exclusive, |it| it);
     f.send("ab");
     f.driver.run_for(Duration::from_secs(7));
@@ -174,10 +175,10 @@ fn a_rewind_does_not_hide_what_was_trimmed_from_the_window() {
 
 fn with_ttl() -> Fixture {
     let mut f = Fixture::new(Durability::Synced);
-    f.set_policy(&Policy {
+    f.set_policy(&update!(Policy {
         message_ttl_seconds: 10,
         ..Policy::default()
-    });
+    }));
     f
 }
 

@@ -1,6 +1,7 @@
 //! Statistics and explanations of more topics than one turn reports.
 
 use pelton::{DispatchRate, Driver, Engine, Pending, Policy};
+use pelton_shard::broker::update;
 
 use crate::common::{block_on, small};
 
@@ -29,10 +30,10 @@ fn a_walk_over_all_topics_takes_many_turns_and_sees_each_once() {
         period_s: 3_600,
         ..DispatchRate::messages_per_second(1)
     };
-    let policy = Policy {
+    let policy = update!(Policy {
         dispatch_rate: rate,
         ..Policy::default()
-    };
+    });
     let mut consumers = Vec::new();
     for name in names() {
         let topic = driver.run_until(engine.topic(name).begin()).unwrap();

@@ -11,6 +11,7 @@ use pelton::{
     OnDrop, OpenError, Policy, Position, Producer, Retention, SendFallback, SubscribeError,
     SubscriptionKind, Topic, inspect, repair,
 };
+use pelton_shard::broker::update;
 use tempfile::TempDir;
 
 use crate::common::{LONG, Random, check_seeds, copy_open_dir, receive, stats_of, until};
@@ -207,10 +208,10 @@ fn a_replay_keeps_batches_metadata_deadlines_and_sequences() {
     let Some(mut mapped) = Mapped::open() else {
         return;
     };
-    let policy = Policy {
+    let policy = update!(Policy {
         deduplication_enabled: true,
         ..Policy::default()
-    };
+    });
     let set = mapped
         .topic
         .update_policy_async(|it| it.clone_from(&policy));
@@ -708,10 +709,10 @@ fn nothing_is_skipped_that_a_retention_a_view_or_another_subscription_keeps() {
                 retention_time_in_minutes: -1,
                 retention_size_in_mb: -1,
             };
-            let policy = Policy {
+            let policy = update!(Policy {
                 retention,
                 ..Policy::default()
-            };
+            });
             (it.driver
                 .run_until(it.topic.update_policy_async(|it| it.clone_from(&policy))))
             .unwrap();

@@ -12,6 +12,7 @@ use pelton::{
     Pending, Policy, Producer, ProducerAccess, Receipt, SharedConsumer, Simulation,
     SubscriptionKind, TerminateError, Topic, Verdict, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::LONG;
 use crate::first_message::FirstMessage;
@@ -286,10 +287,10 @@ fn workers_end_if_the_last_job_of_a_terminated_topic_becomes_a_dead_letter_durin
             topic: Some(format!("dead-{name}")),
             ..DeadLetter::default()
         });
-        let policy = Policy {
+        let policy = update!(Policy {
             dead_letter,
             ..Policy::default()
-        };
+        });
         within(
             &mut it.driver,
             it.topic.update_policy_async(|it| it.clone_from(&policy)),
@@ -471,10 +472,10 @@ fn engine_and_topic_rate_limits_hold_across_moves() {
             )
             .unwrap();
         } else {
-            let policy = Policy {
+            let policy = update!(Policy {
                 dispatch_rate: rate,
                 ..Policy::default()
-            };
+            });
             within(
                 &mut migration.driver,
                 migration

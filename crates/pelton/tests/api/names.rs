@@ -1,6 +1,7 @@
 //! The spellings of a topic's name.
 
 use pelton::{DeadLetter, DeleteError, Durability, Engine, Policy, TopicError, Why};
+use pelton_shard::broker::update;
 
 use crate::first_message::FirstMessage;
 
@@ -168,10 +169,10 @@ fn assert_letter_is_blocked(engine: &Engine, target: &str) {
         topic: Some(target.to_owned()),
         ..DeadLetter::default()
     });
-    let policy = Policy {
+    let policy = update!(Policy {
         dead_letter,
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     topic.producer().open().unwrap().send("poison").unwrap();

@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError, TopicError};
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, memory};
 use crate::first_message::FirstMessage;
@@ -109,13 +110,13 @@ fn a_name_too_long_for_the_last_partition_creates_nothing() {
 }
 
 fn for_all(rate: DispatchRate) -> Policy {
-    Policy {
+    update!(Policy {
         dispatch_rate: DispatchRate {
             whole_topic: true,
             ..rate
         },
         ..Policy::default()
-    }
+    })
 }
 
 #[test]

@@ -31,7 +31,6 @@ fn each_type_is_in_its_module_and_at_the_root() {
         SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError, WriteError,
         WriterError,
     );
-    assert_same_types!(metrics: ShardMetrics, Warning);
     assert_same_types!(
         pipeline: AtomicWriter, AtomicWriterBuilder, CloseReason, Forwarder, HandlerDelivery,
         HandlerGuard, InvalidInput, Stage, StageBuilder, StageDelivery, StoredWrite, Write,

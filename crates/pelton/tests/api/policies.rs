@@ -3,6 +3,7 @@
 use pelton::{
     DispatchRate, Durability, InitialPosition, LookupError, Policy, PolicyError, Retention,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{memory, small};
 use crate::fixture::Fixture;
@@ -21,11 +22,11 @@ fn setting_a_rate_keeps_the_retention_and_the_entries_across_a_restart() {
     fixture.send("ab");
     let update = (fixture.topic).update_policy_async(|policy| policy.dispatch_rate = rate);
     let updated = fixture.driver.run_until(update).unwrap();
-    let expected = Policy {
+    let expected = update!(Policy {
         retention: FOREVER,
         dispatch_rate: rate,
         ..Policy::default()
-    };
+    });
     assert_eq!(updated, expected);
 
     let mut fixture = fixture.after_power_cut();

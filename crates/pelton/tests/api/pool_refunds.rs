@@ -7,6 +7,7 @@ use pelton::{
     Cancellation, DispatchRate, Driver, Durability, Engine, InitialPosition, Message, Policy,
     Position, Producer, SharedConsumer, Topic,
 };
+use pelton_shard::broker::update;
 
 use crate::fixture::Fixture;
 
@@ -82,10 +83,10 @@ impl Limited {
             whole_topic: true,
             ..rate
         };
-        let mut policy = Policy {
+        let mut policy = update!(Policy {
             message_ttl_seconds: has_ttl.into(),
             ..Policy::default()
-        };
+        });
         match scope {
             Scope::Subscription => policy.subscription_dispatch_rate = rate,
             Scope::Topic => policy.dispatch_rate = rate,
@@ -241,10 +242,10 @@ fn every_scope_gets_its_refund_from_another_shard() {
 
 fn with_topic_rate(policy: Policy) -> (Fixture, SharedConsumer) {
     let mut f = Fixture::new(Durability::Memory);
-    f.set_policy(&Policy {
+    f.set_policy(&update!(Policy {
         dispatch_rate: MESSAGES,
         ..policy
-    });
+    }));
     let pool = open_pool(&mut f.driver, &f.topic);
     (f, pool)
 }
@@ -307,10 +308,10 @@ fn the_jobs_of_a_batch_that_a_worker_returns_are_refunded() {
 
 #[test]
 fn a_batch_that_cost_one_token_gets_one_back() {
-    let (mut f, mut pool) = with_topic_rate(Policy {
+    let (mut f, mut pool) = with_topic_rate(update!(Policy {
         dispatch_throttling_on_batch_message_enabled: true,
         ..Policy::default()
-    });
+    }));
     f.send("abcde");
     let starts = work(&mut f, &mut pool);
     let batch = f.send_batch("fghij");

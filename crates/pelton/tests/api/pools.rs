@@ -11,6 +11,7 @@ use pelton::{
     Cancellation, Delivery, DispatchRate, Durability, InitialPosition, Message, OnDrop, Position,
     RecvError, Select, SharedConsumer, SubscribeBuilder, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, memory};
 use crate::first_message::FirstMessage;
@@ -278,10 +279,10 @@ fn a_rate_limits_what_is_on_offer() {
         let (mut f, mut pool) = start(|it| it);
         f.send(&"a".repeat(50));
         f.run_briefly();
-        f.set_policy(&pelton::Policy {
+        f.set_policy(&update!(pelton::Policy {
             subscription_dispatch_rate: rate,
             ..Default::default()
-        });
+        }));
         for _ in 0..3 {
             f.driver.run_for(5 * SECOND);
             assert_eq!(

@@ -8,6 +8,7 @@ use pelton::{
     Consumer, Driver, Engine, InitialPosition, Message, Pending, Policy, Position, ProducerAccess,
     SubscribeError, Topic,
 };
+use pelton_shard::broker::update;
 
 use crate::common::LONG;
 use crate::common::submit_policy;
@@ -69,10 +70,10 @@ fn a_send_follows_a_seek_that_waits_for_acks() {
 #[test]
 fn a_send_follows_a_policy_a_fence_and_a_termination_that_are_being_stored() {
     let mut fixture = Fixture::new(Written);
-    let policy = Policy {
+    let policy = update!(Policy {
         deduplication_enabled: true,
         ..Policy::default()
-    };
+    });
     let _setting = submit_policy(&fixture.topic, policy, |read| {
         drop(fixture.driver.run_until(read))
     });

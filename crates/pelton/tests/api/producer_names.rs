@@ -15,7 +15,9 @@ fn limited(engine: &Engine, names: u32) -> Topic {
     topic
         .update_policy(|it| it.deduplication_enabled = true)
         .unwrap();
-    topic.set_deduplication_limits(at_most(names)).unwrap();
+    topic
+        .update_policy(|it| it.deduplication_limits = at_most(names))
+        .unwrap();
     topic
 }
 
@@ -43,9 +45,13 @@ fn sequences<const N: usize>(topic: &Topic, names: [&str; N]) -> [Option<u64>; N
 fn a_name_stays_while_any_of_its_producers_is_open() {
     let engine = memory();
     let topic = limited(&engine, 1);
-    topic.set_deduplication_limits(None).unwrap();
+    topic
+        .update_policy(|it| it.deduplication_limits = None)
+        .unwrap();
     let _open = send(&topic, "a", 1);
-    topic.set_deduplication_limits(at_most(1)).unwrap();
+    topic
+        .update_policy(|it| it.deduplication_limits = at_most(1))
+        .unwrap();
     visit(&topic, &["a", "b", "c"], 2);
     topic
         .producer()
@@ -113,7 +119,9 @@ fn a_crash_after_an_accepted_loss_brings_no_forgotten_name_back() {
 fn added_partitions_have_the_limits() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(1).unwrap();
-    topic.set_deduplication_limits(at_most(1)).unwrap();
+    topic
+        .update_policy(|it| it.deduplication_limits = at_most(1))
+        .unwrap();
     topic
         .update_policy(|it| it.deduplication_enabled = true)
         .unwrap();

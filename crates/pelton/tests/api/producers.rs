@@ -3,14 +3,15 @@
 use pelton::{
     Message, Policy, Position, Producer, ProducerAccess, ProducerError, ReceiptError, SendError,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, memory, receive, small, subscribed};
 
 fn deduplicates() -> Policy {
-    Policy {
+    update!(Policy {
         deduplication_enabled: true,
         ..Policy::default()
-    }
+    })
 }
 
 #[test]

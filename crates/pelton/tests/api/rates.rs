@@ -3,6 +3,7 @@
 use pelton::{
     Consumer, DispatchRate, Engine, LimitScope, LimitUnit, Policy, Producer, RateError, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, receive, small, some_turns, stats_of, subscribed};
 
@@ -33,10 +34,10 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     let (topic, mut all) = subscribed(&engine, "t", "all");
     let (_, mut few) = subscribed(&engine, "t", "few");
     let mut producer = topic.producer().open().unwrap();
-    let policy = Policy {
+    let policy = update!(Policy {
         dispatch_rate: an_hour(20),
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     topic
         .set_subscription_dispatch_rate("few", Some(an_hour(5)))
@@ -45,10 +46,10 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     send(&mut producer, 5);
     receive(&mut few, 5);
     // The first throttled pass counts the withheld messages, so it must see all of them.
-    let paused = Policy {
+    let paused = update!(Policy {
         dispatch_paused: true,
         ..policy.clone()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&paused)).unwrap();
     send(&mut producer, 25);
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();

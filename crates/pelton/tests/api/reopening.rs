@@ -8,6 +8,7 @@ use pelton::{
     DeleteError, Driver, Durability, Engine, InitialPosition, Message, Pending, Policy, Producer,
     ProducerError, SubscribeError, Topic, Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{memory, small};
 
@@ -28,10 +29,10 @@ impl World {
             let durability = [Durability::Synced, Durability::Memory][seed as usize % 2];
             let topic = engine.topic("t").durability(durability).begin();
             let topic = driver.run_until(topic).unwrap();
-            let policy = Policy {
+            let policy = update!(Policy {
                 deduplication_enabled: true,
                 ..Policy::default()
-            };
+            });
             driver
                 .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
                 .unwrap();

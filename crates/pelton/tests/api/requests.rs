@@ -7,6 +7,7 @@ use pelton::{
     Consumer, Durability, Engine, Message, ReceivedMessage, ReplyError, SendError,
     SubscriptionKind, Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, block_on, eventually, memory, shared, small, subscribed};
 use crate::first_message::FirstMessage;
@@ -204,10 +205,10 @@ fn a_request_that_cannot_be_answered_fails_with_the_cause() {
     ));
     assert_eq!(f.producer.sent(), 0);
 
-    f.set_policy(&pelton::Policy {
+    f.set_policy(&update!(pelton::Policy {
         deduplication_enabled: true,
         ..Default::default()
-    });
+    }));
     let numbered = Message::from("x").sequence(1);
     let mut first = f.producer.try_request(numbered, LONG).unwrap();
     let second = f.producer.request_async(numbered, LONG);

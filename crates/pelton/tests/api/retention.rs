@@ -4,18 +4,19 @@ use pelton::{
     BacklogPolicy, BacklogQuota, InitialPosition, Policy, PolicyError, ProducerError, ReceiptError,
     Retention, TrySendError,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, memory, receive, small, subscribed};
 
 fn limits(limit_size: i64, policy: BacklogPolicy) -> Policy {
-    Policy {
+    update!(Policy {
         backlog_quota: BacklogQuota {
             limit_size,
             policy,
             ..BacklogQuota::default()
         },
         ..Policy::default()
-    }
+    })
 }
 
 #[test]
@@ -23,13 +24,13 @@ fn retained_entries_are_readable_after_acks_and_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
-    let mut policy = Policy {
+    let mut policy = update!(Policy {
         retention: Retention {
             retention_time_in_minutes: -1,
             retention_size_in_mb: -1,
         },
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     let mut producer = topic.producer().open().unwrap();

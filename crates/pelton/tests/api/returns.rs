@@ -9,6 +9,7 @@ use pelton::{
     Consumer, DeadLetter, Delivery, Durability, Engine, Letters, Policy, ReturnError, Topic,
     Verdict,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, small};
 use crate::fixture::{Fixture, letters};
@@ -18,10 +19,10 @@ fn policy() -> Policy {
         max_redeliver_count: 1,
         ..DeadLetter::default()
     });
-    Policy {
+    update!(Policy {
         dead_letter,
         ..Policy::default()
-    }
+    })
 }
 
 fn subscribe(fixture: &mut Fixture, topic: &Topic, name: &str) -> Consumer {

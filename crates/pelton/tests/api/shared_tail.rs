@@ -13,6 +13,7 @@ use pelton::{
     Consumer, Delivery, DispatchRate, Engine, InitialPosition, MemoryPart, Message, Policy,
     Position, Producer, Receipt, RecvError, SendError, TrySendError, Verdict, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, block_on, eventually, memory, subscribed};
 use crate::first_message::FirstMessage;
@@ -188,10 +189,10 @@ fn a_grant_wakes_a_task_that_entries_wait_for() {
 #[test]
 fn a_lease_stops_at_the_unacked_limit_until_half_is_acked() {
     let mut fixture = Fixture::new(Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         max_unacked_messages_per_consumer: 4,
         ..Policy::default()
-    });
+    }));
     let mut consumer = fixture.join(Shared, |it| it);
     open_tail(&mut fixture, &mut [&mut consumer]);
     // This tells the lease of the first ack.
@@ -209,11 +210,11 @@ fn a_lease_stops_at_the_unacked_limit_until_half_is_acked() {
 fn a_consumer_that_stays_below_an_unacked_limit_is_never_blocked() {
     for (per_consumer, per_subscription) in [(6, 0), (0, 6)] {
         let mut fixture = Fixture::new(Memory);
-        fixture.set_policy(&Policy {
+        fixture.set_policy(&update!(Policy {
             max_unacked_messages_per_consumer: per_consumer,
             max_unacked_messages_per_subscription: per_subscription,
             ..Policy::default()
-        });
+        }));
         let mut consumer = fixture.join(Shared, |it| it);
         open_tail(&mut fixture, &mut [&mut consumer]);
         append(&mut fixture, "abcd");

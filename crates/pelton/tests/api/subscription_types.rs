@@ -8,6 +8,7 @@ use pelton::{
     AckError, CapScope, Clock, Delivery, Engine, InitialPosition, KeyRange, PauseError, Policy,
     Position, PositionError, SubscribeBuilder, SubscribeError, Why, key_hash,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{eventually, receive, shared, some_turns};
 use crate::fixture::{Fixture, letters};
@@ -333,10 +334,10 @@ fn a_pause_survives_seeks_reconnects_and_power_cuts() {
 #[test]
 fn a_consumer_above_the_limit_of_its_subscription_is_refused_until_one_leaves() {
     let mut fixture = Fixture::new(Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         max_consumers_per_subscription: 2,
         ..Policy::default()
-    });
+    }));
     let [first, _second] = [(); 2].map(|()| fixture.join(Shared, |it| it));
     let third = fixture.try_join(Shared, |it| it);
     assert!(matches!(

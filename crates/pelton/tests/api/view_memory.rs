@@ -7,6 +7,7 @@ use pelton::Durability::Memory;
 use pelton::{
     Driver, Engine, InitialPosition, Message, Producer, Receipt, ReceiptError, Topic, TrySendError,
 };
+use pelton_shard::broker::update;
 
 use crate::common::Random;
 use crate::volume::volume;
@@ -456,10 +457,10 @@ fn a_stage_drains_a_full_memory_into_a_view_whose_subscription_has_acked_everyth
 fn a_message_that_fills_the_memory_can_become_a_dead_letter() {
     let mut table = Table::new(2 << 20);
     let queue = queue_with_a_huge_message(&mut table);
-    let policy = pelton::Policy {
+    let policy = update!(pelton::Policy {
         dead_letter: Some(pelton::DeadLetter::default()),
         ..pelton::Policy::default()
-    };
+    });
     (table
         .driver
         .run_until(queue.update_policy_async(|it| it.clone_from(&policy))))

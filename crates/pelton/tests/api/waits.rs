@@ -12,6 +12,7 @@ use pelton::{
     Producer, ProducerError, Receipt, ReceiptError, SendError, Simulation, SubscribeBuilder, Topic,
     Verdict, Warning, Why, WriteError, WriteReceipt,
 };
+use pelton_shard::broker::update;
 
 use crate::first_message::FirstMessage;
 
@@ -475,10 +476,10 @@ fn a_shard_that_has_stored_nothing_outlasts_a_full_disk() {
 fn the_first_entry_of_a_shard_may_be_a_dead_letter_on_a_full_disk() {
     let mut it = Scene::new(2);
     let jobs = it.topic("t", Memory, -1);
-    let policy = Policy {
+    let policy = update!(Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    };
+    });
     it.driver
         .run_until(jobs.update_policy_async(|it| it.clone_from(&policy)))
         .unwrap();

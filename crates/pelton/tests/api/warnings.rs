@@ -9,6 +9,7 @@ use pelton::{
     DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy, SubscribeBuilder,
     SubscribeError, Verdict, Warning, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::LONG;
 use crate::first_message::FirstMessage;
@@ -69,13 +70,13 @@ fn a_backoff_spaces_out_a_poison_message_and_lets_other_keys_pass() {
 #[test]
 fn a_backoff_applies_to_a_handler_and_ends_in_a_dead_letter() {
     let mut fixture = Fixture::new(Durability::Memory);
-    fixture.set_policy(&Policy {
+    fixture.set_policy(&update!(Policy {
         dead_letter: Some(DeadLetter {
             max_redeliver_count: 2,
             ..DeadLetter::default()
         }),
         ..Policy::default()
-    });
+    }));
     let subscribe = fixture
         .topic
         .subscribe("s")
@@ -114,10 +115,10 @@ fn delayed_entries_that_a_later_ttl_removes_are_counted() {
             fixture.send_delayed(&["b"], 100 * SECOND);
             fixture.send_delayed(&["c"], SECOND);
             fixture.send_delayed(&["d"], 100 * SECOND);
-            fixture.set_policy(&Policy {
+            fixture.set_policy(&update!(Policy {
                 message_ttl_seconds: 5,
                 ..Policy::default()
-            });
+            }));
             assert_eq!(fixture.warnings(Warning::ExpiredBeforeDue), 0);
             fixture.driver.run_for(10 * SECOND);
             assert_eq!(fixture.stats().expired_messages, 4);
@@ -135,10 +136,10 @@ fn a_delayed_entry_that_expires_after_it_could_be_delivered_is_not_counted() {
         fixture.driver.run_for(200 * SECOND);
         let held = fixture.take(&mut consumer);
         assert_eq!(letters(&held), "a");
-        fixture.set_policy(&Policy {
+        fixture.set_policy(&update!(Policy {
             message_ttl_seconds: 5,
             ..Policy::default()
-        });
+        }));
         fixture.driver.run_for(10 * SECOND);
         assert_eq!(fixture.stats().expired_messages, 1);
         assert_eq!(fixture.warnings(Warning::ExpiredBeforeDue), 0);
@@ -198,10 +199,10 @@ fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
         fixture.set_policy(&Policy::default());
         fixture.create_subscription(name).unwrap();
         fixture.send_delayed(&["p"], 1_000 * SECOND);
-        fixture.set_policy(&Policy {
+        fixture.set_policy(&update!(Policy {
             message_ttl_seconds: 5,
             ..Policy::default()
-        });
+        }));
         fixture.driver.run_for(pause * SECOND);
         let unsubscribe = fixture.topic.begin_unsubscribe(name);
         fixture.driver.run_until(unsubscribe).unwrap();

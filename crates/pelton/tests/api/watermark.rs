@@ -10,6 +10,7 @@ use pelton::{
     Consumer, Driver, Engine, EngineMetrics, Fault, Message, Policy, Position, Producer, Receipt,
     ReceiptError, ReceiveFallback, SendFallback, Simulation, SubscriptionKind, Topic,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, block_on};
 use crate::first_message::FirstMessage;
@@ -43,10 +44,10 @@ impl Stream {
         let (engine, mut driver) = world.open_with_shards(2).unwrap();
         let topic = engine.topic("t").durability(durability).begin();
         let topic = driver.run_until(topic).unwrap();
-        let policy = Policy {
+        let policy = update!(Policy {
             deduplication_enabled: true,
             ..Policy::default()
-        };
+        });
         driver
             .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
             .unwrap();

@@ -32,7 +32,7 @@ impl<'a> Reader<'a> {
     pub(super) async fn open(topic: &Topic<'a>, initial: InitialPosition) -> Result<Reader<'a>> {
         let (cx, path) = (topic.cx, topic.path.clone());
         let (shard, found) = topic.find().await?;
-        let policy = &found.settings;
+        let policy = &found.policy;
         if initial != InitialPosition::Latest
             && policy.deadline_action == DeadlineAction::DeadLetter
             && policy.dead_letter.is_some()

@@ -32,6 +32,7 @@ const DISK_GRACE: Duration = Duration::from_secs(1);
 
 /// The result of shutting down one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ShardReport {
     /// Index of the shard.
     pub shard: u32,

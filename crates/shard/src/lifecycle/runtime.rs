@@ -125,6 +125,7 @@ impl ExitGuard {
 
 /// The result of shutting down an engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ShutdownReport {
     /// The reports of the shards that exited normally, in order.
     pub shards: Vec<ShardReport>,

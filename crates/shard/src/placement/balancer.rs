@@ -33,6 +33,7 @@ const SATURATED: f64 = 95.0;
 
 /// The current load, and the moves that the balancer would make.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
 pub struct Outlook {
     /// Load of each shard in percent, by index; `None` if it has not reported yet.
     pub shards: Vec<Option<f64>>,
@@ -46,6 +47,7 @@ pub struct Outlook {
 
 /// A planned move.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct TopicMove {
     /// The topic's name.
     pub topic: String,
@@ -59,6 +61,7 @@ pub struct TopicMove {
 
 /// A move that the balancer requested, and its result.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct TopicMoved {
     /// The planned move.
     pub planned: TopicMove,
@@ -79,6 +82,7 @@ pub enum Rounds {
 
 /// An overloaded shard that no move would noticeably relieve.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct HotSpot {
     /// The shard.
     pub shard: u32,

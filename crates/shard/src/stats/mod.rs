@@ -14,6 +14,7 @@ pub const LONG_TURN_NS: u64 = 5_000_000;
 
 /// The work done in one turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TurnWork {
     /// Disk and metadata completions.
     pub completions: u32,
@@ -46,6 +47,7 @@ impl TurnWork {
 
 /// The record of one long turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LongTurn {
     /// Start time, in monotonic nanoseconds of the engine's clock.
     pub started_ns: u64,

@@ -60,7 +60,7 @@ fn long_turn_is_recorded_and_control_runs_next() {
         std::thread::yield_now();
     }
     drop(go);
-    let asked_meanwhile = from.wait_timeout(TIMEOUT).unwrap().unwrap().content.stats;
+    let asked_meanwhile = from.wait_timeout(TIMEOUT).unwrap().unwrap().content;
     let waited = asked_meanwhile.metrics.control_wait.summary();
     assert!(waited.max >= 2 * LONG_TURN_NS, "{waited:?}");
     assert!(

@@ -4,7 +4,7 @@ use pelton_broker::fake::Rng;
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::keys::KeyRange;
 use pelton_broker::{
-    BacklogPolicy, BacklogQuota, Backoff, KeyShared, Policy, Retention, SubscriptionKind,
+    BacklogPolicy, BacklogQuota, Backoff, KeyShared, Policy, Retention, SubscriptionKind, update,
 };
 
 use crate::client::SubscribeOptions;
@@ -66,7 +66,8 @@ fn ranges(seed: u8, odd: bool) -> Vec<KeyRange> {
 pub(crate) fn policy(seed: u16) -> Policy {
     let mut rng = Rng(u64::from(seed));
     let mut one_of = |all: &[u64]| all[rng.below(all.len() as u64) as usize];
-    Policy {
+    // The timing scenario covers expiry and dead letters.
+    update!(Policy {
         max_unacked_messages_per_consumer: one_of(&[50_000, 0, 1, 5, 50, 150]),
         max_unacked_messages_per_subscription: one_of(&[200_000, 0, 2, 20, 200]),
         max_unacked_messages_unblock_ratio: one_of(&[0, 25, 50, 50, 100]) as f64 / 100.0,
@@ -88,9 +89,8 @@ pub(crate) fn policy(seed: u16) -> Policy {
         backlog_quota: quota(one_of(&[0, 0, 0, 1, 2, 3]), one_of(&[0, 1, 2])),
         dispatch_rate: per_second(one_of(&[0, 0, 0, 50, 700])),
         subscription_dispatch_rate: per_second(one_of(&[0, 0, 0, 30, 500])),
-        // The timing scenario covers expiry and dead letters.
         ..Policy::default()
-    }
+    })
 }
 
 fn per_second(messages: u64) -> DispatchRate {

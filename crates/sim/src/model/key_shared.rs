@@ -152,6 +152,8 @@ pub(crate) fn look_ahead(consumers: usize, policy: &Policy) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use pelton_broker::update;
+
     use super::*;
 
     #[test]
@@ -163,10 +165,10 @@ mod tests {
 
     #[test]
     fn auto_split_matches_known_assignments() {
-        let policy = Policy {
+        let policy = update!(Policy {
             subscription_key_shared_use_consistent_hashing: false,
             ..Policy::default()
-        };
+        });
         let mut keys = Keys::new(&KeyShared::default(), &policy);
         (1..=3).for_each(|consumer| assert!(keys.join(consumer, "c", &[])));
         let owners = |keys: &Keys| [0, 16_384, 32_768].map(|hash| keys.owner(hash));

@@ -1,6 +1,6 @@
 //! The state that a subscription has only on a non-persistent topic.
 
-use pelton_broker::SubscriptionStats;
+use pelton_broker::{SubscriptionStats, update};
 
 /// Progress of a subscription on a non-persistent topic.
 #[derive(Debug)]
@@ -32,13 +32,13 @@ impl NonPersistentState {
     /// Returns the expected statistics, which never show a backlog.
     pub(crate) fn counts(&mut self, reported: &SubscriptionStats) -> SubscriptionStats {
         self.dropped = reported.dropped_messages;
-        SubscriptionStats {
+        update!(SubscriptionStats {
             unacked_messages: 0,
             replay_entries: 0,
             acked_messages: 0,
             seeking: false,
             jumped_messages: 0,
             ..reported.clone()
-        }
+        })
     }
 }

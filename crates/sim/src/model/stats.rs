@@ -1,7 +1,7 @@
 //! Checks of the broker's statistics and of the invariants of an idle shard.
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{BrokerStats, ConsumerStats, SubscriptionStats, TopicStats};
+use pelton_broker::{BrokerStats, ConsumerStats, SubscriptionStats, TopicStats, update};
 
 use crate::check::{Check, ensure};
 use crate::client::{Consumer, Producer};
@@ -258,7 +258,7 @@ fn check_sub(
     let (backlog_entries, backlog_messages) = unacked.fold((0, 0), |(count, sum), at| {
         (count + 1, sum + sub.left(at, entries))
     });
-    let expected = SubscriptionStats {
+    let expected = update!(SubscriptionStats {
         name: sub.name.clone(),
         paused: false,
         ack_ranges: (1..entries.len())
@@ -290,13 +290,13 @@ fn check_sub(
         evicted_messages: sub.evicted_messages,
         consumers: Vec::new(),
         ..reported.clone()
-    };
+    });
     let expected = match passed {
-        Some(passed) => SubscriptionStats {
+        Some(passed) => update!(SubscriptionStats {
             delivered_messages: expected.delivered_messages,
             consumers: Vec::new(),
             ..passed
-        },
+        }),
         None => expected,
     };
     let mut reported = reported.clone();
@@ -316,14 +316,14 @@ fn check_sub(
     })?;
     for (reported, &at) in reported_consumers.iter().zip(&sub.consumers) {
         let consumer = &consumers[at];
-        let expected = ConsumerStats {
+        let expected = update!(ConsumerStats {
             name: consumer.name.clone(),
             writable: true,
             available_permits: consumer.granted as i64 - consumer.delivered as i64,
             delivered_messages: consumer.delivered,
             unacked_messages: sub.unacked(Some(at), entries),
             ..reported.clone()
-        };
+        });
         ensure("permit conservation", *reported == expected, || {
             format!("{reported:?} should be {expected:?}")
         })?;

@@ -48,6 +48,7 @@ pub struct DiskPlan {
 
 /// The selected driver and the reason for any fallback. Displays as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DiskReport {
     /// The driver.
     pub backend: Backend,

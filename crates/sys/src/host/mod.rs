@@ -22,6 +22,7 @@ pub enum Verdict {
 
 /// One line of the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Fact {
     /// The name of the check.
     pub name: &'static str,
@@ -35,6 +36,7 @@ pub struct Fact {
 
 /// The results of all host checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct HostReport {
     /// The results, in display order.
     pub facts: Vec<Fact>,

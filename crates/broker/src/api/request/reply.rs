@@ -6,9 +6,9 @@ use pelton_storage::{Durability, Position};
 
 use super::{RequestError, SkipTo};
 use crate::api::{
-    BrokerStats, ConsumerId, ConsumerStats, CopyId, Explanation, Paged, Policy, ProducerId, Run,
-    Settings, StorageStats, SubscriptionSettings, TopicId, TopicMemory, TopicStats, TopicSummary,
-    TopicTimes,
+    BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyId, Explanation, Paged, Policy,
+    ProducerId, Run, StorageStats, SubscriptionSettings, TopicId, TopicMemory, TopicStats,
+    TopicSummary, TopicTimes,
 };
 
 /// The result of a successful request.
@@ -199,7 +199,9 @@ pub struct FoundTopic {
     /// The topic's durability.
     pub durability: Durability,
     /// The topic's policy and other settings.
-    pub settings: Settings,
+    pub policy: Policy,
+    /// The `age_quota` of the last [`crate::TopicOp::ApplyPolicy`].
+    pub age_quota: Option<BacklogQuota>,
     /// The JSON names of the fields that [`crate::TopicOp::SetPolicy`] has changed.
     pub overridden: BTreeSet<String>,
     /// Names of its durable subscriptions.

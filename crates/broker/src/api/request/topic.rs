@@ -6,7 +6,7 @@ use std::sync::Weak;
 use pelton_storage::{Position, ReserveBlocks};
 
 use super::{COMPACTION_SUBSCRIPTION, Handling, Lookup, Needs, SeekTo};
-use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings, WriterState};
+use crate::api::{BacklogQuota, IdWindow, Policy, WriterState};
 
 /// The operation of a [`crate::Request::Topic`].
 #[derive(Clone, Debug)]
@@ -23,16 +23,16 @@ pub enum TopicOp {
         /// The complete policy.
         policy: Box<Policy>,
     },
-    /// Sets and overrides [`Settings::deduplication_limits`].
-    SetDeduplicationLimits(Option<DeduplicationLimits>),
-    /// Sets [`Settings::id_window`].
+    /// Sets [`Policy::id_window`].
     SetIdWindow(IdWindow),
     /// Keeps the topic on its shard while an atomic writer exists. Replies with [`crate::Reply::Shard`].
     AddWriter(Weak<WriterState>),
-    /// Replaces the settings, except for the [overridden](crate::FoundTopic::overridden) fields of the policy.
-    ApplySettings {
+    /// Replaces the policy, except for its [overridden](crate::FoundTopic::overridden) fields.
+    ApplyPolicy {
         /// The new values.
-        settings: Box<Settings>,
+        policy: Box<Policy>,
+        /// An age limit of the backlog whose action differs from that of the size limit.
+        age_quota: Option<BacklogQuota>,
         /// The fields that are no longer overridden.
         revert: BTreeSet<String>,
     },
@@ -84,9 +84,8 @@ impl TopicOp {
             Self::Policy | Self::AddWriter(_) => Handling::ordered(Needs::Nothing),
             Self::SetPolicy(_)
             | Self::ReplacePolicy { .. }
-            | Self::SetDeduplicationLimits(_)
             | Self::SetIdWindow(_)
-            | Self::ApplySettings { .. }
+            | Self::ApplyPolicy { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
             Self::SetCompaction(_) => Handling::changes(Needs::NoLeases),
             Self::CancelProducer(_) | Self::CancelOpen(_) | Self::Reserve(..) => {

@@ -141,7 +141,7 @@ impl Cursor {
 
     /// Returns the Unix millisecond since which the oldest unacked entry has been due, or the
     /// present. `next_due_ms` is the earliest time in the index of delayed entries.
-    fn oldest_due_ms(
+    pub(super) fn oldest_due_ms(
         &self,
         slot: TopicSlot,
         next_due_ms: Option<u64>,

@@ -3,7 +3,7 @@
 use pelton_storage::EntryBuf;
 
 use crate::api::{
-    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, Properties, Reason, Settings, Why,
+    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, Policy, Properties, Reason, Why,
     push_property,
 };
 use crate::context::Ctx;
@@ -18,7 +18,7 @@ use crate::subscription::per_entry::PerEntry;
 /// The parts of a subscription that describe its dead letters.
 pub(in crate::subscription) struct Letters<'a> {
     pub(super) info: &'a SubInfo,
-    pub(super) policy: &'a Settings,
+    pub(super) policy: &'a Policy,
     pub(super) members: &'a Members,
     pub(super) cursor: &'a Cursor,
     pub(super) per_entry: &'a PerEntry,

@@ -9,6 +9,7 @@ use pelton::{
     DeadLetter, DispatchRate, Engine, Message, Policy, ProducerAccess, Retention, SubscriptionKind,
     Topic,
 };
+use pelton_shard::broker::update;
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with};
 use pelton_wire::commands::{Ack, Producer, SubType};
 use pelton_wire::{
@@ -70,10 +71,10 @@ fn freeze_this_format() {
 fn freeze_the_shared_catalog() {
     pack(&output("shared.tar.gz"), |data| {
         let engine = library(data).open().unwrap();
-        let policy = Policy {
+        let policy = update!(Policy {
             max_consumers_per_subscription: 7,
             ..Policy::default()
-        };
+        });
         let parts = engine.topic("persistent://public/default/parts");
         parts
             .open_partitioned(2)
@@ -208,7 +209,7 @@ fn write_library(data: &Path) {
     send(&delays, [future, due.deadline_ms(YEAR_2200_MS)]);
 
     let policies = subscribed(&engine, "policies");
-    let policy = Policy {
+    let policy = update!(Policy {
         deduplication_enabled: true,
         max_consumers_per_subscription: 1,
         retention: Retention {
@@ -217,7 +218,7 @@ fn write_library(data: &Path) {
         },
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    };
+    });
     policies.update_policy(|it| it.clone_from(&policy)).unwrap();
     let numbered = [("acked", 40), ("rejected", 41)];
     send(

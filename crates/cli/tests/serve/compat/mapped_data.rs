@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use pelton::{Engine, InitialPosition, Message, Policy};
+use pelton_shard::broker::update;
 
 use super::{YEAR_2200_MS, open, unpack_from};
 use crate::first_message::FirstMessage;
@@ -23,10 +24,10 @@ pub(super) fn write(freeze: impl FnOnce(&Path)) {
     let topic = driver.run_until(topic.begin()).unwrap();
     let created = topic.begin_create_subscription("s", InitialPosition::Earliest);
     driver.run_until(created).unwrap();
-    let policy = Policy {
+    let policy = update!(Policy {
         deduplication_enabled: true,
         ..Policy::default()
-    };
+    });
     driver
         .run_until(topic.update_policy_async(|it| it.clone_from(&policy)))
         .unwrap();

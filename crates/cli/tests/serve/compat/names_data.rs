@@ -22,7 +22,9 @@ pub(super) fn write(data: &Path) {
         .unwrap();
     visit(&topic, "before", 7);
     limits.max_idle_names = 2;
-    topic.set_deduplication_limits(Some(limits)).unwrap();
+    topic
+        .update_policy(|it| it.deduplication_limits = Some(limits))
+        .unwrap();
     for (name, sequence) in [("a", 100), ("b", 100), ("c", 100), ("a", 1)] {
         visit(&topic, name, sequence);
     }

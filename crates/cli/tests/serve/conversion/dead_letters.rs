@@ -2,6 +2,7 @@
 
 use pelton::SubscriptionKind::Shared;
 use pelton::{DeadLetter, Engine, Message, Policy};
+use pelton_shard::broker::update;
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with};
 use pelton_wire::commands::{Command, GetSchema, Producer, SubType};
 use pelton_wire::commands::{RedeliverUnacknowledgedMessages, Subscribe};
@@ -123,10 +124,10 @@ fn a_client_receives_only_the_rejected_messages_of_a_batch_of_the_library() {
     let engine = Engine::in_memory().open().unwrap();
     let server = both_ports().start(&engine).unwrap();
     let topic = engine.topic("t").open().unwrap();
-    let policy = Policy {
+    let policy = update!(Policy {
         dead_letter: Some(DeadLetter::default()),
         ..Policy::default()
-    };
+    });
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     let mut consumer = topic.subscribe("s").kind(Shared).open().unwrap();
     let messages = ["a", "b", "c"].map(Message::from);
@@ -246,12 +247,12 @@ fn a_message_that_is_late_when_the_server_starts_keeps_its_schema() {
         time.set_wall_ms(1);
         let engine = Engine::builder(dir.0.path()).shards(1).clock(clock);
         let engine = engine.open().unwrap();
-        let policy = Policy {
+        let policy = update!(Policy {
             dead_letter: Some(DeadLetter::default()),
             deadline_action: pelton::DeadlineAction::DeadLetter,
             max_delivery_lag_millis: 1,
             ..Policy::default()
-        };
+        });
         let topic = engine.topic(super::TOPIC).open().unwrap();
         topic.update_policy(|it| it.clone_from(&policy)).unwrap();
     }
@@ -295,10 +296,10 @@ fn the_library_receives_interleaved_messages_under_a_limit_of_one() {
     let sent = [("ab", 0), ("cde", 0), ("cde", 1), ("ab", 1), ("cde", 2)];
     let (dir, _) = Directory::with(&sent.map(|(text, id)| chunk(text, id)));
     let library = dir.open();
-    let policy = Policy {
+    let policy = update!(Policy {
         max_unacked_messages_per_consumer: 1,
         ..Policy::default()
-    };
+    });
     library
         .topic
         .update_policy(|it| it.clone_from(&policy))

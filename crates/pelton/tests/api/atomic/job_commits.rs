@@ -10,6 +10,7 @@ use pelton::{
     AtomicWriter, Consumer, Fault, Message, OnDrop, Policy, ProducerAccess, ReceiptError, Topic,
     Warning, WriteReceipt,
 };
+use pelton_shard::broker::update;
 
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
@@ -33,10 +34,10 @@ impl Rig {
         let mut f = Fixture::new(Synced);
         let [out, other] =
             ["out", "other"].map(|it| f.driver.run_until(f.engine.topic(it).begin()).unwrap());
-        let policy = Policy {
+        let policy = update!(Policy {
             delayed_delivery_max_delay_in_millis: 1_000,
             ..Policy::default()
-        };
+        });
         f.driver
             .run_until(out.update_policy_async(|it| it.clone_from(&policy)))
             .unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::{ForwardError, InitialPosition, Message, Policy, Verdict, Why};
+use pelton_shard::broker::update;
 
 use super::retries::letter;
 use crate::fixture::{Fixture, letters};
@@ -180,10 +181,10 @@ fn a_prefetched_message_is_not_received_after_its_deadline() {
 #[test]
 fn a_prefetched_message_is_not_received_after_the_lag_of_the_policy() {
     let mut f = Fixture::new(Memory);
-    f.set_policy(&Policy {
+    f.set_policy(&update!(Policy {
         max_delivery_lag_millis: 60_000,
         ..Policy::default()
-    });
+    }));
     let mut consumer = f.consumer(Exclusive);
     f.send("abc");
     f.recv(&mut consumer).ack();

@@ -8,6 +8,7 @@ use pelton::{
     Durability, InitialPosition, Message, Policy, Position, PositionError, Reader, RecvError,
     SubscribeError, Why,
 };
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, ONE_MIB, memory, some_turns};
 use crate::first_message::FirstMessage;
@@ -16,10 +17,10 @@ use crate::fixture::Fixture;
 impl Fixture {
     fn retaining_one_mib(durability: Durability) -> Fixture {
         let mut it = Fixture::new(durability);
-        it.set_policy(&Policy {
+        it.set_policy(&update!(Policy {
             retention: ONE_MIB,
             ..Policy::default()
-        });
+        }));
         it
     }
 
@@ -151,10 +152,10 @@ fn a_reader_that_trimming_overtakes_fails_once_for_each_gap() {
 
 #[test]
 fn what_expires_or_is_evicted_is_no_gap() {
-    let expiry = Policy {
+    let expiry = update!(Policy {
         message_ttl_seconds: 1,
         ..Policy::default()
-    };
+    });
     let mut eviction = Policy::default();
     eviction.backlog_quota.limit_size = 150_000;
     eviction.backlog_quota.policy = pelton::BacklogPolicy::ConsumerBacklogEviction;

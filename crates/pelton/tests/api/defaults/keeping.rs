@@ -6,6 +6,7 @@ use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::InitialPosition::{Earliest, Latest};
 use pelton::SubscriptionKind::Exclusive;
 use pelton::{Engine, Policy, Reader, ReceiptError, SubscribeBuilder, Verdict};
+use pelton_shard::broker::update;
 
 use crate::common::{LONG, ONE_MIB, memory, small};
 use crate::fixture::{Fixture, letters};
@@ -234,10 +235,10 @@ fn memory_topics_share_a_quarter_of_the_backlog_and_then_refuse() {
 fn a_feed_without_readers_needs_a_retention_or_a_non_persistent_topic() {
     let mut it = with_small_backlog();
     assert!(fill(&mut it, "t").is_some());
-    it.set_policy(&Policy {
+    it.set_policy(&update!(Policy {
         retention: ONE_MIB,
         ..Policy::default()
-    });
+    }));
     assert_eq!(fill(&mut it, "t"), None);
     assert_eq!(fill(&mut Fixture::new(NonPersistent), "t"), None);
 }
@@ -270,10 +271,10 @@ fn a_handler_waits_at_the_bound_until_a_consumer_comes() {
 fn a_ttl_ends_them() {
     let mut it = with_small_backlog();
     let stored = fill(&mut it, "t").unwrap();
-    it.set_policy(&Policy {
+    it.set_policy(&update!(Policy {
         message_ttl_seconds: 60,
         ..Policy::default()
-    });
+    }));
     it.driver.run_for(Duration::from_secs(30));
     assert_eq!(fill(&mut it, "t"), Some(0));
     it.driver.run_for(Duration::from_secs(31));

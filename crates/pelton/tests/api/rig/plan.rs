@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
 use pelton::{BacklogPolicy, DeadLetter, DispatchRate, Durability, Policy};
+use pelton_shard::broker::update;
 
 use super::dice::ms;
 use super::step::{Ending, Fate, Form, Settle, Step};
@@ -201,7 +202,7 @@ impl TopicPlan {
     }
 
     pub(super) fn policy(&self, limit: Limit) -> Policy {
-        let mut policy = Policy {
+        let mut policy = update!(Policy {
             deduplication_enabled: self.is_numbered,
             subscription_redelivery_tracker_enabled: self.reports_redeliveries,
             delayed_delivery_max_delay_in_millis: self.delay_max_ms,
@@ -211,7 +212,7 @@ impl TopicPlan {
                 ..DeadLetter::default()
             }),
             ..Policy::default()
-        };
+        });
         if self.is_retained {
             policy.retention.retention_time_in_minutes = -1;
             policy.retention.retention_size_in_mb = -1;

@@ -1,11 +1,9 @@
 //! The policy fields that operators can set.
 //!
-//! An entry in [`POLICY_FIELDS`] gives a field of [`Settings`] its routes on namespaces and topics,
+//! An entry in [`POLICY_FIELDS`] gives a field of [`Policy`] its routes on namespaces and topics,
 //! persistence and inheritance. So does an entry for a policy that the catalog enforces itself.
 
-use pelton_shard::broker::{
-    DEDUPLICATION_LIMITS, DeadLetter, FoundTopic, Resource, Settings, check_name,
-};
+use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Resource, check_name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -34,7 +32,7 @@ pub(super) const MAX_CONSUMERS_POLICY: &str = "maxConsumersPerTopic";
 pub(super) const MAX_SUBSCRIPTIONS_POLICY: &str = "maxSubscriptionsPerTopic";
 pub(in crate::catalog) const MAX_TOPICS_POLICY: &str = "maxTopicsPerNamespace";
 
-/// The one entry that sets two fields of [`Settings`], and their JSON names.
+/// The one entry that sets two fields of [`Policy`], and their JSON names.
 pub(super) const DELAYED_DELIVERY: &str = "delayedDelivery";
 const DELAYED_DELIVERY_FIELDS: [&str; 2] =
     ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
@@ -48,9 +46,9 @@ pub(crate) struct PolicyField {
     aliases: &'static [&'static str],
     /// The key in Pulsar's `Policies` document of a namespace, if it has one.
     document_key: Option<&'static str>,
-    get: fn(&Settings) -> Value,
-    set: fn(&mut Settings, Value) -> Result<(), serde_json::Error>,
-    /// Validates a field that is not part of [`Settings`]. For such a field, `get` returns the default.
+    get: fn(&Policy) -> Value,
+    set: fn(&mut Policy, Value) -> Result<(), serde_json::Error>,
+    /// Validates a field that is not part of [`Policy`]. For such a field, `get` returns the default.
     normalize: Option<Normalize>,
     level: Level,
     /// Whether it reads as its default while it is unset, because admin clients fail on no value.
@@ -69,7 +67,7 @@ type Normalize = fn(Value) -> Result<Value, String>;
 
 const fn catalog_field(
     name: &'static str,
-    default: fn(&Settings) -> Value,
+    default: fn(&Policy) -> Value,
     normalize: Normalize,
 ) -> PolicyField {
     PolicyField {
@@ -132,7 +130,7 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("redeliveryBackoff", redelivery_backoff),
     field!("delayedDeliveryMaxEntriesPerSubscription", delayed_delivery_max_entries_per_subscription),
     field!("deduplicationEnabled", deduplication_enabled, "deduplication", "brokerDeduplicationEnabled").in_document("deduplicationEnabled"),
-    field!(DEDUPLICATION_LIMITS, deduplication_limits),
+    field!("deduplicationLimits", deduplication_limits),
     field!("messageTTL", message_ttl_seconds).in_document("message_ttl_in_seconds"),
     field!("maxDeliveryLagMillis", max_delivery_lag_millis),
     field!("deadlineAction", deadline_action),
@@ -169,14 +167,14 @@ fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_jso
     Ok(())
 }
 
-fn delayed_delivery(policy: &Settings) -> Value {
+fn delayed_delivery(policy: &Policy) -> Value {
     json!({
         "active": policy.delayed_delivery_enabled,
         "maxDeliveryDelayInMillis": policy.delayed_delivery_max_delay_in_millis,
     })
 }
 
-fn set_delayed_delivery(policy: &mut Settings, value: Value) -> Result<(), serde_json::Error> {
+fn set_delayed_delivery(policy: &mut Policy, value: Value) -> Result<(), serde_json::Error> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields, rename_all = "camelCase")]
     struct DelayedDelivery {
@@ -212,7 +210,7 @@ impl PolicyField {
 
     /// Returns the value that the field reads as while it is unset, if any.
     pub(crate) fn shown_default(&self) -> Option<Value> {
-        self.shows_default.then(|| self.get(&Settings::default()))
+        self.shows_default.then(|| self.get(&Policy::default()))
     }
 
     /// Fails if the field can be set only on a wider scope than `topic`.
@@ -246,12 +244,12 @@ impl PolicyField {
         self.name
     }
 
-    /// Returns whether the shards hold this field as part of a topic's [`Settings`].
+    /// Returns whether the shards hold this field as part of a topic's [`Policy`].
     pub(crate) fn is_on_shards(&self) -> bool {
         self.normalize.is_none()
     }
 
-    /// Returns whether this sets the field of [`Settings`] that has the JSON name `key`.
+    /// Returns whether this sets the field of [`Policy`] that has the JSON name `key`.
     pub(in crate::catalog) fn sets(&self, key: &str) -> bool {
         match self.name {
             DELAYED_DELIVERY => DELAYED_DELIVERY_FIELDS.contains(&key),
@@ -264,15 +262,11 @@ impl PolicyField {
         topic.overridden.iter().any(|key| self.sets(key))
     }
 
-    pub(crate) fn get(&self, policy: &Settings) -> Value {
+    pub(crate) fn get(&self, policy: &Policy) -> Value {
         (self.get)(policy)
     }
 
-    pub(in crate::catalog) fn put(
-        &self,
-        policy: &mut Settings,
-        value: Value,
-    ) -> Result<(), Refusal> {
+    pub(in crate::catalog) fn put(&self, policy: &mut Policy, value: Value) -> Result<(), Refusal> {
         (self.set)(policy, value).map_err(|error| self.invalid(&error.to_string()))?;
         policy.check().map_err(|reason| self.invalid(reason))
     }
@@ -290,7 +284,7 @@ impl PolicyField {
         if let Some(normalize) = self.normalize {
             return normalize(value).map_err(|reason| self.invalid(&reason));
         }
-        let mut policy = Settings::default();
+        let mut policy = Policy::default();
         self.put(&mut policy, value.clone())?;
         if let Some(dead_letter) = &mut policy.dead_letter {
             qualify_dead_letter_topic(dead_letter, namespace)
@@ -300,7 +294,7 @@ impl PolicyField {
     }
 
     /// Like [`Self::get`], with the part of the value that was `set` which the shards do not hold.
-    pub(crate) fn get_as_set(&self, policy: &Settings, set: &Value) -> Value {
+    pub(crate) fn get_as_set(&self, policy: &Policy, set: &Value) -> Value {
         let mut value = self.get(policy);
         if self.name == DELAYED_DELIVERY && set["tickTime"].is_number() {
             value["tickTime"] = set["tickTime"].clone();
@@ -345,23 +339,17 @@ fn normalize_limit(value: Value) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
-    use pelton_shard::broker::Policy;
-
     use super::*;
 
     #[test]
     fn every_policy_field_can_be_set() {
-        let settings = Settings {
-            policy: Policy {
-                dead_letter: Some(DeadLetter::default()),
-                ..Policy::default()
-            },
-            ..Settings::default()
-        };
-        let parts = [json!(settings.policy), json!(settings)];
-        for (name, value) in parts.iter().flat_map(|it| it.as_object().unwrap()) {
+        let mut settings = Policy::default();
+        settings.dead_letter = Some(DeadLetter::default());
+        settings.deduplication_limits = Some(Default::default());
+        settings.id_window.ids = 1;
+        for (name, value) in json!(settings).as_object().unwrap() {
             let setters = POLICY_FIELDS.iter().filter(|field| field.sets(name));
-            // Only the library sends ids. A topic ignores the server's window, so no route may offer one.
+            // Only the library sends ids, so no route offers their window.
             if name == "idWindow" {
                 assert_eq!(setters.count(), 0);
                 continue;

@@ -59,7 +59,7 @@ impl InactiveTopicPolicy {
         // A negative retention time is unlimited.
         let retention_minutes = match stats.entries {
             0 => 0,
-            _ => u64::try_from(found.settings.retention.retention_time_in_minutes).ok()?,
+            _ => u64::try_from(found.policy.retention.retention_time_in_minutes).ok()?,
         };
         let seconds = u64::try_from(self.max_inactive_duration_seconds).ok()?;
         let seconds = seconds.max(retention_minutes.saturating_mul(60));

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use pelton_shard::block_on;
 use pelton_shard::broker::{
-    DeadLetter, DeadlineAction, FoundTopic, Request, Settings, ShardOp, TopicOp,
+    DeadLetter, DeadlineAction, FoundTopic, Policy, Request, ShardOp, TopicOp,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -419,15 +419,19 @@ impl Policies {
                     .overridden
                     .extract_if(.., |key| self.reverts(path, key)),
             );
-            let mut settings = Box::new(self.effective_settings(path, &found)?);
-            settings.age_quota = None;
+            let (mut policy, mut age_quota) =
+                (Box::new(self.effective_policy(path, &found)?), None);
             if !found.overridden.contains(QUOTA_POLICY)
                 && let Some(quotas) = self.quotas(&scopes_of(path))?
             {
-                (settings.backlog_quota, settings.age_quota) = quotas.for_engine();
+                (policy.backlog_quota, age_quota) = quotas.for_engine();
             }
-            if *settings != found.settings || !revert.is_empty() {
-                let apply = TopicOp::ApplySettings { settings, revert };
+            if *policy != found.policy || age_quota != found.age_quota || !revert.is_empty() {
+                let apply = TopicOp::ApplyPolicy {
+                    policy,
+                    age_quota,
+                    revert,
+                };
                 changes.push((path, Request::Topic(topic, apply)));
             }
         }
@@ -444,12 +448,8 @@ impl Policies {
     }
 
     /// Sets the fields that any of the topic's scopes has ever set, unless they are overridden.
-    fn effective_settings(
-        &self,
-        path: &TopicPath,
-        found: &FoundTopic,
-    ) -> Result<Settings, Refusal> {
-        let mut policy = found.settings.clone();
+    fn effective_policy(&self, path: &TopicPath, found: &FoundTopic) -> Result<Policy, Refusal> {
+        let mut policy = found.policy.clone();
         for field in POLICY_FIELDS
             .iter()
             .filter(|field| field.name() != QUOTA_POLICY && !field.is_overridden(found))
@@ -457,7 +457,7 @@ impl Policies {
             let values = scopes_of(path).map(|scope| self.scopes.get(scope)?.get(field.name()));
             if values.iter().any(Option::is_some) {
                 let nearest = values.into_iter().flatten().find_map(Clone::clone);
-                let value = nearest.unwrap_or_else(|| field.get(&Settings::default()));
+                let value = nearest.unwrap_or_else(|| field.get(&Policy::default()));
                 field.put(&mut policy, value)?;
             }
         }

@@ -23,6 +23,7 @@ pub struct Barrier(pub(crate) u64);
 ///
 /// Times use the engine's clock. `release_ns`, `travel_ns` and `resume_ns` add up to `pause_ns`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MoveRecord {
     /// The topic.
     pub topic: String,

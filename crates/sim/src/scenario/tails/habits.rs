@@ -5,7 +5,7 @@
 use pelton_broker::fake::Rng;
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::SHARED_BODY_BYTES_MAX;
-use pelton_broker::{BacklogPolicy, BacklogQuota, Policy, SubscriptionKind};
+use pelton_broker::{BacklogPolicy, BacklogQuota, Policy, SubscriptionKind, update};
 
 use super::entry::Entry;
 use crate::model::key_shared::KEYS;
@@ -81,7 +81,7 @@ impl Habits {
             BacklogPolicy::ProducerRequestHold,
             BacklogPolicy::ProducerException,
         ];
-        let policy = Policy {
+        let policy = update!(Policy {
             dispatch_rate,
             subscription_dispatch_rate,
             dispatch_throttling_on_non_backlog_consumer_enabled: true,
@@ -100,12 +100,12 @@ impl Habits {
             key_shared_look_ahead_msg_in_replay_threshold_per_consumer: 0,
             key_shared_look_ahead_msg_in_replay_threshold_per_subscription: self.look_ahead,
             ..Policy::default()
-        };
-        Policy {
+        });
+        update!(Policy {
             max_unacked_messages_per_consumer: one_of(rng, &[0, 0, 0, 1, 8, 50, 200]),
             max_unacked_messages_per_subscription: one_of(rng, &[0, 0, 0, 0, 20, 200]),
             ..policy
-        }
+        })
     }
 
     /// Returns an entry that is sent at `now_ms`.

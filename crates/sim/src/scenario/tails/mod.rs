@@ -19,7 +19,7 @@ use std::cell::Cell;
 use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Options as LogOptions, RESERVE_STEP_BYTES};
-use pelton_broker::{IdWindow, Now, Policy, Reply, Request, TopicId, TopicOp};
+use pelton_broker::{IdWindow, Now, Policy, Reply, Request, TopicId, TopicOp, update};
 
 use crate::check::{Check, Violation, ensure, violation};
 use crate::driver::Driver;
@@ -211,11 +211,11 @@ impl World {
     /// Drains every subscription, and checks that the idle topic needs no memory and no timer.
     fn finish(&mut self) -> Check {
         if self.model.was_rate_limited {
-            self.set_policy(Policy {
+            self.set_policy(update!(Policy {
                 dispatch_rate: DispatchRate::default(),
                 subscription_dispatch_rate: DispatchRate::default(),
                 ..self.model.policy.clone()
-            })?;
+            }))?;
         }
         for sub in 0..SUBS {
             self.unsubscribe(sub)?;

@@ -14,6 +14,7 @@ use pelton_broker::{
     Backoff, ConsumerOp, DeadLetter, DeadlineAction, Delay, DeliveryId, DeliveryOp,
     InitialPosition, KeyShared, Letter, Now, OpenProducer, Outcome, Policy, ProducerId, Publish,
     Refusal, Reply, Request, RequestError, Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
+    update,
 };
 
 use crate::check::{Check, Violation, ensure, violation};
@@ -84,7 +85,7 @@ fn policy(rng: &mut Rng) -> Policy {
         max_deliveries: one_of(&[0, 0, 2, 5]) as u32,
         ..DeadLetter::default()
     };
-    Policy {
+    update!(Policy {
         max_unacked_messages_per_consumer: 0,
         max_unacked_messages_per_subscription: 0,
         redelivery_backoff: Backoff {
@@ -102,7 +103,7 @@ fn policy(rng: &mut Rng) -> Policy {
         },
         dead_letter: Some(dead_letter).filter(|_| one_of(&[0, 1, 1]) == 1),
         ..Policy::default()
-    }
+    })
 }
 
 impl World {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pelton_ordered::{OrderedMap, OrderedSet};
 
-use crate::api::{Chunk, Settings};
+use crate::api::{Chunk, Policy};
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
 
@@ -57,7 +57,7 @@ pub(crate) enum Fate {
     /// The copy waits for the remaining chunks.
     Dead {
         reason: DeadReason,
-        policy: Arc<Settings>,
+        policy: Arc<Policy>,
         since_ns: u64,
     },
     /// This many chunks have yet to be copied.

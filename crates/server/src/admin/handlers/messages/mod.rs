@@ -93,7 +93,7 @@ pub(in crate::admin) async fn examine(topic: Topic<'_>) -> Result {
 }
 
 async fn read(topic: &Topic<'_>, position: Position) -> Result {
-    if topic.find().await?.1.settings.dispatch_paused {
+    if topic.find().await?.1.policy.dispatch_paused {
         return Err(HttpError::invalid(
             "messages cannot be read while dispatchPaused is set",
         ));

@@ -1,7 +1,7 @@
 //! Reports why subscriptions are not receiving messages.
 
 use pelton_control::report::explain::{Report, to_json};
-use pelton_shard::broker::{Explanation, FastPath};
+use pelton_shard::broker::{Explanation, FastPath, update};
 use serde_json::Value;
 
 use crate::admin::context::Context;
@@ -63,12 +63,12 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let waiting = sub.topic.cx.explain(shard, found.id).await?;
     let explanation = match waiting.into_iter().find(|it| it.subscription == sub.name) {
         Some(explanation) => explanation,
-        None => Explanation {
+        None => update!(Explanation {
             kind: sub.stats().await?.kind,
             topic: sub.topic.path.name,
             subscription: sub.name,
-            reasons: Vec::new(),
-        },
+            ..Explanation::default()
+        }),
     };
     Ok(response::json(to_json(&explanation)))
 }

@@ -1,6 +1,6 @@
 //! Reads and changes the policies of namespaces and topics.
 
-use pelton_shard::broker::{FoundTopic, Settings};
+use pelton_shard::broker::{FoundTopic, Policy};
 use pelton_shard::partition;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -22,7 +22,7 @@ pub(in crate::admin) struct Scope<'a> {
     /// The scopes that this one inherits from, nearest first.
     outer: Vec<String>,
     /// The policy on the shard, if this is a single topic.
-    effective: Option<Settings>,
+    effective: Option<Policy>,
     /// The topic or its first partition, which has the fields that the program has set.
     found: Option<FoundTopic>,
 }
@@ -43,7 +43,7 @@ impl<'a> Scope<'a> {
         let (effective, found) = match topic.partition_count().await? {
             0 => {
                 let (_, found) = topic.find().await?;
-                (Some(found.settings.clone()), Some(found))
+                (Some(found.policy.clone()), Some(found))
             }
             _ => {
                 let first = topic.cx.find(&partition::name(&topic.path.name, 0)).await;
@@ -61,9 +61,9 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the topic's policy if the program has set `field` through the library.
-    fn overridden(&self, field: &PolicyField) -> Option<&Settings> {
+    fn overridden(&self, field: &PolicyField) -> Option<&Policy> {
         let found = self.found.as_ref()?;
-        field.is_overridden(found).then_some(&found.settings)
+        field.is_overridden(found).then_some(&found.policy)
     }
 
     /// Returns the value set on this scope, or with `?applied=true` the effective value.
@@ -98,7 +98,7 @@ impl<'a> Scope<'a> {
             )))),
             _ => None,
         };
-        Ok(fallback.or_else(|| Some(field.get(&Settings::default()))))
+        Ok(fallback.or_else(|| Some(field.get(&Policy::default()))))
     }
 
     async fn quotas(&self, field: &'static PolicyField) -> Result<Quotas> {
@@ -137,7 +137,7 @@ pub(in crate::admin) async fn get(scope: Scope<'_>, field: &'static PolicyField)
     let mut value = scope.value(field).await?.or_else(|| field.shown_default());
     // Go's admin client fails on an empty response here.
     if field.name() == STRATEGY_POLICY && scope.outer.is_empty() {
-        value.get_or_insert_with(|| field.get(&Settings::default()));
+        value.get_or_insert_with(|| field.get(&Policy::default()));
     }
     // It also has its own name for this key.
     if scope.cx.request().dialect() == Dialect::Go

@@ -27,7 +27,7 @@ pub(in crate::admin) async fn first_here(
     let mut rate = sub.stats().await?.dispatch_rate;
     if sub.topic.cx.request().flag("applied", false)? {
         let (_, found) = sub.topic.find().await?;
-        rate.get_or_insert(found.settings.subscription_dispatch_rate);
+        rate.get_or_insert(found.policy.subscription_dispatch_rate);
     }
     Ok(vec![rate])
 }
@@ -56,7 +56,7 @@ pub(in crate::admin) async fn unset_subscription(sub: Subscription<'_>) -> Resul
 
 pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
     let first_page = ShardCall::stats_page(String::new(), true);
-    let (stats, _) = call(&cx.shared().handles[0], first_page).await?.content;
+    let stats = call(&cx.shared().handles[0], first_page).await?.content;
     let rate = stats.dispatch_rate;
     match cx.request().flag("applied", false)? || rate != DispatchRate::default() {
         true => Ok(response::json(rate)),

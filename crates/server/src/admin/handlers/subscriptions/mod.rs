@@ -187,7 +187,7 @@ pub(in crate::admin) async fn truncate(topic: Topic<'_>) -> Result {
 pub(in crate::admin) async fn check_truncate(topic: &Topic<'_>) -> Result<()> {
     for member in topic.members().await? {
         let (_, found) = member.find().await?;
-        let retention = found.settings.retention;
+        let retention = found.policy.retention;
         let cause =
             if retention.retention_time_in_minutes != 0 && retention.retention_size_in_mb != 0 {
                 "its retention policy keeps them; set that to 0 first"

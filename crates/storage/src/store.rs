@@ -696,31 +696,37 @@ impl Store {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let poll_ns = self.io.now_ns.saturating_add(STARVED_POLL_NS);
         if self.io.ops.is_poisoned() {
-            return self.fetcher.is_starved().then_some(poll_ns);
+            return self.fetcher.is_starved().then(|| self.starved_poll_ns());
         }
-        let mut deadline = self.writer.next_deadline(&self.allocator, &self.io);
-        let mut wake_by = |ns: u64| deadline = Some(deadline.map_or(ns, |old| old.min(ns)));
-        if let Some(retry_ns) = self.allocator.next_deadline(&self.io.segments) {
-            wake_by(retry_ns);
+        let writer_ns = self.writer.next_deadline(&self.allocator, &self.io);
+        let evictor_ns = self.evictor.next_deadline(&self.io.segments);
+        let mut at_ns = (writer_ns.unwrap_or(u64::MAX)).min(evictor_ns.unwrap_or(u64::MAX));
+        if self.collector.due_ns() < at_ns && self.is_writable() {
+            at_ns = self.collector.due_ns();
         }
-        if self.admission.is_near_margin
-            && self.is_writable()
-            && let Some(measure_ns) = self.margin.as_ref().and_then(Margin::next_deadline)
-        {
-            wake_by(measure_ns);
+        let is_starved = self.admission.starved || self.fetcher.is_starved();
+        if is_starved || self.admission.is_near_margin || self.allocator.is_full() {
+            at_ns = self.with_retries(at_ns, is_starved);
         }
-        if self.collector.due_ns() != u64::MAX && self.is_writable() {
-            wake_by(self.collector.due_ns());
-        }
-        if let Some(evict_ns) = self.evictor.next_deadline(&self.io.segments) {
-            wake_by(evict_ns);
-        }
-        if self.admission.starved || self.fetcher.is_starved() {
-            wake_by(poll_ns);
-        }
-        deadline
+        (at_ns != u64::MAX).then_some(at_ns)
+    }
+
+    /// Brings a deadline forward to the next look at memory or disk space that is lacking.
+    #[cold]
+    fn with_retries(&self, at_ns: u64, is_starved: bool) -> u64 {
+        let is_measuring = self.admission.is_near_margin && self.is_writable();
+        let margin = self.margin.as_ref().filter(|_| is_measuring);
+        let retries_ns = [
+            self.allocator.next_deadline(&self.io.segments),
+            margin.and_then(Margin::next_deadline),
+            is_starved.then(|| self.starved_poll_ns()),
+        ];
+        retries_ns.into_iter().flatten().fold(at_ns, u64::min)
+    }
+
+    fn starved_poll_ns(&self) -> u64 {
+        self.io.now_ns.saturating_add(STARVED_POLL_NS)
     }
 
     pub(crate) fn on_done(&mut self, done: DiskDone, topics: &mut Topics, events: &mut Events) {

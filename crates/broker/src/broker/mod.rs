@@ -239,13 +239,20 @@ impl Broker {
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let cx = &self.cx;
-        let mut next = earlier(cx.log.next_deadline(), cx.scheduler.timers.next_due());
-        next = earlier(next, cx.scheduler.next_wall_check_ns(cx.now));
-        next = earlier(next, cx.dead_letters.next_retry_ns());
-        earlier(
-            next,
+        let next = earlier(cx.log.next_deadline(), cx.scheduler.timers.next_due());
+        // Every turn asks, and most have none of these.
+        let rare = [
+            cx.scheduler.next_wall_check_ns(cx.now),
+            cx.dead_letters.next_retry_ns(),
             self.rate_limits.needs_renewal().then_some(cx.now.mono_ns),
-        )
+        ];
+        match rare {
+            [None, None, None] => next,
+            _ => {
+                std::hint::cold_path();
+                rare.into_iter().fold(next, earlier)
+            }
+        }
     }
 
     /// Returns whether the caller should run another turn without sleeping.

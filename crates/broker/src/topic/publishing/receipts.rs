@@ -133,7 +133,8 @@ impl ReceiptQueue {
 
     #[inline(always)]
     pub(crate) fn take_ready(&mut self) -> Option<Receipts> {
-        self.ready.take().map(|pending| pending.receipts)
+        // `Option::take` would copy the receipts in every turn, even without any.
+        self.ready.take_if(|_| true).map(|pending| pending.receipts)
     }
 
     /// Emits the receipts whose commits are durable.

@@ -10,7 +10,7 @@
 /// ```
 #[macro_export]
 macro_rules! update {
-    ($type:ident { $($field:ident $(: $value:expr)?,)+ ..$base:expr }) => {{
+    ($type:path { $($field:ident $(: $value:expr)?,)+ ..$base:expr }) => {{
         let mut updated: $type = $base;
         $(updated.$field = $crate::update!(@value $field $($value)?);)+
         updated

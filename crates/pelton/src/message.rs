@@ -218,11 +218,9 @@ impl<'a> Message<'a> {
     /// A producer without a
     /// [name](crate::ProducerBuilder::name) is compared only with its own earlier sends.
     ///
-    /// If the topic refuses a numbered message, the producer stops, because a higher id would make the resend
-    /// a duplicate. Its later receipts are [`Closed`](crate::ReceiptError::Closed), so open a new producer and
-    /// resend what follows its [`last_sequence`](crate::Producer::last_sequence).
-    ///
-    /// If `send` itself returned the refusal, retry that number before you send higher ones.
+    /// After a refusal by the call or in a receipt, the producer stops, because a higher id would make the
+    /// resend a duplicate. Its later numbered sends fail with `Closed`, so open a new producer and resend what
+    /// follows its [`last_sequence`](crate::Producer::last_sequence). `Full` and `WouldBlock` are no refusals.
     #[must_use]
     pub fn sequence(mut self, sequence: u64) -> Message<'a> {
         self.sequence = Some(sequence);

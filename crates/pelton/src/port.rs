@@ -14,8 +14,8 @@ pub(crate) use pelton_shard::broker::{
     JobEnd, JobOrigin, KeepNewest, KeyLimits, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool,
     Numbered, Offer, OfferPart, Offered, OnDelay, OnGap, OpenProducer, OpenedProducer, OutputId,
     Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, SlowJob, StopOn,
-    SubmittedWrite, Subscribe, SubscriptionOp, TopicId, TopicOp, WriteOutcome, WriteSend,
-    WriterState, earlier, needs_sync_before_ack, producer_number,
+    SubmittedWrite, Subscribe, SubscriptionOp, TopicId, TopicOp, UnseenFailures, WriteOutcome,
+    WriteSend, WriterState, earlier, needs_sync_before_ack, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, CallReply, Called,

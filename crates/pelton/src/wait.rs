@@ -333,7 +333,7 @@ impl Waiter {
             now_ns = clock.now_ns();
             if now_ns >= waker_ns {
                 waker_ns = u64::MAX;
-                if job_sends::is_watched()
+                if job_sends::is_in_job()
                     && let Some(value) = attempt(Some(&this_thread().waker))
                 {
                     return Some(value);

@@ -29,6 +29,7 @@ mod stall;
 mod stats;
 mod subscription_settings;
 mod totals;
+mod unseen;
 mod waits;
 mod write;
 
@@ -60,5 +61,6 @@ pub use stall::*;
 pub use stats::*;
 pub use subscription_settings::*;
 pub use totals::*;
+pub use unseen::UnseenFailures;
 pub use waits::*;
 pub use write::*;

@@ -8,7 +8,7 @@ use std::task::Waker;
 
 use pelton_storage::{IdHash, Position};
 
-use super::{ConsumerId, DeliveryId, ProducerId, Refusal};
+use super::{ConsumerId, DeliveryId, ProducerId, Refusal, UnseenFailures};
 
 /// Sends and acks that are stored together or not at all.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct AtomicWrite {
     pub bodies: Vec<u8>,
     /// The entries to append, to `Synced` topics of one shard.
     pub sends: Vec<WriteSend>,
-    /// The deliveries to ack, from durable subscriptions of that shard which do not rewind.
+    /// The deliveries to ack, from durable subscriptions of that shard.
     pub inputs: Vec<(ConsumerId, DeliveryId)>,
     /// The requests that it must not overtake, with the writer's producer on the topic of each.
     pub earlier_requests: Vec<(ProducerId, Box<dyn EarlierRequests>)>,
@@ -26,6 +26,8 @@ pub struct AtomicWrite {
     /// Present if it is the commit of a job, which is its last input. Jobs share their writer and do not
     /// depend on each other's writes, so the failure of such a write never stops the writer.
     pub job: Option<Arc<dyn JobOrigin>>,
+    /// Set if a send that the job has made before its commit has failed. The write is then refused alike.
+    pub failed_send: OnceLock<Refusal>,
     outcome: OnceLock<WriteOutcome>,
     /// The number of [`SubmittedWrite`]s that refer to it.
     holders: AtomicU32,
@@ -98,6 +100,7 @@ impl AtomicWrite {
             earlier_requests: Vec::new(),
             arrived_ns: 0,
             job: None,
+            failed_send: OnceLock::new(),
             outcome: OnceLock::new(),
             holders: AtomicU32::new(0),
             waker,
@@ -111,6 +114,7 @@ impl AtomicWrite {
         self.inputs.clear();
         self.earlier_requests.clear();
         self.job = None;
+        self.failed_send.take();
         self.outcome.take();
     }
 
@@ -132,6 +136,8 @@ impl AtomicWrite {
 pub struct WriterState {
     /// The refusal that has stopped the writer, so that no write is stored after one that was not.
     pub stop: OnceLock<WriteOutcome>,
+    /// The refused writes that the report of a shutdown would count. Receipts keep it, but not the topics.
+    pub unseen: Arc<UnseenFailures>,
     /// The producers of a writer that was dropped before its writes had finished.
     pub orphans: OnceLock<Box<dyn Debug + Send + Sync>>,
 }

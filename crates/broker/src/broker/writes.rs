@@ -307,6 +307,9 @@ impl Broker {
                 None,
             )));
         }
+        if let Some(&why) = write.failed_send.get() {
+            return Err(Unaccepted::Failed(WriteOutcome::Refused(why, None)));
+        }
         writes.acks.clear();
         for &(consumer, delivery) in &write.inputs {
             let (first, port) = (writes.acks.len(), Port(consumer.slot));
@@ -357,7 +360,10 @@ impl Broker {
             if is_own {
                 outcome = WriteOutcome::JobRefused(why, producer);
             }
-            let retry = match is_own && is_fault_of_write(why) {
+            // Workers end with their terminated topics, so a follow-up must not keep its job alive.
+            let is_too_late = why == Refusal::Terminated
+                && (write.sends.iter()).any(|it| it.is_follow_up && Some(it.producer) == producer);
+            let retry = match is_own && (is_fault_of_write(why) || is_too_late) {
                 true => Return::Nacked { delay_ns: None },
                 false => Return::Postponed { delay_ns: None },
             };
@@ -377,6 +383,10 @@ impl Broker {
             WriteOutcome::Conflict => cx.metrics.count(Counter::WriteConflicts),
             WriteOutcome::JobRefused(..) => {}
             _ => _ = write.writer().stop.get_or_init(|| outcome.clone()),
+        }
+        // A conflict loses nothing, and a job runs again.
+        if matches!(outcome, WriteOutcome::Refused(..)) && write.job.is_none() {
+            write.writer().unseen.add(1, u64::MAX);
         }
         write.complete(outcome);
     }

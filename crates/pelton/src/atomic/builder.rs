@@ -83,13 +83,18 @@ impl AtomicWriterBuilder {
                 producer,
                 order: topic.shards().precedences().map(|it| it.order_of(topic.id)),
                 sent: 0,
+                route: None,
             });
         }
         let wait = self.engine.shards.wait_policy();
         Ok(AtomicWriter {
             sources: self.sources.iter().map(|it| it.id).collect(),
             destinations,
-            origin: Arc::new(Origin { wait, names }),
+            origin: Arc::new(Origin {
+                wait,
+                names,
+                unseen: Arc::clone(&state.unseen),
+            }),
             state,
             shard,
             in_flight: Default::default(),

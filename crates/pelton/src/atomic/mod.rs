@@ -14,6 +14,7 @@ use self::in_flight::{IN_FLIGHT_BYTES_MAX, InFlight};
 use self::receipt::Origin;
 use crate::context::EngineContext;
 use crate::error::WriteError;
+use crate::job_sends::Route;
 use crate::port::{Refusal, RequestOrder, TopicId, WriteOutcome, WriterState};
 use crate::wait::Waiter;
 use crate::{Delivery, Producer};
@@ -46,6 +47,9 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 ///
 /// Like a send, a write does not overtake a subscribe, seek or policy change of a destination that
 /// was begun before its commit.
+///
+/// If a write fails, its inputs come again. On a KeyShared consumer so do the later entries of their keys, and
+/// a write that acks an earlier delivery of those is a conflict.
 ///
 /// A waiting write fails if the consumer of one of its inputs closes, so flush the writer first.
 ///
@@ -98,6 +102,8 @@ struct Destination {
     /// The requests that a write must not overtake. It is `None` only in a forked child.
     order: Option<Arc<RequestOrder>>,
     sent: u64,
+    /// The route of the last job that has committed a send to it.
+    route: Option<Arc<Route>>,
 }
 
 type Attempt = fn(&mut AtomicWriter, Option<&Waker>) -> Option<Result<(), WriteError>>;

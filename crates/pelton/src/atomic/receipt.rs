@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::in_flight::Slot;
 use crate::Position;
 use crate::error::{FORKED, WriteError};
-use crate::port::{JobOrigin, ProducerId, WriteOutcome};
+use crate::port::{JobOrigin, ProducerId, UnseenFailures, WriteOutcome};
 use crate::producer::refusal_error;
 use crate::wait::{WaitPolicy, Waiter};
 
@@ -19,10 +19,20 @@ pub(super) struct Origin {
     pub(super) wait: WaitPolicy,
     /// The topic of each producer.
     pub(super) names: Vec<(ProducerId, String)>,
+    pub(super) unseen: Arc<UnseenFailures>,
 }
 
 impl Origin {
+    /// Returns an outcome for the program. Once that knows that the writer has stopped, it knows of every
+    /// write that the stop refuses.
     pub(super) fn check(&self, outcome: &WriteOutcome) -> Result<(), WriteError> {
+        if let WriteOutcome::Refused(..) = outcome {
+            self.unseen.see(u64::MAX);
+        }
+        self.result(outcome)
+    }
+
+    fn result(&self, outcome: &WriteOutcome) -> Result<(), WriteError> {
         Err(match outcome {
             WriteOutcome::Stored | WriteOutcome::Duplicate => return Ok(()),
             WriteOutcome::Conflict => WriteError::Conflict,
@@ -58,7 +68,7 @@ impl Origin {
 
 impl JobOrigin for Origin {
     fn error_text(&self, outcome: &WriteOutcome) -> String {
-        (self.check(outcome).err()).map_or_else(String::new, |it| it.to_string())
+        (self.result(outcome).err()).map_or_else(String::new, |it| it.to_string())
     }
 }
 

@@ -5,11 +5,13 @@ use std::sync::{Arc, OnceLock};
 
 use super::in_flight::Slot;
 use super::receipt::Origin;
-use super::{AtomicWriter, WriteReceipt};
+use super::{AtomicWriter, Destination, WriteReceipt};
 use crate::error::WriteError;
+use crate::job_sends::Routes;
 use crate::message::{Message, frame};
-use crate::port::{ConsumerId, Data, Settlement, SubmittedWrite, WriteSend, stored_hash};
-use crate::{Delivery, Topic};
+use crate::port::{ConsumerId, Data, Refusal, Settlement, SubmittedWrite, WriteSend, stored_hash};
+use crate::shards::Shards;
+use crate::{Delivery, Topic, eager};
 
 /// The most sends and acks of one [`Write`].
 pub const WRITE_OPERATIONS_MAX: usize = 1_000;
@@ -139,10 +141,55 @@ impl Write<'_> {
 
     /// Submits the write. Like an ack, this blocks briefly if the shard's queue is full.
     pub fn commit(mut self) -> WriteReceipt {
+        let (receipt, submitted) = self.seal();
+        let writer = &mut *self.writer;
+        submit(&writer.engine.shards, writer.shard, submitted);
+        Delivery::leave_to_write(&mut writer.inputs);
+        receipt
+    }
+
+    /// Like [`Write::commit`], for a write whose last input is a job. It is submitted once the job's
+    /// earlier `sends` have their outcome.
+    ///
+    /// It does not wait in the shard, where it would hold up the writer's other jobs. Those may be the ones
+    /// that have to make room for the sends.
+    pub(crate) fn commit_job(
+        mut self,
+        routes: &Routes,
+        sends: Option<impl Future<Output = Result<(), Refusal>> + Send + 'static>,
+    ) -> WriteReceipt {
+        let (write, origin) = (self.slot.write_mut(), &self.writer.origin);
+        for Destination {
+            producer, route, ..
+        } in &mut self.writer.destinations
+        {
+            let own = write.sends.iter_mut();
+            let mut own = own.filter(|it| it.producer == producer.id()).peekable();
+            if own.peek().is_some() {
+                let route = route.insert(routes.to(origin.wait.engine_id(), producer.topic()));
+                own.for_each(|it| it.is_follow_up = route.is_for_follow_ups());
+            }
+        }
+        write.job = Some(Arc::<Origin>::clone(origin));
+        let Some(sends) = sends else {
+            return self.commit();
+        };
+        let (receipt, submitted) = self.seal();
+        let (shards, shard) = (self.writer.engine.shards.clone(), self.writer.shard);
+        Delivery::leave_to_write(&mut self.writer.inputs);
+        eager::detach(async move {
+            if let Err(why) = sends.await {
+                submitted.failed_send.get_or_init(|| why);
+            }
+            submit(&shards, shard, submitted);
+        });
+        receipt
+    }
+
+    /// Completes the write, and counts it among the unfinished ones.
+    fn seal(&mut self) -> (WriteReceipt, SubmittedWrite) {
         let (writer, write) = (&mut *self.writer, self.slot.write_mut());
-        write
-            .inputs
-            .extend(writer.inputs.drain(..).map(Delivery::into_input));
+        (write.inputs).extend(writer.inputs.iter().map(Delivery::as_input));
         for destination in &writer.destinations {
             let producer = destination.producer.id();
             if let Some(requests) = destination.order.as_ref().and_then(|it| it.unanswered())
@@ -152,32 +199,15 @@ impl Write<'_> {
             }
         }
         write.arrived_ns = writer.engine.clock.now_ns();
-        let (shards, submitted) = (
-            &writer.engine.shards,
-            SubmittedWrite::new(&self.slot.write, &writer.state),
-        );
         writer.in_flight.push(self.slot.clone());
         let receipt = WriteReceipt {
             slot: self.slot.clone(),
             origin: Arc::clone(&writer.origin),
         };
-        shards.push(
-            shards.at(writer.shard),
-            Data::new(ConsumerId::NOBODY, Settlement::Write(submitted)),
-        );
-        receipt
-    }
-
-    /// Like [`Write::commit`], for a write whose last input is a job. `is_served` tells whether the
-    /// job's workers serve the topic of a name.
-    pub(crate) fn commit_job(mut self, is_served: impl Fn(&str) -> bool) -> WriteReceipt {
-        let (write, origin) = (self.slot.write_mut(), &self.writer.origin);
-        for send in &mut write.sends {
-            let mut names = origin.names.iter();
-            send.is_follow_up = names.any(|(id, topic)| *id == send.producer && is_served(topic));
-        }
-        write.job = Some(Arc::<Origin>::clone(origin));
-        self.commit()
+        (
+            receipt,
+            SubmittedWrite::new(&self.slot.write, &writer.state),
+        )
     }
 
     /// Returns the size of the write with this delivery.
@@ -212,6 +242,11 @@ impl Write<'_> {
             false => Err(WriteError::TooLarge { bytes, max }),
         }
     }
+}
+
+fn submit(shards: &Shards, shard: u32, write: SubmittedWrite) {
+    let data = Data::new(ConsumerId::NOBODY, Settlement::Write(write));
+    shards.push(shards.at(shard), data);
 }
 
 impl Drop for Write<'_> {

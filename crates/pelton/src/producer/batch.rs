@@ -116,11 +116,11 @@ impl Producer {
             attributes.add(&message, &self.clock);
             if attributes.messages > MESSAGES_PER_ENTRY_MAX {
                 let (messages, max) = (attributes.messages, MESSAGES_PER_ENTRY_MAX);
-                return Err(SendError::BatchSize {
+                return Err(self.refuse(SendError::BatchSize {
                     topic: topic(),
                     messages,
                     max,
-                });
+                }));
             }
             let bytes = body.len() + message.framed_bytes();
             if bytes > self.topic.entry_limit.bytes {
@@ -130,7 +130,7 @@ impl Producer {
                 key = message.key;
                 attributes.key_hash = key.map_or(0, stored_hash);
             } else if message.key != key && !self.allows_mixed_keys {
-                return Err(SendError::MixedKeys { topic: topic() });
+                return Err(self.refuse(SendError::MixedKeys { topic: topic() }));
             }
             let earliest =
                 attributes.intended_ns == 0 || message.intended_ns < attributes.intended_ns;
@@ -141,11 +141,11 @@ impl Producer {
         }
         if attributes.messages == 0 {
             let max = MESSAGES_PER_ENTRY_MAX;
-            return Err(SendError::BatchSize {
+            return Err(self.refuse(SendError::BatchSize {
                 topic: topic(),
                 messages: 0,
                 max,
-            });
+            }));
         }
         Ok(attributes)
     }

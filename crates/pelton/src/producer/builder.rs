@@ -229,6 +229,7 @@ impl ProducerBuilder {
                     coop: Coop::new(&topic.engine.clock),
                     batch: Vec::new(),
                     has_waited: false,
+                    refuses_sequences: is_shared.into(),
                     is_shared,
                     allows_mixed_keys,
                     mailbox: None,

@@ -103,11 +103,11 @@ impl Producer {
         let max = MESSAGES_PER_ENTRY_MAX;
         let messages = batch.len().min(max as usize + 1) as u32;
         if !(1..=max).contains(&messages) {
-            return Err(SendError::BatchSize {
+            return Err(self.refuse(SendError::BatchSize {
                 topic: self.topic.name.clone(),
                 messages,
                 max,
-            });
+            }));
         }
         let mut bytes = 0;
         for message in batch {

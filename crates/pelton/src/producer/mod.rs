@@ -30,6 +30,7 @@ mod watermarked;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
 pub use forwarder::Forwarder;
 pub(crate) use forwarder::{Destination, Offered, Outlet, Output};
-pub(crate) use job_outputs::JobOutputs;
+pub(crate) use job_outputs::{Collected, JobOutputs};
 pub use pending_reply::PendingReply;
 pub use receipt::Receipt;
 pub(crate) use receipt::refusal_error;
@@ -110,6 +111,8 @@ pub struct Producer {
     has_waited: bool,
     /// Whether it belongs to a [`Sender`] or a [`SharedProducer`].
     is_shared: bool,
+    /// Set if it is shared, or has [stopped](Producer::refuse).
+    refuses_sequences: AtomicBool,
     allows_mixed_keys: bool,
     /// Created by the first request.
     mailbox: Option<Box<Mailbox>>,
@@ -452,7 +455,9 @@ impl Producer {
 
     #[inline(always)]
     pub(crate) fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
-        if message.sequence.is_some() && (self.is_shared || !self.handle.may_deduplicate()) {
+        if message.sequence.is_some()
+            && (self.refuses_sequences.load(Ordering::Relaxed) || !self.handle.may_deduplicate())
+        {
             return Err(self.sequence_error());
         }
         if message.has_times() && self.topic.durability == Durability::NonPersistent {
@@ -486,7 +491,7 @@ impl Producer {
     fn check_batched(&self, message: &Message<'_>) -> Result<(), SendError> {
         if message.id.is_some() {
             let topic = self.topic.name.clone();
-            return Err(SendError::IdInBatch { topic });
+            return Err(self.refuse(SendError::IdInBatch { topic }));
         }
         self.check_message(message)
     }
@@ -503,23 +508,38 @@ impl Producer {
             .note_send_wait(self.handle.signal());
     }
 
+    /// Passes on the error of a message that is not queued. If the topic deduplicates, no numbered message may
+    /// follow it, because its resend would then be dropped as a duplicate. The caller may not have looked at
+    /// the message yet, as with a batch, so this does not ask whether it has a number.
+    #[cold]
+    fn refuse(&self, error: SendError) -> SendError {
+        if self.handle.may_deduplicate() {
+            self.refuses_sequences.store(true, Ordering::Relaxed);
+        }
+        error
+    }
+
     #[cold]
     fn id_error(&self, bytes: usize) -> SendError {
         let (topic, max) = (self.topic.name.clone(), ID_BYTES_MAX);
-        SendError::InvalidId { topic, bytes, max }
+        self.refuse(SendError::InvalidId { topic, bytes, max })
     }
 
     #[cold]
     fn times_error(&self) -> SendError {
         let topic = self.topic.name.clone();
-        SendError::NonPersistent { topic }
+        self.refuse(SendError::NonPersistent { topic })
     }
 
     #[cold]
     fn sequence_error(&self) -> SendError {
         let topic = self.topic.name.clone();
-        match self.is_shared {
-            true => SendError::SharedSequence { topic },
+        if self.is_shared {
+            return SendError::SharedSequence { topic };
+        }
+        let has_stopped = self.refuses_sequences.swap(true, Ordering::Relaxed);
+        match has_stopped && self.handle.may_deduplicate() {
+            true => SendError::Closed { topic },
             false => SendError::NoDeduplication { topic },
         }
     }
@@ -529,18 +549,18 @@ impl Producer {
         let EntryLimit { bytes: max, option } = self.topic.entry_limit;
         let topic = self.topic.name.clone();
         if key_bytes > KEY_BYTES_MAX {
-            return SendError::KeyTooLong {
+            return self.refuse(SendError::KeyTooLong {
                 topic,
                 bytes: key_bytes,
                 max: KEY_BYTES_MAX,
-            };
+            });
         }
-        SendError::TooLarge {
+        self.refuse(SendError::TooLarge {
             topic,
             bytes,
             max,
             option,
-        }
+        })
     }
 
     #[inline(always)]
@@ -603,7 +623,7 @@ impl Producer {
     /// Tells a job about a `Full`, unless it has merely outrun the shard.
     #[cold]
     fn note_full(&mut self) {
-        if job_sends::is_watched()
+        if job_sends::is_in_job()
             && (self.handle.signal().obstacle().is_some() || self.handle.has_room())
         {
             job_sends::note_refusal(job_sends::Refusal::Full);
@@ -625,7 +645,7 @@ impl Producer {
         {
             job_sends::note_refusal(job_sends::Refusal::Error);
         }
-        match state {
+        self.refuse(match state {
             ProducerState::DiskFull => SendError::DiskFull {
                 topic,
                 dir: self.topic.engine.dir.to_path_buf(),
@@ -643,7 +663,7 @@ impl Producer {
             ProducerState::Terminated => SendError::Terminated { topic },
             ProducerState::Fenced => SendError::ProducerFenced { topic },
             _ => SendError::Closed { topic },
-        }
+        })
     }
 
     #[inline(always)]
@@ -725,7 +745,7 @@ impl Producer {
     /// Returns whether a job runs on this thread, and the exemption of its next entry.
     #[inline(always)]
     fn job_context(&self) -> (bool, Exemption) {
-        match job_outputs::is_in_job() {
+        match job_sends::is_in_job() {
             true => (true, self.job_exemption()),
             false => (false, Exemption::None),
         }
@@ -737,7 +757,7 @@ impl Producer {
         let signal = self.handle.signal();
         if signal.passes_quota() {
             Exemption::None
-        } else if job_outputs::is_follow_up(self.receipt_wait.engine_id(), &self.topic.name) {
+        } else if job_sends::is_follow_up(self.receipt_wait.engine_id(), &self.topic.name) {
             Exemption::FollowUp
         } else if signal.is_at_margin() {
             // The mark takes an entry off the plain path, so it is set only where it matters.
@@ -752,7 +772,7 @@ impl Producer {
     fn may_use_margin(&self, state: ProducerState) -> bool {
         state == ProducerState::DiskFull
             && self.handle.signal().is_at_margin()
-            && job_outputs::is_in_job()
+            && job_sends::is_in_job()
     }
 
     /// Makes the ack of the job on this thread wait for the entry pushed last.

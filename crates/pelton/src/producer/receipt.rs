@@ -191,12 +191,19 @@ impl Receipt {
             .transpose()
     }
 
-    /// Keeps a refusal out of the report of the shutdown, because the message will be sent again.
+    /// Keeps a refusal out of the report of the shutdown, even a later one, because the message will be
+    /// sent again.
     pub(crate) fn excuse_failure(&self) {
-        if let Outcome::Paged { page, index, .. } = &*self.0
-            && let ReceiptState::Refused(_) = page.get(*index)
-        {
-            (page.producer.unseen).see(page.first_sequence + u64::from(*index) + 1);
+        if let Some((page, index)) = self.place() {
+            page.excuse(index);
+        }
+    }
+
+    /// Returns why a send has failed. An unknown outcome counts as a failure of the log.
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self.state() {
+            ReceiptState::Refused(refusal) => refusal,
+            _ => Refusal::Poisoned,
         }
     }
 
@@ -274,19 +281,22 @@ impl Receipt {
     }
 
     /// Like [`Receipt::poll_result`], for a wait beside that of the program. It does not count as a wait
-    /// of the job on this thread. `register` must put `waker` into a seat among the flushes of a producer.
+    /// of the job on this thread, or as telling the program of a failure. `register` must put `waker` into a
+    /// seat among the flushes of a producer.
     pub(crate) fn poll_seated(
         &self,
         register: impl FnOnce(&ProducerSignal),
         waker: &Waker,
     ) -> Option<Result<Position, ReceiptError>> {
-        let Some((page, _)) = self.place() else {
+        let Outcome::Paged { page, index, wait } = &*self.0 else {
             return self.poll_result(Some(waker));
         };
-        self.try_get().or_else(|| {
+        let get = || outcome(page.get(*index), &page.producer);
+        let result = get().or_else(|| {
             register(&page.producer);
-            self.try_get()
-        })
+            get()
+        });
+        Some(result?.map_err(|error| blame_fork(error, *wait)))
     }
 
     /// Records that the job on this thread waits for this receipt.

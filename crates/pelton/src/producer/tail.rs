@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::attributes::EntryAttributes;
 use super::watermarked::Watermarked;
 use super::{Producer, Receipt, job_outputs};
-use crate::Position;
 use crate::message::{Message, frame_in_place, framed_bytes};
 use crate::port::{IdHash, Outline, ProducerState, stored_hash};
 use crate::wait::Waiter;
+use crate::{Position, job_sends};
 
 /// The queue length from which a blocking send waits for the queue to drain, if the tail is open.
 const DRAIN_AT_ENTRIES: usize = 32;
@@ -51,7 +51,7 @@ impl Producer {
             None => Receipt::stored(position, self.written_topic),
             Some(appends) => Receipt::appended(position, appends),
         };
-        if job_outputs::is_in_job() {
+        if job_sends::is_in_job() {
             job_outputs::record(&receipt, self);
         }
         receipt
@@ -131,7 +131,7 @@ impl Producer {
             return self.append_framed(&message.for_slow_path());
         }
         let position = self.append_unframed(message)?;
-        if self.written_topic.is_some() && job_outputs::is_in_job() {
+        if self.written_topic.is_some() && job_sends::is_in_job() {
             job_outputs::record_written(self.written_topic);
         }
         Some(Receipt::stored(position, self.written_topic))

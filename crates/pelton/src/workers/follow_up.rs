@@ -3,19 +3,17 @@
 use std::sync::Arc;
 
 use super::job::Job;
-use super::job_topic::includes;
 use super::worker::Worker;
 use crate::error::SendError;
 use crate::job_sends::JobSends;
-use crate::producer::JobOutputs;
 use crate::{Message, Receipt, Sender};
 
 impl Job {
     /// Like [`Sender::send`], but the message is a [follow-up](super::Workers#sends-of-jobs) whatever its
     /// topic and whichever thread sends it: no backlog quota holds or refuses it.
     ///
-    /// A job's plain sends to its workers' own topics are follow-ups already. Use this where the jobs of
-    /// several workers send to each other's topics in a cycle, which the warning `wait_cycle` reports.
+    /// A job's plain sends are follow-ups already where they close a cycle of workers. Use this for a cycle
+    /// that leads through another thread, a stage or a consumer's loop.
     ///
     /// Follow-ups count as backlog, so plain sends wait until the workers have caught up, and an
     /// evicting quota evicts as usual. They may use part of the reserved memory, so they wait only
@@ -50,19 +48,10 @@ impl Job {
 impl Worker {
     /// Returns the means by which the pool and this worker learn what happens to its jobs' sends.
     pub(super) fn sends(&self) -> JobSends {
-        let engine = self.run().workers.topic.wait_policy();
+        let engine_id = self.run().workers.topic.wait_policy().engine_id();
+        let (routes, outputs) = (Arc::clone(&self.run().routes), Arc::clone(&self.outputs));
         let progress = self.shared_progress();
-        JobSends::new(self.pools.watches(), engine.engine_id(), move |how| {
-            progress.on_refusal(how)
-        })
-    }
-
-    /// Returns the collector for the messages that its jobs send.
-    pub(super) fn outputs(&self) -> JobOutputs {
-        let engine = self.run().workers.topic.wait_policy();
-        let topics = Arc::clone(&self.run().topics);
-        JobOutputs::new(engine.engine_id(), move |to| {
-            (topics.iter()).any(|it| includes(&it.0, to) || includes(to, &it.0))
-        })
+        let on_refusal = move |how| progress.on_refusal(how);
+        JobSends::new(self.pools.watches(), engine_id, routes, outputs, on_refusal)
     }
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::job_topic::includes;
-use super::outstanding::Outstanding;
 use super::replacements::Replacements;
 use crate::error::WriteError;
+use crate::job_sends::{Outstanding, Routes};
 use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
+use crate::producer::JobOutputs;
 use crate::{Durability, ReceivedMessage, Write, WriteReceipt};
 
 /// One attempt at a job. It dereferences to the message, which the worker settles afterwards.
@@ -30,10 +30,17 @@ pub struct Job {
     ended_with: OnceLock<Option<Interruption>>,
     /// The messages for which its ack waits.
     replacements: Outstanding<Replacements>,
+    routes: Arc<Routes>,
+    /// The sends of its worker that are not among those yet.
+    outputs: Arc<JobOutputs>,
 }
 
 impl Job {
-    pub(super) fn new(topics: Arc<[(String, Durability)]>, watches: Box<[JobWatch]>) -> Job {
+    pub(super) fn new(
+        topics: Arc<[(String, Durability)]>,
+        watches: Box<[JobWatch]>,
+        (routes, outputs): (Arc<Routes>, Arc<JobOutputs>),
+    ) -> Job {
         Job {
             message: None,
             attempt: 0,
@@ -43,6 +50,8 @@ impl Job {
             is_taken: AtomicBool::new(false),
             ended_with: OnceLock::new(),
             replacements: Outstanding::default(),
+            routes,
+            outputs,
         }
     }
 
@@ -91,17 +100,16 @@ impl Job {
     /// Adds the job's ack to an atomic write, and commits that. The write's messages are thus stored
     /// only once, however often the job runs.
     ///
-    /// From then on the write settles the job, whatever the function returns. That ack waits for no
-    /// other send, so put the job's messages into the write. Wait for the receipt, so that a stop waits
-    /// for the write too.
+    /// From then on the write settles the job, whatever the function returns. It first waits for what the
+    /// job [has sent](super::Workers#sends-of-jobs) so far, while the writes of other jobs go on, and is refused
+    /// if one of those sends fails. Wait for the receipt, so that a stop waits for the write too.
     ///
     /// If the write is refused, the job runs again after its
     /// [backoff](super::WorkersBuilder::backoff), and the writer goes on. That uses an attempt only
-    /// if the cause lies in the write's messages, such as a delay that is too long, and not if it
-    /// lies in a destination or the engine.
+    /// if the cause lies in the write's messages, such as a delay that is too long or a follow-up to a
+    /// terminated topic, and not if it lies in a destination or the engine.
     ///
-    /// The write's messages to the topics that these workers serve are
-    /// [follow-ups](Job::send_follow_up), so the backlog quotas of those do not hold it.
+    /// Like the job's sends, the write's messages can be [follow-ups](super::Workers#sends-of-jobs).
     ///
     /// If an exclusive producer takes over a destination, the writer stays fenced, so open a new
     /// one. Do not call `Write::commit` on a writer that jobs share: if that call is refused, the
@@ -142,8 +150,10 @@ impl Job {
         };
         let taken = write.check_input(&delivery).and_then(|_| {
             let why = "the job is settled already; commit once, before its function returns";
+            // Once the attempt has ended, the collector has the sends of the next. The lock keeps those out.
+            let mut outputs = self.outputs.lock();
             self.take()
-                .then_some(())
+                .then(|| self.await_outputs(&mut outputs))
                 .ok_or(WriteError::Unsupported { why })
         });
         if let Err(error) = taken {
@@ -151,7 +161,8 @@ impl Job {
             return Err(error);
         }
         write.ack(delivery)?;
-        Ok(write.commit_job(|to| self.topics.iter().any(|it| includes(&it.0, to))))
+        let sends = self.replacements.take().map(Replacements::stored);
+        Ok(write.commit_job(&self.routes, sends))
     }
 
     /// Returns whether the caller is the one to settle the message.
@@ -179,6 +190,11 @@ impl Job {
     }
 
     #[inline]
+    pub(super) fn outputs(&self) -> &JobOutputs {
+        &self.outputs
+    }
+
+    #[inline]
     pub(super) fn begin(&mut self, message: ReceivedMessage, (rank, attempt): (usize, u32)) {
         (self.message, self.rank, self.attempt) = (Some(message), rank, attempt);
     }
@@ -203,7 +219,8 @@ impl Job {
         if let Some(job) = Arc::get_mut(this) {
             return (job.end(), job.replacements.take());
         }
-        let next = Job::new(Arc::clone(&this.topics), this.watches.clone());
+        let sends = (Arc::clone(&this.routes), Arc::clone(&this.outputs));
+        let next = Job::new(Arc::clone(&this.topics), this.watches.clone(), sends);
         let kept = std::mem::replace(this, Arc::new(next));
         kept.ended_with.get_or_init(|| kept.watch().interruption());
         // Whoever sees the watch after the next receive must see that too.

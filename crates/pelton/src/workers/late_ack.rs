@@ -12,12 +12,12 @@ use std::task::{Wake, Waker};
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::job::{Job, JobError};
-use super::outstanding::Outstanding;
 use super::progress::{Abandon, Outcome, Unfinished};
 use super::replacements::{Awaited, Replacements, sync};
 use super::run::Run;
 use crate::error::ReceiptError;
-use crate::producer::JobOutputs;
+use crate::job_sends::Outstanding;
+use crate::producer::Collected;
 use crate::shed::push_shedding;
 use crate::unsynced::Unsynced;
 use crate::{Receipt, ReceivedMessage, eager, job_sends};
@@ -34,26 +34,44 @@ impl Job {
         if to_sync.is_some() || !receipt.is_stored() {
             self.replacements().add(|it| {
                 to_sync.into_iter().for_each(|topic| it.unsynced.add(topic));
-                it.add(receipt, true);
+                it.add(receipt, true, None);
             });
         }
     }
 
-    /// Makes the ack wait for what the function has sent, if that has succeeded. It must be called on the
-    /// job's thread or task.
+    /// Makes the ack wait for what the function has sent, if that has succeeded.
     #[inline]
     pub(super) fn adopt_outputs(&self, has_succeeded: bool) {
-        JobOutputs::drain(|sent, mut unsynced| {
-            unsynced.keep_needed_for(self.durability());
-            let mut sent = sent.filter(|it| !it.receipt.is_stored()).peekable();
-            let has_any = sent.peek().is_some() || !unsynced.is_empty();
-            if has_any && has_succeeded && !self.is_committed() {
-                self.replacements().add(|all| {
-                    sent.for_each(|it| all.add(it.receipt, it.is_in_memory));
-                    all.unsynced.merge(unsynced);
-                });
+        if self.outputs().has_any() {
+            self.adopt_any_outputs(has_succeeded);
+        }
+    }
+
+    #[inline(never)]
+    fn adopt_any_outputs(&self, has_succeeded: bool) {
+        self.outputs().drain(|outputs| match has_succeeded {
+            // They follow the ack, so the job will not send them again, and a failure counts as any other.
+            _ if self.is_committed() => {
+                outputs.sent.clear();
+                outputs.written = Unsynced::default();
             }
+            true => self.await_outputs(outputs),
+            false => outputs.excuse(),
         });
+    }
+
+    /// Moves the sends that are not durable yet to those for which the ack waits.
+    pub(super) fn await_outputs(&self, outputs: &mut Collected) {
+        let mut unsynced = std::mem::take(&mut outputs.written);
+        unsynced.keep_needed_for(self.durability());
+        let sent = outputs.sent.drain(..);
+        let mut sent = sent.filter(|it| !it.receipt.is_stored()).peekable();
+        if sent.peek().is_some() || !unsynced.is_empty() {
+            self.replacements().add(|all| {
+                sent.for_each(|it| all.add(it.receipt, it.is_in_memory, it.route));
+                all.unsynced.merge(unsynced);
+            });
+        }
     }
 
     /// Returns whether the worker itself has to wait for the job's receipts.

@@ -41,7 +41,6 @@ mod job;
 mod job_topic;
 mod late_ack;
 mod options;
-mod outstanding;
 mod progress;
 mod replacements;
 mod run;
@@ -80,9 +79,11 @@ pub use tasks::Task;
 /// all treat it as running until then. Its worker runs other jobs during a write to disk, except while the
 /// destination is full, and within a batch of a keyed pool.
 ///
-/// A send to a topic that these workers serve is a *follow-up*, which no backlog quota holds or refuses.
-/// It would otherwise wait for room that only the end of its job can make. A job that runs again sends
-/// again, so give its messages [ids](crate::Message::id).
+/// A send that closes a cycle is a *follow-up*, which no backlog quota holds or refuses. It would otherwise
+/// wait for room that only the end of its job can make. That is a send to a topic that these workers serve, or
+/// to one whose workers already send to such a topic, directly or through others.
+///
+/// A job that runs again sends again, so give its messages [ids](crate::Message::id).
 ///
 /// An attempt does not count if the engine refuses one of its sends for lack of room, or because
 /// its log has failed. A `Full` from `try_send` or `send_timeout` is such a refusal only if the topic

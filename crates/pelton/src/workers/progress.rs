@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Waker;
 
-use super::outstanding::Outstanding;
 use crate::Position;
-use crate::job_sends::Refusal;
+use crate::job_sends::{Outstanding, Refusal};
 use crate::port::UserWaker;
 
 /// What [`Workers`](super::Workers) have done until they stopped.

@@ -1,11 +1,13 @@
 //! The messages for which a job's ack waits.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use crate::Receipt;
 use crate::error::{Failure, ReceiptError};
-use crate::port::{OnceBox, ProducerSignal, WakerSeat};
+use crate::job_sends::Route;
+use crate::port::{OnceBox, ProducerSignal, Refusal, WakerSeat};
 use crate::shed::push_shedding;
 use crate::unsynced::Unsynced;
 
@@ -17,15 +19,30 @@ pub(super) struct Replacements {
 }
 
 impl Replacements {
-    pub(super) fn add(&mut self, receipt: Receipt, is_awaited_by_worker: bool) {
+    pub(super) fn add(
+        &mut self,
+        receipt: Receipt,
+        is_awaited_by_worker: bool,
+        route: Option<Arc<Route>>,
+    ) {
         if !receipt.is_stored() {
             let awaited = Awaited {
                 receipt,
                 seat: OnceBox::default(),
                 is_awaited_by_worker,
+                _route: route,
             };
             push_shedding(&mut self.receipts, awaited, |it| !it.receipt.is_stored());
         }
+    }
+
+    /// Waits until all are durable, on any thread.
+    pub(super) async fn stored(self) -> Result<(), Refusal> {
+        for awaited in &self.receipts {
+            let outcome = poll_fn(|it| awaited.poll(it.waker()).map_or(Poll::Pending, Poll::Ready));
+            outcome.await.map_err(|_| awaited.receipt.refusal())?;
+        }
+        self.unsynced.sync().await.map_err(|_| Refusal::Poisoned)
     }
 }
 
@@ -37,9 +54,10 @@ pub(super) struct Awaited {
     /// Whether the job has passed it to [`Job::ack_after`](super::Job::ack_after), or it needs only a turn
     /// of its shard. A late ack would then cost more than the wait.
     is_awaited_by_worker: bool,
+    _route: Option<Arc<Route>>,
 }
 
-/// An attempt ends at its first failed send, without looking at the others.
+/// A job is not acked unless its sends are stored, so no failure among them is a loss.
 impl Drop for Awaited {
     fn drop(&mut self) {
         self.receipt.excuse_failure();

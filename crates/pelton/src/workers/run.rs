@@ -15,6 +15,7 @@ use super::progress::{Counts, Progress, Report, Unfinished};
 use super::sleep::sleep;
 use super::slow_jobs::{SlowJob, SlowJobs};
 use crate::error::WorkersError;
+use crate::job_sends::Routes;
 use crate::pending::Pending;
 use crate::port::UserWaker;
 use crate::stop::{Link, Stop, Stoppable};
@@ -29,6 +30,7 @@ pub(super) struct Run {
     pub(super) workers: Workers,
     /// The name and the durability of each of their topics.
     pub(super) topics: Arc<[(String, Durability)]>,
+    pub(super) routes: Arc<Routes>,
     pub(super) progress: Box<[Arc<CachePadded<Progress>>]>,
     slow_jobs: Option<SlowJobs>,
     /// The jobs that were settled after their worker had gone on.
@@ -180,7 +182,9 @@ impl RunGuard {
         let most = workers.options.concurrency + workers.options.spare_threads;
         let progress = (0..most).map(|_| Arc::default());
         let clock = workers.topic.engine.clock.clone();
+        let engine_id = workers.topic.wait_policy().engine_id();
         let run = Arc::new(Run {
+            routes: Routes::new(engine_id, pools.iter().map(SharedConsumer::topic)),
             topics: pools
                 .iter()
                 .map(|it| (it.topic().to_owned(), it.durability()))

@@ -141,9 +141,9 @@ where
     A: Future<Output = Result<(), E>>,
     E: Into<JobError>,
 {
-    let (mut sends, mut outputs) = (worker.sends(), worker.outputs());
+    let mut sends = worker.sends();
     let mut jobs = pin!(run_jobs(worker, is_spawned, work));
-    poll_fn(|context| sends.watch(|| outputs.collect(|| jobs.as_mut().poll(context)))).await;
+    poll_fn(|context| sends.watch(|| jobs.as_mut().poll(context))).await;
 }
 
 async fn run_jobs<A, E>(mut worker: Worker, is_spawned: bool, mut work: impl FnMut(Arc<Job>) -> A)

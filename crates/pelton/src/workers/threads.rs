@@ -82,10 +82,7 @@ where
         // A spawn that fails drops its closure. If that owned the worker, the run would stop without the
         // system's error. So the worker is sent to the thread afterwards.
         let ((to_thread, sent), work) = (mpsc::sync_channel(1), self.work.clone());
-        let serve = move |mut it: Worker| {
-            let (mut sends, mut outputs) = (it.sends(), it.outputs());
-            sends.watch(|| outputs.collect(|| run_jobs(&mut it, work)));
-        };
+        let serve = move |mut it: Worker| it.sends().watch(|| run_jobs(&mut it, work));
         let body = move || {
             confine(&cpus);
             sent.recv().map(serve)

@@ -16,6 +16,7 @@ use crate::consumer::RankedPools;
 use crate::error::{QUEUE_FULL, RecvError};
 use crate::job_sends::Refusal;
 use crate::port::murmur3_32;
+use crate::producer::JobOutputs;
 use crate::{Position, ReceivedMessage};
 
 pub(super) struct Worker {
@@ -23,6 +24,7 @@ pub(super) struct Worker {
     /// precede the last flush.
     pub(super) pools: RankedPools,
     progress: Arc<CachePadded<Progress>>,
+    pub(super) outputs: Arc<JobOutputs>,
     /// Whether the run looks for slow jobs.
     is_timed: bool,
     member: Member,
@@ -48,6 +50,7 @@ impl Worker {
         Worker {
             pools: RankedPools::join(&run.workers.pools),
             progress: Arc::clone(&run.progress[index]),
+            outputs: Arc::default(),
             is_timed: run.workers.options.warn_after.is_some(),
             member: Member { run, index },
         }
@@ -73,7 +76,9 @@ impl Worker {
     }
 
     pub(super) fn new_job(&self) -> Job {
-        Job::new(Arc::clone(&self.run().topics), self.pools.watches())
+        let Run { topics, routes, .. } = self.run();
+        let sends = (Arc::clone(routes), Arc::clone(&self.outputs));
+        Job::new(Arc::clone(topics), self.pools.watches(), sends)
     }
 
     /// Records that a job starts, and returns the index of its topic and the number of its attempt.

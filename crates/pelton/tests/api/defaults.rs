@@ -3,6 +3,7 @@
 mod batches;
 mod delays;
 mod gaps;
+mod jobs;
 mod keeping;
 mod keyless;
 mod letters;

@@ -342,6 +342,8 @@ fn receive(
 struct Sender {
     id: usize,
     producer: Producer,
+    /// Opens the next producer, if this one has stopped.
+    builder: pelton::producers::ProducerBuilder,
     setup: Setup,
     random: Random,
     /// Each entry with its number of messages.
@@ -355,7 +357,8 @@ impl Sender {
         let producer = topic.producer().name(format!("sender-{id}")).queue(queue);
         Sender {
             id,
-            producer: producer.open().unwrap(),
+            producer: producer.clone().open().unwrap(),
+            builder: producer,
             setup,
             random,
             receipts: Vec::new(),
@@ -390,8 +393,13 @@ impl Sender {
                 .send_message(message.sequence(self.messages as u64))
         });
         let receipt = match numbered {
+            None => self.producer.send_message(message).unwrap(),
             // Another thread switches deduplication on and off.
-            None | Some(Err(pelton::SendError::NoDeduplication { .. })) => {
+            Some(Err(pelton::SendError::NoDeduplication { .. })) => {
+                self.producer.flush().unwrap();
+                // The name is free only once the old producer is dropped.
+                self.producer = self.builder.clone().name("").open().unwrap();
+                self.producer = self.builder.clone().open().unwrap();
                 self.producer.send_message(message).unwrap()
             }
             Some(sent) => sent.unwrap(),

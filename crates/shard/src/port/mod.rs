@@ -66,7 +66,6 @@ pub use producer::publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub use producer::receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use producer::send_order::SendOrder;
 pub use producer::tail_sender::Outline;
-pub use producer::unseen::UnseenFailures;
 pub(crate) use ready::ReadyBits;
 pub use ready::for_each_bit;
 pub use reply::{NoReply, ReplyFrom, ReplyTo, block_on, reply};

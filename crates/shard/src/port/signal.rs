@@ -6,13 +6,12 @@ use std::task::{Wake, Waker};
 
 use pelton_broker::flow::WakeRequest;
 use pelton_broker::storage::SharedTail;
-use pelton_broker::{Handled, Obstacle, Stall, TopicId};
+use pelton_broker::{Handled, Obstacle, Stall, TopicId, UnseenFailures};
 use pelton_rings::AtomicArc;
 use pelton_sys::fork::CloseOnFork;
 
 use super::UserWaker;
 use super::memory::WaitQueue;
-use super::producer::unseen::UnseenFailures;
 use super::{RequestOrder, SendOrder, WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.

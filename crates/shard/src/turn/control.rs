@@ -155,6 +155,11 @@ impl Shard {
         };
         self.migrations.locations().localize(&mut request);
         ports.set_home(self.shared.index);
+        if let Request::Topic(_, TopicOp::AddWriter(writer)) = &request
+            && let Some(writer) = writer.upgrade()
+        {
+            writer.unseen.count_in(&self.unseen_failures);
+        }
         let change = match (&mut request, ports) {
             (Request::OpenProducer(args), ports) => {
                 let kind = ProducerKind {

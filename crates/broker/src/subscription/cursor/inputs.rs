@@ -63,7 +63,8 @@ impl Subscription {
         }
     }
 
-    /// Takes back an input of a write that has failed, unless the delivery is stale.
+    /// Takes back an input of a write that has failed, unless the delivery is stale, and what would
+    /// overtake it.
     pub(crate) fn return_input(
         &mut self,
         port: Port,
@@ -76,7 +77,12 @@ impl Subscription {
             .deliveries
             .is_current(delivery, &cx.consumers[port], self.cursor.window())
         {
+            let key_hash = cx.log.key_hash(self.slot(), delivery.ordinal);
             self.nack(port, delivery.ordinal, why, cx);
+            // The consumer does not know of the failure, and so may ask for no rewind.
+            cx.consumers[port].want_rewind(key_hash.unwrap_or(0));
+            self.collect_acks(port, cx);
+            self.rewind_for_retries(port, cx);
         }
     }
 }

@@ -327,10 +327,27 @@ impl Delivery {
         self.held().with_positions(<[_]>::len)
     }
 
-    /// Leaves its settling to an atomic write.
-    pub(crate) fn into_input(self) -> (ConsumerId, DeliveryId) {
-        let (held, _) = self.into_parts();
-        (held.acker().id(), held.id())
+    /// Identifies it to an atomic write.
+    pub(crate) fn as_input(&self) -> (ConsumerId, DeliveryId) {
+        (self.acker().id(), self.held().id())
+    }
+
+    /// Leaves the settling of `inputs` to the atomic write that has just been submitted.
+    ///
+    /// A write that fails rewinds the keys of its inputs. If the application had begun its next write by then,
+    /// that would have stale and new inputs, and so fail and rewind in turn, without end. So after a write with
+    /// several inputs, an ordered consumer receives nothing until the shard has seen the write.
+    pub(crate) fn leave_to_write(inputs: &mut Vec<Delivery>) {
+        let (are_several, mut asked) = (inputs.len() > 1, None);
+        for (held, _) in inputs.drain(..).map(Delivery::into_parts) {
+            let acker = held.acker();
+            if are_several
+                && acker.rewinds.is_enabled()
+                && asked.replace(acker.id()) != Some(acker.id())
+            {
+                acker.rewind(crate::port::Settlement::Rewind);
+            }
+        }
     }
 
     #[inline(always)]

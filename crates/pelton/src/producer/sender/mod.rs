@@ -21,12 +21,12 @@ use crossbeam_utils::CachePadded;
 
 pub(super) use self::outcomes::Outcomes;
 use self::queue::{Partition, Queue};
-use super::{Receipt, job_outputs};
-use crate::Position;
+use super::Receipt;
 use crate::error::{SendError, StoreError, TrySendError};
 use crate::message::{Message, partition_of};
 use crate::port::{OnceBox, PerThread};
 use crate::wait::WaitPolicy;
+use crate::{Position, job_sends};
 
 pub use builder::SenderBuilder;
 
@@ -138,7 +138,7 @@ impl Sender {
     /// Returns the sender whose queues take a message that is sent now, on this thread.
     #[inline(always)]
     fn for_caller(&self) -> &Sender {
-        match job_outputs::is_in_job() {
+        match job_sends::is_in_job() {
             true => self.for_job(),
             false => self,
         }
@@ -147,7 +147,7 @@ impl Sender {
     #[inline(never)]
     fn for_job(&self) -> &Sender {
         let engine_id = self.wait_policy().engine_id();
-        match !self.0.is_for_follow_ups && job_outputs::is_follow_up(engine_id, &self.0.topic) {
+        match !self.0.is_for_follow_ups && job_sends::is_follow_up(engine_id, &self.0.topic) {
             true => self.for_follow_ups(),
             false => self,
         }

@@ -45,21 +45,24 @@ fn numbers(consumer: &mut Consumer) -> Vec<u32> {
 }
 
 /// Any backlog is at this quota.
-fn tiny_quota(policy: &mut Policy) {
+pub(super) fn tiny_quota(policy: &mut Policy) {
     policy.backlog_quota.limit_size = 1;
 }
 
 impl Fixture {
-    fn update(&mut self, topic: &Topic, update: impl Fn(&mut Policy)) {
+    pub(super) fn update(&mut self, topic: &Topic, update: impl Fn(&mut Policy)) {
         (self.driver.run_until(topic.update_policy_async(update))).unwrap();
     }
 
-    fn backlog_of(&mut self, topic: &Topic) -> u64 {
+    pub(super) fn backlog_of(&mut self, topic: &Topic) -> u64 {
         self.driver.run_until(topic.begin_subscriptions()).unwrap()[0].backlog_messages
     }
 
     /// Polls a future for half a second.
-    fn poll_briefly<T>(&mut self, mut future: Pin<&mut impl Future<Output = T>>) -> Option<T> {
+    pub(super) fn poll_briefly<T>(
+        &mut self,
+        mut future: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
         (0..100).find_map(|_| {
             self.driver.run_for(Duration::from_millis(5));
             match future
@@ -470,7 +473,8 @@ fn a_sequence_id_fails_the_send_while_the_topic_does_not_deduplicate() {
     let (topic, _) = it.destination("t", Memory);
     for is_on in [false, true, false] {
         it.update(&topic, |it| it.deduplication_enabled = is_on);
-        match it.producer.send_message(Message::from("x").sequence(1)) {
+        let mut producer = it.driver.run_until(topic.producer().begin()).unwrap();
+        match producer.send_message(Message::from("x").sequence(1)) {
             Ok(_) => assert!(is_on),
             Err(error) => {
                 assert!(!is_on && matches!(error, pelton::SendError::NoDeduplication { .. }))

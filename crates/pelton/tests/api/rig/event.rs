@@ -280,6 +280,12 @@ pub(super) enum Moment {
     },
     /// The engine reports no backlog.
     Drained,
+    /// A shutdown has refused this many sends and writes, whose receipts the program had not read by its end.
+    ShutDown {
+        report: pelton::ShardReport,
+        refused_sends: u64,
+        refused_writes: u64,
+    },
     /// The last round is over.
     Finished,
 }

@@ -173,6 +173,7 @@ impl<'r, 'w> Run<'r, 'w> {
             } else {
                 0
             }));
+            let known: u64 = self.outlets.iter().map(Outlet::read_refusals).sum();
             let report = self.process.driver().shutdown(ms(1_000)).unwrap();
             assert!(
                 report.took_ns < 900_000_000,
@@ -181,9 +182,19 @@ impl<'r, 'w> Run<'r, 'w> {
             let may_wait = self.plan.is_tight() || self.plan.has(Step::Limit);
             assert!(report.stored || may_wait, "{report:?}");
             is_clean = report.stored;
+            let refused: u64 = self.outlets.iter().map(Outlet::read_refusals).sum();
+            let writes = self.writes.iter().filter_map(|it| it.1.try_get()?.err());
+            let writes =
+                writes.filter(|it| matches!(it, pelton::error::WriteError::Refused { .. }));
+            let moment = Moment::ShutDown {
+                report,
+                refused_sends: refused - known,
+                refused_writes: writes.count() as u64,
+            };
             if !may_wait {
                 self.collect();
             }
+            self.judge.probe(&moment, &mut self.process);
         } else if ending == Ending::Interrupt {
             self.process.driver().shutdown(LONG);
         }

@@ -10,4 +10,3 @@ pub(super) mod receipt;
 pub(super) mod send_order;
 mod slot_memory;
 pub(super) mod tail_sender;
-pub(super) mod unseen;

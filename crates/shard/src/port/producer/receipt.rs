@@ -105,6 +105,10 @@ const DISTANCE_LIMIT: u64 = 1 << (CODE_SHIFT - LEDGER_SHIFT);
 /// Leaves room for a whole page of consecutive entries.
 const ENTRY_LIMIT: u64 = 1 << (LEDGER_SHIFT - 1);
 
+/// A bit of a slot that is pending or refused, and so has no entry. See [`ReceiptPage::excuse`].
+const EXCUSED: u64 = 1;
+
+const PENDING: u64 = 0;
 const STORED: u64 = 1;
 const STORED_FAR: u64 = 2;
 const STORED_NOWHERE: u64 = 3;
@@ -262,6 +266,21 @@ impl ReceiptPage {
         !self.failed.load(Ordering::Acquire) && self.producer.state() != ProducerState::Closed
     }
 
+    /// Keeps a refusal of the receipt at `index` from counting as unseen, whether it has come or is yet to.
+    pub fn excuse(&self, index: u8) {
+        let code = |word: u64| (word ^ self.generation) >> CODE_SHIFT;
+        let is_refused = |word| (REFUSED..=REFUSED_LAST).contains(&code(word));
+        let mark = |word: u64| match code(word) {
+            STORED..REFUSED => None,
+            _ if is_refused(word) => (word & EXCUSED == 0).then_some(word | EXCUSED),
+            _ => Some(self.tag(PENDING) | EXCUSED),
+        };
+        let slot = &self.slots[usize::from(index)];
+        if (slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, mark)).is_ok_and(is_refused) {
+            (self.producer.unseen).excuse(self.first_sequence + u64::from(index));
+        }
+    }
+
     /// Makes all receipts pending again.
     pub fn reset(&mut self) {
         // A slot of an older generation reads as pending. Wrapping after 64 generations is
@@ -331,15 +350,25 @@ impl ReceiptPage {
                     .for_each(|it| self.complete_far(it..it + 1, original, DUPLICATE_FAR));
             }
             Outcome::Unknown => UNKNOWN,
-            Outcome::Refused(refusal) => {
-                let end = self.first_sequence + indices.end as u64;
-                self.producer.unseen.add(indices.len() as u64, end);
-                let code = REFUSALS.iter().position(|&known| known == refusal);
-                REFUSED + code.unwrap_or(0) as u64
-            }
+            Outcome::Refused(refusal) => return self.refuse(indices, refusal),
         };
         for slot in &self.slots[indices] {
             slot.store(self.tag(code), Ordering::Release);
+        }
+    }
+
+    fn refuse(&self, indices: Range<usize>, refusal: Refusal) {
+        let (unseen, first) = (&self.producer.unseen, self.first_sequence);
+        unseen.add(indices.len() as u64, first + indices.end as u64);
+        let code = REFUSALS.iter().position(|&known| known == refusal);
+        let refused = self.tag(REFUSED + code.unwrap_or(0) as u64);
+        let excused = self.tag(PENDING) | EXCUSED;
+        let keep_mark = |word| Some(refused | if word == excused { EXCUSED } else { 0 });
+        for index in indices {
+            let slot = &self.slots[index];
+            if slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, keep_mark) == Ok(excused) {
+                unseen.excuse(first + index as u64);
+            }
         }
     }
 

@@ -10,7 +10,7 @@ pub(in crate::rig) struct Backlog;
 
 /// Returns the least and the most messages in the jobs of a subscription that are running, or else
 /// unfinished.
-fn count(sub: usize, only_running: bool, history: &History<'_>) -> [u64; 2] {
+pub(super) fn count(sub: usize, only_running: bool, history: &History<'_>) -> [u64; 2] {
     let mut sum = [0; 2];
     for (&entry, job) in &history.subs[sub].jobs {
         let (is_sure, may_count) = match job.state {

@@ -24,6 +24,7 @@ mod precedence;
 mod rate;
 mod reports;
 mod retries;
+mod shutdown;
 mod starts;
 mod stops;
 mod timers;
@@ -77,5 +78,6 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
         Box::new(waits::Waits),
         Box::new(view::View),
         Box::new(peek::Peek),
+        Box::new(shutdown::Shutdown),
     ]
 }

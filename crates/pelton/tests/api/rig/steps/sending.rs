@@ -40,11 +40,19 @@ pub(in crate::rig) struct Outlet {
     sequences: Option<(u64, Option<u64>)>,
     /// Whether the topic has refused one of those, after which it must store none.
     has_stopped: bool,
+    /// Whether a call has refused one, after which all calls must fail.
+    is_refusing: bool,
 }
 
 impl Outlet {
     pub(in crate::rig) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Reads the receipts that have not been collected, and counts the refusals.
+    pub(in crate::rig) fn read_refusals(&self) -> u64 {
+        let errors = self.waiting.iter().filter_map(|it| it.1.try_get()?.err());
+        (errors.filter(|it| !matches!(it, ReceiptError::Unknown { .. }))).count() as u64
     }
 
     fn is_open_on(&self, topic: usize) -> bool {
@@ -146,6 +154,7 @@ impl Run<'_, '_> {
                     stored: 0,
                     sequences,
                     has_stopped: false,
+                    is_refusing: false,
                 };
                 self.outlets.push(outlet);
             }
@@ -256,6 +265,7 @@ impl Run<'_, '_> {
                 stored: 0,
                 sequences: None,
                 has_stopped: false,
+                is_refusing: false,
             }),
             unsent => self.record(Event::Outcome {
                 entry: serial,
@@ -339,9 +349,15 @@ impl Run<'_, '_> {
             _ => entry.with_messages(serial, sequence, now, |it| outlet.send(it)),
         };
         match sent {
+            Ok(_) if outlet.is_refusing => panic!("entry {serial} is accepted after a refusal"),
             Ok(receipt) => outlet.waiting.push_back((serial, receipt)),
             Err(error) => {
-                let outcome = outcome_of_send(error);
+                let outcome = match error {
+                    Some(SendError::Closed { .. }) if outlet.is_refusing => outcome_of_send(None),
+                    error => outcome_of_send(error),
+                };
+                outlet.is_refusing |=
+                    outlet.sequences.is_some() && outcome != Outcome::Refused(Refusal::Unsent);
                 self.record(Event::Outcome {
                     entry: serial,
                     outcome,
@@ -448,7 +464,8 @@ impl Run<'_, '_> {
             has_subs && it.partitions == 0 && it.limits.iter().all(may_hold) && !may_pass
         })?;
         let open = |run: &Self| {
-            let can_store = |it: &Outlet| it.is_open_on(topic) && !it.has_stopped;
+            let can_store =
+                |it: &Outlet| it.is_open_on(topic) && !it.has_stopped && !it.is_refusing;
             Vec::from_iter((0..run.outlets.len()).filter(|&it| can_store(&run.outlets[it])))
         };
         let stored = |run: &Self| {

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The unseen failures of one producer.
+/// The unseen failures of one producer or atomic writer.
 ///
 /// A failure that the application sees also stands for the earlier ones of its producer, so a program
 /// that checks only its last receipt, or flushes, has seen them all.
@@ -22,16 +22,34 @@ pub struct UnseenFailures {
 }
 
 impl UnseenFailures {
-    pub(crate) fn count_in(&self, total: &Arc<AtomicU64>) {
+    /// Begins to count, as a part of `total`.
+    pub fn count_in(&self, total: &Arc<AtomicU64>) {
         self.total.get_or_init(|| Arc::clone(total));
     }
 
     /// Records that the `count` sequences before `end` have failed. Must precede their receipts.
-    pub(super) fn add(&self, count: u64, end: u64) {
+    pub fn add(&self, count: u64, end: u64) {
         if let Some(total) = self.total.get() {
             self.failed_end.fetch_max(end, Ordering::SeqCst);
             total.fetch_add(count, Ordering::SeqCst);
             self.count.fetch_add(count, Ordering::SeqCst);
+            // The application may have learnt of them in advance.
+            self.see(0);
+        }
+    }
+
+    /// Takes back the failure of one sequence, and says nothing about the earlier ones. Must be called at
+    /// most once for it.
+    pub fn excuse(&self, sequence: u64) {
+        let lower = |count: u64| count.checked_sub(1);
+        if let Some(total) = self.total.get()
+            && sequence >= self.seen_end.load(Ordering::SeqCst)
+            && (self
+                .count
+                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, lower))
+            .is_ok()
+        {
+            total.fetch_sub(1, Ordering::SeqCst);
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::{MutexGuard, PoisonError};
 
 /// A list that belongs to one job or one worker.
 #[derive(Debug, Default)]
-pub(super) struct Outstanding<L> {
+pub(crate) struct Outstanding<L> {
     #[expect(
         clippy::disallowed_types,
         reason = "neither a shard nor another worker locks it"
@@ -16,18 +16,25 @@ pub(super) struct Outstanding<L> {
 }
 
 impl<L: Default> Outstanding<L> {
-    pub(super) fn lock(&self) -> MutexGuard<'_, L> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, L> {
         self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn add(&self, add: impl FnOnce(&mut L)) {
+    pub(crate) fn add(&self, add: impl FnOnce(&mut L)) {
         let mut list = self.lock();
         add(&mut list);
         self.has_any.store(true, Ordering::Relaxed);
     }
 
+    /// Calls `empty`, which must leave nothing in the list, and can keep its buffers.
+    pub(crate) fn drain<T>(&self, empty: impl FnOnce(&mut L) -> T) -> T {
+        let mut list = self.lock();
+        self.has_any.store(false, Ordering::Relaxed);
+        empty(&mut list)
+    }
+
     /// Calls `restore` to give the list an empty buffer, unless something has been added since it was taken.
-    pub(super) fn recycle(&self, restore: impl FnOnce(&mut L)) {
+    pub(crate) fn recycle(&self, restore: impl FnOnce(&mut L)) {
         let mut list = self.lock();
         if !self.has_any() {
             restore(&mut list);
@@ -35,18 +42,14 @@ impl<L: Default> Outstanding<L> {
     }
 
     #[inline]
-    pub(super) fn has_any(&self) -> bool {
+    pub(crate) fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)
     }
 
     /// Returns `None` if nothing has been added since the last call.
     #[inline]
-    pub(super) fn take(&self) -> Option<L> {
-        self.has_any().then(|| {
-            let mut list = self.lock();
-            self.has_any.store(false, Ordering::Relaxed);
-            std::mem::take(&mut *list)
-        })
+    pub(crate) fn take(&self) -> Option<L> {
+        self.has_any().then(|| self.drain(std::mem::take))
     }
 }
 

@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pelton::{Engine, Message, OnDrop, Receipt, SubscribeError, SubscriptionKind, Topic};
+use pelton::error::ErrorKind;
+use pelton::{Engine, Message, OnDrop, Receipt, SubscriptionKind, Topic};
 
 use crate::POLL;
 use crate::bank::{Bank, Books, Result};
+use crate::failed::Failed;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -33,10 +35,11 @@ pub(crate) fn serve(engine: &Engine, stop_file: &Path) -> Result<()> {
     if let Err(error) = result {
         // A write can fail before the engine knows the reason. Without a fence, the scenario times out.
         println!("the bank has stopped: {error}");
-        while !matches!(
-            jobs.subscribe("probe").open(),
-            Err(SubscribeError::Fenced { .. })
-        ) {
+        while !jobs
+            .subscribe("probe")
+            .open()
+            .failed_with(ErrorKind::Fenced, "a newer owner")
+        {
             std::thread::park_timeout(POLL);
         }
         println!("deposed: Fenced");

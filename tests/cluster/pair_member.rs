@@ -5,6 +5,8 @@
 
 #[path = "../bank.rs"]
 mod bank;
+#[path = "../failed.rs"]
+mod failed;
 mod pair_bank;
 
 use std::error::Error;
@@ -12,7 +14,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use pelton::cluster::Pair;
-use pelton::{Engine, InitialPosition, SendError, SubscribeError, Topic};
+use pelton::error::ErrorKind;
+use pelton::{Engine, InitialPosition, SendError, Topic};
+
+use crate::failed::Failed;
 
 const POLL: Duration = Duration::from_millis(20);
 
@@ -41,10 +46,10 @@ fn refuses(engine: &Engine) -> Result<bool, Box<dyn Error>> {
     let topic = engine.topic("other").open()?;
     let sent = topic.producer().open()?.send(b"x");
     let refuses = matches!(sent, Err(SendError::NotOwner { .. }))
-        && matches!(
-            topic.subscribe("s").open(),
-            Err(SubscribeError::NotOwner { .. })
-        );
+        && topic
+            .subscribe("s")
+            .open()
+            .failed_with(ErrorKind::NotOwner, "does not own the topic");
     if refuses {
         println!("standby: NotOwner");
     }
@@ -68,7 +73,7 @@ fn serve(engine: &Engine, stop: &Path) -> Result<(), Box<dyn Error>> {
             Err(SendError::Fenced { .. }) => {
                 let subscribed = topic.subscribe("s").open();
                 assert!(
-                    matches!(subscribed, Err(SubscribeError::Fenced { .. })),
+                    subscribed.failed_with(ErrorKind::Fenced, "a newer owner"),
                     "{subscribed:?}"
                 );
                 println!("deposed: Fenced");

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use pelton::{Consumer, Durability, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
+use pelton::error::ErrorKind;
+use pelton::{Consumer, Durability, Engine, InitialPosition, Receipt, SubscriptionKind};
 
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 /// Environment variable with the child's data directory.
@@ -76,7 +78,10 @@ impl Workload {
                 for topic in self.topics() {
                     // A slow disk may abort a move.
                     while let Err(error) = engine.move_topic(topic, 1, "crash") {
-                        assert!(matches!(error, MoveError::Refused { .. }), "{error}");
+                        assert!(
+                            error.failed_with(ErrorKind::Refused, "it stays where it was"),
+                            "{error}"
+                        );
                     }
                 }
                 assert!(engine.shutdown(crate::faults::DEADLINE).clean);
@@ -255,7 +260,10 @@ pub(crate) fn run_if_child() -> bool {
                 match moved {
                     Ok(_) => writeln!(out, "m {next}").expect("the parent reads"),
                     // A slow disk may abort a migration. The parent checks that some succeed.
-                    Err(error) => assert!(matches!(error, MoveError::Refused { .. }), "{error}"),
+                    Err(error) => assert!(
+                        error.failed_with(ErrorKind::Refused, "it stays where it was"),
+                        "{error}"
+                    ),
                 }
             }
         }

@@ -6,9 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use pelton::{Delivery, Engine, Message, MoveError, Receipt, SubscriptionKind};
+use pelton::error::ErrorKind;
+use pelton::{Delivery, Engine, Message, Receipt, SubscriptionKind};
 
 use crate::child::{TOPIC, number, payload, subscribe_to};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 pub(crate) const TOPICS: [&str; 3] = [TOPIC, "slow", "delayed"];
@@ -83,7 +85,10 @@ pub(crate) fn run(engine: &Engine, first: u64) {
             moving = None;
             match moved {
                 Ok(_) => println!("m {next}"),
-                Err(error) => assert!(matches!(error, MoveError::Refused { .. }), "{error}"),
+                Err(error) => assert!(
+                    error.failed_with(ErrorKind::Refused, "it stays where it was"),
+                    "{error}"
+                ),
             }
         }
     }

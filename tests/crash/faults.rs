@@ -10,12 +10,14 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use pelton::error::ErrorKind;
 use pelton::{
-    AckError, Consumer, Durability, Engine, FailureKind, InitialPosition, Producer, Receipt,
-    ReceiptError, SendError, TopicError,
+    Consumer, Durability, Engine, FailureKind, InitialPosition, Producer, Receipt, ReceiptError,
+    SendError,
 };
 
 use crate::child::{SUBSCRIPTION, TOPIC, number, open, payload, subscribe};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::power::{LoopDisk, Tmpfs};
 
@@ -202,7 +204,10 @@ fn full_disk_rejects_publishes_until_acks_free_space() {
         let delivery = consumer.try_recv().expect("the consumer is open");
         delivery.expect("what is stored is delivered").keep();
         if let Err(error) = engine.topic("another").open() {
-            assert!(matches!(error, TopicError::Metadata { .. }), "{error}");
+            assert!(
+                error.failed_with(ErrorKind::Io, "the metadata could not be written"),
+                "{error}"
+            );
             check_text(&error, &["make space"]);
         }
         drop((producer, consumer));
@@ -277,13 +282,18 @@ fn check_poisoned(engine: Engine, mut consumer: Consumer, sent: &Sent) {
         delivery.ack();
     }
     let error = consumer.flush_acks().expect_err("acks need the log");
-    assert!(matches!(error, AckError::NotDurable { .. }), "{error}");
+    assert!(
+        error.failed_with(ErrorKind::Unknown, "lost acks are redelivered"),
+        "{error}"
+    );
     check_text(&error, &["/shard-0/seg-", "open the engine again"]);
     // Creating a topic writes only metadata at first, which may still fit on a full disk.
     match engine.topic("another").open() {
         Ok(another) => check_refused(&another),
-        Err(error @ TopicError::Metadata { .. }) => check_text(&error, &["meta.redb", "try again"]),
-        Err(error @ TopicError::Poisoned { .. }) => {
+        Err(error) if error.kind() == ErrorKind::Io => {
+            check_text(&error, &["meta.redb", "try again"])
+        }
+        Err(error) if error.kind() == ErrorKind::Poisoned => {
             check_text(&error, &["/shard-0/seg-", "again"]);
         }
         Err(error) => panic!("{error}"),

@@ -15,6 +15,8 @@
 
 mod child;
 mod collecting;
+#[path = "../failed.rs"]
+mod failed;
 #[cfg(test)]
 mod failed_writes;
 #[cfg(test)]

@@ -31,76 +31,6 @@ classify! {
         Driver(_) | NewerFormat { .. } => PELTON_UNSUPPORTED,
         _ => PELTON_IO,
     }
-    BackupError {
-        NoDirectory | Exists { .. } | Unfinished { .. } | InsideDataDirectory { .. } => PELTON_INVALID,
-        Busy => PELTON_BUSY,
-        EngineClosed | Forked => PELTON_CLOSED,
-        _ => PELTON_IO,
-    }
-    StatsError {
-        EngineClosed { .. } | Forked => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    TopicError {
-        InvalidName { .. } | NoDirectory { .. } => PELTON_INVALID,
-        Metadata { .. } | Poisoned { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    LookupError {
-        TopicGone { .. } => PELTON_NOT_FOUND,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    PolicyError {
-        Invalid { .. } => PELTON_INVALID,
-        TopicGone { .. } => PELTON_NOT_FOUND,
-        Metadata { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    ReserveError {
-        TooLarge { .. } | NotPossible { .. } => PELTON_INVALID,
-        TopicGone { .. } => PELTON_NOT_FOUND,
-        Memory { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    TerminateError {
-        TopicGone { .. } => PELTON_NOT_FOUND,
-        Metadata { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    DeleteError {
-        NotFound { .. } => PELTON_NOT_FOUND,
-        InUse { .. } => PELTON_BUSY,
-        Metadata { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    PositionError {
-        NotFound { .. } | Gap { .. } => PELTON_NOT_FOUND,
-        Poisoned { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    ProducerError {
-        InvalidQueue { .. } => PELTON_INVALID,
-        TopicGone { .. } => PELTON_NOT_FOUND,
-        Busy { .. } | Fenced { .. } => PELTON_BUSY,
-        Poisoned { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
-    SubscribeError {
-        InvalidName { .. } | InvalidOption { .. } | InvalidWindow { .. } => PELTON_INVALID,
-        TopicGone { .. } | Gap { .. } => PELTON_NOT_FOUND,
-        ConsumerBusy { .. } | TooManyConsumers { .. } | KeySharedMode { .. } => PELTON_BUSY,
-        Metadata { .. } | Poisoned { .. } => PELTON_IO,
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_REFUSED,
-    }
     SendError {
         InvalidId { .. } | IdInBatch { .. } | MixedKeys { .. } | SharedSequence { .. } => PELTON_INVALID,
         NonPersistent { .. } | NoDeduplication { .. } => PELTON_INVALID,
@@ -123,17 +53,27 @@ classify! {
         EndOfTopic { .. } => PELTON_END,
         Stopped { .. } => PELTON_STOPPED,
         Gap { .. } => PELTON_NOT_FOUND,
-        Undecodable { .. } | ForeignEntry { .. } => PELTON_UNSUPPORTED,
+        Undecodable { .. }  => PELTON_UNSUPPORTED,
         Closed { .. } | Forked { .. } => PELTON_CLOSED,
         _ => PELTON_REFUSED,
     }
-    AckError {
-        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
-        _ => PELTON_UNKNOWN,
-    }
-    GrantError {
-        Window { .. } => PELTON_INVALID,
-        _ => PELTON_REFUSED,
+}
+
+impl From<pelton::Error> for Failure {
+    #[cold]
+    #[inline(never)]
+    fn from(error: pelton::Error) -> Failure {
+        use pelton::error::ErrorKind::*;
+        let status = match error.kind() {
+            Invalid | TooLarge => PELTON_INVALID,
+            NotFound | Gap => PELTON_NOT_FOUND,
+            Busy | ProducerFenced => PELTON_BUSY,
+            Io | Poisoned => PELTON_IO,
+            Closed | Forked => PELTON_CLOSED,
+            Unknown => PELTON_UNKNOWN,
+            _ => PELTON_REFUSED,
+        };
+        Failure::new(status, error)
     }
 }
 

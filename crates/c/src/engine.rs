@@ -3,7 +3,8 @@
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use pelton::{Builder, Engine, StatsError};
+use pelton::error::ErrorKind;
+use pelton::{Builder, Engine};
 
 use crate::arguments::{Pairs, Text, required};
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
@@ -68,7 +69,7 @@ pub extern "C" fn pelton_engine_shutdown(
         }
         // In a forked child the report only lists the shards as running. A request names the cause.
         match engine.begin_topics().try_take() {
-            Some(Err(StatsError::Forked)) => Err(Failure::new(
+            Some(Err(error)) if error.kind() == ErrorKind::Forked => Err(Failure::new(
                 PELTON_CLOSED,
                 "this process was forked, and only the parent can shut its engine down",
             )),

@@ -9,7 +9,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pelton::{Engine, InitialPosition, Message, ProducerError, RecvError, SubscriptionKind, Topic};
+use pelton::error::ErrorKind;
+use pelton::{Engine, InitialPosition, Message, RecvError, SubscriptionKind, Topic};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -26,7 +27,7 @@ fn transfer(number: u32) -> [u8; 3] {
 fn order(transfers: &Topic) -> Result<()> {
     transfers.set_id_window(Duration::MAX, TRANSFERS)?;
     let sender = match transfers.sender().open() {
-        Err(ProducerError::Terminated { .. }) => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::Terminated => return Ok(()),
         opened => opened?,
     };
     for number in 0..TRANSFERS {

@@ -39,24 +39,12 @@ use pelton_shard::fork::Process;
 use pelton_shard::text::make_absolute_unless_secret;
 use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, make_absolute, reply};
 
-use crate::error::FORKED;
+use crate::error::{Error, ErrorKind, FORKED};
 use crate::ownership::Loss;
-use crate::{Builder, Engine, OpenError};
+use crate::{Builder, Engine};
 
-/// An error joining or leaving a [`Pair`].
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum PairError {
-    /// The engine's options are invalid, or its threads cannot be started.
-    #[error(transparent)]
-    Engine(#[from] OpenError),
-    /// NATS or the object store is unreachable or unsuitable, or the options do not fit the pair.
-    #[error("{0}")]
-    Backend(String),
-}
-
-fn backend(error: pelton_cluster::Error) -> PairError {
-    PairError::Backend(error.to_string())
+fn backend(error: impl ToString) -> Error {
+    Error::new(ErrorKind::Io, error.to_string())
 }
 
 /// Configures a member of a [`Pair`].
@@ -105,8 +93,9 @@ impl PairBuilder {
     /// Joins as a standby, and creates the pair if it does not exist. Blocks.
     ///
     /// # Errors
-    /// See [`PairError`].
-    pub fn join(mut self) -> Result<Pair, PairError> {
+    /// Fails if the engine's options are invalid or do not fit the pair, or if NATS or the object store is
+    /// unreachable or unsuitable.
+    pub fn join(mut self) -> Result<Pair, Error> {
         self.make_paths_absolute();
         self.options.memory_limit = self.engine.effective_memory_limit()?;
         let engines = Arc::new(Engines {
@@ -195,7 +184,7 @@ impl Pair {
     ///
     /// # Errors
     /// NATS did not answer in time, so the last acks and sends may not be stored. A standby then takes over once the lease has ended.
-    pub fn leave(mut self) -> Result<(), PairError> {
+    pub fn leave(mut self) -> Result<(), Error> {
         self.leave_once()
     }
 
@@ -205,23 +194,23 @@ impl Pair {
     ///
     /// # Errors
     /// Fails if a member still runs 0.2.0 or 0.3.0, or NATS cannot be reached.
-    pub fn upgrade_format(&self) -> Result<(), PairError> {
+    pub fn upgrade_format(&self) -> Result<(), Error> {
         let node = self.node.as_ref().filter(|_| self.process.is_current());
-        let node = node.ok_or_else(|| PairError::Backend(FORKED.to_owned()))?;
+        let node = node.ok_or_else(|| Error::new(ErrorKind::Forked, FORKED))?;
         let answer = node.cluster().upgrade().wait();
         answer
             .map_err(|it| it.to_string())
             .flatten()
-            .map_err(PairError::Backend)
+            .map_err(backend)
     }
 
-    fn leave_once(&mut self) -> Result<(), PairError> {
+    fn leave_once(&mut self) -> Result<(), Error> {
         let node = self.node.take();
         if !self.process.is_current() {
             // In a forked child, the node's threads do not exist and its lease belongs to the
             // parent, so it must not leave the pair from here.
             std::mem::forget(node);
-            return Err(PairError::Backend(FORKED.to_owned()));
+            return Err(Error::new(ErrorKind::Forked, FORKED));
         }
         node.map_or(Ok(()), Node::leave).map_err(backend)
     }

@@ -149,6 +149,8 @@ pub use consumer::{
     Consumer, Delivery, Entry, Reader, ReaderBuilder, ReceivedMessage, SubscribeBuilder,
 };
 pub use engine::{Builder, Engine};
+#[doc(inline)]
+pub use error::{Error, Result};
 pub use message::{Message, Messages};
 pub use pending::Pending;
 pub use producer::{Receipt, Sender, SenderBuilder};
@@ -182,11 +184,8 @@ pub use diagnostics::{
 };
 #[doc(hidden)]
 pub use error::{
-    AckError, BackupError, BalanceError, DecodeError, DeleteError, ForwardError, GrantError,
-    LookupError, MoveError, OpenError, PauseError, PolicyError, PositionError, ProducerError,
-    RateError, ReceiptError, RecvError, ReplyError, ReserveError, ReturnError, SelectError,
-    SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
-    WriteError, WriterError,
+    DecodeError, OpenError, ReceiptError, RecvError, ReplyError, SendError, StageError,
+    TrySendError, WriteError,
 };
 #[doc(hidden)]
 pub use pipeline::{

@@ -10,6 +10,7 @@ use std::time::Duration;
 use pelton_shard::Warnings;
 
 use crate::eager;
+use crate::error::{Action, Error};
 use crate::port::{NoReply, ReplyFrom};
 use crate::wait::{WaitPolicy, Waiter};
 
@@ -253,18 +254,22 @@ impl WaitPolicy {
         output.expect("a wait without a timeout returns a value")
     }
 
-    /// Sends a request with `begin`, and blocks for its result. On a thread that runs a shard, returns
-    /// `would_block` without calling `begin`, because a request cannot be taken back.
-    pub(crate) fn call<T, E>(
+    /// Sends a request with `begin`, and blocks for its result. On a thread that runs a shard, fails
+    /// without calling `begin`, because a request cannot be taken back.
+    pub(crate) fn call<T>(
         self,
-        would_block: E,
-        begin: impl FnOnce() -> Pending<Result<T, E>>,
-    ) -> Result<T, E> {
+        action: Action,
+        begin: impl FnOnce() -> Pending<Result<T, Error>>,
+    ) -> Result<T, Error> {
+        (self.try_call(begin)).unwrap_or_else(|| Err(action.would_block()))
+    }
+
+    /// Like [`WaitPolicy::call`], but returns `None` on a thread that runs a shard.
+    pub(crate) fn try_call<T>(self, begin: impl FnOnce() -> Pending<T>) -> Option<T> {
         if !self.may_block() {
-            return Err(would_block);
+            return None;
         }
-        let pending = with_blocking_call(true, begin);
-        pending.wait().unwrap_or(Err(would_block))
+        with_blocking_call(true, begin).wait().ok()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pelton::{Message, Pending, PendingReply, Producer, ProducerError, ReplyError, Topic};
+use pelton::{Message, Pending, PendingReply, Producer, ReplyError, Topic};
 use zerocopy::IntoBytes as _;
 
 use crate::Result;
@@ -16,7 +16,7 @@ pub(crate) struct Session {
 }
 
 enum State {
-    Opening(Pending<Result<Producer, ProducerError>>),
+    Opening(Pending<Result<Producer, pelton::Error>>),
     /// `last` is the highest number that the client has sent.
     Open {
         producer: Producer,

@@ -1,7 +1,7 @@
 //! A build with the feature `server`.
 
 use pelton::Engine;
-use pelton::server::{Server, ServerBuilder, ServerError};
+use pelton::server::{Server, ServerBuilder};
 
 use crate::arguments::Pairs;
 use crate::error::{Failure, Outcome};
@@ -56,17 +56,5 @@ impl Running {
 
     pub(super) fn reload(&self) -> Outcome {
         Ok(self.0.reload()?)
-    }
-}
-
-impl From<ServerError> for Failure {
-    fn from(error: ServerError) -> Failure {
-        let status = match error {
-            ServerError::Options(_) | ServerError::Security(_) => PELTON_INVALID,
-            ServerError::AlreadyServing => PELTON_BUSY,
-            ServerError::EngineClosed => PELTON_CLOSED,
-            _ => PELTON_IO,
-        };
-        Failure::new(status, error)
     }
 }

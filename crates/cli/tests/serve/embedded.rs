@@ -3,12 +3,14 @@
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use pelton::server::{Server, ServerBuilder, ServerError};
+use pelton::error::ErrorKind;
+use pelton::server::{Server, ServerBuilder};
 use pelton::{Engine, InitialPosition, ProducerAccess, SubscriptionKind};
 use pelton_testkit::{Client, Request, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, Connect, SubType};
 use serde_json::{Value, json};
 
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 pub(crate) const TOPICS: &str = "/admin/v2/persistent/public/default";
@@ -229,7 +231,7 @@ fn a_stopped_server_leaves_the_engine_its_subscriptions_and_room_for_another() {
         .unwrap();
     let server = both_ports().start(&engine).unwrap();
     let second = both_ports().start(&engine);
-    assert!(matches!(second, Err(ServerError::AlreadyServing)));
+    assert!(second.failed_with(ErrorKind::Busy, "already has a server"));
     let ports = Ports::of(&server);
     ports.update("PUT", &format!("{TOPICS}/parts/partitions"), "2");
     let mut client = ports.client();
@@ -311,7 +313,7 @@ fn a_server_starts_and_stops_inside_a_tokio_runtime() {
         assert_eq!(health.0, 503);
         drop(server);
         let closed = both_ports().start(&engine);
-        assert!(matches!(closed, Err(ServerError::EngineClosed)));
+        assert!(closed.failed_with(ErrorKind::Closed, "closed"));
         both_ports().start(&open()).unwrap().shutdown(TIMEOUT);
     });
 }
@@ -344,12 +346,16 @@ fn a_failed_start_names_its_cause_and_can_be_repeated() {
     assert_eq!(Ports::of(&server).http("GET", TOPICS, "").0, 401);
     server.reload().unwrap();
     std::fs::remove_file(&secret).unwrap();
-    assert!(matches!(server.reload(), Err(ServerError::Security(_))));
+    assert!(
+        server
+            .reload()
+            .failed_with(ErrorKind::Invalid, secret.to_str().unwrap())
+    );
     TcpStream::connect(server.admin_addr().unwrap()).unwrap();
 
     let (driven, _driver) = Engine::in_memory().open_driven().unwrap();
     let blocked = both_ports().start(&driven);
-    assert!(matches!(blocked, Err(ServerError::WouldBlock)));
+    assert!(blocked.failed_with(ErrorKind::WouldBlock, "runs a shard"));
 }
 
 #[test]

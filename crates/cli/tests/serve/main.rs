@@ -25,6 +25,8 @@ mod descriptors;
 mod driven_shard;
 mod embedded;
 mod end_to_end;
+#[path = "../../../../tests/failed.rs"]
+mod failed;
 mod failure_reports;
 #[path = "../../../../tests/first_message.rs"]
 mod first_message;

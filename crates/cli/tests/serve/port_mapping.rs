@@ -1,12 +1,13 @@
 //! One port for all shards, advertised ports and named listeners.
 
 use pelton::Engine;
-use pelton::server::ServerError;
+use pelton::error::ErrorKind;
 use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{Command, Connect, Lookup, Ping, Producer, SubType};
 use serde_json::Value;
 
 use crate::embedded::{Ports, TOPICS, both_ports};
+use crate::failed::Failed;
 
 /// The URL and whether to connect through the service URL, or the error.
 type Found = Result<(String, bool), String>;
@@ -168,10 +169,7 @@ fn an_embedded_server_has_the_same_options() {
         (both_ports().advertised_listener("a", "a:1"), "HOST:PORT"),
     ] {
         let error = builder.start(&engine).unwrap_err();
-        assert!(
-            matches!(&error, ServerError::Options(why) if why.contains(cause)),
-            "{error}"
-        );
+        assert!(error.failed_with(ErrorKind::Invalid, cause), "{error}");
     }
     let builder = both_ports().advertised_ports([1]);
     let builder = builder.advertised_listener("a", "pulsar://a.test:2");

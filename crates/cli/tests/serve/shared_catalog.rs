@@ -1,8 +1,7 @@
 //! The library and the server share names, partitions and policies, at once and in turns.
 
-use pelton::{
-    BacklogQuota, DeadLetter, DispatchRate, Durability, Engine, Policy, Retention, TopicError,
-};
+use pelton::error::ErrorKind;
+use pelton::{BacklogQuota, DeadLetter, DispatchRate, Durability, Engine, Policy, Retention};
 use pelton_shard::broker::update;
 use pelton_testkit::{Server, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, GetTopicsOfNamespace, PartitionedMetadata, SubType};
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::embedded::{Ports, TOPICS, both_ports};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
@@ -162,7 +162,7 @@ fn clients_see_the_partitions_of_the_library_and_the_admin_api_adds_to_them() {
             });
             shared.library(|engine| {
                 assert_eq!(engine.topic(local).partition_count().unwrap(), 3);
-                assert!(matches!(open(engine, 2), Err(TopicError::Refused { .. })));
+                assert!(open(engine, 2).failed_with(ErrorKind::Conflict, "opening topic"));
                 open(engine, 5).unwrap();
                 for index in 0..5 {
                     let partition = format!("{name}-partition-{index}");

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton::{
-    Consumer, Delivery, DispatchRate, Engine, InitialPosition, Message, MoveError, MoveRecord,
-    OnDrop, Pending, Producer, Receipt, Topic, TrySendError, Verdict,
+    Consumer, Delivery, DispatchRate, Engine, InitialPosition, Message, MoveRecord, OnDrop,
+    Pending, Producer, Receipt, Topic, TrySendError, Verdict,
 };
 use slab::Slab;
 
@@ -137,7 +137,7 @@ pub(crate) struct Embedded<'e> {
     polled: Vec<usize>,
     ready: (Sender<usize>, Receiver<usize>),
     waker: Waker,
-    moves: Vec<Pending<Result<MoveRecord, MoveError>>>,
+    moves: Vec<Pending<Result<MoveRecord, pelton::Error>>>,
     /// The producer whose queue was full at the latest send.
     full: Option<usize>,
     tuning: Tuning,

@@ -5,9 +5,7 @@
 
 use std::collections::VecDeque;
 
-use pelton::{
-    Clock, Engine, EngineStats, Pending, Producer, ProducerError, StatsError, Topic, TopicError,
-};
+use pelton::{Clock, Engine, EngineStats, Pending, Producer, Topic};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
@@ -311,9 +309,9 @@ struct RequestLoad<'e> {
 
 /// A pending request.
 enum Request {
-    Topic(Pending<Result<Topic, TopicError>>),
-    Producer(Box<Pending<Result<Producer, ProducerError>>>),
-    Stats(Pending<Result<EngineStats, StatsError>>),
+    Topic(Pending<Result<Topic, pelton::Error>>),
+    Producer(Box<Pending<Result<Producer, pelton::Error>>>),
+    Stats(Pending<Result<EngineStats, pelton::Error>>),
 }
 
 /// A response, kept alive until it is timed because dropping a producer sends another request.

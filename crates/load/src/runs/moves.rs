@@ -1,6 +1,6 @@
 //! The `move` scenario: repeatedly moves a topic between two busy shards.
 
-use pelton::{Engine, MoveError, MoveRecord, Pending};
+use pelton::{Engine, MoveRecord, Pending};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
@@ -75,7 +75,7 @@ struct Mover<'e> {
     topic: String,
     /// The next destination shard.
     to: u32,
-    in_flight: Option<Pending<Result<MoveRecord, MoveError>>>,
+    in_flight: Option<Pending<Result<MoveRecord, pelton::Error>>>,
     moves: Moves,
     pause: Histogram,
     /// Time from the request to its response.

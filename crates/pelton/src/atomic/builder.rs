@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::receipt::Origin;
 use super::{AtomicWriter, Destination};
 use crate::context::{EngineContext, TopicContext};
-use crate::error::{LookupError, WriterError};
+use crate::error::{Action, Error, ErrorKind};
 use crate::pending::Pending;
 use crate::port::{ShardCall, WriterState};
 use crate::producer::ProducerBuilder;
@@ -48,19 +48,14 @@ impl AtomicWriterBuilder {
     /// # Errors
     /// Fails unless all topics are [`Synced`](Durability::Synced) and on one shard, and each destination
     /// accepts a producer.
-    pub fn open(self) -> Result<AtomicWriter, WriterError> {
-        let topic = self
-            .topics()
-            .next()
-            .ok_or(WriterError::NoTopic)?
-            .name
-            .clone();
+    pub fn open(self) -> Result<AtomicWriter, Error> {
+        let topic = self.topics().next().ok_or_else(no_topic)?.name.clone();
         let wait = self.engine.shards.wait_policy();
-        wait.call(LookupError::WouldBlock { topic }.into(), || self.begin())
+        wait.call(Action::LookUp(topic), || self.begin())
     }
 
     /// The non-blocking form of [`AtomicWriterBuilder::open`].
-    pub fn begin(self) -> Pending<Result<AtomicWriter, WriterError>> {
+    pub fn begin(self) -> Pending<Result<AtomicWriter, Error>> {
         Pending::of_future(self.engine.shards.wait_policy(), self.open_async())
     }
 
@@ -68,7 +63,7 @@ impl AtomicWriterBuilder {
         self.sources.iter().chain(&self.destinations)
     }
 
-    async fn open_async(self) -> Result<AtomicWriter, WriterError> {
+    async fn open_async(self) -> Result<AtomicWriter, Error> {
         let state = Arc::<WriterState>::default();
         let shard = self.pin_topics(&state).await?;
         let (mut destinations, mut names) = (Vec::new(), Vec::new());
@@ -105,15 +100,21 @@ impl AtomicWriterBuilder {
     }
 
     /// Keeps the topics from moving, and returns their shard.
-    async fn pin_topics(&self, state: &Arc<WriterState>) -> Result<u32, WriterError> {
+    async fn pin_topics(&self, state: &Arc<WriterState>) -> Result<u32, Error> {
         let mut first = None;
         for context in self.topics() {
             let (topic, durability) = (context.name.clone(), context.durability);
             if !context.shards().is_same_engine(&self.engine.shards) {
-                return Err(WriterError::OtherEngine { topic });
+                let text = format!(
+                    "topic {topic:?} belongs to another engine; write to a local topic, and forward that with a stage"
+                );
+                return Err(Error::new(ErrorKind::Invalid, text));
             }
             if durability != Durability::Synced {
-                return Err(WriterError::NotSynced { topic, durability });
+                let text = format!(
+                    "topic {topic:?} is {durability:?}, but atomic writes need Synced topics"
+                );
+                return Err(Error::new(ErrorKind::Unsupported, text));
             }
             let pinned = context
                 .request(
@@ -121,16 +122,22 @@ impl AtomicWriterBuilder {
                     |it| it,
                 )
                 .await;
-            let own = pinned.map_err(|failure| LookupError::new(topic.clone(), failure))?;
+            let own = pinned.map_err(|failure| Action::LookUp(topic.clone()).failed(failure))?;
             let &mut (shard, first) = first.get_or_insert((own, &context.name));
             if own != shard {
-                return Err(WriterError::DifferentShards {
-                    topic,
-                    first: first.clone(),
-                    shard,
-                });
+                let text = format!(
+                    "topic {topic:?} is not on shard {shard} with {first:?}, and an atomic write cannot span shards; move it there with Engine::move_topic"
+                );
+                return Err(Error::new(ErrorKind::Conflict, text));
             }
         }
-        Ok(first.ok_or(WriterError::NoTopic)?.0)
+        Ok(first.ok_or_else(no_topic)?.0)
     }
+}
+
+fn no_topic() -> Error {
+    Error::new(
+        ErrorKind::Invalid,
+        "an atomic writer needs a source or a destination",
+    )
 }

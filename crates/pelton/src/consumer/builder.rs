@@ -16,7 +16,7 @@ use super::stages::numbering::Numbering;
 use super::stages::outbox::Outbox;
 use crate::context::TopicContext;
 use crate::coop::Coop;
-use crate::error::{Failure, SubscribeError};
+use crate::error::{Action, Error, ErrorKind};
 use crate::pending::Pending;
 use crate::port::{
     Account, AttemptLimit, ConsumerId, ConsumerSignal, Delays, Granter, KeepNewest, KeyShared,
@@ -137,7 +137,7 @@ impl SubscribeBuilder {
     /// message that the topic keeps. A [non-durable](SubscribeBuilder::non_durable) one starts at the oldest
     /// message that still waits for its first subscriber, or else at the end.
     ///
-    /// Opening fails with [`SubscribeError::Gap`] if entries from there on were removed. An existing
+    /// Opening fails with [`ErrorKind::Gap`] if entries from there on were removed. An existing
     /// subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to move it.
     ///
     /// # Examples
@@ -429,7 +429,7 @@ impl SubscribeBuilder {
     ///
     /// - **KeyShared:** the consumer owns the ranges, and entries outside those of all consumers wait.
     ///   Either all consumers of a subscription set ranges, or none do. Opening fails with
-    ///   [`SubscribeError::KeyRanges`] if ranges overlap, or if one ends before it starts.
+    ///   [`ErrorKind::Conflict`] if ranges overlap, or if one ends before it starts.
     /// - **Exclusive and [non-durable](SubscribeBuilder::non_durable):** the ranges are a filter. Other
     ///   entries are skipped, and do not count as [missed](crate::Entry::missed). Ranges may overlap, and one
     ///   that ends before it starts matches nothing.
@@ -464,13 +464,13 @@ impl SubscribeBuilder {
     /// assert_eq!((consumer.subscription(), consumer.permits()), ("billing", 100));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn open(self) -> Result<Consumer, SubscribeError> {
-        let would_block = self.error(Failure::WouldBlock);
-        self.topic.wait_policy().call(would_block, || self.begin())
+    pub fn open(self) -> Result<Consumer, Error> {
+        let action = self.action();
+        self.topic.wait_policy().call(action, || self.begin())
     }
 
     /// The non-blocking form of [`SubscribeBuilder::open`].
-    pub fn begin(self) -> Pending<Result<Consumer, SubscribeError>> {
+    pub fn begin(self) -> Pending<Result<Consumer, Error>> {
         self.begin_as(|consumer| consumer)
     }
 
@@ -478,7 +478,7 @@ impl SubscribeBuilder {
     pub(super) fn begin_as<T: 'static>(
         self,
         convert: fn(Consumer) -> T,
-    ) -> Pending<Result<T, SubscribeError>> {
+    ) -> Pending<Result<T, Error>> {
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
         }
@@ -565,18 +565,18 @@ impl SubscribeBuilder {
     pub fn handler(
         self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
-    ) -> Result<HandlerGuard, SubscribeError> {
-        let would_block = self.error(Failure::WouldBlock);
+    ) -> Result<HandlerGuard, Error> {
+        let action = self.action();
         self.topic
             .wait_policy()
-            .call(would_block, || self.begin_handler(handler))
+            .call(action, || self.begin_handler(handler))
     }
 
     /// The non-blocking form of [`SubscribeBuilder::handler`].
     pub fn begin_handler(
         mut self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
-    ) -> Pending<Result<HandlerGuard, SubscribeError>> {
+    ) -> Pending<Result<HandlerGuard, Error>> {
         self.is_handler = true;
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
@@ -663,21 +663,14 @@ impl SubscribeBuilder {
         }
     }
 
-    fn invalid(&self, why: &'static str) -> SubscribeError {
-        SubscribeError::InvalidOption {
-            topic: self.topic.name.clone(),
-            subscription: self.subscription.clone(),
-            why,
-        }
+    fn invalid(&self, why: impl std::fmt::Display) -> Error {
+        self.action().error(ErrorKind::Invalid, why)
     }
 
-    fn check(&self) -> Result<(), SubscribeError> {
+    fn check(&self) -> Result<(), Error> {
         if let Some(why) = self.reordering().filter(|_| self.is_exactly_once) {
-            return Err(SubscribeError::Unordered {
-                topic: self.topic.name.clone(),
-                subscription: self.subscription.clone(),
-                why,
-            });
+            let why = format!("an exactly-once stage must receive entries in order, but {why}");
+            return Err(self.invalid(why));
         }
         if let Some(why) = self.invalid_option().or_else(|| self.invalid_key_limit()) {
             return Err(self.invalid(why));
@@ -685,12 +678,10 @@ impl SubscribeBuilder {
         if (1..=WINDOW_MESSAGES_MAX).contains(&self.window) {
             return Ok(());
         }
-        Err(SubscribeError::InvalidWindow {
-            topic: self.topic.name.clone(),
-            subscription: self.subscription.clone(),
-            window: self.window,
-            max: WINDOW_MESSAGES_MAX,
-        })
+        let window = self.window;
+        Err(self.invalid(format_args!(
+            "invalid window {window}; use 1 to {WINDOW_MESSAGES_MAX} messages"
+        )))
     }
 
     fn subscribe<T: 'static>(
@@ -699,7 +690,7 @@ impl SubscribeBuilder {
         ports: Ports,
         pool: Option<Box<NewPool>>,
         attach: impl FnOnce(SubscribeBuilder, ConsumerId) -> T + Send + 'static,
-    ) -> Pending<Result<T, SubscribeError>> {
+    ) -> Pending<Result<T, Error>> {
         let request = Subscribe {
             kind: self.kind,
             initial: self
@@ -735,11 +726,11 @@ impl SubscribeBuilder {
         let call = ShardCall::subscribe(request, ports);
         Arc::clone(&self.topic).request(call, |result| match result {
             Ok(id) => Ok(attach(self, id)),
-            Err(failure) => Err(self.error(failure)),
+            Err(failure) => Err(self.action().failed(failure)),
         })
     }
 
-    pub(super) fn error(&self, failure: Failure) -> SubscribeError {
-        SubscribeError::new(self.topic.name.clone(), self.subscription.clone(), failure)
+    pub(super) fn action(&self) -> Action {
+        Action::Subscribe(self.topic.name.clone(), self.subscription.clone())
     }
 }

@@ -27,7 +27,7 @@ use self::receive::take::{Next, PREFETCH_ENTRIES, count_received};
 use self::receive::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
-use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
+use crate::error::{Action, Error, ErrorKind, RecvError};
 use crate::pending::Pending;
 use crate::port::{
     AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run, Settlement,
@@ -319,7 +319,7 @@ impl Consumer {
     /// assert_eq!(consumer.permits(), -2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn grant(&mut self, n: u32) -> Result<(), GrantError> {
+    pub fn grant(&mut self, n: u32) -> Result<(), Error> {
         let seeks = self.seeks();
         self.window.check_grant(self.permits_after(seeks), n)?;
         if seeks == self.handle.resets() {
@@ -406,7 +406,7 @@ impl Consumer {
     /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 0);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
+    pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), Error> {
         if self.check_cumulative(delivery)? {
             self.send_cumulative(delivery, &[]);
         }
@@ -414,19 +414,19 @@ impl Consumer {
     }
 
     /// Validates a cumulative ack. Returns `false` if a seek has invalidated the delivery.
-    fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, AckError> {
-        let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
+    fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, Error> {
         if !self.is_ordered {
-            return Err(AckError::CumulativeOnShared {
-                topic,
-                subscription,
-            });
+            let why = "it is Shared or KeyShared, or has an ack_timeout; ack each delivery, or \
+                subscribe as Exclusive without one";
+            return Err(
+                Action::AckCumulatively(self.topic().into(), self.subscription().into())
+                    .error(ErrorKind::Unsupported, why),
+            );
         }
         if !delivery.acker().is_same_consumer(&self.acker) {
-            return Err(AckError::Foreign {
-                topic,
-                subscription,
-            });
+            let why = "the delivery came from another consumer; ack it there";
+            return Err(Action::Ack(self.topic().into(), self.subscription().into())
+                .error(ErrorKind::Invalid, why));
         }
         Ok(std::ptr::eq(delivery.acker(), &*self.acker))
     }
@@ -436,7 +436,7 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::ack_cumulative`].
-    pub fn ack_cumulative_to(&mut self, delivery: &Delivery, index: u32) -> Result<(), AckError> {
+    pub fn ack_cumulative_to(&mut self, delivery: &Delivery, index: u32) -> Result<(), Error> {
         let mut set = AckSet::full(delivery.batch_messages());
         set.ack_through(index);
         if set.left() == 0 {
@@ -494,19 +494,20 @@ impl Consumer {
     /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 0);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn flush_acks(&mut self) -> Result<(), AckError> {
+    pub fn flush_acks(&mut self) -> Result<(), Error> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
-        self.topic.wait_policy().call(
-            AckError::new(topic, subscription, Failure::WouldBlock),
-            || self.begin_flush_acks(),
-        )
+        self.topic
+            .wait_policy()
+            .call(Action::FlushAcks(topic, subscription), || {
+                self.begin_flush_acks()
+            })
     }
 
     /// The non-blocking form of [`Consumer::flush_acks`].
-    pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
+    pub fn begin_flush_acks(&mut self) -> Pending<Result<(), Error>> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
         let request = Request::Consumer(self.handle.id(), ConsumerOp::FlushAcks);
-        let to_error = |failure| AckError::new(topic, subscription, failure);
+        let to_error = |failure| Action::FlushAcks(topic, subscription).failed(failure);
         self.topic
             .shards()
             .command(self.handle.shard(), request, to_error)
@@ -516,13 +517,13 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects.
-    pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+    pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), Error> {
         let cursor = Cursor::new(&self.topic, &self.subscription);
         cursor.wait(|it| it.seek(to.into()))
     }
 
     /// The non-blocking form of [`Consumer::seek`].
-    pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
+    pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), Error>> {
         Cursor::new(&self.topic, &self.subscription).seek(to.into())
     }
 
@@ -550,7 +551,7 @@ impl Consumer {
     /// assert_eq!(consumer.recv_message()?.payload(), b"order 2");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn close(mut self) -> Result<(), AckError> {
+    pub fn close(mut self) -> Result<(), Error> {
         self.flush_acks()
     }
 
@@ -558,7 +559,7 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::close`].
-    pub async fn close_async(mut self) -> Result<(), AckError> {
+    pub async fn close_async(mut self) -> Result<(), Error> {
         self.begin_flush_acks().await
     }
 

@@ -2,7 +2,7 @@
 
 use crate::InitialPosition::{Earliest, Latest, Since};
 use crate::context::TopicContext;
-use crate::error::{Failure, PositionError};
+use crate::error::{Action, Error, ErrorKind, Failure};
 use crate::pending::Pending;
 use crate::port::{Request, ShardCall, SubscriptionOp, partition};
 use crate::{Cancellation, Position, SeekTo};
@@ -41,7 +41,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    pub(crate) fn seek(&self, to: SeekTo) -> Pending<Result<(), PositionError>> {
+    pub(crate) fn seek(&self, to: SeekTo) -> Pending<Result<(), Error>> {
         let request = Request::Subscription(
             self.topic.id,
             self.subscription.to_owned(),
@@ -51,7 +51,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Refuses a target that cannot be applied to each of several partitions.
-    pub(crate) fn check_for_partitions(&self, to: &SeekTo) -> Result<(), PositionError> {
+    pub(crate) fn check_for_partitions(&self, to: &SeekTo) -> Result<(), Error> {
         match to {
             SeekTo::Start(Earliest | Latest | Since(_)) => Ok(()),
             _ => Err(self.not_possible(
@@ -61,26 +61,20 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns an error that names the whole topic of this partition.
-    pub(crate) fn not_possible(&self, why: &'static str) -> PositionError {
+    pub(crate) fn not_possible(&self, why: &'static str) -> Error {
         let name = self.topic.name.as_str();
         let topic = partition::parse(name).map_or(name, |it| it.0).to_owned();
-        PositionError::NotPossible {
-            topic,
-            subscription: self.subscription.to_owned(),
-            why,
-        }
+        Action::Cursor(topic, self.subscription.to_owned())
+            .error(ErrorKind::Unsupported, format_args!("it {why}"))
     }
 
-    pub(crate) fn cancel(
-        &self,
-        position: Position,
-    ) -> Pending<Result<Cancellation, PositionError>> {
+    pub(crate) fn cancel(&self, position: Position) -> Pending<Result<Cancellation, Error>> {
         let call = ShardCall::cancel_entry(self.topic.id, self.subscription.to_owned(), position);
         let to_error = self.to_error();
         self.topic.request(call, |result| result.map_err(to_error))
     }
 
-    pub(crate) fn last_position(&self, end: End) -> Pending<Result<LastPosition, PositionError>> {
+    pub(crate) fn last_position(&self, end: End) -> Pending<Result<LastPosition, Error>> {
         let call = ShardCall::last_position(self.topic.id, self.subscription.to_owned());
         let to_error = self.to_error();
         self.topic.request(call, move |result| {
@@ -96,14 +90,17 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn wait<T>(
         &self,
-        begin: impl FnOnce(&Self) -> Pending<Result<T, PositionError>>,
-    ) -> Result<T, PositionError> {
-        let would_block = self.to_error()(Failure::WouldBlock);
-        self.topic.wait_policy().call(would_block, || begin(self))
+        begin: impl FnOnce(&Self) -> Pending<Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.topic.wait_policy().call(self.action(), || begin(self))
     }
 
-    fn to_error(&self) -> impl FnOnce(Failure) -> PositionError + use<> {
-        let (topic, subscription) = (self.topic.name.clone(), self.subscription.to_owned());
-        |failure| PositionError::new(topic, subscription, failure)
+    fn to_error(&self) -> impl FnOnce(Failure) -> Error + use<> {
+        let action = self.action();
+        move |failure| action.failed(failure)
+    }
+
+    fn action(&self) -> Action {
+        Action::Cursor(self.topic.name.clone(), self.subscription.to_owned())
     }
 }

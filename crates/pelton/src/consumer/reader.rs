@@ -10,7 +10,7 @@ use super::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_i
 use super::position::{Cursor, End, LastPosition};
 use super::{Consumer, Delivery, OnDrop, ReceivedMessage, SubscribeBuilder};
 use crate::context::TopicContext;
-use crate::error::{PositionError, RecvError, SubscribeError};
+use crate::error::{Error, RecvError};
 use crate::pending::Pending;
 use crate::stop::Stop;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
@@ -67,12 +67,12 @@ impl ReaderBuilder {
     ///
     /// # Errors
     /// Same as [`SubscribeBuilder::open`].
-    pub fn open(self) -> Result<Reader, SubscribeError> {
+    pub fn open(self) -> Result<Reader, Error> {
         self.subscribe.open().map(Reader::new)
     }
 
     /// The non-blocking form of [`ReaderBuilder::open`].
-    pub fn begin(self) -> Pending<Result<Reader, SubscribeError>> {
+    pub fn begin(self) -> Pending<Result<Reader, Error>> {
         self.subscribe.begin_as(Reader::new)
     }
 }
@@ -85,7 +85,7 @@ impl ReaderBuilder {
 /// releases the entries. They can be read again for ten minutes, unless more are sent or their room is needed.
 ///
 /// A reader skips nothing silently. If its entries were removed before it got them, the open or seek fails with
-/// [`SubscribeError::Gap`] or [`PositionError::Gap`], or one read with [`RecvError::Gap`].
+/// [`ErrorKind::Gap`](crate::error::ErrorKind::Gap), or one read with [`RecvError::Gap`].
 ///
 /// # Examples
 /// ```
@@ -221,7 +221,7 @@ impl Reader {
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
-    pub fn has_message_available(&mut self) -> Result<bool, PositionError> {
+    pub fn has_message_available(&mut self) -> Result<bool, Error> {
         if self.has_prefetched() {
             return Ok(true);
         }
@@ -235,7 +235,7 @@ impl Reader {
     ///
     /// # Errors
     /// Fails if the engine is closed.
-    pub async fn has_message_available_async(&mut self) -> Result<bool, PositionError> {
+    pub async fn has_message_available_async(&mut self) -> Result<bool, Error> {
         if self.has_prefetched() {
             return Ok(true);
         }
@@ -285,12 +285,12 @@ impl Reader {
     /// assert_eq!(reader.read()?.position(), first);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+    pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), Error> {
         self.consumer.seek(to)
     }
 
     /// The non-blocking form of [`Reader::seek`].
-    pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
+    pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), Error>> {
         self.consumer.begin_seek(to)
     }
 

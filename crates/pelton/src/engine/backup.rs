@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 
 use super::Engine;
+use crate::BackupReport;
+use crate::error::{Action, Error};
 use crate::pending::{Pending, poll_reply};
-use crate::{BackupError, BackupReport};
+
+use pelton_shard::BackupError;
 
 impl Engine {
     /// Writes a consistent copy of the data directory to the new directory `to`. Blocks until the
@@ -32,26 +35,26 @@ impl Engine {
     /// assert!(pelton::inspect::verify(&copy)?.is_sound());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn backup(&self, to: impl Into<PathBuf>) -> Result<BackupReport, BackupError> {
+    pub fn backup(&self, to: impl Into<PathBuf>) -> Result<BackupReport, Error> {
         self.wait_policy()
-            .call(BackupError::WouldBlock, || self.begin_backup(to))
+            .call(Action::Backup, || self.begin_backup(to))
     }
 
     /// The non-blocking form of [`Engine::backup`]. Dropping the result does not cancel the backup.
-    pub fn begin_backup(
-        &self,
-        to: impl Into<PathBuf>,
-    ) -> Pending<Result<BackupReport, BackupError>> {
+    pub fn begin_backup(&self, to: impl Into<PathBuf>) -> Pending<Result<BackupReport, Error>> {
         let wait = self.wait_policy();
         if wait.is_forked() {
-            return Pending::ready(Err(BackupError::Forked));
+            return Pending::ready(Err(Error::of_backup(BackupError::Forked)));
         }
         let server_store = self.context.link.database();
         let reply = self.runtime.backups().start(to.into(), server_store);
         Pending::new(wait, move |waker| {
-            Some(poll_reply(&reply, waker)?.unwrap_or_else(|_| {
-                wait.forked_or(Err(BackupError::Forked), Err(BackupError::EngineClosed))
-            }))
+            let closed = |_| Err(wait.forked_or(BackupError::Forked, BackupError::EngineClosed));
+            Some(
+                poll_reply(&reply, waker)?
+                    .unwrap_or_else(closed)
+                    .map_err(Error::of_backup),
+            )
         })
     }
 }

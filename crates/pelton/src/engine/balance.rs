@@ -4,7 +4,7 @@ use pelton_shard::balance::Policy;
 use pelton_shard::{Balancer, Outlook, Rounds, TopicMoved};
 
 use super::Engine;
-use crate::error::BalanceError;
+use crate::error::{Action, Error, ErrorKind, Failure};
 use crate::pending::{Pending, poll_reply};
 use crate::port::ReplyFrom;
 
@@ -42,14 +42,14 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer is unavailable or this thread runs a shard.
-    pub fn plan(&self) -> Result<Outlook, BalanceError> {
+    pub fn plan(&self) -> Result<Outlook, Error> {
         self.engine
             .wait_policy()
-            .call(BalanceError::WouldBlock, || self.begin_plan())
+            .call(Action::Balance, || self.begin_plan())
     }
 
     /// The non-blocking form of [`Balance::plan`].
-    pub fn begin_plan(&self) -> Pending<Result<Outlook, BalanceError>> {
+    pub fn begin_plan(&self) -> Pending<Result<Outlook, Error>> {
         self.request(Balancer::preview)
     }
 
@@ -65,7 +65,7 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
-    pub fn act(&self) -> Result<(), BalanceError> {
+    pub fn act(&self) -> Result<(), Error> {
         self.balancer()?.run(Rounds::Act);
         Ok(())
     }
@@ -74,7 +74,7 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
-    pub fn watch(&self) -> Result<(), BalanceError> {
+    pub fn watch(&self) -> Result<(), Error> {
         self.balancer()?.run(Rounds::Watch);
         Ok(())
     }
@@ -83,7 +83,7 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
-    pub fn pause(&self) -> Result<(), BalanceError> {
+    pub fn pause(&self) -> Result<(), Error> {
         self.balancer()?.run(Rounds::Off);
         Ok(())
     }
@@ -92,14 +92,14 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer is unavailable or this thread runs a shard.
-    pub fn history(&self) -> Result<Vec<TopicMoved>, BalanceError> {
+    pub fn history(&self) -> Result<Vec<TopicMoved>, Error> {
         self.engine
             .wait_policy()
-            .call(BalanceError::WouldBlock, || self.begin_history())
+            .call(Action::Balance, || self.begin_history())
     }
 
     /// The non-blocking form of [`Balance::history`].
-    pub fn begin_history(&self) -> Pending<Result<Vec<TopicMoved>, BalanceError>> {
+    pub fn begin_history(&self) -> Pending<Result<Vec<TopicMoved>, Error>> {
         self.request(Balancer::history)
     }
 
@@ -107,7 +107,7 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
-    pub fn set_policy(&self, policy: Policy) -> Result<(), BalanceError> {
+    pub fn set_policy(&self, policy: Policy) -> Result<(), Error> {
         self.balancer()?.set_policy(policy);
         Ok(())
     }
@@ -116,7 +116,7 @@ impl<'e> Balance<'e> {
     ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
-    pub fn pin(&self, topic: &str) -> Result<(), BalanceError> {
+    pub fn pin(&self, topic: &str) -> Result<(), Error> {
         self.balancer()?.pin(topic, true);
         Ok(())
     }
@@ -124,24 +124,22 @@ impl<'e> Balance<'e> {
     /// Pins a topic and migrates it to `shard` if necessary. Blocks until it is there.
     ///
     /// # Errors
-    /// Returns [`BalanceError::NotMoved`] if the migration fails. The topic is then pinned to its
-    /// current shard.
-    pub fn pin_to(&self, topic: &str, shard: u32) -> Result<(), BalanceError> {
+    /// Fails like [`Engine::move_topic`]. The topic is then pinned to its current shard.
+    pub fn pin_to(&self, topic: &str, shard: u32) -> Result<(), Error> {
         if !self.engine.wait_policy().may_block() {
-            return Err(BalanceError::WouldBlock);
+            return Err(Action::Balance.would_block());
         }
         self.pin(topic)?;
         // A round trip ensures that the pin is applied and any earlier plan has finished.
         self.history()?;
-        let moved = self.engine.move_topic(topic, shard, "pinned");
-        moved.map(drop).map_err(BalanceError::NotMoved)
+        self.engine.move_topic(topic, shard, "pinned").map(drop)
     }
 
     /// Allows the balancer to move a pinned topic again.
     ///
     /// # Errors
     /// Fails if the balancer's thread cannot be started.
-    pub fn unpin(&self, topic: &str) -> Result<(), BalanceError> {
+    pub fn unpin(&self, topic: &str) -> Result<(), Error> {
         self.balancer()?.pin(topic, false);
         Ok(())
     }
@@ -149,7 +147,7 @@ impl<'e> Balance<'e> {
     fn request<A: Send + 'static>(
         &self,
         send: impl FnOnce(&Balancer) -> ReplyFrom<A>,
-    ) -> Pending<Result<A, BalanceError>> {
+    ) -> Pending<Result<A, Error>> {
         let receiver = match self.balancer() {
             Ok(balancer) => send(&balancer),
             Err(error) => return Pending::ready(Err(error)),
@@ -157,19 +155,22 @@ impl<'e> Balance<'e> {
         let wait = self.engine.wait_policy();
         Pending::new(wait, move |waker| {
             let found = poll_reply(&receiver, waker)?;
-            Some(
-                found.map_err(|_| wait.forked_or(BalanceError::Forked, BalanceError::EngineClosed)),
-            )
+            Some(found.map_err(|_| {
+                Action::Balance.failed(wait.forked_or(Failure::Forked, Failure::EngineClosed))
+            }))
         })
     }
 
-    fn balancer(&self) -> Result<Balancer, BalanceError> {
+    fn balancer(&self) -> Result<Balancer, Error> {
         if self.engine.wait_policy().is_forked() {
-            return Err(BalanceError::Forked);
+            return Err(Action::Balance.failed(Failure::Forked));
         }
         let started = self.engine.runtime.balancer();
-        started.map_err(|error| BalanceError::NotStarted {
-            error: error.to_string(),
+        started.map_err(|error| {
+            let text = format!(
+                "starting the balancer failed: {error}; raise the limit on threads, and try again"
+            );
+            Error::new(ErrorKind::Io, text)
         })
     }
 }

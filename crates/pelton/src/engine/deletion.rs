@@ -1,7 +1,7 @@
 //! Deletes topics, with or without partitions.
 
 use super::Engine;
-use crate::error::{DeleteError, Failure};
+use crate::error::{Action, Error, Failure};
 use crate::link::then_report;
 use crate::pending::Pending;
 use crate::port::{CallError, NamedOp, Request, delete_topics, partition, reply};
@@ -26,19 +26,19 @@ impl Engine {
     /// assert!(engine.topics()?.is_empty());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn delete_topic(&self, name: &str) -> Result<(), DeleteError> {
-        let would_block = DeleteError::new("topic", name.to_owned(), Failure::WouldBlock);
+    pub fn delete_topic(&self, name: &str) -> Result<(), Error> {
+        let action = Action::Delete("topic", name.to_owned());
         self.wait_policy()
-            .call(would_block, || self.begin_delete_topic(name))
+            .call(action, || self.begin_delete_topic(name))
     }
 
     /// The non-blocking form of [`Engine::delete_topic`].
-    pub fn begin_delete_topic(&self, name: &str) -> Pending<Result<(), DeleteError>> {
+    pub fn begin_delete_topic(&self, name: &str) -> Pending<Result<(), Error>> {
         let (shards, wait) = (self.context.shards.clone(), self.wait_policy());
         let (link, topic) = (self.context.link.clone(), name.to_owned());
         let to_error = {
             let name = name.to_owned();
-            |failure| DeleteError::new("topic", name, failure)
+            |failure| Action::Delete("topic", name).failed(failure)
         };
         if wait.is_forked() {
             // Looking for partitions takes a lock, which a shard may have held during the fork.

@@ -6,7 +6,7 @@ use pelton_shard::Retry;
 use super::Engine;
 use super::stats::{ask_shards, join_all};
 use crate::TopicSummary;
-use crate::error::StatsError;
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::port::ShardHandle;
 
@@ -28,13 +28,13 @@ impl Engine {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn topics(&self) -> Result<Vec<TopicSummary>, StatsError> {
+    pub fn topics(&self) -> Result<Vec<TopicSummary>, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_topics())
+            .call(Action::ReadStats, || self.begin_topics())
     }
 
     /// The non-blocking form of [`Engine::topics`].
-    pub fn begin_topics(&self) -> Pending<Result<Vec<TopicSummary>, StatsError>> {
+    pub fn begin_topics(&self) -> Pending<Result<Vec<TopicSummary>, Error>> {
         let (handles, router) = (self.runtime.handles().to_vec(), self.runtime.router());
         ask_shards(self.wait_policy(), async move {
             // A walk can miss a topic that moves, so the results of several are combined.
@@ -44,7 +44,7 @@ impl Engine {
                     let mut all = earlier.unwrap_or_default();
                     let topics = shards.await?.into_iter().flatten();
                     all.extend(topics.map(|it| (it.name.clone(), it)));
-                    Ok(all)
+                    Ok::<_, Error>(all)
                 }
             });
             let all = walk.await?.result;

@@ -3,7 +3,7 @@
 use super::Engine;
 use super::stats::{ask_shards, join_all};
 use crate::MemoryStats;
-use crate::error::StatsError;
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::port::ShardHandle;
 
@@ -48,13 +48,13 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
-    pub fn memory(&self) -> Result<Vec<MemoryStats>, StatsError> {
+    pub fn memory(&self) -> Result<Vec<MemoryStats>, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_memory())
+            .call(Action::ReadStats, || self.begin_memory())
     }
 
     /// The non-blocking form of [`Engine::memory`].
-    pub fn begin_memory(&self) -> Pending<Result<Vec<MemoryStats>, StatsError>> {
+    pub fn begin_memory(&self) -> Pending<Result<Vec<MemoryStats>, Error>> {
         let calls = self.runtime.handles().iter();
         let calls = calls.map(ShardHandle::memory_stats).collect();
         ask_shards(self.wait_policy(), join_all(calls))

@@ -10,7 +10,7 @@ use pelton_shard::metrics::{Kind, Page, THROTTLED_FAMILIES, shard_page};
 
 use super::Engine;
 use super::stats::{ask_shards, join_all};
-use crate::error::StatsError;
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::port::ShardHandle;
 use crate::{
@@ -50,13 +50,13 @@ impl Engine {
     /// print!("{}", metrics.to_prometheus());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn metrics(&self) -> Result<EngineMetrics, StatsError> {
+    pub fn metrics(&self) -> Result<EngineMetrics, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_metrics())
+            .call(Action::ReadStats, || self.begin_metrics())
     }
 
     /// The non-blocking form of [`Engine::metrics`].
-    pub fn begin_metrics(&self) -> Pending<Result<EngineMetrics, StatsError>> {
+    pub fn begin_metrics(&self) -> Pending<Result<EngineMetrics, Error>> {
         let shards = self.runtime.handles().iter().map(ShardHandle::scrape);
         let (shards, health) = (join_all(shards.collect()), self.health());
         let (storage, memory) = (self.begin_storage_stats(), self.begin_memory());
@@ -107,7 +107,7 @@ impl Engine {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn explain_fast_path(&self) -> Result<Vec<FastPath>, StatsError> {
+    pub fn explain_fast_path(&self) -> Result<Vec<FastPath>, Error> {
         Ok(self.metrics()?.fast_paths().cloned().collect())
     }
 }

@@ -26,10 +26,11 @@ use std::time::Duration;
 
 use pelton_shard::Runtime;
 use pelton_shard::broker::update;
+use pelton_shard::port::MoveError;
 
 use crate::atomic::AtomicWriterBuilder;
 use crate::context::EngineContext;
-use crate::error::{RateError, StatsError};
+use crate::error::{Action, Error, ErrorKind};
 use crate::link::Link;
 use crate::ownership::Ownership;
 use crate::pending::{Pending, poll_reply};
@@ -39,8 +40,8 @@ use crate::topic::TopicBuilder;
 use crate::unsynced::Listing;
 use crate::wait::{WaitPolicy, default_waiting};
 use crate::{
-    Clock, DiskReport, DispatchRate, Durability, Explanation, HostReport, Idle, MoveError,
-    MoveRecord, ShutdownReport, StorageStats,
+    Clock, DiskReport, DispatchRate, Durability, Explanation, HostReport, Idle, MoveRecord,
+    ShutdownReport, StorageStats,
 };
 
 pub use balance::Balance;
@@ -51,7 +52,7 @@ pub use metrics::{EngineMetrics, PROMETHEUS_CONTENT_TYPE};
 pub use simulated::Simulation;
 pub use stats::EngineStats;
 
-/// The subject of a [`RateError`] about the engine-wide limit.
+/// The subject of an error about the engine-wide limit.
 const ENGINE: &str = "the engine";
 
 /// A running engine: a set of shards and the topics they own.
@@ -196,21 +197,20 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the rate is 0 or relative, or the change cannot be stored.
-    pub fn set_dispatch_rate(&self, rate: DispatchRate) -> Result<(), RateError> {
+    pub fn set_dispatch_rate(&self, rate: DispatchRate) -> Result<(), Error> {
         let of = ENGINE.to_owned();
-        self.wait_policy().call(RateError::WouldBlock { of }, || {
-            self.begin_set_dispatch_rate(rate)
-        })
+        self.wait_policy()
+            .call(Action::SetRate(of), || self.begin_set_dispatch_rate(rate))
     }
 
     /// The non-blocking form of [`Engine::set_dispatch_rate`].
-    pub fn begin_set_dispatch_rate(&self, rate: DispatchRate) -> Pending<Result<(), RateError>> {
+    pub fn begin_set_dispatch_rate(&self, rate: DispatchRate) -> Pending<Result<(), Error>> {
         if let Err(why) = crate::ignored::check_engine_rate(&rate) {
             let of = ENGINE.to_owned();
-            return Pending::ready(Err(RateError::Invalid { of, why }));
+            return Pending::ready(Err(Action::SetRate(of).error(ErrorKind::Invalid, why)));
         }
         let request = Request::Shard(ShardOp::SetDispatchRate(rate));
-        let to_error = |failure| RateError::new(ENGINE.to_owned(), failure);
+        let to_error = |failure| Action::SetRate(ENGINE.to_owned()).failed(failure);
         // Shard 0 distributes the limit to the others.
         let shard = self.runtime.handle(0);
         self.context.shards.command(shard, request, to_error)
@@ -223,13 +223,13 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
-    pub fn stats(&self) -> Result<EngineStats, StatsError> {
+    pub fn stats(&self) -> Result<EngineStats, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_stats())
+            .call(Action::ReadStats, || self.begin_stats())
     }
 
     /// The non-blocking form of [`Engine::stats`].
-    pub fn begin_stats(&self) -> Pending<Result<EngineStats, StatsError>> {
+    pub fn begin_stats(&self) -> Pending<Result<EngineStats, Error>> {
         stats::begin(self.wait_policy(), self.runtime.handles())
     }
 
@@ -238,13 +238,13 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
-    pub fn storage_stats(&self) -> Result<Vec<StorageStats>, StatsError> {
+    pub fn storage_stats(&self) -> Result<Vec<StorageStats>, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_storage_stats())
+            .call(Action::ReadStats, || self.begin_storage_stats())
     }
 
     /// The non-blocking form of [`Engine::storage_stats`].
-    pub fn begin_storage_stats(&self) -> Pending<Result<Vec<StorageStats>, StatsError>> {
+    pub fn begin_storage_stats(&self) -> Pending<Result<Vec<StorageStats>, Error>> {
         stats::begin_storage(self.wait_policy(), self.runtime.handles())
     }
 
@@ -288,13 +288,13 @@ impl Engine {
     /// println!("{:?}", stalled[0].reasons);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn explain(&self) -> Result<Vec<Explanation>, StatsError> {
+    pub fn explain(&self) -> Result<Vec<Explanation>, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_explain())
+            .call(Action::ReadStats, || self.begin_explain())
     }
 
     /// The non-blocking form of [`Engine::explain`].
-    pub fn begin_explain(&self) -> Pending<Result<Vec<Explanation>, StatsError>> {
+    pub fn begin_explain(&self) -> Pending<Result<Vec<Explanation>, Error>> {
         stats::begin_explain(
             self.wait_policy(),
             self.runtime.handles(),
@@ -429,17 +429,11 @@ impl Engine {
     /// # Errors
     /// Fails if the topic or shard does not exist, or the topic cannot move now. It then stays on
     /// its current shard.
-    pub fn move_topic(
-        &self,
-        name: &str,
-        to_shard: u32,
-        reason: &str,
-    ) -> Result<MoveRecord, MoveError> {
+    pub fn move_topic(&self, name: &str, to_shard: u32, reason: &str) -> Result<MoveRecord, Error> {
         let topic = name.to_owned();
-        self.wait_policy()
-            .call(MoveError::WouldBlock { topic }, || {
-                self.begin_move_topic(name, to_shard, reason)
-            })
+        self.wait_policy().call(Action::Move(topic), || {
+            self.begin_move_topic(name, to_shard, reason)
+        })
     }
 
     /// The non-blocking form of [`Engine::move_topic`].
@@ -448,7 +442,7 @@ impl Engine {
         name: &str,
         to_shard: u32,
         reason: &str,
-    ) -> Pending<Result<MoveRecord, MoveError>> {
+    ) -> Pending<Result<MoveRecord, Error>> {
         let (topic, reason) = (name.to_owned(), reason.to_owned());
         let (to, from) = reply();
         let request = Control::Move(MoveTopic {
@@ -476,7 +470,7 @@ impl Engine {
                     reason: reason.clone(),
                     ..MoveRecord::default()
                 })),
-                result => result,
+                result => result.map_err(Error::of_move),
             })
         })
     }

@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use pelton_shard::Router;
 
-use crate::error::StatsError;
+use crate::error::{Action, Error, ErrorKind, Failure};
 use crate::pending::Pending;
 use crate::port::{NoReply, ShardHandle, ShardStats};
 use crate::wait::WaitPolicy;
@@ -58,7 +58,7 @@ impl EngineStats {
 pub(super) fn begin(
     wait: WaitPolicy,
     handles: &[ShardHandle],
-) -> Pending<Result<EngineStats, StatsError>> {
+) -> Pending<Result<EngineStats, Error>> {
     let shards = join_all(Vec::from_iter(handles.iter().map(ShardHandle::stats)));
     ask_shards(wait, async move {
         shards.await.map(|shards| EngineStats { shards })
@@ -69,7 +69,7 @@ pub(super) fn begin(
 pub(super) fn begin_storage(
     wait: WaitPolicy,
     handles: &[ShardHandle],
-) -> Pending<Result<Vec<StorageStats>, StatsError>> {
+) -> Pending<Result<Vec<StorageStats>, Error>> {
     let shards = Vec::from_iter(handles.iter().map(ShardHandle::storage_stats));
     ask_shards(wait, join_all(shards))
 }
@@ -79,7 +79,7 @@ pub(super) fn begin_explain(
     wait: WaitPolicy,
     handles: &[ShardHandle],
     router: Router,
-) -> Pending<Result<Vec<Explanation>, StatsError>> {
+) -> Pending<Result<Vec<Explanation>, Error>> {
     let handles = handles.to_vec();
     ask_shards(wait, async move {
         let walk = router.walk_explanations(|| {
@@ -93,14 +93,14 @@ pub(super) fn begin_explain(
 /// Runs a future for each shard concurrently, and returns their results in shard order.
 pub(super) async fn join_all<T>(
     futures: Vec<impl Future<Output = Result<T, NoReply>>>,
-) -> Result<Vec<T>, StatsError> {
+) -> Result<Vec<T>, Error> {
     let mut shards = Vec::from_iter(futures.into_iter().map(|it| (Box::pin(it), None)));
     poll_fn(move |task| {
         for (shard, (future, result)) in shards.iter_mut().enumerate() {
             if result.is_none()
                 && let Poll::Ready(reply) = future.as_mut().poll(task)
             {
-                *result = Some(reply.map_err(|_| StatsError::EngineClosed { shard })?);
+                *result = Some(reply.map_err(|_| closed(shard))?);
             }
         }
         match shards.iter().all(|(_, result)| result.is_some()) {
@@ -114,11 +114,18 @@ pub(super) async fn join_all<T>(
 /// Like [`Pending::of_future`], and names a fork as the cause of a failure.
 pub(super) fn ask_shards<T: 'static>(
     wait: WaitPolicy,
-    future: impl Future<Output = Result<T, StatsError>> + Send + 'static,
-) -> Pending<Result<T, StatsError>> {
+    future: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Pending<Result<T, Error>> {
     Pending::of_future(wait, async move {
         future
             .await
-            .map_err(|error| wait.forked_or(StatsError::Forked, error))
+            .map_err(|error| wait.forked_or(Action::ReadStats.failed(Failure::Forked), error))
     })
+}
+
+/// Returns the error for the first shard that has not replied.
+pub(super) fn closed(shard: usize) -> Error {
+    let why = Failure::EngineClosed.describe();
+    let text = format!("reading statistics of shard {shard} failed: {why}");
+    Error::new(ErrorKind::Closed, text)
 }

@@ -2,7 +2,8 @@
 
 use super::Engine;
 use super::stats::ask_shards;
-use crate::{Pending, StatsError, Trace};
+use crate::error::{Action, Error};
+use crate::{Pending, Trace};
 
 impl Engine {
     /// Returns what the shards have done recently, or `None` unless
@@ -25,18 +26,16 @@ impl Engine {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn trace(&self) -> Result<Option<Trace>, StatsError> {
+    pub fn trace(&self) -> Result<Option<Trace>, Error> {
         self.wait_policy()
-            .call(StatsError::WouldBlock, || self.begin_trace())
+            .call(Action::ReadStats, || self.begin_trace())
     }
 
     /// The non-blocking form of [`Engine::trace`].
-    pub fn begin_trace(&self) -> Pending<Result<Option<Trace>, StatsError>> {
+    pub fn begin_trace(&self) -> Pending<Result<Option<Trace>, Error>> {
         let trace = Trace::take(self.runtime.handles());
         ask_shards(self.wait_policy(), async move {
-            trace
-                .await
-                .map_err(|shard| StatsError::EngineClosed { shard })
+            trace.await.map_err(super::stats::closed)
         })
     }
 }

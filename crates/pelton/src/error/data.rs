@@ -1,10 +1,10 @@
-//! Errors of the data path: send, receipt, receive, ack, grant, forward.
+//! Errors of the data path: send, receipt and receive.
 
 use std::fmt;
 use std::path::PathBuf;
 
-use super::request::{FORKED, Failure, WOULD_DEADLOCK, poisoned};
-use super::topic::ProducerError;
+use super::request::{FORKED, poisoned};
+use super::{Error, ErrorKind};
 use crate::port::RequestError;
 
 /// An error queueing an entry. The entry will not be stored.
@@ -201,7 +201,7 @@ pub enum SendError {
     /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) could not open another queue.
     /// Each queue is a producer, so none opens while another producer has exclusive access or waits for it.
     #[error(transparent)]
-    NotOpened(Box<ProducerError>),
+    NotOpened(Error),
     /// A send of a [`Sender`](crate::Sender) has called a waker, which has used the same sender.
     #[error(
         "sending to {topic:?} failed: this thread is inside another send of the same sender; do not \
@@ -216,14 +216,18 @@ pub enum SendError {
 
 impl SendError {
     /// Uses the variant with which an open producer reports the same cause, if there is one.
-    pub(crate) fn not_opened(error: ProducerError) -> SendError {
-        match error {
-            ProducerError::EngineClosed { topic } => SendError::Closed { topic },
-            ProducerError::Forked { topic } => SendError::Forked { topic },
-            ProducerError::Fenced { topic } => SendError::ProducerFenced { topic },
-            ProducerError::Terminated { topic } => SendError::Terminated { topic },
-            ProducerError::Poisoned { topic, error } => SendError::Poisoned { topic, error },
-            error => SendError::NotOpened(Box::new(error)),
+    pub(crate) fn not_opened(topic: &str, error: Error) -> SendError {
+        let topic = topic.to_owned();
+        match (error.kind(), error.downcast_ref()) {
+            (ErrorKind::Closed, _) => SendError::Closed { topic },
+            (ErrorKind::Forked, _) => SendError::Forked { topic },
+            (ErrorKind::ProducerFenced, _) => SendError::ProducerFenced { topic },
+            (ErrorKind::Terminated, _) => SendError::Terminated { topic },
+            (_, Some(RequestError::Poisoned { error })) => {
+                let error = error.clone();
+                SendError::Poisoned { topic, error }
+            }
+            _ => SendError::NotOpened(error),
         }
     }
 }
@@ -489,7 +493,7 @@ pub enum RecvError {
     #[non_exhaustive]
     NewPartition {
         /// The reason.
-        cause: Box<crate::SubscribeError>,
+        cause: Error,
     },
     /// This process was [forked](crate::threading#forks) after the engine was opened.
     #[error("receiving from subscription {subscription:?} of {topic:?} failed: {FORKED}")]
@@ -498,18 +502,6 @@ pub enum RecvError {
         topic: String,
         /// The subscription.
         subscription: String,
-    },
-    /// No longer returned: the library reads the entries of Pulsar clients.
-    #[error(
-        "receiving from subscription {subscription:?} of {topic:?} failed: entry {position} is in another format"
-    )]
-    ForeignEntry {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-        /// The entry.
-        position: crate::Position,
     },
     /// The signal of [`stop_on`](crate::SubscribeBuilder::stop_on) has been given, and cannot be
     /// taken back. Messages that were received before can still be settled.
@@ -553,188 +545,4 @@ impl RecvError {
             cause,
         }
     }
-}
-
-/// An error waiting on several consumers with a [`Select`](crate::Select).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SelectError {
-    /// There is no consumer to wait on.
-    #[error("waiting on several consumers failed: the list is empty; pass at least one")]
-    Empty,
-    /// One of the consumers has failed or ended. The others are unaffected.
-    #[error("{error}")]
-    Recv {
-        /// Its place in the list.
-        index: usize,
-        /// The reason.
-        error: RecvError,
-    },
-}
-
-/// An error sending or flushing acknowledgments.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum AckError {
-    /// Cumulative acks require an Exclusive or Failover subscription without an ack timeout.
-    #[error(
-        "acking cumulatively on subscription {subscription:?} of {topic:?} failed: it is Shared \
-         or KeyShared, or has an ack_timeout; ack each delivery, or subscribe as Exclusive \
-         without one"
-    )]
-    CumulativeOnShared {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-    },
-    /// The delivery came from another consumer.
-    #[error(
-        "acking on subscription {subscription:?} of {topic:?} failed: the delivery came from \
-         another consumer; ack it there"
-    )]
-    Foreign {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-    },
-    /// The engine is closed. Entries with unflushed acks are redelivered after a restart.
-    #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} failed: the engine is \
-         closed; entries with unflushed acks are redelivered after a restart"
-    )]
-    EngineClosed {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-    },
-    /// This process was [forked](crate::threading#forks) after the engine was opened.
-    #[error("flushing acks of subscription {subscription:?} of {topic:?} failed: {FORKED}")]
-    Forked {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-    },
-    /// The log has failed, so earlier acks may be lost.
-    #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; open the \
-         engine again; entries with lost acks are redelivered"
-    )]
-    NotDurable {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-        /// The reason.
-        why: String,
-    },
-    /// Waiting would deadlock, because this thread runs a shard.
-    #[error(
-        "flushing acks of subscription {subscription:?} of {topic:?} would deadlock: \
-         {WOULD_DEADLOCK}"
-    )]
-    WouldBlock {
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-    },
-}
-
-impl AckError {
-    pub(crate) fn new(topic: String, subscription: String, failure: Failure) -> AckError {
-        let why = match failure {
-            Failure::EngineClosed => {
-                return AckError::EngineClosed {
-                    topic,
-                    subscription,
-                };
-            }
-            Failure::WouldBlock => {
-                return AckError::WouldBlock {
-                    topic,
-                    subscription,
-                };
-            }
-            Failure::Forked => {
-                return AckError::Forked {
-                    topic,
-                    subscription,
-                };
-            }
-            Failure::Refused(RequestError::Poisoned { error }) => error,
-            other => other.describe(),
-        };
-        AckError::NotDurable {
-            topic,
-            subscription,
-            why,
-        }
-    }
-}
-
-/// An error granting permits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum GrantError {
-    /// The outstanding permits would exceed the consumer's window.
-    #[error("granting {asked} messages failed: {}", beyond_window(*asked, *outstanding, *window))]
-    Window {
-        /// The number of permits requested.
-        asked: u32,
-        /// Messages granted and not yet received.
-        outstanding: i64,
-        /// The window size.
-        window: u32,
-    },
-}
-
-/// Names the remedy for a grant. Receiving makes no room for one that exceeds the whole window.
-fn beyond_window(asked: u32, outstanding: i64, window: u32) -> String {
-    match asked > window {
-        true => format!("the window is {window}; subscribe with a larger window"),
-        false => format!(
-            "{outstanding} are outstanding and the window is {window}; receive first, or \
-             subscribe with a larger window"
-        ),
-    }
-}
-
-/// An error forwarding from a handler or a stage. Nothing was sent.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ForwardError {
-    /// No longer returned: a stage waits while its destination is full.
-    #[error(
-        "forwarding to {topic:?} failed: the queue to its shard is full; nack the entry to \
-         retry"
-    )]
-    Full {
-        /// The topic.
-        topic: String,
-    },
-    /// The message or its key exceeds the size limit.
-    #[error(
-        "forwarding {bytes} bytes to {topic:?} failed: an entry may have at most {max}; forward \
-         less at once"
-    )]
-    TooLarge {
-        /// The topic.
-        topic: String,
-        /// The encoded size of the message.
-        bytes: usize,
-        /// The maximum.
-        max: usize,
-    },
-    /// The request was refused for another reason.
-    #[error("forwarding to {topic:?} failed: {why}")]
-    Refused {
-        /// The topic.
-        topic: String,
-        /// The reason.
-        why: String,
-    },
 }

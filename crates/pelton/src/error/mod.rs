@@ -1,52 +1,43 @@
-//! The error types, one for each operation.
+//! The errors.
 //!
-//! Each message is one line that names the operation, the cause and a remedy.
+//! Requests to the engine fail with [`Error`], which has a [kind](ErrorKind). Sends, receives and a few
+//! other calls have enums of their own for programs to match on. Each converts to `Error` with `?`, so
+//! a function can return [`Result`] whatever it calls.
 //!
 //! A send can fail at two points. A [`SendError`] means that the message was not queued. A
 //! [`ReceiptError`] comes later, from the [`Receipt`](crate::Receipt) of a message that was. A
 //! [`StoreError`] is either.
 //!
-//! Many errors have a `WouldBlock` variant for a [blocking call on a thread that runs a
-//! shard](crate::threading#blocking-and-async-calls), and a `Forked` variant for a handle that is used in a
-//! [forked child](crate::threading#forks).
+//! [`Error`]: crate::Error
+//! [`Result`]: crate::Result
 
+mod action;
+mod any;
+mod convert;
 mod data;
-mod engine;
-mod lookup;
+mod kind;
 mod reply;
 mod request;
-mod returns;
 mod stage;
 mod store;
-mod subscription;
-mod topic;
 mod workers;
 mod write;
 
+pub(crate) use action::{Action, producer_fenced};
+pub use any::{Error, Result};
 pub(crate) use data::QUEUE_FULL;
-pub use data::{
-    AckError, ForwardError, GrantError, ReceiptError, RecvError, SelectError, SendError,
-    TrySendError,
-};
-pub use engine::{BalanceError, StatsError};
-pub use lookup::LookupError;
+pub use data::{ReceiptError, RecvError, SendError, TrySendError};
+pub use kind::ErrorKind;
 pub use reply::ReplyError;
 pub(crate) use request::{FORKED, Failure};
-pub use returns::ReturnError;
 pub use stage::StageError;
 pub use store::StoreError;
-pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
-pub use topic::{
-    DeleteError, PolicyError, ProducerError, ReserveError, TerminateError, TopicError,
-};
 pub use workers::WorkersError;
-pub use write::{WriteError, WriterError};
+pub use write::WriteError;
 
 #[doc(inline)]
 pub use pelton_codec::DecodeError;
 #[doc(inline)]
+pub use pelton_shard::OpenError;
+#[doc(inline)]
 pub use pelton_shard::broker::storage::ParsePositionError;
-#[doc(inline)]
-pub use pelton_shard::port::MoveError;
-#[doc(inline)]
-pub use pelton_shard::{BackupError, OpenError};

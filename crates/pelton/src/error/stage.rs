@@ -1,7 +1,8 @@
 //! Errors of exactly-once stages.
 
-use super::{AckError, RecvError};
 use crate::Obstacle;
+
+use super::{Error, RecvError};
 
 /// An error of a [`Stage`](crate::Stage). No entry is lost: one that is not acknowledged is
 /// redelivered to the next stage that opens the subscription.
@@ -13,7 +14,7 @@ pub enum StageError {
     Recv(#[from] RecvError),
     /// The acks could not be stored.
     #[error(transparent)]
-    Ack(#[from] AckError),
+    Ack(#[from] Error),
     /// A destination takes no more outputs, so the stage cannot continue.
     #[error("forwarding to {topic:?} failed: {cause}; close the stage, whose backlog remains")]
     #[non_exhaustive]

@@ -1,7 +1,9 @@
 //! Errors of workers.
 
-use super::{AckError, RecvError, SubscribeError};
 use crate::SubscriptionKind;
+use crate::port::RequestError;
+
+use super::{Error, RecvError};
 
 /// An error opening or running [`Workers`](crate::workers::Workers). No job is lost: one whose ack is not
 /// stored runs again.
@@ -10,13 +12,13 @@ use crate::SubscriptionKind;
 pub enum WorkersError {
     /// An option is invalid, or subscribing failed.
     #[error("{}", for_workers(.0))]
-    Subscribe(SubscribeError),
+    Subscribe(Error),
     /// Receiving failed, as it does if the engine shuts down before the workers are stopped.
     #[error(transparent)]
     Recv(#[from] RecvError),
     /// The acks could not be stored.
     #[error(transparent)]
-    Ack(#[from] AckError),
+    Ack(Error),
     /// The workers have stopped, but the disk has not taken their acks within a minute. The engine still
     /// stores them if the disk recovers before the shutdown.
     #[error(
@@ -60,22 +62,15 @@ pub enum WorkersError {
     },
 }
 
-// Not derived, because the error would then be the source too, with its advice for consumers.
-impl From<SubscribeError> for WorkersError {
-    fn from(error: SubscribeError) -> WorkersError {
-        WorkersError::Subscribe(error)
-    }
-}
-
 /// Describes a refusal without naming options that workers do not have.
-fn for_workers(error: &SubscribeError) -> String {
-    let (topic, subscription, why) = match error {
-        SubscribeError::ConsumerBusy {
+fn for_workers(error: &Error) -> String {
+    let (topic, subscription, why) = match error.downcast_ref() {
+        Some(RequestError::ConsumerBusy {
             topic,
             subscription,
             kind,
             consumers,
-        } => {
+        }) => {
             let remedy = match kind {
                 SubscriptionKind::Shared => "leave out by_key()",
                 SubscriptionKind::KeyShared => "add by_key() if those are pools or workers too",
@@ -87,10 +82,10 @@ fn for_workers(error: &SubscribeError) -> String {
                 format!("it has {consumers} {kind:?} consumer(s); {remedy}"),
             )
         }
-        SubscribeError::KeySharedMode {
+        Some(RequestError::KeySharedMode {
             topic,
             subscription,
-        } => {
+        }) => {
             let why = "its KeyShared consumers are not pools or workers; use another subscription";
             (topic, subscription, why.to_owned())
         }

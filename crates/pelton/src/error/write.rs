@@ -1,53 +1,6 @@
 //! The errors of atomic writes.
 
-use super::{LookupError, ProducerError, ReceiptError, SendError};
-use crate::Durability;
-
-/// An error from [`AtomicWriterBuilder::open`](crate::AtomicWriterBuilder::open).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum WriterError {
-    /// The writer has neither a source nor a destination.
-    #[error("an atomic writer needs a source or a destination")]
-    NoTopic,
-    /// A topic is not [`Synced`](Durability::Synced).
-    #[error("topic {topic:?} is {durability:?}, but atomic writes need Synced topics")]
-    #[non_exhaustive]
-    NotSynced {
-        /// The topic.
-        topic: String,
-        /// Its durability.
-        durability: Durability,
-    },
-    /// A topic belongs to another engine.
-    #[error(
-        "topic {topic:?} belongs to another engine; write to a local topic, and forward that with a stage"
-    )]
-    #[non_exhaustive]
-    OtherEngine {
-        /// The topic.
-        topic: String,
-    },
-    /// The topics are not on one shard.
-    #[error(
-        "topic {topic:?} is not on shard {shard} with {first:?}, and an atomic write cannot span shards; move it there with Engine::move_topic"
-    )]
-    #[non_exhaustive]
-    DifferentShards {
-        /// A topic on another shard.
-        topic: String,
-        /// The writer's first topic.
-        first: String,
-        /// The shard of that.
-        shard: u32,
-    },
-    /// A topic was deleted, or its shard cannot be asked.
-    #[error(transparent)]
-    Lookup(#[from] LookupError),
-    /// A destination does not accept another producer.
-    #[error(transparent)]
-    Producer(#[from] ProducerError),
-}
+use super::{ReceiptError, SendError};
 
 /// An error from building or committing an atomic [`Write`](crate::Write).
 ///

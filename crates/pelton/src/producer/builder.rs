@@ -7,7 +7,7 @@ use crate::Durability;
 use crate::ProducerAccess;
 use crate::context::TopicContext;
 use crate::coop::Coop;
-use crate::error::ProducerError;
+use crate::error::{Action, Error, ErrorKind};
 use crate::pending::Pending;
 use crate::port::{OpenProducer, SendOrder, ShardCall, StopOn, UnattachedProducer};
 use crate::unsynced::WrittenTopic;
@@ -58,15 +58,15 @@ impl ProducerBuilder {
     }
 
     /// Returns the options for the clones of a shared producer.
-    pub(super) fn for_clones(mut self) -> Result<ProducerBuilder, ProducerError> {
+    pub(super) fn for_clones(mut self) -> Result<ProducerBuilder, Error> {
         self.is_shared = true;
         if self.access == ProducerAccess::Shared {
             return Ok(self);
         }
-        Err(ProducerError::Refused {
-            topic: self.topic.name.clone(),
-            why: "a shared producer cannot have exclusive access; use open instead".to_owned(),
-        })
+        Err(Action::OpenProducer(self.topic.name.clone()).error(
+            ErrorKind::Refused,
+            "a shared producer cannot have exclusive access; use open instead",
+        ))
     }
 
     /// Sets the producer's name, which is empty by default and need not be unique.
@@ -121,15 +121,15 @@ impl ProducerBuilder {
     /// # Errors
     /// Fails if the queue size is invalid, the access mode conflicts with another producer, or the
     /// topic does not accept entries.
-    pub fn open(self) -> Result<Producer, ProducerError> {
+    pub fn open(self) -> Result<Producer, Error> {
         let topic = self.topic.name.clone();
         self.topic
             .wait_policy()
-            .call(ProducerError::WouldBlock { topic }, || self.begin())
+            .call(Action::OpenProducer(topic), || self.begin())
     }
 
     /// The non-blocking form of [`ProducerBuilder::open`].
-    pub fn begin(self) -> Pending<Result<Producer, ProducerError>> {
+    pub fn begin(self) -> Pending<Result<Producer, Error>> {
         self.begin_as(|producer| producer)
     }
 
@@ -161,7 +161,7 @@ impl ProducerBuilder {
     pub(super) fn begin_as<T: 'static>(
         self,
         convert: fn(Producer) -> T,
-    ) -> Pending<Result<T, ProducerError>> {
+    ) -> Pending<Result<T, Error>> {
         let ProducerBuilder {
             topic,
             name,
@@ -178,14 +178,16 @@ impl ProducerBuilder {
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
             let topic = topic.name.clone();
             let max = QUEUE_ENTRIES_MAX;
-            return Pending::ready(Err(ProducerError::InvalidQueue { topic, queue, max }));
+            let why = format!("invalid queue size {queue}; use 2 to {max} entries");
+            return Pending::ready(Err(
+                Action::OpenProducer(topic).error(ErrorKind::Invalid, why)
+            ));
         }
         if topic_epoch.is_some() && access == ProducerAccess::Shared {
-            return Pending::ready(Err(ProducerError::Refused {
-                topic: topic.name.clone(),
-                why: "topic_epoch needs an exclusive access; set that, or remove the epoch"
-                    .to_owned(),
-            }));
+            return Pending::ready(Err(Action::OpenProducer(topic.name.clone()).error(
+                ErrorKind::Refused,
+                "topic_epoch needs an exclusive access; set that, or remove the epoch",
+            )));
         }
         let (unattached, ports) = UnattachedProducer::new(queue);
         order.into_iter().for_each(|it| unattached.share_order(it));
@@ -241,7 +243,7 @@ impl ProducerBuilder {
                 producer.use_tail();
                 Ok(convert(producer))
             }
-            Err(failure) => Err(ProducerError::new(topic.name.clone(), failure)),
+            Err(failure) => Err(Action::OpenProducer(topic.name.clone()).failed(failure)),
         })
     }
 }

@@ -13,7 +13,7 @@ use super::attributes::EntryAttributes;
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::Durability;
 use crate::context::TopicContext;
-use crate::error::{ForwardError, ProducerError};
+use crate::error::{Action, Error, ErrorKind};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
@@ -39,7 +39,7 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, ProducerError>> {
+    pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, Error>> {
         let builder = ProducerBuilder::new(topic)
             .queue(QUEUE_ENTRIES)
             .for_forwarder();
@@ -52,10 +52,7 @@ impl Forwarder {
     /// Returns the times of a message that has options. It fails if they include an id or a sequence, or if
     /// the topic is non-persistent.
     #[cold]
-    pub(crate) fn times_of(
-        &self,
-        message: &Message<'_>,
-    ) -> Result<Box<PublishExtras>, ForwardError> {
+    pub(crate) fn times_of(&self, message: &Message<'_>) -> Result<Box<PublishExtras>, Error> {
         let checked = crate::ignored::check(&[
             (
                 message.id.is_some() || message.sequence.is_some(),
@@ -66,9 +63,8 @@ impl Forwarder {
                 "a non-persistent topic keeps no message for a delay or a deadline; use a memory topic",
             ),
         ]);
-        checked.map_err(|why| ForwardError::Refused {
-            topic: self.topic().to_owned(),
-            why: why.into(),
+        checked.map_err(|why| {
+            Action::Forward(self.topic().to_owned()).error(ErrorKind::Invalid, why)
         })?;
         let clock = &self.destination.topic.engine.clock;
         Ok(Box::new(PublishExtras {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::timeout::flush_within;
 use super::{Producer, ProducerBuilder, Receipt};
 use crate::Clock;
-use crate::error::{ProducerError, ReceiptError, ReplyError, SendError, TrySendError};
+use crate::error::{Action, Error, ReceiptError, ReplyError, SendError, TrySendError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::Queue;
@@ -60,7 +60,7 @@ pub struct SharedProducer {
 }
 
 /// A producer that no clone has, which may still be opening.
-type Spare = Pending<Result<Producer, ProducerError>>;
+type Spare = Pending<Result<Producer, Error>>;
 
 struct Pool {
     options: ProducerBuilder,
@@ -83,13 +83,13 @@ impl ProducerBuilder {
     ///
     /// # Errors
     /// Fails like [`ProducerBuilder::open`], and if the access mode is exclusive.
-    pub fn open_shared(self) -> Result<SharedProducer, ProducerError> {
+    pub fn open_shared(self) -> Result<SharedProducer, Error> {
         let (topic, wait) = (self.topic().name.clone(), self.topic().wait_policy());
-        wait.call(ProducerError::WouldBlock { topic }, || self.begin_shared())
+        wait.call(Action::OpenProducer(topic), || self.begin_shared())
     }
 
     /// The non-blocking form of [`ProducerBuilder::open_shared`].
-    pub fn begin_shared(self) -> Pending<Result<SharedProducer, ProducerError>> {
+    pub fn begin_shared(self) -> Pending<Result<SharedProducer, Error>> {
         Pending::of_future(self.topic().wait_policy(), async {
             let options = self.for_clones()?;
             let own = Some(Box::new(options.clone().begin().await?));
@@ -131,7 +131,9 @@ impl SharedProducer {
     pub async fn producer_async(&mut self) -> Result<&mut Producer, SendError> {
         if self.own.is_none() {
             let opened = self.pool.take().await;
-            self.own = Some(Box::new(opened.map_err(SendError::not_opened)?));
+            self.own = Some(Box::new(
+                opened.map_err(|it| SendError::not_opened(self.topic(), it))?,
+            ));
         }
         Ok(self.opened())
     }
@@ -277,7 +279,9 @@ impl SharedProducer {
             self.pool.put(spare);
             return Ok(None);
         };
-        self.own = Some(Box::new(opened.map_err(SendError::not_opened)?));
+        self.own = Some(Box::new(
+            opened.map_err(|it| SendError::not_opened(self.topic(), it))?,
+        ));
         let waited = Duration::from_nanos(clock.now_ns() - start_ns);
         Ok(Some(timeout.saturating_sub(waited)))
     }

@@ -9,7 +9,8 @@ use pelton_server::{
     ServerOptions, ShardPorts, message_bytes_max,
 };
 
-use super::{Server, ServerError};
+use super::{Server, error};
+use crate::error::{Error, ErrorKind};
 use crate::{Durability, Engine};
 
 /// Configures and starts a [`Server`]. Created by [`Server::builder`].
@@ -206,17 +207,26 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if no port is set, an address needs authentication or cannot be bound, a file is
     /// unusable, or the engine is closed or has a server. Nothing is then left listening.
-    pub fn start(self, engine: &Engine) -> Result<Server, ServerError> {
+    pub fn start(self, engine: &Engine) -> Result<Server, Error> {
         let (runtime, context) = engine.parts();
         let wait = context.shards.wait_policy();
         self.check()?;
         if engine.is_closed() {
-            return Err(ServerError::EngineClosed);
+            return Err(Error::new(
+                ErrorKind::Closed,
+                "cannot start the server: the engine is closed",
+            ));
         }
         if !wait.may_block() {
-            return Err(ServerError::WouldBlock);
+            let text =
+                "cannot start the server on a thread that runs a shard; start it on another thread";
+            return Err(Error::new(ErrorKind::WouldBlock, text));
         }
-        let claim = context.link.claim().ok_or(ServerError::AlreadyServing)?;
+        let claim = context.link.claim().ok_or_else(|| {
+            let text =
+                "the engine already has a server; give that one both ports, or shut it down first";
+            Error::new(ErrorKind::Busy, text)
+        })?;
         let ports = ShardPorts {
             shards: engine.shards(),
             base: self.shard_port_base,
@@ -249,12 +259,12 @@ impl ServerBuilder {
         };
         let helpers = runtime.helpers();
         let bound = helpers.scope(|| BoundServer::bind(options, engine.clock()));
-        let mut bound = bound.map_err(ServerError::start)?;
+        let mut bound = bound.map_err(error::start)?;
         let admin = admin.map(|address| bound.bind_admin(address)).transpose();
-        let admin = admin.map_err(ServerError::start)?;
+        let admin = admin.map_err(error::start)?;
         bound.embed(claim);
         let running = helpers.scope(|| bound.start(runtime));
-        let running = Some(running.map_err(ServerError::start)?);
+        let running = Some(running.map_err(error::start)?);
         Ok(Server {
             running,
             admin,
@@ -282,7 +292,7 @@ impl ServerBuilder {
         ]
     }
 
-    fn check(&self) -> Result<(), ServerError> {
+    fn check(&self) -> Result<(), Error> {
         let lacks_tls_part = self.pulsar.is_none() || self.security.tls_cert.is_none();
         let ports = [&self.advertised.ports[..], &self.advertised.tls_ports].concat();
         let why = if self.pulsar_tls.is_some() && lacks_tls_part {
@@ -300,30 +310,29 @@ impl ServerBuilder {
         } else {
             return Ok(());
         };
-        Err(ServerError::Options(why.to_owned()))
+        Err(error::options(why))
     }
 }
 
-fn url_host(host: &str) -> Result<String, ServerError> {
+fn url_host(host: &str) -> Result<String, Error> {
     pelton_server::url_host(host)
-        .map_err(|why| ServerError::Options(format!("advertised_host is {host:?}: {why}")))
+        .map_err(|why| error::options(format!("advertised_host is {host:?}: {why}")))
 }
 
-fn cluster_name(name: Option<String>) -> Result<ClusterName, ServerError> {
+fn cluster_name(name: Option<String>) -> Result<ClusterName, Error> {
     let Some(name) = name else {
         return Ok(ClusterName::default());
     };
     ClusterName::parse(&name)
-        .map_err(|why| ServerError::Options(format!("cluster_name is {name:?}: {why}")))
+        .map_err(|why| error::options(format!("cluster_name is {name:?}: {why}")))
 }
 
-fn listener_url((name, url): &(String, String)) -> Result<ListenerUrl, ServerError> {
-    ListenerUrl::new(name, url).map_err(|why| {
-        ServerError::Options(format!("advertised_listener is {name:?}, {url:?}: {why}"))
-    })
+fn listener_url((name, url): &(String, String)) -> Result<ListenerUrl, Error> {
+    ListenerUrl::new(name, url)
+        .map_err(|why| error::options(format!("advertised_listener is {name:?}, {url:?}: {why}")))
 }
 
-fn resolve(address: Option<String>) -> Result<Option<SocketAddr>, ServerError> {
+fn resolve(address: Option<String>) -> Result<Option<SocketAddr>, Error> {
     let Some(address) = address else {
         return Ok(None);
     };
@@ -332,5 +341,5 @@ fn resolve(address: Option<String>) -> Result<Option<SocketAddr>, ServerError> {
         .and_then(|mut all| all.next().ok_or(io::ErrorKind::AddrNotAvailable.into()));
     first
         .map(Some)
-        .map_err(|source| ServerError::Listen { address, source })
+        .map_err(|source| error::listen(address, source))
 }

@@ -29,11 +29,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::error::Error;
 use crate::pending::{Pending, poll_reply};
 use crate::wait::WaitPolicy;
 
 pub use builder::ServerBuilder;
-pub use error::ServerError;
 
 /// The time that connections get to drain when a [`Server`] is dropped.
 const DROP_WAIT: Duration = Duration::from_secs(5);
@@ -81,12 +81,12 @@ impl Server {
     ///
     /// # Errors
     /// Fails if a file is unusable. The previous ones then stay in effect.
-    pub fn reload(&self) -> Result<(), ServerError> {
+    pub fn reload(&self) -> Result<(), Error> {
         let result = self
             .running
             .as_ref()
             .map_or(Ok(()), |server| server.reload());
-        result.map_err(|error| ServerError::security(&error))
+        result.map_err(|it| error::security(&it))
     }
 
     /// Stops the server gracefully, and leaves the engine running.

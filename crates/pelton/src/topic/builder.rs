@@ -7,9 +7,10 @@ use pelton_shard::broker::FoundTopic;
 use super::{PartitionedTopic, Topic};
 use crate::Durability;
 use crate::context::{EngineContext, TopicContext};
-use crate::error::{Failure, TopicError};
+use crate::error::{Action, Error, ErrorKind, Failure};
 use crate::link::then_report;
 use crate::pending::Pending;
+use crate::port::RequestError;
 use crate::port::partition::{self, CountError, Inherited};
 use crate::port::{Request, ShardCall};
 
@@ -57,14 +58,14 @@ impl TopicBuilder {
     /// # Errors
     /// Fails if the name is invalid, or if the [durability](TopicBuilder::durability) that was set
     /// differs from the existing topic's or needs a data directory that the engine lacks. Returns
-    /// [`TopicError::Refused`] instead of creating a topic that the subscribers of another would
+    /// [`ErrorKind::Conflict`] instead of creating a topic that the subscribers of another would
     /// miss: `orders` if that has partitions, or `orders-partition-2` if `orders` has fewer or none.
-    pub fn open(self) -> Result<Topic, TopicError> {
+    pub fn open(self) -> Result<Topic, Error> {
         let name = self.name.clone();
         self.engine
             .shards
             .wait_policy()
-            .call(TopicError::WouldBlock { name }, || self.begin())
+            .call(Action::OpenTopic(name), || self.begin())
     }
 
     /// Opens a topic with the given number of partitions, creating any that are missing.
@@ -89,39 +90,36 @@ impl TopicBuilder {
     ///   `orders`, or if `orders-partition-0` was created under its full name (`persistent://...`).
     ///
     /// # Errors
-    /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number, or if
+    /// Returns [`ErrorKind::Conflict`] if `partitions` is 0 or less than the current number, or if
     /// the topic exists without partitions. If a partition fails to open, those created before it
     /// remain.
-    pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
+    pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, Error> {
         let (wait, name) = (self.engine.shards.wait_policy(), self.name.clone());
-        wait.call(TopicError::WouldBlock { name }, || {
+        wait.call(Action::OpenTopic(name), || {
             self.begin_partitioned(partitions)
         })
     }
 
     /// The non-blocking form of [`TopicBuilder::open_partitioned`].
-    pub fn begin_partitioned(
-        self,
-        partitions: u32,
-    ) -> Pending<Result<PartitionedTopic, TopicError>> {
+    pub fn begin_partitioned(self, partitions: u32) -> Pending<Result<PartitionedTopic, Error>> {
         let (link, name) = (self.engine.link.clone(), self.name.clone());
         let wait = self.engine.shards.wait_policy();
         let opened = Pending::of_future(wait, self.open_partitions(partitions));
         then_report(wait, opened, move || link.opened(&name))
     }
 
-    async fn open_partitions(self, count: u32) -> Result<PartitionedTopic, TopicError> {
+    async fn open_partitions(self, count: u32) -> Result<PartitionedTopic, Error> {
         let name = self.name.clone();
         // The library stores no partition count, so it probes for a partition past the last one.
         let checked = partition::check_count(&name, 0, count);
         if let Err(CountError::InvalidName(error)) = checked {
-            return Err(TopicError::new(name, Failure::Refused(error)));
+            return Err(Action::OpenTopic(name).failed(Failure::Refused(error)));
         }
         if count == 0 || self.find_partition(count).await?.is_some() {
             let why = format!(
                 "{count} partitions are too few; the count must be positive and cannot shrink"
             );
-            return Err(TopicError::Refused { name, why });
+            return Err(Action::OpenTopic(name).error(ErrorKind::Conflict, why));
         }
         let before = self.find_partitions(count).await?;
         let inherited = Inherited::from_iter(before.iter().flatten().cloned());
@@ -141,7 +139,7 @@ impl TopicBuilder {
                         let topic = &partitions[index].inner;
                         let name = topic.name.clone();
                         topic
-                            .command(request, |it| TopicError::new(name, it))
+                            .command(request, |it| Action::OpenTopic(name).failed(it))
                             .await?;
                     }
                 }
@@ -166,15 +164,13 @@ impl TopicBuilder {
     /// # assert_eq!(engine.topic("orders").partition_count()?, 4);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn partition_count(&self) -> Result<u32, TopicError> {
+    pub fn partition_count(&self) -> Result<u32, Error> {
         let (wait, name) = (self.engine.shards.wait_policy(), self.name.clone());
-        wait.call(TopicError::WouldBlock { name }, || {
-            self.begin_partition_count()
-        })
+        wait.call(Action::OpenTopic(name), || self.begin_partition_count())
     }
 
     /// The non-blocking form of [`TopicBuilder::partition_count`].
-    pub fn begin_partition_count(&self) -> Pending<Result<u32, TopicError>> {
+    pub fn begin_partition_count(&self) -> Pending<Result<u32, Error>> {
         let topic = TopicBuilder::new(self.name.clone(), self.durability, self.engine.clone());
         Pending::of_future(self.engine.shards.wait_policy(), async move {
             let mut count = 0;
@@ -186,7 +182,7 @@ impl TopicBuilder {
     }
 
     /// The non-blocking form of [`TopicBuilder::open`].
-    pub fn begin(self) -> Pending<Result<Topic, TopicError>> {
+    pub fn begin(self) -> Pending<Result<Topic, Error>> {
         let (link, name) = (self.engine.link.clone(), self.name.clone());
         let wait = self.engine.shards.wait_policy();
         let opened = match partition::parse(&name) {
@@ -200,7 +196,7 @@ impl TopicBuilder {
 
     /// Opens a partition by its name. A program may create partitions this way, unless
     /// `open_partitioned` or a server has set their count: no subscriber would read one past that.
-    async fn open_partition(self, parent: String, index: u32) -> Result<Topic, TopicError> {
+    async fn open_partition(self, parent: String, index: u32) -> Result<Topic, Error> {
         let name = self.name.clone();
         let [own, first, next] = [index, 0, index.saturating_add(1)]
             .map(|index| self.find(partition::name(&parent, index)));
@@ -224,28 +220,25 @@ impl TopicBuilder {
             .is_some_and(|it| it.is_partition || it.name.contains("://"))
         {
             let why = format!("{parent:?} has no such partition; add it with open_partitioned");
-            return Err(TopicError::Refused { name, why });
+            return Err(Action::OpenTopic(name).error(ErrorKind::Conflict, why));
         }
         self.create_plain().await
     }
 
     /// Opens or creates the partition `name`, and makes the topic's open consumers attach to it.
-    async fn create_partition(
-        &self,
-        name: String,
-        inherited: &Inherited,
-    ) -> Result<Topic, TopicError> {
+    async fn create_partition(&self, name: String, inherited: &Inherited) -> Result<Topic, Error> {
         let first = inherited.first();
         let durability = first.map_or(self.durability, |it| it.durability);
         if let Some(first) = first
             && self.is_durability_required
             && durability != self.durability
         {
-            return Err(TopicError::DurabilityMismatch {
+            let cause = RequestError::DurabilityMismatch {
                 name: first.name.clone(),
                 existing: durability,
                 asked: self.durability,
-            });
+            };
+            return Err(Action::OpenTopic(first.name.clone()).failed(Failure::Refused(cause)));
         }
         let request = || inherited.create_request(&name, durability, true);
         let topic = self.create(&name, durability, request).await?;
@@ -253,10 +246,7 @@ impl TopicBuilder {
         Ok(topic)
     }
 
-    async fn find_partitions(
-        &self,
-        count: u32,
-    ) -> Result<Vec<Option<Box<FoundTopic>>>, TopicError> {
+    async fn find_partitions(&self, count: u32) -> Result<Vec<Option<Box<FoundTopic>>>, Error> {
         let mut found = Vec::new();
         for first in (0..count).step_by(LOOKUPS_IN_FLIGHT) {
             let indexes = (first..count).take(LOOKUPS_IN_FLIGHT);
@@ -267,23 +257,23 @@ impl TopicBuilder {
         Ok(found)
     }
 
-    fn find_partition(&self, index: u32) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {
+    fn find_partition(&self, index: u32) -> Pending<Result<Option<Box<FoundTopic>>, Error>> {
         self.find(partition::name(&self.name, index))
     }
 
-    fn find(&self, name: String) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {
+    fn find(&self, name: String) -> Pending<Result<Option<Box<FoundTopic>>, Error>> {
         let (shards, topic) = (&self.engine.shards, self.name.clone());
         let shard = shards.owner_of(&name);
         shards.request(shard, ShardCall::find_topic(name), |result| match result {
             Ok(found) => Ok(Some(found)),
             Err(failure @ (Failure::EngineClosed | Failure::Forked)) => {
-                Err(TopicError::new(topic, failure))
+                Err(Action::OpenTopic(topic).failed(failure))
             }
             _ => Ok(None),
         })
     }
 
-    async fn create_plain(&self) -> Result<Topic, TopicError> {
+    async fn create_plain(&self) -> Result<Topic, Error> {
         let request = || Inherited::default().create_request(&self.name, self.durability, false);
         self.create(&self.name, self.durability, request).await
     }
@@ -294,20 +284,22 @@ impl TopicBuilder {
         name: &str,
         durability: Durability,
         request: impl Fn() -> Request,
-    ) -> Result<Topic, TopicError> {
+    ) -> Result<Topic, Error> {
         let shards = &self.engine.shards;
         let (id, durability) = loop {
             let call = ShardCall::create_topic(request());
             let created = shards.request(shards.owner_of(name), call, identity).await;
-            match created.map_err(|failure| TopicError::new(name.to_owned(), failure)) {
+            match created {
                 Ok(id) => break (id, durability),
-                Err(TopicError::DurabilityMismatch { .. }) if !self.is_durability_required => {
+                Err(Failure::Refused(RequestError::DurabilityMismatch { .. }))
+                    if !self.is_durability_required =>
+                {
                     // If the topic has just been deleted, the next attempt creates it.
                     if let Some(found) = self.find(name.to_owned()).await? {
                         break (found.id, found.durability);
                     }
                 }
-                Err(error) => return Err(error),
+                Err(failure) => return Err(Action::OpenTopic(name.to_owned()).failed(failure)),
             }
         };
         let inner = TopicContext::new(name.to_owned(), id, durability, self.engine.clone());

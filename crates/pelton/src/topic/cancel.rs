@@ -2,7 +2,7 @@
 
 use super::Topic;
 use crate::consumer::position::Cursor;
-use crate::error::PositionError;
+use crate::error::Error;
 use crate::pending::Pending;
 use crate::{Cancellation, Position};
 
@@ -36,11 +36,7 @@ impl Topic {
     /// assert_eq!(topic.cancel("workers", position)?, Cancellation::NotFound);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn cancel(
-        &self,
-        subscription: &str,
-        position: Position,
-    ) -> Result<Cancellation, PositionError> {
+    pub fn cancel(&self, subscription: &str, position: Position) -> Result<Cancellation, Error> {
         Cursor::new(&self.inner, subscription).wait(|it| it.cancel(position))
     }
 
@@ -49,7 +45,7 @@ impl Topic {
         &self,
         subscription: &str,
         position: Position,
-    ) -> Pending<Result<Cancellation, PositionError>> {
+    ) -> Pending<Result<Cancellation, Error>> {
         Cursor::new(&self.inner, subscription).cancel(position)
     }
 }

@@ -1,7 +1,7 @@
 //! Turning compaction on and off.
 
 use super::{PartitionedTopic, Topic};
-use crate::error::{Failure, PolicyError};
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::port::{Request, TopicOp};
 
@@ -55,17 +55,17 @@ impl Topic {
     /// assert_eq!(late.recv_message()?.payload(), b"11");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn set_compaction(&self, is_on: bool) -> Result<(), PolicyError> {
+    pub fn set_compaction(&self, is_on: bool) -> Result<(), Error> {
         let topic = self.inner.name.clone();
         let begin = || self.begin_set_compaction(is_on);
-        (self.inner.wait_policy()).call(PolicyError::WouldBlock { topic }, begin)
+        (self.inner.wait_policy()).call(Action::SetPolicy(topic), begin)
     }
 
     /// The non-blocking form of [`Topic::set_compaction`].
-    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), PolicyError>> {
+    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), Error>> {
         let topic = self.inner.name.clone();
         let request = Request::Topic(self.inner.id, TopicOp::SetCompaction(is_on));
-        (self.inner).command(request, |failure| PolicyError::new(topic, failure))
+        (self.inner).command(request, |failure| Action::SetPolicy(topic).failed(failure))
     }
 }
 
@@ -77,13 +77,13 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Returns the error of the first partition that fails. The others keep the change.
-    pub fn set_compaction(&self, is_on: bool) -> Result<(), PolicyError> {
-        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
-        (self.wait_policy()).call(would_block, || self.begin_set_compaction(is_on))
+    pub fn set_compaction(&self, is_on: bool) -> Result<(), Error> {
+        let action = Action::SetPolicy(self.first_name());
+        (self.wait_policy()).call(action, || self.begin_set_compaction(is_on))
     }
 
     /// The non-blocking form of [`PartitionedTopic::set_compaction`].
-    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), PolicyError>> {
+    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), Error>> {
         self.begin_each(move |topic| topic.begin_set_compaction(is_on))
     }
 }

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::partitioned::PartitionedTopic;
 use crate::consumer::{Consumer, SubscribeBuilder};
-use crate::error::{RecvError, SubscribeError};
+use crate::error::{Error, ErrorKind, RecvError};
 use crate::pending::{Pending, with_blocking_call};
 use crate::port::{TopicId, UserWaker, partition};
 use crate::{Durability, InitialPosition};
@@ -34,8 +34,8 @@ pub(super) struct Follower {
 struct State {
     /// The first partition without a consumer, open or opening.
     next: u32,
-    opening: VecDeque<Pending<Result<Consumer, SubscribeError>>>,
-    failure: Option<SubscribeError>,
+    opening: VecDeque<Pending<Result<Consumer, Error>>>,
+    failure: Option<Error>,
 }
 
 impl Follower {
@@ -101,12 +101,14 @@ impl Follower {
                 Poll::Ready(Ok(consumer)) => consumers.push(consumer),
                 // The engine has shut down. The other partitions report that once their queued
                 // entries are received, and an error from here would hide those entries.
-                Poll::Ready(Err(SubscribeError::EngineClosed { .. })) => state.opening.clear(),
+                Poll::Ready(Err(error)) if error.kind() == ErrorKind::Closed => {
+                    state.opening.clear()
+                }
                 Poll::Ready(Err(error)) => state.failure = Some(error),
             }
             state.opening.pop_front();
         }
-        if let Some(cause) = state.failure.clone().map(Box::new) {
+        if let Some(cause) = state.failure.clone() {
             return Err(RecvError::NewPartition { cause });
         }
         self.has_news.store(false, Ordering::Release);

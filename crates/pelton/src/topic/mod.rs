@@ -19,9 +19,7 @@ use std::sync::Arc;
 use crate::consumer::position::{Cursor, End};
 use crate::consumer::{LastPosition, ReaderBuilder, SubscribeBuilder};
 use crate::context::TopicContext;
-use crate::error::{
-    DeleteError, PauseError, PositionError, ProducerError, RateError, TerminateError,
-};
+use crate::error::{Action, Error, ErrorKind};
 use crate::ignored;
 use crate::pending::Pending;
 use crate::port::{Request, SubscriptionOp, TopicOp};
@@ -137,17 +135,15 @@ impl Topic {
     ///
     /// # Errors
     /// Same as [`ProducerBuilder::open`], except that no backlog quota keeps it from opening.
-    pub fn forwarder(&self) -> Result<Forwarder, ProducerError> {
+    pub fn forwarder(&self) -> Result<Forwarder, Error> {
         let topic = self.inner.name.clone();
         self.inner
             .wait_policy()
-            .call(ProducerError::WouldBlock { topic }, || {
-                self.begin_forwarder()
-            })
+            .call(Action::OpenProducer(topic), || self.begin_forwarder())
     }
 
     /// The non-blocking form of [`Topic::forwarder`].
-    pub fn begin_forwarder(&self) -> Pending<Result<Forwarder, ProducerError>> {
+    pub fn begin_forwarder(&self) -> Pending<Result<Forwarder, Error>> {
         Forwarder::begin(Arc::clone(&self.inner))
     }
 
@@ -185,7 +181,7 @@ impl Topic {
     /// assert_eq!(consumer.recv_message()?.payload(), b"order 1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+    pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), Error> {
         let cursor = Cursor::new(&self.inner, subscription);
         cursor.wait(|it| it.seek(to.into()))
     }
@@ -195,7 +191,7 @@ impl Topic {
         &self,
         subscription: &str,
         to: impl Into<SeekTo>,
-    ) -> Pending<Result<(), PositionError>> {
+    ) -> Pending<Result<(), Error>> {
         Cursor::new(&self.inner, subscription).seek(to.into())
     }
 
@@ -204,16 +200,13 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the subscription does not exist.
-    pub fn last_position(&self, subscription: &str) -> Result<LastPosition, PositionError> {
+    pub fn last_position(&self, subscription: &str) -> Result<LastPosition, Error> {
         let cursor = Cursor::new(&self.inner, subscription);
         cursor.wait(|it| it.last_position(End::Stored))
     }
 
     /// The non-blocking form of [`Topic::last_position`].
-    pub fn begin_last_position(
-        &self,
-        subscription: &str,
-    ) -> Pending<Result<LastPosition, PositionError>> {
+    pub fn begin_last_position(&self, subscription: &str) -> Pending<Result<LastPosition, Error>> {
         Cursor::new(&self.inner, subscription).last_position(End::Stored)
     }
 
@@ -244,21 +237,19 @@ impl Topic {
     /// assert!(matches!(consumer.recv_message(), Err(RecvError::EndOfTopic { .. })));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn terminate(&self) -> Result<(), TerminateError> {
+    pub fn terminate(&self) -> Result<(), Error> {
         let topic = self.inner.name.clone();
         self.inner
             .wait_policy()
-            .call(TerminateError::WouldBlock { topic }, || {
-                self.begin_terminate()
-            })
+            .call(Action::Terminate(topic), || self.begin_terminate())
     }
 
     /// The non-blocking form of [`Topic::terminate`].
-    pub fn begin_terminate(&self) -> Pending<Result<(), TerminateError>> {
+    pub fn begin_terminate(&self) -> Pending<Result<(), Error>> {
         let topic = self.inner.name.clone();
         let request = Request::Topic(self.inner.id, TopicOp::Terminate);
         self.inner
-            .command(request, |failure| TerminateError::new(topic, failure))
+            .command(request, |failure| Action::Terminate(topic).failed(failure))
     }
 
     /// Overrides the [policy's rate](crate::Policy::subscription_dispatch_rate) for one
@@ -273,13 +264,11 @@ impl Topic {
         &self,
         subscription: &str,
         rate: Option<DispatchRate>,
-    ) -> Result<(), RateError> {
+    ) -> Result<(), Error> {
         let of = self.describe(subscription);
-        self.inner
-            .wait_policy()
-            .call(RateError::WouldBlock { of }, || {
-                self.begin_set_subscription_dispatch_rate(subscription, rate)
-            })
+        self.inner.wait_policy().call(Action::SetRate(of), || {
+            self.begin_set_subscription_dispatch_rate(subscription, rate)
+        })
     }
 
     /// The non-blocking form of [`Topic::set_subscription_dispatch_rate`].
@@ -287,10 +276,10 @@ impl Topic {
         &self,
         subscription: &str,
         rate: Option<DispatchRate>,
-    ) -> Pending<Result<(), RateError>> {
+    ) -> Pending<Result<(), Error>> {
         let of = self.describe(subscription);
         if let Err(why) = ignored::check(&ignored::in_rate(&rate.unwrap_or_default())) {
-            return Pending::ready(Err(RateError::Invalid { of, why }));
+            return Pending::ready(Err(Action::SetRate(of).error(ErrorKind::Invalid, why)));
         }
         let request = Request::Subscription(
             self.inner.id,
@@ -298,7 +287,7 @@ impl Topic {
             SubscriptionOp::SetRate(rate),
         );
         self.inner
-            .command(request, |failure| RateError::new(of, failure))
+            .command(request, |failure| Action::SetRate(of).failed(failure))
     }
 
     /// Pauses or resumes dispatch for a subscription. Blocks until the change is durable.
@@ -310,21 +299,15 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the subscription does not exist or the change cannot be stored.
-    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
+    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), Error> {
         let of = self.describe(subscription);
-        self.inner
-            .wait_policy()
-            .call(PauseError::WouldBlock { of }, || {
-                self.begin_set_paused(subscription, paused)
-            })
+        self.inner.wait_policy().call(Action::Pause(of), || {
+            self.begin_set_paused(subscription, paused)
+        })
     }
 
     /// The non-blocking form of [`Topic::set_paused`].
-    pub fn begin_set_paused(
-        &self,
-        subscription: &str,
-        paused: bool,
-    ) -> Pending<Result<(), PauseError>> {
+    pub fn begin_set_paused(&self, subscription: &str, paused: bool) -> Pending<Result<(), Error>> {
         let of = self.describe(subscription);
         let request = Request::Subscription(
             self.inner.id,
@@ -332,7 +315,7 @@ impl Topic {
             SubscriptionOp::SetPaused(paused),
         );
         self.inner
-            .command(request, |failure| PauseError::new(of, failure))
+            .command(request, |failure| Action::Pause(of).failed(failure))
     }
 
     fn describe(&self, subscription: &str) -> String {
@@ -353,21 +336,21 @@ impl Topic {
     /// assert!(topic.subscriptions()?.is_empty());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn unsubscribe(&self, subscription: &str) -> Result<(), DeleteError> {
+    pub fn unsubscribe(&self, subscription: &str) -> Result<(), Error> {
         let (what, name) = ("subscription", subscription.to_owned());
         self.inner
             .wait_policy()
-            .call(DeleteError::WouldBlock { what, name }, || {
+            .call(Action::Delete(what, name), || {
                 self.begin_unsubscribe(subscription)
             })
     }
 
     /// The non-blocking form of [`Topic::unsubscribe`].
-    pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), DeleteError>> {
+    pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), Error>> {
         let name = subscription.to_owned();
         let request = Request::Subscription(self.inner.id, name.clone(), SubscriptionOp::Delete);
         self.inner.command(request, |failure| {
-            DeleteError::new("subscription", name, failure)
+            Action::Delete("subscription", name).failed(failure)
         })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Topic;
 use crate::context::TopicContext;
-use crate::error::{Failure, PolicyError, SubscribeError};
+use crate::error::{Action, Error};
 use crate::message::partition_of;
 use crate::pending::Pending;
 use crate::port::{ShardCall, TopicId, partition};
@@ -66,9 +66,9 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Stops at the first partition that fails. Earlier partitions keep the new policy.
-    pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<(), PolicyError> {
+    pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<(), Error> {
         if !self.wait_policy().may_block() {
-            return Err(PolicyError::new(self.first_name(), Failure::WouldBlock));
+            return Err(Action::SetPolicy(self.first_name()).would_block());
         }
         self.wait_policy()
             .block_on(self.update_policy_async(update))
@@ -84,7 +84,7 @@ impl PartitionedTopic {
     pub async fn update_policy_async(
         &self,
         mut update: impl FnMut(&mut Policy),
-    ) -> Result<(), PolicyError> {
+    ) -> Result<(), Error> {
         let mut index = 0;
         while let Some(topic) = self.partition(index).await {
             topic.update_policy_async(&mut update).await?;
@@ -97,18 +97,14 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Returns the first error. Other partitions may have the new window.
-    pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), PolicyError> {
-        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
+    pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), Error> {
+        let action = Action::SetPolicy(self.first_name());
         self.wait_policy()
-            .call(would_block, || self.begin_set_id_window(time, ids))
+            .call(action, || self.begin_set_id_window(time, ids))
     }
 
     /// The non-blocking form of [`PartitionedTopic::set_id_window`].
-    pub fn begin_set_id_window(
-        &self,
-        time: Duration,
-        ids: u32,
-    ) -> Pending<Result<(), PolicyError>> {
+    pub fn begin_set_id_window(&self, time: Duration, ids: u32) -> Pending<Result<(), Error>> {
         self.begin_each(move |topic| topic.begin_set_id_window(time, ids))
     }
 
@@ -120,8 +116,8 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         initial: InitialPosition,
-    ) -> Result<(), SubscribeError> {
-        self.wait_policy().call(self.would_block(subscription), || {
+    ) -> Result<(), Error> {
+        self.wait_policy().call(self.subscribing(subscription), || {
             self.begin_create_subscription(subscription, initial)
         })
     }
@@ -131,7 +127,7 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         initial: InitialPosition,
-    ) -> Pending<Result<(), SubscribeError>> {
+    ) -> Pending<Result<(), Error>> {
         let name = subscription.to_owned();
         self.begin_each(move |topic| topic.begin_create_subscription(&name, initial))
     }
@@ -207,11 +203,7 @@ impl PartitionedTopic {
         self.first().wait_policy()
     }
 
-    pub(super) fn would_block(&self, subscription: &str) -> SubscribeError {
-        SubscribeError::new(
-            self.first_name(),
-            subscription.to_owned(),
-            Failure::WouldBlock,
-        )
+    pub(super) fn subscribing(&self, subscription: &str) -> Action {
+        Action::Subscribe(self.first_name(), subscription.to_owned())
     }
 }

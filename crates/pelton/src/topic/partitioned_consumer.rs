@@ -12,7 +12,7 @@ use super::partitioned::PartitionedTopic;
 use crate::consumer::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder, Take};
 use crate::coop::Coop;
-use crate::error::{AckError, Failure, RecvError, SubscribeError};
+use crate::error::{Action, Error, RecvError};
 use crate::pending::{Pending, is_blocking_call, with_blocking_call};
 use crate::wait::{WaitPolicy, Waiter};
 
@@ -31,8 +31,8 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Result<PartitionedConsumer, SubscribeError> {
-        self.wait_policy().call(self.would_block(subscription), || {
+    ) -> Result<PartitionedConsumer, Error> {
+        self.wait_policy().call(self.subscribing(subscription), || {
             self.begin_subscribe(subscription, with)
         })
     }
@@ -61,7 +61,7 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Pending<Result<PartitionedConsumer, SubscribeError>> {
+    ) -> Pending<Result<PartitionedConsumer, Error>> {
         let builders = self
             .partitions
             .iter()
@@ -101,8 +101,8 @@ impl PartitionedTopic {
     pub(super) fn begin_attach<T: Send + 'static>(
         &self,
         mut builders: Vec<SubscribeBuilder>,
-        begin: impl Fn(SubscribeBuilder) -> Pending<Result<T, SubscribeError>> + Send + 'static,
-    ) -> Pending<Result<Vec<T>, SubscribeError>> {
+        begin: impl Fn(SubscribeBuilder) -> Pending<Result<T, Error>> + Send + 'static,
+    ) -> Pending<Result<Vec<T>, Error>> {
         let precedences = self.first().shards().precedences();
         let precedences = precedences.filter(|_| !is_blocking_call());
         let others = self.partitions[1..].iter();
@@ -262,15 +262,15 @@ impl PartitionedConsumer {
     ///
     /// # Errors
     /// Returns the first error. The other partitions are still flushed.
-    pub fn flush_acks(&mut self) -> Result<(), AckError> {
+    pub fn flush_acks(&mut self) -> Result<(), Error> {
         let first = &self.consumers[0];
         let (topic, subscription) = (first.topic().to_owned(), first.subscription().to_owned());
-        let would_block = AckError::new(topic, subscription, Failure::WouldBlock);
-        self.wait.call(would_block, || self.begin_flush_acks())
+        let action = Action::FlushAcks(topic, subscription);
+        self.wait.call(action, || self.begin_flush_acks())
     }
 
     /// The non-blocking form of [`PartitionedConsumer::flush_acks`].
-    pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
+    pub fn begin_flush_acks(&mut self) -> Pending<Result<(), Error>> {
         let flushes = Vec::from_iter(self.consumers.iter_mut().map(Consumer::begin_flush_acks));
         Pending::all(self.wait, flushes)
     }
@@ -279,7 +279,7 @@ impl PartitionedConsumer {
     ///
     /// # Errors
     /// Same as [`PartitionedConsumer::flush_acks`]. The consumer is closed in either case.
-    pub fn close(mut self) -> Result<(), AckError> {
+    pub fn close(mut self) -> Result<(), Error> {
         self.flush_acks()
     }
 
@@ -287,7 +287,7 @@ impl PartitionedConsumer {
     ///
     /// # Errors
     /// Same as [`PartitionedConsumer::close`].
-    pub async fn close_async(mut self) -> Result<(), AckError> {
+    pub async fn close_async(mut self) -> Result<(), Error> {
         self.begin_flush_acks().await
     }
 

@@ -2,7 +2,7 @@
 
 use super::{PartitionedTopic, Topic};
 use crate::consumer::position::Cursor;
-use crate::error::{DeleteError, LookupError, PauseError, PositionError, TerminateError};
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::{Cancellation, Policy, Position, SeekTo, SubscriptionStats};
 
@@ -11,12 +11,12 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Same as [`Topic::policy`].
-    pub fn policy(&self) -> Result<Policy, LookupError> {
+    pub fn policy(&self) -> Result<Policy, Error> {
         self.partitions[0].policy()
     }
 
     /// The non-blocking form of [`PartitionedTopic::policy`].
-    pub fn begin_policy(&self) -> Pending<Result<Policy, LookupError>> {
+    pub fn begin_policy(&self) -> Pending<Result<Policy, Error>> {
         self.partitions[0].begin_policy()
     }
 
@@ -24,16 +24,14 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Same as [`Topic::subscriptions`].
-    pub fn subscriptions(&self) -> Result<Vec<Vec<SubscriptionStats>>, LookupError> {
+    pub fn subscriptions(&self) -> Result<Vec<Vec<SubscriptionStats>>, Error> {
         let topic = self.name().to_owned();
         self.wait_policy()
-            .call(LookupError::WouldBlock { topic }, || {
-                self.begin_subscriptions()
-            })
+            .call(Action::LookUp(topic), || self.begin_subscriptions())
     }
 
     /// The non-blocking form of [`PartitionedTopic::subscriptions`].
-    pub fn begin_subscriptions(&self) -> Pending<Result<Vec<Vec<SubscriptionStats>>, LookupError>> {
+    pub fn begin_subscriptions(&self) -> Pending<Result<Vec<Vec<SubscriptionStats>>, Error>> {
         let (all, mut lists) = (self.clone(), Vec::new());
         Pending::of_future(self.wait_policy(), async move {
             while let Some(topic) = all.partition(lists.len() as u32).await {
@@ -47,19 +45,15 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Returns the first error. Other partitions may have changed, and the call can be repeated.
-    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
+    pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), Error> {
         let of = self.partitions[0].describe(subscription);
-        self.wait_policy().call(PauseError::WouldBlock { of }, || {
+        self.wait_policy().call(Action::Pause(of), || {
             self.begin_set_paused(subscription, paused)
         })
     }
 
     /// The non-blocking form of [`PartitionedTopic::set_paused`].
-    pub fn begin_set_paused(
-        &self,
-        subscription: &str,
-        paused: bool,
-    ) -> Pending<Result<(), PauseError>> {
+    pub fn begin_set_paused(&self, subscription: &str, paused: bool) -> Pending<Result<(), Error>> {
         let name = subscription.to_owned();
         self.begin_each(move |topic| topic.begin_set_paused(&name, paused))
     }
@@ -69,7 +63,7 @@ impl PartitionedTopic {
     /// # Errors
     /// Refuses a position, which belongs to one of the [partitions](PartitionedTopic::partitions). Otherwise
     /// returns the first error. Other partitions may have moved, and the call can be repeated.
-    pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+    pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), Error> {
         Cursor::new(self.first(), subscription).wait(|_| self.begin_seek(subscription, to))
     }
 
@@ -78,7 +72,7 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         to: impl Into<SeekTo>,
-    ) -> Pending<Result<(), PositionError>> {
+    ) -> Pending<Result<(), Error>> {
         let (name, to) = (subscription.to_owned(), to.into());
         match Cursor::new(self.first(), subscription).check_for_partitions(&to) {
             Ok(()) => self.begin_each(move |topic| topic.begin_seek(&name, to.clone())),
@@ -96,7 +90,7 @@ impl PartitionedTopic {
         subscription: &str,
         partition: usize,
         position: Position,
-    ) -> Result<Cancellation, PositionError> {
+    ) -> Result<Cancellation, Error> {
         Cursor::new(self.first(), subscription)
             .wait(|_| self.begin_cancel(subscription, partition, position))
     }
@@ -107,7 +101,7 @@ impl PartitionedTopic {
         subscription: &str,
         partition: usize,
         position: Position,
-    ) -> Pending<Result<Cancellation, PositionError>> {
+    ) -> Pending<Result<Cancellation, Error>> {
         let (all, name) = (self.clone(), subscription.to_owned());
         Pending::of_future(self.wait_policy(), async move {
             let Some(topic) = all
@@ -127,16 +121,14 @@ impl PartitionedTopic {
     ///
     /// # Errors
     /// Returns the first error. Other partitions may be terminated, and the call can be repeated.
-    pub fn terminate(&self) -> Result<(), TerminateError> {
+    pub fn terminate(&self) -> Result<(), Error> {
         let topic = self.name().to_owned();
         self.wait_policy()
-            .call(TerminateError::WouldBlock { topic }, || {
-                self.begin_terminate()
-            })
+            .call(Action::Terminate(topic), || self.begin_terminate())
     }
 
     /// The non-blocking form of [`PartitionedTopic::terminate`].
-    pub fn begin_terminate(&self) -> Pending<Result<(), TerminateError>> {
+    pub fn begin_terminate(&self) -> Pending<Result<(), Error>> {
         self.begin_each(Topic::begin_terminate)
     }
 
@@ -145,17 +137,16 @@ impl PartitionedTopic {
     /// # Errors
     /// Fails, deleting nothing, if no partition has it or it has a consumer on any. After another error, or if
     /// a consumer attaches during the call, some partitions may have lost it, and the call can be repeated.
-    pub fn unsubscribe(&self, subscription: &str) -> Result<(), DeleteError> {
+    pub fn unsubscribe(&self, subscription: &str) -> Result<(), Error> {
         let (what, name) = ("subscription", subscription.to_owned());
-        self.wait_policy()
-            .call(DeleteError::WouldBlock { what, name }, || {
-                self.begin_unsubscribe(subscription)
-            })
+        self.wait_policy().call(Action::Delete(what, name), || {
+            self.begin_unsubscribe(subscription)
+        })
     }
 
     /// The non-blocking form of [`PartitionedTopic::unsubscribe`]. It takes several steps, so await it before
     /// you send or subscribe again.
-    pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), DeleteError>> {
+    pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), Error>> {
         let (all, name) = (self.clone(), subscription.to_owned());
         Pending::of_future(self.wait_policy(), async move {
             // The partitions that are expected to refuse go first.

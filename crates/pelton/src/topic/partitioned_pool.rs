@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use super::partitioned::PartitionedTopic;
 use crate::consumer::shared::parts::{Attached, Parts};
 use crate::consumer::{SharedConsumer, SubscribeBuilder};
-use crate::error::SubscribeError;
+use crate::error::Error;
 use crate::pending::{Pending, with_blocking_call};
 use crate::port::{TopicId, partition};
 use crate::{Durability, InitialPosition};
@@ -20,8 +20,8 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Result<SharedConsumer, SubscribeError> {
-        self.wait_policy().call(self.would_block(subscription), || {
+    ) -> Result<SharedConsumer, Error> {
+        self.wait_policy().call(self.subscribing(subscription), || {
             self.begin_subscribe_shared(subscription, with)
         })
     }
@@ -31,7 +31,7 @@ impl PartitionedTopic {
         &self,
         subscription: &str,
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Pending<Result<SharedConsumer, SubscribeError>> {
+    ) -> Pending<Result<SharedConsumer, Error>> {
         let builders = Vec::from_iter(
             self.partitions
                 .iter()

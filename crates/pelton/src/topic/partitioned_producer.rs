@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{PartitionedTopic, Topic};
 use crate::Clock;
-use crate::error::{ProducerError, ReceiptError, SendError};
+use crate::error::{Action, Error, ReceiptError, SendError};
 use crate::message::{Message, partition_of};
 use crate::pending::Pending;
 use crate::producer::{Producer, ProducerBuilder, Receipt, SenderBuilder};
@@ -27,19 +27,17 @@ impl PartitionedTopic {
     pub fn producer(
         &self,
         with: impl Fn(ProducerBuilder) -> ProducerBuilder,
-    ) -> Result<PartitionedProducer, ProducerError> {
+    ) -> Result<PartitionedProducer, Error> {
         let topic = self.first_name();
         self.wait_policy()
-            .call(ProducerError::WouldBlock { topic }, || {
-                self.begin_producer(with)
-            })
+            .call(Action::OpenProducer(topic), || self.begin_producer(with))
     }
 
     /// The non-blocking form of [`PartitionedTopic::producer`].
     pub fn begin_producer(
         &self,
         with: impl Fn(ProducerBuilder) -> ProducerBuilder,
-    ) -> Pending<Result<PartitionedProducer, ProducerError>> {
+    ) -> Pending<Result<PartitionedProducer, Error>> {
         let builders = Vec::from_iter(self.partitions.iter().map(|it| with(it.producer())));
         Pending::of_future(self.wait_policy(), async move {
             let mut producers = Vec::new();

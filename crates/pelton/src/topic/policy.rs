@@ -6,7 +6,7 @@ use std::time::Duration;
 use pelton_shard::broker::update;
 
 use super::Topic;
-use crate::error::{LookupError, PolicyError};
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::port::{IdWindow, Request, ShardCall, TopicOp, nanos};
 use crate::{Policy, ignored};
@@ -24,18 +24,18 @@ impl Topic {
     /// assert_eq!(topic.policy()?, pelton::Policy::default());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn policy(&self) -> Result<Policy, LookupError> {
+    pub fn policy(&self) -> Result<Policy, Error> {
         let topic = self.inner.name.clone();
         self.inner
             .wait_policy()
-            .call(LookupError::WouldBlock { topic }, || self.begin_policy())
+            .call(Action::LookUp(topic), || self.begin_policy())
     }
 
     /// The non-blocking form of [`Topic::policy`].
-    pub fn begin_policy(&self) -> Pending<Result<Policy, LookupError>> {
+    pub fn begin_policy(&self) -> Pending<Result<Policy, Error>> {
         let (name, topic) = (self.inner.name.clone(), self.inner.id);
         self.inner.request(ShardCall::policy(topic), |result| {
-            result.map_err(|failure| LookupError::new(name, failure))
+            result.map_err(|failure| Action::LookUp(name).failed(failure))
         })
     }
 
@@ -60,10 +60,10 @@ impl Topic {
     /// assert_eq!(topic.policy()?.message_ttl_seconds, 60);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<Policy, PolicyError> {
+    pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<Policy, Error> {
         if !self.inner.shards().wait_policy().may_block() {
             let topic = self.inner.name.clone();
-            return Err(PolicyError::WouldBlock { topic });
+            return Err(Action::SetPolicy(topic).would_block());
         }
         self.inner
             .wait_policy()
@@ -80,9 +80,9 @@ impl Topic {
     pub async fn update_policy_async(
         &self,
         mut update: impl FnMut(&mut Policy),
-    ) -> Result<Policy, PolicyError> {
+    ) -> Result<Policy, Error> {
         let topic = self.inner.id;
-        let to_error = |failure| PolicyError::new(self.inner.name.clone(), failure);
+        let to_error = |failure| Action::SetPolicy(self.inner.name.clone()).failed(failure);
         let read = self.inner.request(ShardCall::policy(topic), identity);
         let mut expected = read.await.map_err(to_error)?;
         loop {
@@ -90,7 +90,7 @@ impl Topic {
             update(&mut updated);
             if let Err(why) = ignored::check_policy(self.inner.durability, &expected, &updated) {
                 let topic = self.inner.name.clone();
-                return Err(PolicyError::Invalid { topic, why });
+                return Err(Action::SetPolicy(topic).invalid_policy(why));
             }
             let call = ShardCall::replace_policy(topic, expected, updated.clone());
             match self.inner.request(call, identity).await.map_err(to_error)? {
@@ -114,21 +114,15 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if either limit is zero, or the shard has no memory for that many ids.
-    pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), PolicyError> {
-        let would_block = PolicyError::WouldBlock {
-            topic: self.inner.name.clone(),
-        };
+    pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), Error> {
+        let action = Action::SetPolicy(self.inner.name.clone());
         self.inner
             .wait_policy()
-            .call(would_block, || self.begin_set_id_window(time, ids))
+            .call(action, || self.begin_set_id_window(time, ids))
     }
 
     /// The non-blocking form of [`Topic::set_id_window`].
-    pub fn begin_set_id_window(
-        &self,
-        time: Duration,
-        ids: u32,
-    ) -> Pending<Result<(), PolicyError>> {
+    pub fn begin_set_id_window(&self, time: Duration, ids: u32) -> Pending<Result<(), Error>> {
         let (topic, millis) = (self.inner.name.clone(), nanos(time).div_ceil(1_000_000));
         let window = update!(IdWindow {
             millis,
@@ -137,6 +131,6 @@ impl Topic {
         });
         let request = Request::Topic(self.inner.id, TopicOp::SetIdWindow(window));
         self.inner
-            .command(request, |failure| PolicyError::new(topic, failure))
+            .command(request, |failure| Action::SetPolicy(topic).failed(failure))
     }
 }

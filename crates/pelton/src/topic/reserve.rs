@@ -7,7 +7,7 @@ use pelton_shard::MappedWords;
 use pelton_shard::broker::storage::ReserveBlocks;
 
 use super::Topic;
-use crate::error::ReserveError;
+use crate::error::{Action, Error, ErrorKind};
 use crate::pending::Pending;
 use crate::port::ShardCall;
 
@@ -51,16 +51,14 @@ impl Topic {
     /// ticks.reserve(16 << 20)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn reserve(&self, bytes: u64) -> Result<(), ReserveError> {
+    pub fn reserve(&self, bytes: u64) -> Result<(), Error> {
         let topic = self.inner.name.clone();
-        (self.inner.wait_policy()).call(ReserveError::WouldBlock { topic }, || {
-            self.begin_reserve(bytes)
-        })
+        (self.inner.wait_policy()).call(Action::Reserve(topic), || self.begin_reserve(bytes))
     }
 
     /// The non-blocking form of [`Topic::reserve`]. The thread that polls the result touches the memory,
     /// which takes some milliseconds. Dropping the result before that cancels the call.
-    pub fn begin_reserve(&self, bytes: u64) -> Pending<Result<(), ReserveError>> {
+    pub fn begin_reserve(&self, bytes: u64) -> Pending<Result<(), Error>> {
         let topic = Arc::clone(&self.inner);
         Pending::of_future(topic.wait_policy(), async move {
             let ask = |blocks| {
@@ -68,7 +66,7 @@ impl Topic {
                     ShardCall::reserve(topic.id, bytes, blocks),
                     topic.name.clone(),
                 );
-                topic.request(call, |it| it.map_err(|it| ReserveError::new(name, it)))
+                topic.request(call, |it| it.map_err(|it| Action::Reserve(name).failed(it)))
             };
             // The first request brings no blocks, so that a size beyond the limit is refused before
             // anything is allocated.
@@ -76,7 +74,7 @@ impl Topic {
             while let missing @ 1.. = ask(blocks).await? {
                 blocks = allocate(missing, topic.engine.log.lock_memory).map_err(|error| {
                     let (topic, error) = (topic.name.clone(), error.to_string());
-                    ReserveError::Memory { topic, error }
+                    Action::Reserve(topic).error(ErrorKind::Io, error)
                 })?;
             }
             Ok(())

@@ -6,7 +6,7 @@ use pelton_shard::returns::{Caller, return_letters};
 
 use super::Topic;
 use crate::Position;
-use crate::error::{Failure, ReturnError};
+use crate::error::{Action, Error, ErrorKind, Failure};
 use crate::pending::Pending;
 use crate::port::ShardCall;
 use crate::shards::Shards;
@@ -40,7 +40,7 @@ impl Topic {
     /// source is compacted and its subscription has no consumer or reads the compacted view.
     ///
     /// # Errors
-    /// Fails with [`ReturnError::Incomplete`], after returning the others, if a position is not in the
+    /// Fails, after returning the others, if a position is not in the
     /// backlog or a source is gone, terminated or full. It also fails for an entry that is not a
     /// dead letter, and for a Pulsar message with chunks or a schema.
     ///
@@ -55,10 +55,10 @@ impl Topic {
         &self,
         subscription: &str,
         letters: Letters<'_>,
-    ) -> Result<u64, ReturnError> {
+    ) -> Result<u64, Error> {
         let topic = self.inner.name.clone();
         let begin = || self.begin_return_dead_letters(subscription, letters);
-        (self.inner.wait_policy()).call(ReturnError::WouldBlock { topic }, begin)
+        (self.inner.wait_policy()).call(Action::ReturnLetters(topic), begin)
     }
 
     /// The non-blocking form of [`Topic::return_dead_letters`]. It advances while it is polled, and
@@ -67,7 +67,7 @@ impl Topic {
         &self,
         subscription: &str,
         letters: Letters<'_>,
-    ) -> Pending<Result<u64, ReturnError>> {
+    ) -> Pending<Result<u64, Error>> {
         let only = match letters {
             Letters::All => None,
             Letters::At(positions) => Some(positions.iter().copied().collect()),
@@ -76,17 +76,16 @@ impl Topic {
         let shards = self.inner.shards().clone();
         let work = async move {
             let outcome = return_letters(&shards, &topic, &subscription, only).await;
-            let outcome = outcome.map_err(|it| ReturnError::new(topic.clone(), it))?;
+            let outcome = outcome.map_err(|it| Action::ReturnLetters(topic.clone()).failed(it))?;
             let (returned, failed) = (outcome.returned, outcome.failed);
             match outcome.failure {
                 None => Ok(returned),
-                Some((position, why)) => Err(ReturnError::Incomplete {
-                    topic,
-                    returned,
-                    failed,
-                    position,
-                    why,
-                }),
+                Some((position, why)) => {
+                    let (action, all) = (Action::ReturnLetters(topic), failed + returned);
+                    let text =
+                        format!("{action} failed for {failed} of {all}, such as {position}: {why}");
+                    Err(Error::new(ErrorKind::Refused, text))
+                }
             }
         };
         Pending::of_future(self.inner.wait_policy(), work).complete_on_drop()

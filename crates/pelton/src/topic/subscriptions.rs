@@ -3,7 +3,7 @@
 use pelton_ordered::CompactSort;
 
 use super::Topic;
-use crate::error::{Failure, LookupError, SubscribeError};
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::port::{Request, ShardCall, SubscriptionOp};
 use crate::{InitialPosition, SubscriptionStats};
@@ -33,12 +33,13 @@ impl Topic {
         &self,
         subscription: &str,
         initial: InitialPosition,
-    ) -> Result<(), SubscribeError> {
+    ) -> Result<(), Error> {
         let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
-        self.inner.wait_policy().call(
-            SubscribeError::new(topic, name, Failure::WouldBlock),
-            || self.begin_create_subscription(subscription, initial),
-        )
+        self.inner
+            .wait_policy()
+            .call(Action::Subscribe(topic, name), || {
+                self.begin_create_subscription(subscription, initial)
+            })
     }
 
     /// The non-blocking form of [`Topic::create_subscription`].
@@ -46,12 +47,13 @@ impl Topic {
         &self,
         subscription: &str,
         initial: InitialPosition,
-    ) -> Pending<Result<(), SubscribeError>> {
+    ) -> Pending<Result<(), Error>> {
         let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
         let request =
             Request::Subscription(self.inner.id, name.clone(), SubscriptionOp::Create(initial));
-        self.inner
-            .command(request, |failure| SubscribeError::new(topic, name, failure))
+        self.inner.command(request, |failure| {
+            Action::Subscribe(topic, name).failed(failure)
+        })
     }
 
     /// Lists the topic's subscriptions by name, including non-durable ones. Blocks for the shard's
@@ -59,20 +61,18 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the topic was deleted.
-    pub fn subscriptions(&self) -> Result<Vec<SubscriptionStats>, LookupError> {
+    pub fn subscriptions(&self) -> Result<Vec<SubscriptionStats>, Error> {
         let topic = self.inner.name.clone();
         self.inner
             .wait_policy()
-            .call(LookupError::WouldBlock { topic }, || {
-                self.begin_subscriptions()
-            })
+            .call(Action::LookUp(topic), || self.begin_subscriptions())
     }
 
     /// The non-blocking form of [`Topic::subscriptions`].
-    pub fn begin_subscriptions(&self) -> Pending<Result<Vec<SubscriptionStats>, LookupError>> {
+    pub fn begin_subscriptions(&self) -> Pending<Result<Vec<SubscriptionStats>, Error>> {
         let (name, topic) = (self.inner.name.clone(), self.inner.id);
         self.inner.request(ShardCall::topic_stats(topic), |result| {
-            let report = result.map_err(|failure| LookupError::new(name, failure))?;
+            let report = result.map_err(|failure| Action::LookUp(name).failed(failure))?;
             let mut all = report.stats.subscriptions;
             all.compact_sort_by(|a, b| a.name.cmp(&b.name));
             Ok(all)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Workers;
 use super::job_topic::JobTopic;
 use super::options::Options;
-use crate::error::{Failure, SubscribeError, WorkersError};
+use crate::error::{Action, Error, ErrorKind, WorkersError};
 use crate::pending::Pending;
 use crate::{PartitionedTopic, SharedConsumer, Topic};
 
@@ -197,9 +197,10 @@ impl WorkersBuilder {
     /// is changed then.
     pub fn open(self) -> Result<Workers, WorkersError> {
         let (topic, name) = (self.first().name().to_owned(), self.subscription.clone());
-        let would_block = SubscribeError::new(topic, name, Failure::WouldBlock);
+        let would_block = || Action::Subscribe(topic, name).would_block();
         let wait = self.first().context().wait_policy();
-        wait.call(would_block.into(), || self.begin())
+        (wait.try_call(|| self.begin()))
+            .unwrap_or_else(|| Err(WorkersError::Subscribe(would_block())))
     }
 
     /// The non-blocking form of [`WorkersBuilder::open`].
@@ -212,8 +213,8 @@ impl WorkersBuilder {
     }
 
     async fn open_async(self) -> Result<Workers, WorkersError> {
-        self.check()?;
-        let pools = self.open_pools().await?;
+        self.check().map_err(WorkersError::Subscribe)?;
+        let pools = self.open_pools().await.map_err(WorkersError::Subscribe)?;
         SharedConsumer::link(&pools);
         Ok(Workers {
             pools,
@@ -222,11 +223,10 @@ impl WorkersBuilder {
         })
     }
 
-    fn check(&self) -> Result<(), SubscribeError> {
-        let invalid = |topic: &JobTopic, why| SubscribeError::InvalidOption {
-            topic: topic.name().to_owned(),
-            subscription: self.subscription.clone(),
-            why,
+    fn check(&self) -> Result<(), Error> {
+        let invalid = |topic: &JobTopic, why: &str| {
+            Action::Subscribe(topic.name().to_owned(), self.subscription.clone())
+                .error(ErrorKind::Invalid, why)
         };
         for (rank, topic) in self.topics.iter().enumerate() {
             let mut earlier = self.topics[..rank].iter();
@@ -239,7 +239,7 @@ impl WorkersBuilder {
 
     /// Opens a pool on each topic. If one refuses, deletes the subscriptions that this has created,
     /// because they would collect a backlog that nobody works off.
-    async fn open_pools(&self) -> Result<Vec<SharedConsumer>, SubscribeError> {
+    async fn open_pools(&self) -> Result<Vec<SharedConsumer>, Error> {
         let (name, mut pools, mut created) = (&self.subscription, Vec::new(), Vec::new());
         for topic in &self.topics {
             if self.topics.len() > 1 && topic.lacks(name).await {

@@ -1,7 +1,7 @@
 //! A topic that workers serve, with or without partitions.
 
 use super::options::Options;
-use crate::error::SubscribeError;
+use crate::error::Error;
 use crate::pending::Pending;
 use crate::port::partition;
 use crate::{PartitionedTopic, SharedConsumer, Topic};
@@ -70,7 +70,7 @@ impl JobTopic {
         &self,
         subscription: &str,
         options: &Options,
-    ) -> Pending<Result<SharedConsumer, SubscribeError>> {
+    ) -> Pending<Result<SharedConsumer, Error>> {
         let configure = |builder| options.configure(builder).name(subscription);
         match &self.partitioned {
             Some(all) => all.begin_subscribe_shared(subscription, configure),

@@ -237,7 +237,7 @@ impl RunGuard {
             })
         });
         poll_fn(|context| match pin!(&mut flushed).poll(context) {
-            Poll::Ready(result) => Poll::Ready(result.map(drop).map_err(Into::into)),
+            Poll::Ready(result) => Poll::Ready(result.map(drop).map_err(WorkersError::Ack)),
             Poll::Pending => overdue.as_mut().poll(context),
         })
         .await

@@ -5,14 +5,16 @@ mod job_commits;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::error::ErrorKind;
 use pelton::{
     AtomicWriter, BacklogPolicy, BacklogQuota, Consumer, Delivery, Durability, Engine, Fault,
-    InitialPosition, Message, MoveError, Obstacle, OnDrop, Policy, Position, ReceiptError, Topic,
-    Why, WriteError, WriteReceipt, WriterError,
+    InitialPosition, Message, Obstacle, OnDrop, Policy, Position, ReceiptError, Topic, Why,
+    WriteError, WriteReceipt,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, small, stats_of};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
@@ -512,20 +514,21 @@ fn a_writer_needs_synced_topics_and_keeps_them_on_one_shard() {
         engine.move_topic("b", away, "test").unwrap();
     }
     let open = |to: &Topic| engine.atomic_writer().source(&a).destination(to).open();
-    assert!(matches!(open(&b), Err(WriterError::DifferentShards { shard, .. }) if shard == home));
+    assert!(open(&b).failed_with(ErrorKind::Conflict, &format!("is not on shard {home} with")));
     let memory = engine
         .topic("m")
         .durability(Durability::Memory)
         .open()
         .unwrap();
-    assert!(matches!(open(&memory), Err(WriterError::NotSynced { .. })));
+    assert!(open(&memory).failed_with(ErrorKind::Unsupported, "need Synced topics"));
 
     engine.move_topic("b", home, "test").unwrap();
     let mut writer = open(&b).unwrap();
-    assert!(matches!(
-        engine.move_topic("a", away, "test"),
-        Err(MoveError::HandlesStay { .. })
-    ));
+    assert!(
+        engine
+            .move_topic("a", away, "test")
+            .failed_with(ErrorKind::Busy, "keep it on its shard")
+    );
     let mut write = writer.write().unwrap();
     write.send(&b, "x").unwrap();
     let receipt = write.commit();

@@ -9,14 +9,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+use pelton::error::ErrorKind;
 use pelton::{
-    BackupError, BackupReport, Clock, DeadLetter, Durability, Engine, Pending, Policy, Producer,
+    BackupReport, Clock, DeadLetter, Durability, Engine, Pending, Policy, Producer,
     SubscriptionKind, Topic, inspect,
 };
 use pelton_shard::broker::update;
 use tempfile::TempDir;
 
 use crate::common::{LONG, memory, receive, shared, small, stats_of};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::volume::volume;
 
@@ -232,7 +234,7 @@ fn backups_under_load(durability: Durability, is_mapped: bool, dir: tempfile::Te
 /// An engine with a backup that has passed its instant, and waits before it copies any segment.
 struct Paused {
     engine: Engine,
-    backup: Pending<Result<BackupReport, BackupError>>,
+    backup: Pending<Result<BackupReport, pelton::Error>>,
     dir: TempDir,
 }
 
@@ -285,7 +287,7 @@ impl Paused {
     }
 
     /// Lets the backup continue. It fails to read the pipe unless that has been removed.
-    fn resume(&mut self) -> Result<BackupReport, BackupError> {
+    fn resume(&mut self) -> Result<BackupReport, pelton::Error> {
         let _writer = OpenOptions::new()
             .read(true)
             .write(true)
@@ -309,10 +311,11 @@ fn the_log_rolls_during_the_copy_and_none_of_that_is_in_the_backup() {
         during.is_superset(&before) && during.len() > 30,
         "{during:?}"
     );
-    assert!(matches!(
-        it.engine.backup(it.path("second")),
-        Err(BackupError::Busy)
-    ));
+    assert!(
+        it.engine
+            .backup(it.path("second"))
+            .failed_with(ErrorKind::Busy, "another backup is running")
+    );
     fs::remove_file(it.path("data/pipe")).unwrap();
     let report = it.resume().unwrap();
     wait_until(|| !it.segments().is_superset(&during));
@@ -341,7 +344,7 @@ fn a_failed_copy_releases_the_engine() {
     let during = it.segments();
     let error = it.resume().unwrap_err();
     assert!(
-        matches!(error, BackupError::Io(_)) && error.to_string().contains("pipe"),
+        error.failed_with(ErrorKind::Io, "the backup failed") && error.to_string().contains("pipe"),
         "{error}"
     );
     wait_until(|| !it.segments().is_superset(&during));
@@ -356,11 +359,12 @@ fn a_shutdown_cancels_a_backup_and_is_clean() {
     assert!(it.engine.shutdown(LONG).clean);
     fs::remove_file(it.path("data/pipe")).unwrap();
     small(&it.path("data")).shards(2).open().unwrap();
-    assert!(matches!(it.resume(), Err(BackupError::EngineClosed)));
-    assert!(matches!(
-        it.engine.backup(it.path("copy")),
-        Err(BackupError::EngineClosed)
-    ));
+    assert!(it.resume().failed_with(ErrorKind::Closed, "closed"));
+    assert!(
+        it.engine
+            .backup(it.path("copy"))
+            .failed_with(ErrorKind::Closed, "closed")
+    );
 }
 
 #[test]
@@ -412,14 +416,16 @@ fn an_unusable_destination_is_refused_and_left_alone() {
         let error = engine.backup(path(name)).unwrap_err().to_string();
         assert!(error.contains(reason), "{name}: {error}");
     }
-    assert!(matches!(
-        engine.backup(""),
-        Err(BackupError::Destination { .. })
-    ));
-    assert!(matches!(
-        memory().backup(path("copy")),
-        Err(BackupError::NoDirectory)
-    ));
+    assert!(
+        engine
+            .backup("")
+            .failed_with(ErrorKind::Io, "cannot create")
+    );
+    assert!(
+        memory()
+            .backup(path("copy"))
+            .failed_with(ErrorKind::Invalid, "no data directory")
+    );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
 }
 
@@ -429,7 +435,11 @@ fn a_driven_engine_is_backed_up_while_it_is_driven() {
     let (engine, mut driver) = small(&dir.path().join("data")).open_driven().unwrap();
     driver.run_until(engine.topic("t").begin()).unwrap();
     let path = dir.path().join("copy");
-    assert!(matches!(engine.backup(&path), Err(BackupError::WouldBlock)));
+    assert!(
+        engine
+            .backup(&path)
+            .failed_with(ErrorKind::WouldBlock, "runs a shard")
+    );
     driver.run_until(engine.begin_backup(&path)).unwrap();
     assert!(restore(&path).stats().unwrap().topic("t").is_some());
 }

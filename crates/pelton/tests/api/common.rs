@@ -11,8 +11,8 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use pelton::{
-    Builder, Clock, Consumer, Delivery, Engine, InitialPosition, LookupError, Pending, Policy,
-    PolicyError, SharedConsumer, SubscriptionKind, SubscriptionStats, Topic,
+    Builder, Clock, Consumer, Delivery, Engine, InitialPosition, Pending, Policy, SharedConsumer,
+    SubscriptionKind, SubscriptionStats, Topic,
 };
 
 use crate::first_message::FirstMessage;
@@ -114,8 +114,8 @@ pub(crate) fn receive(consumer: &mut Consumer, count: usize) -> Vec<Vec<u8>> {
 pub(crate) fn submit_policy(
     topic: &Topic,
     policy: Policy,
-    wait: impl FnOnce(Pending<Result<Policy, LookupError>>),
-) -> Pin<Box<dyn Future<Output = Result<Policy, PolicyError>>>> {
+    wait: impl FnOnce(Pending<Result<Policy, pelton::Error>>),
+) -> Pin<Box<dyn Future<Output = Result<Policy, pelton::Error>>>> {
     let own = topic.clone();
     let mut update =
         Box::pin(async move { own.update_policy_async(|it| it.clone_from(&policy)).await });

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
     Clock, Consumer, Delivery, DispatchRate, Driver, Durability, Engine, InitialPosition, Message,
     Pending, Policy, ProducerAccess, ReceiptError, RecvError, SendError, SubscriptionKind, Topic,
-    TopicError, Verdict,
+    Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::common::small;
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 #[test]
@@ -47,12 +49,7 @@ fn a_message_round_trips_on_one_thread() {
 fn blocking_calls_on_the_driver_thread_return_would_block() {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
     let error = engine.topic("t").open().unwrap_err();
-    assert_eq!(
-        error,
-        TopicError::WouldBlock {
-            name: "t".to_owned()
-        }
-    );
+    assert!(error.failed_with(ErrorKind::WouldBlock, r#"opening topic "t" would deadlock"#));
     assert!(error.to_string().contains("run_until"), "{error}");
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
@@ -227,10 +224,12 @@ fn an_engine_without_its_driver_is_closed() {
         consumer.poll_recv(&mut context),
         Poll::Ready(Err(RecvError::Closed { .. }))
     ));
-    assert!(matches!(
-        engine.topic("u").open(),
-        Err(TopicError::EngineClosed { .. })
-    ));
+    assert!(
+        engine
+            .topic("u")
+            .open()
+            .failed_with(ErrorKind::Closed, "closed")
+    );
 }
 
 #[test]

@@ -4,12 +4,14 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use pelton::error::ErrorKind;
 use pelton::{
-    DeleteError, Durability, Engine, KEY_BYTES_MAX, Message, OpenError, ProducerError, RecvError,
-    SendError, SubscribeError, SubscriptionKind, TopicError, TrySendError,
+    Durability, Engine, KEY_BYTES_MAX, Message, OpenError, RecvError, SendError, SubscriptionKind,
+    TrySendError,
 };
 
 use crate::common::{LONG, memory, receive, shared, small, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 /// Asserts that the message is one descriptive line that contains `words`.
@@ -171,12 +173,12 @@ fn invalid_names_are_refused() {
     let long = "x".repeat(513);
     for name in ["", " a", "b ", "c\nd", long.as_str()] {
         let error = engine.topic(name).open().unwrap_err();
-        assert!(matches!(error, TopicError::InvalidName { .. }), "{error}");
+        assert!(error.failed_with(ErrorKind::Invalid, "its name"), "{error}");
         check_text(&error, &["opening topic", "name"]);
         let topic = engine.topic("fine").open().unwrap();
         let error = topic.subscribe(name).open().unwrap_err();
         assert!(
-            matches!(error, SubscribeError::InvalidName { .. }),
+            error.failed_with(ErrorKind::Invalid, "the subscription's name"),
             "{error}"
         );
     }
@@ -200,12 +202,8 @@ fn a_topics_durability_cannot_change() {
         }
         let synced = engine.topic("t").durability(Durability::Synced);
         let error = synced.open().unwrap_err();
-        let expected = TopicError::DurabilityMismatch {
-            name: "t".to_owned(),
-            existing: Durability::Written,
-            asked: Durability::Synced,
-        };
-        assert_eq!(error, expected);
+        let text = r#"opening topic "t" failed: it has durability Written, not Synced"#;
+        assert!(error.failed_with(ErrorKind::Conflict, text), "{error}");
         let remedy = "durability(Durability::Written)";
         check_text(&error, &["\"t\"", remedy, "Synced", "delete it first"]);
     }
@@ -248,13 +246,8 @@ fn an_engine_in_memory_refuses_durable_topics() {
     let engine = memory();
     for asked in [Durability::Written, Durability::Synced] {
         let error = engine.topic("t").durability(asked).open().unwrap_err();
-        assert_eq!(
-            error,
-            TopicError::NoDirectory {
-                name: "t".to_owned(),
-                asked
-            }
-        );
+        let text = format!(r#"opening topic "t" with durability {asked:?} failed"#);
+        assert!(error.failed_with(ErrorKind::Invalid, &text), "{error}");
         check_text(&error, &["Engine::builder"]);
     }
     assert_eq!(
@@ -270,7 +263,7 @@ fn sizes_out_of_range_are_refused() {
     for queue in [0, 1, 65_537, usize::MAX] {
         let error = topic.producer().queue(queue).open().unwrap_err();
         assert!(
-            matches!(error, ProducerError::InvalidQueue { .. }),
+            error.failed_with(ErrorKind::Invalid, "invalid queue size"),
             "{error}"
         );
         check_text(&error, &["65536"]);
@@ -278,7 +271,7 @@ fn sizes_out_of_range_are_refused() {
     for window in [0, u32::MAX] {
         let error = topic.subscribe("w").window(window).open().unwrap_err();
         assert!(
-            matches!(error, SubscribeError::InvalidWindow { .. }),
+            error.failed_with(ErrorKind::Invalid, "invalid window"),
             "{error}"
         );
         check_text(&error, &["1048576"]);
@@ -290,35 +283,42 @@ fn deleting_missing_or_used_objects_fails() {
     let engine = memory();
     let (topic, consumer) = subscribed(&engine, "t", "s");
     let error = engine.delete_topic("u").unwrap_err();
-    assert_eq!(
-        error,
-        DeleteError::NotFound {
-            what: "topic",
-            name: "u".to_owned()
-        }
-    );
+    assert!(error.failed_with(
+        ErrorKind::NotFound,
+        r#"deleting topic "u" failed: not found"#
+    ));
     let error = engine.delete_topic("t").unwrap_err();
     check_text(&error, &["topic", "\"t\"", "close them first"]);
     let error = topic.unsubscribe("s").unwrap_err();
     assert!(
-        matches!(error, DeleteError::InUse { users: 1, .. }),
+        error.failed_with(
+            ErrorKind::Busy,
+            "failed: 1 producer(s) or consumer(s) use it"
+        ),
         "{error}"
     );
     drop(consumer);
     topic.unsubscribe("s").unwrap();
-    assert!(matches!(
-        topic.unsubscribe("s"),
-        Err(DeleteError::NotFound { .. })
-    ));
+    assert!(
+        topic
+            .unsubscribe("s")
+            .failed_with(ErrorKind::NotFound, "not found")
+    );
     engine.delete_topic("t").unwrap();
     let error = topic.producer().open().unwrap_err();
-    assert!(matches!(error, ProducerError::TopicGone { .. }), "{error}");
+    assert!(
+        error.failed_with(ErrorKind::NotFound, "was deleted"),
+        "{error}"
+    );
     let error = topic
         .subscribe("s")
         .kind(SubscriptionKind::Shared)
         .open()
         .unwrap_err();
-    assert!(matches!(error, SubscribeError::TopicGone { .. }), "{error}");
+    assert!(
+        error.failed_with(ErrorKind::NotFound, "was deleted"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -328,23 +328,30 @@ fn every_handle_reports_a_closed_engine() {
     let mut producer = topic.producer().open().unwrap();
     producer.send("last").unwrap().wait().unwrap();
     engine.shutdown(LONG);
-    assert!(matches!(
-        engine.topic("u").open(),
-        Err(TopicError::EngineClosed { .. })
-    ));
-    assert!(matches!(
-        engine.delete_topic("t"),
-        Err(DeleteError::EngineClosed { .. })
-    ));
+    assert!(
+        engine
+            .topic("u")
+            .open()
+            .failed_with(ErrorKind::Closed, "closed")
+    );
+    assert!(
+        engine
+            .delete_topic("t")
+            .failed_with(ErrorKind::Closed, "closed")
+    );
     assert!(engine.stats().is_err());
-    assert!(matches!(
-        topic.producer().open(),
-        Err(ProducerError::EngineClosed { .. })
-    ));
-    assert!(matches!(
-        topic.subscribe("s").open(),
-        Err(SubscribeError::EngineClosed { .. })
-    ));
+    assert!(
+        topic
+            .producer()
+            .open()
+            .failed_with(ErrorKind::Closed, "closed")
+    );
+    assert!(
+        topic
+            .subscribe("s")
+            .open()
+            .failed_with(ErrorKind::Closed, "closed")
+    );
     let error = producer.send("late").unwrap_err();
     assert_eq!(
         error,
@@ -496,4 +503,46 @@ fn a_zero_read_limit_is_refused() {
         error.to_string().contains("reads_in_flight_bytes is 0"),
         "{error}"
     );
+}
+
+/// Calls with each type of error, in a function that names only `pelton::Result`.
+fn round_trip(engine: &Engine, payload: &[u8]) -> pelton::Result<Vec<u8>> {
+    let topic = engine.topic("t").open()?;
+    let mut consumer = topic.subscribe("s").open()?;
+    topic.sender().open()?.store(payload)?;
+    let mut producer = topic.producer().open()?;
+    producer.send(payload)?.wait()?;
+    producer.try_send(payload)?;
+    let message = consumer.recv_message()?;
+    let _: pelton::Position = message.position().to_string().parse()?;
+    Ok(message.payload().to_vec())
+}
+
+#[test]
+fn every_error_converts_and_keeps_its_text() -> pelton::Result<()> {
+    let engine = Engine::in_memory().open()?;
+    assert_eq!(round_trip(&engine, b"x")?, b"x");
+
+    let topic = engine.topic("ended").open()?;
+    let (mut consumer, sender) = (topic.subscribe("s").open()?, topic.sender().open()?);
+    topic.terminate()?;
+    let stored = sender.store("x").unwrap_err();
+    let received = consumer.recv().unwrap_err();
+    let parsed = "x".parse::<pelton::Position>().unwrap_err();
+    let opened = Engine::in_memory().shards(0).open().unwrap_err();
+    fn check(error: impl Into<pelton::Error> + ToString, kind: ErrorKind) {
+        let (text, error) = (error.to_string(), error.into());
+        assert_eq!((error.kind(), error.to_string()), (kind, text));
+    }
+    check(stored, ErrorKind::Terminated);
+    check(received.clone(), ErrorKind::EndOfTopic);
+    check(parsed, ErrorKind::Invalid);
+    check(opened, ErrorKind::Invalid);
+    check(pelton::error::TrySendError::Full(()), ErrorKind::QueueFull);
+    let error = pelton::Error::from(received.clone());
+    assert_eq!(error.downcast_ref(), Some(&received));
+    let of_job = pelton::workers::JobError::from(error);
+    assert_eq!(of_job.text(), received.to_string());
+    assert_eq!(size_of::<pelton::Result<()>>(), size_of::<usize>());
+    Ok(())
 }

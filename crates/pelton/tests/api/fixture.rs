@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use pelton::{
     Consumer, DeadLetter, Delivery, Driver, Durability, Engine, InitialPosition, Message, OnDrop,
-    Policy, Position, Producer, SeekTo, Simulation, SubscribeBuilder, SubscribeError,
-    SubscriptionKind, SubscriptionStats, Topic, Why,
+    Policy, Position, Producer, SeekTo, Simulation, SubscribeBuilder, SubscriptionKind,
+    SubscriptionStats, Topic, Why,
 };
 use pelton_shard::broker::update;
 
@@ -118,7 +118,7 @@ impl Fixture {
         &mut self,
         kind: SubscriptionKind,
         with: impl FnOnce(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Result<Consumer, SubscribeError> {
+    ) -> Result<Consumer, pelton::Error> {
         let subscribe = self.topic.subscribe("s").kind(kind).on_drop(OnDrop::Keep);
         self.driver.run_until(with(subscribe).begin())
     }

@@ -4,12 +4,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
-    BacklogPolicy, Consumer, Driver, Durability, Engine, Fault, ForwardError, HandlerGuard,
-    InitialPosition, Message, Obstacle, Policy, SubscriptionKind, Topic, Verdict, Why,
+    BacklogPolicy, Consumer, Driver, Durability, Engine, Fault, HandlerGuard, InitialPosition,
+    Message, Obstacle, Policy, SubscriptionKind, Topic, Verdict, Why,
 };
 
 use crate::common::{LONG, eventually, memory, small, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -373,7 +375,7 @@ fn the_outputs_of_one_entry_are_limited() {
     });
     fill(&source, 1, 1, 8);
     let (count, result) = results.recv_timeout(LONG).unwrap().unwrap();
-    assert!(matches!(result, Err(ForwardError::Refused { .. })));
+    assert!(result.failed_with(ErrorKind::TooLarge, "outputs"));
     assert_eq!(count, 1 << 20);
 }
 

@@ -2,11 +2,11 @@
 
 use std::sync::mpsc;
 
-use pelton::{
-    CloseReason, Engine, InitialPosition, Message, RecvError, SubscriptionKind, TopicError, Verdict,
-};
+use pelton::error::ErrorKind;
+use pelton::{CloseReason, Engine, InitialPosition, Message, RecvError, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, block_on, eventually, memory, receive, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 #[test]
@@ -116,12 +116,7 @@ fn blocking_calls_inside_a_handler_return_would_block() {
         .unwrap();
     topic.producer().open().unwrap().send("x").unwrap();
     let (opened, received) = results.recv_timeout(LONG).unwrap();
-    assert_eq!(
-        opened,
-        Err(TopicError::WouldBlock {
-            name: "u".to_owned()
-        })
-    );
+    assert!(opened.failed_with(ErrorKind::WouldBlock, r#"opening topic "u" would deadlock"#));
     // The other subscription may or may not have the entry yet.
     if let Err(error) = received {
         assert!(matches!(error, RecvError::WouldBlock { .. }), "{error}");

@@ -11,6 +11,8 @@ mod attempts;
 mod block_segments;
 mod cancel;
 mod common;
+#[path = "../../../../tests/failed.rs"]
+mod failed;
 #[path = "../../../../tests/first_message.rs"]
 mod first_message;
 mod fixture;
@@ -69,7 +71,6 @@ mod partitions_added;
 mod partitions_async;
 mod partitions_deleted;
 mod partitions_operated;
-mod paths;
 mod permits;
 mod policies;
 mod pool_refunds;

@@ -1,9 +1,11 @@
 //! Statistics and explanations of more topics than one turn reports.
 
+use pelton::error::ErrorKind;
 use pelton::{DispatchRate, Driver, Engine, Pending, Policy};
 use pelton_shard::broker::update;
 
 use crate::common::{block_on, small};
+use crate::failed::Failed;
 
 const TOPICS: usize = 500;
 
@@ -83,5 +85,5 @@ fn every_shard_reports_its_storage_until_the_engine_closes() {
     assert_eq!(engine.storage_stats().unwrap().len(), 2);
     engine.abort();
     let error = engine.storage_stats().unwrap_err();
-    assert_eq!(error, pelton::StatsError::EngineClosed { shard: 0 });
+    assert!(error.failed_with(ErrorKind::Closed, "statistics of shard 0"));
 }

@@ -6,15 +6,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pelton::error::ErrorKind;
 use pelton::{
     Builder, Consumer, Delivery, Driver, Durability, Engine, FailureKind, InitialPosition, Message,
-    OnDrop, OpenError, Policy, Position, Producer, Retention, SendFallback, SubscribeError,
-    SubscriptionKind, Topic, inspect, repair,
+    OnDrop, OpenError, Policy, Position, Producer, Retention, SendFallback, SubscriptionKind,
+    Topic, inspect, repair,
 };
 use pelton_shard::broker::update;
 use tempfile::TempDir;
 
 use crate::common::{LONG, Random, check_seeds, copy_open_dir, receive, stats_of, until};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::mappable::mappable_dir;
 use crate::shared_tail::take_leased;
@@ -698,7 +700,7 @@ fn entries_that_are_acked_before_their_write_are_skipped_and_a_kill_keeps_those_
     let start = InitialPosition::At(mapped.sent[first]);
     let reader = mapped.topic.reader(start).begin();
     let error = mapped.driver.run_until(reader).unwrap_err();
-    assert!(matches!(error, SubscribeError::Gap { .. }), "{error}");
+    assert!(error.failed_with(ErrorKind::Gap, "were removed"), "{error}");
 }
 
 #[test]

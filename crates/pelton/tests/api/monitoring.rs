@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::stats::Counter;
-use pelton::{Durability, Engine, InitialPosition, LookupError, StatsError, SubscriptionKind};
+use pelton::{Durability, Engine, InitialPosition, SubscriptionKind};
 
 use crate::common::{LONG, memory, receive, small, subscribed};
+use crate::failed::Failed;
 
 #[test]
 fn totals_grow_whoever_reads_them() {
@@ -42,7 +44,7 @@ fn totals_grow_whoever_reads_them() {
     }
     engine.shutdown(LONG);
     let closed = engine.metrics().unwrap_err();
-    assert!(matches!(closed, StatsError::EngineClosed { .. }));
+    assert!(closed.failed_with(ErrorKind::Closed, "closed"));
 }
 
 #[test]
@@ -151,7 +153,7 @@ fn subscriptions_are_listed_by_name_with_their_state() {
     drop(brief);
     engine.delete_topic("t").unwrap();
     let gone = topic.subscriptions();
-    assert!(matches!(gone, Err(LookupError::TopicGone { .. })));
+    assert!(gone.failed_with(ErrorKind::NotFound, "was deleted"));
 }
 
 #[test]

@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pelton::error::ErrorKind;
 use pelton::{
-    BackupError, Builder, Clock, Consumer, Disk, Engine, FailureKind, OpenError, Producer,
-    SendError, Unhealthy, inspect,
+    Builder, Clock, Consumer, Disk, Engine, FailureKind, OpenError, Producer, SendError, Unhealthy,
+    inspect,
 };
 
 use crate::common::{LONG, copy_dir, receive, small, subscribed, until};
+use crate::failed::Failed;
 
 /// An engine whose topic `t` keeps every entry for a subscription.
 struct Sender {
@@ -108,10 +110,7 @@ fn an_engine_follows_its_renamed_directory_and_leaves_the_old_path_alone() {
         }
         old.engine.backup(&backup).unwrap();
         let inside = old.engine.backup(moved.join("backup"));
-        assert!(matches!(
-            inside,
-            Err(BackupError::InsideDataDirectory { .. })
-        ));
+        assert!(inside.failed_with(ErrorKind::Invalid, "inside the data directory"));
         for (sender, moves) in [(&old, 2), (&new, 0)] {
             assert_eq!(sender.problem(), None);
             assert_eq!(sender.failures(FailureKind::DirectoryMoved), moves);

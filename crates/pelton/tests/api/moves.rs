@@ -3,12 +3,14 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, spawn};
 
+use pelton::error::ErrorKind;
 use pelton::{
-    Clock, Durability, Engine, InitialPosition, Message, MoveError, RecvError, SubscriptionKind,
-    Topic, Verdict,
+    Clock, Durability, Engine, InitialPosition, Message, RecvError, SubscriptionKind, Topic,
+    Verdict,
 };
 
 use crate::common::{LONG, eventually, receive, small, some_turns, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 /// The timeout of a migration that waits for its target.
@@ -33,8 +35,9 @@ fn migrate(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
         let asked_ns = engine.clock().now_ns();
         match engine.move_topic(topic.name(), to, "test") {
             // A stalled disk can make a migration time out.
-            Err(MoveError::Refused { .. })
-                if engine.clock().now_ns() - asked_ns >= MOVE_TIMEOUT_NS =>
+            Err(error)
+                if error.failed_with(ErrorKind::Refused, "it stays where it was")
+                    && engine.clock().now_ns() - asked_ns >= MOVE_TIMEOUT_NS =>
             {
                 None
             }
@@ -242,22 +245,21 @@ fn concurrent_and_invalid_migrations_are_refused() {
         .unwrap();
     let (here, there) = (topic.shard() as u32, 1 - topic.shard() as u32);
     let refused = |name: &str, to| engine.move_topic(name, to, "test").unwrap_err();
-    assert!(matches!(
-        refused("t", 2),
-        MoveError::NoShard { to: 2, shards: 2 }
-    ));
+    assert!(
+        refused("t", 2).failed_with(ErrorKind::Invalid, "to shard 2 failed: there are 2 shards")
+    );
     let stayed = engine.move_topic("t", here, "test").unwrap();
     assert_eq!((stayed.from, stayed.to, stayed.pause_ns), (here, here, 0));
     assert_eq!((&*stayed.topic, &*stayed.reason), ("t", "test"));
     for to in [here, there] {
-        assert!(matches!(refused("u", to), MoveError::NotFound { .. }));
+        assert!(refused("u", to).failed_with(ErrorKind::NotFound, "no such topic"));
     }
     let both = [0, 1].map(|_| engine.begin_move_topic("t", there, "test"));
     let [first, second] = both.map(|pending| pending.wait().unwrap());
     assert_eq!(first.unwrap().to, there);
     match second {
         Ok(record) => assert_eq!((record.from, record.to), (there, there)),
-        Err(error) => assert!(matches!(error, MoveError::OwnerChanging { .. })),
+        Err(error) => assert!(error.failed_with(ErrorKind::Busy, "already moving")),
     }
     let mut producer = topic.producer().open().unwrap();
     producer.send("still there").unwrap().wait().unwrap();

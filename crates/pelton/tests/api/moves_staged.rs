@@ -6,18 +6,20 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::workers::JobError;
 use pelton::{
-    Consumer, DeadLetter, DispatchRate, Driver, Durability, Engine, Fault, MoveError, MoveRecord,
-    Pending, Policy, Producer, ProducerAccess, Receipt, SharedConsumer, Simulation,
-    SubscriptionKind, TerminateError, Topic, Verdict, Why,
+    Consumer, DeadLetter, DispatchRate, Driver, Durability, Engine, Fault, MoveRecord, Pending,
+    Policy, Producer, ProducerAccess, Receipt, SharedConsumer, Simulation, SubscriptionKind, Topic,
+    Verdict, Why,
 };
 use pelton_shard::broker::update;
 
 use crate::common::LONG;
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
-type Moving = Pending<Result<MoveRecord, MoveError>>;
+type Moving = Pending<Result<MoveRecord, pelton::Error>>;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -64,7 +66,7 @@ impl Migration {
         self.engine.begin_move_topic("t", self.to as u32, "test")
     }
 
-    fn migrate(&mut self) -> Result<MoveRecord, MoveError> {
+    fn migrate(&mut self) -> Result<MoveRecord, pelton::Error> {
         let moving = self.begin_move();
         within(&mut self.driver, moving)
     }
@@ -329,7 +331,7 @@ fn a_deleted_topics_handle_reaches_no_other_topic_after_a_move() {
         .unwrap();
     let ended = driver.run_until(migration.topic.begin_terminate());
     assert!(
-        matches!(ended, Err(TerminateError::TopicGone { .. })),
+        ended.failed_with(ErrorKind::NotFound, "was deleted"),
         "{ended:?}"
     );
 }
@@ -387,7 +389,7 @@ fn a_stuck_move_does_not_block_publishes() {
     migration.send(0);
     assert_eq!(migration.receive(), [0]);
     let moved = migration.driver.run_until(moving);
-    assert!(matches!(moved, Err(MoveError::Refused { .. })));
+    assert!(moved.failed_with(ErrorKind::Refused, "it stays where it was"));
 }
 
 #[test]

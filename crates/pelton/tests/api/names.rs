@@ -1,8 +1,10 @@
 //! The spellings of a topic's name.
 
-use pelton::{DeadLetter, DeleteError, Durability, Engine, Policy, TopicError, Why};
+use pelton::error::ErrorKind;
+use pelton::{DeadLetter, Durability, Engine, Policy, Why};
 use pelton_shard::broker::update;
 
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 const SPELLINGS: [&str; 3] = ["t", "public/default/t", "persistent://public/default/t"];
@@ -30,7 +32,7 @@ fn spellings_that_race_create_one_topic_under_the_first() {
         assert_eq!(names(&engine), [SPELLINGS[first]]);
         engine.delete_topic(SPELLINGS[(first + 1) % 3]).unwrap();
         let again = engine.delete_topic(SPELLINGS[first]);
-        assert!(matches!(again, Err(DeleteError::NotFound { .. })));
+        assert!(again.failed_with(ErrorKind::NotFound, "not found"));
     }
     drop(engine);
     assert!(names(&open(&dir)).is_empty());
@@ -59,10 +61,9 @@ fn every_spelling_follows_a_topic_through_moves_and_restarts() {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(opened: Result<T, TopicError>, cause: &str) {
+fn assert_refused<T: std::fmt::Debug>(opened: Result<T, pelton::Error>, cause: &str) {
     let error = opened.unwrap_err();
-    let is_refused = matches!(&error, TopicError::Refused { why, .. } if why.contains(cause));
-    assert!(is_refused, "{error}");
+    assert!(error.failed_with(ErrorKind::Conflict, cause), "{error}");
 }
 
 #[test]

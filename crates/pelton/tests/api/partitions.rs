@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError, TopicError};
+use pelton::error::ErrorKind;
+use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, memory};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 #[test]
@@ -73,7 +75,10 @@ fn the_partition_count_can_grow_but_not_shrink() {
     let engine = memory();
     for (partitions, refused) in [(0, true), (3, false), (2, true), (3, false), (5, false)] {
         let opened = engine.topic("t").open_partitioned(partitions);
-        assert_eq!(matches!(opened, Err(TopicError::Refused { .. })), refused);
+        assert_eq!(
+            opened.failed_with(ErrorKind::Conflict, "opening topic"),
+            refused
+        );
     }
 }
 
@@ -104,7 +109,7 @@ fn new_partitions_inherit_durable_subscriptions() {
 fn a_name_too_long_for_the_last_partition_creates_nothing() {
     let (engine, name) = (memory(), "t".repeat(500));
     let refused = engine.topic(&name).open_partitioned(11);
-    assert!(matches!(refused, Err(TopicError::InvalidName { .. })));
+    assert!(refused.failed_with(ErrorKind::Invalid, "its name"));
     // Refused if any second partition had been left behind.
     engine.topic(&name).open_partitioned(1).unwrap();
 }

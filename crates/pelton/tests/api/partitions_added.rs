@@ -3,12 +3,14 @@
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
     Durability, Engine, InitialPosition, Message, PartitionedConsumer, PartitionedTopic, RecvError,
-    SubscribeError, SubscriptionKind, TopicError,
+    SubscriptionKind,
 };
 
 use crate::common::{LONG, Wakes, memory, small, stats_of};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 /// Sends the numbers below 40 round-robin.
@@ -119,10 +121,7 @@ fn a_new_partition_is_read_with_the_options_of_the_consumer() {
     let raised = engine.topic("t").open_partitioned(2).unwrap();
     let new = &raised.partitions()[1];
     let exclusive = new.subscribe("s").open();
-    assert!(matches!(
-        exclusive,
-        Err(SubscribeError::ConsumerBusy { .. })
-    ));
+    assert!(exclusive.failed_with(ErrorKind::Busy, "kind(SubscriptionKind::"));
     new.producer().open().unwrap().send("x").unwrap();
     let added = &mut consumer.partitions()[1];
     assert_eq!((added.name(), added.permits()), ("borrowed", 0));
@@ -247,7 +246,7 @@ fn no_partition_gets_another_durability() {
     let other = |name| engine.topic(name).durability(Durability::NonPersistent);
     let by_name = other("t-partition-0").open().unwrap_err();
     for error in [by_name, other("t").open_partitioned(3).unwrap_err()] {
-        assert!(matches!(error, TopicError::DurabilityMismatch { .. }));
+        assert!(error.failed_with(ErrorKind::Conflict, "it has durability"));
     }
     assert_eq!(engine.topics().unwrap().len(), 1);
 }

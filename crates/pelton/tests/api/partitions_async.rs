@@ -4,7 +4,10 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use pelton::{AckError, Engine, Fault, Message, ProducerError, ReceiptError, SubscribeError};
+use pelton::error::ErrorKind;
+use pelton::{Engine, Fault, Message, ReceiptError};
+
+use crate::failed::Failed;
 
 #[test]
 fn a_driver_opens_sends_receives_and_closes() {
@@ -13,8 +16,8 @@ fn a_driver_opens_sends_receives_and_closes() {
     driver.run_until(async {
         let topic = engine.topic("t").begin_partitioned(3).await.unwrap();
         let (producer, consumer) = (topic.producer(|it| it), topic.subscribe("s", |it| it));
-        assert!(matches!(producer, Err(ProducerError::WouldBlock { .. })));
-        assert!(matches!(consumer, Err(SubscribeError::WouldBlock { .. })));
+        assert!(producer.failed_with(ErrorKind::WouldBlock, "runs a shard"));
+        assert!(consumer.failed_with(ErrorKind::WouldBlock, "runs a shard"));
 
         let mut consumer = topic.begin_subscribe("s", |it| it).await.unwrap();
         let mut producer = topic.begin_producer(|it| it.queue(2)).await.unwrap();
@@ -29,10 +32,11 @@ fn a_driver_opens_sends_receives_and_closes() {
             assert_eq!(partition, topic.partition_of(message.payload()));
             message.ack();
         }
-        assert!(matches!(
-            consumer.flush_acks(),
-            Err(AckError::WouldBlock { .. })
-        ));
+        assert!(
+            consumer
+                .flush_acks()
+                .failed_with(ErrorKind::WouldBlock, "runs a shard")
+        );
         consumer.close_async().await.unwrap();
     });
     world.cut_power(driver);

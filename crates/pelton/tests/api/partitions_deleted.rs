@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pelton::{DeleteError, Driver, Engine, InitialPosition, Simulation};
+use pelton::error::ErrorKind;
+use pelton::{Driver, Engine, InitialPosition, Simulation};
 
 use crate::common::{memory, small};
+use crate::failed::Failed;
 
 fn names(engine: &Engine) -> Vec<String> {
     Vec::from_iter(engine.topics().unwrap().into_iter().map(|it| it.name))
@@ -52,10 +54,11 @@ fn the_name_is_free_afterwards_and_after_a_restart() {
     engine.move_topic("t-partition-1", to, "test").unwrap();
     engine.delete_topic("public/default/t").unwrap();
     assert!(names(&engine).is_empty());
-    assert!(matches!(
-        engine.delete_topic("t"),
-        Err(DeleteError::NotFound { .. })
-    ));
+    assert!(
+        engine
+            .delete_topic("t")
+            .failed_with(ErrorKind::NotFound, "not found")
+    );
 
     let topic = engine.topic("t").open_partitioned(2).unwrap();
     let new = &topic.partitions()[1];
@@ -92,7 +95,10 @@ fn one_partition_in_use_saves_all() {
         let reader = partition.reader(InitialPosition::Latest).begin();
         let reader = driver.run_until(reader).unwrap();
         let refused = driver.run_until(engine.begin_delete_topic("t"));
-        assert!(matches!(refused, Err(DeleteError::InUse { users: 1, .. })));
+        assert!(refused.failed_with(
+            ErrorKind::Busy,
+            "failed: 1 producer(s) or consumer(s) use it"
+        ));
         drop(reader);
         driver.run_for(Duration::from_secs(1));
         assert_eq!(contents(&engine, &mut driver), (4, 4));
@@ -108,7 +114,7 @@ fn a_failed_write_deletes_nothing() {
     let first = driver.run_until(engine.topic("t-partition-0").begin());
     world.metadata_fault_of(first.unwrap().shard());
     let failed = driver.run_until(engine.begin_delete_topic("t"));
-    assert!(matches!(failed, Err(DeleteError::Metadata { .. })));
+    assert!(failed.failed_with(ErrorKind::Io, "the metadata could not be written"));
     assert_eq!(contents(&engine, &mut driver), (4, 4));
     driver.run_until(engine.begin_delete_topic("t")).unwrap();
 }

@@ -1,9 +1,11 @@
 //! The calls of a topic, on all partitions.
 
 use pelton::InitialPosition::{At, Earliest, Latest};
-use pelton::{Cancellation, DeleteError, Message, SendError};
+use pelton::error::ErrorKind;
+use pelton::{Cancellation, Message, SendError};
 
 use crate::common::memory;
+use crate::failed::Failed;
 
 #[test]
 fn each_call_also_reaches_the_partitions_that_were_added() {
@@ -56,17 +58,19 @@ fn each_call_also_reaches_the_partitions_that_were_added() {
     assert!((0..3).all(|_| matches!(sender.send("c"), Err(SendError::Terminated { .. }))));
 
     let consumer = grown.partitions()[2].subscribe("s").open().unwrap();
-    assert!(matches!(
-        topic.unsubscribe("s"),
-        Err(DeleteError::InUse { .. })
-    ));
+    assert!(
+        topic
+            .unsubscribe("s")
+            .failed_with(ErrorKind::Busy, "consumer(s) use it")
+    );
     assert_eq!(stats().len(), 3);
     drop(consumer);
     grown.partitions()[0].unsubscribe("s").unwrap();
     topic.unsubscribe("s").unwrap();
     assert!(stats().is_empty());
-    assert!(matches!(
-        topic.unsubscribe("s"),
-        Err(DeleteError::NotFound { .. })
-    ));
+    assert!(
+        topic
+            .unsubscribe("s")
+            .failed_with(ErrorKind::NotFound, "not found")
+    );
 }

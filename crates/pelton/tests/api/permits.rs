@@ -1,8 +1,10 @@
 //! Exact permit accounting. Cases PERMIT-*.
 
-use pelton::{Consumer, Engine, GrantError, InitialPosition, Message, Producer, SubscriptionKind};
+use pelton::error::ErrorKind;
+use pelton::{Consumer, Engine, InitialPosition, Message, Producer, SubscriptionKind};
 
 use crate::common::{LONG, eventually, memory, some_turns, stats_of, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 const BACKLOG: (&str, &str) = ("t", "s");
@@ -133,13 +135,8 @@ fn a_grant_beyond_the_window_is_refused() {
         .open()
         .unwrap();
     consumer.grant(10).unwrap();
-    let refused = GrantError::Window {
-        asked: 1,
-        outstanding: 10,
-        window: 10,
-    };
-    assert_eq!(consumer.grant(1), Err(refused));
-    assert!(refused.to_string().contains("receive first"));
+    let text = "granting 1 messages failed: 10 are outstanding and the window is 10; receive first";
+    assert!(consumer.grant(1).failed_with(ErrorKind::Invalid, text));
     assert_eq!(
         consumer.grant(11).unwrap_err().to_string(),
         "granting 11 messages failed: the window is 10; subscribe with a larger window"
@@ -148,7 +145,8 @@ fn a_grant_beyond_the_window_is_refused() {
     producer.send("x").unwrap();
     consumer.recv_timeout(LONG).unwrap().unwrap().ack();
     consumer.grant(1).unwrap();
-    assert_eq!((consumer.grant(1), consumer.permits()), (Err(refused), 10));
+    assert!(consumer.grant(1).failed_with(ErrorKind::Invalid, text));
+    assert_eq!(consumer.permits(), 10);
 }
 
 #[test]

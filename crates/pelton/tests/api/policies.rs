@@ -1,11 +1,11 @@
 //! Reading a policy, and changing part of it.
 
-use pelton::{
-    DispatchRate, Durability, InitialPosition, LookupError, Policy, PolicyError, Retention,
-};
+use pelton::error::ErrorKind;
+use pelton::{DispatchRate, Durability, InitialPosition, Policy, Retention};
 use pelton_shard::broker::update;
 
 use crate::common::{memory, small};
+use crate::failed::Failed;
 use crate::fixture::Fixture;
 
 const FOREVER: Retention = Retention {
@@ -82,17 +82,21 @@ fn a_failed_update_changes_nothing_and_names_its_cause() {
         policy.retention = FOREVER;
         policy.max_unacked_messages_unblock_ratio = f64::NAN;
     });
-    assert!(matches!(invalid, Err(PolicyError::Invalid { .. })));
+    assert!(invalid.failed_with(ErrorKind::Invalid, "invalid policy"));
     assert_eq!(topic.policy(), Ok(Policy::default()));
 
     engine.delete_topic("t").unwrap();
-    assert!(matches!(topic.policy(), Err(LookupError::TopicGone { .. })));
+    assert!(
+        topic
+            .policy()
+            .failed_with(ErrorKind::NotFound, "was deleted")
+    );
     let gone = topic.update_policy(|_| unreachable!());
-    assert!(matches!(gone, Err(PolicyError::TopicGone { .. })));
+    assert!(gone.failed_with(ErrorKind::NotFound, "was deleted"));
 
     let driven = Fixture::new(Durability::Memory);
     let blocked = driven.topic.update_policy(|_| unreachable!());
-    assert!(matches!(blocked, Err(PolicyError::WouldBlock { .. })));
+    assert!(blocked.failed_with(ErrorKind::WouldBlock, "runs a shard"));
 }
 
 #[test]

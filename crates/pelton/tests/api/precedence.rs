@@ -6,7 +6,7 @@ use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::{Exclusive, Shared};
 use pelton::{
     Consumer, Driver, Engine, InitialPosition, Message, Pending, Policy, Position, ProducerAccess,
-    SubscribeError, Topic,
+    Topic,
 };
 use pelton_shard::broker::update;
 
@@ -17,7 +17,7 @@ use crate::fixture::{Fixture, letters};
 
 const BRIEF_RUN: Duration = Duration::from_millis(50);
 
-type Subscribing = Vec<Pending<Result<Consumer, SubscribeError>>>;
+type Subscribing = Vec<Pending<Result<Consumer, pelton::Error>>>;
 
 fn begin_subscriptions(topic: &Topic, numbers: std::ops::Range<usize>) -> Subscribing {
     let subscribe = |number| topic.subscribe(format!("late-{number}"));

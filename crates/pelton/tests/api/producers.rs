@@ -1,11 +1,11 @@
 //! Producer access modes and deduplication.
 
-use pelton::{
-    Message, Policy, Position, Producer, ProducerAccess, ProducerError, ReceiptError, SendError,
-};
+use pelton::error::ErrorKind;
+use pelton::{Message, Policy, Position, Producer, ProducerAccess, ReceiptError, SendError};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, memory, receive, small, subscribed};
+use crate::failed::Failed;
 
 fn deduplicates() -> Policy {
     update!(Policy {
@@ -23,13 +23,16 @@ fn a_waiting_producer_gets_exclusive_access_when_the_others_close() {
     let mut waits = waits.begin();
     assert!(waits.try_take().is_none());
     let busy = topic.producer().open();
-    assert!(matches!(busy, Err(ProducerError::Busy { .. })), "{busy:?}");
+    assert!(
+        busy.failed_with(ErrorKind::Busy, "exclusive access"),
+        "{busy:?}"
+    );
     first.close().unwrap();
     let mut second = waits.wait().unwrap().unwrap();
     assert_eq!(second.topic_epoch(), Some(0));
     second.send(b"alone").unwrap().wait().unwrap();
     let alone = topic.producer().access(ProducerAccess::Exclusive).open();
-    assert!(matches!(alone, Err(ProducerError::Fenced { .. })));
+    assert!(alone.failed_with(ErrorKind::ProducerFenced, "other producers are attached"));
     // A cancelled waiter must not block the next one.
     let cancelled = topic.producer().access(ProducerAccess::WaitForExclusive);
     drop(cancelled.begin());
@@ -64,7 +67,7 @@ fn a_fenced_producer_gets_an_error() {
     assert_eq!(taken.open().unwrap().topic_epoch(), Some(epoch + 1));
     let late = topic.producer().access(ProducerAccess::Exclusive);
     let late = late.topic_epoch(epoch).open();
-    assert!(matches!(late, Err(ProducerError::Fenced { .. })));
+    assert!(late.failed_with(ErrorKind::ProducerFenced, "other producers are attached"));
 }
 
 #[test]

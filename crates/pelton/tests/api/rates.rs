@@ -1,11 +1,11 @@
 //! Rate limits. Periods are an hour long, so no token is refilled during a test.
 
-use pelton::{
-    Consumer, DispatchRate, Engine, LimitScope, LimitUnit, Policy, Producer, RateError, Why,
-};
+use pelton::error::ErrorKind;
+use pelton::{Consumer, DispatchRate, Engine, LimitScope, LimitUnit, Policy, Producer, Why};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, receive, small, some_turns, stats_of, subscribed};
+use crate::failed::Failed;
 
 fn an_hour(messages: i64) -> DispatchRate {
     DispatchRate {
@@ -80,7 +80,7 @@ fn limits_of_a_topic_and_of_one_subscription_hold_until_they_are_lifted() {
     receive(&mut few, 25);
     let unknown = topic.set_subscription_dispatch_rate("none", None);
     assert!(
-        matches!(unknown, Err(RateError::NotFound { .. })),
+        unknown.failed_with(ErrorKind::NotFound, "not found"),
         "{unknown:?}"
     );
 }

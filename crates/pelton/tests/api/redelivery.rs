@@ -1,9 +1,11 @@
 //! Nacks, dropped deliveries, closed consumers and cumulative acks. Cases ACK-UNACKED-OWNER and
 //! WAKE-LOST-PERMITS-DURING-SEND.
 
-use pelton::{AckError, InitialPosition, OnDrop, SubscribeError, SubscriptionKind, Verdict};
+use pelton::error::ErrorKind;
+use pelton::{InitialPosition, OnDrop, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, eventually, memory, receive, shared, some_turns, stats_of, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 #[test]
@@ -177,17 +179,18 @@ fn a_cumulative_ack_needs_an_exclusive_subscription_and_its_own_delivery() {
     let mut exclusive = topic.subscribe("exclusive").open().unwrap();
     topic.producer().open().unwrap().send("x").unwrap();
     let delivery = shared.recv_timeout(LONG).unwrap().unwrap();
-    let (t, s) = ("t".to_owned(), "shared".to_owned());
-    let expected = AckError::CumulativeOnShared {
-        topic: t.clone(),
-        subscription: s,
-    };
-    assert_eq!(shared.ack_cumulative(&delivery), Err(expected));
-    let expected = AckError::Foreign {
-        topic: t,
-        subscription: "exclusive".to_owned(),
-    };
-    assert_eq!(exclusive.ack_cumulative(&delivery), Err(expected));
+    let text = r#"acking cumulatively on subscription "shared" of "t" failed"#;
+    assert!(
+        shared
+            .ack_cumulative(&delivery)
+            .failed_with(ErrorKind::Unsupported, text)
+    );
+    let text = r#""exclusive" of "t" failed: the delivery came from another consumer"#;
+    assert!(
+        exclusive
+            .ack_cumulative(&delivery)
+            .failed_with(ErrorKind::Invalid, text)
+    );
     delivery.ack();
 }
 
@@ -197,13 +200,9 @@ fn an_exclusive_subscription_has_one_consumer_and_kinds_do_not_mix() {
     let (topic, consumer) = subscribed(&engine, "t", "s");
     for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Shared] {
         let error = topic.subscribe("s").kind(kind).open().unwrap_err();
-        let busy = matches!(
-            error,
-            SubscribeError::ConsumerBusy {
-                kind: SubscriptionKind::Exclusive,
-                consumers: 1,
-                ..
-            }
+        let busy = error.failed_with(
+            ErrorKind::Busy,
+            "it is Exclusive (the default) and already has a consumer",
         );
         assert!(busy, "{error}");
     }
@@ -215,7 +214,7 @@ fn an_exclusive_subscription_has_one_consumer_and_kinds_do_not_mix() {
         .unwrap();
     let error = topic.subscribe("s").open().unwrap_err();
     assert!(
-        matches!(error, SubscribeError::ConsumerBusy { .. }),
+        error.failed_with(ErrorKind::Busy, "kind(SubscriptionKind::"),
         "{error}"
     );
     drop(shared);

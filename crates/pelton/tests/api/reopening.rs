@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pelton::ProducerAccess::{Exclusive, ExclusiveWithFencing, Shared, WaitForExclusive};
+use pelton::error::ErrorKind;
 use pelton::{
-    DeleteError, Driver, Durability, Engine, InitialPosition, Message, Pending, Policy, Producer,
-    ProducerError, SubscribeError, Topic, Verdict,
+    Driver, Durability, Engine, InitialPosition, Message, Pending, Policy, Producer, Topic, Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{memory, small};
+use crate::failed::Failed;
 
 /// A simulated topic with deduplication that may be on its way to another shard.
 struct World {
@@ -112,7 +113,7 @@ fn an_exclusive_subscription_is_free_at_once() {
             drop(world.topic.subscribe(&name).begin());
             let second = world.wait(world.topic.subscribe(&name).begin());
             assert!(
-                matches!(second, Err(SubscribeError::ConsumerBusy { .. })),
+                second.failed_with(ErrorKind::Busy, "kind(SubscriptionKind::"),
                 "{second:?}"
             );
         }
@@ -132,7 +133,7 @@ fn exclusive_access_is_free_at_once() {
             drop(world.topic.producer().access(Exclusive).begin());
             let second = world.wait(world.topic.producer().access(Exclusive).begin());
             assert!(
-                matches!(second, Err(ProducerError::Fenced { .. })),
+                second.failed_with(ErrorKind::ProducerFenced, "other producers are attached"),
                 "{second:?}"
             );
         }
@@ -170,7 +171,7 @@ fn subscriptions_and_topics_can_be_deleted_at_once() {
         let mut producer = world.wait(world.topic.producer().begin()).unwrap();
         let refused = world.wait(world.engine.begin_delete_topic("t"));
         assert!(
-            matches!(refused, Err(DeleteError::InUse { .. })),
+            refused.failed_with(ErrorKind::Busy, "consumer(s) use it"),
             "{refused:?}"
         );
         world.abandon_consumer("s");

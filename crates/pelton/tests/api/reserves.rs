@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::SubscriptionKind::Exclusive;
+use pelton::error::ErrorKind;
 use pelton::{
     Builder, Consumer, Driver, Engine, InitialPosition, Message, Policy, Producer, ReceiveFallback,
-    ReserveError, SendFallback, Topic, Verdict,
+    SendFallback, Topic, Verdict,
 };
 
 use crate::common::{LONG, memory, subscribed};
+use crate::failed::Failed;
 use crate::fixture::Fixture;
 use crate::mappable::mappable_dir;
 
@@ -393,7 +395,7 @@ fn a_mapped_topic_has_its_reserve_in_the_tail_file() {
         .unwrap();
     it.assert_passes(10_000);
     let refused = it.driver.run_until(it.topic.begin_reserve(16 * MIB));
-    assert!(matches!(refused, Err(ReserveError::TooLarge { .. })));
+    assert!(refused.failed_with(ErrorKind::TooLarge, "that are available"));
 }
 
 #[test]
@@ -411,7 +413,7 @@ fn reserves_count_in_the_limit_until_their_topics_are_deleted() {
     for asked in [MIB + 1, u64::MAX] {
         let error = second.reserve(asked).unwrap_err();
         assert!(
-            matches!(error, ReserveError::TooLarge { available: MIB, .. }),
+            error.failed_with(ErrorKind::TooLarge, &format!("exceed the {MIB} that")),
             "{error}"
         );
         assert!(error.to_string().contains("memory_backlog_bytes"));
@@ -425,10 +427,11 @@ fn reserves_count_in_the_limit_until_their_topics_are_deleted() {
         .wait()
         .unwrap();
     engine.delete_topic("a").unwrap();
-    assert!(matches!(
-        first.reserve(1),
-        Err(ReserveError::TopicGone { .. })
-    ));
+    assert!(
+        first
+            .reserve(1)
+            .failed_with(ErrorKind::NotFound, "was deleted")
+    );
     second.reserve(4 * MIB).unwrap();
     assert_eq!(backlog() / (MIB / 2), 8);
 }
@@ -438,7 +441,7 @@ fn a_topic_without_a_fast_path_refuses_a_reserve() {
     for durability in [NonPersistent, Written, Synced] {
         let mut fixture = Fixture::new(durability);
         let refused = fixture.driver.run_until(fixture.topic.begin_reserve(MIB));
-        assert!(matches!(refused, Err(ReserveError::NotPossible { .. })));
+        assert!(refused.failed_with(ErrorKind::Invalid, "failed: it "));
     }
 }
 

@@ -1,12 +1,13 @@
 //! Retention and backlog quotas.
 
+use pelton::error::ErrorKind;
 use pelton::{
-    BacklogPolicy, BacklogQuota, InitialPosition, Policy, PolicyError, ProducerError, ReceiptError,
-    Retention, TrySendError,
+    BacklogPolicy, BacklogQuota, InitialPosition, Policy, ReceiptError, Retention, TrySendError,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, memory, receive, small, subscribed};
+use crate::failed::Failed;
 
 fn limits(limit_size: i64, policy: BacklogPolicy) -> Policy {
     update!(Policy {
@@ -53,7 +54,7 @@ fn retained_entries_are_readable_after_acks_and_a_restart() {
     }
     policy.retention.retention_size_in_mb = 0;
     let refused = topic.update_policy(|it| it.clone_from(&policy));
-    assert!(matches!(refused, Err(PolicyError::Invalid { .. })));
+    assert!(refused.failed_with(ErrorKind::Invalid, "invalid policy"));
 }
 
 #[test]
@@ -87,5 +88,5 @@ fn the_backlog_quota_blocks_or_fails_producers() {
     let refused = producer.send([6; 10]).unwrap().wait();
     assert_eq!(refused, Err(ReceiptError::BacklogQuota));
     let refused = topic.producer().open();
-    assert!(matches!(refused, Err(ProducerError::BacklogQuota { .. })));
+    assert!(refused.failed_with(ErrorKind::Full, "the backlog quota is exceeded"));
 }

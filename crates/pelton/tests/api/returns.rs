@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::Shared;
-use pelton::{
-    Consumer, DeadLetter, Delivery, Durability, Engine, Letters, Policy, ReturnError, Topic,
-    Verdict,
-};
+use pelton::{Consumer, DeadLetter, Delivery, Durability, Engine, Letters, Policy, Topic, Verdict};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, small};
@@ -57,7 +54,11 @@ fn with_letters(durability: Durability) -> (Fixture, Topic) {
     (fixture, dead)
 }
 
-fn send_back(fixture: &mut Fixture, dead: &Topic, which: Letters<'_>) -> Result<u64, ReturnError> {
+fn send_back(
+    fixture: &mut Fixture,
+    dead: &Topic,
+    which: Letters<'_>,
+) -> Result<u64, pelton::Error> {
     fixture
         .driver
         .run_until(dead.begin_return_dead_letters("dlq", which))

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use pelton::{Consumer, Engine, RecvError, Select, SelectError};
+use pelton::error::ErrorKind;
+use pelton::{Consumer, Engine, RecvError, Select};
 
 use crate::common::{LONG, memory, some_turns, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 #[test]
@@ -59,25 +61,37 @@ fn a_parked_wait_is_woken_by_any_engine() {
 fn errors_name_their_consumer_and_leave_the_others_usable() {
     let (engine, mut select) = (memory(), Select::new());
     let none: &mut [Consumer] = &mut [];
-    assert_eq!(select.recv(none).unwrap_err(), SelectError::Empty);
+    assert!(
+        select
+            .recv(none)
+            .failed_with(ErrorKind::Invalid, "the list is empty")
+    );
 
     let (topic, mut open) = subscribed(&engine, "open", "s");
     let (ending, mut ended) = subscribed(&engine, "ended", "s");
     ending.terminate().unwrap();
     let error = select.recv(&mut [&mut open, &mut ended]).unwrap_err();
-    let SelectError::Recv { index: 1, error } = error else {
-        panic!("{error}");
-    };
-    assert!(matches!(error, RecvError::EndOfTopic { .. }), "{error}");
+    assert_eq!(
+        (error.consumer_index(), error.kind()),
+        (Some(1), ErrorKind::EndOfTopic)
+    );
+    assert!(matches!(
+        error.downcast_ref(),
+        Some(RecvError::EndOfTopic { .. })
+    ));
 
     let (driven, mut driver) = Engine::in_memory().open_driven().unwrap();
     let own = driver.run_until(driven.topic("t").begin()).unwrap();
     let mut own = driver.run_until(own.subscribe("s").begin()).unwrap();
     let error = select.recv(&mut [&mut open, &mut own]).unwrap_err();
-    let SelectError::Recv { index: 1, error } = error else {
-        panic!("{error}");
-    };
-    assert!(matches!(error, RecvError::WouldBlock { .. }), "{error}");
+    assert_eq!(
+        (error.consumer_index(), error.kind()),
+        (Some(1), ErrorKind::WouldBlock)
+    );
+    assert!(matches!(
+        error.downcast_ref(),
+        Some(RecvError::WouldBlock { .. })
+    ));
 
     topic.producer().open().unwrap().send("x").unwrap();
     assert_eq!(select.recv(&mut [open]).unwrap().1.payload(), b"x");

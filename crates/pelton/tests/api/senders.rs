@@ -6,13 +6,15 @@ use std::sync::{Arc, Barrier, OnceLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::error::StoreError;
 use pelton::{
     BacklogPolicy, Consumer, Durability, Fault, InitialPosition, Message, ProducerAccess,
-    ProducerError, ReceiptError, SendError, Sender, SubscriptionKind,
+    ReceiptError, SendError, Sender, SubscriptionKind,
 };
 
 use crate::common::{LONG, Wakes, block_on, memory, receive, small, subscribed, until};
+use crate::failed::Failed;
 use crate::fixture::Fixture;
 
 /// Opens a sender on a simulated engine, where every message goes through a queue.
@@ -276,10 +278,12 @@ fn a_send_does_not_report_an_old_failure_to_open_its_partition() {
         .producer()
         .access(ProducerAccess::WaitForExclusive)
         .begin();
-    assert!(matches!(
-        first.producer().open(),
-        Err(ProducerError::Busy { .. })
-    ));
+    assert!(
+        first
+            .producer()
+            .open()
+            .failed_with(ErrorKind::Busy, "exclusive access")
+    );
     std::thread::scope(|scope| {
         scope.spawn(|| {
             drop(
@@ -452,10 +456,13 @@ fn refusals_name_their_cause_and_send_nothing() {
 
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();
-    assert!(matches!(
-        topic.sender().queue(1).open(),
-        Err(ProducerError::InvalidQueue { .. })
-    ));
+    assert!(
+        topic
+            .sender()
+            .queue(1)
+            .open()
+            .failed_with(ErrorKind::Invalid, "invalid queue size")
+    );
     let sender = topic.sender().open().unwrap();
     sender.store("a").unwrap();
     let on_new_thread = || std::thread::scope(|it| it.spawn(|| sender.send("x")).join().unwrap());
@@ -489,7 +496,8 @@ fn it_opens_at_a_full_quota_that_refuses_its_sends_until_there_is_room() {
         topic.sender().open().unwrap().store("fills it").unwrap();
         consumer
     });
-    let is_full = |error| matches!(error, ProducerError::BacklogQuota { .. });
+    let is_full =
+        |error: pelton::Error| error.failed_with(ErrorKind::Full, "the backlog quota is exceeded");
     assert!(is_full(plain.producer().open().unwrap_err()));
     assert!(is_full(plain.producer().open_shared().unwrap_err()));
 

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
-    Consumer, Durability, Message, ProducerAccess, ProducerError, ReceiptError, SendError,
-    SharedProducer, SubscriptionKind, TrySendError,
+    Consumer, Durability, Message, ProducerAccess, ReceiptError, SendError, SharedProducer,
+    SubscriptionKind, TrySendError,
 };
 
 use crate::common::{LONG, block_on, memory, receive, small, subscribed};
+use crate::failed::Failed;
 use crate::fixture::Fixture;
 
 const SHORT: Duration = Duration::from_millis(5);
@@ -138,9 +140,11 @@ fn what_needs_one_order_is_refused_and_a_new_clone_reports_why_it_cannot_open() 
     assert_eq!(producer.sent(), 0);
 
     let _holder = exclusive().open().unwrap();
-    let busy = Box::new(ProducerError::Busy { topic: "t".into() });
+
     let error = shared.clone().send("x").unwrap_err();
-    assert_eq!(error, SendError::NotOpened(busy));
+    assert!(
+        matches!(error, SendError::NotOpened(it) if it.failed_with(ErrorKind::Busy, "exclusive access"))
+    );
     engine.shutdown(LONG);
     let error = shared.clone().send("x").unwrap_err();
     assert!(matches!(error, SendError::Closed { .. }), "{error}");

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
     Durability, Engine, InitialPosition, Message, Obstacle, RecvError, Retention, SeekTo,
-    StageError, SubscribeError, SubscriptionKind, Topic, Verdict, Why,
+    StageError, SubscriptionKind, Topic, Verdict, Why,
 };
 
 use crate::common::{LONG, block_on, eventually, memory, receive, small, subscribed};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
@@ -29,11 +31,14 @@ fn a_stage_refuses_every_option_that_reorders_entries() {
         unstored.open().unwrap().subscribe("s"),
     ] {
         let error = builder.exactly_once().open().unwrap_err();
-        assert!(matches!(error, SubscribeError::Unordered { .. }), "{error}");
+        assert!(
+            error.failed_with(ErrorKind::Invalid, "entries in order"),
+            "{error}"
+        );
     }
     let shared = topic.subscribe("s").kind(SubscriptionKind::Shared);
     let handler = shared.exactly_once().handler(|_| Verdict::Ack);
-    assert!(matches!(handler, Err(SubscribeError::Unordered { .. })));
+    assert!(handler.failed_with(ErrorKind::Invalid, "entries in order"));
     assert!(topic.subscriptions().unwrap().is_empty());
 }
 

@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::error::ErrorKind;
 use pelton::workers::Stop;
 use pelton::{
-    Consumer, Durability, Engine, InitialPosition, ReceivedMessage, RecvError, Select, SelectError,
-    StageError, SubscribeError, Verdict,
+    Consumer, Durability, Engine, InitialPosition, ReceivedMessage, RecvError, Select, StageError,
+    Verdict,
 };
 
 use crate::common::{LONG, Wakes, block_on, memory, small, stats_of, until};
+use crate::failed::Failed;
 use crate::fixture::{Fixture, letters};
 
 #[track_caller]
@@ -216,7 +218,9 @@ fn a_stop_that_was_given_before_the_open_ends_every_kind_of_receiver() {
     assert_stopped(pool.recv());
     assert_stopped(wide.try_recv_message());
     match Select::biased().recv(&mut [&mut consumer]) {
-        Err(SelectError::Recv { index: 0, error }) => assert_stopped::<()>(Err(error)),
+        Err(error) if error.consumer_index() == Some(0) => {
+            assert_stopped::<()>(Err(error.downcast_ref::<RecvError>().unwrap().clone()))
+        }
         other => panic!("{other:?}"),
     }
     assert_eq!(Select::new().messages([&mut pool, &mut wide]).count(), 0);
@@ -307,7 +311,7 @@ fn a_handler_refuses_a_stop() {
     let topic = engine.topic("t").open().unwrap();
     let builder = topic.subscribe("s").stop_on(&Stop::new());
     let error = builder.handler(|_| Verdict::Ack).unwrap_err();
-    assert!(matches!(error, SubscribeError::InvalidOption { .. }));
+    assert!(error.failed_with(ErrorKind::Invalid, "subscribing"));
     assert!(error.to_string().contains("close its guard"), "{error}");
 }
 

@@ -18,12 +18,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use std::thread::{Scope, ScopedJoinHandle, scope};
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
     Consumer, DispatchRate, Durability, Engine, Entry, HandlerDelivery, HandlerGuard, Message,
-    MoveError, Policy, Position, Producer, Receipt, RecvError, Select, StageError, Topic, Verdict,
+    Policy, Position, Producer, Receipt, RecvError, Select, StageError, Topic, Verdict,
 };
 
 use crate::common::{LONG, Random, block_on, check_cases, eventually, submit_policy};
+use crate::failed::Failed;
 use crate::mappable::mappable_dir;
 
 const STEPS: usize = 20;
@@ -463,7 +465,8 @@ impl Steps<'_> {
         }
         match moving.map(|it| it.wait().unwrap()) {
             // The other shard's memory may be full.
-            None | Some(Ok(_) | Err(MoveError::Refused { .. })) => {}
+            Some(Err(error)) if error.failed_with(ErrorKind::Refused, "it stays where it was") => {}
+            None | Some(Ok(_)) => {}
             Some(Err(error)) => panic!("{error}"),
         }
     }

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::error::ErrorKind;
 use pelton::{
-    AckError, CapScope, Clock, Delivery, Engine, InitialPosition, KeyRange, PauseError, Policy,
-    Position, PositionError, SubscribeBuilder, SubscribeError, Why, key_hash,
+    CapScope, Clock, Delivery, Engine, InitialPosition, KeyRange, Policy, Position,
+    SubscribeBuilder, Why, key_hash,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{eventually, receive, shared, some_turns};
+use crate::failed::Failed;
 use crate::fixture::{Fixture, letters};
 
 const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
@@ -77,10 +79,10 @@ fn key_ranges_are_exact_and_a_key_outside_all_of_them_waits() {
         let refused = fixture.try_join(KeyShared, |it| {
             it.key_ranges([only(b"b"), KeyRange { first, last }])
         });
-        assert!(matches!(refused, Err(SubscribeError::KeyRanges { .. })));
+        assert!(refused.failed_with(ErrorKind::Conflict, "choose unused ranges"));
     }
     let refused = fixture.try_join(KeyShared, |it| it.key_ranges([]));
-    assert!(matches!(refused, Err(SubscribeError::KeySharedMode { .. })));
+    assert!(refused.failed_with(ErrorKind::Busy, "different KeyShared mode"));
     fixture.send("babab");
     assert_eq!(fixture.read(&mut of_a), "aa");
     let mut of_b = fixture.join(KeyShared, |it| it.key_ranges([only(b"b")]));
@@ -147,7 +149,7 @@ fn moved_keys_wait_for_acks_unless_out_of_order_delivery_is_allowed() {
         fixture.send(ALPHABET);
         let held = fixture.take(&mut old);
         let other = fixture.try_join(KeyShared, asking(!ordered));
-        assert!(matches!(other, Err(SubscribeError::KeySharedMode { .. })));
+        assert!(other.failed_with(ErrorKind::Busy, "different KeyShared mode"));
         let mut new = fixture.join(KeyShared, asking(ordered));
         fixture.send(ALPHABET);
         let early = fixture.read(&mut new);
@@ -205,12 +207,12 @@ fn a_cumulative_batch_ack_is_monotonic_and_refused_where_unsupported() {
     let refused = fixture
         .join(Exclusive, |it| it)
         .ack_cumulative_to(&held[2], 0);
-    assert!(matches!(refused, Err(AckError::Foreign { .. })));
+    assert!(refused.failed_with(ErrorKind::Invalid, "came from another consumer"));
     let mut consumer = fixture.join(Shared, |it| it);
     let held = fixture.take(&mut consumer);
     assert_eq!(letters(&held), "gh");
     let refused = consumer.ack_cumulative_to(&held[0], 0);
-    assert!(matches!(refused, Err(AckError::CumulativeOnShared { .. })));
+    assert!(refused.failed_with(ErrorKind::Unsupported, "acking cumulatively"));
 }
 
 #[test]
@@ -294,7 +296,7 @@ fn a_non_persistent_topic_drops_undeliverable_entries_and_never_redelivers() {
         let sought = fixture
             .driver
             .run_until(consumer.begin_seek(InitialPosition::Earliest));
-        assert!(matches!(sought, Err(PositionError::NotPossible { .. })));
+        assert!(sought.failed_with(ErrorKind::Unsupported, "failed: it "));
     }
 }
 
@@ -307,10 +309,7 @@ fn a_pause_survives_seeks_reconnects_and_power_cuts() {
                 .run_until(fixture.topic.begin_set_paused("s", paused))
         };
         let mut fixture = Fixture::new(Synced);
-        assert!(matches!(
-            set_paused(&mut fixture, true),
-            Err(PauseError::NotFound { .. })
-        ));
+        assert!(set_paused(&mut fixture, true).failed_with(ErrorKind::NotFound, "not found"));
         let mut consumer = fixture.join(kind, |it| it);
         set_paused(&mut fixture, true).unwrap();
         fixture.send("abc");
@@ -340,10 +339,7 @@ fn a_consumer_above_the_limit_of_its_subscription_is_refused_until_one_leaves() 
     }));
     let [first, _second] = [(); 2].map(|()| fixture.join(Shared, |it| it));
     let third = fixture.try_join(Shared, |it| it);
-    assert!(matches!(
-        third,
-        Err(SubscribeError::TooManyConsumers { limit: 2, .. })
-    ));
+    assert!(third.failed_with(ErrorKind::Busy, "limited to 2 consumer(s)"));
     drop(first);
     fixture.join(Shared, |it| it);
 }

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced};
 use pelton::SubscriptionKind::Shared;
+use pelton::error::ErrorKind;
 use pelton::{
     AtomicWriter, BacklogPolicy, Consumer, DeadLetter, Delivery, Driver, Engine, Fault, Policy,
-    Producer, ProducerError, Receipt, ReceiptError, SendError, Simulation, SubscribeBuilder, Topic,
-    Verdict, Warning, Why, WriteError, WriteReceipt,
+    Producer, Receipt, ReceiptError, SendError, Simulation, SubscribeBuilder, Topic, Verdict,
+    Warning, Why, WriteError, WriteReceipt,
 };
 use pelton_shard::broker::update;
 
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 const STEP: Duration = Duration::from_millis(5);
@@ -283,7 +285,7 @@ fn a_producer_opens_at_a_quota_unless_that_refuses_producers() {
         .unwrap();
     let refused = it.driver.run_until(topic.producer().begin());
     assert!(
-        matches!(refused, Err(ProducerError::BacklogQuota { .. })),
+        refused.failed_with(ErrorKind::Full, "the backlog quota is exceeded"),
         "{refused:?}"
     );
 }

@@ -5,13 +5,15 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::error::ErrorKind;
 use pelton::{
-    DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy, SubscribeBuilder,
-    SubscribeError, Verdict, Warning, Why,
+    DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy, SubscribeBuilder, Verdict,
+    Warning, Why,
 };
 use pelton_shard::broker::update;
 
 use crate::common::LONG;
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
 
@@ -37,7 +39,7 @@ impl Fixture {
         self.driver.run_until(receipt).unwrap();
     }
 
-    fn create_subscription(&mut self, name: &str) -> Result<(), SubscribeError> {
+    fn create_subscription(&mut self, name: &str) -> Result<(), pelton::Error> {
         let create = (self.topic).begin_create_subscription(name, InitialPosition::Latest);
         self.driver.run_until(create)
     }
@@ -163,7 +165,7 @@ fn a_created_subscription_is_durable_and_disturbs_no_consumer() {
 
     let error = fixture.create_subscription(" ").unwrap_err();
     assert!(
-        matches!(error, SubscribeError::InvalidName { .. }),
+        error.failed_with(ErrorKind::Invalid, "the subscription's name"),
         "{error}"
     );
     let brief = fixture.topic.subscribe("brief").non_durable().begin();

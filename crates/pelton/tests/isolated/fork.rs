@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
+use pelton::error::ErrorKind;
 use pelton::{
     Builder, Disk, Durability, Engine, InitialPosition, ProducerAccess, ReceiptError, RecvError,
     SendError, Verdict,
@@ -16,6 +17,7 @@ use pelton::{
 use pelton_sys::fork::run_in_child;
 use tempfile::TempDir;
 
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::{in_own_process, mappable};
 
@@ -113,7 +115,7 @@ fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durabilit
         assert_forked(waiting.wait().unwrap());
         // The reply may have been taken when the request was sent.
         if let Err(error) = memory.wait().unwrap() {
-            assert_eq!(error, pelton::StatsError::Forked);
+            assert!(error.failed_with(ErrorKind::Forked, "reading statistics failed"));
         }
         assert_forked(topic.producer().open());
         assert_forked(topic.subscribe("new").open());

@@ -6,6 +6,8 @@
 mod atomic_bank;
 #[path = "../../../../tests/bank.rs"]
 mod bank;
+#[path = "../../../../tests/failed.rs"]
+mod failed;
 #[path = "../../../../tests/first_message.rs"]
 mod first_message;
 mod fork;

@@ -11,8 +11,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use pelton::{Engine, ReserveError};
+use pelton::Engine;
+use pelton::error::ErrorKind;
 
+use crate::failed::Failed;
 use crate::in_own_process;
 
 /// Returns the minor and major faults in a thread's `stat` file, without allocating.
@@ -111,11 +113,13 @@ fn a_reserve_is_locked_or_the_limit_is_named() {
     for mib in [1, 16] {
         match engine.topic("t").open().unwrap().reserve(mib << 20) {
             Ok(()) => assert!(locked_kib() > mib * 1_000),
-            Err(ReserveError::Memory { error, .. }) => {
-                assert!(error.contains("RLIMIT_MEMLOCK is"), "{error}");
+            Err(error) => {
+                assert!(
+                    error.failed_with(ErrorKind::Io, "RLIMIT_MEMLOCK is"),
+                    "{error}"
+                );
                 assert_eq!(engine.memory().unwrap()[0].backlog, 0);
             }
-            Err(error) => panic!("{error}"),
         }
         engine.delete_topic("t").unwrap();
         assert_eq!(locked_kib(), 0);

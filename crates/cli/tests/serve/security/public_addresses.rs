@@ -4,10 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use pelton::Engine;
-use pelton::server::{Server as Embedded, ServerBuilder, ServerError};
+use pelton::error::ErrorKind;
+use pelton::server::{Server as Embedded, ServerBuilder};
 use pelton_testkit::{Server, binary, serve};
 
 use super::{Authority, TokenServer, startup_error, text};
+use crate::failed::Failed;
 use crate::skip::skip;
 
 /// Reserved for documentation. No host has it, so a server that passes the check fails to bind it.
@@ -59,11 +61,14 @@ fn an_embedded_server_has_the_same_rule() {
     ] {
         let error = start(builder.clone());
         assert!(
-            matches!(&error, ServerError::Options(it) if it.contains("no_authentication")),
+            error.failed_with(ErrorKind::Invalid, "no_authentication"),
             "{error}"
         );
         let error = start(builder.no_authentication(true));
-        assert!(matches!(error, ServerError::Listen { .. }), "{error}");
+        assert!(
+            error.failed_with(ErrorKind::Io, "cannot listen on"),
+            "{error}"
+        );
     }
 }
 

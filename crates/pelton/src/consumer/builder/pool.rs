@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use super::SubscribeBuilder;
 use crate::consumer::shared::SharedConsumer;
 use crate::consumer::shared::parts::{Attached, Part, Parts};
-use crate::error::{Failure, SubscribeError};
+use crate::error::Error;
 use crate::pending::Pending;
 use crate::port::{AttemptLimit, Granter, KeyLimits, NewPool, PoolPort, Ports};
 use crate::{DispatchRate, SubscriptionKind};
@@ -71,15 +71,15 @@ impl SubscribeBuilder {
     /// # Errors
     /// Same as [`SubscribeBuilder::open`]. Also fails for other kinds, on a non-persistent topic, and with
     /// manual permits, key ranges or out-of-order keys.
-    pub fn open_shared(self) -> Result<SharedConsumer, SubscribeError> {
-        let would_block = self.error(Failure::WouldBlock);
+    pub fn open_shared(self) -> Result<SharedConsumer, Error> {
+        let action = self.action();
         self.topic
             .wait_policy()
-            .call(would_block, || self.begin_shared())
+            .call(action, || self.begin_shared())
     }
 
     /// The non-blocking form of [`SubscribeBuilder::open_shared`].
-    pub fn begin_shared(self) -> Pending<Result<SharedConsumer, SubscribeError>> {
+    pub fn begin_shared(self) -> Pending<Result<SharedConsumer, Error>> {
         let parts = self.new_pool(&self.topic.name);
         self.begin_part(&Arc::clone(&parts), |it| {
             SharedConsumer::new(parts, Arc::new(it))
@@ -102,7 +102,7 @@ impl SubscribeBuilder {
         mut self,
         parts: &Arc<Parts>,
         convert: impl FnOnce(Attached) -> T + Send + 'static,
-    ) -> Pending<Result<T, SubscribeError>> {
+    ) -> Pending<Result<T, Error>> {
         self.is_pool = true;
         if !self.has_kind {
             self.kind = SubscriptionKind::Shared;

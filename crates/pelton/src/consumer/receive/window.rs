@@ -1,6 +1,6 @@
 //! Decides when a consumer grants permits, and how many.
 
-use crate::error::GrantError;
+use crate::error::{Error, ErrorKind};
 
 /// A consumer's receive window. Seeks are identified by their number.
 #[derive(Debug)]
@@ -52,13 +52,9 @@ impl Window {
         &self,
         outstanding: i64,
         permits: u32,
-    ) -> Result<(), GrantError> {
+    ) -> Result<(), Error> {
         if outstanding + i64::from(permits) > i64::from(self.size) {
-            return Err(GrantError::Window {
-                asked: permits,
-                outstanding,
-                window: self.size,
-            });
+            return Err(beyond_window(permits, outstanding, self.size));
         }
         Ok(())
     }
@@ -82,6 +78,22 @@ impl Window {
         self.received = 0;
         self.initial_permits(seek)
     }
+}
+
+/// Returns the error of a grant. Receiving makes no room for one that exceeds the whole window.
+#[cold]
+fn beyond_window(asked: u32, outstanding: i64, window: u32) -> Error {
+    let why = match asked > window {
+        true => format!("the window is {window}; subscribe with a larger window"),
+        false => format!(
+            "{outstanding} are outstanding and the window is {window}; receive first, or \
+             subscribe with a larger window"
+        ),
+    };
+    Error::new(
+        ErrorKind::Invalid,
+        format!("granting {asked} messages failed: {why}"),
+    )
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use self::selectable::{Selectable, Source, Waiting, take_entry, take_message};
 use super::{Consumer, Delivery, ReceivedMessage};
-use crate::error::{RecvError, SelectError};
+use crate::error::{Error, ErrorKind, RecvError};
 use crate::wait::Waiter;
 
 /// Returns a consumer's next item or the reason there will be none, after registering the waker.
@@ -18,6 +18,24 @@ pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, 
 
 /// Like [`Take`], for a consumer or a pool.
 type TakeFrom<T> = fn(Source<'_>, Option<&Waker>) -> Option<Result<T, RecvError>>;
+
+/// The index of a consumer, and its item or error.
+type Polled<T> = (usize, Result<T, RecvError>);
+
+fn to_result<T>((index, taken): Polled<T>) -> Result<(usize, T), Error> {
+    match taken {
+        Ok(item) => Ok((index, item)),
+        Err(error) => Err(Error::of_consumer(index, error)),
+    }
+}
+
+fn check_list<C>(consumers: &[C]) -> Result<(), Error> {
+    let text = "waiting on several consumers failed: the list is empty; pass at least one";
+    match consumers {
+        [] => Err(Error::new(ErrorKind::Invalid, text)),
+        _ => Ok(()),
+    }
+}
 
 /// Receives from whichever of several consumers or pools has something. They may belong to different engines.
 ///
@@ -71,14 +89,15 @@ impl Select {
     /// list holds [consumers or clones of pools](Selectable), and may change between calls.
     ///
     /// # Errors
-    /// Fails if the list is empty, or a consumer fails like [`Consumer::recv`]. One that has ended
-    /// fails on each of its turns, so remove it from the list.
+    /// Fails if the list is empty, or a consumer fails like [`Consumer::recv`]; [`Error::consumer_index`]
+    /// tells which. One that has ended fails on each of its turns, so remove it from the list.
     pub fn recv_message(
         &mut self,
         consumers: &mut [impl Selectable],
-    ) -> Result<(usize, ReceivedMessage), SelectError> {
-        let found = self.wait(consumers, None, take_message)?;
-        Ok(found.expect("a wait without a timeout returns a value"))
+    ) -> Result<(usize, ReceivedMessage), Error> {
+        check_list(consumers)?;
+        let found = self.wait(consumers, None, take_message);
+        to_result(found.expect("a wait without a timeout returns a value"))
     }
 
     /// Like [`Select::recv_message`], but returns `Ok(None)` after `timeout`.
@@ -89,20 +108,21 @@ impl Select {
         &mut self,
         consumers: &mut [impl Selectable],
         timeout: Duration,
-    ) -> Result<Option<(usize, ReceivedMessage)>, SelectError> {
+    ) -> Result<Option<(usize, ReceivedMessage)>, Error> {
+        check_list(consumers)?;
         self.wait(consumers, Some(timeout), take_message)
+            .map(to_result)
+            .transpose()
     }
 
     /// Like [`Select::recv_message`], for a whole entry.
     ///
     /// # Errors
     /// Same as [`Select::recv_message`].
-    pub fn recv(
-        &mut self,
-        consumers: &mut [impl Selectable],
-    ) -> Result<(usize, Delivery), SelectError> {
-        let found = self.wait(consumers, None, take_entry)?;
-        Ok(found.expect("a wait without a timeout returns a value"))
+    pub fn recv(&mut self, consumers: &mut [impl Selectable]) -> Result<(usize, Delivery), Error> {
+        check_list(consumers)?;
+        let found = self.wait(consumers, None, take_entry);
+        to_result(found.expect("a wait without a timeout returns a value"))
     }
 
     /// Like [`Select::recv`], but returns `Ok(None)` after `timeout`.
@@ -113,8 +133,11 @@ impl Select {
         &mut self,
         consumers: &mut [impl Selectable],
         timeout: Duration,
-    ) -> Result<Option<(usize, Delivery)>, SelectError> {
+    ) -> Result<Option<(usize, Delivery)>, Error> {
+        check_list(consumers)?;
         self.wait(consumers, Some(timeout), take_entry)
+            .map(to_result)
+            .transpose()
     }
 
     /// Like [`Select::recv_message`], on any executor. It is cancel safe, and
@@ -125,9 +148,10 @@ impl Select {
     pub async fn recv_message_async(
         &mut self,
         consumers: &mut [impl Selectable],
-    ) -> Result<(usize, ReceivedMessage), SelectError> {
+    ) -> Result<(usize, ReceivedMessage), Error> {
+        check_list(consumers)?;
         let waiting = Waiting(consumers);
-        poll_fn(|context| self.poll_in_task(waiting.0, context, take_message)).await
+        to_result(poll_fn(|context| self.poll_in_task(waiting.0, context, take_message)).await)
     }
 
     /// Like [`Select::recv_message_async`], for a whole entry.
@@ -137,9 +161,10 @@ impl Select {
     pub async fn recv_async(
         &mut self,
         consumers: &mut [impl Selectable],
-    ) -> Result<(usize, Delivery), SelectError> {
+    ) -> Result<(usize, Delivery), Error> {
+        check_list(consumers)?;
         let waiting = Waiting(consumers);
-        poll_fn(|context| self.poll_in_task(waiting.0, context, take_entry)).await
+        to_result(poll_fn(|context| self.poll_in_task(waiting.0, context, take_entry)).await)
     }
 
     pub(super) fn poll_in_task<C: Selectable, T>(
@@ -147,9 +172,8 @@ impl Select {
         consumers: &mut [C],
         context: &mut Context<'_>,
         take: TakeFrom<T>,
-    ) -> Poll<Result<(usize, T), SelectError>> {
-        let first = consumers.first_mut().ok_or(SelectError::Empty)?;
-        ready!(first.select_source().coop().poll_proceed(context));
+    ) -> Poll<Polled<T>> {
+        ready!(consumers[0].select_source().coop().poll_proceed(context));
         let found = self.poll(consumers, None, take, true).or_else(|| {
             (consumers.iter_mut()).for_each(|it| it.select_source().expect_unpolled());
             self.poll(consumers, Some(context.waker()), take, true)
@@ -163,23 +187,17 @@ impl Select {
         consumers: &mut [C],
         timeout: Option<Duration>,
         take: TakeFrom<T>,
-    ) -> Result<Option<(usize, T)>, SelectError> {
-        if consumers.is_empty() {
-            return Err(SelectError::Empty);
-        }
-        if let Some(found) = self.poll(consumers, None, take, true) {
-            return found.map(Some);
+    ) -> Option<Polled<T>> {
+        if let found @ Some(_) = self.poll(consumers, None, take, true) {
+            return found;
         }
         if let Some(index) = consumers
             .iter_mut()
             .position(|it| !it.select_source().waiter().may_block())
         {
             let found = self.poll(consumers, None, take, false);
-            let would_block = || SelectError::Recv {
-                index,
-                error: consumers[index].select_source().would_block(),
-            };
-            return found.ok_or_else(would_block)?.map(Some);
+            return found
+                .or_else(|| Some((index, Err(consumers[index].select_source().would_block()))));
         }
         let attempt = |all: &mut [C], waker: Option<&Waker>| self.poll(all, waker, take, true);
         let waiting = Waiting(consumers);
@@ -191,7 +209,6 @@ impl Select {
             attempt,
         )
         .or_else(|| self.poll(consumers, None, take, false))
-        .transpose()
     }
 
     /// Polls each consumer once. If the caller `can_wait`, stops at a preferred one that may get more.
@@ -201,7 +218,7 @@ impl Select {
         waker: Option<&Waker>,
         take: TakeFrom<T>,
         can_wait: bool,
-    ) -> Option<Result<(usize, T), SelectError>> {
+    ) -> Option<Polled<T>> {
         let (first, count) = (self.next % consumers.len(), consumers.len());
         for index in (first..count).chain(0..first) {
             let consumer = &mut consumers[index];
@@ -211,10 +228,7 @@ impl Select {
             }
             if let Some(taken) = take(consumer.select_source(), waker) {
                 self.next = if self.is_biased { 0 } else { index + 1 };
-                return Some(match taken {
-                    Ok(item) => Ok((index, item)),
-                    Err(error) => Err(SelectError::Recv { index, error }),
-                });
+                return Some((index, taken));
             }
             if must_be_drained && !consumer.select_source().check_drained(waker) {
                 break;

@@ -6,7 +6,7 @@ use std::task::{Poll, Waker, ready};
 use super::Select;
 use super::selectable::{Waiting, take_message};
 use crate::consumer::{ReceivedMessage, SharedConsumer};
-use crate::error::{RecvError, SelectError};
+use crate::error::RecvError;
 use crate::port::JobWatch;
 use crate::wait::Waiter;
 
@@ -110,9 +110,8 @@ fn take(pools: &mut [SharedConsumer], rank: &mut usize, waker: Option<&Waker>) -
     // The select may not get as far as this pool, which would then take the worker for busy or hung.
     last.clear_job();
     let (index, received) = match Select::biased().poll(pools, waker, take_message, true) {
-        Some(Ok((index, message))) => (index, Ok(message)),
-        Some(Err(SelectError::Recv { index, error })) => (index, Err(error)),
-        Some(Err(SelectError::Empty)) | None => {
+        Some(polled) => polled,
+        None => {
             let is_at_end = pools.iter().all(SharedConsumer::is_at_end);
             return is_at_end.then(|| Err(pools[0].end_of_topic()));
         }

@@ -3,11 +3,12 @@
 use std::task::{Context, Poll, ready};
 
 use super::selectable::{Selectable, Source, take_message};
+use super::{Polled, to_result};
 use crate::consumer::deliveries::messages::{MessageStream, Sealed, to_item};
 use crate::consumer::{ReceivedMessage, Select, SharedConsumer};
-use crate::error::SelectError;
+use crate::error::Error;
 
-type Selected = Result<(usize, ReceivedMessage), SelectError>;
+type Selected = Result<(usize, ReceivedMessage), Error>;
 
 impl Select {
     /// Merges the [messages](crate::Consumer::messages) of `consumers`, each with its consumer's index. A
@@ -47,23 +48,14 @@ pub struct SelectedMessages<C: Selectable> {
 
 impl<C: Selectable> SelectedMessages<C> {
     /// Returns the item for a result, if it has one, and removes a consumer that has ended.
-    fn accept(&mut self, selected: Selected) -> Option<Selected> {
-        let (at, received) = match selected {
-            Ok((at, message)) => (at, Ok(message)),
-            Err(SelectError::Recv { index, error }) => (index, Err(error)),
-            Err(SelectError::Empty) => return None,
-        };
+    fn accept(&mut self, (at, received): Polled<ReceivedMessage>) -> Option<Selected> {
         let (index, mut is_over) = (self.indices[at], false);
         let item = to_item(received, &mut is_over);
         if is_over {
             self.consumers.remove(at);
             self.indices.remove(at);
         }
-        Some(
-            item?
-                .map(|it| (index, it))
-                .map_err(|error| SelectError::Recv { index, error }),
-        )
+        Some(to_result((index, item?)))
     }
 
     fn pools(&mut self) -> impl Iterator<Item = &mut SharedConsumer> {
@@ -82,8 +74,8 @@ impl<C: Selectable> Iterator for SelectedMessages<C> {
     fn next(&mut self) -> Option<Selected> {
         let mut item = None;
         while item.is_none() && !self.consumers.is_empty() {
-            let selected = self.select.recv_message(&mut self.consumers);
-            item = self.accept(selected);
+            let selected = self.select.wait(&mut self.consumers, None, take_message);
+            item = self.accept(selected?);
         }
         item
     }

@@ -18,7 +18,7 @@ use super::receive::key_check::KeyCheck;
 use super::{Delivery, IntoMessages, ReceivedMessage};
 use crate::SeekTo;
 use crate::coop::Coop;
-use crate::error::{AckError, Failure, PositionError, RecvError};
+use crate::error::{Action, Error, RecvError};
 use crate::pending::Pending;
 use crate::port::{ConsumerOp, JobWatch, Request, WakerSeat, WorkerSeat, WorkerSet};
 use crate::wait::{WaitPolicy, Waiter};
@@ -283,19 +283,18 @@ impl SharedConsumer {
     ///
     /// # Errors
     /// Fails if the engine is closed or the log has failed. Some entries may then be redelivered.
-    pub fn flush_acks(&self) -> Result<(), AckError> {
+    pub fn flush_acks(&self) -> Result<(), Error> {
         let (topic, subscription) = self.parts.names();
-        let would_block = AckError::new(topic, subscription, Failure::WouldBlock);
-        self.wait_policy()
-            .call(would_block, || self.begin_flush_acks())
+        let action = Action::FlushAcks(topic, subscription);
+        self.wait_policy().call(action, || self.begin_flush_acks())
     }
 
     /// The non-blocking form of [`SharedConsumer::flush_acks`].
-    pub fn begin_flush_acks(&self) -> Pending<Result<(), AckError>> {
+    pub fn begin_flush_acks(&self) -> Pending<Result<(), Error>> {
         let flushes = self.parts.iter().filter_map(|part| {
             let request = Request::Consumer(part.port.attachment()?.id, ConsumerOp::FlushAcks);
             let (topic, subscription) = self.parts.names();
-            let to_error = |failure| AckError::new(topic, subscription, failure);
+            let to_error = |failure| Action::FlushAcks(topic, subscription).failed(failure);
             Some(part.topic.shards().command(part.shard(), request, to_error))
         });
         Pending::all(self.wait_policy(), flushes.collect())
@@ -307,12 +306,12 @@ impl SharedConsumer {
     /// # Errors
     /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects. If one partition fails,
     /// the others have still moved.
-    pub fn seek(&self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+    pub fn seek(&self, to: impl Into<SeekTo>) -> Result<(), Error> {
         Cursor::new(&self.parts.first().topic, self.subscription()).wait(|_| self.begin_seek(to))
     }
 
     /// The non-blocking form of [`SharedConsumer::seek`].
-    pub fn begin_seek(&self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
+    pub fn begin_seek(&self, to: impl Into<SeekTo>) -> Pending<Result<(), Error>> {
         let to = to.into();
         let first = Cursor::new(&self.parts.first().topic, self.subscription());
         if self.parts.count() > 1
@@ -341,7 +340,7 @@ impl SharedConsumer {
     ///
     /// # Errors
     /// Same as [`SharedConsumer::flush_acks`]. The clone is dropped in either case.
-    pub fn close(self) -> Result<(), AckError> {
+    pub fn close(self) -> Result<(), Error> {
         self.flush_acks()
     }
 
@@ -349,7 +348,7 @@ impl SharedConsumer {
     ///
     /// # Errors
     /// Same as [`SharedConsumer::close`].
-    pub async fn close_async(self) -> Result<(), AckError> {
+    pub async fn close_async(self) -> Result<(), Error> {
         self.begin_flush_acks().await
     }
 

@@ -8,7 +8,7 @@ use std::task::{Wake, Waker};
 use crate::SubscriptionKind;
 use crate::consumer::deliveries::acks::AckOptions;
 use crate::context::TopicContext;
-use crate::error::{RecvError, SubscribeError};
+use crate::error::{Error, ErrorKind, RecvError};
 use crate::port::{
     Claim, ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
 };
@@ -93,7 +93,7 @@ pub(crate) struct Parts {
     first: OnceLock<Arc<Part>>,
     count: AtomicUsize,
     /// Why a partition that was added could not be attached.
-    failure: OnceLock<SubscribeError>,
+    failure: OnceLock<Error>,
     /// Whether it has stopped for a `Stop`, which has an error of its own.
     is_signalled: AtomicBool,
 }
@@ -143,8 +143,8 @@ impl Parts {
     }
 
     /// Stops the pool because a new partition has refused it.
-    pub(crate) fn fail(&self, error: SubscribeError) {
-        if !matches!(error, SubscribeError::EngineClosed { .. }) {
+    pub(crate) fn fail(&self, error: Error) {
+        if error.kind() != ErrorKind::Closed {
             self.failure.get_or_init(|| error);
         }
         self.stop();
@@ -154,7 +154,7 @@ impl Parts {
     #[cold]
     pub(super) fn closed(&self) -> RecvError {
         let (topic, subscription) = self.names();
-        match self.failure.get().cloned().map(Box::new) {
+        match self.failure.get().cloned() {
             _ if self.first().topic.wait_policy().is_forked() => RecvError::Forked {
                 topic,
                 subscription,

@@ -19,7 +19,7 @@ use super::outbox::{Committed, Outbox, Relay};
 use crate::Warning;
 use crate::consumer::deliveries::entry::{Entry, Meta};
 use crate::context::TopicContext;
-use crate::error::{ForwardError, RecvError};
+use crate::error::{Error, RecvError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
@@ -54,7 +54,7 @@ impl HandlerDelivery<'_> {
     /// Fails, sending nothing, if the message is too large or has an id or a sequence, or the entry would
     /// have more than 2^20 outputs or 1 GiB of them. A retry fails too, so return [`Verdict::Reject`].
     #[inline]
-    pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
+    pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), Error> {
         self.outbox().stage_message(to, &message)
     }
 
@@ -64,7 +64,7 @@ impl HandlerDelivery<'_> {
     /// # Errors
     /// Same as [`HandlerDelivery::forward`].
     #[inline(always)]
-    pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
+    pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), Error> {
         if self.relay.get().is_none()
             && let Some(relay) = self.outbox.borrow_mut().plan_relay(to, &self.entry)
         {
@@ -75,7 +75,7 @@ impl HandlerDelivery<'_> {
     }
 
     #[cold]
-    fn stage_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
+    fn stage_entry(&self, to: &mut Forwarder) -> Result<(), Error> {
         self.outbox().stage_entry(to, &self.entry)
     }
 

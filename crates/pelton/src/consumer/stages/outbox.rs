@@ -24,7 +24,7 @@ use std::task::Waker;
 
 use super::numbering::Numbering;
 use crate::consumer::Entry;
-use crate::error::{ForwardError, StageError};
+use crate::error::{Action, Error, ErrorKind, StageError};
 use crate::message::{KEY_BYTES_MAX, Message, frame};
 use crate::port::{
     ConsumerSignal, Forwarding, OutputId, ProducerState, PublishExtras, stored_hash,
@@ -160,7 +160,7 @@ impl<T> Outbox<T> {
         &mut self,
         to: &mut Forwarder,
         message: &Message<'_>,
-    ) -> Result<(), ForwardError> {
+    ) -> Result<(), Error> {
         let is_key_valid = message.key.is_none_or(|key| key.len() <= KEY_BYTES_MAX);
         self.check(to, message.framed_bytes(), is_key_valid)?;
         let times = match message.has_extras() {
@@ -180,7 +180,7 @@ impl<T> Outbox<T> {
         &mut self,
         to: &mut Forwarder,
         entry: &Entry<'_>,
-    ) -> Result<(), ForwardError> {
+    ) -> Result<(), Error> {
         if entry.is_partly_acked() {
             return self.stage_unacked(to, entry);
         }
@@ -196,7 +196,7 @@ impl<T> Outbox<T> {
     /// Exactly-once ids count the outputs of an input. With an output for each message, the ids
     /// would depend on how many messages are left, and could differ when the input is redelivered.
     #[cold]
-    fn stage_unacked(&mut self, to: &mut Forwarder, entry: &Entry<'_>) -> Result<(), ForwardError> {
+    fn stage_unacked(&mut self, to: &mut Forwarder, entry: &Entry<'_>) -> Result<(), Error> {
         let Some(first) = entry.messages().next() else {
             return Ok(());
         };
@@ -235,7 +235,7 @@ impl<T> Outbox<T> {
     }
 
     #[inline(always)]
-    fn check(&self, to: &Forwarder, bytes: usize, is_key_valid: bool) -> Result<(), ForwardError> {
+    fn check(&self, to: &Forwarder, bytes: usize, is_key_valid: bool) -> Result<(), Error> {
         let max = to.destination.topic.entry_limit.bytes;
         if bytes > max || !is_key_valid {
             return Err(too_large(to, bytes, max));
@@ -552,19 +552,20 @@ impl<T> Outbox<T> {
 }
 
 #[cold]
-fn too_large(to: &Forwarder, bytes: usize, max: usize) -> ForwardError {
-    let topic = to.topic().to_owned();
-    ForwardError::TooLarge { topic, bytes, max }
+fn too_large(to: &Forwarder, bytes: usize, max: usize) -> Error {
+    let topic = to.topic();
+    let text = format!(
+        "forwarding {bytes} bytes to {topic:?} failed: an entry may have at most {max}; forward less at once"
+    );
+    Error::new(ErrorKind::TooLarge, text)
 }
 
 #[cold]
-fn too_many(to: &Forwarder) -> ForwardError {
-    ForwardError::Refused {
-        topic: to.topic().to_owned(),
-        why: format!(
-            "one entry may have at most {OUTPUTS_MAX} outputs, of {OUTPUT_BYTES_MAX} bytes in all"
-        ),
-    }
+fn too_many(to: &Forwarder) -> Error {
+    let why = format!(
+        "one entry may have at most {OUTPUTS_MAX} outputs, of {OUTPUT_BYTES_MAX} bytes in all"
+    );
+    Action::Forward(to.topic().to_owned()).error(ErrorKind::TooLarge, why)
 }
 
 /// Records in the producer's state that it has refused an output, and returns its destination.

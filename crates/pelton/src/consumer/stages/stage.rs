@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::numbering::Numbering;
 use super::outbox::{Committed, Outbox};
 use crate::consumer::{Consumer, Delivery};
-use crate::error::{AckError, Failure, ForwardError, StageError};
+use crate::error::{Action, Error, StageError};
 use crate::message::Message;
 use crate::port::JobEnd;
 use crate::producer::Forwarder;
@@ -124,7 +124,7 @@ impl Stage {
         let consumer = &self.consumer;
         if !consumer.waiter.may_block() {
             let (topic, subscription) = (consumer.topic().into(), consumer.subscription().into());
-            return Err(AckError::new(topic, subscription, Failure::WouldBlock).into());
+            return Err(Action::FlushAcks(topic, subscription).would_block().into());
         }
         let stored = (consumer.waiter.clone()).wait(None, |waker| self.poll_stored(waker));
         stored.expect("a wait without a timeout returns a value")?;
@@ -239,7 +239,7 @@ impl StageDelivery<'_> {
     /// # Errors
     /// Same as [`HandlerDelivery::forward`](crate::HandlerDelivery::forward).
     #[inline]
-    pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
+    pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), Error> {
         self.stage.borrow_mut().outbox.stage_message(to, &message)
     }
 
@@ -248,7 +248,7 @@ impl StageDelivery<'_> {
     ///
     /// # Errors
     /// Same as [`StageDelivery::forward`].
-    pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
+    pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), Error> {
         let outbox = &mut self.stage.borrow_mut().outbox;
         outbox.stage_entry(to, &self.entry())
     }

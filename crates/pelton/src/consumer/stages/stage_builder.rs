@@ -2,7 +2,7 @@
 
 use crate::Verdict;
 use crate::consumer::{HandlerDelivery, HandlerGuard, Stage, SubscribeBuilder};
-use crate::error::{Failure, SubscribeError};
+use crate::error::Error;
 use crate::pending::Pending;
 
 impl SubscribeBuilder {
@@ -56,14 +56,14 @@ impl StageBuilder {
     /// Opens a stage for a thread or task of your own. Blocks until it is attached.
     ///
     /// # Errors
-    /// Fails like [`SubscribeBuilder::open`], and with [`SubscribeError::Unordered`].
-    pub fn open(self) -> Result<Stage, SubscribeError> {
-        let (wait, would_block) = (self.0.topic().wait_policy(), Failure::WouldBlock);
-        wait.call(self.0.error(would_block), || self.begin())
+    /// Fails like [`SubscribeBuilder::open`], and if an option could deliver entries out of order.
+    pub fn open(self) -> Result<Stage, Error> {
+        let wait = self.0.topic().wait_policy();
+        wait.call(self.0.action(), || self.begin())
     }
 
     /// The non-blocking form of [`StageBuilder::open`].
-    pub fn begin(self) -> Pending<Result<Stage, SubscribeError>> {
+    pub fn begin(self) -> Pending<Result<Stage, Error>> {
         self.0.begin_as(Stage::new)
     }
 
@@ -74,7 +74,7 @@ impl StageBuilder {
     pub fn handler(
         self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
-    ) -> Result<HandlerGuard, SubscribeError> {
+    ) -> Result<HandlerGuard, Error> {
         self.0.handler(handler)
     }
 
@@ -82,7 +82,7 @@ impl StageBuilder {
     pub fn begin_handler(
         self,
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
-    ) -> Pending<Result<HandlerGuard, SubscribeError>> {
+    ) -> Pending<Result<HandlerGuard, Error>> {
         self.0.begin_handler(handler)
     }
 }

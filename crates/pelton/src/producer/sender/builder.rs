@@ -2,7 +2,7 @@
 
 use super::Sender;
 use super::queue::Partition;
-use crate::error::ProducerError;
+use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::producer::ProducerBuilder;
 
@@ -47,13 +47,13 @@ impl SenderBuilder {
     ///
     /// # Errors
     /// Otherwise the same as [`ProducerBuilder::open`].
-    pub fn open(self) -> Result<Sender, ProducerError> {
+    pub fn open(self) -> Result<Sender, Error> {
         let (topic, wait) = (self.topic.clone(), self.partitions[0].topic().wait_policy());
-        wait.call(ProducerError::WouldBlock { topic }, || self.begin())
+        wait.call(Action::OpenProducer(topic), || self.begin())
     }
 
     /// The non-blocking form of [`SenderBuilder::open`].
-    pub fn begin(self) -> Pending<Result<Sender, ProducerError>> {
+    pub fn begin(self) -> Pending<Result<Sender, Error>> {
         Pending::of_future(self.partitions[0].topic().wait_policy(), async move {
             let mut partitions = Vec::new();
             for options in self.partitions {

@@ -11,7 +11,7 @@ use super::outcomes::{Outcomes, Recorder};
 use super::wait_list::{Ticket, Waiters};
 use crate::Clock;
 use crate::coop::Yielded;
-use crate::error::{ProducerError, SendError, TrySendError};
+use crate::error::{Error, SendError, TrySendError, producer_fenced};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{ProducerSignal, ProducerState};
@@ -57,15 +57,14 @@ impl Partition {
             Some(first) => Pending::ready(Ok(*first)),
             // Otherwise a fenced sender would go on from new threads, once the exclusive producer has left.
             None if self.is_fenced() => {
-                let topic = self.options.topic().name.clone();
-                Pending::ready(Err(ProducerError::Fenced { topic }))
+                Pending::ready(Err(producer_fenced(&self.options.topic().name)))
             }
             None => self.options.clone().begin(),
         })
     }
 }
 
-type Opening = Pending<Result<Producer, ProducerError>>;
+type Opening = Pending<Result<Producer, Error>>;
 
 struct Open {
     producer: Producer,
@@ -280,10 +279,11 @@ impl Queue {
     fn finish_open(
         &mut self,
         to: &Partition,
-        opened: Result<Producer, ProducerError>,
+        opened: Result<Producer, Error>,
     ) -> Result<(), SendError> {
         self.opening = None;
-        let mut producer = opened.map_err(SendError::not_opened)?;
+        let mut producer =
+            opened.map_err(|it| SendError::not_opened(&to.options.topic().name, it))?;
         let recorder = Recorder::new(producer.handle.signal());
         producer.outcomes = Some(Arc::clone(&recorder.outcomes));
         to.outcomes

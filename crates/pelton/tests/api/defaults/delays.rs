@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::{ForwardError, InitialPosition, Message, Policy, Verdict, Why};
+use pelton::error::ErrorKind;
+use pelton::{InitialPosition, Message, Policy, Verdict, Why};
 use pelton_shard::broker::update;
 
 use super::retries::letter;
+use crate::failed::Failed;
 use crate::fixture::{Fixture, letters};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -132,7 +134,7 @@ fn an_output_keeps_its_delay_and_its_deadline_and_cannot_have_an_id() {
         let mut to = f.driver.run_until(out.begin_forwarder()).unwrap();
         let handler = move |entry: &pelton::HandlerDelivery<'_>| {
             let refused = entry.forward(&mut to, Message::from("i").id(b"id"));
-            assert!(matches!(refused, Err(ForwardError::Refused { .. })));
+            assert!(refused.failed_with(ErrorKind::Invalid, "forwarding to"));
             let output = match letter(entry) {
                 'd' => Message::from("d").deliver_after(HOUR),
                 'l' => Message::from("l").deadline_ms(1),

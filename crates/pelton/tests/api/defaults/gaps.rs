@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
 use pelton::SubscriptionKind::Exclusive;
-use pelton::{
-    Durability, InitialPosition, Message, Policy, Position, PositionError, Reader, RecvError,
-    SubscribeError, Why,
-};
+use pelton::error::ErrorKind;
+use pelton::{Durability, InitialPosition, Message, Policy, Position, Reader, RecvError, Why};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, ONE_MIB, memory, some_turns};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
@@ -35,7 +34,7 @@ impl Fixture {
         numbers.map(send).collect()
     }
 
-    fn open_reader(&mut self, start: InitialPosition) -> Result<Reader, SubscribeError> {
+    fn open_reader(&mut self, start: InitialPosition) -> Result<Reader, pelton::Error> {
         let reader = self.topic.reader(start).window(2);
         self.driver.run_until(reader.begin())
     }
@@ -54,7 +53,7 @@ impl Fixture {
         (numbers, None)
     }
 
-    fn seek_reader(&mut self, reader: &Reader, to: InitialPosition) -> Result<(), PositionError> {
+    fn seek_reader(&mut self, reader: &Reader, to: InitialPosition) -> Result<(), pelton::Error> {
         let seek = self.topic.begin_seek(reader.subscription(), to);
         self.driver.run_until(seek)
     }
@@ -91,7 +90,9 @@ fn a_start_whose_entries_are_gone_is_an_error() {
                 .driver
                 .run_until(it.topic.subscribe(&name).initial(start).begin());
             for error in [created.err(), subscribed.err(), it.open_reader(start).err()] {
-                let is_gap = matches!(error, Some(SubscribeError::Gap { .. }));
+                let is_gap = error
+                    .as_ref()
+                    .is_some_and(|it| it.failed_with(ErrorKind::Gap, "were removed"));
                 assert_eq!((is_gap, error.is_some()), (is_gone, is_gone), "{start:?}");
             }
         }
@@ -104,7 +105,7 @@ fn a_position_of_a_memory_topic_is_gone_after_a_restart() {
     let position = it.send("a")[0];
     it.open_reader(At(position)).unwrap();
     let error = it.after_power_cut().open_reader(At(position)).unwrap_err();
-    assert!(matches!(error, SubscribeError::Gap { .. }), "{error}");
+    assert!(error.failed_with(ErrorKind::Gap, "were removed"), "{error}");
 }
 
 #[test]
@@ -119,7 +120,10 @@ fn a_start_time_after_the_removed_entries_is_no_gap() {
     it.send("b");
     for to in [At(acked), Since(sent_ms)] {
         let refused = it.driver.run_until(consumer.begin_seek(to));
-        assert!(matches!(refused, Err(PositionError::Gap { .. })), "{to:?}");
+        assert!(
+            refused.failed_with(ErrorKind::Gap, "were removed"),
+            "{to:?}"
+        );
     }
     it.seek(Since(sent_ms + 5_000));
     assert_eq!(it.read(&mut consumer), "b");
@@ -133,7 +137,7 @@ fn a_reader_that_trimming_overtakes_fails_once_for_each_gap() {
         let positions = it.send_large(0..20);
         assert_eq!(it.why(), Why::Gap);
         let refused = it.seek_reader(&reader, At(positions[2]));
-        assert!(matches!(refused, Err(PositionError::Gap { .. })));
+        assert!(refused.failed_with(ErrorKind::Gap, "were removed"));
         let (numbers, error) = it.replay(&mut reader);
         assert_eq!(numbers, [0, 1]);
         assert!(matches!(error, Some(RecvError::Gap { .. })), "{error:?}");

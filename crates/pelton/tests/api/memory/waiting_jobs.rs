@@ -9,12 +9,14 @@ use std::time::Duration;
 use pelton::Durability::{Memory, Synced};
 use pelton::InitialPosition::{At, Earliest};
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::error::ErrorKind;
 use pelton::{
     Consumer, Delivery, Driver, Durability, Engine, Message, Policy, Position, Producer, Retention,
-    SendFallback, SharedConsumer, SubscribeBuilder, SubscribeError, SubscriptionKind, Topic,
+    SendFallback, SharedConsumer, SubscribeBuilder, SubscriptionKind, Topic,
 };
 
 use crate::common::{Random, Source, check_seeds};
+use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
 
@@ -526,14 +528,14 @@ fn starts_and_seeks_fail_at_what_is_freed_also_after_a_move() {
 
     let strict = queue.subscribe("new", Exclusive).initial(freed);
     let refused = queue.driver.run_until(strict.begin());
-    assert!(matches!(refused, Err(SubscribeError::Gap { .. })));
+    assert!(refused.failed_with(ErrorKind::Gap, "were removed"));
 
     let mut new = queue.open(queue.subscribe("new", Exclusive));
     assert_eq!(queue.backlog("new"), queue.entries());
     check_remains(&queue.drain(|| new.try_recv().unwrap()), 0..JOBS);
     let seek = queue.topic.begin_seek("new", freed);
     let refused = queue.driver.run_until(seek);
-    assert!(matches!(refused, Err(pelton::PositionError::Gap { .. })));
+    assert!(refused.failed_with(ErrorKind::Gap, "were removed"));
 
     let reader = queue
         .topic

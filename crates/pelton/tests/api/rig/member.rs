@@ -4,7 +4,7 @@ use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pelton::{Consumer, Delivery, ReceivedMessage, RecvError, Select, SelectError, SharedConsumer};
+use pelton::{Consumer, Delivery, ReceivedMessage, RecvError, Select, SharedConsumer};
 
 use super::event::{How, Receiver, Seen};
 use super::task::Task;
@@ -107,8 +107,7 @@ impl Member {
                 (Source::Pools(all), _) if all.len() > 1 => {
                     return match Select::biased().recv_async(all).await {
                         Ok((index, job)) => Ok((index > 0, Item::Entry(job))),
-                        Err(SelectError::Recv { error, .. }) => Err(error),
-                        Err(error) => panic!("{error}"),
+                        Err(error) => Err(error.downcast_ref::<RecvError>().unwrap().clone()),
                     };
                 }
                 (Source::Pools(it), false) => Item::Entry(it[0].recv_async().await?),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pelton::{
     Driver, Engine, EngineStats, Explanation, Fault, InitialPosition, PartitionedTopic, Pending,
-    SharedConsumer, Simulation, SubscribeBuilder, SubscribeError, SubscriptionStats, Topic, Why,
+    SharedConsumer, Simulation, SubscribeBuilder, SubscriptionStats, Topic, Why,
 };
 
 use super::dice::ms;
@@ -92,7 +92,7 @@ impl<'w> Process<'w> {
         &self,
         sub: usize,
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Pending<Result<SharedConsumer, SubscribeError>> {
+    ) -> Pending<Result<SharedConsumer, pelton::Error>> {
         let topic = &self.topics[self.plan.subs[sub].topic];
         match &topic.whole {
             Some(whole) => whole.begin_subscribe_shared(&self.plan.sub_name(sub), with),

@@ -2,9 +2,11 @@
 
 use std::fmt::Debug;
 
-use pelton::{InitialPosition, Letters, MoveError, PositionError, SubscribeError};
+use pelton::error::ErrorKind;
+use pelton::{InitialPosition, Letters};
 
 use crate::common::{submit_policy, try_finish};
+use crate::failed::Failed;
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Outcome};
 use crate::rig::plan::{Limit, Rate, Style, SubPlan, topic_name};
@@ -108,8 +110,9 @@ impl Run<'_, '_> {
         // A seek waits until it is stored, which a full disk without a segment prevents.
         let was_exhausted = std::mem::replace(&mut self.process.is_exhausted, true);
         for seek in seeks {
-            let is_gap =
-                |error: &PositionError| is_position && matches!(error, PositionError::Gap { .. });
+            let is_gap = |error: &pelton::Error| {
+                is_position && error.failed_with(ErrorKind::Gap, "were removed")
+            };
             if self.ask_unless(seek, is_gap).is_none() && is_position {
                 // The program goes on with what is left.
                 to = InitialPosition::Earliest;
@@ -145,8 +148,9 @@ impl Run<'_, '_> {
                 self.plan.sub_name(sub),
                 matches!(to, InitialPosition::At(_)),
             );
-            let is_gap =
-                |error: &SubscribeError| is_position && matches!(error, SubscribeError::Gap { .. });
+            let is_gap = |error: &pelton::Error| {
+                is_position && error.failed_with(ErrorKind::Gap, "were removed")
+            };
             let created = self.ask_unless(part.begin_create_subscription(&name, to), is_gap);
             if created.is_none() && is_position {
                 to = InitialPosition::Earliest;
@@ -327,11 +331,9 @@ impl Run<'_, '_> {
             .begin_move_topic(part.name(), to as u32, "test");
         let has = |it: &SubPlan| it.topic == topic || it.destinations.contains(&topic);
         if self.writers.iter().any(|it| has(&self.plan.subs[it.sub])) {
-            let is_refusal = |it: &MoveError| {
-                matches!(
-                    it,
-                    MoveError::HandlesStay { .. } | MoveError::OwnerChanging { .. }
-                )
+            let is_refusal = |it: &pelton::Error| {
+                it.failed_with(ErrorKind::Busy, "keep it on its shard")
+                    || it.failed_with(ErrorKind::Busy, "already moving")
             };
             assert!(
                 (self.ask_unless(moved, is_refusal)).is_none_or(|it| it.from == it.to),
@@ -345,7 +347,7 @@ impl Run<'_, '_> {
         } else {
             self.leave(moved, |it| match it {
                 Ok(record) => record.redelivered_messages == 0,
-                Err(error) => matches!(error, MoveError::OwnerChanging { .. }),
+                Err(error) => error.failed_with(ErrorKind::Busy, "already moving"),
             });
         }
     }

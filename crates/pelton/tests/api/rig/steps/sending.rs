@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use pelton::error::ErrorKind;
 use pelton::{
-    Durability, Message, Position, Producer, ProducerError, Receipt, ReceiptError, SendError,
-    Sender, TrySendError,
+    Durability, Message, Position, Producer, Receipt, ReceiptError, SendError, Sender, TrySendError,
 };
 
+use crate::failed::Failed;
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Moment, Outcome, Refusal};
 use crate::rig::history::Entry;
@@ -119,10 +120,10 @@ impl Run<'_, '_> {
     pub(in crate::rig) fn open_producers(&mut self, topic: usize) {
         let plan = &self.plan.topics[topic];
         let is_terminated = self.judge.history.topics[topic].is_terminated;
-        let may_fail = |error: &ProducerError, is_sender: bool| match error {
-            ProducerError::Terminated { .. } => is_terminated,
+        let may_fail = |error: &pelton::Error, is_sender: bool| match error.kind() {
+            ErrorKind::Terminated => is_terminated,
             // A service must be able to restart, so its `Sender` opens at a full quota.
-            ProducerError::BacklogQuota { .. } => plan.may_refuse() && !is_sender,
+            ErrorKind::Full => plan.may_refuse() && !is_sender,
             _ => false,
         };
         for (partition, part) in self.process.topics[topic].parts.clone().iter().enumerate() {
@@ -237,8 +238,9 @@ impl Run<'_, '_> {
         let (topic, plan) = (self.plan.subs[sub].topic, self.plan.topic_of(sub));
         (plan.producers > 0 && !plan.is_numbered).then_some(())?;
         let opening = self.process.topics[topic].parts.first()?.sender().begin();
-        let sender =
-            self.ask_unless(opening, |it| matches!(it, ProducerError::Terminated { .. }))?;
+        let sender = self.ask_unless(opening, |it| {
+            it.failed_with(ErrorKind::Terminated, "was terminated")
+        })?;
         let owner = self.plan.owner(sub);
         self.poll_crew(owner, 1);
         let job = self.groups[owner].crew.as_ref()?.take_latest()?;

@@ -14,8 +14,6 @@ pub mod diagnostics;
 pub mod pipeline;
 pub mod policy;
 pub mod producers;
-pub mod receiving;
-pub mod sending;
 pub mod simulation;
 pub mod stats;
 pub mod storage;

@@ -1,11 +1,11 @@
-//! Handles that send, for what a [`Sender`] cannot do.
+//! Batches, claims and requests, which a [`Sender`] does not have, and the limits of a message.
 //!
 //! Start with a [`Sender`]. Any thread or task can use it, also for a
 //! [partitioned topic](PartitionedTopic::sender). Choose another handle only in these cases:
 //!
 //! | You need | Use | From |
 //! |---|---|---|
-//! | batches, [claims or requests](sending), sequence ids or exclusive access | [`Producer`], one for each thread | [`Topic::producer`] |
+//! | batches, claims or requests, sequence ids or exclusive access | [`Producer`], one for each thread | [`Topic::producer`] |
 //! | batches, claims or requests from a handle that can be cloned | [`SharedProducer`] | [`ProducerBuilder::open_shared`] |
 //! | a producer's options on every partition of a topic | [`PartitionedProducer`] | [`PartitionedTopic::producer`] |
 //! | to acknowledge an input only if its outputs are stored | [`Forwarder`] or [`AtomicWriter`] | [`pipeline`] |
@@ -20,10 +20,20 @@
 //! | a payload | [`send`](Producer::send) | [`try_send`](Producer::try_send) | [`send_async`](Producer::send_async) |
 //! | a [`Message`] | [`send_message`](Producer::send_message) | [`try_send_message`](Producer::try_send_message) | [`send_message_async`](Producer::send_message_async) |
 //! | a batch | [`send_batch`](Producer::send_batch) | | [`send_batch_async`](Producer::send_batch_async) |
+//!
+//! [`Producer::claim`] returns a [`Claim`], which lets you serialize a payload straight into the queue.
+//! [`Producer::request`] sends a message and waits for the [`Reply`] that a consumer gives with
+//! [`ReceivedMessage::reply`].
 
 // For the links in the documentation above.
 #[cfg(doc)]
 use crate::*;
 
+pub use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, key_hash};
+pub use crate::producer::{Claim, PendingReply, QUEUE_ENTRIES_MAX};
 pub use crate::producer::{Producer, ProducerBuilder, SharedProducer};
+pub use crate::reply::{Reply, ReplyTo};
 pub use crate::topic::PartitionedProducer;
+
+#[doc(inline)]
+pub use pelton_shard::broker::{MESSAGES_PER_ENTRY_MAX, ProducerAccess};

@@ -117,4 +117,4 @@ use crate::*;
 pub use crate::engine::Driver;
 
 #[doc(inline)]
-pub use pelton_shard::{Clock, Idle, SHARDS_MAX, Work};
+pub use pelton_shard::{Clock, Idle, SHARDS_MAX, ShardReport, Work};

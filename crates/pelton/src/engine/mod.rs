@@ -40,8 +40,8 @@ use crate::topic::TopicBuilder;
 use crate::unsynced::Listing;
 use crate::wait::{WaitPolicy, default_waiting};
 use crate::{
-    Clock, DiskReport, DispatchRate, Durability, Explanation, HostReport, Idle, MoveRecord,
-    ShutdownReport, StorageStats,
+    Clock, DiskReport, DispatchRate, Durability, Explanation, Idle, MoveRecord, ShutdownReport,
+    StorageStats,
 };
 
 pub use balance::Balance;
@@ -57,10 +57,12 @@ const ENGINE: &str = "the engine";
 
 /// A running engine: a set of shards and the topics they own.
 ///
-/// An `Engine` can be shared between threads. Topics, producers and consumers do not borrow it or
-/// keep it running; they return errors once it has shut down.
+/// Clones are cheap handles of the same engine, and [`shutdown`](Engine::shutdown) on any of them stops
+/// it for all. Dropping the last clone calls that with a timeout of 5 seconds, so call it yourself if a
+/// thread, task or handler may still hold one when the program ends.
 ///
-/// Dropping the engine calls [`shutdown`](Engine::shutdown) with a timeout of 5 seconds.
+/// Topics, producers and consumers do not keep the engine running; they return errors once it has shut
+/// down.
 ///
 /// # Examples
 /// ```
@@ -75,10 +77,12 @@ const ENGINE: &str = "the engine";
 /// assert!(report.clean);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[derive(Clone)]
 pub struct Engine {
     runtime: Arc<Runtime>,
     context: EngineContext,
-    _listing: Listing,
+    /// Only clones share this, so it also tells which of them is dropped last. A drop takes it.
+    listing: Option<Arc<Listing>>,
 }
 
 impl Engine {
@@ -151,7 +155,7 @@ impl Engine {
         let runtime = Arc::new(runtime);
         Engine {
             runtime,
-            _listing: Listing::new(&context.shards),
+            listing: Some(Arc::new(Listing::new(&context.shards))),
             context,
         }
     }
@@ -306,16 +310,6 @@ impl Engine {
     #[must_use]
     pub fn balance(&self) -> Balance<'_> {
         Balance::new(self)
-    }
-
-    /// Reports the host's capabilities, with a remedy for each missing one.
-    ///
-    /// This runs no measurements; use [`host_report`](crate::host_report) for those.
-    #[must_use]
-    pub fn io_report(&self) -> HostReport {
-        let moved = self.runtime.data_dir().and_then(|dir| dir.moved_to());
-        let dir = moved.as_deref().or(self.runtime.dir());
-        crate::host_report(dir, self.runtime.shards(), None)
     }
 
     /// Returns the disk driver that was chosen at the open and the reason, or `None` for an in-memory

@@ -45,9 +45,11 @@ impl Drop for Engine {
             // In a forked child, the destructors of the runtime and the context would wait for
             // threads that only the parent has. Leak a reference to each, so that they never run.
             std::mem::forget((Arc::clone(&self.runtime), self.context.clone()));
-        } else if Arc::strong_count(&self.runtime) > 1 {
-            // Dropping the last reference to the runtime shuts it down and waits. But the thread of
-            // a `begin_shutdown` holds another, so wait here instead.
+        } else if Arc::strong_count(&self.runtime) > 1
+            && let Some(_listed) = self.listing.take().and_then(Arc::into_inner)
+        {
+            // Dropping the last reference to the runtime shuts it down and waits. But this is the last
+            // clone, and another reference is left, as in the thread of a `begin_shutdown`.
             self.shutdown(DROP_DEADLINE);
         }
     }

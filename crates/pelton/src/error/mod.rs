@@ -12,7 +12,7 @@
 //! [`Result`]: crate::Result
 
 mod action;
-mod any;
+pub(crate) mod any;
 mod convert;
 mod data;
 mod kind;
@@ -24,7 +24,7 @@ mod workers;
 mod write;
 
 pub(crate) use action::{Action, producer_fenced};
-pub use any::{Error, Result};
+pub(crate) use any::Error;
 pub(crate) use data::QUEUE_FULL;
 pub use data::{ReceiptError, RecvError, SendError, TrySendError};
 pub use kind::ErrorKind;

@@ -28,7 +28,7 @@ impl Topic {
     /// # let topic = engine.topic("jobs").open()?;
     /// # let mut producer = topic.producer().open()?;
     /// use pelton::InitialPosition;
-    /// use pelton::receiving::Cancellation;
+    /// use pelton::consumers::Cancellation;
     ///
     /// topic.create_subscription("workers", InitialPosition::Earliest)?;
     /// let position = producer.send("remind")?.wait()?;

@@ -57,7 +57,8 @@ use self::options::Options;
 use crate::SharedConsumer;
 use crate::context::TopicContext;
 
-pub use crate::stop::Stop;
+#[doc(no_inline)]
+pub use crate::Stop;
 pub use builder::WorkersBuilder;
 pub use job::{Job, JobError};
 pub use job_topic::JobTopic;

@@ -43,6 +43,7 @@ mod defaults;
 mod delays_and_expiry;
 mod driven;
 mod durable;
+mod engine_clones;
 mod errors;
 mod event_loop;
 mod explain;

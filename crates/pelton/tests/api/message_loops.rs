@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use pelton::InitialPosition::Earliest;
-use pelton::receiving::{MessageSource, MessageStream};
+use pelton::consumers::{MessageSource, MessageStream};
 use pelton::{Durability, ReceivedMessage, RecvError, Select, SubscriptionKind};
 
 use crate::common::{LONG, Wakes, block_on, memory, subscribed};

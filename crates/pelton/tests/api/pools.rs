@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::receiving::Selectable;
+use pelton::consumers::Selectable;
 use pelton::{
     Cancellation, Delivery, DispatchRate, Durability, InitialPosition, Message, OnDrop, Position,
     RecvError, Select, SharedConsumer, SubscribeBuilder, Why,

@@ -213,6 +213,9 @@ impl TopicPlan {
             }),
             ..Policy::default()
         });
+        let (time, ids) = self.id_window;
+        policy.id_window.millis = time.as_millis().try_into().unwrap_or(u64::MAX);
+        policy.id_window.ids = ids;
         if self.is_retained {
             policy.retention.retention_time_in_minutes = -1;
             policy.retention.retention_size_in_mb = -1;

@@ -67,11 +67,10 @@ impl<'w> Process<'w> {
                 (Some(whole.clone()), whole.partitions().to_vec())
             }
         };
-        let (policy, (time, ids)) = (plan.policy(plan.limits[0]), plan.id_window);
+        let policy = plan.policy(plan.limits[0]);
         for part in &parts {
             self.wait(part.update_policy_async(|it| it.clone_from(&policy)))
                 .unwrap();
-            self.wait(part.begin_set_id_window(time, ids)).unwrap();
             self.wait(part.begin_set_compaction(plan.is_compacted))
                 .unwrap();
             for (sub, _) in self.plan.subs_of(at) {

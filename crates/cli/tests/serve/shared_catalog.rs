@@ -534,16 +534,18 @@ fn serving_does_not_change_what_the_library_retains() {
     let _server = both_ports().start(&engine).unwrap();
     let topic = engine.topic("t").open().unwrap();
     let mut producer = topic.producer().open().unwrap();
-    producer.send("read").unwrap().wait().unwrap();
-    producer.send("kept").unwrap().wait().unwrap();
     let mut reader = topic
         .reader(pelton::InitialPosition::Earliest)
         .open()
         .unwrap();
-    drop(reader.read().unwrap());
+    // The library releases a passed message once a later send is passed. A server would keep both.
+    for payload in ["released", "kept"] {
+        producer.send(payload).unwrap().wait().unwrap();
+        drop(reader.read().unwrap());
+        // Round trips, after which the turn that trims has ended.
+        (0..2).for_each(|_| drop(engine.metrics().unwrap()));
+    }
     drop(reader);
-    // A round trip, after which the turn that trims has ended.
-    engine.metrics().unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     assert_eq!(consumer.recv_message().unwrap().payload(), b"kept");
 }

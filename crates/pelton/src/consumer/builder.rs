@@ -608,6 +608,7 @@ impl SubscribeBuilder {
                 false => self.on_drop.unwrap_or_default(),
             },
             rewinds: self.rewinds(),
+            is_keyed: self.kind == SubscriptionKind::KeyShared,
             timeout_ms: self.delays.ack_timeout_ms,
             is_stored: self.durable && self.topic.durability.is_stored(),
             source: (self.durable && !self.kind.is_single()).then_some(self.topic.id),

@@ -18,7 +18,7 @@ pub(crate) enum Return {
     Nacked { delay_ns: Option<u64> },
     /// Waits like a nacked entry, but uses no attempt and keeps its redelivery count.
     Postponed { delay_ns: Option<u64> },
-    /// Returned as if it had not been delivered.
+    /// Keeps its redelivery count, and has no delay the first time.
     Released,
     /// Dead-lettered immediately.
     Rejected,
@@ -138,8 +138,18 @@ impl Redeliveries {
             Return::Nacked { delay_ns } => (delay_ns, true),
             Return::Postponed { delay_ns } => (delay_ns, false),
             Return::Released if self.has_any_in(&(ordinal..ordinal + 1)) => {
-                self.records.change(ordinal, |it| it.is_retry = true);
-                return false;
+                return self.records.change(ordinal, |it| {
+                    (it.is_retry, it.releases) = (true, it.releases.saturating_add(1));
+                    let delay_ns = if it.releases > 1 {
+                        backoff_ns(it.releases.into())
+                    } else {
+                        0
+                    };
+                    if delay_ns > 0 {
+                        it.due = Due::MonoNs(now.mono_ns.saturating_add(delay_ns));
+                    }
+                    delay_ns > 0
+                });
             }
             _ => return false,
         };

@@ -167,7 +167,10 @@ impl Subscription {
             Return::Ended | Return::Unreceived => Counter::AgainEnded,
             Return::Rewound => Counter::AgainRewound,
         });
-        if matches!(why, Return::Nacked { .. } | Return::Postponed { .. }) {
+        if matches!(
+            why,
+            Return::Nacked { .. } | Return::Postponed { .. } | Return::Released
+        ) {
             self.follow_wall_clock(cx);
         }
         let backoff = |count| cx.consumers[port].backoff_ns(&self.policy.redelivery_backoff, count);

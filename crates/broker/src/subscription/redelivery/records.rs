@@ -31,17 +31,19 @@ pub(super) struct Record {
     pub(super) is_stored: bool,
     /// Whether its delay is from before a restart, and dispatch has not reached the entry since.
     pub(super) has_restored_delay: bool,
+    /// How often it has been released. That is not stored.
+    pub(super) releases: u8,
 }
 
-const IS_MONO: u16 = 1;
-const IS_WALL: u16 = 1 << 1;
-const HAS_KEY_HASH: u16 = 1 << 2;
-const IS_WAITING: u16 = 1 << 3;
-const IS_RETRY: u16 = 1 << 4;
-const IS_STORED: u16 = 1 << 5;
-const HAS_RESTORED_DELAY: u16 = 1 << 6;
+const IS_MONO: u8 = 1;
+const IS_WALL: u8 = 1 << 1;
+const HAS_KEY_HASH: u8 = 1 << 2;
+const IS_WAITING: u8 = 1 << 3;
+const IS_RETRY: u8 = 1 << 4;
+const IS_STORED: u8 = 1 << 5;
+const HAS_RESTORED_DELAY: u8 = 1 << 6;
 /// Its attempts are in [`Records::unusual`].
-const IS_UNUSUAL: u16 = 1 << 7;
+const IS_UNUSUAL: u8 = 1 << 7;
 
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(2))]
@@ -50,7 +52,8 @@ struct Packed {
     key_hash: u32,
     nacks: u8,
     deliveries: u8,
-    flags: u16,
+    releases: u8,
+    flags: u8,
 }
 
 impl Packed {
@@ -60,12 +63,13 @@ impl Packed {
             Due::MonoNs(ns) => (ns, IS_MONO),
             Due::WallMs(ms) => (ms, IS_WALL),
         };
-        let flag = |flag: u16, is_set: bool| flag * u16::from(is_set);
+        let flag = |flag: u8, is_set: bool| flag * u8::from(is_set);
         let mut packed = Packed {
             due,
             key_hash: record.key_hash.unwrap_or(0),
             nacks: record.attempts.nacks as u8,
             deliveries: record.attempts.deliveries as u8,
+            releases: record.releases,
             flags: kind
                 | flag(HAS_KEY_HASH, record.key_hash.is_some())
                 | flag(IS_WAITING, record.is_waiting)
@@ -77,7 +81,7 @@ impl Packed {
         packed
     }
 
-    fn has(self, flag: u16) -> bool {
+    fn has(self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
@@ -146,6 +150,7 @@ impl Records {
             is_retry: packed.has(IS_RETRY),
             is_stored: packed.has(IS_STORED),
             has_restored_delay: packed.has(HAS_RESTORED_DELAY),
+            releases: packed.releases,
         }
     }
 

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pelton_shard::Warnings;
 
-use super::rewind::Rewinds;
+use super::rewind::{Deferred, Rewinds};
+use super::tally::Tally;
 use crate::Position;
 use crate::Warning;
 use crate::port::{
@@ -36,6 +37,8 @@ pub(in crate::consumer) struct AckOptions {
     pub(in crate::consumer) on_drop: OnDrop,
     /// Whether a nack takes back the prefetched entries that would overtake the retry.
     pub(in crate::consumer) rewinds: bool,
+    /// Whether that concerns only the entries with the same key.
+    pub(in crate::consumer) is_keyed: bool,
     /// The ack timeout, or 0.
     pub(in crate::consumer) timeout_ms: u32,
     /// Whether the subscription survives a restart.
@@ -277,19 +280,14 @@ impl Acker {
         }
     }
 
-    /// Nacks a delivery. `is_alone` means that the application holds no other.
-    pub(in crate::consumer) fn nack(
+    /// Applies an `op` after which the entry comes again, and keeps the order if there is one. `is_alone`
+    /// means that the application holds no other delivery.
+    pub(in crate::consumer) fn retry(
         &self,
-        delivery: DeliveryId,
-        delay: Option<Delay>,
+        (delivery, key_hash): (DeliveryId, u32),
+        op: DeliveryOp,
         is_alone: bool,
     ) {
-        let op = delay.map_or(DeliveryOp::Nack, DeliveryOp::NackLater);
-        self.retry(delivery, op, is_alone);
-    }
-
-    /// Applies an `op` after which the entry comes again, and keeps the order if there is one.
-    pub(super) fn retry(&self, delivery: DeliveryId, op: DeliveryOp, is_alone: bool) {
         if !self.rewinds.is_enabled() {
             return self.apply(delivery, op);
         }
@@ -301,14 +299,34 @@ impl Acker {
         if is_alone && !self.rewinds.has_kept() {
             return self.rewind(Settlement::Rewind);
         }
-        self.rewinds.defer();
+        self.defer(key_hash, None);
+    }
+
+    /// Has the next receive return a batch of which one message has failed, unless the others are settled first.
+    pub(super) fn retry_batch(&self, (delivery, key_hash): (DeliveryId, u32), tally: &Arc<Tally>) {
+        // Entries without a key have no order there.
+        match self.options.is_keyed && key_hash == 0 {
+            true => self.counter.notices().raise_attention(),
+            false => self.defer(key_hash, Some((delivery, Arc::clone(tally)))),
+        }
+    }
+
+    fn defer(&self, key_hash: u32, batch: Option<(DeliveryId, Arc<Tally>)>) {
+        let key = self.options.is_keyed.then_some(key_hash);
+        self.rewinds.defer(Deferred { key, batch });
         self.counter.notices().raise_attention();
         self.signal.notify();
     }
 
-    /// Returns whether a delivery that is dropped comes again.
-    pub(super) fn returns_dropped(&self) -> bool {
-        self.options.on_drop != OnDrop::Keep
+    /// Returns how a delivery that is dropped comes again. It does not if it is kept, or if closing the consumer
+    /// has returned it already.
+    pub(super) fn op_of_drop(&self) -> Option<DeliveryOp> {
+        match self.options.on_drop {
+            _ if self.closed.load(Ordering::Acquire) => None,
+            OnDrop::Nack => Some(DeliveryOp::Nack),
+            OnDrop::Release => Some(DeliveryOp::Release),
+            OnDrop::Keep => None,
+        }
     }
 
     /// Asks for a rewind. The consumer receives nothing until the answer.
@@ -320,11 +338,30 @@ impl Acker {
 
     /// Asks for the rewind that was deferred, if any. Returns whether an answer is outstanding.
     pub(in crate::consumer) fn awaits_rewind(&self, granter: &Granter) -> bool {
-        if self.rewinds.take_deferred() {
-            self.rewind(Settlement::Rewind);
+        if self.rewinds.is_deferred() {
+            self.rewind_deferred();
         }
         let requests = self.rewinds.requests();
         granter.answered_rewinds() < requests
+    }
+
+    #[cold]
+    fn rewind_deferred(&self) {
+        let mut is_needed = false;
+        for Deferred { batch, .. } in self.rewinds.take_deferred() {
+            let Some((delivery, tally)) = batch else {
+                is_needed = true;
+                continue;
+            };
+            tally.return_once(self.op_of_drop(), |op| {
+                self.end_job(|it| it == delivery.ordinal, JobEnd::Settled);
+                self.apply_again_if_moved(delivery, op);
+                is_needed = true;
+            });
+        }
+        if is_needed {
+            self.rewind(Settlement::Rewind);
+        }
     }
 
     /// Rejects an entry, or the chunks of a message.
@@ -332,18 +369,6 @@ impl Acker {
         let consumer = self.id;
         for &position in entries {
             self.push(Data::new(consumer, Settlement::Reject(position)));
-        }
-    }
-
-    /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
-    pub(in crate::consumer) fn dropped(&self, delivery: DeliveryId, is_alone: bool) {
-        if self.closed.load(Ordering::Acquire) {
-            return;
-        }
-        match self.options.on_drop {
-            OnDrop::Nack => self.nack(delivery, None, is_alone),
-            OnDrop::Release => self.retry(delivery, DeliveryOp::Release, is_alone),
-            OnDrop::Keep => self.rewinds.record_kept(),
         }
     }
 

@@ -192,7 +192,8 @@ impl Delivery {
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
     ///
-    /// It has no backoff. An ordered subscription [rewinds](Delivery::nack).
+    /// The first release of an entry has no delay, and later ones wait for the
+    /// [backoff](crate::SubscribeBuilder::redelivery_backoff). An ordered subscription [rewinds](Delivery::nack).
     ///
     /// # Examples
     /// ```

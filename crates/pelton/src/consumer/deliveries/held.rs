@@ -114,15 +114,25 @@ impl Held {
     }
 
     pub(in crate::consumer) fn nack(self, delay: Option<Delay>) {
-        self.acker().nack(self.id(), delay, self.is_alone());
+        self.retry(delay.map_or(DeliveryOp::Nack, DeliveryOp::NackLater));
     }
 
     pub(in crate::consumer) fn postpone(self, delay: Delay) {
-        (self.acker()).retry(self.id(), DeliveryOp::Postpone(delay), self.is_alone());
+        self.retry(DeliveryOp::Postpone(delay));
     }
 
     pub(in crate::consumer) fn release(self) {
-        (self.acker()).retry(self.id(), DeliveryOp::Release, self.is_alone());
+        self.retry(DeliveryOp::Release);
+    }
+
+    #[inline(never)]
+    pub(super) fn retry(&self, op: DeliveryOp) {
+        self.acker().retry(self.id_and_key(), op, self.is_alone());
+    }
+
+    /// Also returns the hash of the entry's key.
+    pub(super) fn id_and_key(&self) -> (DeliveryId, u32) {
+        (self.id(), self.entry(None).stored_hash())
     }
 
     pub(in crate::consumer) fn reject(self) {
@@ -131,7 +141,10 @@ impl Held {
 
     /// Applies the consumer's [`OnDrop`](crate::OnDrop) action.
     pub(super) fn abandon(self) {
-        self.acker().dropped(self.id(), self.is_alone());
+        match self.acker().op_of_drop() {
+            Some(op) => self.retry(op),
+            None => self.acker().rewinds.record_kept(),
+        }
     }
 
     #[inline(always)]

@@ -8,3 +8,4 @@ pub(super) mod held;
 pub(crate) mod messages;
 pub(super) mod received;
 mod rewind;
+pub(super) mod tally;

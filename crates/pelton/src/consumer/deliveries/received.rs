@@ -2,13 +2,15 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pelton_codec::native::Frame;
 
 use super::acks::Acker;
 use super::held::Held;
+use super::tally::{
+    ACK, DROP, NACK, NACK_AFTER, Outcome, POSTPONE, REJECT, RELEASE, Tally, UNSTARTED, retry_of,
+};
 use crate::Position;
 use crate::consumer::{Delivery, Entry};
 use crate::message::Message;
@@ -46,77 +48,41 @@ struct Unsettled {
     offset: u32,
 }
 
-/// How a message was settled, in rising precedence.
-type Outcome = u32;
-const ACK: Outcome = 0;
-const REJECT: Outcome = 1;
-const UNSTARTED: Outcome = 2;
-const DROP: Outcome = 3;
-const RELEASE: Outcome = 4;
-const POSTPONE: Outcome = 5;
-const NACK: Outcome = 6;
-const NACK_AFTER: Outcome = 7;
-
-/// Combines the outcomes of a batch. A nack for each message would redeliver those that are still
-/// being processed, and raise the redelivery count several times.
-#[derive(Debug, Default)]
-pub(in crate::consumer) struct Tally {
-    unsettled: AtomicU32,
-    outcome: AtomicU32,
-    /// The bits of the longest [`Delay`] of a postponement or a nack.
-    delay: AtomicU32,
-    /// The messages that were returned before the application saw them.
-    unstarted: AtomicU32,
-}
-
-impl Tally {
-    /// Returns the outcome and the delay of the batch if these were its last `messages`.
-    fn record(&self, outcome: Outcome, delay: Delay, messages: u32) -> Option<(Outcome, Delay)> {
-        if outcome != ACK {
-            self.outcome.fetch_max(outcome, Ordering::Relaxed);
-            self.delay.fetch_max(delay.0, Ordering::Relaxed);
-            if outcome == UNSTARTED {
-                self.unstarted.fetch_add(messages, Ordering::Relaxed);
-            }
-        }
-        let is_last = self.unsettled.fetch_sub(messages, Ordering::AcqRel) == messages;
-        let load = |it: &AtomicU32| it.load(Ordering::Relaxed);
-        is_last.then(|| (load(&self.outcome), Delay(load(&self.delay))))
-    }
-}
-
 /// Settles `messages` of an entry, and the entry itself if they are its last.
-fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, delay: Delay, messages: u32) {
-    let own = Some((outcome, delay));
-    let Some(settled) = tally.map_or(own, |it| it.record(outcome, delay, messages)) else {
-        if ends_batch(outcome, held.acker()) {
-            // The consumer gives back the rest with its next receive.
-            held.acker().counter().notices().raise_attention();
+fn settle(held: Held, tally: Option<&Arc<Tally>>, outcome: Outcome, delay: Delay, messages: u32) {
+    let Some(settled) = tally.map_or(Some(outcome), |it| it.record(outcome, delay, messages))
+    else {
+        if let Some(tally) = tally.filter(|_| ends_batch(outcome, held.acker())) {
+            held.acker().retry_batch(held.id_and_key(), tally);
         }
         return;
     };
     match settled {
         // If every message was acked, the entry is acked as a whole too. That is not redundant: with
         // `acknowledgment_at_batch_index_level_enabled` off, the shard ignores acks of single messages.
-        (ACK, _) => held.ack(),
-        (REJECT, _) => held.reject(),
-        (UNSTARTED, _) => {
-            let messages = tally.map_or(messages, |it| it.unstarted.load(Ordering::Relaxed));
+        ACK => held.ack(),
+        REJECT => held.reject(),
+        UNSTARTED => {
+            let messages = tally.map_or(messages, |it| it.unstarted());
             held.acker()
                 .apply(held.id(), DeliveryOp::Unstarted(messages));
         }
-        (DROP, _) => held.abandon(),
-        (RELEASE, _) => held.release(),
-        (POSTPONE, delay) => held.postpone(delay),
-        (NACK, Delay(0)) => held.nack(None),
-        (_, delay) => held.nack(Some(delay)),
+        _ => match (retry_of(settled, delay, held.acker().op_of_drop()), tally) {
+            (None, _) => held.abandon(),
+            (Some(op), None) => held.retry(op),
+            (Some(_), Some(tally)) => {
+                tally.return_once(held.acker().op_of_drop(), |op| held.retry(op))
+            }
+        },
     }
 }
 
 /// Returns whether a message with this outcome comes again, and the rest of its batch has to follow it.
 #[inline]
 fn ends_batch(outcome: Outcome, acker: &Acker) -> bool {
-    outcome >= DROP && acker.rewinds.is_enabled() && (outcome > DROP || acker.returns_dropped())
+    outcome >= DROP
+        && acker.rewinds.is_enabled()
+        && (outcome > DROP || acker.op_of_drop().is_some())
 }
 
 #[inline(never)]
@@ -365,7 +331,7 @@ impl ReceivedMessage {
 
     fn settle(&mut self, outcome: Outcome, delay: Delay) {
         if let Some(Unsettled { held, tally, .. }) = self.0.take() {
-            settle(held, tally.as_deref(), outcome, delay, 1);
+            settle(held, tally.as_ref(), outcome, delay, 1);
         }
     }
 }
@@ -449,10 +415,7 @@ impl IntoMessages {
         let (held, wanted) = delivery.into_parts();
         let mut tally = None;
         if held.batch_messages() > 1 {
-            let fresh = Tally {
-                unsettled: left.into(),
-                ..Tally::default()
-            };
+            let fresh = Tally::new(left);
             match spare.as_mut().and_then(Arc::get_mut) {
                 Some(unused) => *unused = fresh,
                 None => *spare = Some(Arc::new(fresh)),
@@ -472,19 +435,27 @@ impl IntoMessages {
     /// Returns the messages that have not been yielded, without counting an attempt.
     pub(in crate::consumer) fn give_back(&mut self) {
         if let Some(held) = self.held.take() {
-            settle(held, self.tally.as_deref(), UNSTARTED, Delay(0), self.left);
+            settle(held, self.tally.as_ref(), UNSTARTED, Delay(0), self.left);
         }
+    }
+
+    /// Returns them if they would overtake the retry of an earlier entry, and reports whether it has.
+    pub(in crate::consumer) fn yield_to_retry(&mut self) -> bool {
+        let follows = |it: &mut Held| it.acker().rewinds.will_take(it.id_and_key().1);
+        // Unlike `give_back`, this keeps later entries behind them.
+        let postpone = |held| settle(held, self.tally.as_ref(), POSTPONE, Delay(0), self.left);
+        self.held.take_if(follows).map(postpone).is_some()
     }
 
     /// Returns whether a message that it has yielded will be redelivered.
     pub(in crate::consumer) fn is_returning(&self) -> bool {
-        (self.tally.as_ref()).is_some_and(|it| it.outcome.load(Ordering::Relaxed) > REJECT)
+        (self.tally.as_ref()).is_some_and(|it| it.outcome() > REJECT)
     }
 
     /// Returns whether the remaining messages would overtake the retry of one on an ordered subscription.
     pub(in crate::consumer) fn awaits_retry(&self) -> bool {
         (self.tally.as_ref().zip(self.held.as_ref()))
-            .is_some_and(|(it, held)| ends_batch(it.outcome.load(Ordering::Relaxed), held.acker()))
+            .is_some_and(|(it, held)| ends_batch(it.outcome(), held.acker()))
     }
 
     /// Returns the entry, unless all of its messages have been yielded.
@@ -543,7 +514,7 @@ impl Drop for IntoMessages {
     #[inline]
     fn drop(&mut self) {
         if let Some(held) = self.held.take() {
-            settle(held, self.tally.as_deref(), DROP, Delay(0), self.left);
+            settle(held, self.tally.as_ref(), DROP, Delay(0), self.left);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::take::Next;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
-use crate::consumer::deliveries::received::Tally;
+use crate::consumer::deliveries::tally::Tally;
 use crate::consumer::{Consumer, Delivery, IntoMessages, ReceivedMessage};
 use crate::error::RecvError;
 
@@ -28,6 +28,11 @@ impl OpenBatch {
     /// Returns the messages that have not been received to the subscription, without an attempt.
     pub(in crate::consumer) fn give_back(&mut self) {
         self.rest.iter_mut().for_each(IntoMessages::give_back);
+    }
+
+    /// See [`IntoMessages::yield_to_retry`].
+    pub(super) fn yield_to_retry(&mut self) -> bool {
+        self.rest.as_mut().is_some_and(IntoMessages::yield_to_retry)
     }
 
     /// See [`IntoMessages::awaits_retry`].

@@ -238,6 +238,7 @@ impl Drop for Verdicts<'_> {
 fn give_back(acker: &Lender<Acker, EntryBuf>, delivery: DeliveryId, verdict: Verdict) {
     match verdict {
         Verdict::Reject => acker.apply(delivery, DeliveryOp::Reject),
-        _ => acker.nack(delivery, None, acker.loans() == 0),
+        // It has no open batch, for which the key would matter.
+        _ => acker.retry((delivery, 0), DeliveryOp::Nack, acker.loans() == 0),
     }
 }

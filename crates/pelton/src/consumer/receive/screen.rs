@@ -228,6 +228,7 @@ impl Consumer {
             return true;
         }
         (self.screen.removals()).update_within(self.handle.granter(), ordinal)
+            || self.batch.yield_to_retry()
     }
 
     fn busy_ns(&self) -> Option<u64> {

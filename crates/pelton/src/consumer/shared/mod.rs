@@ -12,7 +12,7 @@ use std::time::Duration;
 use self::claimer::Claimer;
 use self::parts::{Owner, Parts};
 use super::deliveries::messages::{MessageStream, iterate};
-use super::deliveries::received::Tally;
+use super::deliveries::tally::Tally;
 use super::position::Cursor;
 use super::receive::key_check::KeyCheck;
 use super::{Delivery, IntoMessages, ReceivedMessage};

@@ -217,6 +217,71 @@ fn the_rest_of_a_batch_follows_the_retry_of_its_message() {
 }
 
 #[test]
+fn a_nack_in_a_batch_keeps_the_order_while_the_program_holds_other_messages() {
+    // The program has received the first batch, or also a part of the second.
+    for (kind, received) in ORDERED
+        .into_iter()
+        .flat_map(|it| [(it, 2), (it, 3), (it, 4)])
+    {
+        let mut f = Fixture::new(Memory);
+        let mut consumer = f.consumer(kind);
+        for batch in [b"abc", b"def", b"ghi"] {
+            let batch = batch.chunks(1).map(|it| Message::new(it).key(b"k"));
+            let receipt = f.producer.send_batch(batch).unwrap();
+            f.driver.run_until(receipt).unwrap();
+        }
+        let mut next = || f.driver.run_until(consumer.recv_message_async()).unwrap();
+        let mut held = Vec::from_iter((0..received).map(|_| next()));
+        let failing = held.remove(1);
+        failing.nack();
+        let (first, mut seen) = (next(), Vec::new());
+        assert_eq!((first.payload(), first.redelivery_count()), (&b"a"[..], 1));
+        // Their delivery was taken back, so this nacks nothing.
+        drop(held);
+        first.ack();
+        for _ in 0..8 {
+            let message = next();
+            seen.push((message.payload()[0], message.redelivery_count()));
+            message.ack();
+        }
+        let expected = (b'b'..=b'i').map(|it| (it, u32::from(it <= b'c')));
+        assert_eq!(seen, Vec::from_iter(expected), "{kind:?}, {received}");
+        assert_eq!(f.stats().backlog_messages, 0);
+    }
+}
+
+#[test]
+fn a_nack_does_not_interrupt_the_batch_of_another_key() {
+    let mut f = Fixture::new(Memory);
+    let mut consumer = f.consumer(KeyShared);
+    for batch in [b"ab", b"XY"] {
+        let messages = batch.chunks(1).map(|it| Message::new(it).key(batch));
+        let receipt = f.producer.send_batch(messages).unwrap();
+        f.driver.run_until(receipt).unwrap();
+    }
+    let mut next = || f.driver.run_until(consumer.recv_message_async()).unwrap();
+    let (a, _b, _x) = (next(), next(), next());
+    a.nack();
+    let later = [next(), next()];
+    assert_eq!(later.each_ref().map(|it| it.payload()), [b"Y", b"a"]);
+}
+
+#[test]
+fn a_loop_of_releases_backs_off_without_counting_them() {
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        let mut f = Fixture::new(Synced);
+        let (mut consumer, clock) = (f.consumer(kind), f.engine.clock());
+        f.send("p");
+        assert_backs_off(&Vec::from_iter((0..14).map(|_| {
+            let delivery = f.recv(&mut consumer);
+            assert_eq!(delivery.redelivery_count(), 0);
+            delivery.release();
+            clock.now_ns()
+        })));
+    }
+}
+
+#[test]
 fn a_timeout_keeps_the_order_too() {
     for kind in ORDERED {
         let mut f = Fixture::new(Memory);

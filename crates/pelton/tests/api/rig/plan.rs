@@ -404,6 +404,11 @@ impl SubPlan {
         matches!(self.style, Style::ExactHandler | Style::Stage)
     }
 
+    /// Returns the delay after a release that follows so many others.
+    pub(super) fn release_backoff(&self, releases: u32) -> Duration {
+        self.backoff_after(releases) * u32::from(releases > 0)
+    }
+
     /// Returns the delay after a nack that follows so many others.
     pub(super) fn backoff_after(&self, nacks: u32) -> Duration {
         let ((first, longest), doublings) = match (self.backoff, nacks) {

@@ -186,7 +186,10 @@ impl History<'_> {
             How::Refused => {
                 return self.fail(attempt, [backoff[0] / 2, backoff[1]], [0; 2], [0; 2]);
             }
-            How::Release => ([Duration::ZERO; 2], 0),
+            How::Release => {
+                job.releases += 1;
+                ([Duration::ZERO, sub.release_backoff(job.releases - 1)], 0)
+            }
             How::Postpone(delay) => return self.fail(attempt, [delay; 2], [0; 2], [0; 2]),
             How::Extend(time) => {
                 // Unless it is certain to come in time, the earlier time stays the bound.

@@ -43,6 +43,8 @@ pub(in crate::rig) struct Job {
     /// The failures that count towards `max_redeliver_count`, and towards `max_deliveries`.
     pub(in crate::rig) nacks: Bounds,
     pub(in crate::rig) deliveries: Bounds,
+    /// The most releases that count towards its next backoff.
+    pub(in crate::rig) releases: u32,
     /// Its unacked messages, if that is known.
     pub(in crate::rig) messages: Option<u32>,
     /// It may have left the backlog, whatever its state.
@@ -70,6 +72,7 @@ impl Job {
             starts: 0,
             nacks: [0; 2],
             deliveries: [0; 2],
+            releases: 0,
             messages,
             is_optional: false,
             is_loose: false,

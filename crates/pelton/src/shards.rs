@@ -8,8 +8,9 @@ use crate::error::Failure;
 use crate::ownership::{Loss, Ownership};
 use crate::pending::{Pending, is_blocking_call};
 use crate::port::{
-    Address, CallError, CallReply, Control, Data, NamedOp, Owners, Ports, Precedence, Precedences,
-    PushError, Request, Route, ShardCall, ShardHandle, TopicId,
+    Address, CallError, CallReply, ConsumerSignal, Control, Data, NamedOp, Owners, Ports,
+    Precedence, Precedences, PushError, Request, Route, Settlement, ShardCall, ShardHandle,
+    TopicId,
 };
 use crate::wait::WaitPolicy;
 
@@ -164,6 +165,14 @@ impl Shards {
     pub(crate) fn push(&self, shard: &ShardHandle, data: Data) {
         if let Err(PushError::Full(data)) = shard.data(data) {
             self.retry(shard, data);
+        }
+    }
+
+    /// Lets dispatch go on after the last gap of the pool or handler that has this `signal`.
+    #[cold]
+    pub(crate) fn pass_gap(&self, signal: &ConsumerSignal) {
+        if let Some((id, _)) = signal.last_gap() {
+            self.push(self.at(signal.home()), Data::new(id, Settlement::PassGap));
         }
     }
 

@@ -349,6 +349,8 @@ pub enum Effect {
     Gap {
         /// The recipient.
         consumer: ConsumerId,
+        /// Its first entry, unless that has been removed.
+        position: Option<Position>,
     },
     /// The topic of this producer was terminated: its publishes are refused.
     Terminated {

@@ -839,7 +839,7 @@ impl fmt::Display for Why {
                 )
             }
             Why::Gap => {
-                f.write_str("entries were removed or are damaged; its next receive reports that")
+                f.write_str("entries were removed or are damaged; its next receive, or the error() of its handler, reports that")
             }
             Why::NotReceiving { consumer } => {
                 write!(

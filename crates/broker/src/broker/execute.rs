@@ -156,7 +156,7 @@ impl Broker {
                 id,
                 topic,
                 name,
-                (initial, OnGap::Tell),
+                (initial, OnGap::Stop),
                 Default::default(),
             ),
             SubscriptionOp::CreateWithin(initial, limits) => {

@@ -144,7 +144,7 @@ fn is_for_ports(effect: &Effect, ports: &TopicResources) -> bool {
         | Effect::Wake { consumer }
         | Effect::Answered { consumer }
         | Effect::EndOfTopic { consumer }
-        | Effect::Gap { consumer }
+        | Effect::Gap { consumer, .. }
         | Effect::Active { consumer, .. } => ports.consumers.contains(&consumer.slot),
         Effect::Credit { producer, .. }
         | Effect::Tail { producer, .. }

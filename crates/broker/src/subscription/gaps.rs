@@ -1,8 +1,8 @@
 //! Gaps: entries that were removed or damaged before a subscription could deliver them.
 //!
-//! When dispatch reaches one, it tells the consumers whose [`OnGap`] asks for that. If all of them have a
-//! receive that can fail, it then waits until one has reported the gap, so that the error comes between
-//! the entries around it. What a policy drops on purpose is no gap, and is not recorded here.
+//! When dispatch reaches one, it tells the consumers whose [`OnGap`] asks for that. If all of them do, it
+//! then waits until one has reported the gap, so that the error comes between the entries around
+//! it. What a policy drops on purpose is no gap, and is not recorded here.
 
 use std::ops::Range;
 
@@ -125,6 +125,9 @@ impl Subscription {
             false => self.ports().to_vec(),
         };
         let is_ahead = is_single && has_waiting(&self.cursor, 0..missing);
+        let position = (self.reads.is_damaged(missing))
+            .then(|| cx.log.position(self.slot(), missing))
+            .flatten();
         let is_reached = !is_ahead && !ports.is_empty();
         let Some(ahead) = self.gaps.ahead.as_mut().filter(|_| is_reached) else {
             self.backpressure.set_gap_hold(false, cx.now.mono_ns);
@@ -133,10 +136,10 @@ impl Subscription {
         let mut waits = true;
         for consumer in ports.into_iter().map(|it| &cx.consumers[it]) {
             waits &= consumer.on_gap() == OnGap::Stop;
-            if consumer.on_gap() != OnGap::Skip && !ahead.told.contains(&consumer.id()) {
+            if consumer.on_gap() == OnGap::Stop && !ahead.told.contains(&consumer.id()) {
                 let consumer = consumer.id();
                 ahead.told.push(consumer);
-                cx.effects.push_back(Effect::Gap { consumer });
+                cx.effects.push_back(Effect::Gap { consumer, position });
             }
         }
         match waits {

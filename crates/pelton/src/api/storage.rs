@@ -30,7 +30,7 @@
 //! - A failed write or sync *poisons* the shard's log. Entries in flight fail with
 //!   [`ReceiptError::Unknown`], and later sends with [`SendError::Poisoned`]. Reopen the engine to
 //!   recover the entries that had receipts.
-//! - A corrupt entry is skipped without failing a receive, and stays in the backlog.
+//! - A corrupt entry fails one receive with [`Gap`](crate::RecvError::Gap), and stays in the backlog.
 //!   [`SubscriptionStats::damaged_entries`] counts such entries, and [`ShardStats::notes`] identifies
 //!   the first.
 //! - A failed read is retried with exponential backoff from 10 ms to 10 s, while the subscription

@@ -702,10 +702,7 @@ impl SubscribeBuilder {
                 }),
             takes_unclaimed: self.initial.is_none() && !self.durable,
             read_compacted: self.read_compacted,
-            on_gap: match self.is_handler || self.is_pool {
-                true => OnGap::Tell,
-                false => OnGap::Stop,
-            },
+            on_gap: OnGap::Stop,
             durable: self.durable,
             consumer: self.name.clone(),
             priority_level: self.priority_level,

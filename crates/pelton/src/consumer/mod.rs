@@ -672,10 +672,7 @@ impl Consumer {
     fn halted(&self) -> RecvError {
         let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
         if !self.is_stopped() {
-            return RecvError::Gap {
-                topic,
-                subscription,
-            };
+            return RecvError::gap(&topic, &subscription, self.handle.signal());
         }
         // The thread that gives the signal may have yet to raise the flag. The next receive would
         // then get a message after this error.

@@ -469,14 +469,13 @@ pub enum RecvError {
         cause: crate::DecodeError,
     },
     /// The next entries were removed before a reader or a non-durable subscription got them, or are
-    /// damaged. The next receive continues after them. Damaged entries stay in the backlog, and
-    /// [`explain`](crate::Engine::explain) names the first.
+    /// damaged. The next receive continues after them. Damaged entries stay in the backlog.
     ///
     /// Messages that are dropped by `keep_newest`, a TTL, a deadline, an eviction, compaction or a
     /// non-persistent topic are not a gap.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} failed: its next entries were removed or \
-         are damaged; receive again to skip them, and give a reader a retention that covers its lag"
+        "receiving from subscription {subscription:?} of {topic:?} failed: {}",
+        describe_gap(*.position)
     )]
     #[non_exhaustive]
     Gap {
@@ -484,6 +483,8 @@ pub enum RecvError {
         topic: String,
         /// The subscription.
         subscription: String,
+        /// The first of the entries, if they are damaged. Removed ones have no position.
+        position: Option<crate::Position>,
     },
     /// A [`PartitionedConsumer`](crate::PartitionedConsumer) could not attach to a partition that
     /// was added. Every later receive fails too, so that the partition is not overlooked.
@@ -518,9 +519,28 @@ pub enum RecvError {
     },
 }
 
+fn describe_gap(position: Option<crate::Position>) -> String {
+    match position {
+        Some(position) => format!(
+            "entry {position} is damaged; check the disk, and receive or run again to go on after it, or \
+             set auto_skip_non_recoverable_data to give it up"
+        ),
+        None => "its next entries were removed; receive again to skip them, and give a reader a retention \
+                 that covers its lag"
+            .to_owned(),
+    }
+}
+
 impl RecvError {
-    pub(crate) fn gap(topic: &str, subscription: &str) -> RecvError {
+    /// Returns the error for the last gap of the consumer that has this `signal`.
+    #[cold]
+    pub(crate) fn gap(
+        topic: &str,
+        subscription: &str,
+        signal: &crate::port::ConsumerSignal,
+    ) -> RecvError {
         RecvError::Gap {
+            position: signal.last_gap().and_then(|it| it.1),
             topic: topic.to_owned(),
             subscription: subscription.to_owned(),
         }

@@ -14,7 +14,7 @@ use super::Workers;
 use super::progress::{Counts, Progress, Report, Unfinished};
 use super::sleep::sleep;
 use super::slow_jobs::{SlowJob, SlowJobs};
-use crate::error::WorkersError;
+use crate::error::{RecvError, WorkersError};
 use crate::job_sends::Routes;
 use crate::pending::Pending;
 use crate::port::UserWaker;
@@ -214,6 +214,10 @@ impl RunGuard {
                 run.subscription(),
                 Vec::from_iter(report.unfinished.iter().map(name)).join(", ")
             );
+        }
+        // No job starts any more, and the next run is to continue after the gap.
+        if let Some(Err(WorkersError::Recv(RecvError::Gap { topic, .. }))) = run.outcome.get() {
+            self.pools.iter().for_each(|it| it.pass_gap(topic));
         }
         let flushed = self.flush_acks().await;
         run.outcome.get().expect("it has stopped").clone()?;

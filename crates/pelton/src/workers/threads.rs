@@ -33,6 +33,9 @@ impl Workers {
     /// # Errors
     /// Fails if the engine shuts down or a topic is deleted, if the acks cannot be stored, or if a
     /// thread cannot be started. It fails at once on a thread that runs a shard.
+    ///
+    /// A damaged job fails it with [`RecvError::Gap`](crate::RecvError::Gap) before any later job starts.
+    /// Workers that are then opened on the same engine continue after that job.
     pub fn run<F, E>(self, stop: Stop, work: F) -> Result<Report, WorkersError>
     where
         F: FnMut(&Job) -> Result<(), E> + Clone + Send + 'static,

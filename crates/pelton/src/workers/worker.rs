@@ -189,11 +189,6 @@ impl Worker {
                     .log_failure(format_args!("job {position}"), &topic, &cause.to_string());
                 return ControlFlow::Continue(());
             }
-            // Damaged jobs stay in the backlog, and must not stop the sound ones.
-            RecvError::Gap { ref topic, .. } => {
-                (self.run()).log_failure(format_args!("a job"), topic, &error.to_string());
-                return ControlFlow::Continue(());
-            }
             RecvError::EndOfTopic { .. } => self.run().stop(Ok(())),
             error => self.run().stop(Err(error.into())),
         }

@@ -252,11 +252,11 @@ fn a_cold_backlog_is_read_from_disk_in_order() {
 }
 
 #[test]
-fn a_corrupt_entry_is_skipped_and_reported() {
+fn a_corrupt_entry_fails_a_call_before_anything_overtakes_it() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).open().unwrap();
     let topic = engine.topic("orders").open().unwrap();
-    for name in ["billing", "keyed", "pool", "handler"] {
+    for name in ["billing", "keyed", "pool", "handler", "jobs"] {
         drop(topic.subscribe(name).open().unwrap());
     }
     let mut producer = topic.producer().open().unwrap();
@@ -312,12 +312,64 @@ fn a_corrupt_entry_is_skipped_and_reported() {
     let mut keyed = keyed.open().unwrap();
     assert_eq!(gaps_in(&mut || keyed.recv_timeout(LONG)), [7]);
     let mut pool = topic.subscribe("pool").open_shared().unwrap();
-    assert_eq!(gaps_in(&mut || pool.recv_timeout(LONG)).len(), 1);
-    let handler = topic.subscribe("handler").handler(|_| pelton::Verdict::Ack);
-    let handler = handler.unwrap();
-    crate::common::until("the handler reports the gap", || {
-        matches!(handler.error(), Some(pelton::RecvError::Gap { .. }))
+    assert_eq!(gaps_in(&mut || pool.recv_timeout(LONG)), [7]);
+
+    // The others have no receive. Each stops before the entry until a call has named it.
+    let (report, seen) = std::sync::mpsc::channel();
+    let expect = |numbers: std::ops::Range<_>| {
+        numbers.for_each(|it| assert_eq!(seen.recv_timeout(LONG), Ok(payload(it))));
+    };
+    let check = |error: pelton::RecvError| {
+        assert!(error.to_string().contains(":7 is damaged"), "{error}");
+        assert!(
+            matches!(error, pelton::RecvError::Gap { position: Some(it), .. } if it.entry == 7)
+        );
+    };
+    let of_handler = report.clone();
+    let handler = topic.subscribe("handler").handler(move |entry| {
+        let message = entry.messages().next().unwrap();
+        of_handler.send(message.payload.to_vec()).unwrap();
+        pelton::Verdict::Ack
     });
+    let handler = handler.unwrap();
+    expect(0..7);
+    crate::common::until("the handler has stopped", || {
+        let mut all = engine.explain().unwrap().into_iter();
+        all.any(|it| {
+            it.subscription == "handler" && it.reasons.iter().any(|it| it.why == pelton::Why::Gap)
+        })
+    });
+    crate::common::some_turns(&engine);
+    assert!(seen.try_recv().is_err());
+    check(handler.error().unwrap());
+    expect(8..200);
+    assert_eq!(handler.error(), None);
+
+    // With `by_key`, jobs without a key are in one order.
+    let run = |last| {
+        let (stop, report) = (pelton::workers::Stop::new(), report.clone());
+        let workers = topic
+            .workers("jobs")
+            .concurrency(4)
+            .by_key()
+            .open()
+            .unwrap();
+        workers.run(stop.clone(), move |job| {
+            report.send(job.payload().to_vec()).unwrap();
+            if job.payload() == payload(last) {
+                stop.stop();
+            }
+            Ok::<(), pelton::workers::JobError>(())
+        })
+    };
+    match run(199) {
+        Err(pelton::error::WorkersError::Recv(error)) => check(error),
+        other => panic!("{other:?}"),
+    }
+    expect(0..7);
+    assert!(seen.try_recv().is_err());
+    run(199).unwrap();
+    expect(8..200);
 }
 
 /// Shuts down with a backlog in one segment, and returns that segment's path.

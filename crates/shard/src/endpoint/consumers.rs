@@ -282,8 +282,13 @@ impl Consumers {
     }
 
     /// Tells a consumer that its subscription has reached a gap.
-    pub(crate) fn set_gap(&mut self, id: ConsumerId) {
+    pub(crate) fn set_gap(
+        &mut self,
+        id: ConsumerId,
+        position: Option<pelton_broker::storage::Position>,
+    ) {
         if let Some(port) = find(&mut self.ports, id) {
+            port.signal.describe_gap(id, position);
             port.ending.at_gap = true;
             port.signal_ending();
         }
@@ -607,7 +612,7 @@ mod tests {
             for serial in 0..5 {
                 consumers.reset(id(serial), id(serial + 1), Granter::pair().0);
             }
-            consumers.set_gap(id(5));
+            consumers.set_gap(id(5), None);
             consumers.set_end_of_topic(id(5));
             if seeks {
                 consumers.reset(id(5), id(6), Granter::pair().0);

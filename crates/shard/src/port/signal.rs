@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 
 use pelton_broker::flow::WakeRequest;
-use pelton_broker::storage::SharedTail;
-use pelton_broker::{Handled, Obstacle, Stall, TopicId, UnseenFailures};
+use pelton_broker::storage::{Position, SharedTail};
+use pelton_broker::{ConsumerId, Handled, Obstacle, Stall, TopicId, UnseenFailures};
 use pelton_rings::AtomicArc;
 use pelton_sys::fork::CloseOnFork;
 
@@ -295,6 +295,7 @@ pub struct ConsumerSignal {
     pub(crate) home: Home,
     delivered: Bell,
     awaited: AtomicArc<Awaited>,
+    gap: AtomicArc<(ConsumerId, Option<Position>)>,
 }
 
 impl ConsumerSignal {
@@ -362,6 +363,13 @@ impl ConsumerSignal {
     #[cold]
     pub fn take_gap(&self) -> bool {
         self.halts.fetch_and(!AT_GAP, Ordering::AcqRel) & AT_GAP != 0
+    }
+
+    /// Returns the id with which to pass the last gap, and its first entry if that still has a position.
+    #[cold]
+    #[must_use]
+    pub fn last_gap(&self) -> Option<(ConsumerId, Option<Position>)> {
+        self.gap.load().as_ref().map(|it| **it)
     }
 
     /// Whether [`ConsumerSignal::set_stopped`] was called.
@@ -449,6 +457,10 @@ impl ConsumerSignal {
         self.at_end.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
         self.delivered.ring();
+    }
+
+    pub(crate) fn describe_gap(&self, id: ConsumerId, position: Option<Position>) {
+        self.gap.store(Some(Arc::new((id, position))));
     }
 
     pub(crate) fn set_at_gap(&self) {

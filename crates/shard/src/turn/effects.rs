@@ -157,7 +157,7 @@ impl Shard {
             Effect::PoolReset { consumer, becomes } => self.consumers.reset_pool(consumer, becomes),
             Effect::Wake { consumer } => self.consumers.wake(consumer),
             Effect::Answered { consumer } => self.consumers.wake_askers(consumer),
-            Effect::Gap { consumer } => self.consumers.set_gap(consumer),
+            Effect::Gap { consumer, position } => self.consumers.set_gap(consumer, position),
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),
             Effect::Credit { producer, opening } => {
                 self.inbox.producers_mut().set_credit(producer, opening);

@@ -205,9 +205,8 @@ pub enum OnGap {
     #[default]
     Skip,
     /// Refuses a new subscription whose start is gone. At a later gap, the consumer gets an
-    /// [`Effect::Gap`](crate::Effect::Gap) and dispatch goes on.
-    Tell,
-    /// Like `Tell`, but dispatch waits for a [`Settlement::PassGap`](crate::Settlement::PassGap).
+    /// [`Effect::Gap`](crate::Effect::Gap), and dispatch waits for a
+    /// [`Settlement::PassGap`](crate::Settlement::PassGap).
     Stop,
 }
 

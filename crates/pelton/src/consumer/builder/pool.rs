@@ -124,6 +124,7 @@ impl SubscribeBuilder {
                 signal: Arc::default(),
                 topic: Arc::clone(&self.topic),
                 options: self.ack_options(),
+                runs_jobs: self.runs_jobs,
                 next: OnceLock::new(),
                 _links: self.stops.iter().map(|it| it.link(&self.topic)).collect(),
             }

@@ -261,7 +261,11 @@ impl Consumer {
             return None;
         };
         let Some((position, cause)) = failure else {
-            return Some(RecvError::gap(self.topic(), self.subscription()));
+            return Some(RecvError::gap(
+                self.topic(),
+                self.subscription(),
+                self.handle.signal(),
+            ));
         };
         Some(RecvError::undecodable(
             self.topic(),

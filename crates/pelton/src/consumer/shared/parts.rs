@@ -21,6 +21,8 @@ pub(crate) struct Part {
     pub(in crate::consumer) signal: Arc<ConsumerSignal>,
     pub(in crate::consumer) topic: Arc<TopicContext>,
     pub(in crate::consumer) options: AckOptions,
+    /// Whether it belongs to [`Workers`](crate::workers::Workers).
+    pub(in crate::consumer) runs_jobs: bool,
     /// The next partition. The list only grows, so workers read it without a lock.
     pub(in crate::consumer) next: OnceLock<Arc<Part>>,
     pub(in crate::consumer) _links: Box<[Arc<Link>]>,
@@ -38,6 +40,19 @@ impl Part {
 
     pub(super) fn shard(&self) -> &ShardHandle {
         self.topic.shards().at(self.signal.home())
+    }
+
+    /// Returns the error of the gap that the pool has reached, unless another clone was first. Dispatch then
+    /// goes on, except for workers, which have to stop before that.
+    #[cold]
+    pub(super) fn report_gap(&self, subscription: &str) -> Option<RecvError> {
+        let is_first = self.signal.take_gap();
+        let error =
+            is_first.then(|| RecvError::gap(&self.topic.name, subscription, &self.signal))?;
+        if !self.runs_jobs {
+            self.topic.shards().pass_gap(&self.signal);
+        }
+        Some(error)
     }
 
     /// Makes the shard look at the pool.

@@ -80,6 +80,12 @@ impl SharedConsumer {
         }
     }
 
+    /// Lets dispatch go on after the gap that workers have reported for this topic or partition.
+    pub(crate) fn pass_gap(&self, topic: &str) {
+        let parts = self.parts.iter().filter(|it| it.topic.name == topic);
+        parts.for_each(|it| it.topic.shards().pass_gap(&it.signal));
+    }
+
     /// Records that the worker no longer runs its last entry.
     pub(in crate::consumer) fn clear_job(&self) {
         self.seat.clear_job();
@@ -127,11 +133,13 @@ impl SharedConsumer {
             return Some(Err(self.parts.closed()));
         }
         *ended += usize::from(claimer.part.signal.at_end());
-        if claimer.part.signal.at_gap() && claimer.part.signal.take_gap() {
-            let topic = &claimer.part.topic.name;
-            return Some(Err(RecvError::gap(topic, &self.parts.subscription)));
-        }
-        let claimed = claimer.claim(&self.seat, &mut self.key_check)?;
+        // The shard offers what precedes a gap before it announces that, so this is read before the claim.
+        let is_at_gap = claimer.part.signal.at_gap();
+        let Some(claimed) = claimer.claim(&self.seat, &mut self.key_check) else {
+            return is_at_gap
+                .then(|| claimer.part.report_gap(&self.parts.subscription))?
+                .map(Err);
+        };
         self.claimed = self.claimed.wrapping_add(1);
         if index != self.last {
             self.claimers[std::mem::replace(&mut self.last, index)].leave();

@@ -450,15 +450,20 @@ impl HandlerGuard {
         self.signal.closed()
     }
 
-    /// Returns [`RecvError::Undecodable`] for the first entry that could not be decoded, or else
-    /// [`RecvError::Gap`] if entries were removed or are damaged.
+    /// Returns [`RecvError::Gap`] if the next entries were removed or are damaged. The handler waits before
+    /// them until this call has returned that error, and then continues after them.
     ///
-    /// The handler is not called for such entries, and continues with the next. They are logged, and
-    /// stay unacknowledged until it is detached and another consumer settles them.
+    /// Otherwise returns [`RecvError::Undecodable`] for the first entry that could not be decoded. The handler
+    /// is not called for such entries, and continues with the next. They are logged, and stay unacknowledged
+    /// until it is detached and another consumer settles them.
     #[must_use]
     pub fn error(&self) -> Option<RecvError> {
-        let gap = || RecvError::gap(&self.topic.name, &self.subscription);
-        (self.error.get().cloned()).or_else(|| self.signal.at_gap().then(gap))
+        if !(self.signal.at_gap() && self.signal.take_gap()) {
+            return self.error.get().cloned();
+        }
+        let error = RecvError::gap(&self.topic.name, &self.subscription, &self.signal);
+        self.topic.shards().pass_gap(&self.signal);
+        Some(error)
     }
 
     /// Returns `true` if the topic is terminated and the subscription has acknowledged every entry.

@@ -174,6 +174,9 @@ impl KeyedPass<'_> {
                 // It can never be delivered, so later jobs of its key must not wait for it.
                 self.sub.update_key(&self.cx.log, ordinal, None);
                 self.sub.skip_damaged(self.cx);
+                if self.sub.gaps.has_missing() {
+                    return Served::EndOfPass;
+                }
             }
             OfferOutcome::Parked => _ = self.pass.examine(),
             OfferOutcome::OnDisk => return Served::OnDisk,

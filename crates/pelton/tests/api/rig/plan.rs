@@ -129,6 +129,12 @@ impl Plan {
         &self.topics[self.subs[sub].topic]
     }
 
+    /// Returns the limits after which the subscription gives a job up.
+    pub(super) fn attempts_of(&self, sub: usize) -> AttemptLimits {
+        let own = self.subs[sub].attempts.map(|it| (it, 0));
+        AttemptLimits(own.or(self.topic_of(sub).attempts))
+    }
+
     pub(super) fn has_lossless(&self, topic: usize) -> bool {
         self.subs_of(topic).any(|it| it.1.keep_newest.is_none())
     }
@@ -238,12 +244,22 @@ impl TopicPlan {
     pub(super) fn may_refuse(&self) -> bool {
         self.limits.iter().any(|it| matches!(it, Limit::Refuse(_)))
     }
+}
+
+/// `max_deliveries` and `max_redeliver_count`, if there are any.
+#[derive(Clone, Copy)]
+pub(super) struct AttemptLimits(Option<(u32, u32)>);
+
+impl AttemptLimits {
+    pub(super) fn exist(self) -> bool {
+        self.0.is_some()
+    }
 
     /// Returns whether a job with these failed deliveries and nacks becomes a dead letter.
-    pub(super) fn is_used_up(&self, deliveries: u32, nacks: u32) -> bool {
+    pub(super) fn is_used_up(self, deliveries: u32, nacks: u32) -> bool {
         let is_over =
             |it: (u32, u32)| (1..=deliveries).contains(&it.0) || (1..nacks).contains(&it.1);
-        self.attempts.is_some_and(is_over)
+        self.0.is_some_and(is_over)
     }
 }
 
@@ -295,6 +311,8 @@ pub(super) struct SubPlan {
     pub(super) timeouts: Vec<Option<Duration>>,
     /// The first and the longest delay, unless it has the default backoff.
     pub(super) backoff: Option<(Duration, Duration)>,
+    /// The limit that its consumers name, which replaces those of the topic.
+    pub(super) attempts: Option<u32>,
     /// The first is the one at each start, and [`Step::SetRate`] picks any.
     pub(super) rates: Vec<Option<Rate>>,
     /// The limits of each key of a keyed pool.
@@ -338,6 +356,7 @@ impl SubPlan {
             windows: vec![1, 4, 100],
             timeouts: vec![None],
             backoff: None,
+            attempts: None,
             rates: vec![None],
             key_concurrency: 1,
             key_rate: None,

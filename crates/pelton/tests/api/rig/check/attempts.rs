@@ -24,7 +24,7 @@ impl Checker for Attempts {
         let [least, most] = job.nacks;
         let is_right = match topic.reports_redeliveries {
             // Without a dead-letter policy, a rewind counts for all entries in the window.
-            true if !is_individual && topic.attempts.is_none() => true,
+            true if !is_individual && !history.plan.attempts_of(sub).exist() => true,
             true if !is_individual || job.state == State::AckedLate => seen.redeliveries <= most,
             true => (least..=most).contains(&seen.redeliveries),
             false => seen.redeliveries == 0,

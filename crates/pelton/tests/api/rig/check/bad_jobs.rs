@@ -33,7 +33,7 @@ impl Checker for BadJobs {
                 name(attempt).inspect(|it| _ = self.unlucky.remove(it));
             }
             Event::Letter { sub, ref seen } if history.plan.subs[sub].style == Style::Workers => {
-                let (serial, topic) = (seen.serial(), history.plan.topic_of(sub));
+                let (serial, limits) = (seen.serial(), history.plan.attempts_of(sub));
                 let lost = self
                     .unlucky
                     .range((sub, serial, 0)..(sub, serial + 1, 0))
@@ -41,7 +41,7 @@ impl Checker for BadJobs {
                     + history.counted_crashes();
                 let is_sound = history.entries[serial].fate.is_sound();
                 assert!(
-                    !is_sound || topic.is_used_up(lost, lost),
+                    !is_sound || limits.is_used_up(lost, lost),
                     "s{sub} blames the sound job {seen:?}"
                 );
             }

@@ -102,7 +102,7 @@ impl History<'_> {
         let job = self.job(by.sub, entry);
         let is_last = self
             .plan
-            .topic_of(by.sub)
+            .attempts_of(by.sub)
             .is_used_up(job.deliveries[1] + 1, job.nacks[1] + 1);
         is_in_write || (is_last && until <= self.now)
     }
@@ -131,7 +131,7 @@ impl History<'_> {
     pub(super) fn start(&mut self, attempt: usize, seen: &Seen) {
         let Attempt { by, entry, .. } = self.attempts[attempt];
         self.charge_key(by.sub, entry);
-        let topic = self.plan.topic_of(by.sub);
+        let (topic, limits) = (self.plan.topic_of(by.sub), self.plan.attempts_of(by.sub));
         let job = self.subs[by.sub].jobs.get_mut(&entry).unwrap();
         // What has outlasted one power cut outlasts the next.
         let sent = &mut self.entries[entry];
@@ -141,7 +141,7 @@ impl History<'_> {
         if job.is_loose {
             (job.state, job.messages) = (State::Unsure, None);
             (job.nacks[0], job.deliveries[0]) = (0, 0);
-            return job.may_fail(1, topic);
+            return job.may_fail(1, limits);
         }
         if job.state == State::AckedLate {
             return;
@@ -177,7 +177,7 @@ impl History<'_> {
         if !is_running && !matches!(how, How::Ack | How::AckLater | How::AckPart | How::Reject) {
             return;
         }
-        let topic = self.plan.topic_of(by.sub);
+        let limits = self.plan.attempts_of(by.sub);
         let job = self.change(by.sub, entry);
         let (delay, nacks) = match how {
             How::Nack => (backoff, 1),
@@ -223,7 +223,7 @@ impl History<'_> {
                 job.has_late_ack = true;
                 if !job.is_finished() {
                     (job.state, job.messages, job.is_loose) = (State::Unsure, None, true);
-                    job.may_fail(1, topic);
+                    job.may_fail(1, limits);
                 }
                 return;
             }
@@ -298,14 +298,14 @@ impl History<'_> {
 
     fn end(&mut self, attempt: usize, failure: &Failure) {
         let Attempt { by, entry, .. } = self.attempts[attempt];
-        let topic = self.plan.topic_of(by.sub);
+        let limits = self.plan.attempts_of(by.sub);
         self.attempts[attempt].is_stale = true;
 
         // The wall clock may have been set back to before the entry's delivery time.
         let delivery = self.entries[entry].due.map(|it| it + self.wall_lag);
         let [earliest, latest] = failure.due;
         let due = [earliest, latest.max(delivery.unwrap_or_default())];
-        (self.change(by.sub, entry)).fail(&Failure { due, ..*failure }, topic);
+        (self.change(by.sub, entry)).fail(&Failure { due, ..*failure }, limits);
     }
 
     /// Marks the attempt that runs a job as stale, if there is one.
@@ -337,7 +337,7 @@ impl History<'_> {
         }
         // Without a dead-letter policy, a consumer does not tell the engine what it has only
         // prefetched.
-        if is_nack && self.plan.topic_of(sub).attempts.is_none() {
+        if is_nack && !self.plan.attempts_of(sub).exist() {
             let longest = self.now + self.plan.subs[sub].backoff_after(u32::MAX);
             for job in self.subs[sub].jobs.values_mut() {
                 job.nacks[1] += 1;
@@ -348,11 +348,11 @@ impl History<'_> {
         }
         // The ack of a handler takes effect only once its outputs are stored.
         if self.plan.subs[sub].forwards() {
-            let (synced, topic) = (self.subs[sub].synced, self.plan.topic_of(sub));
+            let (synced, limits) = (self.subs[sub].synced, self.plan.attempts_of(sub));
             for job in self.subs[sub].jobs.values_mut() {
                 if job.state == State::Done && job.changed > synced {
                     job.state = State::Unsure;
-                    job.may_fail(0, topic);
+                    job.may_fail(0, limits);
                 }
             }
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::rig::plan::TopicPlan;
+use crate::rig::plan::AttemptLimits;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::rig) enum State {
@@ -93,13 +93,13 @@ impl Job {
         !self.is_unfinished() && self.state != State::Unsure
     }
 
-    pub(super) fn fail(&mut self, failure: &Failure, topic: &TopicPlan) {
+    pub(super) fn fail(&mut self, failure: &Failure, limits: AttemptLimits) {
         for at in 0..2 {
             self.nacks[at] += failure.nacks[at];
             self.deliveries[at] += failure.deliveries[at];
         }
         let [is_dead, may_be_dead] =
-            [0, 1].map(|it| topic.is_used_up(self.deliveries[it], self.nacks[it]));
+            [0, 1].map(|it| limits.is_used_up(self.deliveries[it], self.nacks[it]));
         let [earliest, latest] = failure.due;
         self.deaths += u32::from(may_be_dead);
         self.state = match (is_dead, may_be_dead) {
@@ -110,10 +110,10 @@ impl Job {
     }
 
     /// Allows for one more failure, which may not have happened.
-    pub(super) fn may_fail(&mut self, nacks: u32, topic: &TopicPlan) {
+    pub(super) fn may_fail(&mut self, nacks: u32, limits: AttemptLimits) {
         self.nacks[1] += nacks;
         self.deliveries[1] += 1;
-        if topic.is_used_up(self.deliveries[1], self.nacks[1]) {
+        if limits.is_used_up(self.deliveries[1], self.nacks[1]) {
             self.state = State::Unsure;
             self.deaths += 1;
         }

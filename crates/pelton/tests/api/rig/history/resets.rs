@@ -141,9 +141,9 @@ impl History<'_> {
     }
 
     fn stop_sub(&mut self, at: usize, is_clean: bool, loses_cache: bool, is_crash_counted: bool) {
-        let (plan, topic) = (&self.plan.subs[at], self.plan.topic_of(at));
-        // Attempts are stored only with a dead-letter policy, and not on a full disk.
-        let stores_attempts = topic.attempts.is_some() && !self.plan.has(Step::FillDisk);
+        let (plan, limits) = (&self.plan.subs[at], self.plan.attempts_of(at));
+        // Attempts are stored only with a limit, and not on a full disk.
+        let stores_attempts = limits.exist() && !self.plan.has(Step::FillDisk);
         self.begin_epoch(at);
         let sub = &mut self.subs[at];
         if is_clean && !plan.forwards() {
@@ -187,11 +187,11 @@ impl History<'_> {
             if let State::Running { attempt } = was {
                 let may_time_out = self.attempts[attempt].until < self.now + self.plan.slack;
                 if is_clean || may_time_out {
-                    job.may_fail(may_time_out.into(), topic);
+                    job.may_fail(may_time_out.into(), limits);
                 }
             }
-            if is_crash_counted && topic.attempts.is_some() && !job.is_finished() {
-                job.may_fail(1, topic);
+            if is_crash_counted && limits.exist() && !job.is_finished() {
+                job.may_fail(1, limits);
             }
         }
     }

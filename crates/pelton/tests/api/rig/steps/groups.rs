@@ -97,6 +97,9 @@ impl Run<'_, '_> {
             if let Some((first, longest)) = plan.backoff {
                 builder = builder.redelivery_backoff(first, longest);
             }
+            if let Some(attempts) = plan.attempts {
+                builder = builder.attempts(attempts);
+            }
             if let Some(messages) = plan.keep_newest.filter(|_| is_new) {
                 builder = builder.keep_newest(messages);
             }
@@ -225,6 +228,9 @@ impl Run<'_, '_> {
             .grace_period(ms(100));
         if let Some(timeout) = by.timeout {
             builder = builder.timeout(timeout);
+        }
+        if let Some(attempts) = plan.attempts {
+            builder = builder.attempts(attempts);
         }
         if plan.kind == KeyShared {
             builder = builder.key_concurrency(plan.key_concurrency);

@@ -265,6 +265,57 @@ fn only_an_operator_moves_a_shard_with_messages_in_memory() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn random_loads_and_directives_move_messages_in_memory_only_on_request() {
+    let (mut directed_moves, mut balancing_moves) = (0, 0);
+    for seed in 0..100 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (mut cluster, capacity) = (Cluster::new(SHARDS, 0.0, seed), rng.u32(4..=SHARDS));
+        let (mut nodes, mut pins, mut drained) = (1, BTreeMap::new(), Vec::new());
+        for round in 0..200 {
+            let ids = &["a", "b", "c", "d", "e"][..nodes];
+            let (shard, node) = (rng.u32(..SHARDS), ids[rng.usize(..nodes)].to_owned());
+            let mut direct = |directive| cluster.direct(&directive).is_ok();
+            match rng.u8(..24) {
+                0 => nodes = (nodes + 1).min(5),
+                1 if direct(Directive::Pin(shard, node.clone())) => drop(pins.insert(shard, node)),
+                2 | 3 if direct(Directive::Unpin(shard)) => drop(pins.remove(&shard)),
+                4 if direct(Directive::Drain(node.clone())) => drained.push(node),
+                5 | 6 if direct(Directive::Resume(node.clone())) => {
+                    drained.retain(|it| *it != node)
+                }
+                _ => {
+                    let activity = cluster.loads.get_mut(&shard).unwrap();
+                    (activity.load, activity.has_memory_messages) = (90.0 * rng.f64(), rng.bool());
+                }
+            }
+            cluster.add(&ids.join(" "), capacity);
+            cluster.balancer.observe(&cluster.view);
+            let changes = cluster.balancer.changes(&cluster.view, SHARDS, true);
+            for Change {
+                shard, ownership, ..
+            } in &changes
+            {
+                let (Some(from), Some(to)) = (&ownership.owner, &ownership.successor) else {
+                    continue;
+                };
+                if cluster.loads[shard].has_memory_messages {
+                    let is_directed = drained.contains(from) || pins.get(shard) == Some(to);
+                    assert!(is_directed, "seed {seed}, round {round}, shard {shard}");
+                    // The owner must see it the same way, or it would refuse the operator's move.
+                    cluster.view.set_ownership(*shard, ownership.clone());
+                    assert!(cluster.view.is_directed(*shard), "seed {seed}");
+                    directed_moves += 1;
+                } else {
+                    balancing_moves += 1;
+                }
+            }
+            carry_out(&mut cluster.view, changes);
+        }
+    }
+    assert!(directed_moves > 0 && balancing_moves > 0);
+}
+
 #[test]
 fn any_12_shards_in_a_row_are_spread_evenly() {
     let starts: [&[&str]; 4] = [&["a b c"], &["a", "b c"], &["a b", "c"], &["a", "b", "c"]];

@@ -1,18 +1,14 @@
 //! The `channel` scenario of `pelton bench`: a stream and round trips, for a given time.
 //!
-//! Ratios with `equal` in their keys are against the peers of the overview. The others, such as
-//! `rate_vs_channel`, are against channels of 1,024 messages whose receivers do not spin. The
-//! overview's peer of a `Written` topic has the keys that end in `written_file`. Its other keys are
-//! against a sender that copies each message into a mapped file of 16 MiB.
+//! The peer is that of the overview. It has the topic's capacity and guarantee, and spins as long.
 
 use std::cell::RefCell;
-use std::path::PathBuf;
 
 use pelton::{Durability, Engine};
 
 use super::checks::InOrder;
 use super::measures::{Outcome, ends, round_trips, stream};
-use super::peers::{Like, Wait};
+use super::peers::Like;
 use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
 use super::row::{RATE, Round, Row, STREAM_CPU};
 use super::runner::{self, Plan};
@@ -63,68 +59,31 @@ fn count(outcome: Outcome<InOrder<MESSAGE_BYTES>>, verdict: &mut Verdict) -> Rou
     outcome.round
 }
 
-/// The peers. The first is the baseline of the keys that reports have had since 0.5.0. The second
-/// has the topic's capacity and spins as long, so it can show a lead.
-///
-/// For a `Written` topic, those two use a mapped file, which is what their keys have always meant.
-/// Only that topic has the third peer, which calls `pwrite` and so gives the same guarantee.
-const PEERS: [(Like, OpenWritten); 3] = [
-    (Like::topic(Wait::Recv).with_slots(CAPACITY), open_mapped),
-    (Like::ROUND_TRIPS, open_mapped),
-    (Like::ROUND_TRIPS, open_written),
-];
-
-/// Opens the peer of a `Written` topic in both directions, each with its directory.
-type OpenWritten = fn([(Like, PathBuf); 2]) -> super::Result<Box<dyn Link>>;
-
-fn open_mapped([out, back]: [(Like, PathBuf); 2]) -> super::Result<Box<dyn Link>> {
-    let [out, back] = [out, back].map(|(like, dir)| peers::mapped(like, &dir));
-    Ok(Box::new([out?, back?]))
-}
-
-fn open_written([out, back]: [(Like, PathBuf); 2]) -> super::Result<Box<dyn Link>> {
-    let [out, back] = [out, back].map(|(like, dir)| peers::written(like, &dir));
-    Ok(Box::new([out?, back?]))
-}
-
-/// For each ratio, the index of its peer, its reading, and what a report calls that.
-const RATIOS: [(usize, &str, &str); 10] = [
-    (0, RATE, "rate"),
-    (0, "p50", "request and reply p50"),
-    (1, RATE, "rate"),
-    (1, STREAM_CPU, "CPU time for a message"),
-    (1, "p50", "request and reply p50"),
-    (1, "p99", "request and reply p99"),
-    (2, RATE, "rate"),
-    (2, STREAM_CPU, "CPU time for a message"),
-    (2, "p50", "request and reply p50"),
-    (2, "p99", "request and reply p99"),
+/// For each ratio, its reading and what a report calls that.
+const RATIOS: [(&str, &str); 4] = [
+    (RATE, "rate"),
+    (STREAM_CPU, "CPU time for a message"),
+    ("p50", "request and reply p50"),
+    ("p99", "request and reply p99"),
 ];
 
 /// The names in a report, which differ by durability because `mix` has all three parts.
 struct Labels {
     part: &'static str,
-    peers: &'static [&'static str],
-    keys: &'static [&'static str],
+    peer: &'static str,
+    keys: [&'static str; RATIOS.len()],
 }
 
 macro_rules! labels {
-    ($part:literal, ($peer:literal, $small:literal), $(($like:literal, $equal:literal)),+) => {
+    ($part:literal, $peer:literal, $key:literal) => {
         Labels {
             part: $part,
-            peers: &[
-                concat!($peer, " of 1,024 messages"),
-                $(concat!($like, " with equal room and spinning"),)+
-            ],
-            keys: &[
-                concat!("rate_vs_", $small),
-                concat!("reply_p50_vs_", $small),
-                $(
-                    concat!("rate_vs_equal_", $equal),
-                    concat!("cpu_vs_equal_", $equal),
-                    concat!("reply_p50_vs_equal_", $equal),
-                    concat!("reply_p99_vs_equal_", $equal),
-                )+
+            peer: concat!($peer, " with equal room and spinning"),
+            keys: [
+                concat!("rate_vs_equal_", $key),
+                concat!("cpu_vs_equal_", $key),
+                concat!("reply_p50_vs_equal_", $key),
+                concat!("reply_p99_vs_equal_", $key),
             ],
         }
     };
@@ -133,41 +92,35 @@ macro_rules! labels {
 impl Labels {
     fn of(durability: Durability) -> Labels {
         match durability {
-            Durability::Memory | Durability::NonPersistent => labels!(
-                "channel",
-                ("a crossbeam channel", "channel"),
-                ("a crossbeam channel", "channel")
-            ),
-            Durability::Written => labels!(
-                "channel, written",
-                ("a mapped file, then a channel", "written_channel"),
-                ("a mapped file, then a channel", "mapped_file"),
-                ("pwrite, then a channel", "written_file")
-            ),
+            Durability::Memory | Durability::NonPersistent => {
+                labels!("channel", "a crossbeam channel", "channel")
+            }
+            Durability::Written => {
+                labels!("channel, written", "pwrite, then a channel", "written_file")
+            }
             Durability::Synced => labels!(
                 "channel, synced",
-                ("a group-commit thread between channels", "group_commit"),
-                ("a group-commit thread between channels", "group_commit")
+                "a group-commit thread between channels",
+                "group_commit"
             ),
         }
     }
 }
 
 /// Opens a peer for each direction.
-fn open_peer(
-    bench: &mut Bench<'_>,
-    durability: Durability,
-    index: usize,
-) -> super::Result<Box<dyn Link>> {
-    let (out, open_written) = PEERS[index];
+fn open_peer(bench: &mut Bench<'_>, durability: Durability) -> super::Result<Box<dyn Link>> {
+    let out = Like::ROUND_TRIPS;
     // Only one reply is on its way at a time.
     let back = out.with_slots(CAPACITY);
-    let mut dir = |name| bench.work()?.sub(&format!("peer-{index}-{name}"));
+    let mut dir = |name| bench.work()?.sub(&format!("peer-{name}"));
     Ok(match durability {
         Durability::Memory | Durability::NonPersistent => {
             Box::new([out, back].map(|like| peers::channel(like, 1, 1)))
         }
-        Durability::Written => open_written([(out, dir("out")?), (back, dir("back")?)])?,
+        Durability::Written => Box::new([
+            peers::written(out, &dir("out")?)?,
+            peers::written(back, &dir("back")?)?,
+        ]),
         Durability::Synced => Box::new([
             peers::synced(out, &dir("out")?, 1)?,
             peers::synced(back, &dir("back")?, 1)?,
@@ -175,7 +128,7 @@ fn open_peer(
     })
 }
 
-/// Measures a topic and its peers, for `seconds` in all.
+/// Measures a topic and its peer, for `seconds` in all.
 pub(crate) fn run(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -196,16 +149,16 @@ fn measure(
     let open = |name| topics::attach(&engine.topic(name).durability(durability).open()?, 1, 1);
     let [out, back] = TOPICS.map(|name| open(name).map_err(LoadError::engine));
     let ours = RefCell::new(([out?, back?], Verdict::default()));
-    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 2 / (1 + labels.peers.len() as u64);
+    // In each round, both sides have a stream and round trips.
+    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 4;
     let slice = Length::Ns(slice_ns);
     let mut rows = vec![Row::new(labels.part, |_| {
         let (topics, verdict) = &mut *ours.borrow_mut();
         topics.round(slice, verdict)
     })];
-    let has_peers = bench.options.baselines;
-    for (index, &name) in labels.peers.iter().enumerate().filter(|_| has_peers) {
-        let peer = RefCell::new(open_peer(bench, durability, index).map_err(LoadError::engine)?);
-        rows.push(Row::new(name, move |_| {
+    if bench.options.baselines {
+        let peer = RefCell::new(open_peer(bench, durability).map_err(LoadError::engine)?);
+        rows.push(Row::new(labels.peer, move |_| {
             let_shards_park();
             peer.borrow_mut().round(slice, &mut Verdict::default())
         }));
@@ -213,7 +166,7 @@ fn measure(
     let meter = Meter::start(engine)?;
     let mut measured = runner::measure(&rows, &Plan::default(), bench.watch());
     runner::verdict(&measured)?;
-    measured.resize_with(1 + labels.peers.len(), Default::default);
+    measured.resize_with(2, Default::default);
     drop(rows);
     let mut part = Part::new(labels.part, durability_name(durability));
     let mut topics;
@@ -231,23 +184,18 @@ fn measure(
     let seconds = rounds.len() as f64 * slice_ns as f64 / 1e9;
     let messages = (part.rate_samples.iter().sum::<f64>() * slice_ns as f64 / 1e9) as u64;
     part.set_rates(messages, messages * MESSAGE_BYTES as u64, seconds);
-    let names = [
-        "request and reply",
-        "the same, peer",
-        "the same, equal peer",
-        "the same, pwrite",
-    ];
+    let names = ["request and reply", "the same, equal peer"];
     part.others = Vec::from_iter(names.into_iter().zip(measured.iter().map(|it| it.waits())));
-    for ((peer, reading, what), &name) in RATIOS.into_iter().zip(labels.keys) {
+    for ((reading, what), name) in RATIOS.into_iter().zip(labels.keys) {
         // The busy threads are in this process, and their time would hide that of the queue.
         if reading == STREAM_CPU && bench.options.busy {
             continue;
         }
-        let comparison = measured[0].against(&measured[1 + peer], reading);
+        let comparison = measured[0].against(&measured[1], reading);
         part.comparisons.extend(comparison.map(|it| Comparison {
             name,
             what,
-            against: labels.peers[peer],
+            against: labels.peer,
             ..it
         }));
     }

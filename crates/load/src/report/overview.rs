@@ -32,10 +32,7 @@ impl Report {
         for part in &parts {
             let figures = COLUMNS.map(|column| {
                 let key = format!("{column}_vs_equal_");
-                // Of two equal peers, the later is the closer match.
-                part.comparisons
-                    .iter()
-                    .rfind(|it| it.name.starts_with(&key))
+                (part.comparisons.iter()).find(|it| it.name.starts_with(&key))
             });
             match figures[0] {
                 Some(rate) => {
@@ -86,7 +83,6 @@ mod tests {
             Comparison::from_rounds(key, "", "", figure, &rounds).unwrap()
         };
         part.comparisons = vec![
-            compare("rate_vs_channel", Figure::MessagesPerSecond, 3e6, 1e6),
             compare("rate_vs_equal_channel", Figure::MessagesPerSecond, 3e6, 5e6),
             compare(
                 "reply_p50_vs_equal_channel",

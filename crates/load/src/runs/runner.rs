@@ -244,14 +244,7 @@ mod tests {
             assert!(!part.comparisons.is_empty(), "{} has no ratio", part.name);
         }
         let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-        for peer in [
-            "channel",
-            "written_channel",
-            "group_commit",
-            "equal_channel",
-            "equal_mapped_file",
-            "equal_written_file",
-        ] {
+        for peer in ["equal_channel", "equal_written_file", "equal_group_commit"] {
             assert!(json["ratio"][format!("rate_vs_{peer}")].is_f64(), "{peer}");
         }
         assert!(json["ratio"]["cpu_vs_equal_group_commit"].is_f64());

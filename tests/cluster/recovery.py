@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from backups import backup
 from clients import backlog, connect, numbers, read, receive, same, send, subscribe
-from cluster import SHARDS
+from cluster import SHARDS, Cluster
 from faults import report, wait_share
 from jetstream import JetStream
 from node import SMALL_SIZES, Node, pelton, topic_path
@@ -308,18 +308,35 @@ def full_without_s3(cluster):
         trial.finish()
 
 
-def full_before_upgrade(cluster):
-    """Logs stay in JetStream while an earlier release may have to read them."""
+def full_before_upgrade(cluster: Cluster) -> None:
+    """Logs stay in JetStream while an earlier release may have to read them. Once it has left, the format rises."""
     with own_nats(cluster, limit=FULL_BYTES) as jetstream:
-        trial, key = Trial(cluster), f"$KV.{cluster.name}-leases.cluster"
-        stored = jetstream.call(f"STREAM.MSG.GET.KV_{cluster.name}-leases", {"last_by_subj": key})["message"]["data"]
-        jetstream.publish(key, json.dumps(json.loads(base64.b64decode(stored)) | {"format": 2}).encode(), "format")
+        trial, bucket = Trial(cluster), f"{cluster.name}-leases"
+
+        def settings() -> dict[str, object]:
+            stored = jetstream.call(f"STREAM.MSG.GET.KV_{bucket}", {"last_by_subj": f"$KV.{bucket}.cluster"})
+            return json.loads(base64.b64decode(stored["message"]["data"]))
+
+        def put(key: str, record: dict[str, object]) -> None:
+            jetstream.publish(f"$KV.{bucket}.{key}", json.dumps(record).encode(), f"{key}-{time.monotonic()}")
+
+        def old_heartbeat(phase: str) -> None:
+            sent = {"secs": int(time.monotonic()), "nanos": 0}
+            fields = {"name": "old", "endpoints": {}, "authenticates": False, "shards": {}}
+            put("node.old", fields | {"phase": phase, "sent": sent})
+
+        newest = settings()["format"]
+        # A silent node counts for a minute, and one that drains gets no shards.
+        old_heartbeat("Draining")
+        put("cluster", settings() | {"format": 2})
         fill_up(cluster, trial)
         cluster.infra.s3.signal(signal.SIGCONT)
         set_limit(jetstream, None)
         seen = set()
         until("writes resume", lambda: seen.update(spills(cluster)) or not metric(cluster.nodes, "jetstream_full"))
-        assert not seen, seen
+        same((seen, settings()["format"]), (set(), 2))
+        old_heartbeat("Left")
+        until("the format rises", lambda: settings()["format"] == newest)
         trial.finish()
 
 

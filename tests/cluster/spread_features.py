@@ -308,14 +308,12 @@ def non_persistent(cluster, client):
 
 
 def schema_redirect(cluster, _client):
-    """Version 0.2.0 redirects the request to the home of the persistent name, which must end the loop."""
+    """The request goes to the home of the non-persistent topic, not to that of the persistent name."""
     topic = "non-persistent://public/default/fleeting"
     owner = cluster.owner(topic)
     other = next(node for node in cluster.nodes if node is not owner)
     redirect = request("GET", other.admin_url + schema_path(topic))
     same((redirect.status, request("GET", redirect.location).json()["type"]), (307, "STRING"))
-    again = request("GET", redirect.location.replace(owner.admin_url, other.admin_url))
-    assert again.status == 503 and "version 0.2.0" in again.text, again
 
 
 def mutual_calls(cluster, _client):

@@ -188,22 +188,6 @@ impl Pair {
         self.leave_once()
     }
 
-    /// Raises the format of a pair that 0.2.0 or 0.3.0 has created, so that it stores attempts and
-    /// [ids](crate::Message::id) from a moment later on. Those versions cannot join afterwards. A new
-    /// pair has the newest format already.
-    ///
-    /// # Errors
-    /// Fails if a member still runs 0.2.0 or 0.3.0, or NATS cannot be reached.
-    pub fn upgrade_format(&self) -> Result<(), Error> {
-        let node = self.node.as_ref().filter(|_| self.process.is_current());
-        let node = node.ok_or_else(|| Error::new(ErrorKind::Forked, FORKED))?;
-        let answer = node.cluster().upgrade().wait();
-        answer
-            .map_err(|it| it.to_string())
-            .flatten()
-            .map_err(backend)
-    }
-
     fn leave_once(&mut self) -> Result<(), Error> {
         let node = self.node.take();
         if !self.process.is_current() {

@@ -229,8 +229,8 @@ impl Advertised {
         &self.default.urls
     }
 
-    /// Returns whether the clients of a logical shard are relayed to it, and not sent to its owner. An
-    /// owner of an older release cannot take them that way.
+    /// Returns whether the clients of a logical shard are relayed to it, and not sent to its owner.
+    /// That needs the keys of an owner.
     pub(crate) fn relays_to(&self, cluster: &dyn Cluster, shard: u32) -> bool {
         self.is_one_port && cluster.keys_of_owner(shard).is_some()
     }

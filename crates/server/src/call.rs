@@ -54,8 +54,7 @@ pub(crate) enum Call {
         topic: String,
         schema: serde_json::Value,
         role: Role,
-        /// Leaves a new schema unregistered. Earlier releases ignore this, and register it.
-        #[serde(default)]
+        /// Leaves a new schema unregistered.
         is_trial: bool,
     },
     /// Runs a step of the catalog's operation on a spread topic.
@@ -149,19 +148,12 @@ pub(crate) struct Listing {
     /// Their partitions, including those that no client has used.
     pub(crate) partitions: Vec<String>,
     /// See [`pelton_shard::Router::recent_deletions`].
-    #[serde(default)]
     pub(crate) deletions: Vec<(u64, String)>,
 }
 
-/// The answer to a call that a node cannot decode. Every release uses this text.
-const UNKNOWN: &str = "the owner does not know this call; upgrade all nodes";
-
+/// Returns the answer to a call that a node cannot decode.
 pub(crate) fn unknown() -> Refusal {
-    Refusal::not_ready(UNKNOWN)
-}
-
-pub(crate) fn is_unknown(refusal: &Refusal) -> bool {
-    refusal.text == UNKNOWN
+    Refusal::not_ready("the owner does not know this call; upgrade all nodes")
 }
 
 pub(crate) fn encode(call: &Call) -> Vec<u8> {

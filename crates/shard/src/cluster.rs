@@ -53,9 +53,6 @@ pub trait Cluster: Debug + Send + Sync {
     /// Returns whether the cluster's format allows partitions outside the home of their topic.
     fn spreads_partitions(&self) -> bool;
 
-    /// Raises the cluster's format to that of this release. Fails while a node runs an earlier one.
-    fn upgrade(&self) -> ReplyFrom<Result<(), String>>;
-
     /// Returns [`Status::has_lease`].
     fn has_ownership_lease(&self) -> bool;
 
@@ -188,13 +185,10 @@ pub struct Status {
     /// view is old.
     pub has_lease: bool,
     /// Why that node cannot use the object store.
-    #[serde(default)]
     pub object_store_error: Option<String>,
     /// Whether it leaves its shards to other nodes, because they can use the object store.
-    #[serde(default)]
     pub is_giving_way: bool,
     /// Its use of JetStream and the object store.
-    #[serde(default)]
     pub stores: StoreStatus,
     /// Oldest first.
     pub nodes: Vec<NodeStatus>,
@@ -239,9 +233,8 @@ pub struct NodeStatus {
     /// Whether it is handing its shards over.
     pub is_draining: bool,
     /// Whether an operator keeps logical shards off it.
-    #[serde(default)]
     pub is_drained: bool,
-    /// The most logical shards that it owns, unless its release has no such limit.
+    /// The most logical shards that it owns, if it has stated that.
     pub capacity: Option<u32>,
     /// The number of logical shards that are assigned to it.
     pub shards: usize,
@@ -263,7 +256,6 @@ pub struct ShardStatus {
     /// The name of the node that an operator has moved it to.
     pub pinned_to: Option<String>,
     /// Whether it has no owner because all nodes are full.
-    #[serde(default)]
     pub lacks_room: bool,
     /// Whether the owner is live and has recovered the shard.
     pub is_serving: bool,

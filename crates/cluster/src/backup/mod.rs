@@ -170,7 +170,7 @@ async fn pause_and_cut(
         time::sleep(PAUSE_MAX).await;
         return Err(Error::nats(
             "pause the logs",
-            "they keep growing; upgrade all nodes",
+            "they keep growing; try again",
         ));
     };
     Ok((cut?, began.elapsed()))

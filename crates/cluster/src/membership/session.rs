@@ -205,7 +205,7 @@ impl Session {
         Ok(volume)
     }
 
-    /// Lets a volume's engine write log format 5, now or when the cluster is upgraded.
+    /// Lets a volume's engine write log format 5, now or when the cluster's format has risen.
     fn follow_format(&self, volume: &ReplicatedVolume) {
         let (mut view, flag) = (self.view.clone(), volume.log_format_5_flag());
         let is_done = move |view: &View| {

@@ -116,7 +116,7 @@ pub(crate) struct Heartbeat {
     pub(crate) name: String,
     pub(crate) endpoints: Endpoints,
     pub(crate) keys: Option<NodeKeys>,
-    /// The most shards that it owns. A release that omits this takes any number, and ignores directives.
+    /// The most shards that it owns. The last heartbeats of a stopped cluster of 0.2.0 lack it.
     pub(crate) capacity: Option<u32>,
     pub(crate) phase: Phase,
     pub(crate) authenticates: bool,
@@ -371,12 +371,6 @@ impl View {
             .is_some_and(|(it, _)| (1..it.shards).contains(&room))
     }
 
-    pub(crate) fn follows_directives(&self, id: &str) -> bool {
-        self.members
-            .get(id)
-            .is_some_and(|it| it.heartbeat.capacity.is_some())
-    }
-
     pub(crate) fn is_drained(&self, id: &str) -> bool {
         self.directives.0.drained.contains(self.name(id))
     }
@@ -426,16 +420,14 @@ impl View {
             .count()
     }
 
-    /// Returns the name and the version of a node that cannot read [`FORMAT`]. A dead one counts, since it may
-    /// return.
-    pub(crate) fn outdated_node(&self) -> Option<(&str, &'static str)> {
+    /// Returns the settings with [`FORMAT`] and the revision that they replace, if the cluster has an earlier
+    /// format and all nodes read this one. A dead node counts until it is forgotten, since it may return.
+    pub(crate) fn raised_settings(&self) -> Option<(Settings, u64)> {
+        let (mut settings, revision) = self.settings().filter(|(it, _)| it.format < FORMAT)?;
+        settings.format = FORMAT;
         let mut all = self.members.values().map(|it| &it.heartbeat);
-        let found = all.find(|it| it.format < FORMAT && it.phase != Phase::Left)?;
-        let version = match found.format {
-            SPREAD_FORMAT => "0.3.0",
-            _ => "0.2.0",
-        };
-        Some((&found.name, version))
+        all.all(|it| it.format >= FORMAT || it.phase == Phase::Left)
+            .then_some((settings, revision))
     }
 
     /// Identifies the last heartbeat of each node that authenticates clients and has not left.
@@ -546,8 +538,8 @@ impl View {
         self.members.get_mut(id).unwrap().heartbeat.failure = Some("disk full".into());
     }
 
-    pub(crate) fn set_capacity(&mut self, id: &str, capacity: Option<u32>) {
-        self.members.get_mut(id).unwrap().heartbeat.capacity = capacity;
+    pub(crate) fn set_capacity(&mut self, id: &str, capacity: u32) {
+        self.members.get_mut(id).unwrap().heartbeat.capacity = Some(capacity);
     }
 
     pub(crate) fn set_ownership(&mut self, shard: u32, ownership: Ownership) {
@@ -585,7 +577,7 @@ mod tests {
         ] {
             let mut view = pair();
             view.members.get_mut("a").unwrap().heartbeat.reaches_store = true;
-            view.set_capacity("a", Some(capacity));
+            view.set_capacity("a", capacity);
             for (shard, id) in (0..).zip(owners) {
                 let mut ownership = view.ownership(shard).0;
                 ownership.owner = Some(id.to_owned());
@@ -604,6 +596,31 @@ mod tests {
         view.beat("a", 500, BTreeMap::new());
         view.on_heartbeat("c", namesake);
         assert_eq!(Vec::from_iter(view.candidates()), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn the_format_rises_once_no_node_that_may_return_lacks_it() {
+        let mut view = pair();
+        let settings = |format| Settings {
+            format,
+            id: "b".into(),
+            shards: 1,
+            is_importing: false,
+        };
+        for (stored, own, phase, rises) in [
+            (FORMAT - 1, FORMAT - 1, Phase::Serving, false),
+            (FORMAT - 1, FORMAT - 1, Phase::Draining, false),
+            (FORMAT - 1, FORMAT - 1, Phase::Left, true),
+            (FORMAT - 1, FORMAT, Phase::Serving, true),
+            (FORMAT, FORMAT, Phase::Serving, false),
+        ] {
+            view.settings = Some((settings(stored), 7));
+            view.members.get_mut("b").unwrap().heartbeat.format = FORMAT;
+            let other = &mut view.members.get_mut("a").unwrap().heartbeat;
+            (other.format, other.phase) = (own, phase);
+            let raised = view.raised_settings().map(|(it, at)| (it.format, at));
+            assert_eq!(raised, rises.then_some((FORMAT, 7)), "{own} {phase:?}");
+        }
     }
 
     #[test]

@@ -100,19 +100,7 @@ fn check_known(view: &View, name: &str) -> Result<(), DirectiveError> {
     }
 }
 
-/// Any node can become the coordinator.
-fn check_releases(view: &View) -> Result<(), String> {
-    match view.candidates().find(|id| !view.follows_directives(id)) {
-        Some(id) => Err(format!(
-            "node {:?} runs version 0.2.0, which would undo this; upgrade it first",
-            view.name(id)
-        )),
-        None => Ok(()),
-    }
-}
-
 fn check_pin(view: &View, shards: u32, shard: u32, name: &str) -> Result<(), String> {
-    check_releases(view)?;
     let is_taken = |it: &u32| is_on(view, *it, name) || view.pin(*it) == Some(name);
     let others = (0..shards)
         .filter(|it| *it != shard)
@@ -130,7 +118,6 @@ fn check_pin(view: &View, shards: u32, shard: u32, name: &str) -> Result<(), Str
 }
 
 fn check_drain(view: &View, shards: u32, name: &str) -> Result<(), String> {
-    check_releases(view)?;
     let others = view.candidates();
     let others = others.filter(|id| view.name(id) != name && view.is_preferred(id));
     match others.map(|id| view.capacity(id)).sum::<u32>() {

@@ -5,7 +5,6 @@ pub(super) mod directives;
 mod owner;
 mod probe;
 pub(super) mod space;
-mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,13 +25,12 @@ use tokio::time::{self, MissedTickBehavior};
 use self::owner::{ROUND, own};
 use self::probe::watch_store;
 use self::space::{keep_space, measure};
-use self::upgrade::upgrade;
 use crate::error::{Error, Result};
 use crate::jetstream::nats::RETRY_DELAY;
 use crate::membership::role::Role;
 use crate::membership::session::{Access, Session};
 use crate::membership::view::{
-    Activity, FORMAT, HEARTBEAT_INTERVAL, Heartbeat, Ownership, Phase, to_json,
+    Activity, FORMAT, HEARTBEAT_INTERVAL, Heartbeat, Ownership, Phase, SETTINGS_KEY, to_json,
 };
 use crate::options::Options;
 use crate::placement::{Balancer, Change};
@@ -220,7 +218,7 @@ async fn supervise(session: Arc<Session>, host: Arc<dyn Host>) {
     }
 }
 
-/// Assigns and balances the shards, whenever this node is the coordinator.
+/// Assigns and balances the shards and raises the format, whenever this node is the coordinator.
 async fn coordinate(session: Arc<Session>) {
     let (mut view, mut balancer, mut rounds) = (
         session.view.clone(),
@@ -231,14 +229,15 @@ async fn coordinate(session: Arc<Session>) {
     loop {
         let is_round =
             tokio::select! { _ = rounds.tick() => true, Ok(()) = view.changed() => false };
-        let (changes, forgotten) = {
+        let (changes, forgotten, raised) = {
             let view = &*view.borrow_and_update();
             balancer.observe(view);
             if !view.is_coordinator() {
                 continue;
             }
             let changes = balancer.changes(view, session.shards, is_round);
-            (changes, view.forgotten().to_vec())
+            let raised = is_round.then(|| view.raised_settings()).flatten();
+            (changes, view.forgotten().to_vec(), raised)
         };
         let write = async |it: Change| {
             session
@@ -260,6 +259,11 @@ async fn coordinate(session: Arc<Session>) {
         for id in forgotten {
             // A record that stays is forgotten again by the next node that starts.
             let _ = session.leases.purge(&Heartbeat::key(&id)).await;
+        }
+        if let Some((settings, revision)) = raised {
+            // After a failure, the next round tries again.
+            let record = to_json(&settings);
+            let _ = session.leases.update(SETTINGS_KEY, record, revision).await;
         }
     }
 }
@@ -312,10 +316,6 @@ impl Cluster for Client {
 
     fn spreads_partitions(&self) -> bool {
         self.session.view.borrow().has_spread_format()
-    }
-
-    fn upgrade(&self) -> ReplyFrom<Result<(), String>> {
-        self.spawn(upgrade)
     }
 
     fn has_ownership_lease(&self) -> bool {

@@ -200,7 +200,7 @@ impl Cluster {
     fn add(&mut self, ids: &str, capacity: u32) {
         for id in ids.split(' ') {
             self.view.beat(id, 0, self.loads.clone());
-            self.view.set_capacity(id, Some(capacity));
+            self.view.set_capacity(id, capacity);
         }
     }
 
@@ -444,9 +444,6 @@ fn a_directive_that_cannot_be_followed_is_refused() {
         let error = cluster.direct(&directive).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
-    cluster.view.set_capacity("c", None);
-    let error = cluster.direct(&Directive::Drain("a".into())).unwrap_err();
-    assert!(error.contains("version 0.2.0"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

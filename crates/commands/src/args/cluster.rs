@@ -156,11 +156,6 @@ pub(crate) enum ClusterCommand {
     Backup(Backup),
     /// Checks a backup, and creates a cluster from it
     Restore(Backup),
-    /// Turns on the features that need 0.4.0 on every node; 0.2.0 and 0.3.0 can then no longer join
-    Upgrade {
-        #[command(flatten)]
-        admin: AdminArgs,
-    },
 }
 
 #[derive(Debug, clap::Args)]

@@ -26,12 +26,6 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Import(args) => import(args),
         ClusterCommand::Backup(args) => back_up(args),
         ClusterCommand::Restore(args) => restore(args),
-        ClusterCommand::Upgrade { admin } => {
-            admin
-                .client()?
-                .call(Method::POST, "/pelton/cluster/upgrade", "")?;
-            print("the cluster has the format of this release\n")
-        }
     }
 }
 

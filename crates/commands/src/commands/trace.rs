@@ -29,8 +29,7 @@ struct TraceFile {
 #[serde(rename_all = "camelCase")]
 struct OtherData {
     taken_us: f64,
-    /// Longest first. An engine of version 0.5.0 has none.
-    #[serde(default)]
+    /// Longest first.
     slow_messages: Vec<SlowMessage>,
 }
 

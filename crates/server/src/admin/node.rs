@@ -37,12 +37,6 @@ const OWNER_POLL: Duration = Duration::from_millis(50);
 /// How long a change waits while JetStream is full. With [`OWNER_TIMEOUT`] it fits a request's 30 s.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The query parameter that marks a schema request as redirected to the home of a non-persistent topic.
-///
-/// A node of version 0.2.0 sends every schema request to the home of the persistent topic, and keeps
-/// the query. So a marked request that needs another redirect has come back from such a node.
-const REDIRECTED: &str = "peltonRedirected";
-
 /// A logical shard, an encoded [`Call`] and the way back for its [`Answer`].
 pub(crate) type IncomingCall = (u32, Vec<u8>, ReplyTo<Vec<u8>>);
 
@@ -104,11 +98,7 @@ impl Node {
         }
         let cx = match &topic {
             Some(topic) => {
-                let mut target = head
-                    .uri
-                    .path_and_query()
-                    .map_or("/", |it| it.as_str())
-                    .to_owned();
+                let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
                 let shard = match TopicPath::parse(topic) {
                     Ok(it) if !matches!(path, ["admin", _, "schemas", ..]) => {
                         self.member.find_shard(&it).await?
@@ -120,16 +110,11 @@ impl Node {
                                 .front_context(&self.member, Request::of_query(""), None);
                         // After a failure, the handler tries again once the shard has an owner.
                         let subject = schemas::subject(front.shared(), it.clone()).await;
-                        let subject = subject.unwrap_or(it);
-                        let home = self.member.home_of(&subject.name);
-                        if !subject.persistent {
-                            self.mark_redirect(&mut target, &request, home, &subject.name)?;
-                        }
-                        home
+                        self.member.home_of(&subject.unwrap_or(it).name)
                     }
                     Err(_) => self.member.home_of(topic),
                 };
-                let shard = self.local_shard(shard, topic, &target, is_tls).await?;
+                let shard = self.local_shard(shard, topic, target, is_tls).await?;
                 let cx = self.hosted.shard_context(shard, request, restricted_to);
                 cx.ok_or_else(|| {
                     HttpError::unavailable(format!("logical shard {shard} is changing its owner"))
@@ -160,25 +145,6 @@ impl Node {
                 ));
             }
             time::sleep(OWNER_POLL).await;
-        }
-        Ok(())
-    }
-
-    /// Adds [`REDIRECTED`] to the path and query of a request. Fails instead of redirecting it again.
-    fn mark_redirect(
-        &self,
-        target: &mut String,
-        request: &Request,
-        home: u32,
-        topic: &str,
-    ) -> Result<()> {
-        if request.query(REDIRECTED)?.is_none() {
-            let separator = if target.contains('?') { '&' } else { '?' };
-            target.push_str(&format!("{separator}{REDIRECTED}=true"));
-        } else if self.member.locate(home, topic).is_ok_and(|it| !it.is_local) {
-            return Err(HttpError::unavailable(format!(
-                "the owner of logical shard {home} did not take this request about {topic}: it has changed, or runs version 0.2.0; try again, and finish any upgrade"
-            )));
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::catalog::PolicyField;
 const PARAMETERS: &str = "applied backlogQuotaMap backlogQuotaType bundle checkAllowAutoCreation count \
     deleteSchema detail exact excludeConsumers excludePublishers exposeConsumerLevelMetricsInPrometheus \
     exposeTopicLevelMetricsInPrometheus force getEarliestTimeInBacklog id initialPosition isGlobal key limit \
-    listenerName messagePosition mode node peltonRedirected perPartition replicated search splitCounts \
+    listenerName messagePosition mode node perPartition replicated search splitCounts \
     subscription topic";
 
 /// Parameters that Pulsar's clients send in ordinary use, and that make no difference here.

@@ -51,7 +51,6 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
         ["pelton", "cluster", "nodes", node, "drain"] => server_wide()
             .put(move |cx| placement::drain(cx, node))
             .delete(move |cx| placement::resume(cx, node)),
-        ["pelton", "cluster", "upgrade"] => server_wide().post(cluster::upgrade),
         ["pelton", "trace"] => server_wide().get(trace::get).handled_by(Owner::OfParameter),
         ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
         ["pelton", ..] => server_wide().fail(unknown(path)),

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::peer::{Query, Step};
 use super::queue::Reach;
-use crate::call::{Call, is_unknown};
+use crate::call::Call;
 use crate::catalog::Worker;
 use crate::catalog::placement::{Fence, Spread};
 use crate::catalog::shards::skip::Target;
@@ -187,10 +187,7 @@ impl Worker {
         };
         let mut all = Vec::new();
         for answer in self.call_peers::<Vec<T>>(topic, &call)? {
-            match answer {
-                Err(refusal) if query.is_optional() && is_unknown(&refusal) => {}
-                answer => all.extend(answer?),
-            }
+            all.extend(answer?);
         }
         Ok(all)
     }

@@ -54,17 +54,6 @@ pub(crate) enum Query {
     },
 }
 
-impl Query {
-    /// Returns whether an operation goes ahead without the answer of a node that is too old to know
-    /// the query. Otherwise it would fail for the duration of an upgrade.
-    pub(super) fn is_optional(&self) -> bool {
-        matches!(
-            self,
-            Query::SubscriptionSettings | Query::SubscriptionRefusals(_)
-        )
-    }
-}
-
 enum Progress {
     Done,
     /// The step must run again once these clients are closed.

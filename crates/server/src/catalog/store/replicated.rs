@@ -153,10 +153,6 @@ mod tests {
             unreachable!()
         }
 
-        fn upgrade(&self) -> ReplyFrom<Result<(), String>> {
-            unreachable!()
-        }
-
         fn has_ownership_lease(&self) -> bool {
             unreachable!()
         }

@@ -65,19 +65,6 @@ pub(in crate::admin) async fn version(_: &Context) -> Result {
     Ok(response::text("text/plain", env!("CARGO_PKG_VERSION")))
 }
 
-/// Raises the format of a cluster whose nodes all run this release.
-pub(in crate::admin) async fn upgrade(cx: &Context) -> Result {
-    let member = cx
-        .front()
-        .ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
-    member
-        .cluster
-        .upgrade()
-        .await?
-        .map_err(HttpError::invalid)?;
-    Ok(response::no_content())
-}
-
 /// Refuses the name of any other cluster.
 pub(super) fn check_name(cx: &Context, name: &str) -> Result<()> {
     mismatch(cx, name).map_or(Ok(()), |reason| Err(HttpError::invalid(reason)))

@@ -81,7 +81,7 @@ class Trial:
     def _acked(self, topic):
         cursor = self.cluster.running()[0].get(f"{topic_path(topic)}/internalStats")["cursors"][LIVE]
         position = cursor["markDeletePosition"]
-        return position and tuple(map(int, position.split(":")))
+        return tuple(map(int, position.split(":"))) if position not in (None, "-1:-1") else None
 
     def wait_receipts(self, since, topics=None, producer=FIRST, patience_s=PATIENCE_S):
         """Until each topic has receipted a message that was sent after `since`. Returns how long the last one took."""

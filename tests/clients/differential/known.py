@@ -11,15 +11,12 @@ class Final(str):
 
 
 RULES = {
-    "empty-response": [r"\.status: 200 != 204", r"/properties .*\.properties: null != {}"],
     "invalid-value": [
         r"PUT \S+/partitions 0 .*status: 406 != (409|412)",
         r"POST \S+/partitions \d \(partitioned\) .status: 422 != 412",
         r"POST \S+/retention .*status: 400 != 412",
         Final(r'Strategy "OTHER" .status: 204 != 412'),
     ],
-    "wrong-kind": [r"(DELETE \S+/ns/\w \(partitioned|(DELETE|POST) \S+/partitions .*\((plain|missing))\) .status: 409 != 404"],
-    "busy": [r'unsubscribe \w+ .status: "BrokerMetadataError" != "ConsumerBusy"', r'name-taken\) .status: "ProducerFenced" != "ProducerBusy"'],
     "absent-grant": [r"DELETE \S+://\S+/permissions/r .*status: 204 != 412"],
     "no-such-entry": [r"/(messageid/\d+|examinemessage\S+Position=2) .*status: 200 != 404"],
     "peek": [r"/subscription/missing/position/1 .status: 200 != 404"],
@@ -45,8 +42,6 @@ RULES = {
         r"nacked-earlier\) .body.redeliveries.m\d+: [01] != [1-9]",
         r'\.subscriptions\.\w\.last(Acked|Consumed|ConsumedFlow|MarkDeleteAdvanced)Timestamp: 0 != "set"',
     ],
-    "no-position": [r"\.markDeletePosition: 0 != null"],
-    "unused-subscription": [r'\.subscriptions\.\w\.type: "None" != "\w+"'],
     "partition-totals": [
         r"/partitioned-stats.* .body.publishers.(None: .* != null|p\d?: null != .*|count: 1 != 2)",
         r'/partitioned-stats.* .body.subscriptions\S+Timestamp: 0 != "set"',
@@ -56,12 +51,10 @@ RULES = {
         r"GET \S+/compaction \(partitioned\) .status: 404 != 200 .*",
     ],
     "non-persistent-state": [
-        r"GET non-persistent.*\.subscriptions\.\w(\.isDurable: false != true|: null != .*|\.msgOutCounter: .*)",
         r'GET non-persistent.*(TimeStamp: 0 != "set"|TimeInBacklogs?: 0 != -1)',
-        r"DELETE non-persistent\S+/ns/\w \(missing\) .status: 204 != 404",
         r"GET non-persistent/T/ns .* != .*-partition-.*",
         r'GET non-persistent\S+/permissions .*\.r: \["produce"\] != null',
-        Final(r"(PUT|DELETE) non-persistent\S+/subscription/.*status: (400 != (204|409|412)|204 != 412|404 != 204)"),
+        Final(r"DELETE non-persistent\S+/subscription/.*status: 204 != 412"),
         Final(r'subscribe \w+ non-persistent.*maxSubscriptionsPerTopic.*status: "(ok|ConsumerBusy)" != "NotAllowedError"'),
     ],
     "non-persistent-receipt": [r"send non-persistent.* .body.m\d+.stored: true != false"],

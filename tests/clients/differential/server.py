@@ -7,7 +7,7 @@ from queue import Queue
 import pulsar
 
 TIMEOUT = 60
-# Pelton gives Pulsar's admin clients some answers that other programs do not get.
+# Pelton follows the escaping and the formats of the admin client that a request names.
 HEADERS = {"Content-Type": "application/json", "User-Agent": "Pulsar-Java-v4.2.4"}
 
 

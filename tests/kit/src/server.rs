@@ -209,6 +209,14 @@ impl Server {
         serde_json::from_str(&body).expect("JSON")
     }
 
+    /// Asserts that a GET succeeds without a body, as it does for a setting that is not set.
+    #[track_caller]
+    pub fn expect_unset(&self, path: &str) {
+        let (status, body) = self.http("GET", path, "");
+        let is_unset = matches!(status, 200 | 204) && body.is_empty();
+        assert!(is_unset, "{path}: {status} {body}");
+    }
+
     /// Returns the address of the shard that owns a topic.
     pub fn owner_of(&self, topic: &str) -> String {
         let found = self.get(&format!(

@@ -157,7 +157,7 @@ fn topic_policies_override_namespace_policies_across_restarts() {
     server.expect(204, "PUT", TOPIC, "");
     server.expect(204, "PUT", stranger, "");
     for (name, value) in &set {
-        server.expect(204, "GET", &of_all(name), "");
+        server.expect_unset(&of_all(name));
         server.expect(204, "POST", &of_all(name), &value.to_string());
         assert_eq!(&applied(&server, TOPIC, name), value);
         assert_ne!(&applied(&server, stranger, name), value);
@@ -189,7 +189,7 @@ fn topic_policies_override_namespace_policies_across_restarts() {
     server.expect(204, "POST", &own, "5");
     server.expect(204, "DELETE", TOPIC, "");
     server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
-    server.expect(204, "GET", &own, "");
+    server.expect_unset(&own);
     server.expect(204, "POST", &own, "7");
     let partition = format!("{TOPIC}-partition-1");
     server.expect(204, "PUT", &partition, "");
@@ -230,11 +230,7 @@ fn policies_take_effect_and_survive_a_restart() {
         ),
     ];
     for (name, value) in &set {
-        assert_eq!(
-            server.expect(204, "GET", &of(name), ""),
-            Value::Null,
-            "{name} is not set"
-        );
+        server.expect_unset(&of(name));
         server.expect(204, "POST", &of(name), &value.to_string());
     }
     server.expect(412, "POST", &of("retention"), "{\"days\":1}");
@@ -277,7 +273,7 @@ fn policies_take_effect_and_survive_a_restart() {
     assert_eq!(server.expect(200, "GET", &of("messageTTL"), ""), json!(90));
     for (name, _) in &set {
         server.expect(204, "DELETE", &of(name), "");
-        server.expect(204, "GET", &of(name), "");
+        server.expect_unset(&of(name));
     }
     server.stop();
 }
@@ -325,7 +321,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
         "/admin/v2/brokers/dispatchRate".to_owned(),
     ];
     for path in &paths {
-        server.expect(204, "GET", path, "");
+        server.expect_unset(path);
         server.expect(412, "POST", path, "{\"messages\":1}");
         server.expect(405, "PATCH", path, "");
         server.expect(204, "POST", path, &rate(50).to_string());
@@ -343,7 +339,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
     for path in &paths {
         assert_eq!(server.expect(200, "GET", path, ""), rate(50));
         server.expect(204, "DELETE", path, "");
-        server.expect(204, "GET", path, "");
+        server.expect_unset(path);
     }
     let stats = server.expect(200, "GET", &format!("{TOPIC}/stats"), "");
     let sub = &stats["subscriptions"]["a"];
@@ -447,7 +443,7 @@ fn requests_to_a_partitioned_topic_cover_or_name_its_partitions() {
         assert!(reason.contains("orders-partition-2"), "{reason}");
     }
     assert!(
-        ask(404, "DELETE", "", "")
+        ask(409, "DELETE", "", "")
             .to_string()
             .contains("/partitions")
     );

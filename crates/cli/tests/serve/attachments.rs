@@ -163,7 +163,12 @@ fn end_of_topic_is_sent_once_despite_repeated_subscribes() {
     let mut client = Client::raw(&server);
     client.connect_as("Pulsar-Java-v4");
     assert_eq!(client.subscribe("t", "s", SubType::Shared, 2), Ok(()));
-    server.post("/admin/v2/persistent/public/default/t/terminate", "");
+    server.expect(
+        200,
+        "POST",
+        "/admin/v2/persistent/public/default/t/terminate",
+        "",
+    );
     assert_next(&mut client, &["end"]);
     for _ in 0..2 {
         client.send(subscribe(SubType::Shared, 2));
@@ -243,7 +248,12 @@ fn many_idle_endpoints_of_a_connection_get_receipts_messages_and_closes() {
         matches!(command, Command::Success(_)).then_some(())
     });
     assert_eq!(closes, 70);
-    server.post("/admin/v2/persistent/public/default/t/terminate", "");
+    server.expect(
+        200,
+        "POST",
+        "/admin/v2/persistent/public/default/t/terminate",
+        "",
+    );
     for _ in 0..70 {
         client.expect("a close", |it| {
             matches!(it, Command::CloseProducer(_)).then_some(())

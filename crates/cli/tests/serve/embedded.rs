@@ -50,8 +50,8 @@ impl Ports {
     /// Returns the JSON at `path`, or null if nothing is set there.
     pub(crate) fn get(&self, path: &str) -> Value {
         match self.http("GET", path, "") {
+            (200 | 204, body) if body.is_empty() => Value::Null,
             (200, body) => serde_json::from_str(&body).unwrap(),
-            (204, _) => Value::Null,
             other => panic!("{path}: {other:?}"),
         }
     }

@@ -87,7 +87,7 @@ fn unsubscribing_with_other_consumers_requires_force() {
         client.response(request_id)
     };
     let busy = unsubscribe(&mut client, 3, false).expect_err("the subscription is in use");
-    assert!(busy.contains("ConsumerBusy"), "{busy}");
+    assert!(busy.contains("Metadata"), "{busy}");
     assert_eq!(unsubscribe(&mut client, 4, true), Ok(()));
     let closed = other.expect("CLOSE_CONSUMER", |command| match command {
         Command::CloseConsumer(close) => Some((close.consumer_id, close.request_id)),

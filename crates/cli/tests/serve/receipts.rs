@@ -79,7 +79,7 @@ fn before_a_producer_is_closed_or_fenced() {
 #[test]
 fn before_a_termination_an_unload_or_a_shutdown() {
     receipted(&[], |server, _| {
-        server.post(&format!("{TOPIC}/terminate"), "");
+        server.expect(200, "POST", &format!("{TOPIC}/terminate"), "");
     });
     receipted(&[], |server, _| {
         server.update("PUT", &format!("{TOPIC}/unload"), "")

@@ -1,6 +1,6 @@
 //! Terminating a topic.
 
-use pelton_testkit::{Request, Response, Server};
+use pelton_testkit::Server;
 use pelton_wire::commands::{Command, SubType};
 use serde_json::{Value, json};
 
@@ -8,9 +8,7 @@ use crate::embedded::TOPICS;
 
 fn terminate(server: &Server, topic: &str) -> Value {
     let path = format!("{TOPICS}/{topic}/terminate");
-    let request = Request::new("POST", &path).header("user-agent", "Pulsar-Java-v4.2.4");
-    let Response { head, body, .. } = server.send(request);
-    serde_json::from_slice(&body).expect(&head)
+    server.expect(200, "POST", &path, "")
 }
 
 #[test]
@@ -37,7 +35,4 @@ fn an_empty_partition_has_no_last_entry() {
     server.update("PUT", &format!("{TOPICS}/p/partitions"), "2");
     let none = json!({"ledgerId": -1, "entryId": -1, "partitionIndex": 1, "batchIndex": -1});
     assert_eq!(terminate(&server, "p-partition-1"), none);
-    let path = format!("{TOPICS}/p-partition-0/terminate");
-    let response = server.send(Request::new("POST", &path).header("accept", "application/json"));
-    assert_eq!(response.status, 204, "{}", response.head);
 }

@@ -110,8 +110,9 @@ pub fn topic(
 
 fn subscription(measured: &Measured, sub: &SubscriptionStats, reasons: &[Reason]) -> Value {
     let keys = sub.keys.as_ref();
+    let is_unused = sub.consumers.is_empty() && sub.last == Timestamps::default();
     let mut value = json!({
-        "type": sub.kind,
+        "type": if is_unused { json!("None") } else { json!(sub.kind) },
         "isDurable": sub.durable,
         "activeConsumerName": sub.active_consumer,
         "msgOutCounter": sub.delivered_messages,
@@ -128,7 +129,7 @@ fn subscription(measured: &Measured, sub: &SubscriptionStats, reasons: &[Reason]
         "keySharedMode": keys.map(|keys| if keys.sticky { "STICKY" } else { "AUTO_SPLIT" }),
         "allowOutOfOrderDelivery": keys.is_some_and(|keys| keys.out_of_order),
         "totalNonContiguousDeletedMessagesRange": sub.ack_ranges,
-        "markDeletePosition": format_position(sub.mark_delete),
+        "markDeletePosition": format_end(sub.mark_delete),
         "lastMarkDeleteAdvancedTimestamp": sub.mark_delete_unix_ms,
     });
     value["pelton"] = json!({
@@ -263,4 +264,10 @@ pub fn format_position(position: Option<Position>) -> Option<String> {
 /// Clamps a field that Pulsar's tools parse as a 32-bit integer.
 pub(super) fn as_i32(number: impl Into<i128>) -> i32 {
     number.into().clamp(i32::MIN.into(), i32::MAX.into()) as i32
+}
+
+/// Formats the last entry of a range. As in Pulsar, an empty range ends at the entry -1.
+#[must_use]
+pub fn format_end(position: Option<Position>) -> String {
+    format_position(position).unwrap_or_else(|| "-1:-1".to_owned())
 }

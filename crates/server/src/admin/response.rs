@@ -27,6 +27,11 @@ pub(super) fn no_content() -> Response {
     response
 }
 
+/// Returns 200 without a body, which is how Pulsar shows that something is not set.
+pub(super) fn empty() -> Response {
+    Response::new(Either::Left(Full::default()))
+}
+
 pub(super) fn text(content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Either::Left(Full::new(body.into())));
     response

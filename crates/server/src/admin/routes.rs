@@ -230,7 +230,7 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
     match *path {
         [] => route
             .put(on(any, topics::create))
-            .delete(on(single, |it| delete::topic(it, 0))),
+            .delete(on(any, delete::unpartitioned)),
         ["partitions"] => route
             .readable_by(any_right(ns))
             .get(on(any, partitions::get))

@@ -178,6 +178,16 @@ impl<'a> Topic<'a> {
         }
     }
 
+    /// Like [`Self::require_partitions`], but a plain topic is a conflict, as in Pulsar.
+    pub(super) async fn partitions_to_change(&self) -> Result<u32> {
+        match self.require_partitions().await {
+            Err(error) if error.is_not_found() && self.find().await.is_ok() => {
+                Err(HttpError::conflict(error.into_reason()))
+            }
+            count => count,
+        }
+    }
+
     /// Returns the partitions on this server.
     pub(super) async fn partitions(&self) -> Result<Vec<TopicPath>> {
         let count = self.partition_count().await?;

@@ -21,7 +21,7 @@ fn a_single_server_accepts_only_one_copy() {
     it.run("PUT p/partitions 2");
     for scope in [NAMESPACE, "p"] {
         let path = format!("{scope}/persistence");
-        it.run(&format!("GET {path}"));
+        assert!(it.get(&path).is_null());
         it.run(&format!("POST {path} {}", persistence([1; 3])));
         for (quorums, cause) in [([3, 3, 2], "one copy"), ([1, 2, 1], ">="), ([0; 3], ">= 1")] {
             let error = it.expect(400, &format!("POST {path} {}", persistence(quorums)));

@@ -129,7 +129,7 @@ fn only_subscriptions_without_consumers_expire() {
 #[test]
 fn subscriptions_that_have_had_consumers_expire_no_later_than_one_that_has_not() {
     let it = Fixture::start();
-    let names = Vec::from_iter((0..20).map(|n| format!("non-persistent://public/default/n{n}")));
+    let names = Vec::from_iter((0..20).map(|n| format!("n{n}")));
     for name in &names {
         let mut client = it.consumer(name);
         client.flow(2, 1);
@@ -141,9 +141,7 @@ fn subscriptions_that_have_had_consumers_expire_no_later_than_one_that_has_not()
     it.server.expect_log(&["unused subscription \"unused\""]);
     await_sweeps(&it);
     for n in 0..names.len() {
-        let left = it.get(&format!(
-            "/admin/v2/non-persistent/public/default/n{n}/subscriptions"
-        ));
+        let left = it.get(&format!("n{n}/subscriptions"));
         assert_eq!(left, json!([]), "{n}");
     }
 }

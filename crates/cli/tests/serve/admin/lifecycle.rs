@@ -145,7 +145,7 @@ fn stored_intents_are_completed_once_at_start() {
     let it = it.restart(&[(INTENT, r#"{"delete":{"partitions":3,"keep_schema":false}}"#)]);
     assert_eq!(it.topic_count(), 0);
     it.run("PUT t/partitions 2");
-    it.expect(204, "GET t/messageTTL");
+    assert!(it.get("t/messageTTL").is_null());
     assert_eq!(it.restart(&[]).topic_count(), 2);
 }
 

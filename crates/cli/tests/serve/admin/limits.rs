@@ -235,23 +235,53 @@ fn a_non_persistent_topic_counts_only_subscriptions_with_consumers() {
 }
 
 #[test]
-fn the_subscription_limit_bounds_the_idle_subscriptions_of_a_non_persistent_topic() {
+fn a_subscription_of_a_non_persistent_topic_ends_with_its_consumers() {
     let it = Fixture::start();
-    it.run(&format!("POST {NAMESPACE}/maxSubscriptionsPerTopic 3"));
     let topic = "non-persistent://public/default/n";
     let route = "/admin/v2/non-persistent/public/default/n";
     let _attached = attach(&it, topic, "attached", true).unwrap();
-    for n in 0..10 {
-        let mut client = attach(&it, topic, &format!("s{n}"), true).unwrap();
-        client.close_consumer(0);
+    attach(&it, topic, "left", true).unwrap().close_consumer(0);
+    produce_with(&it, topic, "initial").unwrap();
+    it.expect(400, &format!("PUT {route}/subscription/created"));
+    assert_eq!(
+        it.get(&format!("{route}/subscriptions")),
+        json!(["attached"])
+    );
+}
+
+#[test]
+fn the_subscription_limit_bounds_the_idle_subscriptions_of_a_programs_non_persistent_topic() {
+    let engine = pelton::Engine::in_memory().open().unwrap();
+    let name = "non-persistent://public/default/n";
+    let topic = engine
+        .topic(name)
+        .durability(pelton::Durability::NonPersistent);
+    let topic = topic.open().unwrap();
+    for name in ["joined", "old", "recent"] {
+        drop(
+            topic
+                .subscribe(name)
+                .kind(pelton::SubscriptionKind::Shared)
+                .open()
+                .unwrap(),
+        );
     }
-    let names = || it.get(&format!("{route}/subscriptions"));
-    assert_eq!(names(), json!(["attached", "s8", "s9"]));
-    produce_with(&it, topic, "t").unwrap();
-    assert_eq!(names(), json!(["attached", "s9", "t"]));
-    it.run(&format!("POST {NAMESPACE}/maxConsumersPerTopic 1"));
-    refused(attach(&it, topic, "new", true), "ConsumerBusy", "");
-    assert_eq!(names(), json!(["attached", "s9", "t"]));
+    let server = crate::embedded::both_ports().start(&engine).unwrap();
+    let ports = crate::embedded::Ports::of(&server);
+    ports.update(
+        "POST",
+        &format!("{NAMESPACE}/maxSubscriptionsPerTopic"),
+        "3",
+    );
+    let names = || ports.get("/admin/v2/non-persistent/public/default/n/subscriptions");
+    let mut client = ports.client();
+    client
+        .subscribe(name, "joined", SubType::Shared, 1)
+        .unwrap();
+    client.subscribe(name, "new", SubType::Shared, 2).unwrap();
+    assert_eq!(names(), json!(["joined", "new", "recent"]));
+    [1, 2].into_iter().for_each(|id| client.close_consumer(id));
+    assert_eq!(names(), json!(["joined", "recent"]));
 }
 
 #[test]

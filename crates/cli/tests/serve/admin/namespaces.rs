@@ -51,7 +51,7 @@ fn a_deleted_namespace_leaves_nothing() {
     let it = it.restart(&[]);
     it.expect(404, &format!("DELETE {ACME}/a"));
     it.expect(404, &format!("GET {schema}"));
-    it.expect(204, &format!("GET {ACME}/a/messageTTL"));
+    assert!(it.get(&format!("{ACME}/a/messageTTL")).is_null());
     assert_eq!(it.get(&format!("{ACME}/a/permissions")), json!({}));
     assert_eq!(it.get(&format!("{ACME}/ab/messageTTL")), 5);
     assert_eq!(it.get(ACME), json!(["acme/ab"]));

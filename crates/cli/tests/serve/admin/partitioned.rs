@@ -1,6 +1,6 @@
 //! Operations on a partitioned topic reach every partition.
 
-use pelton_testkit::{Request, send_frame_with};
+use pelton_testkit::send_frame_with;
 use pelton_wire::MessageMetadata;
 use serde_json::{Value, json};
 
@@ -44,12 +44,7 @@ fn pauses_rates_and_unloads_cover_all_partitions() {
     );
     assert_eq!(it.get("t/s/dispatchRate")["dispatchThrottlingRateInMsg"], 7);
     it.expect(404, "POST t/subscription/missing/pause");
-    it.expect(404, "POST t/subscription/s/skip/1");
-    let skip = "/admin/v2/persistent/public/default/t/subscription/s/skip/1";
-    let response = it
-        .server
-        .send(Request::new("POST", skip).header("user-agent", "Pulsar-Java-v4"));
-    assert_eq!(response.status, 405, "{}", response.head);
+    it.expect(405, "POST t/subscription/s/skip/1");
 
     let before = each(&it, "stats", "/pelton/shard");
     it.run("PUT t/unload");
@@ -151,7 +146,7 @@ fn new_and_recreated_partitions_get_what_a_subscription_has_on_all_others() {
                 7
             );
             assert_eq!(it.get(&format!("{new}/other/properties")), json!({}));
-            it.run(&format!("GET {new}/other/dispatchRate"));
+            assert!(it.get(&format!("{new}/other/dispatchRate")).is_null());
             let stats = it.get(&format!("{partition}/stats"));
             let paused =
                 ["s", "other"].map(|name| &stats["subscriptions"][name]["pelton"]["paused"]);

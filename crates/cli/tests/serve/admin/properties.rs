@@ -68,7 +68,7 @@ fn broker_stats_and_internal_info_describe_the_topics() {
     it.run("PUT p/subscription/s");
     it.publish("p-partition-1", 3);
     it.run("POST p-partition-1/subscription/s/skip/2");
-    it.run("POST p-partition-1/terminate");
+    it.expect(200, "POST p-partition-1/terminate");
     let name = "persistent://public/default/p-partition-1";
     let all = it.get("/admin/v2/broker-stats/topics");
     let topics = &all["public/default"]["0x00000000_0xffffffff"]["persistent"];

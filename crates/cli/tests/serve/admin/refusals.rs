@@ -90,7 +90,7 @@ fn a_refused_producer_adds_no_schema_and_no_subscription() {
     refused(waiting.response(0), "NotAllowed", "closed while it waited");
 
     it.subscribe("ended");
-    it.run("POST ended/terminate");
+    it.expect(200, "POST ended/terminate");
     refused(open(&it, producer("ended")), "TopicTerminated", "");
 
     for topic in ["limited", "used", "ended"] {

@@ -60,7 +60,7 @@ fn times_and_the_last_entry_survive_a_move_and_a_restart() {
     assert_eq!(empty["earliestMsgPublishTimeInBacklogs"], 0);
     let empty = it.get("t/internalStats");
     assert_eq!(empty["lastConfirmedEntry"], "-1:-1");
-    assert!(empty["cursors"]["s"]["markDeletePosition"].is_null());
+    assert_eq!(empty["cursors"]["s"]["markDeletePosition"], "-1:-1");
     let sent = [(); 3].map(|()| during(|| it.publish("t", 1)));
     it.run("POST t/subscription/s/skip/1");
     it.run("PUT t/subscription/empty");

@@ -453,7 +453,7 @@ fn write_server(data: &Path) {
 
     client = attach(&server, "terminated");
     publish(&mut client, 0, &["last"]);
-    server.post(&format!("{TOPICS}/terminated/terminate"), "");
+    server.expect(200, "POST", &format!("{TOPICS}/terminated/terminate"), "");
 
     client = attach(&server, "moved");
     publish(&mut client, 0, &["before", "acked"]);

@@ -42,13 +42,7 @@ impl Policies {
             (partitions.iter()).filter(|(_, it)| !it.subscriptions.iter().any(|it| it == name));
         let checks = lacking.map(|(path, found)| {
             let limits = self.count_limits(path);
-            // A client's subscribe can make room on a non-persistent topic by removing an idle
-            // subscription. An operator's request does not, so all of them count.
-            let kept = match path.persistent {
-                true => 0,
-                false => u32::try_from(found.subscriptions.len()).unwrap_or(u32::MAX),
-            };
-            limits.check_new_subscription(&path.name, name, found.counted_subscriptions.max(kept))
+            limits.check_new_subscription(&path.name, name, found.counted_subscriptions)
         });
         checks
             .filter_map(Result::err)

@@ -471,7 +471,7 @@ impl Consumers {
         let has_others = subscription.consumers(cx).len() > 1;
         if has_others && !command.force() {
             let text = "Other consumers are connected: close them first";
-            return session.refuse(request_id, &Refusal::new(ServerError::ConsumerBusy, text));
+            return session.refuse(request_id, &Refusal::new(ServerError::Metadata, text));
         }
         let Subscription { topic, name, .. } = &subscription;
         let fence = has_others.then(|| cx.shared.registry.fence(topic.name(), Some(name)));

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pelton_shard::ShardCall;
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::keys::{KeyRange, Murmur3, Owners, Sticky, murmur3_32};
 use pelton_shard::broker::storage::Position;
@@ -18,6 +19,7 @@ use crate::error::Refusal;
 use crate::properties::{self, Properties};
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
+use crate::pulsar::tasks::call;
 use crate::pulsar::topic::{CheckedSchema, Topic};
 use crate::registry::{Claim, ConsumerKey, Registration};
 use crate::state::Shared;
@@ -136,7 +138,13 @@ impl Opening {
             .await?;
         self.limits.must_exist &= self.is_durable;
         applicant.subscription = Some((self.claim.name().to_owned(), self.limits));
-        Topic::open(shared, path, may_create, applicant).await
+        let (topic, schema) = Topic::open(shared, path, may_create, applicant).await?;
+        if self.is_durable && !self.is_persistent {
+            // As in Pulsar, the subscription ends with its consumers, unless an embedding program keeps it.
+            let found = call(topic.shard(), ShardCall::find_topic(path.name.clone())).await?;
+            self.is_durable = (found.subscriptions.iter()).any(|it| it == self.claim.name());
+        }
+        Ok((topic, schema))
     }
 
     pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> broker::Subscribe {

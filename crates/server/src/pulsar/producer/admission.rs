@@ -37,7 +37,7 @@ pub(super) async fn admit(
     if schema.is_none() {
         check_schemaless(shared, &path).await?;
     }
-    let subscription = match initial_subscription {
+    let subscription = match initial_subscription.filter(|_| path.persistent) {
         Some(name) => {
             let (limits, _) = shared.catalog.subscribe_limits(&path, &name, None).await?;
             Some((name, limits))

@@ -336,7 +336,11 @@ impl Producers {
             }
             let name = opening.claim.name();
             let text = format!("Producer with name '{name}' is already connected to topic");
-            return Err(Refusal::new(ServerError::ProducerBusy, text));
+            let code = match opening.access {
+                ProducerAccess::Exclusive => ServerError::ProducerFenced,
+                _ => ServerError::ProducerBusy,
+            };
+            return Err(Refusal::new(code, text));
         }
         let (shared, schema) = (Arc::clone(&cx.shared), declared_schema(command.schema));
         let subscription = command.initial_subscription().map(str::to_owned);

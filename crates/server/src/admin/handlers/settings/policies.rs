@@ -15,6 +15,13 @@ use crate::catalog::{
     QUOTA_POLICY, QuotaType, Quotas, STRATEGY_POLICY, Strategy, old_strategy,
 };
 
+/// The policies for which Pulsar responds with 204, and not 200, if a topic does not set them.
+const NO_CONTENT_ON_TOPICS: [&str; 3] = [
+    "maxConsumersPerSubscription",
+    "maxSubscriptionsPerTopic",
+    "publishRate",
+];
+
 /// A namespace or topic on which policies can be set.
 pub(in crate::admin) struct Scope<'a> {
     cx: &'a Context,
@@ -146,7 +153,13 @@ pub(in crate::admin) async fn get(scope: Scope<'_>, field: &'static PolicyField)
     {
         value["maxDelayInMillis"] = delay;
     }
-    Ok(value.map_or_else(response::no_content, response::json))
+    Ok(match value {
+        Some(value) => response::json(value),
+        None if !scope.outer.is_empty() && NO_CONTENT_ON_TOPICS.contains(&field.name()) => {
+            response::no_content()
+        }
+        None => response::empty(),
+    })
 }
 
 /// `name` is the field's name or alias as it appears in the path.
@@ -187,7 +200,7 @@ pub(in crate::admin) async fn get_quota(
     Ok(match quotas.get(quota_type(scope.cx.request())?) {
         Some(_) if name == QUOTA_MAP => response::json(quotas.for_display()),
         Some(quota) => response::json(quota),
-        None => response::no_content(),
+        None => response::empty(),
     })
 }
 

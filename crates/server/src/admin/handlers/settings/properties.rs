@@ -10,10 +10,16 @@ use crate::admin::target::Topic;
 use crate::properties::Properties;
 
 pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
-    match topic.exists().await? {
-        true => topic.properties().await.map(response::json),
-        false => Err(topic.not_found()),
+    if !topic.exists().await? {
+        return Err(topic.not_found());
     }
+    let properties = topic.properties().await?;
+    Ok(
+        match properties.is_empty() && topic.partition_count().await? > 0 {
+            true => response::empty(),
+            false => response::json(properties),
+        },
+    )
 }
 
 /// Adds or replaces the properties in the body, and keeps the others.

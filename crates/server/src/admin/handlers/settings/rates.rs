@@ -14,7 +14,7 @@ pub(in crate::admin) async fn get_subscription(sub: Subscription<'_>) -> Result 
     let rates = sub
         .gather(first_here(&sub).await?, Visit::SubscriptionRate)
         .await?;
-    Ok(rates[0].map_or_else(response::no_content, response::json))
+    Ok(rates[0].map_or_else(response::empty, response::json))
 }
 
 /// Returns the rate on the first partition that has the subscription, if this server has one.
@@ -60,7 +60,7 @@ pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
     let rate = stats.dispatch_rate;
     match cx.request().flag("applied", false)? || rate != DispatchRate::default() {
         true => Ok(response::json(rate)),
-        false => Ok(response::no_content()),
+        false => Ok(response::empty()),
     }
 }
 

@@ -82,8 +82,7 @@ pub(in crate::admin) async fn trim(topic: Topic<'_>) -> Result {
     require_persistent(&topic)?;
     topic.elsewhere::<()>(Visit::Trim).await?;
     trim_here(&topic).await?;
-    // Pulsar answers 200 without a body.
-    Ok(response::text("text/plain", ""))
+    Ok(response::empty())
 }
 
 /// A shard trims whenever it records acks or retention ends, so only the acks that it has not yet

@@ -12,7 +12,6 @@ use pelton_shard::broker::{
 use super::messages::position;
 use super::topics::partitions;
 use crate::admin::context::Context;
-use crate::admin::path::Dialect;
 use crate::admin::request::{number, time};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
@@ -27,6 +26,11 @@ pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
 /// Creates a durable subscription by attaching a consumer and closing it at once.
 pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<'_>) -> Result {
     refuse_compaction(&name)?;
+    if !topic.path.persistent {
+        return Err(HttpError::bad_request(
+            "a subscription of a non-persistent topic ends with its consumers: attach one instead",
+        ));
+    }
     let start = position::parse_start(topic.cx.request().body(), &topic.path)?;
     let SeekTo::Start(initial) = start else {
         return Err(HttpError::invalid(
@@ -140,14 +144,10 @@ pub(in crate::admin) async fn skip_all(sub: Subscription<'_>) -> Result {
     skip_to(sub, SkipTo::End).await
 }
 
-/// A partitioned topic is refused, because its messages have no common order. Pulsar's admin clients
-/// expect 405. Other programs may rely on 404.
+/// A partitioned topic is refused, because its messages have no common order.
 pub(in crate::admin) async fn skip(sub: Subscription<'_>, messages: &str) -> Result {
     if let Some(hint) = sub.topic.partition_hint().await? {
-        return Err(match sub.topic.cx.request().dialect() {
-            Dialect::Standard => HttpError::not_found(hint),
-            _ => HttpError::not_allowed(hint, ""),
-        });
+        return Err(HttpError::not_allowed(hint, ""));
     }
     skip_to(sub, SkipTo::Messages(number(messages)?)).await
 }

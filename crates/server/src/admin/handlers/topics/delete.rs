@@ -5,15 +5,26 @@ use std::sync::Arc;
 use pelton_shard::broker::{RequestError, Resource, SubscriptionOp};
 
 use crate::admin::context::Context;
-use crate::admin::response::{HttpError, Result};
+use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::call::Visit;
 use crate::catalog::Operation;
 use crate::registry::{Claim, OwnerRequest, Registration};
 use crate::topic::TopicPath;
 
+pub(in crate::admin) async fn unpartitioned(target: Topic<'_>) -> Result {
+    if let Some(hint) = target.partition_hint().await? {
+        return Err(HttpError::conflict(hint));
+    }
+    let is_persistent = target.path.persistent;
+    match topic(target, 0).await {
+        Err(error) if error.is_not_found() && !is_persistent => Ok(response::no_content()),
+        result => result,
+    }
+}
+
 pub(in crate::admin) async fn partitions(target: Topic<'_>) -> Result {
-    let count = target.require_partitions().await?;
+    let count = target.partitions_to_change().await?;
     topic(target, count).await
 }
 
@@ -84,6 +95,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let consumers = |topic: &str| cx.shared().registry.consumers().of(topic, &sub.name);
     sub.topic.elsewhere::<()>(Visit::Ping).await?;
     refuse_library_users(cx, &topics, Some(&sub.name)).await?;
+    let had_consumers = topics.iter().any(|it| !consumers(&it.name).is_empty());
     let fences = exclude_clients(cx, &topics, Some(&sub.name), force, consumers).await?;
     cx.catalog().reset_expiry(topics, sub.name.clone());
     if partitions > 0 {
@@ -96,7 +108,11 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
         return sub.topic.operate(operation).await;
     }
     let (path, name) = (sub.topic.path.clone(), sub.name.clone());
-    let response = sub.call(SubscriptionOp::Delete).await?;
+    let response = match sub.call(SubscriptionOp::Delete).await {
+        // One that is not durable has ended with its consumers.
+        Err(error) if error.is_not_found() && had_consumers => response::no_content(),
+        result => result?,
+    };
     cx.catalog().forget_subscription(path, name).await??;
     Ok(response)
 }

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use super::messages;
 use super::settings::properties;
 use crate::admin::call::push;
-use crate::admin::path::Dialect;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
 use crate::catalog::Operation;
@@ -47,14 +46,11 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
     topic.create(Operation::Create, properties).await
 }
 
-/// Returns the id of the last message to Pulsar's admin clients. Other programs may rely on 204.
+/// Returns the id of the last message.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
-    let done = topic
+    topic
         .call(|topic| Request::Topic(topic, TopicOp::Terminate))
         .await?;
-    if topic.cx.request().dialect() == Dialect::Standard {
-        return Ok(done);
-    }
     let last = topic.find().await?.1.last;
     Ok(response::json(messages::message_id(&topic, last, None)))
 }

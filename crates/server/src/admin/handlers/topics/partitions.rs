@@ -40,7 +40,7 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
 }
 
 pub(in crate::admin) async fn grow(topic: Topic<'_>) -> Result {
-    topic.require_partitions().await?;
+    topic.partitions_to_change().await?;
     let (count, properties) = parse_metadata(topic.cx.request().body())?;
     if !properties.is_empty() {
         return Err(HttpError::invalid(

@@ -2,12 +2,12 @@
 //!
 //! These fields need an explanation:
 //!
-//! - `lastConfirmedEntry`: The last durable entry as `ledger:entry`, or `-1:-1` if none is known. A
-//!   cursor's `markDeletePosition` is null before the first entry.
+//! - `lastConfirmedEntry`: The last durable entry as `ledger:entry`, or `-1:-1` if none is known. So
+//!   is a cursor's `markDeletePosition` before the first entry.
 //! - `compactedLedger`: The `entries` and `size` of the compacted view without newer messages, and
 //!   the last `ledgerId` that it covers. All are -1 unless the last compaction has finished.
 
-use pelton_control::report::stats::format_position;
+use pelton_control::report::stats::{format_end, format_position};
 use pelton_shard::broker::FoundTopic;
 use pelton_shard::{ShardCall, ShardHandle};
 use serde_json::{Map, Value, json};
@@ -45,10 +45,9 @@ async fn internal_of(target: &Topic<'_>) -> Result<Value> {
     let topic = target.stats().await?;
     let (owner, found) = target.find().await?;
     let compacted = compacted_ledger(owner, &found).await?;
-    let last = format_position(found.last_durable);
     let cursors = topic.subscriptions.iter().map(|sub| {
         let cursor = json!({
-            "markDeletePosition": format_position(sub.mark_delete),
+            "markDeletePosition": format_end(sub.mark_delete),
             "readPosition": format_position(sub.read_position),
             "subscriptionHavePendingRead": sub.awaits_read && sub.replay_entries == 0,
             "subscriptionHavePendingReplayRead": sub.awaits_read && sub.replay_entries > 0,
@@ -59,7 +58,7 @@ async fn internal_of(target: &Topic<'_>) -> Result<Value> {
         (sub.name.clone(), cursor)
     });
     Ok(json!({
-        "lastConfirmedEntry": last.as_deref().unwrap_or("-1:-1"),
+        "lastConfirmedEntry": format_end(found.last_durable),
         "compactedLedger": compacted,
         "numberOfEntries": topic.entries,
         "totalSize": topic.bytes,

@@ -3,7 +3,7 @@
 use std::thread;
 
 use pelton_testkit::{Client, Server, send_frame, wait_for, wait_until};
-use pelton_wire::commands::SubType;
+use pelton_wire::commands::{Command, SubType};
 use serde_json::Value;
 
 use crate::startup::check_refused;
@@ -30,14 +30,18 @@ fn publish_all(client: &mut Client, count: u64, bytes: usize) {
     (0..count).for_each(|sequence| client.receipt(sequence));
 }
 
+fn send_ack(client: &mut Client, id: (u64, u64)) {
+    client.send(pelton_wire::commands::Ack {
+        consumer_id: 1,
+        message_id: pelton_wire::Values::new(&[pelton_wire::MessageId::new(id.0, id.1)]),
+        ..Default::default()
+    });
+}
+
 fn receive_all(client: &mut Client, count: u64) {
     for _ in 0..count {
         let id = client.receive_id();
-        client.send(pelton_wire::commands::Ack {
-            consumer_id: 1,
-            message_id: pelton_wire::Values::new(&[pelton_wire::MessageId::new(id.0, id.1)]),
-            ..Default::default()
-        });
+        send_ack(client, id);
     }
 }
 
@@ -136,19 +140,51 @@ fn the_producers_of_an_abandoned_topic_wait_and_no_others() {
 }
 
 #[test]
-fn a_connection_that_its_own_send_blocks_is_reported() {
-    let server = Server::start(&[LIMIT]);
-    let mut client = producer(&server, "t", "p");
-    assert_eq!(client.subscribe("t", "s", SubType::Shared, 1), Ok(()));
-    let peer = client.peer();
-    thread::scope(|scope| {
-        // It grants no permits, and so never acks.
-        scope.spawn(move || publish_all(&mut client, 600, 100_000));
-        server.expect_log(&[&peer, "its consumers cannot ack"]);
-        let explained = server.get("/pelton/explain").to_string();
-        assert!(explained.contains("connection_blocked"), "{explained}");
-        receive_all(&mut consumer(&server, "t"), 600);
-    });
+fn a_connection_that_fills_the_topic_it_consumes_gets_every_message_in_order() {
+    // Small sends wait for the ring, and large ones before their frame is read.
+    for (count, bytes) in [(1_200, 50_000), (60, MIB)] {
+        let server = Server::start(&[LIMIT]);
+        let mut client = producer(&server, "t", "p");
+        assert_eq!(client.subscribe("t", "s", SubType::Shared, 1), Ok(()));
+        let payload = |sequence: u64| vec![sequence as u8; bytes];
+        // Its first permit is behind more sends than the server has memory for.
+        (0..count).for_each(|it| client.publish(1, it, &payload(it)));
+        client.flow(1, 1);
+        let (mut receipted, mut received, mut is_closed, mut is_reopened) = (0, 0, false, false);
+        while received < count {
+            if is_closed && received == receipted {
+                if !std::mem::replace(&mut is_reopened, true) {
+                    assert_eq!(client.produce("t", 1, "p"), Ok(()));
+                }
+                client.publish(1, received, &payload(received));
+                receipted += 1;
+            }
+            let message = client.expect_entry("progress", |command, content| match command {
+                Command::SendReceipt(it) if !is_reopened => {
+                    assert_eq!(it.sequence_id, receipted);
+                    receipted += 1;
+                    None
+                }
+                Command::Message(it) => {
+                    let entry = pelton_wire::Entry::decode(content).expect("an entry");
+                    assert_eq!(entry.metadata.sequence_id, received);
+                    Some(Some((it.message_id.ledger_id, it.message_id.entry_id)))
+                }
+                Command::CloseProducer(_) => {
+                    is_closed = true;
+                    Some(None)
+                }
+                Command::SendError(error) => panic!("{error:?}"),
+                _ => None,
+            });
+            if let Some(id) = message {
+                send_ack(&mut client, id);
+                client.flow(1, 1);
+                received += 1;
+            }
+        }
+        assert!(is_reopened, "the sends never had to wait");
+    }
 }
 
 #[test]

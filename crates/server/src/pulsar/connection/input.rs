@@ -6,6 +6,7 @@ use pelton_wire::{Command, Split, peek_command, split};
 
 use crate::pulsar::producer::Producers;
 use crate::pulsar::transport::READ_BYTES;
+use crate::registry::ProducerKey;
 
 /// A larger frame is received into a buffer from the memory budget. None before CONNECTED is.
 const UNRESERVED_FRAME_BYTES_MAX: usize = 65 << 10;
@@ -42,6 +43,14 @@ impl Input {
     /// Returns `true` if the memory budget has admitted the contents.
     pub(super) fn is_reserved(&self) -> bool {
         self.loan.is_some()
+    }
+
+    /// Returns the producer of the first frame, if that is a SEND.
+    pub(super) fn first_sender(&self) -> Option<ProducerKey> {
+        match peek_command(&self.bytes)? {
+            Command::Send(send) => Some(ProducerKey(send.producer_id)),
+            _ => None,
+        }
     }
 
     pub(super) fn extend(&mut self, bytes: &[u8]) {

@@ -13,7 +13,6 @@ use std::sync::atomic::AtomicU64;
 use std::task::Waker;
 
 use pelton_shard::broker::storage::LARGE_BYTES;
-use pelton_shard::log;
 use pelton_shard::net::{Ready, Sockets};
 use pelton_wire::commands::{Command, Ping, Pong, Unsupported};
 use pelton_wire::{NO_ID, ServerError, Split, frame_bytes_max, split};
@@ -402,7 +401,7 @@ impl Connection {
             return Err(CloseReason::WriteTimeout);
         }
         self.check_memory(cx)?;
-        self.check_held_acks(now_ns);
+        let has_evicted = self.release_held_acks(now_ns);
         // Some clients accept no PING before CONNECTED.
         let is_paused = self.pause.is_some() && self.is_connected();
         let is_ping_due = self.keep_alive.poll(interval_ns, is_paused, now_ns)?;
@@ -411,7 +410,7 @@ impl Connection {
         }
         self.consumers.expire_parked(&mut self.session, now_ns);
         let has_redirected = self.session.take_remote() && self.follow_moves(cx);
-        Ok(has_challenged || is_ping_due || has_redirected)
+        Ok(has_challenged || has_evicted || is_ping_due || has_redirected)
     }
 
     /// Frees an idle input buffer, and fails if the client holds memory that others wait for.
@@ -433,23 +432,18 @@ impl Connection {
         }
     }
 
-    fn check_held_acks(&mut self, now_ns: u64) {
-        let is_waiting = matches!(self.pause, Some(Pause::Wake | Pause::Backlog))
-            && self.producers.awaits_receipts()
-            && !self.consumers.is_empty();
-        let Some(is_stuck) = self.held_acks.poll(is_waiting, now_ns) else {
-            return;
+    /// Closes the producers behind which acks have waited for too long. Returns `true` if there were any.
+    fn release_held_acks(&mut self, now_ns: u64) -> bool {
+        let may_hold_acks = matches!(self.pause, Some(Pause::Wake | Pause::Backlog))
+            && self.has_consumers()
+            && self.are_requests_below(1);
+        let first = may_hold_acks.then(|| self.input.first_sender()).flatten();
+        let is_stuck = self.held_acks.poll(first.is_some(), now_ns);
+        let Some(first) = first.filter(|_| is_stuck) else {
+            return false;
         };
-        self.consumers.set_acks_held(is_stuck);
-        if is_stuck {
-            log!(
-                WARN,
-                "connection_blocked",
-                "the connection of {} is not read while one of its sends waits, so its consumers \
-                 cannot ack; give them a connection of their own",
-                self.peer()
-            );
-        }
+        self.producers.evict_waiting(first, &mut self.session);
+        true
     }
 
     fn ping(&mut self, now_ns: u64) {

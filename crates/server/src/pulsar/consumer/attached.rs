@@ -148,10 +148,6 @@ impl Consumer {
         self.handle.set_backpressure(queued_bytes, high_water);
     }
 
-    pub(super) fn set_acks_held(&self, are_held: bool) {
-        self.handle.set_acks_held(are_held);
-    }
-
     /// Writes dispatched messages and notices. Returns the number of runs and notices.
     pub(super) fn deliver(
         &mut self,

@@ -160,13 +160,6 @@ impl Consumers {
         work
     }
 
-    /// Tells `explain` whether their acks are not read because a send waits.
-    pub(crate) fn set_acks_held(&self, are_held: bool) {
-        for (_, consumer) in self.open.iter() {
-            consumer.set_acks_held(are_held);
-        }
-    }
-
     /// Makes dispatch skip these consumers, or with 0 resume.
     pub(crate) fn set_backpressure(&self, queued_bytes: usize, high_water: usize) {
         for (_, consumer) in self.open.iter() {

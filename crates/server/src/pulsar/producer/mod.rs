@@ -499,6 +499,14 @@ impl Producers {
         true
     }
 
+    /// Closes `first`, whose SEND has found no room, and the producers whose SENDs take up that room.
+    pub(crate) fn evict_waiting(&mut self, first: ProducerKey, session: &mut Session) {
+        let waits = |(key, it): &(ProducerKey, &Producer)| *key == first || !it.is_idle();
+        for key in Vec::from_iter(self.open.iter().filter(waits).map(|(key, _)| key)) {
+            self.evict(key, session);
+        }
+    }
+
     /// Returns the open producers whose role lacks the right to produce.
     pub(crate) fn unauthorized(&self, session: &Session, cx: &Context) -> Vec<Endpoint> {
         let check = |it: &Producer| session.authorize(it.topic.name(), &[Right::Produce], cx);
@@ -574,8 +582,12 @@ impl Producers {
 }
 
 impl Producer {
+    fn is_idle(&self) -> bool {
+        self.publisher.is_idle() && self.overflow.is_empty()
+    }
+
     fn is_finished(&self) -> bool {
-        self.closing.is_some() && self.publisher.is_idle() && self.overflow.is_empty()
+        self.closing.is_some() && self.is_idle()
     }
 
     fn abandon(self) -> impl Future<Output = ()> {

@@ -286,24 +286,78 @@ fn batch(first: u64, last: u64) -> Vec<u8> {
     send_frame_with(1, metadata, &payload)
 }
 
-#[test]
-fn a_batch_of_duplicates_and_new_messages_fails_and_the_producer_goes_on() {
-    use Response::{Error, Receipt};
-    let server = deduplicating(&[]);
-    let mut client = server.backlog(SubType::Exclusive, 0);
-    let mut send = |batches: &[(u64, u64)]| {
-        let frames = batches.iter().map(|&(first, last)| batch(first, last));
-        client.write(&Vec::from_iter(frames).concat());
-        Vec::from_iter(batches.iter().map(|_| response(&mut client)))
+/// Encodes a batch as the Go client does, from the id and the key of each message.
+fn go_batch(messages: &[(u64, &str)]) -> Vec<u8> {
+    let mut payload = Vec::new();
+    for &(id, key) in messages {
+        let single = SingleMessageMetadata {
+            sequence_id: Some(id),
+            partition_key: Some(key.as_bytes()),
+            ..SingleMessageMetadata::default()
+        };
+        push_single(&single, b"x", &mut payload);
+    }
+    let metadata = MessageMetadata {
+        sequence_id: messages[0].0,
+        num_messages_in_batch: Some(messages.len() as i32),
+        ..MessageMetadata::default()
     };
-    assert_eq!(send(&[(0, 3), (0, 3), (2, 3)]), [0, 0, 2].map(Receipt));
-    assert_eq!(server.stat("msgBacklog"), 4);
+    send_frame_with(1, metadata, &payload)
+}
+
+fn responses(client: &mut Client, frames: &[Vec<u8>]) -> Vec<Response> {
+    client.write(&frames.concat());
+    Vec::from_iter(frames.iter().map(|_| response(client)))
+}
+
+#[test]
+fn a_batch_of_duplicates_and_new_messages_fails_also_after_a_kill() {
+    use Response::{Closed, Error, Receipt};
+    let start = |dir| Server::start_in(dir, &["--durability=synced"]);
+    let mut server = start(tempfile::tempdir().unwrap());
+    server.post("/admin/v2/namespaces/public/default/deduplication", "true");
+    let mut client = server.backlog(SubType::Exclusive, 0);
+    let old = [batch(0, 3), batch(0, 3), batch(2, 3)];
+    assert_eq!(responses(&mut client, &old), [0, 0, 2].map(Receipt));
     // The second time is the resend of a client that has missed both responses.
     for _ in 0..2 {
-        let expected = [Error(5, ServerError::NotAllowed), Receipt(6)];
-        assert_eq!(send(&[(2, 5), (6, 7)]), expected);
-        assert_eq!(server.stat("msgBacklog"), 6);
+        let got = responses(&mut client, &[batch(2, 5), batch(6, 7)]);
+        assert_eq!(got, [Error(5, ServerError::NotAllowed), Closed]);
+        server = start(server.kill());
+        client = Client::connected(&server);
+        assert_eq!(produce(&mut client, 1), 3);
     }
-    assert_eq!(send(&[(4, 5), (2, 5)]), [4, 2].map(Receipt));
+    let new = [batch(4, 5), batch(6, 7), batch(2, 5)];
+    assert_eq!(responses(&mut client, &new), [4, 6, 2].map(Receipt));
     assert_eq!(server.stat("msgBacklog"), 8);
+}
+
+#[test]
+fn the_ids_of_a_batch_of_the_go_client_are_read_from_its_messages() {
+    use Response::{Error, Receipt};
+    let server = deduplicating(&[]);
+    drop(server.backlog(SubType::Exclusive, 0));
+    // Consecutive ids, and ids with gaps that batching by key cannot have made.
+    let cases = [
+        [(0, "a"), (1, "a"), (2, "a")],
+        [(0, "a"), (5, "b"), (9, "a")],
+    ];
+    for (messages, name) in cases.into_iter().zip(["consecutive", "gaps"]) {
+        let mut client = Client::raw(&server);
+        client.connect_as("Pulsar-Go-v0.20.0");
+        assert_eq!(client.produce("t", 1, name), Ok(()));
+        let frames = [2, 2, 3].map(|count| go_batch(&messages[..count]));
+        let expected = [Receipt(0), Receipt(0), Error(0, ServerError::Persistence)];
+        assert_eq!(responses(&mut client, &frames), expected);
+    }
+    assert_eq!(server.stat("msgBacklog"), 4);
+
+    let mut client = Client::raw(&server);
+    client.connect_as("Pulsar-Go-v0.20.0");
+    assert_eq!(client.produce("t", 1, "by key"), Ok(()));
+    let by_key = [[(0, "a"), (3, "a")], [(1, "b"), (2, "b")]].map(|it| go_batch(&it));
+    for _resent in 0..2 {
+        assert_eq!(responses(&mut client, &by_key), [0, 1].map(Receipt));
+        assert_eq!(server.stat("msgBacklog"), 8);
+    }
 }

@@ -5,6 +5,7 @@
 //! which a C++ or Python client would otherwise repeat for ever.
 
 mod admission;
+mod batch_ids;
 mod chunk_names;
 mod open;
 mod overflow;
@@ -226,7 +227,13 @@ impl Producers {
         } else if !is_admitted && !publisher.poll_memory(content.len(), waker) {
             return Ok(false);
         }
-        let (send, body) = prepare(send, content, &mut producer.chunk_names)?;
+        let (mut send, body) = prepare(send, content, &mut producer.chunk_names)?;
+        if send.messages > 1
+            && producer.publisher.lacks_last_ids()
+            && let Some(numbered) = &mut send.extras.numbered
+        {
+            numbered.last = numbered.last.max(batch_ids::last_id(content).unwrap_or(0));
+        }
         producer.permit.on_sent();
         self.in_flight += 1;
         self.in_flight_bytes += content.len();

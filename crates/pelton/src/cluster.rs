@@ -254,7 +254,7 @@ impl Host for Engines {
         self.active().as_ref().is_some_and(|it| it.is_owner())
     }
 
-    fn load(&self, _: u32) -> Option<ReplyFrom<ShardLoad>> {
+    fn load(&self, _: u32, _: bool) -> Option<ReplyFrom<ShardLoad>> {
         None
     }
 

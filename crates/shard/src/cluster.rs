@@ -108,8 +108,9 @@ pub trait Host: Debug + Send + Sync {
     /// Returns false if the engine has stopped by itself. The shard is then given up.
     fn is_running(&self, shard: u32) -> bool;
 
-    /// Samples the shard's load since the previous call.
-    fn load(&self, shard: u32) -> Option<ReplyFrom<ShardLoad>>;
+    /// Samples the shard's load since the previous call. See [`Control::Load`](crate::Control::Load) for
+    /// `closes_idle_memory`.
+    fn load(&self, shard: u32, closes_idle_memory: bool) -> Option<ReplyFrom<ShardLoad>>;
 
     /// Answers [`Cluster::call`].
     fn answer(&self, shard: u32, request: Vec<u8>) -> ReplyFrom<Vec<u8>>;

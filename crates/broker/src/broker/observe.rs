@@ -305,7 +305,9 @@ impl Broker {
 
     /// Returns the load of each topic that was active since the last call, and whether a memory topic
     /// was among them or has messages. Idle topics cost nothing.
-    pub fn take_loads(&mut self) -> (Vec<TopicLoad>, bool) {
+    ///
+    /// If none was, `closes_idle_memory` makes the memory topics refuse all further entries.
+    pub fn take_loads(&mut self, closes_idle_memory: bool) -> (Vec<TopicLoad>, bool) {
         let (scheduler, log) = (&mut self.cx.scheduler, &self.cx.log);
         let (mut loads, mut uses_memory) = (Vec::new(), false);
         for id in std::mem::take(&mut scheduler.active) {
@@ -324,6 +326,9 @@ impl Broker {
             if !uses_memory {
                 scheduler.may_hold_messages.remove(&id);
             }
+        }
+        if closes_idle_memory && !uses_memory {
+            self.producers.close_memory(&mut self.topics);
         }
         (loads, uses_memory)
     }

@@ -16,7 +16,7 @@ impl Broker {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         let info = subs[sub].info();
         let (topic, durability) = (&self.topics[info.topic.id], info.topic.durability);
-        if self.producers.is_closed() {
+        if self.producers.is_closed() || self.producers.has_closed(durability) {
             return Err(RequestError::ShuttingDown);
         }
         if !info.durable || durability == Durability::NonPersistent {

@@ -401,6 +401,9 @@ impl Broker {
         if durability == Durability::NonPersistent {
             return refuse("is non-persistent: it stores nothing");
         }
+        if self.producers.has_closed(durability) {
+            return refuse("is closed: its shard is being handed over");
+        }
         let (topic, mut record) = match existing {
             Some(topic) if topic.find_sub(initial, &self.subs).is_some() => {
                 return self.append_letter(id, topic.info().id, letter);

@@ -497,3 +497,28 @@ fn a_log_without_its_end_keeps_no_sequence_that_it_may_have_erased() {
         }
     }
 }
+
+#[test]
+fn memory_topics_that_are_found_idle_for_a_handover_store_nothing_more() {
+    let refused = Outcome::Refused(Refusal::Closed);
+    let is_stored = |it| matches!(it, Outcome::Stored(_));
+    let mut world = World::with(Durability::Memory);
+    let (consumer, first) = (world.attach(0), world.producer);
+    world.flow(consumer, 10);
+    // A backlog keeps the topic open, even if nothing has happened since the last sample.
+    for _ in 0..2 {
+        assert!(is_stored(world.publish_by(first, None)));
+        assert!(world.broker.take_loads(true).1 && world.broker.take_loads(true).1);
+    }
+    world.ack_all();
+    world.pass_ns(1_000_000_000);
+    world.broker.take_loads(false);
+    assert!(!world.broker.take_loads(true).1);
+    assert_eq!(world.publish_by(first, None), refused);
+    let later = world.open_producer(1, ProducerAccess::Shared, None);
+    assert_eq!(world.publish_by(later.unwrap().id, None), refused);
+
+    let mut world = World::with(Durability::Written);
+    assert!(!world.broker.take_loads(true).1);
+    assert!(is_stored(world.publish_by(world.producer, None)));
+}

@@ -213,31 +213,38 @@ impl Tenure {
             self.renew_until(volume, |it| it.successor.is_some())
                 .await?;
             let is_directed = || self.session.view.borrow().is_directed(self.shard);
-            let decide = async {
-                if !is_directed() && self.has_memory_messages().await {
-                    self.edit_ownership(|it| it.successor = None).await;
-                    // The view may go straight from this successor to the next.
-                    time::sleep(ROUND).await;
-                    return false;
-                }
-                true
+            // Not abandoned with the successor, because the engine may already refuse sends.
+            let may_go = tokio::select! {
+                may_go = async { is_directed() || self.close_idle_memory().await } => may_go,
+                result = self.renew_until(volume, |_| false) => return result,
+            };
+            if may_go {
+                return Ok(());
+            }
+            let refuse = async {
+                self.edit_ownership(|it| it.successor = None).await;
+                // The view may go straight from this successor to the next.
+                time::sleep(ROUND).await;
             };
             tokio::select! {
-                may_go = decide => if may_go { return Ok(()) },
+                () = refuse => {}
                 result = self.renew_until(volume, |it| it.successor.is_none()) => result?,
             }
         }
     }
 
-    /// Also asks the engine, for what has happened since the last sample. One that hangs is given up
-    /// by [`Tenure::sample_load`].
-    async fn has_memory_messages(&self) -> bool {
-        let Some(sample) = self.host.load(self.shard) else {
-            return self.last_activity().has_memory_messages;
+    /// Returns whether the memory topics are idle, and then take no more sends. An engine that hangs is
+    /// given up by [`Tenure::sample_load`].
+    async fn close_idle_memory(&self) -> bool {
+        if self.last_activity().has_memory_messages {
+            return false;
+        }
+        let Some(sample) = self.host.load(self.shard, true) else {
+            return true;
         };
-        let has_now = sample.await.is_ok_and(|it| it.has_memory_messages);
-        self.update_activity(|it| it.has_memory_messages |= has_now);
-        self.last_activity().has_memory_messages
+        let is_idle = sample.await.is_ok_and(|it| !it.has_memory_messages);
+        self.update_activity(|it| it.has_memory_messages |= !is_idle);
+        is_idle
     }
 
     fn last_activity(&self) -> Activity {
@@ -289,7 +296,7 @@ impl Tenure {
         sample(
             || host.is_running(shard),
             has_lease,
-            || host.load(shard),
+            || host.load(shard, false),
             report,
         )
         .await;

@@ -230,11 +230,16 @@ impl Host for ClusterServer {
             .is_some_and(|it| !it.handles[0].is_closed())
     }
 
-    fn load(&self, shard: u32) -> Option<ReplyFrom<ShardLoad>> {
+    fn load(&self, shard: u32, closes_idle_memory: bool) -> Option<ReplyFrom<ShardLoad>> {
         let (reply, sample) = reply();
-        let sent = self.servers.borrow().get(&shard)?.handles[0]
-            .control(Control::Load { round: 0, reply });
-        sent.ok().map(|()| sample)
+        let request = Control::Load {
+            round: 0,
+            closes_idle_memory,
+            reply,
+        };
+        // A request that is refused gets no reply.
+        drop(self.servers.borrow().get(&shard)?.handles[0].control(request));
+        Some(sample)
     }
 
     fn answer(&self, shard: u32, request: Vec<u8>) -> ReplyFrom<Vec<u8>> {

@@ -103,7 +103,7 @@ impl MoveCtx<'_> {
     fn reset_load(&mut self) {
         self.observer
             .sample_load(self.now.mono_ns, self.inbox.data_depth());
-        let _ = self.broker.take_loads();
+        let _ = self.broker.take_loads(false);
         self.observer.reset_load();
     }
 }

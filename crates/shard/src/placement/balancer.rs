@@ -285,7 +285,11 @@ impl Coordinator {
         let round = self.round;
         let request = |shard: &ShardHandle| {
             let (to, from) = reply();
-            let sent = shard.control(Control::Load { round, reply: to });
+            let sent = shard.control(Control::Load {
+                round,
+                closes_idle_memory: false,
+                reply: to,
+            });
             sent.ok().map(|()| from)
         };
         let replies: Vec<_> = self.shards.iter().map(request).collect();

@@ -112,6 +112,9 @@ pub enum Control {
     Load {
         /// The current balancing round.
         round: Round,
+        /// Whether the memory topics refuse all further sends, unless the reply has
+        /// [`has_memory_messages`](ShardLoad::has_memory_messages). The shard can then stop without a loss.
+        closes_idle_memory: bool,
         /// The reply channel.
         reply: ReplyTo<ShardLoad>,
     },

@@ -67,11 +67,15 @@ impl Shard {
                     self.retry_after_close(now);
                 }
             }
-            Control::Load { round, reply } => {
+            Control::Load {
+                round,
+                closes_idle_memory,
+                reply,
+            } => {
                 self.observer
                     .sample_load(now.mono_ns, self.inbox.data_depth());
                 self.broker.reconcile_awake_tails(now);
-                let (topics, has_memory_messages) = self.broker.take_loads();
+                let (topics, has_memory_messages) = self.broker.take_loads(closes_idle_memory);
                 let mut load = self.observer.take_load(self.shared.index, round, topics);
                 load.has_memory_messages = has_memory_messages;
                 reply.send(load);

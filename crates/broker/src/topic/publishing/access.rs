@@ -223,7 +223,10 @@ impl Topic {
             slot: request.slot,
             serial,
         };
-        let producer = Producer::new(id, self.info.id, request);
+        let mut producer = Producer::new(id, self.info.id, request);
+        if producers.has_closed(self.info.durability) {
+            self.stop_producer(&mut producer);
+        }
         let name_hash = producer.name_hash();
         self.names.open(&producer, self.info.slot, log);
         producers.insert(producer, self.info.id);

@@ -40,6 +40,7 @@ pub(crate) struct Producers {
     by_port: IdMap<ProducerId, Producer>,
     receipts: ReceiptQueue,
     closed: bool,
+    is_memory_closed: bool,
 }
 
 /// Why a publish is not appended.
@@ -61,6 +62,22 @@ impl Producers {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
+    }
+
+    /// Refuses all further publishes to memory topics, also those of later producers.
+    pub(crate) fn close_memory(&mut self, topics: &mut Topics) {
+        self.is_memory_closed = true;
+        for producer in self.by_port.values_mut() {
+            let topic = &mut topics[producer.topic()];
+            if topic.info.durability == Durability::Memory {
+                topic.stop_producer(producer);
+            }
+        }
+    }
+
+    /// Returns whether [`Producers::close_memory`] has closed the topics with this durability.
+    pub(crate) fn has_closed(&self, durability: Durability) -> bool {
+        self.is_memory_closed && durability == Durability::Memory
     }
 
     pub(crate) fn receipts(&self) -> &ReceiptQueue {

@@ -45,6 +45,7 @@ fn list_this_interface() {
         "p99Ns ",
         "p999Ns ",
         "$.traceEvents[].",
+        "slowMessages[]",
         "$.noise",
         "[].end_to_end_ns.",
         "[].publish_receipt_ns.",

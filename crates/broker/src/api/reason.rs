@@ -364,13 +364,6 @@ pub enum Why {
         /// then send with `Job::send_follow_up`.
         needs_follow_ups: bool,
     },
-    /// A send on the consumer's connection waits for room, so the acks and permits behind it are not read.
-    /// If only those could make the room, it ends when the client closes the connection.
-    #[non_exhaustive]
-    ConnectionBlocked {
-        /// The consumer's name.
-        consumer: String,
-    },
     /// Messages are ready for a pool, but none of its workers is free.
     #[non_exhaustive]
     WorkersBusy {
@@ -820,13 +813,6 @@ impl fmt::Display for Why {
                     }
                     false => "",
                 })
-            }
-            Why::ConnectionBlocked { consumer } => {
-                write!(
-                    f,
-                    "the acks of {} are not read, because a send on its connection waits",
-                    named("consumer", consumer)
-                )
             }
             Why::Postponed {
                 consumer,

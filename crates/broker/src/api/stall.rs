@@ -70,8 +70,6 @@ pub enum Stall {
         /// In monotonic nanoseconds.
         until_ns: u64,
     },
-    /// Its connection, which is not read while one of its sends waits.
-    Connection,
     /// The stages of these topics, each of which waits for the next. The last is its own topic.
     Cycle(Vec<String>),
 }

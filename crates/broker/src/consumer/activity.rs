@@ -188,7 +188,6 @@ impl Consumer {
                 consumer,
                 retry_in_ms: now.ms_until(until_ns),
             },
-            Stall::Connection => Why::ConnectionBlocked { consumer },
             Stall::Cycle(topics) => Why::WaitCycle {
                 consumer,
                 topics,

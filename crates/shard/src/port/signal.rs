@@ -290,8 +290,6 @@ pub struct ConsumerSignal {
     /// The bytes queued on the consumer's socket while it is backed up, or 0.
     queued_bytes: AtomicU32,
     high_water_mark: AtomicU32,
-    /// Whether the consumer's connection is not read, because one of its sends waits.
-    are_acks_held: AtomicBool,
     pub(crate) home: Home,
     delivered: Bell,
     awaited: AtomicArc<Awaited>,
@@ -426,14 +424,7 @@ impl ConsumerSignal {
         self.awaited.store(awaited);
     }
 
-    pub(crate) fn set_acks_held(&self, are_held: bool) {
-        self.are_acks_held.store(are_held, Ordering::Relaxed);
-    }
-
     pub(crate) fn stall(&self) -> Option<Stall> {
-        if self.are_acks_held.load(Ordering::Relaxed) {
-            return Some(Stall::Connection);
-        }
         self.awaited.load().as_ref().map(|it| Stall::Destination {
             topic: it.topic.clone(),
             cause: it.producer.obstacle(),

@@ -293,11 +293,6 @@ impl<R: Route> ConsumerHandle<R> {
         }
     }
 
-    /// Records for `explain` whether the consumer's connection is not read, because one of its sends waits.
-    pub fn set_acks_held(&self, are_held: bool) {
-        self.signal.set_acks_held(are_held);
-    }
-
     /// Returns the request that detaches this consumer.
     pub fn close_request(&self) -> Request {
         Request::Consumer(self.id, ConsumerOp::Close)

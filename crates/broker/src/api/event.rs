@@ -149,6 +149,8 @@ pub enum Handled {
     Held,
     /// Like `Held`, for a producer that [forwards](super::StopOn::is_forwarder), and waits for the backlog quota.
     HeldByQuota,
+    /// Likewise, while too many of the topic's messages or dead letters wait for a first consumer.
+    HeldUnclaimed,
 }
 
 /// An entry to publish.

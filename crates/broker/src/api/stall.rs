@@ -21,6 +21,8 @@ pub enum Obstacle {
     Full,
     /// Its backlog quota is exceeded.
     BacklogQuota,
+    /// Too many of its messages, or of its dead letters, wait for their first consumer.
+    Unclaimed,
     /// Its disk is full, or its log cannot create a segment.
     DiskFull,
     /// Its log has failed.
@@ -37,7 +39,10 @@ impl Obstacle {
     /// Returns whether it ends by itself, or once a backlog is consumed or space is freed.
     #[must_use]
     pub fn is_transient(self) -> bool {
-        matches!(self, Self::Full | Self::BacklogQuota | Self::DiskFull)
+        matches!(
+            self,
+            Self::Full | Self::BacklogQuota | Self::Unclaimed | Self::DiskFull
+        )
     }
 }
 
@@ -46,6 +51,9 @@ impl fmt::Display for Obstacle {
         f.write_str(match self {
             Obstacle::Full => "the topic has no room",
             Obstacle::BacklogQuota => "the topic is at its backlog quota",
+            Obstacle::Unclaimed => {
+                "nobody consumes the topic or its dead letters; subscribe, or set a retention or a TTL"
+            }
             Obstacle::DiskFull => "the disk is full",
             Obstacle::LogPoisoned => "the log has failed",
             Obstacle::Terminated => "the topic is terminated",

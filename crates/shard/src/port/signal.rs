@@ -150,6 +150,7 @@ impl ProducerSignal {
             ProducerState::Open => match self.handled() {
                 Handled::Taken => return None,
                 Handled::HeldByQuota => Obstacle::BacklogQuota,
+                Handled::HeldUnclaimed => Obstacle::Unclaimed,
                 Handled::Held => Obstacle::Full,
             },
             ProducerState::DiskFull | ProducerState::NoSegment => Obstacle::DiskFull,
@@ -164,6 +165,7 @@ impl ProducerSignal {
         match self.handled.load(Ordering::Relaxed) {
             it if it == Handled::Taken as u8 => Handled::Taken,
             it if it == Handled::HeldByQuota as u8 => Handled::HeldByQuota,
+            it if it == Handled::HeldUnclaimed as u8 => Handled::HeldUnclaimed,
             _ => Handled::Held,
         }
     }

@@ -286,7 +286,7 @@ impl Producers {
             Err(Rejection::Refused(Refusal::Unclaimed | Refusal::UnreadLetters))
                 if producer.is_forwarder() =>
             {
-                return Handled::Held;
+                return Handled::HeldUnclaimed;
             }
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
             Err(Rejection::Duplicate(outcome)) => {

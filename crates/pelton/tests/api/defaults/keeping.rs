@@ -258,6 +258,8 @@ fn a_handler_waits_at_the_bound_until_a_consumer_comes() {
     it.send("abc");
     it.run_briefly();
     assert_eq!(it.stats().backlog_messages, 3);
+    let why = it.why().to_string();
+    assert!(why.contains("nobody consumes the topic"), "{why}");
 
     let mut consumer = it.driver.run_until(out.subscribe("s").begin()).unwrap();
     for _ in 0..filled + 3 {

@@ -187,6 +187,7 @@ impl Run<'_, '_> {
         let (began, patience) = (self.process.now(), PATIENCE + 3 * self.plan.tick);
         let mut progress = began;
         while let Some(unfinished) = self.find_unfinished() {
+            self.pass_unclaimed();
             for _ in 0..10 {
                 if self.read_letters() | self.work_everywhere(200) {
                     progress = self.process.now();
@@ -214,6 +215,18 @@ impl Run<'_, '_> {
         }
         self.probe(Moment::Drained);
         self.sample();
+        Some(())
+    }
+
+    /// Releases the outputs in topics without a subscription, which take no more beyond a bound.
+    fn pass_unclaimed(&mut self) -> Option<()> {
+        for topic in 0..self.plan.topics.len() {
+            if self.plan.is_destination(topic) && self.plan.subs_of(topic).count() == 0 {
+                for part in self.process.topics[topic].parts.clone() {
+                    self.ask(part.reader(pelton::InitialPosition::Latest).begin())?;
+                }
+            }
+        }
         Some(())
     }
 

@@ -196,7 +196,7 @@ impl Scene {
         };
         loop {
             let is_sent = match self.producers.get_mut(turn) {
-                Some(producer) => producer.try_send_message(message).is_ok(),
+                Some(producer) => producer.try_send(message).is_ok(),
                 None => self.sender.try_send(message).is_ok(),
             };
             if is_sent {

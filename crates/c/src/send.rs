@@ -105,9 +105,9 @@ fn send_plain_within(
 #[inline(always)]
 fn send_within(producer: &mut Producer, message: Message, timeout_ns: u64) -> Outcome<Receipt> {
     Ok(match timeout_ns {
-        0 => producer.try_send_message(message)?,
+        0 => producer.try_send(message)?,
         FOREVER => producer.send_message(message)?,
-        _ => producer.send_message_timeout(message, Duration::from_nanos(timeout_ns))?,
+        _ => producer.send_timeout(message, Duration::from_nanos(timeout_ns))?,
     })
 }
 

@@ -130,8 +130,7 @@ pub use error::{
 #[doc(hidden)]
 pub use pipeline::{
     AtomicWriter, AtomicWriterBuilder, CloseReason, Forwarder, HandlerDelivery, HandlerGuard,
-    InvalidInput, Stage, StageBuilder, StageDelivery, StoredWrite, WRITE_OPERATIONS_MAX, Write,
-    WriteReceipt,
+    Stage, StageBuilder, StageDelivery, StoredWrite, WRITE_OPERATIONS_MAX, Write, WriteReceipt,
 };
 #[doc(hidden)]
 pub use policy::{
@@ -140,11 +139,11 @@ pub use policy::{
 };
 #[doc(hidden)]
 pub use producers::{
-    Claim, ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, MESSAGES_PER_ENTRY_MAX, PendingReply,
-    ProducerAccess, QUEUE_ENTRIES_MAX, Reply, ReplyTo, key_hash,
+    Claim, ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGES_PER_ENTRY_MAX, PendingReply, ProducerAccess,
+    QUEUE_ENTRIES_MAX, Reply, ReplyTo, key_hash,
 };
 #[doc(hidden)]
-pub use producers::{PartitionedProducer, Producer, ProducerBuilder, SharedProducer};
+pub use producers::{PartitionedProducer, Producer, ProducerBuilder};
 #[doc(hidden)]
 pub use simulation::{Fault, ManualClock, Simulation};
 #[doc(hidden)]

@@ -9,7 +9,7 @@ use crate::port::IdHash;
 use crate::{Clock, MessageProperties};
 
 /// The size of the header that precedes each encoded message.
-pub const MESSAGE_HEADER_BYTES: usize = native::HEADER_BYTES;
+pub(crate) const MESSAGE_HEADER_BYTES: usize = native::HEADER_BYTES;
 
 /// The maximum length of a message key, in bytes.
 pub const KEY_BYTES_MAX: usize = native::KEY_BYTES_MAX;
@@ -20,7 +20,7 @@ pub const ID_BYTES_MAX: usize = 256;
 /// A borrowed message: a payload, optionally with a key, properties, an event time and delivery
 /// options.
 ///
-/// Strings and byte slices convert into a message without a key.
+/// A send also takes a bare payload; see [`AsMessage`].
 ///
 /// # Examples
 /// ```
@@ -30,11 +30,11 @@ pub const ID_BYTES_MAX: usize = 256;
 /// # let mut producer = topic.producer().open()?;
 /// use std::time::Duration;
 ///
-/// let reminder = pelton::Message::from("payment due")
-///     .key(b"customer-7")
+/// let reminder = pelton::Message::new("payment due")
+///     .key("customer-7")
 ///     .properties(&[("language", "en")])
 ///     .deliver_after(Duration::from_secs(60));
-/// producer.send_message(reminder)?;
+/// producer.send(reminder)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Timestamp {
 }
 
 impl<'a> Message<'a> {
-    /// Creates a message without a key.
+    /// Creates a message without a key, from bytes or a string.
     ///
     /// # Examples
     /// ```
@@ -99,9 +99,9 @@ impl<'a> Message<'a> {
     /// ```
     #[must_use]
     #[inline]
-    pub fn new(payload: &'a [u8]) -> Message<'a> {
+    pub fn new(payload: &'a (impl AsRef<[u8]> + ?Sized)) -> Message<'a> {
         Message {
-            payload,
+            payload: payload.as_ref(),
             ..Message::default()
         }
     }
@@ -109,8 +109,8 @@ impl<'a> Message<'a> {
     /// Replaces the payload. A stage of a pipeline thereby passes on the rest of a message that it
     /// has received, including the [address for its reply](Message::reply_to).
     #[must_use]
-    pub fn payload(mut self, payload: &'a [u8]) -> Message<'a> {
-        self.payload = payload;
+    pub fn payload(mut self, payload: &'a (impl AsRef<[u8]> + ?Sized)) -> Message<'a> {
+        self.payload = payload.as_ref();
         self
     }
 
@@ -119,8 +119,8 @@ impl<'a> Message<'a> {
     /// A key has at most [`KEY_BYTES_MAX`] bytes. A batch is dispatched by the key of its first
     /// message, so send mixed keys with [`send_batch_by_key`](crate::Producer::send_batch_by_key).
     #[must_use]
-    pub fn key(mut self, key: &'a [u8]) -> Message<'a> {
-        self.key = Some(key);
+    pub fn key(mut self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Message<'a> {
+        self.key = Some(key.as_ref());
         self
     }
 
@@ -176,7 +176,7 @@ impl<'a> Message<'a> {
     /// use pelton::Message;
     ///
     /// let mut consumer = topic.subscribe("billing").open()?;
-    /// producer.send_message(Message::from("later").deliver_after(Duration::from_secs(3600)))?;
+    /// producer.send(Message::from("later").deliver_after(Duration::from_secs(3600)))?;
     /// producer.send("now")?;
     /// assert_eq!(consumer.recv_message()?.payload(), b"now");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -240,17 +240,17 @@ impl<'a> Message<'a> {
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let mut producer = engine.topic("jobs").open()?.producer().open()?;
-    /// let job = pelton::Message::new(b"send invoice").id(b"invoice-42");
-    /// let position = producer.send_message(job)?.wait()?;
+    /// let job = pelton::Message::new("send invoice").id("invoice-42");
+    /// let position = producer.send(job)?.wait()?;
     ///
-    /// let again = producer.send_message(job)?;
+    /// let again = producer.send(job)?;
     /// assert_eq!(again.wait()?, position);
     /// assert!(again.is_duplicate());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
-    pub fn id(mut self, id: &'a [u8]) -> Message<'a> {
-        self.id = Some(id);
+    pub fn id(mut self, id: &'a (impl AsRef<[u8]> + ?Sized)) -> Message<'a> {
+        self.id = Some(id.as_ref());
         self
     }
 
@@ -387,6 +387,51 @@ impl<'a> From<&'a str> for Message<'a> {
     #[inline]
     fn from(payload: &'a str) -> Message<'a> {
         Message::new(payload.as_bytes())
+    }
+}
+
+/// What a send takes: a [`Message`], a reference to one, or a bare payload. That is anything which implements
+/// `AsRef<[u8]>`, such as a string or bytes, owned or borrowed.
+///
+/// The trait is sealed.
+pub trait AsMessage: sealed::Sealed {}
+
+impl AsMessage for Message<'_> {}
+impl AsMessage for &Message<'_> {}
+impl<T: AsRef<[u8]>> AsMessage for T {}
+
+mod sealed {
+    use super::Message;
+
+    #[expect(unnameable_types, reason = "that is what seals the trait")]
+    pub trait Sealed {
+        /// Lets the send of a payload leave out the code for options.
+        const IS_PAYLOAD: bool = false;
+
+        fn as_message(&self) -> Message<'_>;
+    }
+
+    impl<T: AsRef<[u8]>> Sealed for T {
+        const IS_PAYLOAD: bool = true;
+
+        #[inline(always)]
+        fn as_message(&self) -> Message<'_> {
+            Message::new(self)
+        }
+    }
+
+    impl Sealed for Message<'_> {
+        #[inline(always)]
+        fn as_message(&self) -> Message<'_> {
+            *self
+        }
+    }
+
+    impl Sealed for &Message<'_> {
+        #[inline(always)]
+        fn as_message(&self) -> Message<'_> {
+            **self
+        }
     }
 }
 

@@ -198,6 +198,9 @@ pub enum Exemption {
     Output,
     /// It passes the backlog quota, and may use the memory that is reserved for the follow-ups of jobs.
     FollowUp,
+    /// It is a follow-up between the topics of different workers. Plain sends to one of those can use up the
+    /// memory for follow-ups, so it may exceed the limit, which they cannot.
+    Cycle,
     /// It waits for nothing that only a consumer can free.
     Full,
 }

@@ -75,6 +75,7 @@ impl ProducerSlot {
     #[inline]
     fn try_send(&mut self, entries: &Outgoing<'_>) -> Result<(usize, Option<Receipt>), LoadError> {
         let message = |payload, intended_ns| {
+            let payload: &[u8] = payload;
             let mut message = Message::new(payload).intended_ns(intended_ns);
             message.key = entries.key;
             // No two messages of a partition have the same header.
@@ -95,7 +96,7 @@ impl ProducerSlot {
         if entries.payloads.len() == entries.message_bytes {
             return match self
                 .producer
-                .try_send_message(message(entries.payloads, intended_ns))
+                .try_send(message(entries.payloads, intended_ns))
             {
                 Ok(receipt) => Ok((1, Some(receipt))),
                 Err(TrySendError::Full(_)) => Ok((0, None)),

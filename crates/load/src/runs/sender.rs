@@ -60,7 +60,7 @@ impl Sender {
     ) -> Result<bool, LoadError> {
         self.fill(verifier, 1, intended_ns);
         let message = Message::new(&self.buffer).intended_ns(intended_ns);
-        match self.producer.try_send_message(message) {
+        match self.producer.try_send(message) {
             Ok(_) => verifier.published(self.index, 1),
             Err(TrySendError::Full(_)) => return Ok(false),
             Err(error) => return Err(LoadError::engine(error)),

@@ -19,8 +19,7 @@
 use crate::*;
 
 pub use crate::atomic::{
-    AtomicWriter, AtomicWriterBuilder, InvalidInput, StoredWrite, WRITE_OPERATIONS_MAX, Write,
-    WriteReceipt,
+    AtomicWriter, AtomicWriterBuilder, StoredWrite, WRITE_OPERATIONS_MAX, Write, WriteReceipt,
 };
 pub use crate::consumer::{HandlerDelivery, HandlerGuard, Stage, StageBuilder, StageDelivery};
 pub use crate::producer::Forwarder;

@@ -6,7 +6,6 @@
 //! | You need | Use | From |
 //! |---|---|---|
 //! | batches, claims or requests, sequence ids or exclusive access | [`Producer`], one for each thread | [`Topic::producer`] |
-//! | batches, claims or requests from a handle that can be cloned | [`SharedProducer`] | [`ProducerBuilder::open_shared`] |
 //! | a producer's options on every partition of a topic | [`PartitionedProducer`] | [`PartitionedTopic::producer`] |
 //! | to acknowledge an input only if its outputs are stored | [`Forwarder`] or [`AtomicWriter`] | [`pipeline`] |
 //!
@@ -17,8 +16,7 @@
 //!
 //! | Sends | Blocks | Never blocks | Async |
 //! |---|---|---|---|
-//! | a payload | [`send`](Producer::send) | [`try_send`](Producer::try_send) | [`send_async`](Producer::send_async) |
-//! | a [`Message`] | [`send_message`](Producer::send_message) | [`try_send_message`](Producer::try_send_message) | [`send_message_async`](Producer::send_message_async) |
+//! | a [`Message`] or [a payload](AsMessage) | [`send`](Producer::send) | [`try_send`](Producer::try_send) | [`send_async`](Producer::send_async) |
 //! | a batch | [`send_batch`](Producer::send_batch) | | [`send_batch_async`](Producer::send_batch_async) |
 //!
 //! [`Producer::claim`] returns a [`Claim`], which lets you serialize a payload straight into the queue.
@@ -29,9 +27,9 @@
 #[cfg(doc)]
 use crate::*;
 
-pub use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, key_hash};
+pub use crate::message::{AsMessage, ID_BYTES_MAX, KEY_BYTES_MAX, key_hash};
 pub use crate::producer::{Claim, PendingReply, QUEUE_ENTRIES_MAX};
-pub use crate::producer::{Producer, ProducerBuilder, SharedProducer};
+pub use crate::producer::{Producer, ProducerBuilder};
 pub use crate::reply::{Reply, ReplyTo};
 pub use crate::topic::PartitionedProducer;
 

@@ -21,7 +21,7 @@ use crate::{Delivery, Producer};
 
 pub use builder::AtomicWriterBuilder;
 pub use receipt::{StoredWrite, WriteReceipt};
-pub use write::{InvalidInput, WRITE_OPERATIONS_MAX, Write};
+pub use write::{WRITE_OPERATIONS_MAX, Write};
 
 /// A write must fit one block of the log, and must not make a turn of its shard long.
 const WRITE_BYTES_MAX: u64 = 256 << 10;

@@ -8,8 +8,10 @@ use super::receipt::Origin;
 use super::{AtomicWriter, Destination, WriteReceipt};
 use crate::error::WriteError;
 use crate::job_sends::Routes;
-use crate::message::{Message, frame};
-use crate::port::{ConsumerId, Data, Refusal, Settlement, SubmittedWrite, WriteSend, stored_hash};
+use crate::message::{AsMessage, frame};
+use crate::port::{
+    ConsumerId, Data, Exemption, Refusal, Settlement, SubmittedWrite, WriteSend, stored_hash,
+};
 use crate::shards::Shards;
 use crate::{Delivery, Topic, eager};
 
@@ -31,24 +33,6 @@ pub struct Write<'a> {
     bytes: usize,
 }
 
-/// An error from [`Write::ack`], which returns the delivery.
-#[derive(Debug, thiserror::Error)]
-#[error("{error}")]
-#[non_exhaustive]
-pub struct InvalidInput {
-    /// The cause.
-    pub error: WriteError,
-    /// The delivery, which is not settled.
-    pub delivery: Box<Delivery>,
-}
-
-/// Drops the delivery.
-impl From<InvalidInput> for WriteError {
-    fn from(invalid: InvalidInput) -> WriteError {
-        invalid.error
-    }
-}
-
 impl Write<'_> {
     pub(super) fn new(writer: &mut AtomicWriter) -> Write<'_> {
         // If the previous `Write` was leaked with `mem::forget`, its deliveries are still in the
@@ -61,21 +45,17 @@ impl Write<'_> {
         }
     }
 
-    /// Adds a [`Message`], or a payload, as one entry of a destination.
+    /// Adds a [`Message`](crate::Message), or a payload, as one entry of a destination.
     ///
-    /// One message of a write can have an [id](Message::id). If its topic remembers that, none of the
+    /// One message of a write can have an [id](crate::Message::id). If its topic remembers that, none of the
     /// write's messages is stored, and its inputs are still acknowledged. So a write without inputs
     /// can be repeated safely.
     ///
     /// # Errors
     /// Fails if the topic is no destination of the writer, the write would exceed a limit, or the message
     /// is invalid or has a sequence number.
-    pub fn send<'m>(
-        &mut self,
-        topic: &Topic,
-        message: impl Into<Message<'m>>,
-    ) -> Result<(), WriteError> {
-        let (topic, message) = (topic.context(), message.into());
+    pub fn send(&mut self, topic: &Topic, message: impl AsMessage) -> Result<(), WriteError> {
+        let (topic, message) = (topic.context(), message.as_message());
         let index = self
             .writer
             .destinations
@@ -124,15 +104,13 @@ impl Write<'_> {
     ///
     /// # Errors
     /// Fails unless the delivery is from a durable Shared or KeyShared subscription of a source, or if
-    /// the write would exceed a limit.
-    pub fn ack(&mut self, delivery: Delivery) -> Result<(), InvalidInput> {
+    /// the write would exceed a limit. The delivery is then [released](Delivery::release).
+    pub fn ack(&mut self, delivery: Delivery) -> Result<(), WriteError> {
         match self.check_input(&delivery) {
             Ok(bytes) => self.bytes = bytes,
             Err(error) => {
-                return Err(InvalidInput {
-                    error,
-                    delivery: Box::new(delivery),
-                });
+                delivery.release();
+                return Err(error);
             }
         }
         self.writer.inputs.push(delivery);
@@ -167,7 +145,7 @@ impl Write<'_> {
             let mut own = own.filter(|it| it.producer == producer.id()).peekable();
             if own.peek().is_some() {
                 let route = route.insert(routes.to(origin.wait.engine_id(), producer.topic()));
-                own.for_each(|it| it.is_follow_up = route.is_for_follow_ups());
+                own.for_each(|it| it.is_follow_up = route.exemption() != Exemption::None);
             }
         }
         write.job = Some(Arc::<Origin>::clone(origin));

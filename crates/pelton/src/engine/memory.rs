@@ -42,8 +42,8 @@ impl Engine {
     ///   messages up to 256 bytes. A queue starts with 4 slots, grows while it keeps overflowing,
     ///   and keeps its size until the handle is closed. By default the slots reach 128 KiB for a
     ///   producer and 56 KiB for a consumer.
-    /// - `handles` also includes the first 16 slots of each queue of a `Sender` or
-    ///   `SharedProducer`; the rest counts towards the limit. A `Sender` has a queue for each
+    /// - `handles` also includes the first 16 slots of each queue of a `Sender`;
+    ///   the rest counts towards the limit. A `Sender` has a queue for each
     ///   thread and partition, so 64 threads that keep filling 32 partitions reach 25 MiB.
     ///
     /// # Errors

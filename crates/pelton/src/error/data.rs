@@ -179,10 +179,10 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) was given a message with a sequence id.
+    /// A [`Sender`](crate::Sender) was given a message with a sequence id.
     #[error(
-        "sending to {topic:?} failed: a sender or shared producer has no single order, which \
-         sequence ids need; send those with a Producer"
+        "sending to {topic:?} failed: sequence ids belong to one producer, and a Sender has \
+         one for each thread; send those with a Producer"
     )]
     SharedSequence {
         /// The topic.
@@ -198,7 +198,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// A [`Sender`](crate::Sender) or a [`SharedProducer`](crate::SharedProducer) could not open another queue.
+    /// A [`Sender`](crate::Sender) could not open another queue.
     /// Each queue is a producer, so none opens while another producer has exclusive access or waits for it.
     #[error(transparent)]
     NotOpened(Error),

@@ -16,8 +16,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 pub(crate) use self::outstanding::Outstanding;
-pub(crate) use self::routes::{Route, Routes};
-use crate::port::{JobWatch, ProducerSignal};
+pub(crate) use self::routes::{Route, Routes, Source};
+use crate::port::{Exemption, JobWatch, ProducerSignal};
 
 thread_local! {
     static WORKER: RefCell<Option<Watched>> = const { RefCell::new(None) };
@@ -129,10 +129,10 @@ pub(crate) fn is_in_job() -> bool {
     IS_IN_JOB.get()
 }
 
-/// Returns whether a send to `topic` is a follow-up of the job on this thread.
+/// Returns whether a send to `topic` is a follow-up of the job on this thread, and of which kind.
 #[inline(never)]
-pub(crate) fn is_follow_up(engine_id: u32, topic: &str) -> bool {
-    with_worker(|it| it.route_to(engine_id, topic).is_for_follow_ups()) == Some(true)
+pub(crate) fn exemption(engine_id: u32, topic: &str) -> Exemption {
+    with_worker(|it| it.route_to(engine_id, topic).exemption()).unwrap_or_default()
 }
 
 /// Returns the route of a send of the job on this thread.

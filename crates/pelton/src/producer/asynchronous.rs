@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use super::batch::MayBlock;
 use super::{Producer, Receipt};
 use crate::error::{ReceiptError, SendError, TrySendError};
-use crate::message::Message;
+use crate::message::{AsMessage, Message};
 
 impl Producer {
     /// Like [`Producer::send`], but waits asynchronously while the queue is full.
@@ -41,20 +41,8 @@ impl Producer {
     /// # })?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub async fn send_async(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
-        let message = Message::new(payload.as_ref());
-        self.send_message_async(message).await
-    }
-
-    /// Like [`Producer::send_async`], for a [`Message`] with a key or delivery options.
-    ///
-    /// # Errors
-    /// Same as [`Producer::send_message`].
-    ///
-    /// # Cancel safety
-    /// Same as [`Producer::send_async`].
-    pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        let mut waits_for_drain = false;
+    pub async fn send_async(&mut self, message: impl AsMessage) -> Result<Receipt, SendError> {
+        let (message, mut waits_for_drain) = (message.as_message(), false);
         self.cooperate(|producer, context| {
             producer.poll_send(message, &mut waits_for_drain, context)
         })
@@ -86,7 +74,7 @@ impl Producer {
                     return Poll::Ready(Ok(receipt));
                 }
             }
-            match self.try_send_message(message) {
+            match self.try_send_borrowed(message) {
                 Ok(receipt) => return Poll::Ready(Ok(receipt)),
                 Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
                 Err(TrySendError::Full(_)) => {
@@ -106,7 +94,7 @@ impl Producer {
     /// # Cancel safety
     /// This method is cancel safe: the poll that returns the receipt takes all of `messages` and
     /// queues them, and earlier polls take none.
-    pub async fn send_batch_async<'m, M: Into<Message<'m>>>(
+    pub async fn send_batch_async<M: AsMessage>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Receipt, SendError> {

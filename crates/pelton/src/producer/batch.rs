@@ -3,7 +3,7 @@
 use super::attributes::EntryAttributes;
 use super::{Producer, Receipt};
 use crate::error::SendError;
-use crate::message::{Message, frame};
+use crate::message::{AsMessage, frame};
 use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX, stored_hash};
 
 /// The blocking mode of a batch send.
@@ -28,7 +28,7 @@ impl Producer {
     /// with a new producer.
     ///
     /// # Errors
-    /// Fails like [`Producer::send_message`], and if the batch is empty, has different keys or has more
+    /// Fails like [`Producer::send`], and if the batch is empty, has different keys or has more
     /// than [`MESSAGES_PER_ENTRY_MAX`] messages. No message is then sent.
     ///
     /// # Examples
@@ -45,7 +45,7 @@ impl Producer {
     /// delivery.ack();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn send_batch<'m, M: Into<Message<'m>>>(
+    pub fn send_batch<M: AsMessage>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Receipt, SendError> {
@@ -54,14 +54,14 @@ impl Producer {
 
     /// Encodes `messages` as one entry and sends it.
     #[inline(always)]
-    pub(super) fn queue_batch<'m, M: Into<Message<'m>>>(
+    pub(super) fn queue_batch<M: AsMessage>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
         may_block: MayBlock,
     ) -> Result<Receipt, SendError> {
         let mut batch = std::mem::take(&mut self.batch);
         batch.clear();
-        let attributes = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
+        let attributes = self.frame_batch(&mut batch, messages.into_iter());
         self.batch = batch;
         let receipt = attributes.and_then(|it| self.push_batch(&it, may_block));
         if self.batch.capacity() > BODY_KEPT_MAX {
@@ -102,15 +102,16 @@ impl Producer {
         Ok(self.receipt())
     }
 
-    fn frame_batch<'m>(
+    fn frame_batch<M: AsMessage>(
         &self,
         body: &mut Vec<u8>,
-        messages: impl Iterator<Item = Message<'m>>,
+        messages: impl Iterator<Item = M>,
     ) -> Result<EntryAttributes, SendError> {
         let topic = || self.topic.name.clone();
         let mut attributes = EntryAttributes::default();
-        let mut key = None;
-        for message in messages {
+        let mut first = None;
+        for item in messages {
+            let message = item.as_message();
             self.check_batched(&message)?;
             attributes.messages += 1;
             attributes.add(&message, &self.clock);
@@ -127,9 +128,10 @@ impl Producer {
                 return Err(self.size_error(bytes, 0));
             }
             if attributes.messages == 1 {
-                key = message.key;
-                attributes.key_hash = key.map_or(0, stored_hash);
-            } else if message.key != key && !self.allows_mixed_keys {
+                attributes.key_hash = message.key.map_or(0, stored_hash);
+            } else if message.key != first.as_ref().and_then(|it: &M| it.as_message().key)
+                && !self.allows_mixed_keys
+            {
                 return Err(self.refuse(SendError::MixedKeys { topic: topic() }));
             }
             let earliest =
@@ -138,6 +140,9 @@ impl Producer {
                 attributes.intended_ns = message.intended_ns;
             }
             frame(body, &message);
+            if !M::IS_PAYLOAD && attributes.messages == 1 {
+                first = Some(item);
+            }
         }
         if attributes.messages == 0 {
             let max = MESSAGES_PER_ENTRY_MAX;

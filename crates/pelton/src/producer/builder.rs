@@ -57,16 +57,10 @@ impl ProducerBuilder {
         &self.topic
     }
 
-    /// Returns the options for the clones of a shared producer.
-    pub(super) fn for_clones(mut self) -> Result<ProducerBuilder, Error> {
+    /// Returns the options for the queues of a sender.
+    pub(super) fn for_sender(mut self) -> ProducerBuilder {
         self.is_shared = true;
-        if self.access == ProducerAccess::Shared {
-            return Ok(self);
-        }
-        Err(Action::OpenProducer(self.topic.name.clone()).error(
-            ErrorKind::Refused,
-            "a shared producer cannot have exclusive access; use open instead",
-        ))
+        self
     }
 
     /// Sets the producer's name, which is empty by default and need not be unique.

@@ -6,7 +6,7 @@ use super::batch::MayBlock;
 use super::{Producer, Receipt};
 use crate::MESSAGES_PER_ENTRY_MAX;
 use crate::error::SendError;
-use crate::message::Message;
+use crate::message::{AsMessage, Message};
 
 impl Producer {
     /// Sends messages as one batch for each key. Blocks while the queue is full.
@@ -32,17 +32,18 @@ impl Producer {
     /// # let topic = engine.topic("orders").open()?;
     /// # let mut producer = topic.producer().open()?;
     /// let orders = [("ann", "tea"), ("bob", "espresso"), ("ann", "scone")];
-    /// let messages = orders.map(|(who, what)| pelton::Message::from(what).key(who.as_bytes()));
+    /// let messages = orders.map(|(who, what)| pelton::Message::new(what).key(who));
     ///
     /// let receipts = producer.send_batch_by_key(messages)?;
     /// assert_eq!(receipts.len(), 2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn send_batch_by_key<'m, M: Into<Message<'m>>>(
+    pub fn send_batch_by_key<M: AsMessage>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Vec<Receipt>, SendError> {
-        let messages = self.group_by_key(messages.into_iter().map(Into::into).collect())?;
+        let items = Vec::from_iter(messages);
+        let messages = self.group_by_key(items.iter().map(M::as_message).collect())?;
         if self.waiter.may_block() {
             return batches(&messages).map(|it| self.send_batch(it)).collect();
         }
@@ -66,11 +67,12 @@ impl Producer {
     /// # Cancel safety
     /// This method is not cancel safe: some batches may be queued, and [`Producer::sent`] counts
     /// them.
-    pub async fn send_batch_by_key_async<'m, M: Into<Message<'m>>>(
+    pub async fn send_batch_by_key_async<M: AsMessage>(
         &mut self,
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Vec<Receipt>, SendError> {
-        let messages = self.group_by_key(messages.into_iter().map(Into::into).collect())?;
+        let items = Vec::from_iter(messages);
+        let messages = self.group_by_key(items.iter().map(M::as_message).collect())?;
         let (mut receipts, batches) = (Vec::new(), Vec::from_iter(batches(&messages)));
         for batch in batches {
             self.ready().await?;

@@ -46,7 +46,7 @@ impl Producer {
     /// Like [`Producer::claim`], for a message with a [key](crate::Message::key).
     ///
     /// # Errors
-    /// Same as [`Producer::send_message`].
+    /// Same as [`Producer::send`].
     #[inline]
     pub fn claim_with_key<'a>(
         &'a mut self,

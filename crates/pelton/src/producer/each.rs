@@ -21,7 +21,8 @@ impl Producer {
     /// their checks, a reading of the clock and a wake-up. Messages that do not
     /// fit, or exceed a full queue's worth, stay in the iterator. Returns the number sent and the receipt of the last one.
     ///
-    /// The shard may see no message before the call returns, so the iterator should not block.
+    /// The shard may see no message before the call returns, so the iterator should not block. Payloads are
+    /// gathered without a copy, so the items must be references or [`Message`]s.
     ///
     /// The call checks the memory limit before it knows the size of the first message. That message
     /// is therefore accepted even if it is larger than the room that is left.

@@ -24,7 +24,6 @@ pub(crate) struct Sent {
     pub(crate) receipt: Receipt,
     /// Whether its receipt waits for no disk.
     pub(crate) is_in_memory: bool,
-    /// Absent if no quota can hold it.
     pub(crate) route: Option<Arc<Route>>,
     /// The address of its producer's signal.
     producer: usize,
@@ -50,11 +49,11 @@ impl Drop for Collected {
 pub(super) fn record(receipt: &Receipt, producer: &Producer) {
     record_written(receipt.written_topic());
     if !receipt.is_stored() {
-        let route = || job_sends::route_to(producer.receipt_wait.engine_id(), producer.topic());
+        let route = job_sends::route_to(producer.receipt_wait.engine_id(), producer.topic());
         let sent = Sent {
             receipt: receipt.duplicate(),
             is_in_memory: !producer.topic.durability.is_stored(),
-            route: receipt.is_subject_to_quota().then(route).flatten(),
+            route,
             producer: Arc::as_ptr(producer.handle.signal()).addr(),
         };
         update(|it| push_shedding(&mut it.sent, sent, |it| !it.receipt.is_stored()));

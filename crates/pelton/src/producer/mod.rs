@@ -23,7 +23,6 @@ mod pending_reply;
 mod receipt;
 mod request;
 mod sender;
-mod shared;
 mod tail;
 mod timeout;
 mod watermarked;
@@ -43,7 +42,7 @@ use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::job_sends;
 use crate::message::{
-    ID_BYTES_MAX, KEY_BYTES_MAX, Message, Timestamp, frame, frame_in_place, framed_bytes,
+    AsMessage, ID_BYTES_MAX, KEY_BYTES_MAX, Message, Timestamp, frame, frame_in_place, framed_bytes,
 };
 use crate::ownership::Loss;
 use crate::port::{
@@ -64,7 +63,6 @@ pub use pending_reply::PendingReply;
 pub use receipt::Receipt;
 pub(crate) use receipt::refusal_error;
 pub use sender::{Sender, SenderBuilder};
-pub use shared::SharedProducer;
 
 /// Publishes entries to one topic, in order. Opened with
 /// [`Topic::producer`](crate::Topic::producer).
@@ -109,7 +107,7 @@ pub struct Producer {
     /// Whether a send has already waited for the queue to drain, and the queue has been long ever
     /// since. See [`Producer::drain_long_queue`].
     has_waited: bool,
-    /// Whether it belongs to a [`Sender`] or a [`SharedProducer`].
+    /// Whether it belongs to a [`Sender`].
     is_shared: bool,
     /// Set if it is shared, or has [stopped](Producer::refuse).
     refuses_sequences: AtomicBool,
@@ -164,10 +162,10 @@ impl Producer {
         self.opened.last_sequence
     }
 
-    /// Sends `payload` as one entry without a key. Blocks while the queue is full.
+    /// Sends a [`Message`] or a payload as one entry. Blocks while the queue is full.
     ///
     /// # Errors
-    /// Fails if the message is too large, the producer is closed or the topic does not accept
+    /// Fails if the message or its key is too large, the producer is closed or the topic does not accept
     /// entries. The message is then not queued. Later failures are reported by the [`Receipt`].
     ///
     /// # Examples
@@ -184,8 +182,15 @@ impl Producer {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[inline(always)]
-    pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
-        let payload = payload.as_ref();
+    pub fn send<M: AsMessage>(&mut self, message: M) -> Result<Receipt, SendError> {
+        match M::IS_PAYLOAD {
+            true => self.send_payload(message.as_message().payload),
+            false => self.send_message(message.as_message()),
+        }
+    }
+
+    #[inline(always)]
+    fn send_payload(&mut self, payload: &[u8]) -> Result<Receipt, SendError> {
         if framed_bytes(None, payload.len()) <= self.inline_bytes_max
             && let Some(receipt) = self.append_stored(&Message::new(payload))
         {
@@ -209,26 +214,10 @@ impl Producer {
         self.queue(&message)
     }
 
-    /// Like [`Producer::send`], for a [`Message`] with a key or delivery options.
+    /// [`Producer::send`] for a [`Message`] alone, so that `.into()` can make one.
     ///
     /// # Errors
-    /// Fails like [`Producer::send`], and if the key is too long.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// # let mut consumer = topic.subscribe("billing").open()?;
-    /// # let mut producer = topic.producer().open()?;
-    /// use pelton::Message;
-    ///
-    /// producer.send_message(Message::from("order 1").key(b"ann").properties(&[("shop", "web")]))?;
-    ///
-    /// let message = consumer.recv_message()?;
-    /// assert_eq!((message.key(), message.property("shop")), (Some(&b"ann"[..]), Some("web")));
-    /// message.ack();
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
+    /// Same as [`Producer::send`].
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
@@ -237,7 +226,7 @@ impl Producer {
         {
             return Ok(receipt);
         }
-        // Not a tail call, for the same reason as in `send`.
+        // Not a tail call, for the same reason as in `send_payload`.
         let receipt = self.queue(&message.for_slow_path())?;
         Ok(receipt)
     }
@@ -278,11 +267,11 @@ impl Producer {
         self.receipt()
     }
 
-    /// Sends `payload` if the queue has room, without blocking.
+    /// Sends a message if the queue has room, without blocking.
     ///
     /// # Errors
     /// Returns [`TrySendError::Full`] if the queue is full, and otherwise fails like
-    /// [`Producer::send`]. The error contains `payload`.
+    /// [`Producer::send`]. The error contains `message`.
     ///
     /// # Examples
     /// ```
@@ -301,25 +290,16 @@ impl Producer {
     /// assert_eq!(receipt.wait()?, consumer.recv_message()?.position());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline]
-    pub fn try_send<P: AsRef<[u8]>>(&mut self, payload: P) -> Result<Receipt, TrySendError<P>> {
-        match self.try_send_message(Message::new(payload.as_ref())) {
+    #[inline(always)]
+    pub fn try_send<M: AsMessage>(&mut self, message: M) -> Result<Receipt, TrySendError<M>> {
+        match self.try_send_borrowed(message.as_message()) {
             Ok(receipt) => Ok(receipt),
-            Err(TrySendError::Full(_)) => Err(TrySendError::Full(payload)),
-            Err(TrySendError::Failed { error, .. }) => Err(TrySendError::Failed { payload, error }),
+            Err(error) => Err(error.with(message)),
         }
     }
 
-    /// Like [`Producer::try_send`], for a [`Message`].
-    ///
-    /// # Errors
-    /// Same as [`Producer::try_send`].
-    #[expect(clippy::result_large_err, reason = "returns the unsent message")]
     #[inline(always)]
-    pub fn try_send_message<'m>(
-        &mut self,
-        message: Message<'m>,
-    ) -> Result<Receipt, TrySendError<Message<'m>>> {
+    fn try_send_borrowed(&mut self, message: Message<'_>) -> Result<Receipt, TrySendError<()>> {
         let checked = self.check_message(&message);
         if checked.is_ok()
             && let Some(receipt) = self.append(&message)
@@ -327,27 +307,23 @@ impl Producer {
             return Ok(receipt);
         }
         let room = checked.and_then(|()| self.reserve(message.framed_bytes(), None));
-        self.queue_if_reserved(message.for_slow_path(), room)
+        self.queue_if_reserved(&message.for_slow_path(), room)
     }
 
-    /// Queues `message` if `room` was reserved for it, and otherwise returns it with the cause.
-    #[expect(clippy::result_large_err, reason = "returns the unsent message")]
+    /// Queues `message` if `room` was reserved for it, and otherwise returns the cause.
     #[inline(always)]
-    fn queue_if_reserved<'m>(
+    fn queue_if_reserved(
         &mut self,
-        message: Message<'m>,
+        message: &Message<'_>,
         room: Result<bool, SendError>,
-    ) -> Result<Receipt, TrySendError<Message<'m>>> {
+    ) -> Result<Receipt, TrySendError<()>> {
         match room {
-            Ok(true) => Ok(self.queue_reserved(&message)),
+            Ok(true) => Ok(self.queue_reserved(message)),
             Ok(false) => {
                 self.note_full();
-                Err(TrySendError::Full(message))
+                Err(TrySendError::Full(()))
             }
-            Err(error) => Err(TrySendError::Failed {
-                payload: message,
-                error,
-            }),
+            Err(error) => Err(TrySendError::Failed { payload: (), error }),
         }
     }
 
@@ -755,15 +731,11 @@ impl Producer {
     #[inline(never)]
     fn job_exemption(&self) -> Exemption {
         let signal = self.handle.signal();
-        if signal.passes_quota() {
-            Exemption::None
-        } else if job_sends::is_follow_up(self.receipt_wait.engine_id(), &self.topic.name) {
-            Exemption::FollowUp
-        } else if signal.is_at_margin() {
+        match job_sends::exemption(self.receipt_wait.engine_id(), &self.topic.name) {
+            Exemption::None | Exemption::FollowUp if signal.passes_quota() => Exemption::None,
             // The mark takes an entry off the plain path, so it is set only where it matters.
-            Exemption::Output
-        } else {
-            Exemption::None
+            Exemption::None if signal.is_at_margin() => Exemption::Output,
+            exemption => exemption,
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{PendingReply, Producer};
 
 use crate::error::{ReplyError, SendError, TrySendError};
-use crate::message::Message;
+use crate::message::{AsMessage, Message};
 use crate::port::BODY_KEPT_MAX;
 use crate::reply::{Mailbox, Reply, ReplyTo};
 
@@ -50,9 +50,9 @@ impl Producer {
     /// assert_eq!(reply.payload(), b"19.99");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn request<'m>(
+    pub fn request(
         &mut self,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
         timeout: Duration,
     ) -> Result<Reply, ReplyError> {
         if !self.waiter.may_block() {
@@ -71,9 +71,9 @@ impl Producer {
     ///
     /// # Cancel safety
     /// If the future is dropped, the request may have been sent. Its reply is discarded.
-    pub async fn request_async<'m>(
+    pub async fn request_async(
         &mut self,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
         timeout: Duration,
     ) -> Result<Reply, ReplyError> {
         self.send_request_async(message, timeout).await?.await
@@ -84,13 +84,13 @@ impl Producer {
     ///
     /// # Errors
     /// Returns [`ReplyError::Full`] or [`ReplyError::Send`] if the request was not sent.
-    pub fn send_request<'m>(
+    pub fn send_request(
         &mut self,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
         timeout: Duration,
     ) -> Result<PendingReply, ReplyError> {
         let (mut pending, to) = self.expect_reply(timeout);
-        let is_sent = self.queue_request(message.into(), to, &mut pending, Some(timeout))?;
+        let is_sent = self.queue_request(message.as_message(), to, &mut pending, Some(timeout))?;
         is_sent.then_some(pending).ok_or(ReplyError::Full)
     }
 
@@ -121,13 +121,13 @@ impl Producer {
     /// assert_eq!(reply.payload(), b"19.99");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn try_request<'m>(
+    pub fn try_request(
         &mut self,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
         timeout: Duration,
     ) -> Result<PendingReply, ReplyError> {
         let (mut pending, to) = self.expect_reply(timeout);
-        let is_sent = self.queue_request(message.into(), to, &mut pending, None)?;
+        let is_sent = self.queue_request(message.as_message(), to, &mut pending, None)?;
         is_sent.then_some(pending).ok_or(ReplyError::Full)
     }
 
@@ -138,12 +138,12 @@ impl Producer {
     ///
     /// # Cancel safety
     /// This method is cancel safe: the request is queued only by the poll that completes it.
-    pub async fn send_request_async<'m>(
+    pub async fn send_request_async(
         &mut self,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
         timeout: Duration,
     ) -> Result<PendingReply, ReplyError> {
-        let message = message.into();
+        let message = message.as_message();
         let (mut pending, to) = self.expect_reply(timeout);
         self.cooperate(|producer, context| {
             while !producer.queue_request(message, to, &mut pending, None)? {
@@ -182,10 +182,9 @@ impl Producer {
             ..message
         };
         let sent = match wait {
-            Some(wait) => self.send_message_timeout(request, wait),
-            None => self.try_send_message(request),
+            Some(wait) => self.send_within(request, wait),
+            None => self.try_send_borrowed(request),
         };
-        let sent = sent.map_err(|error| error.with(()));
         if buffer.capacity() <= BODY_KEPT_MAX {
             self.properties = buffer;
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Producer, Receipt};
 use crate::error::{ReceiptError, SendError, TrySendError};
-use crate::message::Message;
+use crate::message::{AsMessage, Message};
 use crate::wait::Waiter;
 
 impl Producer {
@@ -13,33 +13,27 @@ impl Producer {
     ///
     /// # Errors
     /// Returns [`TrySendError::Full`] after the timeout, and otherwise fails like
-    /// [`Producer::send`]. Nothing was sent, and the error contains `payload`.
-    pub fn send_timeout<P: AsRef<[u8]>>(
+    /// [`Producer::send`]. Nothing was sent, and the error contains `message`.
+    pub fn send_timeout<M: AsMessage>(
         &mut self,
-        payload: P,
+        message: M,
         timeout: Duration,
-    ) -> Result<Receipt, TrySendError<P>> {
-        let sent = self.send_message_timeout(Message::new(payload.as_ref()), timeout);
-        let sent = sent.map_err(|error| error.with(()));
-        sent.map_err(|error| error.with(payload))
+    ) -> Result<Receipt, TrySendError<M>> {
+        let sent = self.send_within(message.as_message(), timeout);
+        sent.map_err(|error| error.with(message))
     }
 
-    /// Like [`Producer::send_timeout`], for a [`Message`].
-    ///
-    /// # Errors
-    /// Same as [`Producer::send_timeout`].
-    #[expect(clippy::result_large_err, reason = "returns the unsent message")]
-    pub fn send_message_timeout<'m>(
+    pub(super) fn send_within(
         &mut self,
-        message: Message<'m>,
+        message: Message<'_>,
         timeout: Duration,
-    ) -> Result<Receipt, TrySendError<Message<'m>>> {
-        match self.try_send_message(message) {
-            Err(TrySendError::Full(_)) => {}
+    ) -> Result<Receipt, TrySendError<()>> {
+        match self.try_send_borrowed(message) {
+            Err(TrySendError::Full(())) => {}
             outcome => return outcome,
         }
         let room = self.block_for_room(message.framed_bytes(), Some(timeout));
-        self.queue_if_reserved(message, room)
+        self.queue_if_reserved(&message, room)
     }
 
     /// The blocking form of [`Producer::ready`]. Returns `Ok(false)` after `timeout`.

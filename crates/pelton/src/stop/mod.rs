@@ -141,7 +141,9 @@ impl Stop {
         (poll(), POLLED.take().unwrap_or_default())
     }
 
-    fn is_given(&self) -> bool {
+    /// Returns whether the signal has been given. If so, what [`Stop::stop`] promises holds already.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
         self.signal.is_given.load(Ordering::Acquire)
     }
 
@@ -163,7 +165,7 @@ impl Future for Stop {
             // The thread-local may already be destroyed during thread exit.
             let _ = POLLED.try_with(|it| it.borrow_mut().as_mut().map(|it| it.push(self.clone())));
         }
-        if self.task.is_none() && !self.is_given() {
+        if self.task.is_none() && !self.is_stopped() {
             let task = Arc::default();
             add(&mut self.lock().tasks, Arc::downgrade(&task));
             *self.task = Some(task);
@@ -171,7 +173,7 @@ impl Future for Stop {
         if let Some(task) = &*self.task {
             task.register(context.waker());
         }
-        match self.is_given() {
+        match self.is_stopped() {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
@@ -190,7 +192,7 @@ impl Clone for Stop {
 impl fmt::Debug for Stop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Stop")
-            .field("is_stopped", &self.is_given())
+            .field("is_stopped", &self.is_stopped())
             .finish_non_exhaustive()
     }
 }

@@ -82,7 +82,7 @@ impl PartitionedProducer {
     /// Same as [`Producer::send_message`].
     pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.route(message.key.or(message.id))
-            .send_message_async(message)
+            .send_async(message)
             .await
     }
 

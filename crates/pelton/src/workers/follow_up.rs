@@ -6,7 +6,8 @@ use super::job::Job;
 use super::worker::Worker;
 use crate::error::SendError;
 use crate::job_sends::JobSends;
-use crate::{Message, Receipt, Sender};
+use crate::message::AsMessage;
+use crate::{Receipt, Sender};
 
 impl Job {
     /// Like [`Sender::send`], but the message is a [follow-up](super::Workers#sends-of-jobs) whatever its
@@ -21,10 +22,10 @@ impl Job {
     ///
     /// # Errors
     /// Same as [`Sender::send`].
-    pub fn send_follow_up<'m>(
+    pub fn send_follow_up(
         &self,
         sender: &Sender,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
     ) -> Result<Receipt, SendError> {
         sender.for_follow_ups().send(message)
     }
@@ -36,10 +37,10 @@ impl Job {
     ///
     /// # Cancel safety
     /// This method is cancel safe: the message is queued only by the poll that returns its receipt.
-    pub async fn send_follow_up_async<'m>(
+    pub async fn send_follow_up_async(
         &self,
         sender: &Sender,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
     ) -> Result<Receipt, SendError> {
         sender.for_follow_ups().send_async(message).await
     }

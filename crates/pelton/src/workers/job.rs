@@ -19,6 +19,7 @@ pub struct Job {
     /// `None` between attempts. A worker reuses its `Job`, so that an async one needs no new `Arc`.
     message: Option<ReceivedMessage>,
     attempt: u32,
+    subscription: Arc<str>,
     /// The topics of the workers, and this worker's watch on each.
     topics: Arc<[(String, Durability)]>,
     watches: Box<[JobWatch]>,
@@ -37,6 +38,7 @@ pub struct Job {
 
 impl Job {
     pub(super) fn new(
+        subscription: Arc<str>,
         topics: Arc<[(String, Durability)]>,
         watches: Box<[JobWatch]>,
         (routes, outputs): (Arc<Routes>, Arc<JobOutputs>),
@@ -44,6 +46,7 @@ impl Job {
         Job {
             message: None,
             attempt: 0,
+            subscription,
             topics,
             watches,
             rank: 0,
@@ -60,6 +63,12 @@ impl Job {
     #[must_use]
     pub fn topic(&self) -> &str {
         &self.topics[self.rank].0
+    }
+
+    /// Returns the name of the workers' subscription.
+    #[must_use]
+    pub fn subscription(&self) -> &str {
+        &self.subscription
     }
 
     pub(super) fn durability(&self) -> Durability {
@@ -220,7 +229,12 @@ impl Job {
             return (job.end(), job.replacements.take());
         }
         let sends = (Arc::clone(&this.routes), Arc::clone(&this.outputs));
-        let next = Job::new(Arc::clone(&this.topics), this.watches.clone(), sends);
+        let next = Job::new(
+            Arc::clone(&this.subscription),
+            Arc::clone(&this.topics),
+            this.watches.clone(),
+            sends,
+        );
         let kept = std::mem::replace(this, Arc::new(next));
         kept.ended_with.get_or_init(|| kept.watch().interruption());
         // Whoever sees the watch after the next receive must see that too.
@@ -343,8 +357,7 @@ impl JobError {
     }
 
     /// Returns whether the error was created by [`JobError::permanent`].
-    #[must_use]
-    pub fn is_permanent(&self) -> bool {
+    pub(super) fn is_permanent(&self) -> bool {
         self.retry == Retry::Never
     }
 

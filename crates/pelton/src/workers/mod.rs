@@ -82,7 +82,8 @@ pub use tasks::Task;
 ///
 /// A send that closes a cycle is a *follow-up*, which no backlog quota holds or refuses. It would otherwise
 /// wait for room that only the end of its job can make. That is a send to a topic that these workers serve, or
-/// to one whose workers already send to such a topic, directly or through others.
+/// to one whose workers already send to such a topic, directly or through others. While such a cycle
+/// runs, all of its sends to memory topics are follow-ups, because those share their memory.
 ///
 /// A job that runs again sends again, so give its messages [ids](crate::Message::id).
 ///

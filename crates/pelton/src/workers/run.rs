@@ -15,7 +15,7 @@ use super::progress::{Counts, Progress, Report, Unfinished};
 use super::sleep::sleep;
 use super::slow_jobs::{SlowJob, SlowJobs};
 use crate::error::{RecvError, WorkersError};
-use crate::job_sends::Routes;
+use crate::job_sends::{Routes, Source};
 use crate::pending::Pending;
 use crate::port::UserWaker;
 use crate::stop::{Link, Stop, Stoppable};
@@ -183,8 +183,12 @@ impl RunGuard {
         let progress = (0..most).map(|_| Arc::default());
         let clock = workers.topic.engine.clock.clone();
         let engine_id = workers.topic.wait_policy().engine_id();
+        let sources = pools.iter().flat_map(SharedConsumer::sources).map(|topic| {
+            let all = (topic.shards().precedences()).filter(|_| !topic.durability.is_stored());
+            Source::new(&topic.name, all.map(|it| it.order_of(topic.id)))
+        });
         let run = Arc::new(Run {
-            routes: Routes::new(engine_id, pools.iter().map(SharedConsumer::topic)),
+            routes: Routes::new(engine_id, sources.collect()),
             topics: pools
                 .iter()
                 .map(|it| (it.topic().to_owned(), it.durability()))
@@ -251,5 +255,8 @@ impl RunGuard {
 impl Drop for RunGuard {
     fn drop(&mut self) {
         self.run.abandon();
+        if !self.run.workers.topic.wait_policy().is_forked() {
+            self.run.routes.end();
+        }
     }
 }

@@ -78,7 +78,12 @@ impl Worker {
     pub(super) fn new_job(&self) -> Job {
         let Run { topics, routes, .. } = self.run();
         let sends = (Arc::clone(routes), Arc::clone(&self.outputs));
-        Job::new(Arc::clone(topics), self.pools.watches(), sends)
+        Job::new(
+            self.run().subscription().into(),
+            Arc::clone(topics),
+            self.pools.watches(),
+            sends,
+        )
     }
 
     /// Records that a job starts, and returns the index of its topic and the number of its attempt.

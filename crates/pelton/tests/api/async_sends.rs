@@ -55,7 +55,7 @@ fn a_cancelled_send_has_sent_nothing() {
     let mut consumer = fixture.join(SubscriptionKind::Exclusive, |it| it);
     let mut producer = full_producer(&mut fixture);
     cancel(producer.send_async("x"));
-    cancel(producer.send_message_async(Message::from("y").key(b"k")));
+    cancel(producer.send_async(Message::from("y").key(b"k")));
     let mut batch = ["c", "d"].into_iter();
     cancel(producer.send_batch_async(&mut batch));
     assert_eq!((producer.sent(), batch.len()), (2, 2));

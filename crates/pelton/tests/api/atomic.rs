@@ -494,11 +494,10 @@ fn the_call_that_breaks_a_limit_fails_and_changes_nothing() {
         write.send(&topic, Message::new(b"").sequence(1)),
         Err(WriteError::Unsupported { .. })
     ));
-    write
-        .ack(consumer.recv().unwrap())
-        .unwrap_err()
-        .delivery
-        .keep();
+    let input = consumer.recv().unwrap();
+    let position = input.position();
+    write.ack(input).unwrap_err();
+    assert_eq!(consumer.recv().unwrap().position(), position);
     assert_eq!(write.commit().wait().unwrap().positions, []);
     writer.flush().unwrap();
     assert_eq!(stats_of(&engine, "t", "s").backlog_messages, sent);

@@ -19,7 +19,7 @@ impl Fixture {
         let send_and_receive = |number: u32| {
             let key = number.to_le_bytes();
             let message = Message::new(&key).key(&key);
-            self.producer.try_send_message(message).unwrap();
+            self.producer.try_send(message).unwrap();
             self.driver.run_until(consumer.recv_async()).unwrap()
         };
         (0..entries).map(send_and_receive).collect()

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use pelton::{
-    Disk, Durability, Engine, InitialPosition, MESSAGE_HEADER_BYTES, ReceiptError, SendError,
-    SubscriptionKind, inspect,
+    Disk, Durability, Engine, InitialPosition, ReceiptError, SendError, SubscriptionKind, inspect,
 };
 
 use crate::block_segments::BlockedSegments;
@@ -467,7 +466,7 @@ fn an_entry_fits_into_a_segment_or_is_refused_before_it_is_sent() {
         else {
             panic!("{error}");
         };
-        let most = max - MESSAGE_HEADER_BYTES;
+        let most = max - pelton::Message::new("").framed_bytes();
         assert!(producer.send(vec![0; most + 1]).is_err());
         for i in 0..3u8 {
             producer.send(vec![i; most]).unwrap().wait().unwrap();

@@ -627,7 +627,7 @@ fn a_fast_handlers_entry_keeps_its_place_among_its_other_outputs() {
         for (number, plan) in (0..3_000_u64).zip(PLANS.iter().cycle()) {
             let payload = number.to_le_bytes();
             let message = Message::new(&payload).key(&payload);
-            producer.try_send_message(message).unwrap();
+            producer.try_send(message).unwrap();
             let steps = plan.chars().filter(|_| !plan.ends_with('!'));
             expected.extend(steps.map(|step| match step {
                 'e' => (payload.to_vec(), pelton::key_hash(&payload)),

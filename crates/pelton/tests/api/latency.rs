@@ -91,7 +91,7 @@ impl Job {
             message = message.deliver_after(Duration::from_nanos(self.delay_ns));
         }
         match self.messages {
-            1 => producer.try_send_message(message).is_ok(),
+            1 => producer.try_send(message).is_ok(),
             count => producer.send_batch((0..count).map(|_| message)).is_ok(),
         }
     }

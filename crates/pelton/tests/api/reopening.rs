@@ -96,7 +96,7 @@ impl World {
 fn fill_queue(producer: &mut Producer, first: u64) -> u64 {
     let message = |number| Message::from("x").sequence(number);
     let mut numbers = first..;
-    let is_full = |&number: &u64| producer.try_send_message(message(number)).is_err();
+    let is_full = |&number: &u64| producer.try_send(message(number)).is_err();
     numbers.find(is_full).unwrap()
 }
 

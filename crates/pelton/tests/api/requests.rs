@@ -34,7 +34,6 @@ fn several_requesters_get_their_own_replies_from_every_kind_of_responder() {
         Verdict::Ack
     });
     let _handler = handler.unwrap();
-    let producer = topic.producer().open_shared().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(move || {
             while let Ok(request) = blocking.recv() {
@@ -50,7 +49,7 @@ fn several_requesters_get_their_own_replies_from_every_kind_of_responder() {
         };
         scope.spawn(|| block_on(task));
         let requesters = [0, 1, 2, 3].map(|requester| {
-            let mut producer = producer.clone();
+            let mut producer = topic.producer().open().unwrap();
             scope.spawn(move || {
                 for number in 0..200 {
                     let text = format!("{requester} {number}");

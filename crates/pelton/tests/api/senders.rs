@@ -418,23 +418,17 @@ fn a_thread_learns_of_its_failure_although_another_has_flushed() {
 }
 
 #[test]
-fn the_flushes_of_shared_and_partitioned_producers_time_out() {
+fn the_flushes_of_partitioned_producers_time_out() {
     let mut f = Fixture::new(Durability::Synced);
     let parts = f
         .driver
         .run_until(f.engine.topic("p").begin_partitioned(2))
         .unwrap();
     let mut parts = f.driver.run_until(parts.begin_producer(|it| it)).unwrap();
-    let mut shared = f
-        .driver
-        .run_until(f.topic.producer().begin_shared())
-        .unwrap();
     parts.send_message("a".into()).unwrap();
-    shared.send("a").unwrap();
     for (timeout, is_flushed) in [(Duration::from_millis(2), false), (LONG, true)] {
         std::thread::scope(|scope| {
             scope.spawn(|| assert_eq!(parts.flush_timeout(timeout), Ok(is_flushed)));
-            scope.spawn(|| assert_eq!(shared.flush_timeout(timeout), Ok(is_flushed)));
         });
         f.run_briefly();
     }
@@ -499,7 +493,6 @@ fn it_opens_at_a_full_quota_that_refuses_its_sends_until_there_is_room() {
     let is_full =
         |error: pelton::Error| error.failed_with(ErrorKind::Full, "the backlog quota is exceeded");
     assert!(is_full(plain.producer().open().unwrap_err()));
-    assert!(is_full(plain.producer().open_shared().unwrap_err()));
 
     let senders = [plain.sender(), parts.sender()].map(|it| it.open().unwrap());
     // Messages without a key go to each partition in turn.

@@ -413,7 +413,7 @@ fn send_mixed(producer: &mut Producer, key: u8, has_delays: bool) -> Receipt {
     let message = Message::new(&payload).key(key);
     match sent % 13 {
         0 => producer.send_batch([message, message]),
-        1 => block_on(producer.send_message_async(message)),
+        1 => block_on(producer.send_async(message)),
         2 => producer.claim_with_key(key, payload.len()).map(|mut it| {
             it.payload_mut().copy_from_slice(&payload);
             it.commit()

@@ -231,7 +231,7 @@ impl Driven {
         // Delivery times keep the topic off the fast path, where turns do not matter.
         let send = |_| {
             let producer = &mut self.topics[topic].1;
-            (producer.try_send_message(Message::new(&payload).deliver_at_ms(1))).unwrap()
+            (producer.try_send(Message::new(&payload).deliver_at_ms(1))).unwrap()
         };
         let last = (0..count).map(send).last().unwrap();
         (0..100).any(|_| {
@@ -485,7 +485,7 @@ fn a_newest_message_that_a_compacted_view_keeps_is_not_dropped() {
     let mut f = Driven::new(1 << 20);
     let (feed, producer) = &mut f.topics[FEED];
     f.driver.run_until(feed.begin_set_compaction(true)).unwrap();
-    let receipt = producer.try_send_message(Message::new(&[0; 300_000]).key(b"k"));
+    let receipt = producer.try_send(Message::new(&[0; 300_000]).key(b"k"));
     f.wait_for(&receipt.unwrap());
     let others = f.add_latest_values(4);
     f.fill_orders();

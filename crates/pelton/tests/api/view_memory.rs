@@ -58,9 +58,7 @@ impl Table {
         for (round, chunk) in updates.chunks(100).enumerate() {
             let mut send = |&(key, bytes): &(u32, usize)| {
                 let (payload, key) = (vec![round as u8; bytes], key.to_le_bytes());
-                let sent = self
-                    .producer
-                    .try_send_message(Message::new(&payload).key(&key));
+                let sent = self.producer.try_send(Message::new(&payload).key(&key));
                 sent.map_err(TrySendError::into_payload).unwrap()
             };
             let receipts = Vec::from_iter(chunk.iter().map(&mut send));
@@ -347,7 +345,7 @@ fn beside_a_full_queue_only_new_keys_wait() {
 
     let new = table
         .producer
-        .try_send_message(Message::new(&[1; 10_000]).key(b"new"));
+        .try_send(Message::new(&[1; 10_000]).key(b"new"));
     let new = new.unwrap();
     table.driver.run_for(Duration::from_secs(1));
     assert!(new.try_get().is_none());
@@ -368,7 +366,7 @@ fn fill_queue(table: &mut Table) -> (Topic, Producer, usize) {
     let mut producer = table.driver.run_until(queue.producer().begin()).unwrap();
     let is_stored = |key: &u32| {
         let key = key.to_le_bytes();
-        let receipt = producer.try_send_message(Message::new(&[1; 1_000]).key(&key));
+        let receipt = producer.try_send(Message::new(&[1; 1_000]).key(&key));
         table.driver.run_for(Duration::from_millis(1));
         receipt.unwrap().try_get().is_some()
     };
@@ -384,7 +382,7 @@ fn a_stage_drains_a_full_queue_into_a_view_and_waits_while_that_is_full() {
     // A new key waits for the queue's memory, and holds up no update.
     let mut other = (table.driver.run_until(table.topic.producer().begin())).unwrap();
     let new = other
-        .try_send_message(Message::new(&[1; 100_000]).key(b"new"))
+        .try_send(Message::new(&[1; 100_000]).key(b"new"))
         .unwrap();
     table.update_randomly(1_000, 300, 1_000);
     assert_eq!(new.try_get(), None);

@@ -235,20 +235,17 @@ fn a_request_is_answered_only_in_the_parent() {
     let engine = Engine::in_memory().open().unwrap();
     let topic = engine.topic("t").open().unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
-    let mut shared = topic.producer().open_shared().unwrap();
-    let pending = shared.producer().unwrap().send_request("x", LONG).unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    let pending = producer.send_request("x", LONG).unwrap();
     let request = consumer.recv_message().unwrap();
     let sender = topic.sender().open().unwrap();
-    let (mut pending, ..) = with_fork((pending, shared, consumer), |it| {
+    let (mut pending, ..) = with_fork((pending, producer, consumer), |it| {
         assert_forked(sender.store("x"));
-        let (mut pending, mut shared, consumer) = it;
+        let (mut pending, mut producer, consumer) = it;
         assert!(!request.reply("child"));
         assert_forked(pending.wait());
-        assert_forked(shared.request("x", LONG));
-        assert!(matches!(
-            shared.clone().send("x"),
-            Err(SendError::Forked { .. })
-        ));
+        assert_forked(producer.request("x", LONG));
+        assert!(matches!(producer.send("x"), Err(SendError::Forked { .. })));
         assert_forked(pelton::Select::new().recv(&mut [consumer]));
     });
     assert!(request.reply("parent"));

@@ -469,11 +469,11 @@ let workers = jobs.workers("callers").concurrency(16)
 }
 
 ("docs/reference/MESSAGES.md", 1) => {
-let order = Message::from("one espresso")
-    .key(b"customer-7")
+let order = Message::new("one espresso")
+    .key("customer-7")
     .properties(&[("size", "double")])
     .event_time_ms(ordered_at_ms);
-producer.send_message(order)?;
+producer.send(order)?;
 
 let received = consumer.recv_message()?;
 assert_eq!(received.property("size"), Some("double"));

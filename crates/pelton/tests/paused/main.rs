@@ -255,11 +255,6 @@ fn producer_batch_and_flush() {
 }
 
 #[test]
-fn shared_producer_clone_send_and_drop() {
-    check_call(|world| _ = world.shared.clone().send("job").unwrap());
-}
-
-#[test]
 fn pool_receive_and_ack() {
     check(World::pool, |world, pool, paused| {
         world.sender.store("job").unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use pelton::workers::{JobError, Stop};
 use pelton::{
     Consumer, Durability, Engine, Idle, InitialPosition, Message, ReceivedMessage, Select, Sender,
-    SharedConsumer, SharedProducer, SubscriptionKind, Topic,
+    SharedConsumer, SubscriptionKind, Topic,
 };
 
 /// The jobs that [`World::work`] sends to the shared topic.
@@ -22,7 +22,6 @@ const WORTHWHILE_JOBS: usize = 300;
 pub(super) struct World {
     pub(super) topic: Topic,
     pub(super) sender: Sender,
-    pub(super) shared: SharedProducer,
     /// A topic that only the paused thread sends to, whose pool goes before that of another.
     pub(super) urgent: Sender,
     pub(super) backlog: Backlog,
@@ -148,9 +147,8 @@ impl World {
             done: [by_sleepers, by_tasks],
             neighbour: (neighbour.sender().open().unwrap(), consumer),
         };
-        let world = World {
+        World {
             sender: topic.sender().open().unwrap(),
-            shared: topic.producer().open_shared().unwrap(),
             urgent: urgent.sender().open().unwrap(),
             backlog: Backlog {
                 sender: backlog.sender().open().unwrap(),
@@ -165,11 +163,7 @@ impl World {
             durability,
             engine,
             _dir: dir,
-        };
-        // Two spare queues, so that neither the paused thread nor the other one has to open one.
-        let mut clones = [(); 2].map(|()| world.shared.clone());
-        clones.iter_mut().for_each(|it| _ = it.producer().unwrap());
-        world
+        }
     }
 
     pub(super) fn pools(&self) -> Pools {
@@ -270,7 +264,7 @@ impl World {
         self.sender.send(Message::new(job).id(&id)).unwrap();
         self.sender.send(&payload).unwrap();
         self.sender.flush().unwrap();
-        self.shared.clone().send(job).unwrap().wait().unwrap();
+        self.sender.store(job).unwrap();
         await_all(JOBS - 1, &mut || others.done[0].recv().ok());
 
         self.begin("a poll of async workers");

@@ -331,7 +331,7 @@ impl ProducerPort {
                         || requests.is_some_and(|it| it.poll_pass(entry.arrived_ns, home, id.slot));
                     let exemption = match sequence < self.last_call {
                         true => Exemption::Full,
-                        false if has_pass() => Exemption::FollowUp,
+                        false if has_pass() => Exemption::Cycle,
                         false => Exemption::None,
                     };
                     if exemption <= entry.exemption {

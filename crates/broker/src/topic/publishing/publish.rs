@@ -515,6 +515,7 @@ impl Producers {
         };
         let (topic, is_forwarder) = (producer.topic(), producer.is_forwarder());
         let origin = match producer.passes_quota(entry) {
+            true if entry.exemption >= Exemption::Cycle => Origin::Cycle,
             true => Origin::FollowUp,
             false if is_forwarder => Origin::Output,
             false => Origin::Send,
@@ -525,7 +526,7 @@ impl Producers {
         };
         match verdict {
             Verdict::Passes => {
-                let (is_follow_up, state) = (origin == Origin::FollowUp, &mut topics[topic]);
+                let (is_follow_up, state) = (origin.is_follow_up(), &mut topics[topic]);
                 let bytes = match is_follow_up {
                     true => cx.log.backlog_max().follow_up_buffer(new.payload_bytes()),
                     false => new.payload_bytes(),

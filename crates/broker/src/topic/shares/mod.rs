@@ -47,6 +47,14 @@ pub(super) enum Origin {
     Output,
     /// The ack of a job, whose workers also serve the entry's topic.
     FollowUp,
+    /// The ack of a job, for which the workers of the entry's topic can wait in turn.
+    Cycle,
+}
+
+impl Origin {
+    pub(super) fn is_follow_up(self) -> bool {
+        matches!(self, Origin::FollowUp | Origin::Cycle)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -148,7 +156,7 @@ impl Topics {
         self.request_sweeps(id, subs, cx);
         let has_share = |topic: &Topic| topic.has_share(subs);
         (cx.scheduler.share_holders).retain(|&id| self.get(id).is_some_and(has_share));
-        if cx.scheduler.share_holders.is_empty() && origin != Origin::FollowUp {
+        if cx.scheduler.share_holders.is_empty() && !origin.is_follow_up() {
             return Verdict::Waits(Room::Memory);
         }
 
@@ -166,6 +174,8 @@ impl Topics {
             || match origin {
                 Origin::Send => false,
                 Origin::Output => is_drained,
+                // It gets all that a follow-up can get, which is more than plain sends can ever fill.
+                Origin::Cycle => census.admits_follow_up(u64::MAX, bytes),
                 Origin::FollowUp => {
                     let lossless = topic.subs_in(subs).filter(|it| it.is_lossless());
                     let (slot, log) = (topic.info.slot, &cx.log);

@@ -57,7 +57,7 @@ impl SenderBuilder {
         Pending::of_future(self.partitions[0].topic().wait_policy(), async move {
             let mut partitions = Vec::new();
             for options in self.partitions {
-                let options = options.for_clones()?.over_quota().in_one_order();
+                let options = options.for_sender().over_quota().in_one_order();
                 partitions.push(Partition::new(options.clone(), options.begin().await?));
             }
             Ok(Sender::new(self.topic, partitions, false))

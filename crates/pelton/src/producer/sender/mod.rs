@@ -23,8 +23,8 @@ pub(super) use self::outcomes::Outcomes;
 use self::queue::{Partition, Queue};
 use super::Receipt;
 use crate::error::{SendError, StoreError, TrySendError};
-use crate::message::{Message, partition_of};
-use crate::port::{OnceBox, PerThread};
+use crate::message::{AsMessage, Message, partition_of};
+use crate::port::{Exemption, OnceBox, PerThread};
 use crate::wait::WaitPolicy;
 use crate::{Position, job_sends};
 
@@ -34,8 +34,8 @@ pub use builder::SenderBuilder;
 /// [`PartitionedTopic::sender`](crate::PartitionedTopic::sender).
 ///
 /// Share it by reference, or clone it like an `Arc`. [`store`](Sender::store) waits until a message is
-/// stored, and [`send`](Sender::send) only until it is queued. Both take a [`Message`], or a reference to
-/// bytes or a string.
+/// stored, and [`send`](Sender::send) only until it is queued. Both take a [`Message`], bytes or a
+/// string.
 ///
 /// # Order
 /// A send that has returned precedes any later send of this sender and its clones, on any thread or task.
@@ -147,7 +147,9 @@ impl Sender {
     #[inline(never)]
     fn for_job(&self) -> &Sender {
         let engine_id = self.wait_policy().engine_id();
-        match !self.0.is_for_follow_ups && job_sends::is_follow_up(engine_id, &self.0.topic) {
+        match !self.0.is_for_follow_ups
+            && job_sends::exemption(engine_id, &self.0.topic) != Exemption::None
+        {
             true => self.for_follow_ups(),
             false => self,
         }
@@ -164,7 +166,7 @@ impl Sender {
     ///
     /// # Errors
     /// Fails like [`Sender::send`] and [`Receipt::wait`]. On a thread that runs a shard, it sends nothing.
-    pub fn store<'m>(&self, message: impl Into<Message<'m>>) -> Result<Position, StoreError> {
+    pub fn store(&self, message: impl AsMessage) -> Result<Position, StoreError> {
         if !self.wait_policy().may_block() {
             return Err(StoreError::WouldBlock {
                 topic: self.0.topic.clone(),
@@ -181,10 +183,7 @@ impl Sender {
     /// # Cancel safety
     /// If the future is dropped, the message may or may not be stored. With an [id](Message::id), it is safe
     /// to send again.
-    pub async fn store_async<'m>(
-        &self,
-        message: impl Into<Message<'m>>,
-    ) -> Result<Position, StoreError> {
+    pub async fn store_async(&self, message: impl AsMessage) -> Result<Position, StoreError> {
         Ok(self.send_async(message).await?.await?)
     }
 
@@ -196,12 +195,12 @@ impl Sender {
     /// sends.
     ///
     /// # Errors
-    /// Fails like [`Producer::send_message`](crate::Producer::send_message), if the message has a
+    /// Fails like [`Producer::send`](crate::Producer::send), if the message has a
     /// [sequence id](Message::sequence), or if this thread's queue cannot be opened. The message is then not
     /// queued. Later failures are reported by the [`Receipt`] and by [`Sender::flush`].
     #[inline(always)]
-    pub fn send<'m>(&self, message: impl Into<Message<'m>>) -> Result<Receipt, SendError> {
-        let (message, this) = (message.into(), self.for_caller());
+    pub fn send(&self, message: impl AsMessage) -> Result<Receipt, SendError> {
+        let (message, this) = (message.as_message(), self.for_caller());
         this.with_local(
             #[inline(always)]
             |local| {
@@ -219,16 +218,13 @@ impl Sender {
 
     /// Like [`Sender::send`], but never blocks.
     ///
-    /// A thread's first call can return `Full` until the shard has opened its queue.
+    /// The error does not return the message, so pass a reference if you want to try again.
     ///
     /// # Errors
     /// Returns [`TrySendError::Full`] if this thread's queue is full or is still being opened, as it can be
     /// at the thread's first send. Otherwise fails like [`Sender::send`].
     #[inline]
-    pub fn try_send<'m>(
-        &self,
-        message: impl Into<Message<'m>>,
-    ) -> Result<Receipt, TrySendError<()>> {
+    pub fn try_send(&self, message: impl AsMessage) -> Result<Receipt, TrySendError<()>> {
         self.send_timeout(message, Duration::ZERO)
     }
 
@@ -237,12 +233,12 @@ impl Sender {
     /// # Errors
     /// Returns [`TrySendError::Full`] after the timeout, and otherwise fails like [`Sender::send`].
     #[inline]
-    pub fn send_timeout<'m>(
+    pub fn send_timeout(
         &self,
-        message: impl Into<Message<'m>>,
+        message: impl AsMessage,
         timeout: Duration,
     ) -> Result<Receipt, TrySendError<()>> {
-        let (message, this) = (message.into(), self.for_caller());
+        let (message, this) = (message.as_message(), self.for_caller());
         let sent = this.with_local(|local| {
             let index = local.route(&message);
             if !local.queues[index].is_open() {
@@ -268,11 +264,8 @@ impl Sender {
     ///
     /// # Cancel safety
     /// This method is cancel safe: the message is queued only by the poll that returns its receipt.
-    pub async fn send_async<'m>(
-        &self,
-        message: impl Into<Message<'m>>,
-    ) -> Result<Receipt, SendError> {
-        let (message, mut partition, mut wait) = (message.into(), None, Default::default());
+    pub async fn send_async(&self, message: impl AsMessage) -> Result<Receipt, SendError> {
+        let (message, mut partition, mut wait) = (message.as_message(), None, Default::default());
         let this = self.for_caller();
         poll_fn(|context| -> Poll<Result<Receipt, SendError>> {
             this.with_local(|local| {

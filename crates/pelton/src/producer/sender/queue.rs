@@ -174,8 +174,8 @@ impl Queue {
             return Ok(None);
         };
         let sent = match timeout.is_zero() {
-            true => open.producer.try_send_message(*message),
-            false => open.producer.send_message_timeout(*message, timeout),
+            true => open.producer.try_send_borrowed(*message),
+            false => open.producer.send_within(*message, timeout),
         };
         match sent {
             Ok(receipt) => Ok(Some(open.record(receipt))),

@@ -92,6 +92,7 @@ fn a_commit_waits_for_the_sends_of_its_job_and_holds_up_no_other_job() {
     );
     it.send("ab");
     let mut running = pin!(workers.run_async(pending::<()>(), async |job| {
+        assert_eq!((job.topic(), job.subscription()), ("t", "s"));
         if job.payload() == b"a" {
             sender.send_async("x").await?;
         }
@@ -180,16 +181,27 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
             it.driver.run_for(Duration::from_millis(1));
         }
         it.run_briefly();
-        let (runs, mut loops) = (&Cell::new(0), Vec::<Loop<'_>>::new());
+        let mut parts = Vec::new();
         for (at, (topic, _)) in all.iter().enumerate() {
             let (next, sender) = &all[(at + 1) % count];
             let producer = RefCell::new(it.driver.run_until(next.producer().begin()).unwrap());
             let writer = (way == "commit").then(|| it.writer_between(topic, next));
-            let workers = it.default_workers(topic);
+            parts.push((it.default_workers(topic), next, sender, producer, writer));
+        }
+        for (topic, _) in all.iter().filter(|_| way != "memory") {
+            it.update(topic, tiny_quota);
+        }
+        let (runs, world) = (&Cell::new(0), &it.world);
+        let mut loops = Vec::<Loop<'_>>::new();
+        for (at, (workers, next, sender, producer, writer)) in parts.into_iter().enumerate() {
             loops.push(Box::pin(async move {
                 // Each job is passed on twice.
                 let running = workers.run_async(pending::<()>(), async |job| {
                     runs.set(runs.get() + 1);
+                    // The others are faster, so the backlog gathers here while new jobs keep coming.
+                    if way == "memory" && at == 0 {
+                        world.sleep(Duration::from_micros(100)).await;
+                    }
                     let Some(hops) = job.payload()[0].checked_sub(1) else {
                         return OK;
                     };
@@ -210,14 +222,40 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
                 running.await.unwrap();
             }));
         }
-        for (topic, _) in all.iter().filter(|_| way != "memory") {
-            it.update(topic, tiny_quota);
-        }
-        let limit = it.world.sleep(4 * SECOND);
+        let limit = world.sleep(4 * SECOND);
         it.driver.run_until(join_until(&mut loops, limit));
+        drop(loops);
         assert_eq!(runs.get(), 3 * first_jobs, "{way}");
         assert!(all.iter().all(|(to, _)| it.backlog_of(to) == 0), "{way}");
     }
+}
+
+#[test]
+fn a_quota_holds_again_once_the_other_workers_of_a_cycle_have_stopped() {
+    let mut it = Fixture::new(Memory);
+    let [(a, to_a), (b, to_b)] = ["a", "b"].map(|name| it.destination(name, Memory));
+    let mut loops = Vec::<Loop<'_>>::new();
+    for (topic, next) in [(&a, &to_b), (&b, &to_a)] {
+        let workers = it.default_workers(topic);
+        it.update(topic, tiny_quota);
+        loops.push(Box::pin(async move {
+            let running = workers.run_async(pending::<()>(), async |job| {
+                if let Some(rest) = job.payload().strip_prefix(b"x") {
+                    next.send_async(rest).await?;
+                }
+                OK
+            });
+            running.await.unwrap();
+        }));
+    }
+    to_a.try_send("xxxx").unwrap();
+    (it.driver).run_until(join_until(&mut loops, it.world.sleep(SECOND)));
+    assert_eq!([&a, &b].map(|to| it.backlog_of(to)), [0, 0]);
+
+    drop(loops.pop());
+    (0..5).for_each(|_| drop(to_a.try_send("x").unwrap()));
+    (it.driver).run_until(join_until(&mut loops, it.world.sleep(SECOND)));
+    assert_eq!([&a, &b].map(|to| it.backlog_of(to)), [1, 1]);
 }
 
 #[test]
@@ -501,7 +539,9 @@ fn one_stop_ends_a_random_chain_of_loops() {
             !it.driver
                 .run_until(join_until(&mut loops, world.sleep(time)))
         );
+        assert!(!stop.is_stopped());
         stop.stop();
+        assert!(stop.clone().is_stopped());
         let limit = world.sleep(5 * SECOND);
         assert!(it.driver.run_until(join_until(&mut loops, limit)));
         drop(loops);

@@ -158,7 +158,7 @@ impl Queue {
                     Wait::Delayed if waits => message.deliver_after(HOUR),
                     _ => message,
                 };
-                self.producer.try_send_message(message).ok()
+                self.producer.try_send(message).ok()
             };
             let receipts = (start..(start + 50).min(first + jobs)).map(send);
             let receipts: Vec<_> = receipts.collect::<Option<_>>().expect("the queue has room");

@@ -63,7 +63,7 @@ impl Outlet {
     fn send(&mut self, messages: &[Message<'_>]) -> Result<Receipt, Option<SendError>> {
         match (&mut self.handle, messages) {
             (Handle::Sender(it), &[only]) => it.try_send(only).map_err(cause),
-            (Handle::Producer(it), &[only]) => it.try_send_message(only).map_err(cause),
+            (Handle::Producer(it), &[only]) => it.try_send(only).map_err(cause),
             (Handle::Producer(it), _) => it.send_batch(messages).map_err(Some),
             _ => unreachable!("only a producer that is open sends batches"),
         }

@@ -270,6 +270,10 @@ impl Log {
         let Some(writer) = self.store.as_deref_mut().map(Store::writer_mut) else {
             return Ticket(0);
         };
+        // Without it, a start at a removed position would succeed after a restart, until the next checkpoint.
+        if let Some(last) = self.topics.trimmed(slot) {
+            writer.record_trimmed(self.topics.key(slot), last);
+        }
         writer.record_ids(self.topics.key(slot), &state.ids);
         let ticket = writer.record_sequences(self.topics.key(slot), &state.sequences);
         writer.commit_soon();

@@ -267,7 +267,7 @@ impl Batch {
         bytes
     }
 
-    /// Records that a `Written` topic has no entries up to `last`. Like its acks, that needs no sync of its own.
+    /// Records that a topic has no entries up to `last`. Like an ack, that needs no sync of its own.
     pub(super) fn push_trimmed(&mut self, topic: TopicKey, last: Position) {
         push_trimmed_section(self.begin_ack(), topic, last);
     }

@@ -8,8 +8,9 @@ use crate::event::Appended;
 use crate::format::SECTION_HEADER_BYTES;
 use crate::format::ack_set::PARTIAL_HEAD_BYTES;
 use crate::format::attempts::Attempts;
-use crate::format::builder::{ACKED_SECTION_BYTES, CursorKey};
+use crate::format::builder::{ACKED_SECTION_BYTES, CursorKey, TRIMMED_SECTION_BYTES};
 use crate::format::ids::SentId;
+use crate::position::Position;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::table::Topics;
@@ -350,6 +351,12 @@ impl Batches {
             }
         }
         Some(cursor.ticket())
+    }
+
+    /// Records that a topic has no entries up to `last`.
+    pub(super) fn push_trimmed(&mut self, topic: TopicKey, last: Position) {
+        self.reserve(TRIMMED_SECTION_BYTES)
+            .push_trimmed(topic, last);
     }
 
     /// Records producer sequences. Even an empty list is recorded, so that the ticket is always

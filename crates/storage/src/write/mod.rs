@@ -353,6 +353,10 @@ impl Writer {
         self.batches.push_sequences(topic, all)
     }
 
+    pub(crate) fn record_trimmed(&mut self, topic: TopicKey, last: crate::Position) {
+        self.batches.push_trimmed(topic, last);
+    }
+
     pub(crate) fn record_ids(&mut self, topic: TopicKey, all: &[SentId]) {
         self.batches.push_ids(topic, all);
     }

@@ -236,3 +236,29 @@ fn a_non_persistent_topic_has_no_gaps() {
     it.send_large(0..5);
     assert_eq!(it.replay(&mut reader), (vec![0, 1], None));
 }
+
+#[test]
+fn a_removed_position_is_still_a_gap_after_a_move_and_a_crash() {
+    for left in ["", "c"] {
+        let world = pelton::Engine::simulated(1);
+        let (engine, mut driver) = world.open_with_shards(2).unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+        let sender = driver.run_until(topic.sender().begin()).unwrap();
+        let removed = driver.run_until(sender.store_async("a")).unwrap();
+        driver.run_until(consumer.recv_async()).unwrap().ack();
+        if !left.is_empty() {
+            driver.run_until(sender.store_async(left)).unwrap();
+        }
+        driver.run_for(Duration::from_secs(1));
+        for shard in [0, 1, 0] {
+            (driver.run_until(engine.begin_move_topic("t", shard, "test"))).unwrap();
+        }
+        world.cut_power(driver);
+
+        let (engine, mut driver) = world.open_with_shards(2).unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let sought = driver.run_until(topic.begin_seek("s", At(removed)));
+        assert_eq!(sought.unwrap_err().kind(), ErrorKind::Gap, "{left:?}");
+    }
+}

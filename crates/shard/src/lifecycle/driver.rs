@@ -269,7 +269,8 @@ impl Driver {
         reports.min_by_key(|report| (report.stored, report.clean))
     }
 
-    /// Drives an orderly shutdown for at most `wait`, plus up to 1 s for the disk.
+    /// Drives an orderly shutdown for at most `wait`, plus up to 1 s for the disk. With several shards, the
+    /// report counts the losses of all.
     pub fn shutdown(&mut self, wait: Duration) -> Option<ShardReport> {
         self.take_over();
         for shard in self.shards.iter().flat_map(|it| &*it.shard) {
@@ -281,7 +282,12 @@ impl Driver {
                 self.park(wait);
             }
         }
-        self.report().cloned()
+        let all = || self.shards.iter().filter_map(|it| it.guard.report());
+        Some(ShardReport {
+            discarded_messages: all().map(|it| it.discarded_messages).sum(),
+            unseen_failures: all().map(|it| it.unseen_failures).sum(),
+            ..self.report()?.clone()
+        })
     }
 }
 

@@ -11,6 +11,8 @@ use super::step::{Ending, Fate, Form, Settle, Step};
 
 /// The most messages in a batch.
 pub(super) const BATCH_MAX: u32 = 3;
+/// Stands for the key that jobs without one share. No message has it, and atomic writes use the highest.
+const KEYLESS: u32 = u32::MAX - 1;
 const AMPLE_BYTES: usize = 128 << 20;
 
 #[derive(Debug)]
@@ -339,7 +341,7 @@ pub(super) struct SubPlan {
 impl SubPlan {
     /// Returns the key whose limits apply to an entry with this `key` in a keyed pool.
     pub(super) fn limited_key(&self, key: Option<u32>) -> Option<u32> {
-        key.or((self.is_keyed_pool() && self.key_concurrency == 1).then_some(u32::MAX))
+        key.or((self.is_keyed_pool() && self.key_concurrency == 1).then_some(KEYLESS))
     }
 
     pub(super) fn new(

@@ -32,6 +32,8 @@ struct Truth {
     /// Whether a job is certainly unfinished, and whether one is certainly due too.
     has_backlog: bool,
     has_due_job: bool,
+    /// Whether its running jobs may be those of another pool or consumer.
+    has_neighbour: bool,
 }
 
 impl Truth {
@@ -104,7 +106,9 @@ impl Truth {
 
     fn allows(&self, why: &Why, sub: usize, history: &History<'_>) -> bool {
         let (known, plan) = (&history.subs[sub], &history.plan.subs[sub]);
-        let within = |count: u64, [least, most]: Bounds| (least..=most).contains(&count);
+        // A reason counts the jobs of one pool.
+        let [least, most] = self.running_messages;
+        let may_run = |count: u64| count <= most && (count >= least || self.has_neighbour);
         // The rig's keys are numbers, which are shown as they are if they happen to be text.
         let has_waiting = |name: &Option<String>, count: u32| {
             self.waiting_by_key.iter().any(|(key, &most)| {
@@ -123,10 +127,8 @@ impl Truth {
                 entries <= self.backing_off[1]
                     && (history.restarts > 0 || entries >= self.backing_off[0])
             }
-            &Why::JobRunning { running, .. } => within(running, self.running_messages),
-            &Why::WorkersBusy { running, .. } => {
-                self.waiting > 0 && within(running, self.running_messages)
-            }
+            &Why::JobRunning { running, .. } => may_run(running),
+            &Why::WorkersBusy { running, .. } => self.waiting > 0 && may_run(running),
             Why::KeyBusy { key, waiting, .. } | Why::KeyQueued { key, waiting, .. } => {
                 has_waiting(key, *waiting)
             }
@@ -157,7 +159,12 @@ impl Checker for Reports {
         for sub in (0..history.subs.len()).filter(|&it| history.plan.subs[it].is_pool()) {
             let name = history.plan.sub_name(sub);
             for (partition, topic) in process.parts_of(sub).iter().enumerate() {
-                let truth = Truth::of(sub, partition, times, history);
+                let mut subs = (metrics.topics().filter(|it| it.name == topic.name()))
+                    .flat_map(|it| &it.subscriptions);
+                let truth = Truth {
+                    has_neighbour: subs.any(|it| it.name == name && it.consumers.len() > 1),
+                    ..Truth::of(sub, partition, times, history)
+                };
                 let is_own =
                     |it: &&Explanation| it.topic == topic.name() && it.subscription == name;
                 for reason in explanations

@@ -57,6 +57,13 @@ pub(super) enum Event {
         sub: usize,
         seen: Seen,
     },
+    /// A reader has opened at the earliest entry, and replaces the last one.
+    ReaderOpened,
+    /// It has read an entry, or else a read has failed with a gap.
+    Read {
+        topic: usize,
+        position: Option<Position>,
+    },
     ReturnBegun {
         sub: usize,
     },

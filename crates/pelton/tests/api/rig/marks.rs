@@ -121,6 +121,9 @@ const SAMPLED: &[(&str, Evidence)] = &[
         it.sub.has_manual_permits && it.stats.acked_messages > 0
     }),
     ("move", |it| it.has(Counter::MovesDone)),
+    ("own attempts", |it| {
+        it.sub.attempts.is_some() && it.stats.dead_lettered_messages > 0
+    }),
     ("partition", |it| {
         it.topic.partitions > 1 && it.stats.acked_messages > 0
     }),
@@ -157,6 +160,7 @@ const SAMPLED: &[(&str, Evidence)] = &[
 /// The marks that the program records, from what the engine returns to it.
 const SEEN: &[&str] = &[
     "ack: data lane",
+    "gap at a read",
     "latency histograms",
     "returned letter",
     "stop: consumer",

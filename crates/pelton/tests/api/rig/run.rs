@@ -44,6 +44,8 @@ pub(super) struct Run<'r, 'w> {
     pub(super) cycles: BTreeSet<usize>,
     /// The consumers of the dead-letter topics, by their subscriptions.
     pub(super) letter_readers: BTreeMap<usize, Consumer>,
+    /// A reader of a topic's first partition, which its subscriptions may overtake.
+    pub(super) reader: Option<(usize, pelton::Reader)>,
     /// The unfinished requests. Each is polled with whether it may fail.
     pub(super) requests: Vec<Request>,
     pub(super) reports: (mpsc::Sender<Report>, mpsc::Receiver<Report>),
@@ -87,6 +89,7 @@ impl<'r, 'w> Run<'r, 'w> {
             writes: Vec::new(),
             cycles: BTreeSet::new(),
             letter_readers: BTreeMap::new(),
+            reader: None,
             requests: Vec::new(),
             reports: mpsc::channel(),
             reported: BTreeMap::new(),

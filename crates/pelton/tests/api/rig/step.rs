@@ -16,6 +16,8 @@ pub(super) enum Step {
     /// Lets a running job of `Workers` send a follow-up to its own topic.
     FollowUp,
     ReopenProducers,
+    /// Offers a batch with different keys, which must be refused.
+    SendMixed,
 
     /// Receives without waiting, or lets a stage or `Workers` run.
     Receive,
@@ -105,6 +107,8 @@ pub(super) enum Step {
     /// Removes all obstacles and finishes all jobs.
     Drain,
     Peek,
+    /// Opens a reader, lets it read a little, or closes it.
+    Read,
     ReadView,
 }
 

@@ -6,8 +6,10 @@ mod backlog;
 mod backoff;
 mod bad_jobs;
 mod cancel;
+mod counters;
 mod feed;
 mod free_workers;
+mod gaps;
 mod ids;
 mod key_limits;
 mod keys;
@@ -29,6 +31,7 @@ mod starts;
 mod stops;
 mod timers;
 mod turns;
+mod unclaimed;
 mod view;
 mod waits;
 
@@ -58,6 +61,9 @@ pub(super) fn general() -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(payloads::Payloads),
         Box::new(outcomes::Outcomes::default()),
+        Box::new(unclaimed::Unclaimed),
+        Box::new(gaps::Gaps::default()),
+        Box::new(counters::Counters::default()),
         Box::new(ids::Ids::default()),
         Box::new(cancel::Cancel),
         Box::new(starts::Starts),

@@ -12,12 +12,16 @@ use crate::rig::history::History;
 
 #[derive(Default)]
 pub(super) struct OrderedRetries {
-    /// The last attempt at each entry and its redelivery count, by subscription and entry.
+    /// The first attempt of the last delivery of each entry and its redelivery count, by subscription and entry.
     latest: BTreeMap<(usize, usize), (usize, u32)>,
     /// The entries that have failed and not started since, with the earliest time of the retry.
     failed: BTreeMap<(usize, usize), Duration>,
     /// The entries that may have left their subscriptions.
     settled: BTreeSet<(usize, usize)>,
+    /// For the entries that are received message by message: the last index, and those that have failed.
+    parts: BTreeMap<(usize, usize), (u8, BTreeSet<u8>)>,
+    /// The messages of those that were acked.
+    acked: BTreeSet<((usize, usize), u8)>,
     /// By subscription, the number of attempts at its last failure. The earlier ones may be stale.
     stale_end: BTreeMap<usize, usize>,
 }
@@ -54,6 +58,9 @@ impl OrderedRetries {
             history.attempts[attempt].entry,
         );
         let (job, plan) = ((by.sub, entry), &history.plan.subs[by.sub]);
+        if self.parts.contains_key(&job) {
+            return self.on_part_settled(attempt, how, history);
+        }
         let latest = self.latest.get(&job).filter(|it| it.0 == attempt);
         let delay = match how {
             How::Nack => latest.map_or(Duration::ZERO, |it| plan.backoff_after(it.1)),
@@ -68,6 +75,33 @@ impl OrderedRetries {
         if latest.is_some() && !self.settled.contains(&job) {
             self.failed
                 .insert(job, history.now + delay * u32::from(is_current));
+        }
+    }
+
+    /// The delay of a batch depends on all its messages, so only the order is checked.
+    fn on_part_settled(&mut self, attempt: usize, how: How, history: &History<'_>) {
+        let of = &history.attempts[attempt];
+        let (job, index) = ((of.by.sub, of.entry), of.labels[0].index);
+        let failing = &mut self.parts.get_mut(&job).unwrap().1;
+        match how {
+            How::Extend(_) => {}
+            How::Nack | How::NackAfter(_) | How::Postpone(_) | How::Release => {
+                self.stale_end.insert(job.0, history.attempts.len());
+                if self.latest.get(&job).is_some_and(|it| it.0 <= attempt)
+                    && !self.acked.contains(&(job, index))
+                    && !self.settled.contains(&job)
+                {
+                    failing.insert(index);
+                    self.failed.insert(job, Duration::ZERO);
+                }
+            }
+            How::Ack => {
+                self.acked.insert((job, index));
+                if failing.remove(&index) && failing.is_empty() {
+                    self.failed.remove(&job);
+                }
+            }
+            _ => self.on_left(job),
         }
     }
 
@@ -91,8 +125,12 @@ impl Checker for OrderedRetries {
             } if is_checked(attempt) => {
                 let sub = history.attempts[attempt].by.sub;
                 self.on_start(sub, entry, history);
-                // The nack of a part takes effect only with the last part that the program holds.
-                if !seen.is_part {
+                let index = seen.messages[0].label.index;
+                let previous = match seen.is_part {
+                    true => self.parts.insert((sub, entry), (index, BTreeSet::new())),
+                    false => self.parts.remove(&(sub, entry)),
+                };
+                if !seen.is_part || previous.is_none_or(|it| it.0 >= index) {
                     (self.latest).insert((sub, entry), (attempt, seen.redeliveries));
                 }
             }

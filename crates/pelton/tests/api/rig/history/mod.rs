@@ -297,6 +297,7 @@ impl<'p> History<'p> {
             Event::SeekBegun { sub } => self.subs[sub].seek_began = self.count,
             Event::RateSet { sub, rate, .. } => self.subs[sub].has_rate = rate.is_some(),
             Event::Fenced | Event::Resumed { .. } | Event::Signalled { .. } => {}
+            Event::ReaderOpened | Event::Read { .. } => {}
             Event::Started {
                 attempt, ref seen, ..
             } => self.start(attempt, seen),

@@ -18,6 +18,7 @@ const STEPS: &[(usize, Step)] = &[
     (1, Step::Compete),
     (12, Step::FollowUp),
     (4, Step::ReopenProducers),
+    (2, Step::SendMixed),
     (60, Step::Receive),
     (6, Step::ReceiveAll),
     (24, Step::Wait),
@@ -54,6 +55,7 @@ const STEPS: &[(usize, Step)] = &[
     (3, Step::Pause),
     (1, Step::Drain),
     (3, Step::Peek),
+    (12, Step::Read),
     (2, Step::ReadView),
 ];
 
@@ -139,6 +141,9 @@ fn draw_sub(world: &Simulation, topic: usize, plan: &Plan) -> SubPlan {
     );
     if world.one_in(3) {
         sub.rates = vec![Some(world.pick(&[slow, slow, fast])), None];
+    }
+    if !sub.is_exactly_once() && world.one_in(4) {
+        sub.attempts = Some(world.pick(&[2, 7]));
     }
     if sub.is_keyed_pool() {
         sub.key_concurrency = world.pick(&[1, 1, 2]);

@@ -1,7 +1,9 @@
 //! Carries out the steps. A step returns `None` if it has found nothing to act on.
 
 mod groups;
+mod mixed;
 mod operating;
+mod reading;
 mod receiving;
 mod sending;
 mod stopping;
@@ -39,6 +41,7 @@ impl Run<'_, '_> {
             Step::Flood => self.flood()?,
             Step::Compete => self.compete()?,
             Step::FollowUp => self.follow_up()?,
+            Step::SendMixed => self.send_mixed()?,
             Step::ReopenProducers => self.reopen_producers()?,
 
             Step::Receive => self.receive(self.pick_sub(|it| it.style != Style::Handler)?, 1)?,
@@ -138,6 +141,7 @@ impl Run<'_, '_> {
             Step::Peek => self.probe(Moment::Peek {
                 topic: self.pick_topic(|_, _| true)?,
             }),
+            Step::Read => self.read()?,
             Step::ReadView => self.probe(Moment::View {
                 topic: self.pick_topic(|_, it| it.is_compacted)?,
             }),

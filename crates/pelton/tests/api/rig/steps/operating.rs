@@ -273,6 +273,7 @@ impl Run<'_, '_> {
         subs.iter().for_each(|&it| self.close_group(it));
         self.writers.retain(|it| !subs.contains(&it.sub));
         self.outlets.retain(|it| it.topic != topic);
+        self.reader.take_if(|it| it.0 == topic);
         self.ask(self.process.engine.begin_delete_topic(&topic_name(topic)))?;
         self.record(Event::Deleted { topic });
         // A writer of the new topic refuses the deliveries of the old one.

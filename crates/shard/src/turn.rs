@@ -111,6 +111,8 @@ pub(crate) struct Links {
     pub(crate) outbox: Outbox,
     pub(crate) peers: Vec<Option<PeerReceiver>>,
     pub(crate) cycles: Cycles,
+    /// The engine's count. A producer's topic can move to a shard that ends later than the one that opened it.
+    pub(crate) unseen_failures: Arc<AtomicU64>,
     pub(crate) producer_slots: SlotAllocator,
     pub(crate) consumer_slots: SlotAllocator,
 }
@@ -156,7 +158,7 @@ impl Shard {
             observer,
             cycles: links.cycles,
             shutdown: None,
-            unseen_failures: Arc::default(),
+            unseen_failures: links.unseen_failures,
             migrations: Migrations::new(links.shared.index),
             shared: links.shared,
             routes: links.routes,
@@ -508,7 +510,9 @@ impl Shard {
         let abandoned = self.inbox.producers().abandoned();
         let stored = clean && abandoned == 0;
         let discarded_messages = shutdown.map_or(0, Shutdown::discarded_messages);
-        let unseen_failures = self.unseen_failures.load(Ordering::SeqCst);
+        // It is negative if the program has seen failures that another shard has reported already.
+        let unreported = self.unseen_failures.swap(0, Ordering::SeqCst);
+        let unseen_failures = unreported.cast_signed().max(0).cast_unsigned();
         let mut report = ShardReport {
             shard: self.shared.index,
             clean: stored && discarded_messages == 0 && unseen_failures == 0,

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 /// that checks only its last receipt, or flushes, has seen them all.
 #[derive(Debug, Default)]
 pub struct UnseenFailures {
-    /// The sum for a shard, which outlives the producer. Absent if failures need no counting.
+    /// The sum for the engine, which outlives the producer. Absent if failures need no counting.
     total: OnceLock<Arc<AtomicU64>>,
     /// Too high if failures and successes alternate and only some were seen, but 0 once all were.
     count: AtomicU64,

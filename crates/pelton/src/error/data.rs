@@ -380,9 +380,7 @@ pub enum ReceiptError {
     )]
     IdMemoryFull,
     /// The pair was created by 0.2.0 or 0.3.0, and cannot store [ids](crate::Message::id) yet.
-    #[error(
-        "the entry was not stored: ids need cluster format 4; upgrade every member"
-    )]
+    #[error("the entry was not stored: ids need cluster format 4; upgrade every member")]
     IdUnsupported,
     /// The [compacted](crate::Topic::set_compaction) memory topics of the shard have no room for a new key,
     /// a message without a key, or a larger value. Tombstones and other updates are still stored. A replaced

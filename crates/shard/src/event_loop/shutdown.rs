@@ -48,7 +48,7 @@ pub struct ShardReport {
     /// The sends of this run that were accepted and then refused, without the program having learnt of it
     /// from their receipt, from a later failed receipt of the same handle, or from a flush. A batch counts once.
     /// So does an atomic write, unless the program has learnt that its writer has stopped. The sends of a job
-    /// that runs again do not count.
+    /// that runs again do not count. Each shard reports those of the engine that no other has reported.
     pub unseen_failures: u64,
     /// Entries accepted from producer rings after the shutdown began.
     pub drained_entries: u64,

@@ -174,7 +174,7 @@ impl Plan {
         let consumer_slots = SlotAllocator::default();
         let mesh = connect(&self.shards).into_iter().zip(lanes);
         let mesh = mesh.zip(Cycles::for_shards(self.shards.len()));
-        let isolation = Isolation::default();
+        let (isolation, unseen_failures) = (Isolation::default(), Arc::default());
         let mut configs = Vec::new();
         for (index, (((outbox, peers), lanes), cycles)) in mesh.enumerate() {
             let mut options = options.clone();
@@ -186,6 +186,7 @@ impl Plan {
                 outbox,
                 peers,
                 cycles,
+                unseen_failures: Arc::clone(&unseen_failures),
                 producer_slots: producer_slots.clone(),
                 consumer_slots: consumer_slots.clone(),
             };

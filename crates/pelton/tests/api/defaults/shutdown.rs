@@ -105,6 +105,22 @@ fn the_failures_of_a_sender_outlive_it_unless_it_has_flushed() {
 }
 
 #[test]
+fn sends_that_the_shutdown_refuses_are_counted_after_their_topic_has_moved() {
+    for shard in [0, 1] {
+        let (engine, mut driver) = Engine::simulated(1).open_with_shards(2).unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let _consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+        let hold = topic.update_policy_async(|it| it.backlog_quota.limit_size = 1);
+        driver.run_until(hold).unwrap();
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        (driver.run_until(engine.begin_move_topic("t", shard, "test"))).unwrap();
+        driver.run_until(producer.send("stored").unwrap()).unwrap();
+        (0..10).for_each(|_| drop(producer.send("held").unwrap()));
+        assert_eq!(driver.shutdown(LONG).unwrap().unseen_failures, 10);
+    }
+}
+
+#[test]
 fn a_message_knows_that_its_ack_would_be_late() {
     let ends: [fn(&mut Fixture); 2] = [
         |f| assert!(shut_down(f).clean),

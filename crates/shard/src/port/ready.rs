@@ -42,7 +42,8 @@ impl ReadyBits {
     pub(crate) fn any(&self, words: usize) -> bool {
         match words {
             ..=1 => self.0.peek(0) != 0,
-            _ => (0..words).any(|word| self.0.peek(word) != 0),
+            // With the minimum, no word needs a check of its index.
+            _ => (0..words.min(self.0.words())).any(|word| self.0.peek(word) != 0),
         }
     }
 

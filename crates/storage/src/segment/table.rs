@@ -107,6 +107,8 @@ pub(crate) struct Usage {
 pub(crate) struct Segments {
     /// The number of segments in [`SegmentState::Freed`], which spares most commits a search for them.
     freed: usize,
+    /// The number in [`SegmentState::Ready`], which each turn asks for.
+    ready: usize,
     slab: Slab<Segment>,
     active: Option<SegmentSlot>,
     last_id: u64,
@@ -122,6 +124,7 @@ impl Segments {
     pub(crate) fn insert(&mut self, id: SegmentId, bytes: u64, state: SegmentState) -> SegmentSlot {
         self.reserve_id(id);
         self.freed += usize::from(matches!(state, SegmentState::Freed(_)));
+        self.ready += usize::from(state == SegmentState::Ready);
         if state == SegmentState::Sealed {
             self.sealed_bytes += bytes;
         }
@@ -217,6 +220,7 @@ impl Segments {
     }
 
     pub(super) fn remove(&mut self, slot: SegmentSlot) {
+        self.set_state(slot, SegmentState::Removing);
         self.slab.remove(slot.index());
     }
 
@@ -243,8 +247,14 @@ impl Segments {
         self.active
     }
 
+    #[inline]
     pub(crate) fn count(&self, state: SegmentState) -> usize {
-        self.in_state(state).count()
+        let count = || self.in_state(state).count();
+        if state != SegmentState::Ready {
+            return count();
+        }
+        debug_assert_eq!(self.ready, count());
+        self.ready
     }
 
     /// Counts the spares that are ready or being prepared.
@@ -267,7 +277,7 @@ impl Segments {
     /// Starts removing a spare of less than `bytes`. Nothing in the log refers to a spare.
     pub(super) fn discard_spare_below(&mut self, bytes: u64) -> Option<SegmentSlot> {
         let slot = self.find(|it| it.state == SegmentState::Ready && it.bytes < bytes)?;
-        self.get_mut(slot).state = SegmentState::Removing;
+        self.set_state(slot, SegmentState::Removing);
         Some(slot)
     }
 
@@ -314,7 +324,7 @@ impl Segments {
     }
 
     pub(super) fn on_prepared(&mut self, slot: SegmentSlot) {
-        self.get_mut(slot).state = SegmentState::Ready;
+        self.set_state(slot, SegmentState::Ready);
     }
 
     /// Activates a spare and seals the previously active segment.
@@ -324,7 +334,7 @@ impl Segments {
             let (sealed_at, previous) = (self.sealed_bytes, self.get_mut(previous));
             (previous.state, previous.sealed_at) = (SegmentState::Sealed, sealed_at);
         }
-        self.get_mut(slot).state = SegmentState::Active;
+        self.set_state(slot, SegmentState::Active);
     }
 
     /// Records that the segment now ends with block `seq`, and whether that has entries.
@@ -525,6 +535,13 @@ impl Segments {
         self.slab
             .iter()
             .map(|(key, segment)| (SegmentSlot::segment(key), segment))
+    }
+
+    /// Changes the state of a segment that may be a spare before or afterwards.
+    fn set_state(&mut self, slot: SegmentSlot, state: SegmentState) {
+        let old = std::mem::replace(&mut self.get_mut(slot).state, state);
+        self.ready += usize::from(state == SegmentState::Ready);
+        self.ready -= usize::from(old == SegmentState::Ready);
     }
 
     fn in_state(&self, state: SegmentState) -> impl Iterator<Item = (SegmentSlot, &Segment)> {

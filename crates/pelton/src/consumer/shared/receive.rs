@@ -133,13 +133,16 @@ impl SharedConsumer {
             return Some(Err(self.parts.closed()));
         }
         *ended += usize::from(claimer.part.signal.at_end());
-        // The shard offers what precedes a gap before it announces that, so this is read before the claim.
-        let is_at_gap = claimer.part.signal.at_gap();
-        let Some(claimed) = claimer.claim(&self.seat, &mut self.key_check) else {
-            return is_at_gap
-                .then(|| claimer.part.report_gap(&self.parts.subscription))?
-                .map(Err);
-        };
+        let mut claimed = claimer.claim(&self.seat, &mut self.key_check);
+        if claimed.is_none() && claimer.part.signal.at_gap() {
+            std::hint::cold_path();
+            // The shard offers what precedes a gap before it announces that, possibly since the claim.
+            claimed = claimer.claim(&self.seat, &mut self.key_check);
+            if claimed.is_none() {
+                return claimer.part.report_gap(&self.parts.subscription).map(Err);
+            }
+        }
+        let claimed = claimed?;
         self.claimed = self.claimed.wrapping_add(1);
         if index != self.last {
             self.claimers[std::mem::replace(&mut self.last, index)].leave();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use gungraun::prelude::*;
 use pelton::{
-    Driver, Durability, Engine, Message, PartitionedTopic, Producer, Select, Sender, SharedConsumer,
+    Driver, Durability, Engine, Message, Producer, Select, Sender, SharedConsumer, Topic,
 };
 
 use crate::baseline::{check_growth, limit};
@@ -65,7 +65,7 @@ struct Scene {
     engine: Engine,
 }
 
-fn open_topic(engine: &Engine, driver: &mut Driver, name: &str, scale: Scale) -> PartitionedTopic {
+fn open_topic(engine: &Engine, driver: &mut Driver, name: &str, scale: Scale) -> Topic {
     let (durability, partitions) = match scale {
         Scale::Priorities(_) => (Durability::Written, 1),
         Scale::Partitions(count) | Scale::Shards(count) => (Durability::Memory, count),
@@ -77,8 +77,8 @@ fn open_topic(engine: &Engine, driver: &mut Driver, name: &str, scale: Scale) ->
         .expect("opens")
 }
 
-fn open_pool(topic: &PartitionedTopic, driver: &mut Driver, index: usize) -> SharedConsumer {
-    let pool = topic.begin_subscribe_shared(&format!("s{index}"), |it| it);
+fn open_pool(topic: &Topic, driver: &mut Driver, index: usize) -> SharedConsumer {
+    let pool = topic.subscribe(format!("s{index}")).begin_shared();
     driver.run_until(pool).expect("opens")
 }
 

@@ -95,6 +95,12 @@ int main(void) {
     pelton_partitioned_topic *none;
     FAILS(PELTON_REFUSED, "too few",
           pelton_partitioned_topic_open(q.engine, "none", 0, NULL, &none, &error));
+    pelton_partitioned_topic *split;
+    pelton_topic *whole;
+    OK(pelton_partitioned_topic_open(q.engine, "split", 1, NULL, &split, &error));
+    FAILS(PELTON_REFUSED, "it has partitions",
+          pelton_topic_open(q.engine, "split", NULL, &whole, &error));
+    pelton_partitioned_topic_close(split);
     close_queue(q);
     FAILS(PELTON_CLOSED, "closed", pelton_sender_store(sender, "a", 1, NULL, NULL, &error));
     pelton_sender_close(sender);

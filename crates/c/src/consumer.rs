@@ -290,7 +290,7 @@ pub extern "C" fn pelton_consumer_ack_position(
 ) -> pelton_status {
     call(error, || {
         let consumer = &mut required(consumer, "consumer")?.inner;
-        consumer.ack_position(required(position, "position")?.into());
+        consumer.ack_position(required(position, "position")?.into())?;
         Ok(())
     })
 }

@@ -2,7 +2,7 @@
 
 use std::mem::MaybeUninit;
 
-use pelton::PartitionedTopic;
+use pelton::Topic;
 
 use crate::arguments::{Pairs, Text, required};
 use crate::engine::pelton_engine;
@@ -13,7 +13,7 @@ use crate::status::pelton_status;
 /// All partitions of a topic, for `pelton_sender_open_partitioned`. For other calls, open each as the topic
 /// "NAME-partition-N". Threads can share it.
 #[derive(Debug)]
-pub struct pelton_partitioned_topic(pub(crate) PartitionedTopic);
+pub struct pelton_partitioned_topic(pub(crate) Topic);
 
 /// Like `pelton_topic_open`, for a topic with `partitions` partitions. Adds some if it has fewer.
 #[unsafe(no_mangle)]

@@ -6,7 +6,7 @@ use pelton::{Cancellation, Topic};
 
 use crate::arguments::{Pairs, Text, required};
 use crate::engine::pelton_engine;
-use crate::error::{ErrorOut, call, release};
+use crate::error::{ErrorOut, Failure, call, release};
 use crate::options::{self, TopicOptions};
 use crate::position::{parse_initial, pelton_position};
 use crate::status::pelton_status;
@@ -36,6 +36,12 @@ pub extern "C" fn pelton_topic_open(
         let out = required(topic, "topic")?;
         let chosen = TopicOptions::parse(builder, options)?;
         let topic = chosen.builder.open()?;
+        // A `pelton_topic` is one log: the positions and deliveries of this API name no partition.
+        if topic.partitions()[0].name() != topic.name() {
+            let name = topic.name();
+            let why = format!("opening topic {name:?} failed: it has partitions; use those");
+            return Err(Failure::new(pelton_status::PELTON_REFUSED, why));
+        }
         if let Some(is_on) = chosen.compaction {
             topic.set_compaction(is_on)?;
         }

@@ -62,6 +62,7 @@ mod job_sends;
 mod link;
 mod message;
 mod ownership;
+mod partitions;
 mod pending;
 mod port;
 mod producer;
@@ -91,7 +92,7 @@ pub use message::Message;
 pub use pending::Pending;
 pub use producer::{Receipt, Sender, SenderBuilder};
 pub use stop::Stop;
-pub use topic::{PartitionedTopic, Topic, TopicBuilder};
+pub use topic::{Topic, TopicBuilder};
 
 #[doc(inline)]
 pub use pelton_shard::ShutdownReport;
@@ -111,11 +112,11 @@ pub use pelton_shard::{inspect, repair};
 pub use balancing::{Balance, HotSpot, MoveRecord, Outlook, TopicMove, TopicMoved};
 #[doc(hidden)]
 pub use consumers::{
-    Cancellation, DECODED_BYTES_MAX, Entry, IntoMessages, KeyRange, LastPosition,
-    MessageProperties, Messages, OnDrop, Properties, Recv, WINDOW_MESSAGES_MAX,
+    Cancellation, DECODED_BYTES_MAX, Entry, KeyRange, LastPosition, MessageProperties, Messages,
+    OnDrop, Properties, WINDOW_MESSAGES_MAX,
 };
 #[doc(hidden)]
-pub use consumers::{PartitionedConsumer, Select, SharedConsumer};
+pub use consumers::{Select, SharedConsumer};
 #[doc(hidden)]
 pub use diagnostics::{
     Activity, CapScope, DiskOperation, Explanation, Fact, FactVerdict, FailureKind, FastPath,
@@ -143,7 +144,7 @@ pub use producers::{
     QUEUE_ENTRIES_MAX, Reply, ReplyTo, key_hash,
 };
 #[doc(hidden)]
-pub use producers::{PartitionedProducer, Producer, ProducerBuilder};
+pub use producers::{Producer, ProducerBuilder};
 #[doc(hidden)]
 pub use simulation::{Fault, ManualClock, Simulation};
 #[doc(hidden)]

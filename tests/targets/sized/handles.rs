@@ -13,18 +13,17 @@ pub(super) fn partitions(run: &Run) {
     let topic = run.phase("add", || {
         engine.topic("t").open_partitioned(count + 1).unwrap()
     });
-    let (mut producer, mut consumer) = run.phase("open", || {
+    let (sender, mut consumer) = run.phase("open", || {
         (
-            topic.producer(|it| it).unwrap(),
-            topic.subscribe(SUBSCRIPTION, |it| it).unwrap(),
+            topic.sender().open().unwrap(),
+            topic.subscribe(SUBSCRIPTION).open().unwrap(),
         )
     });
     run.phase("use", || {
         for key in (0..count).map(u32::to_le_bytes) {
-            producer
-                .send_message(Message::new(SMALL).key(&key))
-                .unwrap();
-            let (index, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+            sender.send(Message::new(SMALL).key(&key)).unwrap();
+            let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
+            let index = delivery.partition();
             assert_eq!(index, topic.partition_of(&key));
             delivery.ack();
         }

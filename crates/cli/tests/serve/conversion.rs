@@ -342,7 +342,7 @@ fn a_chunked_message_takes_one_permit_and_is_settled_as_a_whole() {
             assert_eq!((delivery.position(), consumer.permits()), (positions[2], 0));
             settle(delivery);
         }
-        consumer.ack_position(positions[2]);
+        consumer.ack_position(positions[2]).unwrap();
         consumer.flush_acks().unwrap();
         assert_eq!(library.backlog(), 0, "{kind:?}");
     }
@@ -441,7 +441,7 @@ fn an_undecodable_entry_is_reported_once_and_kept_until_it_is_settled() {
     let mut dead = library.dead_letters();
     let mut consumer = library.join(Shared);
     let [first, second] = [(); 2].map(|()| encrypted_at(consumer.recv().unwrap_err()));
-    consumer.ack_position(first);
+    consumer.ack_position(first).unwrap();
     consumer.reject_position(second);
     library.wait_for_backlog(0);
     encrypted_at(dead.recv().unwrap_err());
@@ -564,27 +564,36 @@ fn a_stream_and_a_partitioned_consumer_do_not_swallow_an_undecodable_entry() {
     let engine = Engine::in_memory().open().unwrap();
     let server = both_ports().start(&engine).unwrap();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    let mut partitioned = topic.subscribe("all", |it| it).unwrap();
-    let mut stream = topic.partitions()[1].subscribe("one").open().unwrap();
+    let mut partitioned = topic.subscribe("all").open().unwrap();
+    let mut stream = topic.subscribe("one").open().unwrap().into_message_stream();
     let mut client = Ports::of(&server).client();
     client.produce("t-partition-1", 1, "p").unwrap();
     for (metadata, payload) in [encrypted(), plain("next")] {
         client.write(&send_frame_with(1, metadata, &payload));
     }
-    encrypted_at(partitioned.recv_timeout(TIMEOUT).unwrap_err());
-    assert_eq!(partitioned.recv().unwrap().1.payload(), b"next");
+    let position = encrypted_at(partitioned.recv_timeout(TIMEOUT).unwrap_err());
+    let message = partitioned.recv_message().unwrap();
+    assert_eq!(message.payload(), b"next");
+    message.ack();
 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
-    let next = |stream: &mut Consumer| {
-        runtime.block_on(std::future::poll_fn(|context| {
-            futures_core::Stream::poll_next(std::pin::Pin::new(&mut *stream), context)
-        }))
-    };
-    assert!(next(&mut stream).is_none());
-    encrypted_at(stream.try_recv().unwrap_err());
-    assert_eq!(next(&mut stream).unwrap().payload(), b"next");
+    let mut next = || runtime.block_on(stream.next()).unwrap();
+    encrypted_at(next().unwrap_err());
+    assert_eq!(next().unwrap().payload(), b"next");
+
+    // The other partition has a sound entry, which a reject by position must not touch.
+    let sender = topic.partitions()[0].sender().open().unwrap();
+    sender.store("sound").unwrap();
+    let sound = partitioned.recv_message().unwrap();
+    partitioned.reject_position(position);
+    partitioned.flush_acks().unwrap();
+    let dead = engine.topic("t-all-DLQ").open().unwrap();
+    let mut letters = dead.subscribe("dlq").open().unwrap();
+    encrypted_at(letters.recv_timeout(TIMEOUT).unwrap_err());
+    assert_eq!(topic.subscriptions().unwrap()[0].backlog_messages, 1);
+    sound.ack();
 }
 
 #[test]

@@ -394,7 +394,7 @@ fn the_admin_api_deletes_nothing_that_the_program_is_using() {
     let server = both_ports().start(&engine).unwrap();
     let ports = Ports::of(&server);
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    drop(topic.subscribe("idle", |it| it).unwrap());
+    drop(topic.subscribe("idle").open().unwrap());
     let busy = topic.partitions()[1].subscribe("busy");
     let busy = busy.kind(SubscriptionKind::Shared).open().unwrap();
     for path in ["partitions", "subscription/busy"] {

@@ -147,8 +147,7 @@ fn clients_see_the_partitions_of_the_library_and_the_admin_api_adds_to_them() {
                 let topic = engine.topic(&name).durability(Durability::Written);
                 topic.open_partitioned(count)
             };
-            shared
-                .library(|engine| drop(open(engine, 2).unwrap().subscribe("s", |it| it).unwrap()));
+            shared.library(|engine| drop(open(engine, 2).unwrap().subscribe("s").open().unwrap()));
             shared.server(|ports| {
                 assert_eq!(partitions_of(ports, local), 2);
                 let refused = ports.client().produce(local, 1, "p").unwrap_err();
@@ -194,8 +193,7 @@ fn the_library_sees_the_partitions_of_the_admin_api_and_adds_to_them() {
             engine.topic(full("stray-partition-0")).open().unwrap();
             let past = engine.topic("t-partition-2").open().unwrap_err();
             assert!(past.to_string().contains("no such partition"), "{past}");
-            let plain = engine.topic("t").open().unwrap_err().to_string();
-            assert!(plain.contains("it has partitions"), "{plain}");
+            assert_eq!(engine.topic("t").open().unwrap().partitions().len(), 2);
             let split = engine.topic("plain").open_partitioned(2).unwrap_err();
             assert!(split.to_string().contains("without partitions"), "{split}");
             engine.topic("t").open_partitioned(3).unwrap();
@@ -297,13 +295,14 @@ fn partitions_that_the_admin_api_adds_get_the_policy_and_open_consumers() {
     update.unwrap();
     let limit = "maxConsumersPerSubscription";
     ports.update("POST", &format!("{TOPICS}/t-partition-0/{limit}"), "3");
-    let mut consumer = topic.subscribe("s", |it| it.non_durable()).unwrap();
+    let mut consumer = topic.subscribe("s").non_durable().open().unwrap();
     ports.update("POST", &format!("{TOPICS}/t/partitions"), "3");
 
     let mut client = ports.client();
     client.produce("t-partition-2", 1, "p").unwrap();
     client.publish(1, 0, b"m");
-    let (partition, delivery) = consumer.recv_timeout(TIMEOUT).unwrap().unwrap();
+    let delivery = consumer.recv_timeout(TIMEOUT).unwrap().unwrap();
+    let partition = delivery.partition();
     assert_eq!((partition, delivery.payload()), (2, &b"m"[..]));
     let new = engine.topic("t-partition-2").open().unwrap();
     let policy = new.policy().unwrap();

@@ -58,7 +58,9 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
         let cpu_ns = shard_cpu_ns();
         let each = holes / STEPS;
         for hole in step * each..(step + 1) * each {
-            consumer.ack_position(first.nth(2 * hole + 1));
+            consumer
+                .ack_position(first.nth(2 * hole + 1))
+                .map_err(LoadError::engine)?;
         }
         consumer.flush_acks().map_err(LoadError::engine)?;
         steps_ns.push((shard_cpu_ns() - cpu_ns) as f64 / each as f64);

@@ -352,17 +352,13 @@ fn open_topics(
             .topic(format!("bench-{index}"))
             .durability(options.durability());
         let names = (0..options.workload.subscriptions).map(subscription_name);
-        if partitions == 0 {
-            let topic = builder.open().map_err(LoadError::engine)?;
-            pools.extend(names.map(|name| topic.workers(name)));
-            all.push(topic);
-        } else {
-            let topic = builder
-                .open_partitioned(partitions as u32)
-                .map_err(LoadError::engine)?;
-            pools.extend(names.map(|name| topic.workers(name)));
-            all.extend_from_slice(topic.partitions());
-        }
+        let topic = match partitions {
+            0 => builder.open(),
+            _ => builder.open_partitioned(partitions as u32),
+        };
+        let topic = topic.map_err(LoadError::engine)?;
+        pools.extend(names.map(|name| topic.workers(name)));
+        all.extend_from_slice(topic.partitions());
     }
     Ok((all, pools))
 }

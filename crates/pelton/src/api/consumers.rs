@@ -5,8 +5,7 @@
 //!
 //! | You need | Use | From |
 //! |---|---|---|
-//! | a pool whose threads or tasks you run yourself | [`SharedConsumer`] | [`SubscribeBuilder::open_shared`], [`PartitionedTopic::subscribe_shared`] |
-//! | one loop for all partitions of a topic | [`PartitionedConsumer`] | [`PartitionedTopic::subscribe`] |
+//! | a pool whose threads or tasks you run yourself | [`SharedConsumer`] | [`SubscribeBuilder::open_shared`] |
 //! | one loop for several consumers or pools | [`Select`] | [`Select::new`] |
 //! | to consume on the engine's own thread, or to forward exactly once | a handler or a [`Stage`] | [`pipeline`] |
 //!
@@ -28,7 +27,7 @@
 //! | a [`Delivery`] | [`recv`](Consumer::recv) | [`try_recv`](Consumer::try_recv) | [`recv_async`](Consumer::recv_async) |
 //!
 //! [`Consumer::messages`] is a loop over the first row, and [`Consumer::into_message_stream`] its async form.
-//! Pools, partitioned consumers, readers and a [`Select`] have both too.
+//! Pools, readers and a [`Select`] have both too.
 //!
 //! To **settle** a delivery is to finish it with an [ack](Delivery::ack), a [nack](Delivery::nack), a
 //! [release](Delivery::release) or a [reject](Delivery::reject). [`OnDrop`] decides what happens to one
@@ -56,11 +55,10 @@
 use crate::*;
 
 pub use crate::consumer::{
-    Entry, IntoMessages, LastPosition, MessageSource, MessageStream, OnDrop, Recv, Select,
-    Selectable, SelectedMessages, SharedConsumer, WINDOW_MESSAGES_MAX,
+    Entry, LastPosition, MessageSource, MessageStream, OnDrop, Select, Selectable,
+    SelectedMessages, SharedConsumer, WINDOW_MESSAGES_MAX,
 };
 pub use crate::message::Messages;
-pub use crate::topic::PartitionedConsumer;
 
 #[doc(inline)]
 pub use pelton_codec::DECODED_BYTES_MAX;

@@ -1,12 +1,11 @@
 //! Batches, claims and requests, which a [`Sender`] does not have, and the limits of a message.
 //!
 //! Start with a [`Sender`]. Any thread or task can use it, also for a
-//! [partitioned topic](PartitionedTopic::sender). Choose another handle only in these cases:
+//! [partitioned topic](Topic#partitions). Choose another handle only in these cases:
 //!
 //! | You need | Use | From |
 //! |---|---|---|
 //! | batches, claims or requests, sequence ids or exclusive access | [`Producer`], one for each thread | [`Topic::producer`] |
-//! | a producer's options on every partition of a topic | [`PartitionedProducer`] | [`PartitionedTopic::producer`] |
 //! | to acknowledge an input only if its outputs are stored | [`Forwarder`] or [`AtomicWriter`] | [`pipeline`] |
 //!
 //! # The methods of a producer
@@ -31,7 +30,6 @@ pub use crate::message::{AsMessage, ID_BYTES_MAX, KEY_BYTES_MAX, key_hash};
 pub use crate::producer::{Claim, PendingReply, QUEUE_ENTRIES_MAX};
 pub use crate::producer::{Producer, ProducerBuilder};
 pub use crate::reply::{Reply, ReplyTo};
-pub use crate::topic::PartitionedProducer;
 
 #[doc(inline)]
 pub use pelton_shard::broker::{MESSAGES_PER_ENTRY_MAX, ProducerAccess};

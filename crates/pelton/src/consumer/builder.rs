@@ -1,6 +1,7 @@
 //! Consumer and subscription configuration.
 
 mod conflicts;
+mod partitions;
 mod pool;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use super::stages::outbox::Outbox;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{Action, Error, ErrorKind};
+use crate::partitions::Partitions;
 use crate::pending::Pending;
 use crate::port::{
     Account, AttemptLimit, ConsumerId, ConsumerSignal, Delays, Granter, KeepNewest, KeyShared,
@@ -39,6 +41,8 @@ const WINDOW_MESSAGES: u32 = 1_000;
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct SubscribeBuilder {
+    whole: Partitions,
+    /// The first of those partitions.
     topic: Arc<TopicContext>,
     subscription: String,
     kind: SubscriptionKind,
@@ -71,9 +75,10 @@ pub struct SubscribeBuilder {
 }
 
 impl SubscribeBuilder {
-    pub(crate) fn new(topic: Arc<TopicContext>, subscription: String) -> SubscribeBuilder {
+    pub(crate) fn new(whole: Partitions, subscription: String) -> SubscribeBuilder {
         SubscribeBuilder {
-            topic,
+            topic: Arc::clone(whole.first()),
+            whole,
             subscription,
             kind: SubscriptionKind::Exclusive,
             initial: None,
@@ -99,14 +104,6 @@ impl SubscribeBuilder {
             keep_newest: None,
             has_ack_timeout: false,
             has_histograms: false,
-        }
-    }
-
-    /// Returns a builder with the same options for another topic.
-    pub(crate) fn for_topic(&self, topic: Arc<TopicContext>) -> SubscribeBuilder {
-        SubscribeBuilder {
-            topic,
-            ..self.clone()
         }
     }
 
@@ -197,7 +194,7 @@ impl SubscribeBuilder {
     /// Sets the maximum number of messages granted but not yet received. The default is 1,000.
     ///
     /// The value must be from 1 to [`WINDOW_MESSAGES_MAX`]. The consumer's queue grows as needed, up
-    /// to a slot for each message of the window.
+    /// to a slot for each message of the window. Each partition has a window of this size.
     pub fn window(mut self, messages: u32) -> SubscribeBuilder {
         self.window = messages;
         self
@@ -471,56 +468,64 @@ impl SubscribeBuilder {
 
     /// The non-blocking form of [`SubscribeBuilder::open`].
     pub fn begin(self) -> Pending<Result<Consumer, Error>> {
-        self.begin_as(|consumer| consumer)
+        match self.whole.can_grow() {
+            true => self.begin_round_robin(),
+            false => self.begin_as("a consumer", |consumer| consumer),
+        }
     }
 
-    /// Like [`SubscribeBuilder::begin`], for a type that wraps the consumer.
+    /// Like [`SubscribeBuilder::begin`], for a type that wraps the consumer of one partition. `call` names it.
     pub(super) fn begin_as<T: 'static>(
         self,
+        call: &str,
         convert: fn(Consumer) -> T,
     ) -> Pending<Result<T, Error>> {
-        if let Err(error) = self.check() {
+        if let Err(error) = self.whole.only(call).and_then(|_| self.check()) {
             return Pending::ready(Err(error));
         }
         // Every entry costs at least one permit, so a ring as large as the window never overflows.
         let runs = self.window as usize;
-        let is_automatic = self.auto || self.is_exactly_once;
-        let window = Window::new(self.window, is_automatic);
+        let window = self.new_window();
         let (unattached, mut account, ports) =
             UnattachedConsumer::new(runs, window.initial_permits(0));
         account.accept_leases();
-        if is_automatic {
+        if !window.is_manual() {
             account.set_window(self.window);
         }
         self.subscribe(account, ports, None, move |builder, id| {
-            let shards = builder.topic.shards();
-            let handle = unattached.attach(id, shards.clone());
-            convert(Consumer {
-                pacer: Pacer::new(),
-                is_reader: false,
-                acker: Acker::new(
-                    &handle,
-                    shards,
-                    (&builder.topic.name, builder.ack_options()),
-                ),
-                stop_link: StopLink::new(&builder.stops, &builder.topic, &handle),
-                handle,
-                window,
-                current: None,
-                taken: 0,
-                singles_end: 0,
-                converter: Default::default(),
-                screen: Default::default(),
-                batch: Default::default(),
-                key_check: super::KeyCheck::new(builder.kind),
-                waiter: Waiter::new(shards.wait_policy()),
-                coop: Coop::new(&builder.topic.engine.clock),
-                topic: builder.topic,
-                subscription: builder.subscription,
-                is_ordered: builder.kind.is_single() && !builder.has_ack_timeout,
-                name: builder.name,
-            })
+            convert(builder.into_consumer(unattached, id))
         })
+    }
+
+    fn new_window(&self) -> Window {
+        Window::new(self.window, self.auto || self.is_exactly_once)
+    }
+
+    fn into_consumer(self, queue: UnattachedConsumer, id: ConsumerId) -> Consumer {
+        let shards = self.topic.shards();
+        let handle = queue.attach(id, shards.clone());
+        Consumer {
+            pacer: Pacer::new(),
+            is_reader: false,
+            partitions: None,
+            acker: Acker::new(&handle, shards, (&self.topic.name, self.ack_options())),
+            stop_link: StopLink::new(&self.stops, &self.whole, &handle),
+            handle,
+            window: self.new_window(),
+            current: None,
+            taken: 0,
+            singles_end: 0,
+            converter: Default::default(),
+            screen: Default::default(),
+            batch: Default::default(),
+            key_check: super::KeyCheck::new(self.kind),
+            waiter: Waiter::new(shards.wait_policy()),
+            coop: Coop::new(&self.topic.engine.clock),
+            topic: self.topic,
+            subscription: self.subscription,
+            is_ordered: self.kind.is_single() && !self.has_ack_timeout,
+            name: self.name,
+        }
     }
 
     /// Attaches a closure that is called for each entry on the shard's own thread.
@@ -538,7 +543,8 @@ impl SubscribeBuilder {
     /// were partly stored. Outputs that wait for their destination are outside the memory limit.
     ///
     /// # Errors
-    /// Same as [`SubscribeBuilder::open`].
+    /// Same as [`SubscribeBuilder::open`]. A handler runs on one shard, so it needs
+    /// [one partition](crate::Topic#partitions).
     ///
     /// # Examples
     /// ```
@@ -578,7 +584,7 @@ impl SubscribeBuilder {
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
     ) -> Pending<Result<HandlerGuard, Error>> {
         self.is_handler = true;
-        if let Err(error) = self.check() {
+        if let Err(error) = self.whole.only("a handler").and_then(|_| self.check()) {
             return Pending::ready(Err(error));
         }
         let signal = Arc::new(ConsumerSignal::new());
@@ -597,7 +603,7 @@ impl SubscribeBuilder {
             signal: Arc::clone(&signal),
         };
         self.subscribe(account, ports, None, |builder, id| {
-            HandlerGuard::new(builder.topic, builder.subscription, id, signal, error)
+            HandlerGuard::new(builder.whole, builder.subscription, id, signal, error)
         })
     }
 
@@ -645,8 +651,8 @@ impl SubscribeBuilder {
         }
     }
 
-    pub(super) fn topic(&self) -> &TopicContext {
-        &self.topic
+    pub(super) fn whole(&self) -> &Partitions {
+        &self.whole
     }
 
     /// Returns why an entry could overtake another.

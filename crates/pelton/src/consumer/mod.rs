@@ -10,7 +10,7 @@ pub(crate) mod shared;
 mod stages;
 
 use std::fmt;
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use self::receive::by_message::OpenBatch;
 use self::receive::convert::Converter;
 use self::receive::key_check::KeyCheck;
 use self::receive::pacer::Pacer;
+use self::receive::round_robin::{IfEmpty, RoundRobin};
 use self::receive::screen::Screen;
 use self::receive::stop_link::StopLink;
 use self::receive::take::{Next, PREFETCH_ENTRIES, count_received};
@@ -28,6 +29,7 @@ use self::receive::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{Action, Error, ErrorKind, RecvError};
+use crate::partitions::{Partitions, needs_one_partition, parent_of};
 use crate::pending::Pending;
 use crate::port::{
     AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run, Settlement,
@@ -41,11 +43,11 @@ pub use deliveries::acks::OnDrop;
 pub use deliveries::delivery::Delivery;
 pub use deliveries::entry::Entry;
 pub use deliveries::messages::{MessageSource, MessageStream};
-pub use deliveries::received::{IntoMessages, ReceivedMessage};
+use deliveries::received::IntoMessages;
+pub use deliveries::received::ReceivedMessage;
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 pub use select::Select;
-pub(crate) use select::Take;
 pub(crate) use select::ranked::RankedPools;
 pub use select::selectable::Selectable;
 pub use select::selected::SelectedMessages;
@@ -60,10 +62,14 @@ pub use stages::stage_builder::StageBuilder;
 /// [`recv`](Consumer::recv) returns a whole entry, which is faster but may be a batch.
 ///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
-/// control](crate::receiving#flow-control). To process entries in parallel, use a [pool](SharedConsumer).
+/// control](crate::consumers#flow-control). To process entries in parallel, use a [pool](SharedConsumer).
 ///
 /// When a consumer is closed or dropped, its unacknowledged entries are redelivered. To end its
 /// loop from another thread, open it with [`stop_on`](SubscribeBuilder::stop_on).
+///
+/// On a [partitioned topic](crate::Topic#partitions), it receives from the partitions in turn, and ends with
+/// the last of them. It follows added partitions from their first message, or fails with
+/// [`NewPartition`](RecvError::NewPartition).
 ///
 /// # Examples
 /// ```
@@ -110,6 +116,8 @@ pub struct Consumer {
     is_ordered: bool,
     is_reader: bool,
     name: String,
+    /// Present if the topic is partitioned. The consumer's own queue then stays empty, and has no shard.
+    partitions: Option<Box<RoundRobin>>,
 }
 
 impl Consumer {
@@ -129,6 +137,38 @@ impl Consumer {
     #[must_use]
     pub fn subscription(&self) -> &str {
         &self.subscription
+    }
+
+    /// Returns the consumer of each [partition](crate::Topic#partitions), for grants and for calls with a
+    /// position. The slice grows when partitions are added. On a plain topic, it holds this consumer.
+    pub fn partitions(&mut self) -> &mut [Consumer] {
+        match self.partitions {
+            Some(ref mut all) => all.lend(),
+            None => std::slice::from_mut(self),
+        }
+    }
+
+    /// Like [`Consumer::partitions`], without those that have been added since the last receive.
+    fn attached(&self) -> &[Consumer] {
+        (self.partitions.as_ref()).map_or(std::slice::from_ref(self), |it| &it.consumers)
+    }
+
+    fn whole(&self) -> Partitions {
+        let plain = || Partitions::Plain(Arc::clone(&self.topic));
+        (self.partitions.as_ref()).map_or_else(plain, |it| it.topic().clone())
+    }
+
+    /// Returns the consumer for a `call` that needs one partition.
+    #[inline]
+    fn only(&mut self, call: &str) -> Result<&mut Consumer, Error> {
+        if let Some(all) = &self.partitions {
+            all.topic().only(call)?;
+        }
+        Ok(&mut self.partitions()[0])
+    }
+
+    fn cursor(&self) -> Cursor<'_> {
+        Cursor::new(self.whole(), &self.subscription)
     }
 
     /// Receives the next entry, blocking until one is available.
@@ -187,6 +227,7 @@ impl Consumer {
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         match self.take() {
             Some(delivery) => Ok(Some(delivery)),
+            None if self.partitions.is_some() => self.entry_of_partitions(IfEmpty::Return),
             None => self.check_end().map(|()| None),
         }
     }
@@ -214,35 +255,10 @@ impl Consumer {
     /// ```
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
         self.pace();
-        self.recv_at_most(Some(timeout))
-    }
-
-    /// Appends up to `max` entries to `deliveries`, and returns their number.
-    ///
-    /// Blocks only for the first entry. Returns 0 only if `max` is 0.
-    ///
-    /// # Errors
-    /// Same as [`Consumer::recv`]. Nothing is appended on error.
-    pub fn recv_many(
-        &mut self,
-        max: usize,
-        deliveries: &mut Vec<Delivery>,
-    ) -> Result<usize, RecvError> {
-        if max == 0 {
-            return Ok(0);
+        match self.take() {
+            None => self.recv_at_most(Some(timeout)),
+            found => Ok(found),
         }
-        deliveries.push(self.recv()?);
-        let mut count = 1;
-        while count < max
-            && let Some(delivery) = self.take()
-        {
-            deliveries.push(delivery);
-            count += 1;
-        }
-        if count > 1 {
-            self.forget_job();
-        }
-        Ok(count)
     }
 
     /// Stops timing the last entry for the flight recorder. After a receive of several, the time
@@ -256,6 +272,9 @@ impl Consumer {
     /// Receives the next entry asynchronously, on any executor.
     ///
     /// A loop over a backlog [yields](crate::threading#cooperative-yielding) to other tasks.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::try_recv`].
     ///
     /// # Cancel safety
     /// This method is cancel safe: an entry is removed only by the poll that returns it.
@@ -276,8 +295,8 @@ impl Consumer {
     /// # })?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn recv_async(&mut self) -> Recv<'_> {
-        Recv { consumer: self }
+    pub fn recv_async(&mut self) -> impl Future<Output = Result<Delivery, RecvError>> + Unpin {
+        poll_fn(|context| self.poll_recv(context))
     }
 
     /// Polls for the next entry. Only the waker of the most recent call is woken.
@@ -302,7 +321,8 @@ impl Consumer {
     /// A batch needs only one permit, and later grants repay the overshoot.
     ///
     /// # Errors
-    /// Fails, granting nothing, if the outstanding permits would exceed the window.
+    /// Fails, granting nothing, if the outstanding permits would exceed the window, or there are several
+    /// [partitions](Consumer::partitions).
     ///
     /// # Examples
     /// ```
@@ -320,6 +340,10 @@ impl Consumer {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn grant(&mut self, n: u32) -> Result<(), Error> {
+        self.only("grant")?.grant_own(n)
+    }
+
+    fn grant_own(&mut self, n: u32) -> Result<(), Error> {
         let seeks = self.seeks();
         self.window.check_grant(self.permits_after(seeks), n)?;
         if seeks == self.handle.resets() {
@@ -335,14 +359,17 @@ impl Consumer {
         Ok(())
     }
 
-    /// Returns the number of messages granted and not yet received. It is negative after an
-    /// overshoot.
+    /// Returns the number of messages granted and not yet received, on all partitions. It is negative
+    /// after an overshoot.
     ///
     /// [`Engine::stats`](crate::Engine::stats) can show fewer, because the shard deducts permits at
     /// dispatch.
     #[must_use]
     pub fn permits(&self) -> i64 {
-        self.permits_after(self.seeks())
+        self.attached()
+            .iter()
+            .map(|it| it.permits_after(it.seeks()))
+            .sum()
     }
 
     /// Returns the outstanding permits, ignoring those that a pending reset revokes.
@@ -365,23 +392,27 @@ impl Consumer {
         std::ptr::eq(acker, &*self.acker) && !self.handle.is_reset_pending()
     }
 
-    /// Returns the number of seeks that this consumer has observed.
+    /// Returns the number of seeks that this consumer has observed, summed over its partitions.
     ///
     /// A seek resets permits and invalidates earlier deliveries, whose acks are ignored. Compare
     /// this value between receives to discard your own state about those deliveries.
     #[must_use]
     pub fn resets(&self) -> u32 {
-        self.handle.resets()
+        (self.attached().iter()).fold(0, |sum, it| sum.wrapping_add(it.handle.resets()))
     }
 
     /// Returns `true` if the topic is [terminated](crate::Topic::terminate) and the subscription
     /// has acknowledged every entry.
     pub fn reached_end(&mut self) -> bool {
-        self.handle.signal().at_end() && !self.handle.signal().at_gap() && !self.has_entry()
+        let is_at_end = |it: &mut Consumer| {
+            it.handle.signal().at_end() && !it.handle.signal().at_gap() && !it.has_entry()
+        };
+        self.partitions().iter_mut().all(is_at_end)
+            && !self.partitions.as_ref().is_some_and(|it| it.is_attaching())
     }
 
-    /// Acknowledges `delivery` and all entries that were delivered before it. A delayed entry that it has
-    /// overtaken is not among them.
+    /// Acknowledges `delivery` and all entries of its partition that were delivered before it. A delayed entry
+    /// that it has overtaken is not among them.
     ///
     /// The deliveries covered can then be dropped or acknowledged with no further effect. A batch of
     /// which [`Consumer::recv_message`] has returned only a part is left out.
@@ -407,14 +438,15 @@ impl Consumer {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), Error> {
-        if self.check_cumulative(delivery)? {
-            self.send_cumulative(delivery, &[]);
+        if let Some(from) = self.check_cumulative(delivery)? {
+            from.send_cumulative(delivery, &[]);
         }
         Ok(())
     }
 
-    /// Validates a cumulative ack. Returns `false` if a seek has invalidated the delivery.
-    fn check_cumulative(&self, delivery: &Delivery) -> Result<bool, Error> {
+    /// Validates a cumulative ack. Returns the consumer of the delivery's partition, unless a seek has
+    /// invalidated the delivery.
+    fn check_cumulative(&self, delivery: &Delivery) -> Result<Option<&Consumer>, Error> {
         if !self.is_ordered {
             let why = "it is Shared or KeyShared, or has an ack_timeout; ack each delivery, or \
                 subscribe as Exclusive without one";
@@ -423,12 +455,13 @@ impl Consumer {
                     .error(ErrorKind::Unsupported, why),
             );
         }
-        if !delivery.acker().is_same_consumer(&self.acker) {
+        let is_source = |it: &&Consumer| delivery.acker().is_same_consumer(&it.acker);
+        let Some(from) = self.attached().iter().find(is_source) else {
             let why = "the delivery came from another consumer; ack it there";
             return Err(Action::Ack(self.topic().into(), self.subscription().into())
                 .error(ErrorKind::Invalid, why));
-        }
-        Ok(std::ptr::eq(delivery.acker(), &*self.acker))
+        };
+        Ok(std::ptr::eq(delivery.acker(), &*from.acker).then_some(from))
     }
 
     /// Like [`Consumer::ack_cumulative`], but only up to and including the message at [batch
@@ -442,8 +475,8 @@ impl Consumer {
         if set.left() == 0 {
             return self.ack_cumulative(delivery);
         }
-        if self.check_cumulative(delivery)? {
-            self.send_cumulative(delivery, set.words());
+        if let Some(from) = self.check_cumulative(delivery)? {
+            from.send_cumulative(delivery, set.words());
         }
         Ok(())
     }
@@ -455,23 +488,35 @@ impl Consumer {
     /// The deliveries that you still hold become stale. Acknowledging one still completes its entry, but a
     /// nack, a reject or a drop has no effect on the next attempt.
     pub fn redeliver_unacked(&mut self) {
-        if self.topic.durability != Durability::NonPersistent {
-            self.acker.rewind(Settlement::Redeliver(self.received()));
-            // The rest of a batch will come again.
-            self.batch = OpenBatch::default();
+        for it in self.partitions() {
+            if it.topic.durability != Durability::NonPersistent {
+                it.acker.rewind(Settlement::Redeliver(it.received()));
+                // The rest of a batch will come again.
+                it.batch = OpenBatch::default();
+            }
         }
     }
 
-    /// Returns `true` if this is the active consumer of a Failover subscription.
+    /// Returns `true` if this is the active consumer of a Failover subscription, on any partition.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        self.handle.signal().is_active()
+        self.attached()
+            .iter()
+            .any(|it| it.handle.signal().is_active())
     }
 
     /// Acknowledges an entry by position, typically after [`Delivery::keep`].
     ///
     /// Unknown and already acknowledged positions are ignored.
-    pub fn ack_position(&mut self, position: Position) {
+    ///
+    /// # Errors
+    /// Fails if there are several [partitions](Consumer::partitions).
+    pub fn ack_position(&mut self, position: Position) -> Result<(), Error> {
+        self.only("ack_position")?.ack_own(position);
+        Ok(())
+    }
+
+    fn ack_own(&mut self, position: Position) {
         let entries = self.converter.entries_of(&position);
         entries.iter().for_each(|&entry| self.acker.ack(entry));
     }
@@ -505,12 +550,18 @@ impl Consumer {
 
     /// The non-blocking form of [`Consumer::flush_acks`].
     pub fn begin_flush_acks(&mut self) -> Pending<Result<(), Error>> {
-        let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
-        let request = Request::Consumer(self.handle.id(), ConsumerOp::FlushAcks);
-        let to_error = |failure| Action::FlushAcks(topic, subscription).failed(failure);
-        self.topic
-            .shards()
-            .command(self.handle.shard(), request, to_error)
+        let flush = |it: &Consumer| {
+            let (topic, subscription) = (it.topic.name.clone(), it.subscription.clone());
+            let request = Request::Consumer(it.handle.id(), ConsumerOp::FlushAcks);
+            let to_error = |failure| Action::FlushAcks(topic, subscription).failed(failure);
+            it.topic
+                .shards()
+                .command(it.handle.shard(), request, to_error)
+        };
+        Pending::all(
+            self.topic.wait_policy(),
+            self.attached().iter().map(flush).collect(),
+        )
     }
 
     /// Moves this consumer's subscription, so that the next delivery comes from the new position.
@@ -518,13 +569,12 @@ impl Consumer {
     /// # Errors
     /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects.
     pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), Error> {
-        let cursor = Cursor::new(&self.topic, &self.subscription);
-        cursor.wait(|it| it.seek(to.into()))
+        self.cursor().wait(|it| it.seek(to.into()))
     }
 
     /// The non-blocking form of [`Consumer::seek`].
     pub fn begin_seek(&mut self, to: impl Into<SeekTo>) -> Pending<Result<(), Error>> {
-        Cursor::new(&self.topic, &self.subscription).seek(to.into())
+        self.cursor().seek(to.into())
     }
 
     /// Flushes acks and closes the consumer. To close it without waiting, drop it.
@@ -563,7 +613,25 @@ impl Consumer {
         self.begin_flush_acks().await
     }
 
+    /// Continues a blocking receive that has found the consumer's own queue empty.
     fn recv_at_most(&mut self, timeout: Option<Duration>) -> Result<Option<Delivery>, RecvError> {
+        match self.partitions {
+            Some(_) => self.entry_of_partitions(IfEmpty::Block(timeout)),
+            None => self.wait_for_own(timeout),
+        }
+    }
+
+    /// Like [`Consumer::recv_timeout`], but leaves the partitions to the caller.
+    #[inline]
+    fn recv_own(&mut self, timeout: Option<Duration>) -> Result<Option<Delivery>, RecvError> {
+        self.pace();
+        match self.take() {
+            None => self.wait_for_own(timeout),
+            found => Ok(found),
+        }
+    }
+
+    fn wait_for_own(&mut self, timeout: Option<Duration>) -> Result<Option<Delivery>, RecvError> {
         // A seek from another thread can revoke the entry that ended the wait.
         loop {
             if let Some(delivery) = self.take() {
@@ -575,31 +643,38 @@ impl Consumer {
         }
     }
 
-    /// Blocks until an entry is available. Returns `false` on timeout.
+    /// Blocks until its own queue has an entry. Returns `false` on timeout, and at once if the entries
+    /// come from partitions.
     fn wait_for_entry(&mut self, timeout: Option<Duration>) -> Result<bool, RecvError> {
         if self.has_entry() {
             return self.take_failure().map(|()| true);
+        }
+        if self.partitions.is_some() {
+            return Ok(false);
         }
         if !self.waiter.may_block() {
             self.check_end()?;
             return Err(self.would_block());
         }
-        let attempt = |this: &mut Self, waker: Option<&Waker>| {
-            if let Some(waker) = waker {
-                this.handle.wait_for_delivery(waker);
-            }
-            // The shard pushes its last entries and then signals the end. Read them in the opposite
-            // order, or an entry that arrives between the two checks would be lost behind the error.
-            let end = this.end();
-            if this.has_entry() {
-                return Some(Ok(true));
-            }
-            end.map(|it| Err(this.report(it)))
-        };
         (self.waiter).note_received(self.handle.granter().received_total() as u32);
-        let arrived = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
+        let arrived = Waiter::wait_in(self, |it| &mut it.waiter, timeout, Self::find_or_end);
         self.take_failure()?;
-        arrived.unwrap_or(Ok(false))
+        Ok(arrived.transpose()?.is_some())
+    }
+
+    /// Returns `Ok` if an entry or a failure is next, or the reason there will be none, after registering `waker`.
+    #[inline]
+    fn find_or_end(&mut self, waker: Option<&Waker>) -> Option<Result<(), RecvError>> {
+        if let Some(waker) = waker {
+            self.handle.wait_for_delivery(waker);
+        }
+        // The shard pushes its last entries and then signals the end. Read them in the opposite
+        // order, or an entry that arrives between the two checks would be lost behind the error.
+        let end = self.end();
+        if self.has_entry() {
+            return Some(Ok(()));
+        }
+        end.map(|it| Err(self.report(it)))
     }
 
     /// Returns the next entry or the reason there will be none, after registering `waker`.
@@ -607,13 +682,31 @@ impl Consumer {
         &mut self,
         waker: Option<&Waker>,
     ) -> Option<Result<Delivery, RecvError>> {
+        self.take_own_or(waker, |it| match it.partitions {
+            Some(_) => it.entry_of_partitions(IfEmpty::Register(waker)).transpose(),
+            None => it.last_look(),
+        })
+    }
+
+    /// Registers `waker`, and returns the next entry of its own queue, or else the result of `if_empty`.
+    #[inline(always)]
+    fn take_own_or(
+        &mut self,
+        waker: Option<&Waker>,
+        if_empty: impl FnOnce(&mut Consumer) -> Option<Result<Delivery, RecvError>>,
+    ) -> Option<Result<Delivery, RecvError>> {
         if let Some(waker) = waker {
             self.handle.wait_for_delivery(waker);
         }
-        if let Some(delivery) = self.take() {
-            return Some(Ok(delivery));
+        match self.take() {
+            Some(delivery) => Some(Ok(delivery)),
+            None => if_empty(self),
         }
-        // As in `wait_for_entry`, read the end before the last look for an entry.
+    }
+
+    /// Returns the reason why no entry will follow, or one that has arrived since the queue was empty.
+    fn last_look(&mut self) -> Option<Result<Delivery, RecvError>> {
+        // As in `find_or_end`, read the end before the last look for an entry.
         let end = self.end();
         match (self.take(), end) {
             (Some(delivery), _) => Some(Ok(delivery)),
@@ -628,7 +721,7 @@ impl Consumer {
     fn check_end(&mut self) -> Result<(), RecvError> {
         self.screen.on_empty_poll(self.window.size());
         self.take_failure()?;
-        // As in `wait_for_entry`, read the end before the last look for an entry.
+        // As in `find_or_end`, read the end before the last look for an entry.
         match self.end() {
             Some(end) if !self.has_entry() => Err(self.report(end)),
             _ => Ok(()),
@@ -639,7 +732,8 @@ impl Consumer {
     #[inline]
     fn end(&self) -> Option<RecvError> {
         if self.handle.is_closed() {
-            return Some(self.closed());
+            // With partitions, its own queue is closed from the start.
+            return self.partitions.is_none().then(|| self.closed());
         }
         // A reader can reach the end of a topic by passing a gap, and must
         // report the gap. The shard sets the gap flag before the end flag, so read them in the
@@ -677,6 +771,10 @@ impl Consumer {
         // The thread that gives the signal may have yet to raise the flag. The next receive would
         // then get a message after this error.
         self.handle.notices().raise_attention();
+        if self.stop_link.as_ref().is_some_and(|it| it.is_outgrown()) {
+            let cause = needs_one_partition(parent_of(&topic), "a reader or a stage");
+            return RecvError::NewPartition { cause };
+        }
         RecvError::Stopped {
             topic,
             subscription,
@@ -718,6 +816,10 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
+        if self.partitions.is_some() {
+            // No shard knows its own queue, and the consumers of the partitions close themselves.
+            return;
+        }
         // The application may have left its loop without another receive.
         if self.is_stopped() && !self.topic.wait_policy().is_forked() {
             self.batch.give_back();
@@ -740,32 +842,5 @@ impl fmt::Debug for Consumer {
             .field("name", &self.name)
             .field("permits", &self.permits())
             .finish_non_exhaustive()
-    }
-}
-
-/// The future returned by [`Consumer::recv_async`].
-#[derive(Debug)]
-#[must_use = "a future does nothing until it is polled"]
-pub struct Recv<'a> {
-    consumer: &'a mut Consumer,
-}
-
-impl Future for Recv<'_> {
-    type Output = Result<Delivery, RecvError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.consumer.poll_recv(context)
-    }
-}
-
-/// Yields deliveries until a receive fails. Call [`Consumer::try_recv`] afterwards to get the
-/// error. A delivery may be a batch; [`Consumer::into_message_stream`] yields single messages.
-#[cfg(feature = "stream")]
-impl futures_core::Stream for Consumer {
-    type Item = Delivery;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
-        let polled = self.poll_recv(context);
-        polled.map(|result| result.map_err(|error| self.put_back(error)).ok())
     }
 }

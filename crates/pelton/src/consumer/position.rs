@@ -1,11 +1,10 @@
 //! Querying and moving a subscription's cursor.
 
-use crate::InitialPosition::{Earliest, Latest, Since};
-use crate::context::TopicContext;
-use crate::error::{Action, Error, ErrorKind, Failure};
+use crate::error::{Action, Error};
+use crate::partitions::Partitions;
 use crate::pending::Pending;
-use crate::port::{Request, ShardCall, SubscriptionOp, partition};
-use crate::{Cancellation, Position, SeekTo};
+use crate::port::{Request, ShardCall, SubscriptionOp};
+use crate::{Cancellation, InitialPosition, Position, SeekTo};
 
 /// The end of a topic and a subscription's progress, returned by
 /// [`Topic::last_position`](crate::Topic::last_position).
@@ -29,12 +28,12 @@ pub(crate) enum End {
 
 /// Sends requests about one subscription's position.
 pub(crate) struct Cursor<'a> {
-    topic: &'a TopicContext,
+    topic: Partitions,
     subscription: &'a str,
 }
 
 impl<'a> Cursor<'a> {
-    pub(crate) fn new(topic: &'a TopicContext, subscription: &'a str) -> Cursor<'a> {
+    pub(crate) fn new(topic: Partitions, subscription: &'a str) -> Cursor<'a> {
         Cursor {
             topic,
             subscription,
@@ -42,49 +41,39 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn seek(&self, to: SeekTo) -> Pending<Result<(), Error>> {
-        let request = Request::Subscription(
-            self.topic.id,
-            self.subscription.to_owned(),
-            SubscriptionOp::SeekExactly(to),
-        );
-        self.topic.command(request, self.to_error())
-    }
-
-    /// Refuses a target that cannot be applied to each of several partitions.
-    pub(crate) fn check_for_partitions(&self, to: &SeekTo) -> Result<(), Error> {
-        match to {
-            SeekTo::Start(Earliest | Latest | Since(_)) => Ok(()),
-            _ => Err(self.not_possible(
-                "is partitioned, and a position belongs to one partition; use Topic::seek on that",
-            )),
+        let suits_all = matches!(&to, SeekTo::Start(it) if !is_of_one_partition(it));
+        if !suits_all && let Err(error) = self.topic.only("a seek to a position") {
+            return Pending::ready(Err(error));
         }
-    }
-
-    /// Returns an error that names the whole topic of this partition.
-    pub(crate) fn not_possible(&self, why: &'static str) -> Error {
-        let name = self.topic.name.as_str();
-        let topic = partition::parse(name).map_or(name, |it| it.0).to_owned();
-        Action::Cursor(topic, self.subscription.to_owned())
-            .error(ErrorKind::Unsupported, format_args!("it {why}"))
+        let name = self.subscription.to_owned();
+        self.topic.begin_each(move |it| {
+            let action = Action::Cursor(it.name.clone(), name.clone());
+            let request =
+                Request::Subscription(it.id, name.clone(), SubscriptionOp::SeekExactly(to.clone()));
+            it.command(request, move |failure| action.failed(failure))
+        })
     }
 
     pub(crate) fn cancel(&self, position: Position) -> Pending<Result<Cancellation, Error>> {
-        let call = ShardCall::cancel_entry(self.topic.id, self.subscription.to_owned(), position);
-        let to_error = self.to_error();
-        self.topic.request(call, |result| result.map_err(to_error))
+        let (name, action) = (self.subscription.to_owned(), self.action());
+        self.topic.begin_on_only("cancel", |topic| {
+            let call = ShardCall::cancel_entry(topic.id, name, position);
+            topic.request(call, move |result| result.map_err(|it| action.failed(it)))
+        })
     }
 
     pub(crate) fn last_position(&self, end: End) -> Pending<Result<LastPosition, Error>> {
-        let call = ShardCall::last_position(self.topic.id, self.subscription.to_owned());
-        let to_error = self.to_error();
-        self.topic.request(call, move |result| {
-            let found = result.map_err(to_error)?;
-            let last = match end {
-                End::Stored => found.last,
-                End::Deliverable => found.last_deliverable.map(|(position, _)| position),
-            };
-            let mark_delete = found.mark_delete;
-            Ok(LastPosition { last, mark_delete })
+        let (name, action) = (self.subscription.to_owned(), self.action());
+        self.topic.begin_on_only("last_position", |topic| {
+            topic.request(ShardCall::last_position(topic.id, name), move |result| {
+                let found = result.map_err(|it| action.failed(it))?;
+                let last = match end {
+                    End::Stored => found.last,
+                    End::Deliverable => found.last_deliverable.map(|(position, _)| position),
+                };
+                let mark_delete = found.mark_delete;
+                Ok(LastPosition { last, mark_delete })
+            })
         })
     }
 
@@ -95,12 +84,12 @@ impl<'a> Cursor<'a> {
         self.topic.wait_policy().call(self.action(), || begin(self))
     }
 
-    fn to_error(&self) -> impl FnOnce(Failure) -> Error + use<> {
-        let action = self.action();
-        move |failure| action.failed(failure)
-    }
-
     fn action(&self) -> Action {
-        Action::Cursor(self.topic.name.clone(), self.subscription.to_owned())
+        Action::Cursor(self.topic.name().to_owned(), self.subscription.to_owned())
     }
+}
+
+/// Returns whether a start names a position, which means another entry on each partition.
+pub(crate) fn is_of_one_partition(start: &InitialPosition) -> bool {
+    matches!(start, InitialPosition::At(_))
 }

@@ -1,7 +1,6 @@
 //! Reading a topic without a durable subscription.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -9,8 +8,8 @@ use std::time::Duration;
 use super::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
 use super::position::{Cursor, End, LastPosition};
 use super::{Consumer, Delivery, OnDrop, ReceivedMessage, SubscribeBuilder};
-use crate::context::TopicContext;
 use crate::error::{Error, RecvError};
+use crate::partitions::Partitions;
 use crate::pending::Pending;
 use crate::stop::Stop;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
@@ -23,7 +22,7 @@ pub struct ReaderBuilder {
 }
 
 impl ReaderBuilder {
-    pub(crate) fn new(topic: Arc<TopicContext>, start: InitialPosition) -> ReaderBuilder {
+    pub(crate) fn new(topic: Partitions, start: InitialPosition) -> ReaderBuilder {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let name = format!("reader-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let subscribe = SubscribeBuilder::new(topic, name)
@@ -68,12 +67,16 @@ impl ReaderBuilder {
     /// # Errors
     /// Same as [`SubscribeBuilder::open`].
     pub fn open(self) -> Result<Reader, Error> {
-        self.subscribe.open().map(Reader::new)
+        let (wait, action) = (
+            self.subscribe.whole().wait_policy(),
+            self.subscribe.action(),
+        );
+        wait.call(action, || self.begin())
     }
 
     /// The non-blocking form of [`ReaderBuilder::open`].
     pub fn begin(self) -> Pending<Result<Reader, Error>> {
-        self.subscribe.begin_as(Reader::new)
+        self.subscribe.begin_as("a reader", Reader::new)
     }
 }
 
@@ -202,16 +205,8 @@ impl Reader {
     /// # Errors
     /// Same as [`Consumer::try_recv`].
     pub async fn read_async(&mut self) -> Result<Delivery, RecvError> {
-        std::future::poll_fn(|context| self.poll_read(context)).await
-    }
-
-    /// Polls for the next entry. Only the waker of the most recent call is woken.
-    ///
-    /// # Errors
-    /// Same as [`Consumer::recv`].
-    pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
-        let read = self.consumer.poll_recv(context);
-        read.map(|result| self.mark_read(result))
+        let result = self.consumer.recv_async().await;
+        self.mark_read(result)
     }
 
     /// Returns `true` if the topic has an entry after the last one read, or the next read reports a
@@ -248,7 +243,7 @@ impl Reader {
     }
 
     fn cursor(&self) -> Cursor<'_> {
-        Cursor::new(&self.consumer.topic, &self.consumer.subscription)
+        self.consumer.cursor()
     }
 
     /// Returns whether there is more to read, given the end that the shard has just reported.
@@ -326,7 +321,7 @@ impl Reader {
             Err(RecvError::Undecodable { position, .. }) => *position,
             Err(_) => return result,
         };
-        self.consumer.ack_position(position);
+        self.consumer.ack_own(position);
         let resets = self.consumer.resets();
         // Keep the highest position since the last seek. An incomplete chunked message is reported
         // only when the decoder gives up on it, which can be after later entries.

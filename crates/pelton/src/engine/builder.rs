@@ -440,7 +440,7 @@ impl Builder {
     ///   that, up to 64 calls are timed together, and the last of them is named.
     /// - Every job of a consumer or a stage, from its receive until it is settled or the next
     ///   receive, up to 100,000 a second and in bursts of 1,000. Beyond that, only some are timed.
-    ///   Entries that one `recv_many` returns together are not.
+    ///   Entries that one `pelton_recv_many` of the C library returns together are not.
     /// - The oldest unacked message of any consumer, once it has been that for 200 ms. Its time can
     ///   be 150 ms too short. If it is still waiting and was not sampled, its wait counts only from
     ///   when it was found.

@@ -484,7 +484,7 @@ pub enum RecvError {
         /// The first of the entries, if they are damaged. Removed ones have no position.
         position: Option<crate::Position>,
     },
-    /// A [`PartitionedConsumer`](crate::PartitionedConsumer) could not attach to a partition that
+    /// A consumer could not attach to a partition that
     /// was added. Every later receive fails too, so that the partition is not overlooked.
     #[error(
         "following a new partition failed: {cause}; then close the consumer or the workers, and open them again"

@@ -34,6 +34,8 @@ pub struct ProducerBuilder {
     is_shared: bool,
     order: Option<Arc<SendOrder>>,
     allows_mixed_keys: bool,
+    /// The error with which opening fails.
+    refusal: Option<Error>,
 }
 
 impl ProducerBuilder {
@@ -50,7 +52,12 @@ impl ProducerBuilder {
             is_shared: false,
             order: None,
             allows_mixed_keys: false,
+            refusal: None,
         }
+    }
+
+    pub(crate) fn refused_with(self, refusal: Option<Error>) -> ProducerBuilder {
+        ProducerBuilder { refusal, ..self }
     }
 
     pub(super) fn topic(&self) -> &TopicContext {
@@ -168,7 +175,11 @@ impl ProducerBuilder {
             is_shared,
             order,
             allows_mixed_keys,
+            refusal,
         } = self;
+        if let Some(error) = refusal {
+            return Pending::ready(Err(error));
+        }
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
             let topic = topic.name.clone();
             let max = QUEUE_ENTRIES_MAX;

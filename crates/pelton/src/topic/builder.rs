@@ -4,7 +4,7 @@ use std::convert::identity;
 
 use pelton_shard::broker::FoundTopic;
 
-use super::{PartitionedTopic, Topic};
+use super::Topic;
 use crate::Durability;
 use crate::context::{EngineContext, TopicContext};
 use crate::error::{Action, Error, ErrorKind, Failure};
@@ -53,13 +53,15 @@ impl TopicBuilder {
         self
     }
 
-    /// Opens the topic, creating it if necessary. Blocks until a new topic is durable.
+    /// Opens the topic with all [partitions](Topic#partitions) that it has, or creates it without any. Blocks
+    /// until a new topic is durable.
     ///
     /// # Errors
     /// Fails if the name is invalid, or if the [durability](TopicBuilder::durability) that was set
     /// differs from the existing topic's or needs a data directory that the engine lacks. Returns
     /// [`ErrorKind::Conflict`] instead of creating a topic that the subscribers of another would
-    /// miss: `orders` if that has partitions, or `orders-partition-2` if `orders` has fewer or none.
+    /// miss: `orders` if one of its partitions was deleted, or
+    /// `orders-partition-2` if `orders` has fewer or none.
     pub fn open(self) -> Result<Topic, Error> {
         let name = self.name.clone();
         self.engine
@@ -73,27 +75,22 @@ impl TopicBuilder {
     /// The number may grow between calls, which remaps keys to partitions. A new partition is
     /// created atomically with the durability and policy of the existing ones and all their durable
     /// subscriptions, at the earliest position.
-    /// [Open consumers follow](PartitionedTopic#added-partitions).
+    /// [Open consumers follow](Topic#partitions).
     ///
     /// If the existing partitions' policies differ, a new one gets what the library has set on
     /// partition 0. A subscription also inherits its rate, its properties and its pause, where
     /// these are the same on all other partitions. The same holds for a partition that is deleted
     /// and created again.
     ///
-    /// A name cannot be both a partitioned topic and a plain one. Topics that exist already always
-    /// open, but creating these is refused:
-    ///
-    /// - `orders`, if it has partitions.
-    /// - `orders-partition-2` as a dead-letter topic. The letter then stays in its subscription,
-    ///   and `explain` gives the cause.
-    /// - `orders-partition-2` by `open`, if it is past the partition count that was set for
-    ///   `orders`, or if `orders-partition-0` was created under its full name (`persistent://...`).
+    /// A name cannot be both a partitioned topic and a plain one. A missing `orders-partition-2` is not
+    /// created as a dead-letter topic, nor by `open` if it is past the count that was set for `orders`,
+    /// or `orders-partition-0` was created under its full name (`persistent://...`).
     ///
     /// # Errors
     /// Returns [`ErrorKind::Conflict`] if `partitions` is 0 or less than the current number, or if
     /// the topic exists without partitions. If a partition fails to open, those created before it
     /// remain.
-    pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, Error> {
+    pub fn open_partitioned(self, partitions: u32) -> Result<Topic, Error> {
         let (wait, name) = (self.engine.shards.wait_policy(), self.name.clone());
         wait.call(Action::OpenTopic(name), || {
             self.begin_partitioned(partitions)
@@ -101,14 +98,14 @@ impl TopicBuilder {
     }
 
     /// The non-blocking form of [`TopicBuilder::open_partitioned`].
-    pub fn begin_partitioned(self, partitions: u32) -> Pending<Result<PartitionedTopic, Error>> {
+    pub fn begin_partitioned(self, partitions: u32) -> Pending<Result<Topic, Error>> {
         let (link, name) = (self.engine.link.clone(), self.name.clone());
         let wait = self.engine.shards.wait_policy();
         let opened = Pending::of_future(wait, self.open_partitions(partitions));
         then_report(wait, opened, move || link.opened(&name))
     }
 
-    async fn open_partitions(self, count: u32) -> Result<PartitionedTopic, Error> {
+    async fn open_partitions(self, count: u32) -> Result<Topic, Error> {
         let name = self.name.clone();
         // The library stores no partition count, so it probes for a partition past the last one.
         let checked = partition::check_count(&name, 0, count);
@@ -136,7 +133,7 @@ impl TopicBuilder {
                 let was_partition = before[index].as_ref().is_some_and(|it| it.is_partition);
                 if let Some(found) = after[index].as_ref().filter(|_| !was_partition) {
                     for request in inherited.missing_from(found) {
-                        let topic = &partitions[index].inner;
+                        let topic = partitions[index].context();
                         let name = topic.name.clone();
                         topic
                             .command(request, |it| Action::OpenTopic(name).failed(it))
@@ -145,7 +142,7 @@ impl TopicBuilder {
                 }
             }
         }
-        Ok(PartitionedTopic { partitions })
+        Ok(Topic::partitioned(partitions))
     }
 
     /// Returns the number of partitions that the topic has, or 0 if it has none or does not exist.
@@ -189,9 +186,47 @@ impl TopicBuilder {
             Some((parent, index)) => {
                 Pending::of_future(wait, self.open_partition(parent.to_owned(), index))
             }
-            None => Pending::of_future(wait, async move { self.create_plain().await }),
+            None => Pending::of_future(wait, self.open_whole()),
         };
         then_report(wait, opened, move || link.opened(&name))
+    }
+
+    /// Opens the plain topic of this name, or else the partitions that keep one from being created.
+    async fn open_whole(self) -> Result<Topic, Error> {
+        let refusal = match self.create_plain().await {
+            Err(error) if error.kind() == ErrorKind::Conflict => error,
+            opened => return opened,
+        };
+        let Some(last) = self.engine.router.partitions_of(&self.name).pop() else {
+            return Err(refusal);
+        };
+        let found = self.find_partitions(last + 1).await?;
+        let mut partitions = Vec::new();
+        for (index, found) in (0..).zip(found) {
+            // Without a partition that was deleted, keys would be routed differently than before.
+            let found = found.ok_or_else(|| refusal.clone())?;
+            self.check_durability(&found)?;
+            let name = partition::name(&self.name, index);
+            partitions.push(Topic::plain(TopicContext::new(
+                name,
+                found.id,
+                found.durability,
+                self.engine.clone(),
+            )));
+        }
+        Ok(Topic::partitioned(partitions))
+    }
+
+    fn check_durability(&self, existing: &FoundTopic) -> Result<(), Error> {
+        if !self.is_durability_required || existing.durability == self.durability {
+            return Ok(());
+        }
+        let cause = RequestError::DurabilityMismatch {
+            name: existing.name.clone(),
+            existing: existing.durability,
+            asked: self.durability,
+        };
+        Err(Action::OpenTopic(existing.name.clone()).failed(Failure::Refused(cause)))
     }
 
     /// Opens a partition by its name. A program may create partitions this way, unless
@@ -229,20 +264,10 @@ impl TopicBuilder {
     async fn create_partition(&self, name: String, inherited: &Inherited) -> Result<Topic, Error> {
         let first = inherited.first();
         let durability = first.map_or(self.durability, |it| it.durability);
-        if let Some(first) = first
-            && self.is_durability_required
-            && durability != self.durability
-        {
-            let cause = RequestError::DurabilityMismatch {
-                name: first.name.clone(),
-                existing: durability,
-                asked: self.durability,
-            };
-            return Err(Action::OpenTopic(first.name.clone()).failed(Failure::Refused(cause)));
-        }
+        first.map_or(Ok(()), |it| self.check_durability(it))?;
         let request = || inherited.create_request(&name, durability, true);
         let topic = self.create(&name, durability, request).await?;
-        (self.engine.router).announce(topic.name(), topic.inner.id, topic.durability());
+        (self.engine.router).announce(topic.name(), topic.context().id, topic.durability());
         Ok(topic)
     }
 
@@ -303,6 +328,6 @@ impl TopicBuilder {
             }
         };
         let inner = TopicContext::new(name.to_owned(), id, durability, self.engine.clone());
-        Ok(Topic { inner })
+        Ok(Topic::plain(inner))
     }
 }

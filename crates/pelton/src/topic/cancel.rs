@@ -16,11 +16,12 @@ impl Topic {
     /// If the entry is already prefetched, a consumer skips it, but a handler may still get it. In
     /// a pool, the outcome `MayHaveStarted` means that a worker has received it.
     ///
-    /// A position is unique only within its partition. So on a partitioned topic, give the job a
-    /// key or an id, and cancel it only on the partition that `partition_of` returns for that.
+    /// A position is unique only within its partition. If there are several, give the job a
+    /// key or an id, and cancel it on the [partition](Topic::partition_of) of that.
     ///
     /// # Errors
-    /// Fails if there is no such subscription, the topic is non-persistent, or the log has failed.
+    /// Fails if there is no such subscription, the topic is non-persistent or has several partitions, or the
+    /// log has failed.
     ///
     /// # Examples
     /// ```
@@ -37,7 +38,7 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn cancel(&self, subscription: &str, position: Position) -> Result<Cancellation, Error> {
-        Cursor::new(&self.inner, subscription).wait(|it| it.cancel(position))
+        Cursor::new(self.all.clone(), subscription).wait(|it| it.cancel(position))
     }
 
     /// The non-blocking form of [`Topic::cancel`].
@@ -46,6 +47,6 @@ impl Topic {
         subscription: &str,
         position: Position,
     ) -> Pending<Result<Cancellation, Error>> {
-        Cursor::new(&self.inner, subscription).cancel(position)
+        Cursor::new(self.all.clone(), subscription).cancel(position)
     }
 }

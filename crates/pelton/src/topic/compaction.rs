@@ -1,9 +1,9 @@
 //! Turning compaction on and off.
 
-use super::{PartitionedTopic, Topic};
+use super::Topic;
 use crate::error::{Action, Error};
 use crate::pending::Pending;
-use crate::port::{Request, TopicOp};
+use crate::port::TopicOp;
 
 impl Topic {
     /// Makes the topic keep the latest message of each key for consumers and readers with
@@ -31,6 +31,9 @@ impl Topic {
     /// is refused. On a durable topic, a partly superseded batch also takes memory, and can add a
     /// disk read to a consumer's start.
     ///
+    /// Each partition is compacted on its own, so a key that moves to a new partition leaves its last
+    /// value in the old one.
+    ///
     /// A new subscription without `read_compacted` may get superseded messages that are still
     /// stored.
     ///
@@ -56,34 +59,11 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn set_compaction(&self, is_on: bool) -> Result<(), Error> {
-        let topic = self.inner.name.clone();
-        let begin = || self.begin_set_compaction(is_on);
-        (self.inner.wait_policy()).call(Action::SetPolicy(topic), begin)
+        self.call(Action::SetPolicy, || self.begin_set_compaction(is_on))
     }
 
     /// The non-blocking form of [`Topic::set_compaction`].
     pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), Error>> {
-        let topic = self.inner.name.clone();
-        let request = Request::Topic(self.inner.id, TopicOp::SetCompaction(is_on));
-        (self.inner).command(request, |failure| Action::SetPolicy(topic).failed(failure))
-    }
-}
-
-impl PartitionedTopic {
-    /// Calls [`Topic::set_compaction`] on every partition. Partitions that are added later inherit it.
-    ///
-    /// Each partition is compacted on its own, so a key that moves to a new partition leaves its last
-    /// value in the old one.
-    ///
-    /// # Errors
-    /// Returns the error of the first partition that fails. The others keep the change.
-    pub fn set_compaction(&self, is_on: bool) -> Result<(), Error> {
-        let action = Action::SetPolicy(self.first_name());
-        (self.wait_policy()).call(action, || self.begin_set_compaction(is_on))
-    }
-
-    /// The non-blocking form of [`PartitionedTopic::set_compaction`].
-    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), Error>> {
-        self.begin_each(move |topic| topic.begin_set_compaction(is_on))
+        self.begin_op(Action::SetPolicy, move || TopicOp::SetCompaction(is_on))
     }
 }

@@ -3,12 +3,6 @@
 mod builder;
 mod cancel;
 mod compaction;
-mod follower;
-mod partitioned;
-mod partitioned_consumer;
-mod partitioned_operations;
-mod partitioned_pool;
-mod partitioned_producer;
 mod policy;
 mod reserve;
 mod returns;
@@ -21,15 +15,14 @@ use crate::consumer::{LastPosition, ReaderBuilder, SubscribeBuilder};
 use crate::context::TopicContext;
 use crate::error::{Action, Error, ErrorKind};
 use crate::ignored;
+use crate::message::partition_of;
+use crate::partitions::Partitions;
 use crate::pending::Pending;
 use crate::port::{Request, SubscriptionOp, TopicOp};
 use crate::producer::{Forwarder, ProducerBuilder, SenderBuilder};
 use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
 pub use builder::TopicBuilder;
-pub use partitioned::PartitionedTopic;
-pub use partitioned_consumer::PartitionedConsumer;
-pub use partitioned_producer::PartitionedProducer;
 pub use returns::Letters;
 
 /// A handle to a topic: an ordered log of entries, and its subscriptions.
@@ -40,41 +33,101 @@ pub use returns::Letters;
 /// Unless the [policy](Topic::policy) sets a retention, entries are kept until every durable
 /// subscription has acknowledged them. Without such a subscription they wait for one, or until a reader has
 /// passed them, and sends fail with [`Unclaimed`](crate::ReceiptError::Unclaimed) once too many wait.
+///
+/// # Partitions
+/// [`TopicBuilder::open_partitioned`] splits a topic into partitions, each an ordinary topic named
+/// `<name>-partition-<n>`. Placement on shards, order, positions, windows and limits are per partition.
+///
+/// A call covers all partitions, also those that are added later. If one of them fails, the others may
+/// have changed, and the call can be repeated. A call that needs one partition, such as a
+/// [producer](Topic::producer), a [reader](Topic::reader) or anything with a position, fails with
+/// [`ErrorKind::Partitioned`] if there are several. Make it on one of the [`partitions`](Topic::partitions).
+///
+/// A key's partition depends on their number. So that its messages stay in order, the handle and its senders
+/// keep the number that it was opened with. Open the topic again to send to new partitions.
+///
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// let orders = engine.topic("orders").open_partitioned(4)?;
+/// let mut consumer = orders.subscribe("billing").open()?;
+/// orders.sender().open()?.send(pelton::Message::from("order 1").key(b"customer-7"))?;
+///
+/// let message = consumer.recv_message()?;
+/// assert_eq!(message.partition(), orders.partition_of(b"customer-7"));
+/// message.ack();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Topic {
-    inner: Arc<TopicContext>,
+    all: Partitions,
+    /// A handle for each partition, unless the topic is plain.
+    handles: Option<Arc<[Topic]>>,
 }
 
 impl Topic {
+    fn plain(context: Arc<TopicContext>) -> Topic {
+        Topic {
+            all: Partitions::Plain(context),
+            handles: None,
+        }
+    }
+
+    fn partitioned(partitions: Vec<Topic>) -> Topic {
+        let contexts = partitions.iter().map(|it| Arc::clone(it.context()));
+        Topic {
+            all: Partitions::Numbered(contexts.collect()),
+            handles: Some(partitions.into()),
+        }
+    }
+
+    /// Returns the first partition.
     pub(crate) fn context(&self) -> &Arc<TopicContext> {
-        &self.inner
+        self.all.first()
     }
 
     /// Returns the topic's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.inner.name
+        self.all.name()
     }
 
     /// Returns the topic's durability.
     #[must_use]
     pub fn durability(&self) -> Durability {
-        self.inner.durability
+        self.context().durability
     }
 
-    /// Returns the index of the shard that currently owns the topic.
+    /// Returns the index of the shard that currently owns the topic, or its first partition.
     #[must_use]
     pub fn shard(&self) -> usize {
-        self.inner.shard().index() as usize
+        self.context().shard().index() as usize
+    }
+
+    /// Returns the [partitions](Topic#partitions) that the topic had when it was opened, in index order. A
+    /// plain topic is its own only partition.
+    #[must_use]
+    pub fn partitions(&self) -> &[Topic] {
+        self.handles
+            .as_deref()
+            .unwrap_or(std::slice::from_ref(self))
+    }
+
+    /// Returns the index of the partition for `key`. This matches the `Murmur3_32Hash` scheme of Pulsar clients.
+    #[must_use]
+    pub fn partition_of(&self, key: impl AsRef<[u8]>) -> usize {
+        partition_of(key.as_ref(), self.partitions().len())
     }
 
     /// Returns a builder for a [`Sender`](crate::Sender), through which any thread or task can send.
     pub fn sender(&self) -> SenderBuilder {
-        SenderBuilder::new(self.name(), vec![self.producer()])
+        SenderBuilder::new(
+            self.name(),
+            self.partitions().iter().map(Topic::producer).collect(),
+        )
     }
 
     /// Returns a builder for a [`Producer`](crate::Producer), which has one owner. It adds batches, claims,
-    /// requests, sequence ids and exclusive access.
+    /// requests, sequence ids and exclusive access. It needs [one partition](Topic#partitions).
     ///
     /// # Examples
     /// ```
@@ -85,7 +138,8 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn producer(&self) -> ProducerBuilder {
-        ProducerBuilder::new(Arc::clone(&self.inner))
+        ProducerBuilder::new(Arc::clone(self.context()))
+            .refused_with(self.all.only("a producer").err())
     }
 
     /// Returns a builder for a [`Consumer`](crate::Consumer) of `subscription`, which is created if
@@ -106,10 +160,11 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn subscribe(&self, subscription: impl Into<String>) -> SubscribeBuilder {
-        SubscribeBuilder::new(Arc::clone(&self.inner), subscription.into())
+        SubscribeBuilder::new(self.all.clone(), subscription.into())
     }
 
-    /// Returns a builder for a [`Reader`](crate::Reader) that begins at `start`.
+    /// Returns a builder for a [`Reader`](crate::Reader) that begins at `start`. It needs
+    /// [one partition](Topic#partitions).
     ///
     /// # Examples
     /// ```
@@ -126,25 +181,23 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {
-        ReaderBuilder::new(Arc::clone(&self.inner), start)
+        ReaderBuilder::new(self.all.clone(), start)
     }
 
     /// Opens a [`Forwarder`], through which a handler or a stage can publish to this topic.
     ///
-    /// This call blocks, so make it before attaching the handler.
+    /// This call blocks, so make it before attaching the handler. It needs [one partition](Topic#partitions).
     ///
     /// # Errors
     /// Same as [`ProducerBuilder::open`], except that no backlog quota keeps it from opening.
     pub fn forwarder(&self) -> Result<Forwarder, Error> {
-        let topic = self.inner.name.clone();
-        self.inner
-            .wait_policy()
-            .call(Action::OpenProducer(topic), || self.begin_forwarder())
+        self.call(Action::OpenProducer, || self.begin_forwarder())
     }
 
     /// The non-blocking form of [`Topic::forwarder`].
     pub fn begin_forwarder(&self) -> Pending<Result<Forwarder, Error>> {
-        Forwarder::begin(Arc::clone(&self.inner))
+        self.all
+            .begin_on_only("a forwarder", |it| Forwarder::begin(Arc::clone(it)))
     }
 
     /// Moves a subscription's cursor forwards or backwards. Blocks until the new position is
@@ -160,7 +213,7 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the subscription does not exist, the topic is non-persistent or the log is
-    /// poisoned. The cursor is then unchanged.
+    /// poisoned. The cursor is then unchanged. A target with a position needs [one partition](Topic#partitions).
     ///
     /// # Examples
     /// ```
@@ -182,7 +235,7 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), Error> {
-        let cursor = Cursor::new(&self.inner, subscription);
+        let cursor = Cursor::new(self.all.clone(), subscription);
         cursor.wait(|it| it.seek(to.into()))
     }
 
@@ -192,22 +245,22 @@ impl Topic {
         subscription: &str,
         to: impl Into<SeekTo>,
     ) -> Pending<Result<(), Error>> {
-        Cursor::new(&self.inner, subscription).seek(to.into())
+        Cursor::new(self.all.clone(), subscription).seek(to.into())
     }
 
     /// Returns the topic's last position and a subscription's progress. Blocks for the shard's
     /// reply.
     ///
     /// # Errors
-    /// Fails if the subscription does not exist.
+    /// Fails if the subscription does not exist, or the topic has several [partitions](Topic#partitions).
     pub fn last_position(&self, subscription: &str) -> Result<LastPosition, Error> {
-        let cursor = Cursor::new(&self.inner, subscription);
+        let cursor = Cursor::new(self.all.clone(), subscription);
         cursor.wait(|it| it.last_position(End::Stored))
     }
 
     /// The non-blocking form of [`Topic::last_position`].
     pub fn begin_last_position(&self, subscription: &str) -> Pending<Result<LastPosition, Error>> {
-        Cursor::new(&self.inner, subscription).last_position(End::Stored)
+        Cursor::new(self.all.clone(), subscription).last_position(End::Stored)
     }
 
     /// Permanently closes the topic to new entries. Blocks until the change is durable.
@@ -217,7 +270,7 @@ impl Topic {
     ///
     /// Consumers receive the remaining backlog, and get
     /// [`RecvError::EndOfTopic`](crate::RecvError::EndOfTopic) once all of it is acknowledged.
-    /// Terminating a topic again has no effect.
+    /// Terminating a topic again has no effect. A partition that is added later is not terminated.
     ///
     /// # Errors
     /// Fails if the topic is non-persistent or deleted, or the change cannot be stored.
@@ -238,18 +291,12 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn terminate(&self) -> Result<(), Error> {
-        let topic = self.inner.name.clone();
-        self.inner
-            .wait_policy()
-            .call(Action::Terminate(topic), || self.begin_terminate())
+        self.call(Action::Terminate, || self.begin_terminate())
     }
 
     /// The non-blocking form of [`Topic::terminate`].
     pub fn begin_terminate(&self) -> Pending<Result<(), Error>> {
-        let topic = self.inner.name.clone();
-        let request = Request::Topic(self.inner.id, TopicOp::Terminate);
-        self.inner
-            .command(request, |failure| Action::Terminate(topic).failed(failure))
+        self.begin_op(Action::Terminate, move || TopicOp::Terminate)
     }
 
     /// Overrides the [policy's rate](crate::Policy::subscription_dispatch_rate) for one
@@ -265,10 +312,11 @@ impl Topic {
         subscription: &str,
         rate: Option<DispatchRate>,
     ) -> Result<(), Error> {
-        let of = self.describe(subscription);
-        self.inner.wait_policy().call(Action::SetRate(of), || {
-            self.begin_set_subscription_dispatch_rate(subscription, rate)
-        })
+        let begin = || self.begin_set_subscription_dispatch_rate(subscription, rate);
+        self.call(
+            |topic| Action::SetRate(describe(&topic, subscription)),
+            begin,
+        )
     }
 
     /// The non-blocking form of [`Topic::set_subscription_dispatch_rate`].
@@ -277,17 +325,13 @@ impl Topic {
         subscription: &str,
         rate: Option<DispatchRate>,
     ) -> Pending<Result<(), Error>> {
-        let of = self.describe(subscription);
+        let action = |topic: &str, name: &str| Action::SetRate(describe(topic, name));
         if let Err(why) = ignored::check(&ignored::in_rate(&rate.unwrap_or_default())) {
-            return Pending::ready(Err(Action::SetRate(of).error(ErrorKind::Invalid, why)));
+            return Pending::ready(Err(
+                action(self.name(), subscription).error(ErrorKind::Invalid, why)
+            ));
         }
-        let request = Request::Subscription(
-            self.inner.id,
-            subscription.to_owned(),
-            SubscriptionOp::SetRate(rate),
-        );
-        self.inner
-            .command(request, |failure| Action::SetRate(of).failed(failure))
+        self.begin_subscription_op(subscription, action, move || SubscriptionOp::SetRate(rate))
     }
 
     /// Pauses or resumes dispatch for a subscription. Blocks until the change is durable.
@@ -300,57 +344,61 @@ impl Topic {
     /// # Errors
     /// Fails if the subscription does not exist or the change cannot be stored.
     pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), Error> {
-        let of = self.describe(subscription);
-        self.inner.wait_policy().call(Action::Pause(of), || {
-            self.begin_set_paused(subscription, paused)
-        })
+        let begin = || self.begin_set_paused(subscription, paused);
+        self.call(|topic| Action::Pause(describe(&topic, subscription)), begin)
     }
 
     /// The non-blocking form of [`Topic::set_paused`].
     pub fn begin_set_paused(&self, subscription: &str, paused: bool) -> Pending<Result<(), Error>> {
-        let of = self.describe(subscription);
-        let request = Request::Subscription(
-            self.inner.id,
-            subscription.to_owned(),
-            SubscriptionOp::SetPaused(paused),
-        );
-        self.inner
-            .command(request, |failure| Action::Pause(of).failed(failure))
-    }
-
-    fn describe(&self, subscription: &str) -> String {
-        format!("subscription {subscription:?} of topic {:?}", self.name())
-    }
-
-    /// Deletes a subscription and its backlog. Blocks until the deletion is durable.
-    ///
-    /// # Errors
-    /// Fails if the subscription does not exist or still has consumers.
-    ///
-    /// # Examples
-    /// ```
-    /// # let engine = pelton::Engine::in_memory().open()?;
-    /// # let topic = engine.topic("orders").open()?;
-    /// topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
-    /// topic.unsubscribe("billing")?;
-    /// assert!(topic.subscriptions()?.is_empty());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn unsubscribe(&self, subscription: &str) -> Result<(), Error> {
-        let (what, name) = ("subscription", subscription.to_owned());
-        self.inner
-            .wait_policy()
-            .call(Action::Delete(what, name), || {
-                self.begin_unsubscribe(subscription)
-            })
-    }
-
-    /// The non-blocking form of [`Topic::unsubscribe`].
-    pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), Error>> {
-        let name = subscription.to_owned();
-        let request = Request::Subscription(self.inner.id, name.clone(), SubscriptionOp::Delete);
-        self.inner.command(request, |failure| {
-            Action::Delete("subscription", name).failed(failure)
+        let action = |topic: &str, name: &str| Action::Pause(describe(topic, name));
+        self.begin_subscription_op(subscription, action, move || {
+            SubscriptionOp::SetPaused(paused)
         })
     }
+
+    /// Blocks for the result of `begin`. `action` is given the topic's name.
+    fn call<T>(
+        &self,
+        action: impl FnOnce(String) -> Action,
+        begin: impl FnOnce() -> Pending<Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.all
+            .wait_policy()
+            .call(action(self.name().to_owned()), begin)
+    }
+
+    /// Applies an operation to each partition.
+    fn begin_op(
+        &self,
+        action: fn(String) -> Action,
+        op: impl Fn() -> TopicOp + Send + 'static,
+    ) -> Pending<Result<(), Error>> {
+        self.all.begin_each(move |it| {
+            let action = action(it.name.clone());
+            it.command(Request::Topic(it.id, op()), move |failure| {
+                action.failed(failure)
+            })
+        })
+    }
+
+    /// Applies an operation to a subscription on each partition. `action` is given their two names.
+    fn begin_subscription_op(
+        &self,
+        subscription: &str,
+        action: fn(&str, &str) -> Action,
+        op: impl Fn() -> SubscriptionOp + Send + 'static,
+    ) -> Pending<Result<(), Error>> {
+        let name = subscription.to_owned();
+        self.all.begin_each(move |it| {
+            let action = action(&it.name, &name);
+            it.command(
+                Request::Subscription(it.id, name.clone(), op()),
+                move |failure| action.failed(failure),
+            )
+        })
+    }
+}
+
+fn describe(topic: &str, subscription: &str) -> String {
+    format!("subscription {subscription:?} of topic {topic:?}")
 }

@@ -3,16 +3,17 @@
 use std::convert::identity;
 use std::time::Duration;
 
+use crate::context::TopicContext;
 use pelton_shard::broker::update;
 
 use super::Topic;
 use crate::error::{Action, Error};
 use crate::pending::Pending;
-use crate::port::{IdWindow, Request, ShardCall, TopicOp, nanos};
+use crate::port::{IdWindow, ShardCall, TopicOp, nanos};
 use crate::{Policy, ignored};
 
 impl Topic {
-    /// Returns the topic's policy. Blocks for the shard's reply.
+    /// Returns the policy of the topic, or of its first partition. Blocks for the shard's reply.
     ///
     /// # Errors
     /// Fails if the topic was deleted.
@@ -25,17 +26,14 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn policy(&self) -> Result<Policy, Error> {
-        let topic = self.inner.name.clone();
-        self.inner
-            .wait_policy()
-            .call(Action::LookUp(topic), || self.begin_policy())
+        self.call(Action::LookUp, || self.begin_policy())
     }
 
     /// The non-blocking form of [`Topic::policy`].
     pub fn begin_policy(&self) -> Pending<Result<Policy, Error>> {
-        let (name, topic) = (self.inner.name.clone(), self.inner.id);
-        self.inner.request(ShardCall::policy(topic), |result| {
-            result.map_err(|failure| Action::LookUp(name).failed(failure))
+        let (first, action) = (self.context(), Action::LookUp(self.name().to_owned()));
+        first.request(ShardCall::policy(first.id), move |result| {
+            result.map_err(|it| action.failed(it))
         })
     }
 
@@ -43,6 +41,9 @@ impl Topic {
     ///
     /// The update is atomic. If the policy changes while `update` runs, `update` is called again
     /// with the new one, so it should have no other effects.
+    ///
+    /// Partitions are updated one after the other, and the result is the policy of the first. Limits apply to
+    /// each separately, except for rates with [`whole_topic`](crate::DispatchRate::whole_topic).
     ///
     /// # Errors
     /// Fails if a new value is invalid or would have no effect, or the policy cannot be stored. The previous policy then stays in
@@ -61,13 +62,11 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<Policy, Error> {
-        if !self.inner.shards().wait_policy().may_block() {
-            let topic = self.inner.name.clone();
-            return Err(Action::SetPolicy(topic).would_block());
+        let wait = self.all.wait_policy();
+        if !wait.may_block() {
+            return Err(Action::SetPolicy(self.name().to_owned()).would_block());
         }
-        self.inner
-            .wait_policy()
-            .block_on(self.update_policy_async(update))
+        wait.block_on(self.update_policy_async(update))
     }
 
     /// The async form of [`Topic::update_policy`].
@@ -76,28 +75,18 @@ impl Topic {
     /// Same as [`Topic::update_policy`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, the update takes effect either completely or not at all.
+    /// If the future is dropped, each partition has either the whole update or none of it.
     pub async fn update_policy_async(
         &self,
         mut update: impl FnMut(&mut Policy),
     ) -> Result<Policy, Error> {
-        let topic = self.inner.id;
-        let to_error = |failure| Action::SetPolicy(self.inner.name.clone()).failed(failure);
-        let read = self.inner.request(ShardCall::policy(topic), identity);
-        let mut expected = read.await.map_err(to_error)?;
-        loop {
-            let mut updated = expected.clone();
-            update(&mut updated);
-            if let Err(why) = ignored::check_policy(self.inner.durability, &expected, &updated) {
-                let topic = self.inner.name.clone();
-                return Err(Action::SetPolicy(topic).invalid_policy(why));
-            }
-            let call = ShardCall::replace_policy(topic, expected, updated.clone());
-            match self.inner.request(call, identity).await.map_err(to_error)? {
-                Some(current) => expected = current,
-                None => return Ok(updated),
-            }
+        let policy = update_partition(self.context(), &mut update).await?;
+        let mut index = 1;
+        while let Some(partition) = self.all.get(index).await {
+            update_partition(&partition, &mut update).await?;
+            index += 1;
         }
+        Ok(policy)
     }
 
     /// Sets how long the topic remembers the [ids](crate::Message::id) of messages: for `time` after
@@ -115,22 +104,40 @@ impl Topic {
     /// # Errors
     /// Fails if either limit is zero, or the shard has no memory for that many ids.
     pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), Error> {
-        let action = Action::SetPolicy(self.inner.name.clone());
-        self.inner
-            .wait_policy()
-            .call(action, || self.begin_set_id_window(time, ids))
+        self.call(Action::SetPolicy, || self.begin_set_id_window(time, ids))
     }
 
     /// The non-blocking form of [`Topic::set_id_window`].
     pub fn begin_set_id_window(&self, time: Duration, ids: u32) -> Pending<Result<(), Error>> {
-        let (topic, millis) = (self.inner.name.clone(), nanos(time).div_ceil(1_000_000));
+        let millis = nanos(time).div_ceil(1_000_000);
         let window = update!(IdWindow {
             millis,
             ids,
             ..IdWindow::default()
         });
-        let request = Request::Topic(self.inner.id, TopicOp::SetIdWindow(window));
-        self.inner
-            .command(request, |failure| Action::SetPolicy(topic).failed(failure))
+        self.begin_op(Action::SetPolicy, move || TopicOp::SetIdWindow(window))
+    }
+}
+
+async fn update_partition(
+    partition: &TopicContext,
+    mut update: impl FnMut(&mut Policy),
+) -> Result<Policy, Error> {
+    let topic = partition.id;
+    let to_error = |failure| Action::SetPolicy(partition.name.clone()).failed(failure);
+    let read = partition.request(ShardCall::policy(topic), identity);
+    let mut expected = read.await.map_err(to_error)?;
+    loop {
+        let mut updated = expected.clone();
+        update(&mut updated);
+        if let Err(why) = ignored::check_policy(partition.durability, &expected, &updated) {
+            let topic = partition.name.clone();
+            return Err(Action::SetPolicy(topic).invalid_policy(why));
+        }
+        let call = ShardCall::replace_policy(topic, expected, updated.clone());
+        match partition.request(call, identity).await.map_err(to_error)? {
+            Some(current) => expected = current,
+            None => return Ok(updated),
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Sets memory aside for a topic's fast path.
 
 use std::io;
-use std::sync::Arc;
 
+use crate::context::TopicContext;
 use pelton_shard::MappedWords;
 use pelton_shard::broker::storage::ReserveBlocks;
 
@@ -21,7 +21,7 @@ impl Topic {
     ///
     /// The size is rounded up to a multiple of 512 KiB. A reserve never shrinks, and keeps the topic on its
     /// shard. It ends when the topic is deleted or the engine closes, so ask for it at each start. Each
-    /// of a topic's [partitions](crate::PartitionedTopic::partitions) needs its own.
+    /// partition gets a reserve of this size.
     ///
     /// The 2 MiB that mapped topics can reserve take about 12,000 such messages in a
     /// [prepared](crate::Builder::prepare) engine.
@@ -52,34 +52,42 @@ impl Topic {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        let topic = self.inner.name.clone();
-        (self.inner.wait_policy()).call(Action::Reserve(topic), || self.begin_reserve(bytes))
+        self.call(Action::Reserve, || self.begin_reserve(bytes))
     }
 
     /// The non-blocking form of [`Topic::reserve`]. The thread that polls the result touches the memory,
     /// which takes some milliseconds. Dropping the result before that cancels the call.
     pub fn begin_reserve(&self, bytes: u64) -> Pending<Result<(), Error>> {
-        let topic = Arc::clone(&self.inner);
-        Pending::of_future(topic.wait_policy(), async move {
-            let ask = |blocks| {
-                let (call, name) = (
-                    ShardCall::reserve(topic.id, bytes, blocks),
-                    topic.name.clone(),
-                );
-                topic.request(call, |it| it.map_err(|it| Action::Reserve(name).failed(it)))
-            };
-            // The first request brings no blocks, so that a size beyond the limit is refused before
-            // anything is allocated.
-            let mut blocks = ReserveBlocks::default();
-            while let missing @ 1.. = ask(blocks).await? {
-                blocks = allocate(missing, topic.engine.log.lock_memory).map_err(|error| {
-                    let (topic, error) = (topic.name.clone(), error.to_string());
-                    Action::Reserve(topic).error(ErrorKind::Io, error)
-                })?;
+        let all = self.all.clone();
+        Pending::of_future(all.wait_policy(), async move {
+            let mut index = 0;
+            while let Some(partition) = all.get(index).await {
+                reserve(&partition, bytes).await?;
+                index += 1;
             }
             Ok(())
         })
     }
+}
+
+async fn reserve(topic: &TopicContext, bytes: u64) -> Result<(), Error> {
+    let ask = |blocks| {
+        let (call, name) = (
+            ShardCall::reserve(topic.id, bytes, blocks),
+            topic.name.clone(),
+        );
+        topic.request(call, |it| it.map_err(|it| Action::Reserve(name).failed(it)))
+    };
+    // The first request brings no blocks, so that a size beyond the limit is refused before
+    // anything is allocated.
+    let mut blocks = ReserveBlocks::default();
+    while let missing @ 1.. = ask(blocks).await? {
+        blocks = allocate(missing, topic.engine.log.lock_memory).map_err(|error| {
+            let (topic, error) = (topic.name.clone(), error.to_string());
+            Action::Reserve(topic).error(ErrorKind::Io, error)
+        })?;
+    }
+    Ok(())
 }
 
 fn allocate(bytes: u64, is_locked: bool) -> io::Result<ReserveBlocks> {

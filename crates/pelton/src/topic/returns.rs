@@ -2,6 +2,7 @@
 
 use std::convert::identity;
 
+use crate::context::TopicContext;
 use pelton_shard::returns::{Caller, return_letters};
 
 use super::Topic;
@@ -17,7 +18,7 @@ use crate::shards::Shards;
 pub enum Letters<'a> {
     /// All that are in the backlog when the call starts.
     All,
-    /// Those at these positions of the dead-letter topic.
+    /// Those at these positions of the dead-letter topic, which needs [one partition](Topic#partitions).
     At(&'a [Position]),
 }
 
@@ -56,9 +57,9 @@ impl Topic {
         subscription: &str,
         letters: Letters<'_>,
     ) -> Result<u64, Error> {
-        let topic = self.inner.name.clone();
-        let begin = || self.begin_return_dead_letters(subscription, letters);
-        (self.inner.wait_policy()).call(Action::ReturnLetters(topic), begin)
+        self.call(Action::ReturnLetters, || {
+            self.begin_return_dead_letters(subscription, letters)
+        })
     }
 
     /// The non-blocking form of [`Topic::return_dead_letters`]. It advances while it is polled, and
@@ -70,25 +71,48 @@ impl Topic {
     ) -> Pending<Result<u64, Error>> {
         let only = match letters {
             Letters::All => None,
-            Letters::At(positions) => Some(positions.iter().copied().collect()),
+            Letters::At(positions) => match self.all.only("a list of positions") {
+                Ok(_) => Some(positions.to_vec()),
+                Err(error) => return Pending::ready(Err(error)),
+            },
         };
-        let (topic, subscription) = (self.inner.name.clone(), subscription.to_owned());
-        let shards = self.inner.shards().clone();
+        let (all, subscription) = (self.all.clone(), subscription.to_owned());
         let work = async move {
-            let outcome = return_letters(&shards, &topic, &subscription, only).await;
-            let outcome = outcome.map_err(|it| Action::ReturnLetters(topic.clone()).failed(it))?;
-            let (returned, failed) = (outcome.returned, outcome.failed);
-            match outcome.failure {
-                None => Ok(returned),
-                Some((position, why)) => {
-                    let (action, all) = (Action::ReturnLetters(topic), failed + returned);
-                    let text =
-                        format!("{action} failed for {failed} of {all}, such as {position}: {why}");
-                    Err(Error::new(ErrorKind::Refused, text))
-                }
+            let mut returned = return_from(all.first(), &subscription, only.as_deref()).await?;
+            let mut index = 1;
+            while only.is_none()
+                && let Some(partition) = all.get(index).await
+            {
+                returned += match return_from(&partition, &subscription, None).await {
+                    // Letters go to the first partition, so the others may never have got the subscription.
+                    Err(error) if error.kind() == ErrorKind::NotFound => 0,
+                    result => result?,
+                };
+                index += 1;
             }
+            Ok(returned)
         };
-        Pending::of_future(self.inner.wait_policy(), work).complete_on_drop()
+        Pending::of_future(self.all.wait_policy(), work).complete_on_drop()
+    }
+}
+
+async fn return_from(
+    partition: &TopicContext,
+    subscription: &str,
+    only: Option<&[Position]>,
+) -> Result<u64, Error> {
+    let only = only.map(|it| it.iter().copied().collect());
+    let topic = partition.name.clone();
+    let outcome = return_letters(partition.shards(), &topic, subscription, only).await;
+    let outcome = outcome.map_err(|it| Action::ReturnLetters(topic.clone()).failed(it))?;
+    let (returned, failed) = (outcome.returned, outcome.failed);
+    match outcome.failure {
+        None => Ok(returned),
+        Some((position, why)) => {
+            let (action, all) = (Action::ReturnLetters(topic), failed + returned);
+            let text = format!("{action} failed for {failed} of {all}, such as {position}: {why}");
+            Err(Error::new(ErrorKind::Refused, text))
+        }
     }
 }
 

@@ -4,38 +4,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Workers;
-use super::job_topic::JobTopic;
 use super::options::Options;
+use super::topics::conflict;
 use crate::error::{Action, Error, ErrorKind, WorkersError};
 use crate::pending::Pending;
-use crate::{PartitionedTopic, SharedConsumer, Topic};
+use crate::{SharedConsumer, Topic};
 
 impl Topic {
     /// Returns a builder for [workers](crate::workers) that run the messages of `subscription` as jobs.
+    /// Every worker takes jobs from all partitions.
     pub fn workers(&self, subscription: impl Into<String>) -> WorkersBuilder {
-        WorkersBuilder::new(self.into(), subscription.into())
+        WorkersBuilder::new(self.clone(), subscription.into())
     }
 }
 
-impl PartitionedTopic {
-    /// Like [`Topic::workers`]. Every worker takes jobs from all partitions.
-    pub fn workers(&self, subscription: impl Into<String>) -> WorkersBuilder {
-        WorkersBuilder::new(self.into(), subscription.into())
-    }
-}
-
-/// Configures and opens [`Workers`]. Created by [`Topic::workers`] or [`PartitionedTopic::workers`].
+/// Configures and opens [`Workers`]. Created by [`Topic::workers`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct WorkersBuilder {
     /// In order of precedence. Never empty.
-    topics: Vec<JobTopic>,
+    topics: Vec<Topic>,
     subscription: String,
     options: Options,
 }
 
 impl WorkersBuilder {
-    fn new(topic: JobTopic, subscription: String) -> WorkersBuilder {
+    fn new(topic: Topic, subscription: String) -> WorkersBuilder {
         WorkersBuilder {
             topics: vec![topic],
             subscription,
@@ -70,8 +64,8 @@ impl WorkersBuilder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[doc(alias = "priority")]
-    pub fn then(mut self, topic: impl Into<JobTopic>) -> WorkersBuilder {
-        self.topics.push(topic.into());
+    pub fn then(mut self, topic: &Topic) -> WorkersBuilder {
+        self.topics.push(topic.clone());
         self
     }
 
@@ -209,7 +203,7 @@ impl WorkersBuilder {
     }
 
     fn first(&self) -> &Topic {
-        self.topics[0].first()
+        &self.topics[0]
     }
 
     async fn open_async(self) -> Result<Workers, WorkersError> {
@@ -224,13 +218,13 @@ impl WorkersBuilder {
     }
 
     fn check(&self) -> Result<(), Error> {
-        let invalid = |topic: &JobTopic, why: &str| {
+        let invalid = |topic: &Topic, why: &str| {
             Action::Subscribe(topic.name().to_owned(), self.subscription.clone())
                 .error(ErrorKind::Invalid, why)
         };
         for (rank, topic) in self.topics.iter().enumerate() {
             let mut earlier = self.topics[..rank].iter();
-            if let Some(why) = earlier.find_map(|it| topic.conflict_with(it)) {
+            if let Some(why) = earlier.find_map(|it| conflict(topic, it)) {
                 return Err(invalid(topic, why));
             }
         }
@@ -242,15 +236,20 @@ impl WorkersBuilder {
     async fn open_pools(&self) -> Result<Vec<SharedConsumer>, Error> {
         let (name, mut pools, mut created) = (&self.subscription, Vec::new(), Vec::new());
         for topic in &self.topics {
-            if self.topics.len() > 1 && topic.lacks(name).await {
+            if self.topics.len() > 1
+                && let Ok(all) = topic.begin_subscriptions().await
+                && all.iter().all(|it| it.name != *name)
+            {
                 created.push(topic);
             }
-            match topic.begin_pool(name, &self.options).await {
+            let pool = self.options.configure(topic.subscribe(name)).name(name);
+            match pool.begin_shared().await {
                 Ok(pool) => pools.push(pool),
                 Err(error) => {
                     drop(pools);
                     for topic in created {
-                        topic.discard(name).await;
+                        // This fails if it does not exist, or another consumer has attached to it.
+                        let _ = topic.begin_unsubscribe(name).await;
                     }
                     return Err(error);
                 }

@@ -38,7 +38,6 @@ mod builder;
 mod follow_up;
 mod group;
 mod job;
-mod job_topic;
 mod late_ack;
 mod options;
 mod progress;
@@ -49,6 +48,7 @@ mod slow_jobs;
 mod spares;
 mod tasks;
 mod threads;
+mod topics;
 mod worker;
 
 use std::sync::Arc;
@@ -61,7 +61,6 @@ use crate::context::TopicContext;
 pub use crate::Stop;
 pub use builder::WorkersBuilder;
 pub use job::{Job, JobError};
-pub use job_topic::JobTopic;
 #[doc(inline)]
 pub use pelton_shard::broker::ERROR_PROPERTY;
 pub use progress::{Report, Unfinished};

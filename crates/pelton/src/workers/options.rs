@@ -60,7 +60,7 @@ impl Options {
         }
     }
 
-    /// Applies the options to the pool of one topic or partition.
+    /// Applies the options to the pool of one topic.
     pub(super) fn configure(&self, builder: SubscribeBuilder) -> SubscribeBuilder {
         let mut builder = match self.is_keyed {
             true => builder.key_concurrency(self.key_concurrency),

@@ -139,21 +139,26 @@ fn a_consumer_is_a_stream_that_ends_with_its_engine() {
     use futures_core::Stream;
 
     let engine = memory();
-    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let (topic, consumer) = subscribed(&engine, "t", "s");
+    let mut stream = consumer.into_message_stream();
     let mut producer = topic.producer().open().unwrap();
     for i in 0..10u8 {
         producer.send([i]).unwrap();
     }
     let mut next = || {
         block_on(std::future::poll_fn(|context| {
-            std::pin::Pin::new(&mut consumer).poll_next(context)
+            std::pin::Pin::new(&mut stream).poll_next(context)
         }))
     };
     for i in 0..10u8 {
-        let delivery = next().expect("ten were sent");
+        let delivery = next().expect("ten were sent").unwrap();
         assert_eq!(delivery.payload(), [i]);
         delivery.ack();
     }
     engine.shutdown(LONG);
+    assert!(matches!(
+        next(),
+        Some(Err(pelton::RecvError::Closed { .. }))
+    ));
     assert!(next().is_none());
 }

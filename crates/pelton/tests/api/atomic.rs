@@ -363,7 +363,7 @@ fn a_write_follows_a_seek_of_its_destination() {
     let stored = f.driver.run_until(out.double(inputs.pop())).unwrap();
     assert_eq!(f.read(&mut out.consumer), "cc");
     // The seek waits for these acks, and the writes are behind them in the same lane.
-    (0..500).for_each(|_| out.consumer.ack_position(stored.positions[0]));
+    (0..500).for_each(|_| out.consumer.ack_position(stored.positions[0]).unwrap());
     let seeking = out.consumer.begin_seek(InitialPosition::Latest);
     let receipts = Vec::from_iter(inputs.into_iter().map(|it| out.double([it])));
     for receipt in receipts {

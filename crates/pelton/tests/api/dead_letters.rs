@@ -215,12 +215,12 @@ fn a_dead_letter_holds_only_the_unacked_messages_of_its_batch() {
 fn dead_letters_reach_the_subscribers_of_a_partitioned_topic() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let partitioned = engine.topic("t-s-DLQ").open_partitioned(3).unwrap();
-    let mut dead = partitioned.subscribe("all", |it| it).unwrap();
+    let mut dead = partitioned.subscribe("all").open().unwrap();
     let (topic, mut consumer) = shared(&engine, "t", "s");
     topic.update_policy(|it| *it = policy(0)).unwrap();
     topic.producer().open().unwrap().send("bad").unwrap();
     consumer.recv().unwrap().reject();
-    let (_, letter) = dead.recv_timeout(LONG).unwrap().expect("a letter");
+    let letter = dead.recv_timeout(LONG).unwrap().expect("a letter");
     assert_eq!(letter.payload(), b"bad");
 }
 

@@ -69,6 +69,7 @@ mod moves_staged;
 mod names;
 mod partitions;
 mod partitions_added;
+mod partitions_alike;
 mod partitions_async;
 mod partitions_deleted;
 mod partitions_operated;

@@ -227,7 +227,7 @@ fn workers_find_each_job_and_the_end_among_partitions_that_they_have_retired() {
             .begin_partitioned(70);
         let topic = driver.run_until(topic).unwrap();
         let pool = driver
-            .run_until(topic.begin_subscribe_shared("s", |it| it))
+            .run_until(topic.subscribe("s").begin_shared())
             .unwrap();
         let (sender, mut workers) = (
             driver.run_until(topic.sender().begin()).unwrap(),

@@ -92,9 +92,9 @@ fn ids_outlive_their_segments_and_follow_moves() {
 fn a_resend_without_a_key_reaches_the_same_partition() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(3).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
-    let receipts = [0; 3].map(|_| producer.send_message(Message::new(b"").id(b"a")).unwrap());
-    producer.flush().unwrap();
+    let sender = topic.sender().open().unwrap();
+    let receipts = [0; 3].map(|_| sender.send(Message::new(b"").id(b"a")).unwrap());
+    sender.flush().unwrap();
     assert_eq!(receipts.map(|it| it.is_duplicate()), [false, true, true]);
 }
 

@@ -48,8 +48,8 @@ fn every_receiver_yields_each_message_of_a_batch_and_ends_with_the_topic() {
     }
     check!(topic.subscribe("s").initial(Earliest).open());
     check!(topic.subscribe("s").open_shared());
-    check!(parts.subscribe("s", |it| it));
-    check!(parts.subscribe_shared("s", |it| it));
+    check!(parts.subscribe("s").open());
+    check!(parts.subscribe("s").open_shared());
     check!(topic.reader(Earliest).open());
 
     // The first consumer ends at once, and the second keeps its index.

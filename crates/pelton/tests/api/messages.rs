@@ -214,15 +214,11 @@ fn entries_can_be_received_in_many_ways() {
         producer.send(i.to_le_bytes()).unwrap();
     }
     let mut next = 0u32;
-    let mut deliveries = Vec::new();
     while next < 40 {
-        let count = consumer.recv_many(7, &mut deliveries).unwrap();
-        assert!((1..=7).contains(&count) && deliveries.len() == count);
-        for delivery in deliveries.drain(..) {
-            assert_eq!(number(delivery.payload()), next);
-            next += 1;
-            delivery.ack();
-        }
+        let delivery = consumer.recv().unwrap();
+        assert_eq!(number(delivery.payload()), next);
+        next += 1;
+        delivery.ack();
     }
     let mut nacked = 0;
     while next < 100 || nacked > 0 {
@@ -242,7 +238,7 @@ fn entries_can_be_received_in_many_ways() {
             })
             .unwrap();
     }
-    assert_eq!(consumer.recv_many(0, &mut deliveries).unwrap(), 0);
+    assert_eq!(consumer.for_each(0, |_| Verdict::Nack).unwrap(), 0);
     consumer.flush_acks().unwrap();
     eventually(&engine, ("t", "s"), |s| {
         s.acked_messages == 100 && s.unacked_messages == 0
@@ -350,8 +346,8 @@ fn intended_send_times_arrive_with_the_entry() {
     let arrived: Vec<u64> = (0..3)
         .map(|_| {
             let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
-            let arrived_ns = delivery.arrived_ns();
-            assert!(delivery.appended_ns() >= before_ns && delivery.publish_time_ms() > 0);
+            let arrived_ns = delivery.entry().arrived_ns();
+            assert!(delivery.entry().appended_ns() >= before_ns && delivery.publish_time_ms() > 0);
             delivery.ack();
             arrived_ns
         })

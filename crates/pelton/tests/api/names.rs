@@ -75,7 +75,7 @@ fn a_name_with_partitions_gets_no_topic_beside_them() {
             engine.topic(created).open_partitioned(2).unwrap();
             for name in SPELLINGS {
                 let open = |suffix| engine.topic(format!("{name}{suffix}")).open();
-                assert_refused(open(""), "it has partitions");
+                assert_eq!(open("").unwrap().partitions().len(), 2);
                 assert_refused(open("-partition-2"), "no such partition");
                 assert_refused(open("-partition-7"), "no such partition");
                 open("-partition-0").unwrap();
@@ -128,7 +128,8 @@ fn a_name_is_free_again_after_a_deletion_or_a_failed_open() {
     let topic = engine.topic("t").open_partitioned(1).unwrap();
     let to = 1 - topic.partitions()[0].shard() as u32;
     engine.move_topic("t-partition-0", to, "test").unwrap();
-    assert_refused(engine.topic("t").open(), "it has partitions");
+    let again = engine.topic("t").open().unwrap();
+    assert_eq!(again.partitions()[0].name(), "t-partition-0");
     engine.delete_topic("t-partition-0").unwrap();
     engine.topic("t").open().unwrap();
 }
@@ -143,7 +144,11 @@ fn of_two_opens_that_race_with_and_without_partitions_one_wins() {
             engine.topic(format!("t{number}"))
         };
         std::thread::scope(|scope| {
-            let plain = scope.spawn(|| topic().open().is_ok());
+            let plain = scope.spawn(|| {
+                topic()
+                    .open()
+                    .is_ok_and(|it| it.partitions()[0].name() == it.name())
+            });
             assert_ne!(topic().open_partitioned(2).is_ok(), plain.join().unwrap());
         });
     }

@@ -17,17 +17,16 @@ fn keys_keep_their_partition_and_their_order_across_shards() {
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let topic = engine.topic("t").open_partitioned(4).unwrap();
     assert_eq!(topic.partition_of(b"key-0"), 63_679 % 4);
-    let mut consumer = topic.subscribe("s", |it| it.window(2)).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
+    let mut consumer = topic.subscribe("s").window(2).open().unwrap();
+    let sender = topic.sender().open().unwrap();
     for n in 0..200u8 {
-        producer
-            .send_message(Message::new(&[n / 10]).key(&[n % 10]))
-            .unwrap();
+        sender.send(Message::new(&[n / 10]).key(&[n % 10])).unwrap();
     }
-    producer.flush().unwrap();
+    sender.flush().unwrap();
     let mut next = [0; 10];
     for _ in 0..200 {
-        let (partition, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+        let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
+        let partition = delivery.partition();
         let key = delivery.first().key.unwrap();
         assert_eq!(partition, topic.partition_of(key));
         assert_eq!(delivery.payload(), [next[key[0] as usize]]);
@@ -41,29 +40,30 @@ fn keys_keep_their_partition_and_their_order_across_shards() {
 fn every_message_of_a_batch_is_received_and_acked_on_its_own() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
     let mut producer = topic.partitions()[1].producer().open().unwrap();
     producer.send_batch(["a", "b", "c"]).unwrap();
     let a = consumer.recv_message().unwrap();
     let b = consumer.try_recv_message().unwrap().unwrap();
     let c = consumer.recv_message_timeout(LONG).unwrap().unwrap();
-    let got = [&a, &b, &c].map(|(partition, message)| (*partition, message.payload()[0]));
+    let got = [&a, &b, &c].map(|it| (it.partition(), it.payload()[0]));
     assert_eq!(got, [(1, b'a'), (1, b'b'), (1, b'c')]);
-    a.1.ack();
-    b.1.nack();
-    c.1.ack();
-    assert_eq!(consumer.recv_message().unwrap().1.payload(), b"b");
+    a.ack();
+    b.nack();
+    c.ack();
+    assert_eq!(consumer.recv_message().unwrap().payload(), b"b");
 }
 
 #[test]
 fn unkeyed_messages_are_round_robin_and_the_topic_ends_with_its_last_partition() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(3).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let sender = topic.sender().open().unwrap();
     for _ in 0..3 {
-        producer.send_message(Message::new(b"x")).unwrap();
-        let (partition, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+        sender.send(Message::new(b"x")).unwrap();
+        let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
+        let partition = delivery.partition();
         delivery.ack();
         topic.partitions()[partition].terminate().unwrap();
     }
@@ -87,17 +87,17 @@ fn new_partitions_inherit_durable_subscriptions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::builder(dir.path()).open().unwrap();
     let topic = engine.topic("t").open_partitioned(1).unwrap();
-    drop(topic.subscribe("s", |it| it).unwrap());
+    drop(topic.subscribe("s").open().unwrap());
     let topic = engine.topic("t").open_partitioned(4).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
+    let sender = topic.sender().open().unwrap();
     for n in 0..100 {
-        producer.send_message(Message::new(&[n])).unwrap();
+        sender.send(Message::new(&[n])).unwrap();
     }
-    producer.flush().unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    sender.flush().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
     let mut received = Vec::new();
     for _ in 0..100 {
-        let (_, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+        let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
         received.push(delivery.payload()[0]);
         delivery.ack();
     }
@@ -131,13 +131,13 @@ fn partitions_on_two_shards_share_one_rate_limit() {
     let start_ns = engine.clock().now_ns();
     let policy = for_all(DispatchRate::messages_per_second(200));
     topic.update_policy(|it| it.clone_from(&policy)).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let sender = topic.sender().open().unwrap();
     for _ in 0..300 {
-        producer.send_message(Message::new(b"m")).unwrap();
+        sender.send(Message::new(b"m")).unwrap();
     }
     for _ in 0..300 {
-        consumer.recv_timeout(LONG).unwrap().unwrap().1.ack();
+        consumer.recv_timeout(LONG).unwrap().unwrap().ack();
     }
     assert!(engine.clock().now_ns() - start_ns >= 490_000_000);
 }
@@ -192,7 +192,7 @@ fn a_whole_topic_limit_survives_moves_and_a_power_cut() {
 fn a_deleted_partition_that_is_opened_by_name_has_the_subscriptions_of_the_next() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    drop(topic.subscribe("s", |it| it).unwrap());
+    drop(topic.subscribe("s").open().unwrap());
     engine.delete_topic("t-partition-0").unwrap();
     let first = engine.topic("t-partition-0").open().unwrap();
     assert_eq!(first.subscriptions().unwrap().len(), 1);
@@ -203,7 +203,7 @@ fn a_topic_that_already_had_the_name_of_a_new_partition_gets_the_subscriptions()
     let engine = memory();
     let stray = engine.topic("t-partition-3").open().unwrap();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    drop(topic.subscribe("s", |it| it).unwrap());
+    drop(topic.subscribe("s").open().unwrap());
     engine.topic("t-partition-3").open().unwrap();
     engine.topic("t").open_partitioned(4).unwrap();
     assert_eq!(stray.subscriptions().unwrap().len(), 1);
@@ -213,7 +213,7 @@ fn a_topic_that_already_had_the_name_of_a_new_partition_gets_the_subscriptions()
 fn each_of_many_idle_partitions_wakes_its_consumer() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(70).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
     for index in [69, 0, 63, 64, 8, 69] {
         let mut producer = topic.partitions()[index].producer().open().unwrap();
         for _ in 0..3 {
@@ -230,7 +230,8 @@ fn each_of_many_idle_partitions_wakes_its_consumer() {
                 assert!(engine.clock().now_ns() < deadline_ns, "no wake-up");
                 std::thread::yield_now();
             }
-            let (from, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+            let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
+            let from = delivery.partition();
             assert_eq!(from, index);
             delivery.ack();
         }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use pelton::error::ErrorKind;
 use pelton::{
-    Durability, Engine, InitialPosition, Message, PartitionedConsumer, PartitionedTopic, RecvError,
-    SubscriptionKind,
+    Consumer, Durability, Engine, InitialPosition, Message, RecvError, SubscriptionKind, Topic,
 };
 
 use crate::common::{LONG, Wakes, memory, small, stats_of};
@@ -14,17 +13,17 @@ use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 
 /// Sends the numbers below 40 round-robin.
-fn send_40(topic: &PartitionedTopic) {
-    let mut producer = topic.producer(|it| it).unwrap();
+fn send_40(topic: &Topic) {
+    let sender = topic.sender().open().unwrap();
     for n in 0..40 {
-        producer.send_message(Message::new(&[n])).unwrap();
+        sender.send(Message::new(&[n])).unwrap();
     }
-    producer.close().unwrap();
+    sender.flush().unwrap();
 }
 
-fn assert_receives_40(consumer: &mut PartitionedConsumer) {
+fn assert_receives_40(consumer: &mut Consumer) {
     let mut received = Vec::from_iter((0..40).map(|_| {
-        let (_, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+        let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
         let n = delivery.payload()[0];
         delivery.ack();
         n
@@ -38,7 +37,7 @@ fn a_blocked_consumer_receives_from_new_partitions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = small(dir.path()).shards(2).open().unwrap();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
     std::thread::scope(|scope| {
         let blocked = scope.spawn(|| consumer.recv_timeout(LONG).unwrap().unwrap());
         let raised = engine
@@ -47,7 +46,8 @@ fn a_blocked_consumer_receives_from_new_partitions() {
             .unwrap();
         let mut last = raised.partitions()[3].producer().open().unwrap();
         last.send("new").unwrap();
-        let (partition, delivery) = blocked.join().unwrap();
+        let delivery = blocked.join().unwrap();
+        let partition = delivery.partition();
         assert_eq!((partition, delivery.payload()), (3, &b"new"[..]));
         delivery.ack();
         send_40(&raised);
@@ -67,7 +67,7 @@ fn a_consumer_that_is_not_polled_misses_nothing_even_if_nothing_is_retained() {
                 .open_partitioned(count)
         };
         let topic = open(2).unwrap();
-        let mut consumer = topic.subscribe("s", |it| it.non_durable()).unwrap();
+        let mut consumer = topic.subscribe("s").non_durable().open().unwrap();
         open(3).unwrap();
         send_40(&open(4).unwrap());
         assert_receives_40(&mut consumer);
@@ -79,11 +79,8 @@ fn a_raise_wakes_a_task_and_needs_only_try_recv() {
     let (engine, mut driver) = Engine::simulated(1).open_with_shards(2).unwrap();
     let topic = driver.run_until(engine.topic("t").begin_partitioned(1));
     let topic = topic.unwrap();
-    let [mut polled, mut tried] = ["a", "b"].map(|name| {
-        driver
-            .run_until(topic.begin_subscribe(name, |it| it))
-            .unwrap()
-    });
+    let [mut polled, mut tried] =
+        ["a", "b"].map(|name| driver.run_until(topic.subscribe(name).begin()).unwrap());
     let wakes = std::sync::Arc::new(Wakes::default());
     let waker = Waker::from(wakes.clone());
     let mut context = Context::from_waker(&waker);
@@ -98,9 +95,13 @@ fn a_raise_wakes_a_task_and_needs_only_try_recv() {
     driver.run_for(Duration::from_secs(1));
 
     assert!(wakes.take() > 0);
-    assert_eq!(driver.run_until(polled.recv_async()).unwrap().0, 1);
+    assert_eq!(
+        driver.run_until(polled.recv_async()).unwrap().partition(),
+        1
+    );
     for payload in [b"x", b"y"] {
-        let (partition, message) = tried.try_recv_message().unwrap().unwrap();
+        let message = tried.try_recv_message().unwrap().unwrap();
+        let partition = message.partition();
         assert_eq!((partition, message.payload()), (1, &payload[..]));
         message.ack();
     }
@@ -112,11 +113,11 @@ fn a_new_partition_is_read_with_the_options_of_the_consumer() {
     let topic = engine.topic("t").open_partitioned(1).unwrap();
     let name = String::from("borrowed");
     let mut consumer = topic
-        .subscribe("s", |it| {
-            it.name(&name)
-                .kind(SubscriptionKind::Shared)
-                .manual_permits()
-        })
+        .subscribe("s")
+        .name(&name)
+        .kind(SubscriptionKind::Shared)
+        .manual_permits()
+        .open()
         .unwrap();
     let raised = engine.topic("t").open_partitioned(2).unwrap();
     let new = &raised.partitions()[1];
@@ -126,20 +127,24 @@ fn a_new_partition_is_read_with_the_options_of_the_consumer() {
     let added = &mut consumer.partitions()[1];
     assert_eq!((added.name(), added.permits()), ("borrowed", 0));
     added.grant(1).unwrap();
-    assert_eq!(consumer.recv_timeout(LONG).unwrap().unwrap().0, 1);
+    assert_eq!(consumer.recv_timeout(LONG).unwrap().unwrap().partition(), 1);
 }
 
 #[test]
 fn an_old_handle_keeps_its_routing_and_reaches_all_partitions_otherwise() {
     let engine = memory();
     let old = engine.topic("t").open_partitioned(2).unwrap();
-    let mut producer = old.producer(|it| it).unwrap();
+    let sender = old.sender().open().unwrap();
     let raised = engine.topic("t").open_partitioned(4).unwrap();
     assert_eq!(
         (old.partition_of(b"key-0"), raised.partition_of(b"key-0")),
         (1, 3)
     );
-    assert_eq!(producer.route(Some(b"key-0")).topic(), "t-partition-1");
+    sender.store(Message::from("routed").key(b"key-0")).unwrap();
+    let mut routed = raised.partitions()[1].subscribe("s").open().unwrap();
+    routed.recv_timeout(LONG).unwrap().unwrap().ack();
+    routed.close().unwrap();
+    raised.partitions()[1].unsubscribe("s").unwrap();
 
     old.update_policy(|it| it.message_ttl_seconds = 600)
         .unwrap();
@@ -148,7 +153,7 @@ fn an_old_handle_keeps_its_routing_and_reaches_all_partitions_otherwise() {
     let last = &raised.partitions()[3];
     assert_eq!(last.policy().unwrap().message_ttl_seconds, 600);
     assert_eq!(last.subscriptions().unwrap().len(), 1);
-    let mut consumer = old.subscribe("s", |it| it).unwrap();
+    let mut consumer = old.subscribe("s").open().unwrap();
     send_40(&raised);
     assert_receives_40(&mut consumer);
 }
@@ -161,7 +166,7 @@ fn consumers_that_open_during_a_raise_get_every_partition_once() {
         let topic = open(2).unwrap();
         let (mut consumer, raised) = std::thread::scope(|scope| {
             let raises = [(); 2].map(|()| scope.spawn(|| open(8).unwrap()));
-            let consumer = topic.subscribe("s", |it| it).unwrap();
+            let consumer = topic.subscribe("s").open().unwrap();
             (consumer, raises.map(|it| it.join().unwrap()))
         });
         send_40(&raised[0]);
@@ -176,7 +181,7 @@ fn a_partition_that_cannot_be_followed_fails_every_receive() {
     let stray = engine.topic("t-partition-2").open().unwrap();
     let _rival = stray.subscribe("s").open().unwrap();
     let topic = engine.topic("t").open_partitioned(1).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
     engine.topic("t").open_partitioned(3).unwrap();
     for _ in 0..2 {
         let error = consumer.recv_timeout(LONG).unwrap_err();
@@ -256,7 +261,7 @@ fn new_and_recreated_partitions_get_the_rate_and_pause_that_all_others_have() {
     let engine = Engine::in_memory().open().unwrap();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
     for name in ["all", "one"] {
-        drop(topic.subscribe(name, |it| it).unwrap());
+        drop(topic.subscribe(name).open().unwrap());
     }
     let rate = Some(pelton::DispatchRate::messages_per_second(7));
     for (index, name) in [(0, "all"), (1, "all"), (1, "one")] {

@@ -20,9 +20,9 @@ fn backlogged(world: &Simulation) -> (Engine, Driver) {
         let topic = engine.topic("t").begin_partitioned(4).await.unwrap();
         let subscription = topic.begin_create_subscription("s", InitialPosition::Latest);
         subscription.await.unwrap();
-        let mut producer = topic.begin_producer(|it| it).await.unwrap();
-        (0..4).for_each(|_| drop(producer.send_message("x".into()).unwrap()));
-        producer.close_async().await.unwrap();
+        let sender = topic.sender().begin().await.unwrap();
+        (0..4).for_each(|_| drop(sender.send("x").unwrap()));
+        sender.flush_async().await.unwrap();
     });
     driver.run_for(Duration::from_secs(1));
     (engine, driver)
@@ -48,8 +48,8 @@ fn the_name_is_free_afterwards_and_after_a_restart() {
     topic
         .update_policy(|it| it.message_ttl_seconds = 5)
         .unwrap();
-    topic.subscribe("s", |it| it).unwrap().close().unwrap();
-    topic.producer(|it| it).unwrap().close().unwrap();
+    topic.subscribe("s").open().unwrap().close().unwrap();
+    drop(topic.sender().open().unwrap());
     let to = 1 - topic.partitions()[1].shard() as u32;
     engine.move_topic("t-partition-1", to, "test").unwrap();
     engine.delete_topic("public/default/t").unwrap();

@@ -21,30 +21,23 @@ fn each_call_also_reaches_the_partitions_that_were_added() {
     );
     let grown = engine.topic("t").open_partitioned(3).unwrap();
     let sender = grown.sender().open().unwrap();
-    let stats = || topic.subscriptions().unwrap().concat();
+    let stats = || topic.subscriptions().unwrap();
     let backlogs = || Vec::from_iter(stats().iter().map(|it| it.backlog_messages));
     (0..3).for_each(|_| _ = sender.store("a").unwrap());
 
     for key in (0..6).map(|it| [it]) {
         let at = sender.store(Message::from("b").key(&key)).unwrap();
+        // The handle knows one partition, in which the position may mean another message.
         assert_eq!(
-            topic.cancel("s", grown.partition_of(&key), at),
-            Ok(Cancellation::Cancelled)
+            topic.cancel("s", at).unwrap_err().kind(),
+            ErrorKind::Partitioned
         );
-        assert!(
-            topic
-                .cancel("s", 3, at)
-                .unwrap_err()
-                .to_string()
-                .contains("no partition")
+        assert_eq!(
+            topic.seek("s", At(at)).unwrap_err().kind(),
+            ErrorKind::Partitioned
         );
-        assert!(
-            topic
-                .seek("s", At(at))
-                .unwrap_err()
-                .to_string()
-                .contains("one partition")
-        );
+        let partition = &grown.partitions()[grown.partition_of(key)];
+        assert_eq!(partition.cancel("s", at), Ok(Cancellation::Cancelled));
     }
     assert_eq!(backlogs(), [1; 3]);
     topic.seek("s", Latest).unwrap();

@@ -620,7 +620,7 @@ fn a_biased_select_finishes_the_backlog_of_its_first_pool() {
 fn a_pool_follows_added_partitions() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(1).unwrap();
-    let mut pool = topic.subscribe_shared("s", |it| it).unwrap();
+    let mut pool = topic.subscribe("s").open_shared().unwrap();
     let topic = engine.topic("t").open_partitioned(3).unwrap();
     for partition in topic.partitions() {
         let at = partition

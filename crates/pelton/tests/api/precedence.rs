@@ -59,7 +59,7 @@ fn a_send_follows_a_seek_that_waits_for_acks() {
         let mut consumer = fixture.join(Shared, |it| it);
         let positions = fixture.send("a");
         assert_eq!(fixture.read(&mut consumer), "a");
-        (0..500).for_each(|_| consumer.ack_position(positions[0]));
+        (0..500).for_each(|_| consumer.ack_position(positions[0]).unwrap());
         let seeking = consumer.begin_seek(InitialPosition::Latest);
         fixture.send("b");
         fixture.driver.run_until(seeking).unwrap();
@@ -129,14 +129,15 @@ fn a_send_follows_the_requests_of_a_partitioned_topic() {
         let topic = driver.run_until(topic).unwrap();
         let last = &topic.partitions()[3];
         let mut producer = driver.run_until(last.producer().begin()).unwrap();
-        let subscribing = topic.begin_subscribe("s", |it| it);
-        let refused = topic.begin_subscribe("s", |it| it);
+        let subscribing = topic.subscribe("s").begin();
+        let refused = topic.subscribe("s").begin();
         let _creating = topic.begin_create_subscription("created", InitialPosition::Latest);
         driver.run_until(producer.send("a").unwrap()).unwrap();
 
         assert!(driver.run_until(refused).is_err());
         let mut consumer = driver.run_until(subscribing).unwrap();
-        let (partition, delivery) = consumer.try_recv().unwrap().unwrap();
+        let delivery = consumer.try_recv().unwrap().unwrap();
+        let partition = delivery.partition();
         assert_eq!((partition, delivery.payload()), (3, &b"a"[..]));
         let created = vec![last.subscribe("created").begin()];
         assert_eq!(read_all(&mut driver, created), ["a"]);
@@ -153,8 +154,8 @@ fn a_refused_partitioned_consumer_takes_no_partition_from_one_that_knows_fewer()
         });
         let last = &four.partitions()[3];
         let mut producer = driver.run_until(last.producer().begin()).unwrap();
-        let first = two.begin_subscribe("s", |it| it);
-        let second = four.begin_subscribe("s", |it| it);
+        let first = two.subscribe("s").begin();
+        let second = four.subscribe("s").begin();
         // Neither result is polled, and the send still completes.
         driver.run_until(producer.send("a").unwrap()).unwrap();
         driver.run_for(BRIEF_RUN);
@@ -174,13 +175,13 @@ fn a_dropped_partitioned_subscribe_holds_no_send_and_no_partition() {
         let topic = driver.run_until(topic).unwrap();
         let producer = topic.partitions()[3].producer().begin();
         let mut producer = driver.run_until(producer).unwrap();
-        let dropped = topic.begin_subscribe("s", |it| it);
+        let dropped = topic.subscribe("s").begin();
         let receipt = producer.send("a").unwrap();
         for _ in 0..turns {
             let _ = driver.run_once();
         }
         drop(dropped);
-        let again = topic.begin_subscribe("s", |it| it);
+        let again = topic.subscribe("s").begin();
         driver.run_until(receipt).unwrap();
         driver.run_until(again).unwrap();
     }

@@ -104,7 +104,7 @@ fn a_dropped_delivery_is_nacked_unless_on_drop_is_keep() {
             "{name} still holds the entry"
         );
         assert_eq!(stats_of(&engine, "t", name).unacked_messages, 1);
-        consumer.ack_position(position);
+        consumer.ack_position(position).unwrap();
         eventually(&engine, ("t", name), |s| {
             s.backlog_entries == 0 && s.unacked_messages == 0
         });
@@ -135,7 +135,7 @@ fn an_ack_after_a_nack_wins_and_repeated_acks_change_nothing() {
         (0, 0)
     );
     for _ in 0..3 {
-        consumer.ack_position(position);
+        consumer.ack_position(position).unwrap();
     }
     let stats = eventually(&engine, ("t", "s"), |s| s.replay_entries == 0);
     assert_eq!((stats.unacked_messages, stats.acked_messages), (0, 5));

@@ -253,9 +253,11 @@ fn reopening_succeeds_on_threads_while_the_topic_moves() {
             }
             if round % 30 == 0 {
                 for _ in 0..2 {
-                    let _consumer = parts.subscribe("s", |it| it).unwrap();
-                    let mut producer = parts.producer(|it| it.access(Exclusive)).unwrap();
-                    (0..100).for_each(|_| drop(producer.send_message("x".into()).unwrap()));
+                    let _consumer = parts.subscribe("s").open().unwrap();
+                    for part in parts.partitions() {
+                        let mut producer = part.producer().access(Exclusive).open().unwrap();
+                        (0..33).for_each(|_| drop(producer.send("x").unwrap()));
+                    }
                 }
             }
         }

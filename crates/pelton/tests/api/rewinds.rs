@@ -198,7 +198,7 @@ fn a_kept_entry_that_is_acked_before_the_next_receive_does_not_return() {
         consumer.recv().unwrap().nack();
         consumer.flush_acks().unwrap();
         engine.stats().unwrap();
-        consumer.ack_position(position);
+        consumer.ack_position(position).unwrap();
         assert_eq!([(); 2].map(|()| next(&mut consumer)), [1, 2]);
     });
 }

@@ -32,7 +32,7 @@ fn threads_and_tasks_keep_their_order_on_plain_and_partitioned_topics() {
     for engine in [memory(), small(dir.path()).shards(2).open().unwrap()] {
         let (plain, mut consumer) = subscribed(&engine, "t", "s");
         let parts = engine.topic("p").open_partitioned(3).unwrap();
-        let mut of_parts = parts.subscribe("s", |it| it).unwrap();
+        let mut of_parts = parts.subscribe("s").open().unwrap();
         for builder in [plain.sender(), parts.sender()] {
             let sender = builder.queue(2).open().unwrap();
             let tasks = Vec::from_iter((4..30).map(|key| {
@@ -86,12 +86,13 @@ fn threads_and_tasks_keep_their_order_on_plain_and_partitioned_topics() {
 fn messages_are_routed_by_key_then_by_id_and_otherwise_in_turn() {
     let engine = memory();
     let topic = engine.topic("t").open_partitioned(4).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
     let sender = topic.sender().open().unwrap();
     assert_eq!(sender.topic(), "t");
     let mut route = |message: Message<'_>| {
         let position = sender.store(message).unwrap();
-        let (partition, received) = consumer.recv_message().unwrap();
+        let received = consumer.recv_message().unwrap();
+        let partition = received.partition();
         assert_eq!(received.position(), position);
         received.ack();
         partition
@@ -424,8 +425,8 @@ fn the_flushes_of_partitioned_producers_time_out() {
         .driver
         .run_until(f.engine.topic("p").begin_partitioned(2))
         .unwrap();
-    let mut parts = f.driver.run_until(parts.begin_producer(|it| it)).unwrap();
-    parts.send_message("a".into()).unwrap();
+    let parts = f.driver.run_until(parts.sender().begin()).unwrap();
+    parts.send("a").unwrap();
     for (timeout, is_flushed) in [(Duration::from_millis(2), false), (LONG, true)] {
         std::thread::scope(|scope| {
             scope.spawn(|| assert_eq!(parts.flush_timeout(timeout), Ok(is_flushed)));

@@ -534,25 +534,25 @@ fn a_stream_over_partitions_keeps_the_order_of_each_key() {
     const MESSAGES: u64 = 20_000;
     let engine = Engine::in_memory().shards(2).open().unwrap();
     let topic = engine.topic("t").open_partitioned(3).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it.window(64)).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
-    let sender = spawn(move || {
+    let mut consumer = topic.subscribe("s").window(64).open().unwrap();
+    let sender = topic.sender().open().unwrap();
+    let sending = spawn(move || {
         for n in 0..MESSAGES {
             let (payload, key) = ((n / 10).to_le_bytes(), [(n % 10) as u8]);
             let message = Message::new(&payload).key(&key);
-            producer.send_message(message).unwrap();
+            sender.send(message).unwrap();
         }
-        producer.flush().unwrap();
+        sender.flush().unwrap();
     });
     let mut counts = [0; 10];
     for _ in 0..MESSAGES {
-        let (_, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+        let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
         let count = &mut counts[usize::from(delivery.first().key.unwrap()[0])];
         assert_eq!(number(delivery.payload()), *count);
         *count += 1;
         delivery.ack();
     }
-    sender.join().unwrap();
+    sending.join().unwrap();
     assert!(consumer.try_recv().unwrap().is_none());
 }
 

@@ -292,7 +292,7 @@ fn forward_entry_leaves_out_the_acked_messages_of_a_batch() {
         for expected in ["23", "5", "789"] {
             let output = outputs.recv_timeout(LONG).unwrap().unwrap();
             assert_eq!(letters(std::slice::from_ref(&output)), expected, "{kind}");
-            assert_eq!(output.batch_messages() as usize, expected.len());
+            assert_eq!(output.entry().batch_messages() as usize, expected.len());
             assert_eq!(
                 output.key_hash(),
                 pelton::key_hash(&expected.as_bytes()[..1])

@@ -154,7 +154,7 @@ fn stalled_clones_of_a_pool_keep_at_most_one_block_each() {
     let (engine, mut driver) = Engine::simulated(1).open().unwrap();
     let topic = engine.topic("t").durability(Durability::Memory);
     let topic = driver.run_until(topic.begin_partitioned(3)).unwrap();
-    let pool = driver.run_until(topic.begin_subscribe_shared("s", |it| it));
+    let pool = driver.run_until(topic.subscribe("s").begin_shared());
     let mut clones = vec![pool.unwrap(); 8];
     for clone in &mut clones {
         for partition in topic.partitions().iter().cycle().take(6) {

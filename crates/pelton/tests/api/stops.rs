@@ -46,7 +46,7 @@ fn assert_no_receive_works(consumer: &mut Consumer) {
     assert_stopped(consumer.try_recv());
     assert_stopped(consumer.recv());
     assert_stopped(consumer.recv_timeout(LONG));
-    assert_stopped(consumer.recv_many(10, &mut Vec::new()));
+
     assert_stopped(block_on(consumer.recv_async()));
     assert_stopped(consumer.for_each(10, |_| unreachable!()));
     assert_stopped(consumer.try_for_each(10, |_| unreachable!()));
@@ -195,8 +195,8 @@ fn a_stop_that_was_given_before_the_open_ends_every_kind_of_receiver() {
     let mut pool = subscribe("pool").open_shared().unwrap();
     let reader = topic.reader(InitialPosition::Earliest).stop_on(&stop);
     let mut reader = reader.open().unwrap();
-    let mut all = parts.subscribe("all", |it| it.stop_on(&stop)).unwrap();
-    let wide = parts.subscribe_shared("wide", |it| it.stop_on(&stop));
+    let mut all = parts.subscribe("all").stop_on(&stop).open().unwrap();
+    let wide = parts.subscribe("wide").stop_on(&stop).open_shared();
     let mut wide = wide.unwrap();
     let parts = engine.topic("p").open_partitioned(14).unwrap();
     topic.sender().open().unwrap().store("a").unwrap();
@@ -209,8 +209,7 @@ fn a_stop_that_was_given_before_the_open_ends_every_kind_of_receiver() {
     assert_stage_stopped(stage.try_recv());
     assert_stopped(reader.read());
     assert_stopped(reader.try_read());
-    assert_stopped(all.recv());
-    assert_stopped(all.try_recv_message());
+    assert_no_receive_works(&mut all);
     assert_eq!(all.partitions().len(), 14);
     all.partitions()
         .iter_mut()
@@ -254,7 +253,7 @@ fn a_stop_wakes_every_kind_of_receive() {
 
         let parts = f.engine.topic("p").begin_partitioned(12);
         let parts = f.driver.run_until(parts).unwrap();
-        let all = parts.begin_subscribe("all", |it| it.stop_on(e));
+        let all = parts.subscribe("all").stop_on(e).begin();
         let mut all = f.driver.run_until(all).unwrap();
         assert_stopped(woken_by(e, &mut f, all.recv_async()));
 

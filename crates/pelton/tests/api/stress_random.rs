@@ -326,8 +326,12 @@ fn receive(
                 check(entry);
                 Verdict::Ack
             }),
-            1 => consumer.recv_many(50, &mut deliveries),
-            _ => consumer.recv_many(1, &mut deliveries),
+            kind => consumer.recv().map(|first| {
+                let ready = std::iter::from_fn(|| consumer.try_recv().ok()?);
+                deliveries.push(first);
+                deliveries.extend(ready.take(if kind == 1 { 49 } else { 0 }));
+                deliveries.len()
+            }),
         };
         for delivery in deliveries.drain(..) {
             check(delivery.entry());

@@ -182,7 +182,10 @@ fn acked_messages_of_a_batch_stay_acked_through_a_nack_and_a_power_cut() {
     let mut fixture = fixture.after_power_cut();
     let mut consumer = fixture.join(Shared, |it| it);
     let mut batch = fixture.take(&mut consumer).remove(0);
-    assert_eq!((batch.message_count(), batch.batch_messages()), (3, 130));
+    assert_eq!(
+        (batch.message_count(), batch.entry().batch_messages()),
+        (3, 130)
+    );
     for index in [129, 0, 64] {
         batch.ack_message(index);
     }

@@ -160,10 +160,11 @@ fn a_stream_yields() {
     use futures_core::Stream;
 
     let mut driven = Driven::new();
-    let [mut consumer] = driven.backlogged();
+    let [consumer] = driven.backlogged();
+    let mut stream = consumer.into_message_stream();
     let longest = longest_poll(async || {
-        let next = poll_fn(|context| std::pin::Pin::new(&mut consumer).poll_next(context));
-        next.await.unwrap().ack();
+        let next = poll_fn(|context| std::pin::Pin::new(&mut stream).poll_next(context));
+        next.await.unwrap().unwrap().ack();
     });
     assert_eq!(longest, SLICE);
 }
@@ -172,15 +173,15 @@ fn a_stream_yields() {
 fn a_partitioned_consumer_yields() {
     let engine = crate::common::memory();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
-    let mut consumer = topic.subscribe("s", |it| it).unwrap();
-    let mut producer = topic.producer(|it| it).unwrap();
-    (0..BACKLOG).for_each(|_| drop(producer.send_message("x".into()).unwrap()));
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let sender = topic.sender().open().unwrap();
+    (0..BACKLOG).for_each(|_| drop(sender.send("x").unwrap()));
     for partition in topic.partitions() {
         let is_sent = |it: &pelton::SubscriptionStats| it.delivered_messages == BACKLOG as u64 / 2;
         crate::common::eventually(&engine, (partition.name(), "s"), is_sent);
     }
     crate::common::some_turns(&engine);
-    let longest = longest_poll(async || consumer.recv_async().await.unwrap().1.ack());
+    let longest = longest_poll(async || consumer.recv_async().await.unwrap().ack());
     assert!(longest <= SLICE, "{longest}");
 }
 

@@ -77,8 +77,8 @@ fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durabilit
     let (waiting, dropped) = (waiting().begin(), waiting().begin());
     let parts = engine.topic("parts").open_partitioned(2).unwrap();
     let all = (
-        parts.producer(|it| it).unwrap(),
-        parts.subscribe("s", |it| it).unwrap(),
+        parts.sender().open().unwrap(),
+        parts.subscribe("s").open().unwrap(),
     );
     engine.balance().history().unwrap();
     // Unless the topic is synced, these open the shared tail and get the consumer a lease.
@@ -109,7 +109,7 @@ fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durabilit
         assert_forked(consumer.flush_acks());
         assert_forked(reader.read());
         assert_forked(reader.has_message_available());
-        assert_forked(all.0.send_message("x".into()));
+        assert_forked(all.0.send("x"));
         assert_forked(all.1.recv());
         assert!(guard.detached().is_some());
         assert_forked(waiting.wait().unwrap());

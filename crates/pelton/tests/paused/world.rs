@@ -133,7 +133,7 @@ impl World {
         let pools = Pools {
             jobs: open_pool(&topic),
             by_priority: [&urgent, &bulk].map(open_pool),
-            backlog: backlog.subscribe_shared("pool", |it| it.window(2)).unwrap(),
+            backlog: backlog.subscribe("pool").window(2).open_shared().unwrap(),
         };
         let consumer = neighbour
             .subscribe("one")

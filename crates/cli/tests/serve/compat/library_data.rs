@@ -90,7 +90,7 @@ fn check_settings(data: &Path) {
     let topic = |name| open(&engine, name);
     let batch = next(&mut topic("batches").subscribe("s").open().unwrap());
     assert_eq!(
-        (batch.first().key, batch.batch_messages()),
+        (batch.first().key, batch.entry().batch_messages()),
         (Some(&b"key"[..]), 4)
     );
 

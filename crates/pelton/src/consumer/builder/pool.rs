@@ -1,14 +1,14 @@
 //! Opens a pool.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError};
 
 use super::SubscribeBuilder;
 use crate::consumer::shared::SharedConsumer;
 use crate::consumer::shared::parts::{Attached, Part, Parts};
 use crate::error::Error;
-use crate::pending::Pending;
-use crate::port::{AttemptLimit, Granter, KeyLimits, NewPool, PoolPort, Ports};
-use crate::{DispatchRate, SubscriptionKind};
+use crate::pending::{Pending, with_blocking_call};
+use crate::port::{AttemptLimit, Granter, KeyLimits, NewPool, PoolPort, Ports, TopicId, partition};
+use crate::{DispatchRate, Durability, SubscriptionKind};
 
 impl SubscribeBuilder {
     /// Makes a pool [keyed](SharedConsumer#keyed-pools), and lets at most `jobs` messages of one key
@@ -66,7 +66,7 @@ impl SubscribeBuilder {
     ///
     /// The [kind](SubscribeBuilder::kind) defaults to Shared, and KeyShared makes a
     /// [keyed pool](SharedConsumer#keyed-pools). The [window](SubscribeBuilder::window) is that of the whole
-    /// pool, and rarely needs a change.
+    /// pool on each partition, and rarely needs a change.
     ///
     /// # Errors
     /// Same as [`SubscribeBuilder::open`]. Also fails for other kinds, on a non-persistent topic, and with
@@ -80,9 +80,23 @@ impl SubscribeBuilder {
 
     /// The non-blocking form of [`SubscribeBuilder::open_shared`].
     pub fn begin_shared(self) -> Pending<Result<SharedConsumer, Error>> {
-        let parts = self.new_pool(&self.topic.name);
-        self.begin_part(&Arc::clone(&parts), |it| {
-            SharedConsumer::new(parts, Arc::new(it))
+        let parts = Parts::new(&self.whole, [&self.subscription, &self.name], self.kind);
+        let pool = Arc::clone(&parts);
+        if !self.whole.can_grow() {
+            return self.begin_part(&pool, |it| SharedConsumer::new(parts, Arc::new(it)));
+        }
+        let attaching = self.begin_on_all(move |it| it.begin_part(&pool, |it| it));
+        Pending::of_future(self.whole.wait_policy(), async move {
+            let attached = attaching.await?.into_iter().map(Some).map(Pending::ready);
+            let follower = Arc::new(PoolFollower {
+                options: self,
+                parts: Arc::clone(&parts),
+                attached: Vec::from_iter(attached).into(),
+            });
+            (follower.options.whole)
+                .announce_from(parts.count(), &follower)
+                .await;
+            Ok(SharedConsumer::new(parts, follower))
         })
     }
 
@@ -92,13 +106,8 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Returns a pool without partitions for the topic of this name.
-    pub(crate) fn new_pool(&self, topic: &str) -> Arc<Parts> {
-        Parts::new([topic, &self.subscription, &self.name], self.kind)
-    }
-
     /// Attaches a pool to this builder's topic, as its next partition.
-    pub(crate) fn begin_part<T: 'static>(
+    fn begin_part<T: 'static>(
         mut self,
         parts: &Arc<Parts>,
         convert: impl FnOnce(Attached) -> T + Send + 'static,
@@ -136,5 +145,32 @@ impl SubscribeBuilder {
             signal: Arc::clone(&part.signal),
         };
         self.subscribe(account, ports, pool, |_, id| convert(Attached(part, id)))
+    }
+}
+
+/// Attaches a pool to the partitions that are added, and detaches it from all when it is dropped.
+#[derive(Debug)]
+struct PoolFollower {
+    options: SubscribeBuilder,
+    parts: Arc<Parts>,
+    #[expect(
+        clippy::disallowed_types,
+        reason = "locked only while a partition is added"
+    )]
+    attached: std::sync::Mutex<Vec<Pending<Option<Attached>>>>,
+}
+
+impl partition::Follower for PoolFollower {
+    fn follow(&self, index: u32, id: TopicId, durability: Durability) {
+        let mut attached = self.attached.lock().unwrap_or_else(PoisonError::into_inner);
+        if index as usize != attached.len() {
+            return;
+        }
+        let builder = self.options.for_added(index, id, durability);
+        // The call that adds the partition does not wait for this request, so later sends have to.
+        let opening = with_blocking_call(false, || builder.begin_part(&self.parts, |it| it));
+        let parts = Arc::clone(&self.parts);
+        let opened = async move { opening.await.map_err(|error| parts.fail(error)).ok() };
+        attached.push(Pending::eager(self.options.whole.wait_policy(), opened));
     }
 }

@@ -62,7 +62,7 @@ pub(in crate::consumer) struct Acker {
     options: AckOptions,
     pub(in crate::consumer) rewinds: Rewinds,
     closed: AtomicBool,
-    /// The topic's name, for warnings.
+    /// The name of the topic or partition.
     topic: Box<str>,
     has_warned_of_ack: AtomicBool,
 }
@@ -121,6 +121,10 @@ impl Acker {
     #[inline]
     pub(in crate::consumer) fn id(&self) -> ConsumerId {
         self.id
+    }
+
+    pub(super) fn partition(&self) -> usize {
+        crate::port::partition::parse(&self.topic).map_or(0, |it| it.1 as usize)
     }
 
     pub(in crate::consumer) fn counter(&self) -> &AckSender {

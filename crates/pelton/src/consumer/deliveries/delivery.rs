@@ -256,6 +256,13 @@ impl Delivery {
         self.entry().position()
     }
 
+    /// Returns the index of the [partition](crate::Topic::partitions) to which its position belongs, or 0
+    /// on a plain topic.
+    #[must_use]
+    pub fn partition(&self) -> usize {
+        self.held().acker().partition()
+    }
+
     /// Returns the position from which a seek or a reader receives this entry again. It differs from
     /// [`Delivery::position`] only for a chunked message, which has the position of its last chunk.
     #[must_use]
@@ -272,7 +279,7 @@ impl Delivery {
     /// See [`Entry::batch_messages`].
     #[must_use]
     #[inline]
-    pub fn batch_messages(&self) -> u32 {
+    pub(in crate::consumer) fn batch_messages(&self) -> u32 {
         self.held().batch_messages()
     }
 
@@ -292,18 +299,6 @@ impl Delivery {
     #[must_use]
     pub fn publish_time_ms(&self) -> u64 {
         self.entry().publish_time_ms()
-    }
-
-    /// See [`Entry::arrived_ns`].
-    #[must_use]
-    pub fn arrived_ns(&self) -> u64 {
-        self.entry().arrived_ns()
-    }
-
-    /// See [`Entry::appended_ns`].
-    #[must_use]
-    pub fn appended_ns(&self) -> u64 {
-        self.entry().appended_ns()
     }
 
     /// See [`Entry::sequence`].

@@ -171,6 +171,13 @@ impl ReceivedMessage {
         self.entry().position()
     }
 
+    /// Returns the index of the [partition](crate::Topic::partitions) to which its position belongs, or 0
+    /// on a plain topic.
+    #[must_use]
+    pub fn partition(&self) -> usize {
+        self.unsettled().held.acker().partition()
+    }
+
     /// See [`Delivery::start_position`].
     #[must_use]
     pub fn start_position(&self) -> Position {
@@ -392,7 +399,7 @@ impl fmt::Debug for ReceivedMessage {
 /// Messages that it has not yielded when it is dropped count as dropped.
 #[derive(Debug)]
 #[must_use = "messages that are dropped without an ack are redelivered by default"]
-pub struct IntoMessages {
+pub(in crate::consumer) struct IntoMessages {
     /// `None` once `left` is 0.
     held: Option<Held>,
     tally: Option<Arc<Tally>>,
@@ -508,8 +515,6 @@ impl Iterator for IntoMessages {
     }
 }
 
-impl std::iter::FusedIterator for IntoMessages {}
-
 impl Drop for IntoMessages {
     #[inline]
     fn drop(&mut self) {
@@ -523,7 +528,7 @@ impl Delivery {
     /// Splits the delivery into its unacknowledged messages, each of which is settled on its own.
     ///
     /// [`Consumer::messages`](crate::Consumer::messages) does this for you.
-    pub fn into_messages(self) -> IntoMessages {
+    pub fn into_messages(self) -> impl Iterator<Item = ReceivedMessage> {
         IntoMessages::new(self, &mut None)
     }
 }

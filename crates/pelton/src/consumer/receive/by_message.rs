@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use super::round_robin::IfEmpty;
 use super::take::Next;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::deliveries::messages::{MessageStream, Received, Sealed, iterate, to_item};
@@ -127,7 +128,7 @@ impl Consumer {
 
     #[inline(never)]
     fn wait_for_message(&mut self) -> Result<(), RecvError> {
-        self.batch.awaited = self.next_message(|consumer| consumer.recv().map(Some))?;
+        self.batch.awaited = self.next_message(IfEmpty::Block(None), |it| it.recv_own(None))?;
         Ok(())
     }
 
@@ -156,7 +157,9 @@ impl Consumer {
         &mut self,
         timeout: Duration,
     ) -> Result<Option<ReceivedMessage>, RecvError> {
-        self.next_message(|consumer| consumer.recv_timeout(timeout))
+        self.next_message(IfEmpty::Block(Some(timeout)), |it| {
+            it.recv_own(Some(timeout))
+        })
     }
 
     /// Returns the next message if one is available, without blocking.
@@ -201,15 +204,18 @@ impl Consumer {
             return Found::Other;
         }
         match self.next() {
-            None => Found::Nothing,
+            None if self.partitions.is_none() => Found::Nothing,
             Some(Next::Run) if self.count_singles() => Found::Single,
-            Some(_) => Found::Other,
+            _ => Found::Other,
         }
     }
 
     #[inline(never)]
     fn try_recv_any_message(&mut self) -> Result<Option<ReceivedMessage>, RecvError> {
-        self.next_message(Consumer::try_recv)
+        self.next_message(IfEmpty::Return, |it| match it.take() {
+            None => it.check_end().map(|()| None),
+            found => Ok(found),
+        })
     }
 
     /// Receives the next message asynchronously, on any executor.
@@ -263,8 +269,10 @@ impl Consumer {
         &mut self,
         waker: Option<&Waker>,
     ) -> Option<Result<ReceivedMessage, RecvError>> {
-        self.next_message(|consumer| consumer.take_or_end(waker).transpose())
-            .transpose()
+        self.next_message(IfEmpty::Register(waker), |it| {
+            it.take_own_or(waker, Consumer::last_look).transpose()
+        })
+        .transpose()
     }
 
     /// Returns the batch of which messages remain to be received. A seek revokes them.
@@ -274,9 +282,11 @@ impl Consumer {
         self.is_current(held.acker()).then_some(held)
     }
 
+    /// `receive` takes an entry from the consumer's own queue. Each partition keeps its own open batch.
     #[inline]
     fn next_message(
         &mut self,
+        if_empty: IfEmpty<'_>,
         mut receive: impl FnMut(&mut Consumer) -> Result<Option<Delivery>, RecvError>,
     ) -> Result<Option<ReceivedMessage>, RecvError> {
         loop {
@@ -294,7 +304,10 @@ impl Consumer {
                 self.batch.rest = None;
             }
             let Some(delivery) = receive(self)? else {
-                return Ok(None);
+                return match self.partitions {
+                    Some(_) => self.message_of_partitions(if_empty),
+                    None => Ok(None),
+                };
             };
             if delivery.batch_messages() == 1 {
                 return Ok(Some(ReceivedMessage::single(delivery.into_parts().0)));

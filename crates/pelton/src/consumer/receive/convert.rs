@@ -30,8 +30,8 @@ pub(in crate::consumer) struct Converter {
 #[derive(Debug)]
 enum Ready {
     Entry(Arc<Converted>, u32, Option<AckSet>),
-    /// An entry that cannot be decoded, or else a gap that a stream has put back.
-    Failure(Option<(Position, DecodeError)>),
+    /// An entry that cannot be decoded.
+    Failure(Position, DecodeError),
 }
 
 impl Converter {
@@ -95,8 +95,7 @@ impl Converter {
             // so that is not an error.
             let is_incomplete = matches!(cause, DecodeError::Incomplete { .. });
             if !(is_incomplete && self.was_reassembled(position)) {
-                self.ready
-                    .push_back(Ready::Failure(Some((position, cause))));
+                self.ready.push_back(Ready::Failure(position, cause));
             }
         }
     }
@@ -124,34 +123,16 @@ impl Converter {
 }
 
 impl Consumer {
-    /// Puts back the error that [`Consumer::take_failure`] has returned. A stream cannot yield it, so
-    /// it is logged too.
-    #[cfg(feature = "stream")]
-    pub(crate) fn put_back(&mut self, error: RecvError) {
-        let text = error.to_string();
-        if matches!(error, RecvError::Gap { .. }) {
-            pelton_shard::log!(WARN, "gap", "a stream has ended: {text}");
-            return self.converter.ready.push_front(Ready::Failure(None));
-        }
-        if let RecvError::Undecodable {
-            position, cause, ..
-        } = error
-        {
-            pelton_shard::warning!(
-                self.topic.warnings(),
-                UndecodableEntry,
-                "a stream has ended: {text}"
-            );
-            (self.converter.ready).push_front(Ready::Failure(Some((position, cause))));
-        }
-    }
-
     /// Sends an entry to the [dead-letter topic](crate::policy#dead-letters) by position, typically after
     /// [`RecvError::Undecodable`]. See [`Delivery::reject`].
     ///
-    /// A position that this consumer does not hold is ignored.
+    /// A position that this consumer does not hold is ignored. With several [partitions](Consumer::partitions),
+    /// it holds only those that it has reported as undecodable.
     pub fn reject_position(&mut self, position: Position) {
-        self.acker.reject(self.converter.entries_of(&position));
+        match self.partitions.as_deref_mut() {
+            Some(all) => all.reject(position),
+            None => self.acker.reject(self.converter.entries_of(&position)),
+        }
     }
 
     /// Converts entries of the current run until something is next, or the run ends.
@@ -257,15 +238,8 @@ impl Consumer {
             return None;
         }
         let is_failure = |ready: &mut Ready| matches!(ready, Ready::Failure(..));
-        let Ready::Failure(failure) = self.converter.ready.pop_front_if(is_failure)? else {
+        let Ready::Failure(position, cause) = self.converter.ready.pop_front_if(is_failure)? else {
             return None;
-        };
-        let Some((position, cause)) = failure else {
-            return Some(RecvError::gap(
-                self.topic(),
-                self.subscription(),
-                self.handle.signal(),
-            ));
         };
         Some(RecvError::undecodable(
             self.topic(),

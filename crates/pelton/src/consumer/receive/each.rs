@@ -1,5 +1,6 @@
 //! Receiving entries by reference.
 
+use super::round_robin::IfEmpty;
 use pelton_codec::Stored;
 
 use super::window::Window;
@@ -14,7 +15,8 @@ use crate::shards::Shards;
 impl Consumer {
     /// Passes up to `max` entries to `handle`, applies each [`Verdict`], and returns their number.
     ///
-    /// Blocks only for the first entry. Returns 0 only if `max` is 0.
+    /// Blocks only for the first entry. Returns 0 only if `max` is 0. The entries of one call are of one
+    /// partition.
     ///
     /// This is the cheapest way to receive: it avoids reference counting per entry and merges
     /// consecutive acks. If `handle` panics, the current entry is nacked and earlier verdicts still
@@ -49,6 +51,9 @@ impl Consumer {
             self.pace();
             self.wait_for_entry(None)?;
             count = self.drain::<true>(max, &mut handle);
+            if count == 0 && self.partitions.is_some() {
+                return self.drain_partition(IfEmpty::Block(None), max, handle);
+            }
         }
         Ok(count)
     }
@@ -60,9 +65,10 @@ impl Consumer {
     pub fn try_for_each(
         &mut self,
         max: usize,
-        handle: impl FnMut(Entry<'_>) -> Verdict,
+        mut handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> Result<usize, RecvError> {
-        match self.drain::<false>(max, handle) {
+        match self.drain::<false>(max, &mut handle) {
+            0 if self.partitions.is_some() => self.drain_partition(IfEmpty::Return, max, handle),
             0 => self.check_end().map(|()| 0),
             count => Ok(count),
         }
@@ -70,7 +76,7 @@ impl Consumer {
 
     /// If `STOPS_AT_PAUSE`, it leaves a pause that is due to the next blocking receive.
     #[inline]
-    fn drain<const STOPS_AT_PAUSE: bool>(
+    pub(super) fn drain<const STOPS_AT_PAUSE: bool>(
         &mut self,
         max: usize,
         mut handle: impl FnMut(Entry<'_>) -> Verdict,

@@ -3,8 +3,10 @@
 pub(super) mod by_message;
 pub(super) mod convert;
 mod each;
+pub(super) mod follower;
 pub(super) mod key_check;
 pub(super) mod pacer;
+pub(super) mod round_robin;
 pub(super) mod screen;
 pub(super) mod stop_link;
 pub(super) mod take;

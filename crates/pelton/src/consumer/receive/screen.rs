@@ -239,6 +239,9 @@ impl Consumer {
     /// Returns whether the subscription has nothing ready for this consumer, which has just found no
     /// entry. If that is not known, asks the shard, whose answer wakes the consumer.
     pub(in crate::consumer) fn is_drained(&mut self) -> bool {
+        if let Some(all) = &mut self.partitions {
+            return all.is_drained();
+        }
         let received = self.handle.granter().received_total();
         let is_drained = self.topic.durability == Durability::NonPersistent
             || self.handle.is_lease_caught_up()

@@ -3,11 +3,16 @@
 //! A receive does not look at the `Stop`. The signal raises the attention flag of the consumer's
 //! notices, which every receive tests anyway, and the [slow path](super::screen) then finds that
 //! the consumer has stopped.
+//!
+//! A reader or a stage stops in the same way when its topic gets a second partition, whose messages it
+//! would miss.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::context::TopicContext;
-use crate::port::{AckSender, AtomicArc, ConsumerHandle, ConsumerSignal};
+use crate::Durability;
+use crate::partitions::Partitions;
+use crate::port::{AckSender, AtomicArc, ConsumerHandle, ConsumerSignal, TopicId, partition};
 use crate::shards::Shards;
 use crate::stop::{Link, Stop, Stoppable};
 
@@ -17,6 +22,8 @@ pub(in crate::consumer) struct StopLink {
     signal: Arc<ConsumerSignal>,
     /// Leads to the notices that the consumer reads now. A seek replaces those.
     counter: AtomicArc<AckSender>,
+    /// Whether a new partition has stopped it.
+    is_outgrown: AtomicBool,
     _links: Box<[Arc<Link>]>,
 }
 
@@ -24,17 +31,38 @@ impl StopLink {
     /// Makes each of `stops` end the receives of a consumer, for as long as that keeps the result.
     pub(in crate::consumer) fn new(
         stops: &[Stop],
-        topic: &Arc<TopicContext>,
+        topic: &Partitions,
         handle: &ConsumerHandle<Shards>,
     ) -> Option<Arc<StopLink>> {
-        stops.first()?;
+        if stops.is_empty() && !topic.can_grow() {
+            return None;
+        }
         let link = Arc::new(StopLink {
             signal: Arc::clone(handle.signal()),
             counter: AtomicArc::new(Some(Arc::new(handle.ack_sender()))),
-            _links: stops.iter().map(|it| it.link(topic)).collect(),
+            is_outgrown: AtomicBool::new(false),
+            _links: stops.iter().map(|it| it.link(topic.first())).collect(),
         });
         stops.iter().for_each(|it| it.attach(&link));
+        if topic.can_grow() {
+            topic.follow(&link);
+            // A partition may have been added before the registration.
+            if topic.has_grown() {
+                link.outgrow();
+            }
+        }
         Some(link)
+    }
+
+    pub(in crate::consumer) fn is_outgrown(&self) -> bool {
+        self.is_outgrown.load(Ordering::Acquire)
+    }
+
+    fn outgrow(&self) {
+        if !self.signal.is_stopped() {
+            self.is_outgrown.store(true, Ordering::Release);
+            self.on_stop();
+        }
     }
 
     /// Switches to the notices that the handle has after a reset.
@@ -55,5 +83,13 @@ impl Stoppable for StopLink {
             counter.notices().raise_attention();
         }
         self.signal.notify();
+    }
+}
+
+impl partition::Follower for StopLink {
+    fn follow(&self, index: u32, _: TopicId, _: Durability) {
+        if index > 0 {
+            self.outgrow();
+        }
     }
 }

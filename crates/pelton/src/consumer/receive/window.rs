@@ -43,7 +43,7 @@ impl Window {
         self.size
     }
 
-    pub(super) fn is_manual(&self) -> bool {
+    pub(in crate::consumer) fn is_manual(&self) -> bool {
         self.refill_at.is_none()
     }
 

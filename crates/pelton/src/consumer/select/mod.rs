@@ -9,14 +9,11 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use self::selectable::{Selectable, Source, Waiting, take_entry, take_message};
-use super::{Consumer, Delivery, ReceivedMessage};
+use super::{Delivery, ReceivedMessage};
 use crate::error::{Error, ErrorKind, RecvError};
 use crate::wait::Waiter;
 
-/// Returns a consumer's next item or the reason there will be none, after registering the waker.
-pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
-
-/// Like [`Take`], for a consumer or a pool.
+/// Returns the next item of a consumer or a pool, or the reason there will be none, after registering the waker.
 type TakeFrom<T> = fn(Source<'_>, Option<&Waker>) -> Option<Result<T, RecvError>>;
 
 /// The index of a consumer, and its item or error.
@@ -89,7 +86,7 @@ impl Select {
     /// list holds [consumers or clones of pools](Selectable), and may change between calls.
     ///
     /// # Errors
-    /// Fails if the list is empty, or a consumer fails like [`Consumer::recv`]; [`Error::consumer_index`]
+    /// Fails if the list is empty, or a consumer fails like [`Consumer::recv`](crate::Consumer::recv); [`Error::consumer_index`]
     /// tells which. One that has ended fails on each of its turns, so remove it from the list.
     pub fn recv_message(
         &mut self,

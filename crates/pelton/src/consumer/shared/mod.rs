@@ -44,7 +44,7 @@ use crate::wait::{WaitPolicy, Waiter};
 ///
 /// While a retry of a pool without keys is read from disk, new messages can overtake it. If a
 /// message wakes an async receive that is no longer polled, as across a `select!`, another worker
-/// gets it after about 2 ms. A pool has no `poll_recv`, and is not a `Stream`.
+/// gets it after about 2 ms. A pool has no `poll_recv`.
 ///
 /// # Keyed pools
 /// A pool is *keyed* if it has a [`key_concurrency`](crate::SubscribeBuilder::key_concurrency) or
@@ -300,30 +300,18 @@ impl SharedConsumer {
         Pending::all(self.wait_policy(), flushes.collect())
     }
 
-    /// Moves the pool's subscription, on each partition. A position belongs to one partition, so use
-    /// [`Topic::seek`](crate::Topic::seek) for that on a partitioned topic.
+    /// Moves the pool's subscription, on each partition.
     ///
     /// # Errors
     /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects. If one partition fails,
     /// the others have still moved.
     pub fn seek(&self, to: impl Into<SeekTo>) -> Result<(), Error> {
-        Cursor::new(&self.parts.first().topic, self.subscription()).wait(|_| self.begin_seek(to))
+        Cursor::new(self.parts.whole.clone(), self.subscription()).wait(|it| it.seek(to.into()))
     }
 
     /// The non-blocking form of [`SharedConsumer::seek`].
     pub fn begin_seek(&self, to: impl Into<SeekTo>) -> Pending<Result<(), Error>> {
-        let to = to.into();
-        let first = Cursor::new(&self.parts.first().topic, self.subscription());
-        if self.parts.count() > 1
-            && let Err(error) = first.check_for_partitions(&to)
-        {
-            return Pending::ready(Err(error));
-        }
-        let seeks = self
-            .parts
-            .iter()
-            .map(|it| Cursor::new(&it.topic, self.subscription()).seek(to.clone()));
-        Pending::all(self.wait_policy(), seeks.collect())
+        Cursor::new(self.parts.whole.clone(), self.subscription()).seek(to.into())
     }
 
     /// Stops the whole pool: the receives of all clones return [`RecvError::Closed`] from now on. Messages

@@ -9,6 +9,7 @@ use crate::SubscriptionKind;
 use crate::consumer::deliveries::acks::AckOptions;
 use crate::context::TopicContext;
 use crate::error::{Error, ErrorKind, RecvError};
+use crate::partitions::Partitions;
 use crate::port::{
     Claim, ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
 };
@@ -100,6 +101,7 @@ pub(crate) type Owner = Arc<dyn Any + Send + Sync>;
 /// The names, the workers and the partitions of a pool.
 #[derive(Debug)]
 pub(crate) struct Parts {
+    pub(super) whole: Partitions,
     pub(super) topic: String,
     pub(super) subscription: String,
     pub(super) name: String,
@@ -115,11 +117,13 @@ pub(crate) struct Parts {
 
 impl Parts {
     pub(in crate::consumer) fn new(
-        [topic, subscription, name]: [&str; 3],
+        whole: &Partitions,
+        [subscription, name]: [&str; 2],
         kind: SubscriptionKind,
     ) -> Arc<Parts> {
         Arc::new(Parts {
-            topic: topic.to_owned(),
+            whole: whole.clone(),
+            topic: whole.name().to_owned(),
             subscription: subscription.to_owned(),
             name: name.to_owned(),
             kind,

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
+use crate::partitions::Partitions;
 use pelton_codec::{Decoded, Decoder, Stored};
 use pelton_shard::{Warnings, log};
 
@@ -415,7 +416,7 @@ impl Converter {
 /// Dropping the guard detaches the handler without waiting. The subscription remains.
 #[must_use = "dropping the guard detaches the handler"]
 pub struct HandlerGuard {
-    topic: Arc<TopicContext>,
+    topic: Partitions,
     subscription: String,
     id: ConsumerId,
     signal: Arc<ConsumerSignal>,
@@ -424,7 +425,7 @@ pub struct HandlerGuard {
 
 impl HandlerGuard {
     pub(in crate::consumer) fn new(
-        topic: Arc<TopicContext>,
+        topic: Partitions,
         subscription: String,
         id: ConsumerId,
         signal: Arc<ConsumerSignal>,
@@ -441,7 +442,7 @@ impl HandlerGuard {
 
     /// Returns the shard that currently runs the handler.
     fn shard(&self) -> &ShardHandle {
-        self.topic.shards().at(self.signal.home())
+        self.topic.first().shards().at(self.signal.home())
     }
 
     /// Returns the reason the handler was detached, or `None` while it is attached.
@@ -456,13 +457,22 @@ impl HandlerGuard {
     /// Otherwise returns [`RecvError::Undecodable`] for the first entry that could not be decoded. The handler
     /// is not called for such entries, and continues with the next. They are logged, and stay unacknowledged
     /// until it is detached and another consumer settles them.
+    ///
+    /// Failing that, returns [`RecvError::NewPartition`] if its topic has got a second partition, which the
+    /// handler does not consume.
     #[must_use]
     pub fn error(&self) -> Option<RecvError> {
         if !(self.signal.at_gap() && self.signal.take_gap()) {
-            return self.error.get().cloned();
+            let outgrown = || {
+                self.topic
+                    .only("a handler")
+                    .err()
+                    .map(|cause| RecvError::NewPartition { cause })
+            };
+            return self.error.get().cloned().or_else(outgrown);
         }
-        let error = RecvError::gap(&self.topic.name, &self.subscription, &self.signal);
-        self.topic.shards().pass_gap(&self.signal);
+        let error = RecvError::gap(&self.topic.first().name, &self.subscription, &self.signal);
+        self.topic.first().shards().pass_gap(&self.signal);
         Some(error)
     }
 
@@ -481,6 +491,7 @@ impl HandlerGuard {
         let request = Request::Consumer(self.id, ConsumerOp::Close);
         // Dropping `self` repeats the request, which is harmless.
         self.topic
+            .first()
             .shards()
             .request(self.shard(), request, |result| result.is_ok())
     }
@@ -489,15 +500,15 @@ impl HandlerGuard {
 impl Drop for HandlerGuard {
     fn drop(&mut self) {
         let request = || Request::Consumer(self.id, ConsumerOp::Close);
-        let shards = self.topic.shards();
-        shards.detach(self.topic.id, || self.shard(), request);
+        let shards = self.topic.first().shards();
+        shards.detach(self.topic.first().id, || self.shard(), request);
     }
 }
 
 impl fmt::Debug for HandlerGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HandlerGuard")
-            .field("topic", &self.topic.name)
+            .field("topic", &self.topic.first().name)
             .field("subscription", &self.subscription)
             .field("detached", &self.detached())
             .finish_non_exhaustive()

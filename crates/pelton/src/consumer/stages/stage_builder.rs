@@ -14,6 +14,7 @@ impl SubscribeBuilder {
     ///
     /// - Entries arrive in order: the subscription is Exclusive or Failover, and opening fails
     ///   otherwise. So the stage waits for a retry, and for a delayed entry.
+    /// - The topic has [one partition](crate::Topic#partitions). If it has several, open a stage on each.
     /// - An entry that is handled again has the same number of outputs for each topic.
     /// - The destination survives the crash: a memory topic forgets what it has stored.
     /// - Other effects of your code can repeat.
@@ -58,13 +59,13 @@ impl StageBuilder {
     /// # Errors
     /// Fails like [`SubscribeBuilder::open`], and if an option could deliver entries out of order.
     pub fn open(self) -> Result<Stage, Error> {
-        let wait = self.0.topic().wait_policy();
+        let wait = self.0.whole().wait_policy();
         wait.call(self.0.action(), || self.begin())
     }
 
     /// The non-blocking form of [`StageBuilder::open`].
     pub fn begin(self) -> Pending<Result<Stage, Error>> {
-        self.0.begin_as(Stage::new)
+        self.0.begin_as("a stage", Stage::new)
     }
 
     /// Like [`SubscribeBuilder::handler`].

@@ -6,8 +6,7 @@ use crate::error::{Action, Error};
 use crate::pending::Pending;
 use crate::producer::ProducerBuilder;
 
-/// Configures and opens a [`Sender`]. Created by [`Topic::sender`](crate::Topic::sender) or
-/// [`PartitionedTopic::sender`](crate::PartitionedTopic::sender).
+/// Configures and opens a [`Sender`]. Created by [`Topic::sender`](crate::Topic::sender).
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct SenderBuilder {

@@ -30,8 +30,7 @@ use crate::{Position, job_sends};
 
 pub use builder::SenderBuilder;
 
-/// Sends to a topic from any thread or task. Opened with [`Topic::sender`](crate::Topic::sender) or
-/// [`PartitionedTopic::sender`](crate::PartitionedTopic::sender).
+/// Sends to a topic from any thread or task. Opened with [`Topic::sender`](crate::Topic::sender).
 ///
 /// Share it by reference, or clone it like an `Arc`. [`store`](Sender::store) waits until a message is
 /// stored, and [`send`](Sender::send) only until it is queued. Both take a [`Message`], bytes or a
@@ -43,7 +42,7 @@ pub use builder::SenderBuilder;
 /// may be holding.
 ///
 /// On a partitioned topic, order and positions are per partition. A message goes to the
-/// [partition of](crate::PartitionedTopic::partition_of) its key, or else of its [id](Message::id). Other
+/// [partition of](crate::Topic::partition_of) its key, or else of its [id](Message::id). Other
 /// messages go to each partition in turn.
 ///
 /// # Queues

@@ -111,7 +111,8 @@ fn acks_and_seeks_with_lost_positions_skip_no_new_message() {
     let engine = small(&path("backup")).open().unwrap();
     send(&engine);
     let (_, mut consumer) = shared(&engine, "t", "s");
-    lost.into_iter().for_each(|it| consumer.ack_position(it));
+    lost.into_iter()
+        .for_each(|it| consumer.ack_position(it).unwrap());
     consumer.flush_acks().unwrap();
     assert_eq!(stats_of(&engine, "t", "s").backlog_entries, 3);
     consumer.seek(InitialPosition::At(lost[2])).unwrap();

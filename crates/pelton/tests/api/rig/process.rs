@@ -5,8 +5,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pelton::{
-    Driver, Engine, EngineStats, Explanation, Fault, InitialPosition, PartitionedTopic, Pending,
-    SharedConsumer, Simulation, SubscribeBuilder, SubscriptionStats, Topic, Why,
+    Driver, Engine, EngineStats, Explanation, Fault, InitialPosition, Pending, SharedConsumer,
+    Simulation, SubscribeBuilder, SubscriptionStats, Topic, Why,
 };
 
 use super::dice::ms;
@@ -18,7 +18,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(200);
 
 /// A topic, with or without partitions.
 pub(super) struct Topics {
-    pub(super) whole: Option<PartitionedTopic>,
+    pub(super) whole: Topic,
     pub(super) parts: Vec<Topic>,
 }
 
@@ -60,13 +60,12 @@ impl<'w> Process<'w> {
             .engine
             .topic(topic_name(at))
             .durability(plan.durability);
-        let (whole, parts) = match plan.partitions {
-            0 => (None, vec![self.wait(builder.begin()).unwrap()]),
-            count => {
-                let whole = self.wait(builder.begin_partitioned(count as u32)).unwrap();
-                (Some(whole.clone()), whole.partitions().to_vec())
-            }
+        let whole = match plan.partitions {
+            0 => builder.begin(),
+            count => builder.begin_partitioned(count as u32),
         };
+        let whole = self.wait(whole).unwrap();
+        let parts = whole.partitions().to_vec();
         let policy = plan.policy(plan.limits[0]);
         for part in &parts {
             self.wait(part.update_policy_async(|it| it.clone_from(&policy)))
@@ -93,10 +92,7 @@ impl<'w> Process<'w> {
         with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
     ) -> Pending<Result<SharedConsumer, pelton::Error>> {
         let topic = &self.topics[self.plan.subs[sub].topic];
-        match &topic.whole {
-            Some(whole) => whole.begin_subscribe_shared(&self.plan.sub_name(sub), with),
-            None => with(topic.parts[0].subscribe(self.plan.sub_name(sub))).begin_shared(),
-        }
+        with(topic.whole.subscribe(self.plan.sub_name(sub))).begin_shared()
     }
 
     pub(super) fn driver(&mut self) -> &mut Driver {

@@ -217,10 +217,7 @@ impl Run<'_, '_> {
         }
         let (plan, by) = (&self.plan.subs[sub], self.new_receiver(sub, true));
         let topic = &self.process.topics[plan.topic];
-        let builder = match &topic.whole {
-            Some(whole) => whole.workers(self.plan.sub_name(sub)),
-            None => topic.parts[0].workers(self.plan.sub_name(sub)),
-        };
+        let builder = topic.whole.workers(self.plan.sub_name(sub));
         let (first, longest) = plan.backoff.unwrap_or_default();
         let mut builder = builder
             .concurrency(plan.members)
@@ -246,10 +243,7 @@ impl Run<'_, '_> {
         let mut reporters = BTreeMap::from([(topic_name(plan.topic), (self.reporter(by), to))]);
         if let Some(later) = plan.fallback {
             let topic = self.plan.subs[later].topic;
-            builder = match &self.process.topics[topic].whole {
-                Some(whole) => builder.then(whole),
-                None => builder.then(&self.process.topics[topic].parts[0]),
-            };
+            builder = builder.then(&self.process.topics[topic].whole);
             let by = Receiver {
                 sub: later,
                 after: Some(sub),

@@ -287,10 +287,8 @@ impl Run<'_, '_> {
     }
 
     fn pick_outlet(&self, topic: usize, key: Option<u32>) -> Option<usize> {
-        let whole = self.process.topics[topic].whole.as_ref();
-        let partition = whole
-            .zip(key)
-            .map(|(it, key)| it.partition_of(&key.to_le_bytes()));
+        let whole = &self.process.topics[topic].whole;
+        let partition = key.map(|it| whole.partition_of(it.to_le_bytes()));
         let fits =
             |it: &Outlet| it.is_open_on(topic) && partition.is_none_or(|at| at == it.partition);
         self.world

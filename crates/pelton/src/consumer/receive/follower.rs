@@ -9,16 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use super::partitioned::PartitionedTopic;
+use crate::Durability;
 use crate::consumer::{Consumer, SubscribeBuilder};
 use crate::error::{Error, ErrorKind, RecvError};
+use crate::partitions::Partitions;
 use crate::pending::{Pending, with_blocking_call};
 use crate::port::{TopicId, UserWaker, partition};
-use crate::{Durability, InitialPosition};
 
 #[derive(Debug)]
-pub(super) struct Follower {
-    topic: PartitionedTopic,
+pub(in crate::consumer) struct Follower {
     options: SubscribeBuilder,
     /// Whether `state` has anything to collect, so that a receive takes no lock.
     has_news: AtomicBool,
@@ -40,25 +39,27 @@ struct State {
 
 impl Follower {
     /// Follows the partitions from `next` on.
-    pub(super) async fn start(
-        topic: PartitionedTopic,
+    pub(in crate::consumer) async fn start(
         options: SubscribeBuilder,
-        next: u32,
+        next: usize,
     ) -> Arc<Follower> {
         let state = State {
-            next,
+            next: next as u32,
             opening: VecDeque::new(),
             failure: None,
         };
         let follower = Arc::new(Follower {
-            topic,
-            options: options.initial(InitialPosition::Earliest),
+            options,
             has_news: AtomicBool::new(false),
             waker: UserWaker::default(),
             state: state.into(),
         });
-        follower.topic.announce_from(next, &follower).await;
+        follower.topic().announce_from(next, &follower).await;
         follower
+    }
+
+    pub(super) fn topic(&self) -> &Partitions {
+        self.options.whole()
     }
 
     /// Appends the consumers of new partitions that have opened, after registering `waker`.
@@ -120,37 +121,17 @@ impl Follower {
     }
 }
 
-impl PartitionedTopic {
-    /// Tells `follower` of the partitions from `next` on, now and whenever one is added.
-    pub(super) async fn announce_from<F: partition::Follower + 'static>(
-        &self,
-        mut next: u32,
-        follower: &Arc<F>,
-    ) {
-        self.first()
-            .engine
-            .router
-            .follow(self.name(), Arc::<F>::downgrade(follower));
-        // The router announces partitions from now on. Look for any that were added before the
-        // registration. `follow` ignores one that it gets both ways.
-        while let Some(added) = self.partition(next).await {
-            follower.follow(next, added.inner.id, added.durability());
-            next += 1;
-        }
-    }
-}
-
 impl partition::Follower for Follower {
     fn follow(&self, index: u32, id: TopicId, durability: Durability) {
         let mut state = self.lock();
         if index != state.next {
             return;
         }
-        let topic = self.topic.context_of(index, id, durability);
+        let builder = self.options.for_added(index, id, durability);
         // This runs within the call that adds the partition. Even if that call blocks, it does not
         // wait for this request, so sends that follow it have to be held back as after a
         // non-blocking one.
-        let opening = with_blocking_call(false, || self.options.for_topic(topic).begin());
+        let opening = with_blocking_call(false, || builder.begin());
         state.opening.push_back(opening);
         state.next += 1;
         self.has_news.store(true, Ordering::Release);

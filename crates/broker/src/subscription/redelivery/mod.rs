@@ -173,7 +173,12 @@ impl Subscription {
         ) {
             self.follow_wall_clock(cx);
         }
-        let backoff = |count| cx.consumers[port].backoff_ns(&self.policy.redelivery_backoff, count);
+        let consumer = &cx.consumers[port];
+        let backoff = |count| match why {
+            // That a release backs off is one of the library's rules.
+            Return::Released if !consumer.is_embedded() => 0,
+            _ => consumer.backoff_ns(&self.policy.redelivery_backoff, count),
+        };
         if self
             .per_entry
             .history

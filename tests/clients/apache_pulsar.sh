@@ -20,7 +20,8 @@ differential=$PWD/differential
 cd "$work"
 printf '%s\n' clusterName=standalone {bind,advertised}Address=127.0.0.1 "brokerServicePort=$broker" "webServicePort=$web" \
   managedLedgerDefault{EnsembleSize,WriteQuorum,AckQuorum}=1 allowLoopback=true listeningInterface=lo \
-  brokerDeleteInactiveTopicsEnabled=false activeConsumerFailoverDelayTimeMillis=0 defaultNumberOfNamespaceBundles=1 >server.conf
+  brokerDeleteInactiveTopicsEnabled=false activeConsumerFailoverDelayTimeMillis=0 defaultNumberOfNamespaceBundles=1 \
+  diskUsage{,Warn,Lwm}Threshold=0.999 >server.conf
 java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp 'jars/*')
 "${java[@]}" -Xmx1g --add-opens=java.base/{java.nio,java.io,java.util.zip,sun.net,jdk.internal.{misc,platform}}=ALL-UNNAMED \
   org.apache.pulsar.PulsarStandaloneStarter --config=server.conf --no-functions-worker --no-stream-storage \

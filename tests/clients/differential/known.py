@@ -17,6 +17,7 @@ RULES = {
         r"POST \S+/retention .*status: 400 != 412",
         Final(r'Strategy "OTHER" .status: 204 != 412'),
     ],
+    "two-refusals": [r'maxProducersPerTopic.* name-taken\) .status: "ProducerBusy" != "ProducerFenced"'],
     "absent-grant": [r"DELETE \S+://\S+/permissions/r .*status: 204 != 412"],
     "no-such-entry": [r"/(messageid/\d+|examinemessage\S+Position=2) .*status: 200 != 404"],
     "peek": [r"/subscription/missing/position/1 .status: 200 != 404"],

@@ -28,14 +28,14 @@ CHUNKS = 4
 
 
 class Server:
-    def __init__(self, directory, message_bytes=CHUNK_BYTES):
-        self.directory, self.message_bytes = directory, message_bytes
+    def __init__(self, directory, message_bytes=CHUNK_BYTES, flags=""):
+        self.directory, self.message_bytes, self.flags = directory, message_bytes, flags
         self.running = threading.Event()
         self.start()
 
     def start(self):
         flags = "--listen 127.0.0.1:0 --admin 127.0.0.1:0 --shard-port-base 0"
-        flags += f" --max-message-bytes {self.message_bytes}"
+        flags += f" --max-message-bytes {self.message_bytes} {self.flags}"
         command = [sys.argv[1], "serve", "--data", self.directory, "--shards", "2", "--balance=false", *flags.split()]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         _, *self.urls, self.admin = self.process.stdout.readline().split()
@@ -218,12 +218,43 @@ def full_log(_):
         assert any(send() == pulsar.Result.Ok for _ in range(30))
 
 
+def own_backlog(_: Server) -> None:
+    """One connection fills a memory topic, and its acks are behind the sends that wait for them."""
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as cleanup:
+        server, results = Server(directory, 1 << 20, "--durability memory --memory-limit 128MiB"), queue.Queue()
+        cleanup.callback(server.kill)
+        client = cleanup.enter_context(connect(server.urls[0]))
+        topic, count = server.topic(False), 1000
+        consumer, producer = client.subscribe(topic, "s", receiver_queue_size=10), client.create_producer(topic)
+        for number in range(count):
+            producer.send_async(b"%05d" % number * 20_000, lambda result, _: results.put(result))
+        for number in range(count):
+            message = receive(consumer, 1)[0]
+            assert int(message.data()[:5]) == number
+            consumer.acknowledge(message)
+        assert {results.get(timeout=60) for _ in range(count)} == {pulsar.Result.Ok}
+
+
+def partly_duplicate(server: Server) -> None:
+    """The client states only the first id of a batch. A longer batch with that start fails, and the next one is stored."""
+    topic, results = server.topic(True), queue.Queue()
+    with connect(server.urls[0]) as client:
+        for numbers, is_accepted in [((1, 2), True), ((1, 2), True), ((1, 2, 3), False), ((3, 4), True)]:
+            producer = client.create_producer(topic, producer_name="p", batching_enabled=True, batching_max_messages=len(numbers),
+                                              batching_max_publish_delay_ms=600_000)
+            for number in numbers:
+                producer.send_async(b"%d" % number, lambda result, _: results.put(result), sequence_id=number)
+            assert {results.get(timeout=60) == pulsar.Result.Ok for _ in numbers} == {is_accepted}, numbers
+            producer.close()
+    expect(server, topic, [b"1", b"2", b"3", b"4"])
+
+
 def main():
     failed = False
     with tempfile.TemporaryDirectory() as directory:
         server = Server(directory)
         try:
-            for scenario in [reconnect, kill, move_and_kill, reused_sequence, permanent_refusal, full_log]:
+            for scenario in [reconnect, kill, move_and_kill, reused_sequence, permanent_refusal, full_log, own_backlog, partly_duplicate]:
                 if sys.argv[2:] and scenario.__name__ not in sys.argv[2:]:
                     continue
                 try:

@@ -1,4 +1,4 @@
-//! Finds the sequence ids of a batch of the Go client, which states only the first.
+//! Finds the sequence ids of a batch whose client states only the first, as those for Go, C++ and Python do.
 //!
 //! Deduplication must know the last id of each batch that it stores, or it could not tell a resend from
 //! a longer batch with the same start. But batches that are split by key share one range of ids, as in
@@ -20,6 +20,9 @@ pub(super) fn last_id(content: &[u8]) -> Option<u64> {
         Some((it.sequence_id?, it.ordering_key.or(it.partition_key)))
     });
     let (mut last, first_key) = singles.next()??;
+    if last != metadata.sequence_id {
+        return None; // Some releases of the C++ client state the last id.
+    }
     let (mut has_gaps, mut has_other_keys) = (false, false);
     for single in singles {
         let (id, key) = single?;

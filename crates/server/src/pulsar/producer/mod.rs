@@ -229,8 +229,9 @@ impl Producers {
         }
         let (mut send, body) = prepare(send, content, &mut producer.chunk_names)?;
         if send.messages > 1
-            && producer.publisher.lacks_last_ids()
+            && producer.publisher.handle().may_deduplicate()
             && let Some(numbered) = &mut send.extras.numbered
+            && numbered.last == numbered.first
         {
             numbered.last = numbered.last.max(batch_ids::last_id(content).unwrap_or(0));
         }

@@ -56,11 +56,6 @@ impl Publisher {
         self.handle.borrower()
     }
 
-    /// Returns `true` if the topic needs the last sequence id of a batch, and the client does not state it.
-    pub(super) fn lacks_last_ids(&self) -> bool {
-        self.client == ClientKind::Go && self.handle.may_deduplicate()
-    }
-
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }

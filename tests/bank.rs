@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::Duration;
 
-use pelton::{Engine, InitialPosition, Message, OnDrop, SubscriptionKind, Topic};
+use pelton::consumers::OnDrop;
+use pelton::{Engine, InitialPosition, Message, SubscriptionKind, Topic};
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 

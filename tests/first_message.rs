@@ -1,6 +1,7 @@
 //! Shorthands for tests that receive whole entries, but send one message in each.
 
-use pelton::{Delivery, Entry, Message};
+use pelton::consumers::Entry;
+use pelton::{Delivery, Message};
 
 pub(crate) trait FirstMessage {
     fn first(&self) -> Message<'_>;

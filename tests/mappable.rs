@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use pelton::{Engine, OpenError};
+use pelton::Engine;
+use pelton::error::OpenError;
 use tempfile::TempDir;
 
 /// Returns a new directory on a file system where `Builder::mapped_tail` works. If the host has

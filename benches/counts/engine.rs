@@ -5,10 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use gungraun::prelude::*;
-use pelton::{
-    Clock, Consumer, Driver, Engine, ManualClock, Message, Producer, SharedConsumer,
-    SubscriptionKind,
-};
+use pelton::simulation::ManualClock;
+use pelton::threading::Clock;
+use pelton::{Consumer, Driver, Engine, Message, Producer, SharedConsumer, SubscriptionKind};
 
 use crate::baseline::limit;
 
@@ -324,7 +323,7 @@ impl KeyedPool {
             let job = Message::new(&[7; 64]).key(&key);
             while let Err(error) = self.driven.producer.send_message(job) {
                 assert!(
-                    matches!(error, pelton::SendError::WouldBlock { .. }),
+                    matches!(error, pelton::error::SendError::WouldBlock { .. }),
                     "{error}"
                 );
                 self.driven.turn();

@@ -12,9 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use gungraun::prelude::*;
-use pelton::{
-    Driver, Durability, Engine, Message, Producer, Select, Sender, SharedConsumer, Topic,
-};
+use pelton::consumers::Select;
+use pelton::{Driver, Durability, Engine, Message, Producer, Sender, SharedConsumer, Topic};
 
 use crate::baseline::{check_growth, limit};
 

@@ -10,9 +10,10 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
+use pelton::policy::DispatchRate;
 use pelton::stats::PROMETHEUS_CONTENT_TYPE;
 use pelton::workers::Stop;
-use pelton::{DispatchRate, Engine, Topic};
+use pelton::{Engine, Topic};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pelton::consumers::OnDrop;
 use pelton::error::ErrorKind;
-use pelton::{Engine, Message, OnDrop, Receipt, SubscriptionKind, Topic};
+use pelton::{Engine, Message, Receipt, SubscriptionKind, Topic};
 
 use crate::POLL;
 use crate::bank::{Bank, Books, Result};

@@ -14,8 +14,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use pelton::cluster::Pair;
-use pelton::error::ErrorKind;
-use pelton::{Engine, InitialPosition, SendError, Topic};
+use pelton::error::{ErrorKind, SendError};
+use pelton::{Engine, InitialPosition, Topic};
 
 use crate::failed::Failed;
 
@@ -89,7 +89,7 @@ fn serve(engine: &Engine, stop: &Path) -> Result<(), Box<dyn Error>> {
 fn count(engine: &Engine, topic: &Topic) -> Result<u64, Box<dyn Error>> {
     let mut reader = topic.reader(InitialPosition::Earliest).open()?;
     let count = engine
-        .stats()?
+        .metrics()?
         .subscription("numbers", "keep")
         .ok_or("no subscription")?
         .backlog_messages;

@@ -9,7 +9,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use async_nats::jetstream::{self, Context, stream};
-use pelton::Clock;
+use pelton::threading::Clock;
 use pelton_client::{Address, Client, Event, ProducerId, Security};
 use pelton_wire::MessageMetadata;
 

@@ -8,7 +8,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use pelton::{Durability, Engine, FailureKind, InitialPosition, OpenError, inspect, repair};
+use pelton::diagnostics::FailureKind;
+use pelton::error::OpenError;
+use pelton::{Durability, Engine, InitialPosition, inspect, repair};
 
 use crate::child::{SEGMENT_BYTES, payload, subscribe};
 use crate::faults::{DEADLINE, MESSAGES_MAX, Sent, producer, send};

@@ -10,16 +10,15 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use pelton::error::ErrorKind;
-use pelton::{
-    Consumer, Durability, Engine, FailureKind, InitialPosition, Producer, Receipt, ReceiptError,
-    SendError,
-};
+use pelton::diagnostics::FailureKind;
+use pelton::error::{ErrorKind, ReceiptError, SendError};
+use pelton::{Consumer, Durability, Engine, InitialPosition, Producer, Receipt};
 
 use crate::child::{SUBSCRIPTION, TOPIC, number, open, payload, subscribe};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::power::{LoopDisk, Tmpfs};
+use crate::snapshot::Stats;
 
 /// Reached only by a call that hangs.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use pelton::{Consumer, Durability, Engine, OpenError, Producer, ReceiptError, SendError};
+use pelton::error::{OpenError, ReceiptError, SendError};
+use pelton::{Consumer, Durability, Engine, Producer};
 
 use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, number, payload, subscribe};
 use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 /// Returns an empty folder on the file system, which is removed with the result.
 fn folder() -> tempfile::TempDir {

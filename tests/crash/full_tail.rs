@@ -4,14 +4,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pelton::consumers::OnDrop;
+use pelton::error::{ReceiptError, SendError};
 use pelton::{
-    Builder, Consumer, Driver, Durability, Engine, InitialPosition, OnDrop, Position, Producer,
-    ReceiptError, SendError, SubscriptionKind,
+    Builder, Consumer, Driver, Durability, Engine, InitialPosition, Position, Producer,
+    SubscriptionKind,
 };
 
 use crate::faults::{DEADLINE, fill};
 use crate::first_message::FirstMessage;
 use crate::power::Tmpfs;
+use crate::snapshot::Stats;
 
 const TAIL: &str = "shard-0/tail";
 

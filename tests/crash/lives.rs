@@ -14,6 +14,7 @@ use crate::child::{
 };
 use crate::first_message::FirstMessage;
 use crate::power::LoopDisk;
+use crate::snapshot::Stats;
 
 pub(crate) struct CrashLoop {
     home: Storage,
@@ -97,7 +98,7 @@ impl CrashLoop {
             let wait_us = self.rng.u64(..=self.child_open_us);
             std::thread::park_timeout(Duration::from_micros(wait_us));
         } else {
-            let clock = pelton::Clock::new();
+            let clock = pelton::threading::Clock::new();
             let started_ns = clock.now_ns();
             let times_open = works_at_open || self.workload.is_mapped();
             highest = highest.max(self.listen(&mut child, times_open.into()));
@@ -182,7 +183,7 @@ impl CrashLoop {
     /// Checks that every receipted, unacked message is recovered once and in order. `first` is the
     /// first number that was sent since the previous check.
     fn check(&mut self, first: u64) {
-        let clock = pelton::Clock::new();
+        let clock = pelton::threading::Clock::new();
         let started_ns = clock.now_ns();
         let engine = self.workload.open(self.home.path());
         let reopen_us = (clock.now_ns() - started_ns) / 1_000;

@@ -35,6 +35,8 @@ mod power;
 mod ptrace;
 #[path = "../skip.rs"]
 mod skip;
+#[path = "../snapshot.rs"]
+mod snapshot;
 #[cfg(test)]
 mod steps;
 mod upgrade;

@@ -11,8 +11,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nix::libc;
+use pelton::consumers::OnDrop;
+use pelton::error::OpenError;
 use pelton::server::Server;
-use pelton::{Builder, Disk, Durability, Engine, InitialPosition, OnDrop, OpenError};
+use pelton::storage::Disk;
+use pelton::{Builder, Durability, Engine, InitialPosition};
 
 use crate::faults::DEADLINE;
 use crate::first_message::FirstMessage;

@@ -5,6 +5,8 @@ use std::process::Command;
 
 use pelton::Engine;
 
+use crate::snapshot::Stats;
+
 /// Replaces the contents of `dir` with the frozen directory, durably.
 pub(crate) fn unpack(dir: &Path) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -15,7 +15,8 @@ mod workloads;
 use std::time::Duration;
 
 use nix::libc;
-use pelton::{Clock, Engine, Idle, Verdict};
+use pelton::threading::{Clock, Idle};
+use pelton::{Engine, Verdict};
 
 use crate::calls::{Calls, EPOLL_WAIT};
 use crate::trace::traced;

@@ -4,7 +4,8 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-use pelton::{Consumer, Engine, Idle, InitialPosition, Producer};
+use pelton::threading::Idle;
+use pelton::{Consumer, Engine, InitialPosition, Producer};
 
 use crate::trace::mark;
 

@@ -6,8 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, raise};
+use pelton::Engine;
 use pelton::stats::Counter;
-use pelton::{Engine, Idle};
+use pelton::threading::Idle;
 
 use crate::data_dir;
 use crate::workloads::{BURST, attach, bursts, memory, receive};
@@ -49,9 +50,9 @@ pub(crate) fn idle(_: &str) -> Option<f64> {
     let engine = memory(Idle::default());
     let (mut producer, mut consumer) = attach(&engine);
     bursts(&mut producer, &mut consumer, BURST);
-    let earlier = engine.stats().unwrap().merged().counters;
+    let earlier = engine.metrics().unwrap().merged().counters;
     let idle_ms = millis(|| thread::sleep(Duration::from_millis(500)));
-    let counters = engine.stats().unwrap().merged().counters.since(&earlier);
+    let counters = engine.metrics().unwrap().merged().counters.since(&earlier);
     let awake_ns = counters.get(Counter::BusyNs) + counters.get(Counter::SpinNs);
     Some(awake_ns as f64 / 1e6 / idle_ms * 100.0)
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use nix::libc;
-use pelton::{Engine, HandlerGuard, Idle, Producer, Verdict};
+use pelton::threading::Idle;
+use pelton::{Engine, HandlerGuard, Producer, Verdict};
 
 use crate::calls::Calls;
 use crate::trace::traced;

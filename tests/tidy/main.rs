@@ -12,6 +12,7 @@ mod mutants;
 mod on_call;
 mod skips;
 mod source;
+mod surface;
 
 use std::{
     fs,

@@ -4,7 +4,8 @@
 use std::thread;
 
 use disruptor::{BusySpin, ProcessorSettings as _, Producer as _};
-use pelton::{Engine, Idle, Verdict};
+use pelton::threading::Idle;
+use pelton::{Engine, Verdict};
 use pelton_load::channel::{
     BACKLOG_BYTES, Called, Measure, Result, Round, Sender, Setup, callback,
 };

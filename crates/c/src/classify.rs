@@ -77,11 +77,11 @@ impl From<pelton::Error> for Failure {
     }
 }
 
-impl<T> From<pelton::TrySendError<T>> for Failure {
-    fn from(error: pelton::TrySendError<T>) -> Failure {
+impl<T> From<pelton::error::TrySendError<T>> for Failure {
+    fn from(error: pelton::error::TrySendError<T>) -> Failure {
         match error {
-            pelton::TrySendError::Full(_) => Failure::again(),
-            pelton::TrySendError::Failed { error, .. } => error.into(),
+            pelton::error::TrySendError::Full(_) => Failure::again(),
+            pelton::error::TrySendError::Failed { error, .. } => error.into(),
             _ => Failure::new(PELTON_REFUSED, error),
         }
     }

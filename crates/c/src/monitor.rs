@@ -1,6 +1,6 @@
 //! Health, metrics and listings.
 
-use pelton::Unhealthy;
+use pelton::diagnostics::Unhealthy;
 use serde_json::{Value, json};
 
 use crate::arguments::required;

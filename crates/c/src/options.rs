@@ -2,10 +2,13 @@
 //! builder's method of the same name. List a new one in docs/embedding/C.md too, or one of a server
 //! in docs/serving/SERVING.md.
 
+use pelton::consumers::{KeyRange, OnDrop};
 use pelton::diagnostics::ControlSocket;
+use pelton::producers::{ProducerAccess, ProducerBuilder};
+use pelton::storage::Disk;
+use pelton::threading::Idle;
 use pelton::{
-    Builder, Disk, Durability, Idle, KeyRange, OnDrop, ProducerAccess, ProducerBuilder,
-    SenderBuilder, SubscribeBuilder, SubscriptionKind, TopicBuilder,
+    Builder, Durability, SenderBuilder, SubscribeBuilder, SubscriptionKind, TopicBuilder,
 };
 
 use crate::arguments::Pairs;

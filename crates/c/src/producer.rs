@@ -5,7 +5,8 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::time::Duration;
 
-use pelton::{Claim, Producer};
+use pelton::Producer;
+use pelton::producers::Claim;
 
 use crate::arguments::{Pairs, required};
 use crate::attributes::Staging;

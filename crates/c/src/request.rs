@@ -5,7 +5,8 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::time::Duration;
 
-use pelton::{PendingReply, Reply, ReplyError};
+use pelton::producers::Reply;
+use pelton::{PendingReply, ReplyError};
 
 use crate::arguments::{bytes, required};
 use crate::attributes::{pelton_attributes, pelton_batch_item};

@@ -4,7 +4,8 @@ use std::ffi::c_void;
 use std::hint::cold_path;
 use std::time::Duration;
 
-use pelton::{MESSAGES_PER_ENTRY_MAX, Message, Producer, Receipt};
+use pelton::producers::MESSAGES_PER_ENTRY_MAX;
+use pelton::{Message, Producer, Receipt};
 
 use crate::arguments::{FOREVER, array, bytes};
 use crate::attributes::{pelton_attributes, pelton_batch_item};

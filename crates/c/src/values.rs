@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use pelton::DispatchRate;
+use pelton::policy::DispatchRate;
 
 /// The error describes a valid value.
 pub(crate) type Parsed<T> = Result<T, String>;

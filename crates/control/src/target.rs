@@ -47,7 +47,9 @@ impl Target {
         }
     }
 
-    pub(crate) fn shards(&self) -> &[ShardHandle] {
+    /// Returns the shards, by index.
+    #[must_use]
+    pub fn shards(&self) -> &[ShardHandle] {
         &self.shards
     }
 

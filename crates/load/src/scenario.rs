@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use pelton::{Durability, Idle};
+use pelton::Durability;
+use pelton::threading::Idle;
 #[cfg(feature = "scenarios")]
 use pelton_client::{Address, Security};
 

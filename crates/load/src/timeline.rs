@@ -3,7 +3,7 @@
 use std::mem;
 
 use crossbeam_channel::Sender;
-use pelton::Clock;
+use pelton::threading::Clock;
 use pelton_metrics::{Histogram, Summary};
 
 use crate::{DIGITS, units};

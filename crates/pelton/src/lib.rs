@@ -106,56 +106,25 @@ pub use pelton_shard::port::Verdict;
 #[doc(inline)]
 pub use pelton_shard::{inspect, repair};
 
-// These items were released at the root, and those paths must keep working. They are hidden so
-// that each item is documented once, in its module. Do not add new items here.
-#[doc(hidden)]
-pub use balancing::{Balance, HotSpot, MoveRecord, Outlook, TopicMove, TopicMoved};
-#[doc(hidden)]
-pub use consumers::{
-    Cancellation, DECODED_BYTES_MAX, Entry, KeyRange, LastPosition, MessageProperties, Messages,
-    OnDrop, Properties, WINDOW_MESSAGES_MAX,
+// The examples import these from the root. Each is documented in its module.
+#[doc(no_inline)]
+pub use {
+    consumers::{Cancellation, SharedConsumer},
+    diagnostics::Activity,
+    error::{RecvError, ReplyError},
+    pipeline::{HandlerDelivery, HandlerGuard},
+    policy::DeadLetter,
+    producers::{PendingReply, Producer},
+    stats::PROMETHEUS_CONTENT_TYPE,
+    threading::Driver,
 };
-#[doc(hidden)]
-pub use consumers::{Select, SharedConsumer};
-#[doc(hidden)]
-pub use diagnostics::{
-    Activity, CapScope, DiskOperation, Explanation, Fact, FactVerdict, FailureKind, FastPath,
-    HostReport, LimitScope, LimitUnit, MemoryPart, Obstacle, PausedBy, Reason, ReceiveFallback,
-    SendFallback, ShardHealth, Span, SubscriptionPath, Trace, Unhealthy, Why, host_report,
+
+// The public modules group items by job, and the private ones by implementation. The crate's own code
+// and its links name a public item from here, so that they do not depend on the first grouping.
+use {
+    balancing::*, consumers::*, diagnostics::*, error::*, pipeline::*, policy::*, producers::*,
+    stats::*, storage::*, threading::*,
 };
-#[doc(hidden)]
-pub use error::{
-    DecodeError, OpenError, ReceiptError, RecvError, ReplyError, SendError, StageError,
-    TrySendError, WriteError,
-};
-#[doc(hidden)]
-pub use pipeline::{
-    AtomicWriter, AtomicWriterBuilder, CloseReason, Forwarder, HandlerDelivery, HandlerGuard,
-    Stage, StageBuilder, StageDelivery, StoredWrite, WRITE_OPERATIONS_MAX, Write, WriteReceipt,
-};
-#[doc(hidden)]
-pub use policy::{
-    BacklogPolicy, BacklogQuota, Backoff, DeadLetter, DeadlineAction, DeduplicationLimits,
-    DispatchRate, Letters, Retention,
-};
-#[doc(hidden)]
-pub use producers::{
-    Claim, ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGES_PER_ENTRY_MAX, PendingReply, ProducerAccess,
-    QUEUE_ENTRIES_MAX, Reply, ReplyTo, key_hash,
-};
-#[doc(hidden)]
-pub use producers::{Producer, ProducerBuilder};
-#[doc(hidden)]
-pub use simulation::{Fault, ManualClock, Simulation};
-#[doc(hidden)]
-pub use stats::{
-    BrokerStats, ConsumerStats, EngineMetrics, EngineStats, KeyStats, LongTurn, MemoryStats,
-    PROMETHEUS_CONTENT_TYPE, ShardStats, StorageStats, SubscriptionStats, Timestamps, Tokens,
-    TopicStats, TopicSummary, TurnWork, Waited,
-};
-#[doc(hidden)]
-pub use storage::{BackupReport, Disk, DiskReport};
-#[doc(hidden)]
-pub use threading::{Clock, Driver, Idle, SHARDS_MAX, ShardReport, Work};
-#[doc(hidden)]
-pub use {diagnostics::Warning, stats::ShardMetrics};
+// Only links use these.
+#[cfg(doc)]
+use {pipeline::Stage, simulation::*};

@@ -61,7 +61,7 @@ fn every_accepted_order_is_billed_once_or_still_queued_after_a_clean_stop() {
     assert!(service.0.wait().unwrap().success());
 
     let engine = pelton::Engine::builder(dir.path()).open().unwrap();
-    let stats = engine.stats().unwrap();
+    let stats = engine.metrics().unwrap();
     let backlog = |topic, subscription| {
         let count = stats
             .subscription(topic, subscription)

@@ -4,8 +4,10 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use pelton::diagnostics::Why;
 use pelton::stats::Counter;
-use pelton::{Clock, Consumer, Delivery, Engine, Message, SubscriptionKind, Why};
+use pelton::threading::Clock;
+use pelton::{Consumer, Delivery, Engine, Message, SubscriptionKind};
 use pelton_wire::commands::{AckType, Command, InitialPosition, Subscribe};
 
 use super::run::{LONG, MIB, Run, SMALL, backlog, backlogged, memory_mib, send, subscribe};
@@ -150,14 +152,14 @@ pub(super) fn deliver<const RANDOM: bool>(run: &Run) {
     );
     // In random order, each delivery is a disk read of its own.
     let due = if RANDOM { run.size / 20 } else { run.size };
-    let earlier = engine.stats().unwrap().merged().counters;
+    let earlier = engine.metrics().unwrap().merged().counters;
     run.phase("deliver", || {
         for end in (1..=100).map(|step| due * step / 100) {
             skip_to(FIRST_DUE_MS + end * SPACING_MS);
             receive_below(end);
         }
     });
-    let counters = engine.stats().unwrap().merged().counters.since(&earlier);
+    let counters = engine.metrics().unwrap().merged().counters.since(&earlier);
     let commits = counters.get(Counter::Commits) as f64;
     let log_kib = counters.get(Counter::BytesWritten) as f64 / 1_024.0;
     run.note("deliver_commits", commits);

@@ -1,6 +1,7 @@
 //! Growth with the number of the library's partitions and keys.
 
-use pelton::{Message, Select, SubscriptionKind};
+use pelton::consumers::Select;
+use pelton::{Message, SubscriptionKind};
 
 use super::run::{LONG, Run, SMALL, SUBSCRIPTION, backlog, backlogged, subscribe};
 

@@ -2,7 +2,8 @@
 
 use std::fmt::Debug;
 
-use pelton::{Builder, Engine, Idle, InitialPosition, Message, Pending, SubscriptionKind};
+use pelton::threading::Idle;
+use pelton::{Builder, Engine, InitialPosition, Message, Pending, SubscriptionKind};
 
 use super::run::{LONG, Run, SMALL, ack, memory_mib, mib, send, subscribe};
 use super::served::Served;
@@ -140,7 +141,7 @@ pub(super) fn producer_names(run: &Run) {
         .unwrap();
     // Otherwise the topic keeps the messages too.
     let _sink = topic.subscribe("s").handler(|_| pelton::Verdict::Ack);
-    let limits = pelton::DeduplicationLimits::default();
+    let limits = pelton::policy::DeduplicationLimits::default();
     topic
         .update_policy(|it| it.deduplication_limits = Some(limits))
         .unwrap();

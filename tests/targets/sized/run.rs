@@ -10,9 +10,8 @@ use std::time::Duration;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use pelton::stats::Counter;
-use pelton::{
-    Builder, Consumer, Engine, HandlerGuard, Idle, Producer, SubscriptionKind, Topic, Verdict,
-};
+use pelton::threading::Idle;
+use pelton::{Builder, Consumer, Engine, HandlerGuard, Producer, SubscriptionKind, Topic, Verdict};
 
 use super::report::{self, COSTS, Figure};
 use crate::bound::Bound;
@@ -312,7 +311,7 @@ pub(super) fn send(producer: &mut Producer, payload: &[u8], messages: u64) {
 }
 
 pub(super) fn backlog(engine: &Engine, topic: &str) -> u64 {
-    let stats = engine.stats().unwrap();
+    let stats = engine.metrics().unwrap();
     stats
         .subscription(topic, SUBSCRIPTION)
         .unwrap()
@@ -320,5 +319,5 @@ pub(super) fn backlog(engine: &Engine, topic: &str) -> u64 {
 }
 
 pub(super) fn total(engine: &Engine, counter: Counter) -> u64 {
-    engine.stats().unwrap().merged().counters.get(counter)
+    engine.metrics().unwrap().merged().counters.get(counter)
 }

@@ -5,8 +5,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use pelton::policy::DispatchRate;
 use pelton::workers::{JobError, Stop};
-use pelton::{DispatchRate, Message, Sender};
+use pelton::{Message, Sender};
 
 use super::run::{LONG, Run, cpu_seconds, percentile, shrunk};
 use crate::bound::Bound::Timing;

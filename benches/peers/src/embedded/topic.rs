@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use pelton::threading::Idle;
 use pelton::workers::Stop;
-use pelton::{Builder, Idle, Topic};
+use pelton::{Builder, Topic};
 use pelton_load::channel::{Callback, Result, Round, Sender, callback};
 
 use super::{BYTES, Job, Trial, check_empty};

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-use pelton::{Clock, Engine, InitialPosition, Topic};
+use pelton::threading::Clock;
+use pelton::{Engine, InitialPosition, Topic};
 use pelton_control::Client;
 use pelton_control::protocol::Request;
 use pelton_control::report::overview::Overview;

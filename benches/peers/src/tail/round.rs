@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pelton::{Builder, Engine, Idle};
+use pelton::threading::Idle;
+use pelton::{Builder, Engine};
 use pelton_control::Client;
 use pelton_load::channel::peers::{self, Like, Wait};
 use pelton_load::channel::{

@@ -200,12 +200,6 @@ pub enum Why {
         /// The time until the next attempt.
         retry_in_ms: u64,
     },
-    /// No longer reported: the library and the server read each other's entries.
-    ForeignEntry {
-        /// The entry.
-        #[serde(serialize_with = "as_text")]
-        position: Option<Position>,
-    },
     /// The dead-letter topic refused a copy. Ends when a retry succeeds.
     DeadLetterBlocked {
         /// The dead-letter topic.
@@ -249,13 +243,6 @@ pub enum Why {
         position: Option<Position>,
         /// When the first one is due, Unix milliseconds.
         next_due_unix_ms: u64,
-    },
-    /// No longer reported: the delivery times that do not fit in memory stay on disk.
-    DelayedIndexFull {
-        /// Entries that wait.
-        entries: u64,
-        /// The limit.
-        limit: u64,
     },
     /// There are too many holes between the acks. Ends with acks that fill some.
     AckRangesFull {
@@ -745,7 +732,6 @@ impl fmt::Display for Why {
                     "a read failed and will be retried in {retry_in_ms} ms: {error}"
                 )
             }
-            Why::ForeignEntry { .. } => f.write_str("the next entry is in another format"),
             Why::DeadLetterBlocked {
                 topic,
                 error,
@@ -755,12 +741,6 @@ impl fmt::Display for Why {
                 write!(
                     f,
                     "{topic} refused a dead letter, which is sent again in {retry_in_ms} ms: {error}"
-                )
-            }
-            Why::DelayedIndexFull { entries, limit } => {
-                write!(
-                    f,
-                    "{entries} entries wait for their delivery time (index limit {limit})"
                 )
             }
             Why::AckRangesFull { ranges, limit } => {

@@ -9,7 +9,6 @@ macro_rules! waits {
     ($($id:ident = $name:literal,)+) => {
         /// The kinds of [`crate::Why`] at which a pass can stop.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[expect(dead_code, reason = "`Waited` still lists a kind that no longer occurs")]
         pub(crate) enum Wait {
             $($id,)+
         }
@@ -40,7 +39,6 @@ waits! {
     Damaged = "damaged",
     Delayed = "delayed",
     RedeliveryDelay = "redelivery_delay",
-    DelayedIndexFull = "delayed_index_full",
     AckRangesFull = "ack_ranges_full",
     Seeking = "seeking",
     Moving = "moving",

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pelton::{
-    Builder, Consumer, Engine, InitialPosition, OnDrop, Position, SubscriptionKind, Topic,
-};
+use pelton::consumers::OnDrop;
+use pelton::{Builder, Consumer, Engine, InitialPosition, Position, SubscriptionKind, Topic};
 use tempfile::TempDir;
 
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 

@@ -15,6 +15,8 @@ mod shrink;
 mod simulate;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
+#[path = "../../../../tests/snapshot.rs"]
+mod snapshot;
 mod workloads;
 
 use std::{

@@ -4,13 +4,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use pelton::{OnDrop, OpenError, Position, inspect};
+use pelton::consumers::OnDrop;
+use pelton::error::OpenError;
+use pelton::{Position, inspect};
 use pelton_shard::{Kv, KvWrite};
 use serde_json::{Value, json};
 
 use crate::fixture::{
     Backlogs, assert_backlogs, backlog, builder, copy_of, payload, snapshot, stock,
 };
+use crate::snapshot::Stats;
 use crate::{pelton, text};
 
 fn log(command: &str, dir: &Path, flags: &[&str]) -> (Option<i32>, String) {

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use pelton::{OpenError, inspect, repair};
+use pelton::error::OpenError;
+use pelton::{inspect, repair};
 use pelton_testkit::{Server, serve};
 
 use crate::fixture::{assert_backlogs, builder, payload, snapshot, stock};

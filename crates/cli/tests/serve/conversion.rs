@@ -6,9 +6,10 @@ use std::io::Write as _;
 use std::sync::mpsc;
 
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::error::DecodeError;
 use pelton::{
-    Consumer, DeadLetter, DecodeError, Delivery, Engine, InitialPosition, Message, Policy,
-    Position, RecvError, SubscribeBuilder, SubscriptionKind, Topic, Verdict,
+    Consumer, DeadLetter, Delivery, Engine, InitialPosition, Message, Policy, Position, RecvError,
+    SubscribeBuilder, SubscriptionKind, Topic, Verdict,
 };
 use pelton_shard::broker::update;
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with, wait_for};
@@ -20,6 +21,7 @@ use pelton_wire::{
 
 use crate::embedded::{Ports, both_ports};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 const TOPIC: &str = "persistent://public/default/t";
 const CONSUMER: u64 = 2;
@@ -167,7 +169,7 @@ fn recv(consumer: &mut Consumer) -> Delivery {
     consumer.recv_timeout(TIMEOUT).unwrap().expect("an entry")
 }
 
-fn text(entry: pelton::Entry<'_>) -> String {
+fn text(entry: pelton::consumers::Entry<'_>) -> String {
     let bytes = entry.messages().flat_map(|it| it.payload.to_vec());
     String::from_utf8(bytes.collect()).unwrap()
 }
@@ -243,7 +245,8 @@ fn entries_of_both_sides_arrive_in_order_in_every_way_of_receiving() {
         let mut consumer = from_start("each").open().unwrap();
         let mut seen = Vec::new();
         while seen.len() < 5 {
-            let handle = |entry: pelton::Entry<'_>| (seen.push(text(entry)), Verdict::Ack).1;
+            let handle =
+                |entry: pelton::consumers::Entry<'_>| (seen.push(text(entry)), Verdict::Ack).1;
             assert!(consumer.for_each(3, handle).unwrap() <= 3);
         }
         assert_eq!(seen, expected);
@@ -498,7 +501,7 @@ fn a_seek_to_the_start_of_a_chunked_message_receives_it_again() {
 #[test]
 fn an_abandoned_chunk_is_no_message_and_is_reported_once_the_library_sends_on() {
     let (dir, positions) = Directory::with(&[plain("first"), chunk("xy", 0)]);
-    let (clock, time) = pelton::Clock::manual();
+    let (clock, time) = pelton::threading::Clock::manual();
     let engine = Engine::builder(dir.0.path())
         .shards(1)
         .clock(clock)

@@ -4,14 +4,16 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use pelton::error::ErrorKind;
+use pelton::producers::ProducerAccess;
 use pelton::server::{Server, ServerBuilder};
-use pelton::{Engine, InitialPosition, ProducerAccess, SubscriptionKind};
+use pelton::{Engine, InitialPosition, SubscriptionKind};
 use pelton_testkit::{Client, Request, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, Connect, SubType};
 use serde_json::{Value, json};
 
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 pub(crate) const TOPICS: &str = "/admin/v2/persistent/public/default";
 const ANY_PORT: &str = "127.0.0.1:0";

@@ -6,6 +6,7 @@ use pelton_testkit::{TIMEOUT, wait_until};
 
 use crate::embedded::{Ports, TOPICS, both_ports};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 #[test]
 fn a_job_of_the_server_leaves_continuous_compaction_on() {

@@ -52,6 +52,8 @@ mod shared_catalog;
 mod shutdown;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
+#[path = "../../../../tests/snapshot.rs"]
+mod snapshot;
 mod startup;
 mod stats;
 mod termination;

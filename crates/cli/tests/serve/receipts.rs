@@ -95,7 +95,9 @@ fn a_send_fails_if_the_ttl_would_end_before_its_delay() {
     for (sequence_id, minutes) in [(0, 90), (1, 30)] {
         let metadata = MessageMetadata {
             sequence_id,
-            deliver_at_time: Some(pelton::Clock::new().wall_ms().cast_signed() + minutes * 60_000),
+            deliver_at_time: Some(
+                pelton::threading::Clock::new().wall_ms().cast_signed() + minutes * 60_000,
+            ),
             ..MessageMetadata::default()
         };
         client.write(&send_frame_with(1, metadata, b"x"));

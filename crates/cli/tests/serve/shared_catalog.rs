@@ -1,7 +1,8 @@
 //! The library and the server share names, partitions and policies, at once and in turns.
 
 use pelton::error::ErrorKind;
-use pelton::{BacklogQuota, DeadLetter, DispatchRate, Durability, Engine, Policy, Retention};
+use pelton::policy::{BacklogQuota, DispatchRate, Retention};
+use pelton::{DeadLetter, Durability, Engine, Policy};
 use pelton_shard::broker::update;
 use pelton_testkit::{Server, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, GetTopicsOfNamespace, PartitionedMetadata, SubType};
@@ -11,6 +12,7 @@ use tempfile::TempDir;
 use crate::embedded::{Ports, TOPICS, both_ports};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 

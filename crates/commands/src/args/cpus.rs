@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::ValueEnum;
-use pelton::SHARDS_MAX;
+use pelton::threading::SHARDS_MAX;
 use pelton_shard::{auto_shards, format_cpu_list, parse_cpu_list};
 use serde::{Serialize, Serializer};
 
@@ -71,12 +71,12 @@ pub(crate) enum Idle {
     Busy,
 }
 
-impl From<Idle> for pelton::Idle {
-    fn from(idle: Idle) -> pelton::Idle {
+impl From<Idle> for pelton::threading::Idle {
+    fn from(idle: Idle) -> pelton::threading::Idle {
         match idle {
-            Idle::Park => pelton::Idle::Park,
-            Idle::Adaptive => pelton::Idle::default(),
-            Idle::Busy => pelton::Idle::Busy,
+            Idle::Park => pelton::threading::Idle::Park,
+            Idle::Adaptive => pelton::threading::Idle::default(),
+            Idle::Busy => pelton::threading::Idle::Busy,
         }
     }
 }

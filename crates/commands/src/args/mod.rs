@@ -157,12 +157,12 @@ impl From<Disk> for DiskDriver {
     }
 }
 
-impl From<Disk> for pelton::Disk {
-    fn from(disk: Disk) -> pelton::Disk {
+impl From<Disk> for pelton::storage::Disk {
+    fn from(disk: Disk) -> pelton::storage::Disk {
         match disk {
-            Disk::Auto => pelton::Disk::Auto,
-            Disk::Uring => pelton::Disk::Uring,
-            Disk::Pread => pelton::Disk::Pread,
+            Disk::Auto => pelton::storage::Disk::Auto,
+            Disk::Uring => pelton::storage::Disk::Uring,
+            Disk::Pread => pelton::storage::Disk::Pread,
         }
     }
 }

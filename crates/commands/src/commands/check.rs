@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use pelton::{Fact, FactVerdict, HostReport};
+use pelton::diagnostics::{Fact, FactVerdict, HostReport};
 use pelton_load::render::Table;
 use pelton_load::render::style::{BOLD_RED, GREEN, PLAIN, YELLOW};
 use pelton_load::text::printable;
@@ -36,7 +36,7 @@ pub(crate) fn run(check: &Check) -> Result<(), CliError> {
     }
     let probe = (!check.no_probe).then_some(PROBE);
     let shards = check.shards.count(None, Some(&check.dir));
-    let report = pelton::host_report(Some(&check.dir), shards, probe);
+    let report = pelton::diagnostics::host_report(Some(&check.dir), shards, probe);
     print(&match check.json {
         true => to_json(&report),
         false => to_text(&report),

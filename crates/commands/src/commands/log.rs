@@ -7,11 +7,9 @@ use std::{
     path::Path,
 };
 
-use pelton::{
-    Messages,
-    inspect::{self, BadEntry, DirReport, DumpedEntry, ShardLog, TopicLog},
-    repair,
-};
+use pelton::consumers::Messages;
+use pelton::inspect::{self, BadEntry, DirReport, DumpedEntry, ShardLog, TopicLog};
+use pelton::repair;
 use pelton_load::render::style::{BOLD, BOLD_RED, GREEN, PLAIN, YELLOW};
 use pelton_load::units;
 use pelton_shard::{SERVER_FILE, broker::storage::Repair};

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pelton::{Engine, Letters};
+use pelton::Engine;
+use pelton::policy::Letters;
 use pelton_control::Client;
 use pelton_control::protocol::Request;
 use pelton_load::units;

@@ -1,6 +1,7 @@
 //! `pelton subscriptions`: lists, creates, moves and deletes subscriptions.
 
-use pelton::{Clock, Position};
+use pelton::Position;
+use pelton::threading::Clock;
 use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
 use pelton_control::protocol::Request;
 use pelton_wire::{TopicName, partition_name};

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use pelton::Clock;
+use pelton::threading::Clock;
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;

@@ -5,7 +5,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
-use pelton::{Clock, Idle};
+use pelton::threading::{Clock, Idle};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;

@@ -16,7 +16,11 @@ use std::{
 };
 
 use crossbeam_channel::Sender;
-use pelton::{Builder, Clock, Disk, Durability, Engine, EngineStats, ShardMetrics, Topic, Trace};
+use pelton::diagnostics::Trace;
+use pelton::stats::{EngineMetrics, ShardMetrics};
+use pelton::storage::Disk;
+use pelton::threading::Clock;
+use pelton::{Builder, Durability, Engine, Topic};
 use pelton_metrics::Counter;
 
 use crate::error::LoadError;
@@ -268,7 +272,7 @@ impl<'a> Bench<'a> {
     /// Returns the host report's values by name.
     pub(crate) fn host(&self) -> BTreeMap<String, String> {
         let dir = self.work.as_ref().map(WorkDir::path);
-        let report = pelton::host_report(dir, self.options.shards(), None);
+        let report = pelton::diagnostics::host_report(dir, self.options.shards(), None);
         let facts = report.facts.iter();
         facts
             .map(|fact| (fact.name.to_owned(), fact.value.clone()))
@@ -311,16 +315,16 @@ impl<'e> Meter<'e> {
     pub(crate) fn start(engine: &'e Engine) -> Result<Meter<'e>, LoadError> {
         Ok(Meter {
             engine,
-            earlier: engine.stats().map_err(LoadError::engine)?.merged(),
+            earlier: engine.metrics().map_err(LoadError::engine)?.merged(),
             switches: shard_switches(),
         })
     }
 
     /// Adds stage latencies and CPU usage to `part` and returns the engine's statistics.
-    pub(crate) fn read(self, part: &mut Part) -> Result<EngineStats, LoadError> {
+    pub(crate) fn read(self, part: &mut Part) -> Result<EngineMetrics, LoadError> {
         // The sum can decrease if another engine's shard threads have exited.
         let switches = shard_switches().saturating_sub(self.switches);
-        let stats = self.engine.stats().map_err(LoadError::engine)?;
+        let stats = self.engine.metrics().map_err(LoadError::engine)?;
         let measured = stats.merged().since(&self.earlier);
         let counters = &measured.counters;
         let published = counters.get(Counter::MessagesIn);

@@ -1,8 +1,9 @@
 //! Atomic writes against plain sends and acks, with messages of 256 bytes.
 
+use pelton::pipeline::AtomicWriter;
+use pelton::threading::Clock;
 use pelton::{
-    AtomicWriter, Clock, Consumer, Delivery, Durability, Engine, InitialPosition, RecvError,
-    SubscriptionKind, Topic,
+    Consumer, Delivery, Durability, Engine, InitialPosition, RecvError, SubscriptionKind, Topic,
 };
 use pelton_metrics::Histogram;
 
@@ -80,7 +81,11 @@ impl Stage<'_> {
         ))
     }
 
-    fn write(&self, writer: &mut AtomicWriter, input: Delivery) -> Result<pelton::WriteReceipt> {
+    fn write(
+        &self,
+        writer: &mut AtomicWriter,
+        input: Delivery,
+    ) -> Result<pelton::pipeline::WriteReceipt> {
         let mut write = writer.write()?;
         for message in input.messages() {
             write.send(&self.topics[1], message.payload)?;

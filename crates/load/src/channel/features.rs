@@ -8,7 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use std::hint::spin_loop;
 use std::sync::{Arc, Mutex};
 
-use pelton::Clock;
+use pelton::threading::Clock;
 
 use super::Result;
 use super::checks::sequence;

@@ -2,7 +2,8 @@
 //! that joins late. The peer is the same feed without the stalled one.
 
 use crossbeam_channel::bounded;
-use pelton::{Clock, Consumer, Engine, Message};
+use pelton::threading::Clock;
+use pelton::{Consumer, Engine, Message};
 use pelton_metrics::Histogram;
 
 use super::Result;

@@ -15,7 +15,8 @@
 
 use std::time::Duration;
 
-use pelton::{Builder, Engine, Idle};
+use pelton::threading::Idle;
+use pelton::{Builder, Engine};
 
 use super::checks::{InOrder, OnceEach};
 use super::features::{self, Extra};

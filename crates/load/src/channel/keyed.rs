@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use pelton::{Clock, Message, Producer, SubscriptionKind};
+use pelton::threading::Clock;
+use pelton::{Message, Producer, SubscriptionKind};
 
 use super::Result;
 use super::checks::{END, OnceEach, sequence};

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fmt, hint};
 
-use pelton::{Clock, Engine};
+use pelton::Engine;
+use pelton::threading::Clock;
 use pelton_metrics::Histogram;
 
 use super::callback::Called;

@@ -6,7 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use pelton::{Clock, DispatchRate, Driver, Durability, Engine, Topic, Verdict};
+use pelton::policy::DispatchRate;
+use pelton::threading::Clock;
+use pelton::{Driver, Durability, Engine, Topic, Verdict};
 
 use super::setup::Setup;
 use super::{Result, work};
@@ -55,7 +57,7 @@ fn permits(setup: &Setup) -> Result<String> {
             received += delivery.message_count();
             delivery.ack();
         }
-        let stats = engine.stats()?;
+        let stats = engine.metrics()?;
         let read = stats.topic("t").ok_or(NO_STATS)?.entries_read;
         let delivered = stats
             .subscription("t", "s")
@@ -97,7 +99,7 @@ fn rate_limit(engine: &Engine) -> Result<String> {
         }
     }
     let seconds = seconds_since(&clock, start_ns);
-    let stats = engine.stats()?;
+    let stats = engine.metrics()?;
     let events = |name| {
         let throttled = stats.subscription("t", name).ok_or(NO_STATS)?.throttled;
         Result::Ok(throttled.events.as_flattened().iter().sum::<u64>())
@@ -123,7 +125,7 @@ fn control() -> Result<String> {
     }
     let last = producer.send(PAYLOAD)?;
     let published = |driver: &mut Driver| {
-        let stats = driver.run_until(engine.begin_stats())?;
+        let stats = driver.run_until(engine.begin_metrics())?;
         Result::Ok(stats.topic("t").ok_or(NO_STATS)?.messages)
     };
     let before = published(&mut driver)?;

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::thread;
 
 use crossbeam_channel::{Select, TryRecvError, bounded, unbounded};
-use pelton::{Clock, Durability};
+use pelton::Durability;
+use pelton::threading::Clock;
 use pelton_sys::{AnchoredPath, MappedWords, spawn_named};
 
 use super::Result;

@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
-use pelton::Clock;
+use pelton::threading::Clock;
 use pelton_sys::{ThreadTimer, ThreadTimes, thread_switches};
 
 use super::pace::Pace;

@@ -4,7 +4,7 @@
 use std::{hint::spin_loop, thread};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
-use pelton::Clock;
+use pelton::threading::Clock;
 
 use super::Result;
 use super::checks::sequence;

@@ -4,7 +4,7 @@ use std::hint;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use pelton::Clock;
+use pelton::threading::Clock;
 
 use super::Result;
 use super::checks::{END, message, timed_message};

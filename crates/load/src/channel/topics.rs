@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use pelton::policy::DispatchRate;
 use pelton::{
-    Builder, Consumer, DispatchRate, Durability, Engine, HandlerDelivery, HandlerGuard, Message,
-    Producer, SubscriptionKind, Topic, Verdict,
+    Builder, Consumer, Durability, Engine, HandlerDelivery, HandlerGuard, Message, Producer,
+    SubscriptionKind, Topic, Verdict,
 };
 
 use super::Result;

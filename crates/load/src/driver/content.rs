@@ -108,7 +108,7 @@ impl Content {
 fn partition_of(key: &[u8], partitions: usize) -> usize {
     match partitions {
         1 => 0,
-        _ => pelton::key_hash(key) as usize % partitions,
+        _ => pelton::producers::key_hash(key) as usize % partitions,
     }
 }
 

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use pelton::{Clock, Pending};
+use pelton::Pending;
+use pelton::threading::Clock;
 
 use crate::error::LoadError;
 use crate::workload::wait::STALL_NS;
@@ -59,14 +60,14 @@ mod tests {
         let engine = pelton::Engine::in_memory().open().unwrap();
         let at_ns = Deadline::from_now().at_ns + 100 * STALL_NS;
         let mut deadline = Deadline { at_ns };
-        deadline.wait(engine.begin_stats()).unwrap();
+        deadline.wait(engine.begin_metrics()).unwrap();
         assert_eq!(deadline.at_ns, at_ns);
     }
 
     #[test]
     fn an_engine_that_never_answers_has_stalled() {
         let (engine, _driver) = pelton::Engine::in_memory().open_driven().unwrap();
-        let answer = Deadline { at_ns: 0 }.wait(engine.begin_stats());
+        let answer = Deadline { at_ns: 0 }.wait(engine.begin_metrics());
         assert!(matches!(answer, Err(LoadError::Stalled)));
     }
 }

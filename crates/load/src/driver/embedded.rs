@@ -8,9 +8,13 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton::balancing::MoveRecord;
+use pelton::consumers::OnDrop;
+use pelton::error::TrySendError;
+use pelton::policy::DispatchRate;
 use pelton::{
-    Consumer, Delivery, DispatchRate, Engine, InitialPosition, Message, MoveRecord, OnDrop,
-    Pending, Producer, Receipt, Topic, TrySendError, Verdict,
+    Consumer, Delivery, Engine, InitialPosition, Message, Pending, Producer, Receipt, Topic,
+    Verdict,
 };
 use slab::Slab;
 

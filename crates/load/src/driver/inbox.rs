@@ -1,6 +1,7 @@
 //! Takes what a transport has received.
 
-use pelton::{Clock, Entry};
+use pelton::consumers::Entry;
+use pelton::threading::Clock;
 
 use crate::driver::budget::Budget;
 use crate::driver::checks::Checks;

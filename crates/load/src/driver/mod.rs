@@ -22,7 +22,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pelton::{Clock, EngineStats};
+use pelton::stats::EngineMetrics;
+use pelton::threading::Clock;
 use pelton_client::ClientError;
 
 use crate::bench::Bench;
@@ -485,9 +486,9 @@ impl<'e> Driver<'e> {
     }
 
     /// Checks that an embedded engine has counted all acks. Call it after [`Driver::flush`].
-    pub(crate) fn compare_acks(&mut self, stats: &EngineStats) {
-        let topics = stats.shards.iter().flat_map(|shard| &shard.broker.topics);
-        let topics = std::collections::BTreeMap::from_iter(topics.map(|it| (&*it.name, it)));
+    pub(crate) fn compare_acks(&mut self, stats: &EngineMetrics) {
+        let topics =
+            std::collections::BTreeMap::from_iter(stats.topics().map(|it| (&*it.name, it)));
         for partition in 0..self.workload.all_partitions() {
             let topic = self.transport.partition_name(partition);
             for name in (0..self.workload.subscriptions).map(subscription_name) {

@@ -10,8 +10,9 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton::policy::DispatchRate;
+use pelton::threading::Clock;
 use pelton::workers::{JobError, Stop, WorkersBuilder};
-use pelton::{Clock, DispatchRate};
 use pelton_sys::{nanos, spawn_named};
 
 use crate::driver::content::Content;

@@ -1,6 +1,6 @@
 //! The sending side of a run: what is due, where it goes and which receipts are timed.
 
-use pelton::Clock;
+use pelton::threading::Clock;
 
 use crate::driver::consumers::Context;
 use crate::driver::content::{Content, Destination, Source};

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pelton::{Clock, DispatchRate, SubscriptionKind};
+use pelton::SubscriptionKind;
+use pelton::policy::DispatchRate;
+use pelton::threading::Clock;
 use pelton_client::{Client, ClientError, ConsumerId, ProducerId, Subscription};
 use pelton_wire::commands::{InitialPosition, SubType};
 use pelton_wire::{Batch, Entry, MessageId, MessageMetadata, SingleMessageMetadata, push_single};

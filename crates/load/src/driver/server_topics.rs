@@ -3,7 +3,8 @@
 use std::thread::Builder;
 
 use crossbeam_channel::{Receiver, bounded};
-use pelton::{Clock, DispatchRate};
+use pelton::policy::DispatchRate;
+use pelton::threading::Clock;
 use pelton_client::{Admin, Client, ClientError, Method, topic_path};
 use pelton_wire::{TopicName, partition_name};
 

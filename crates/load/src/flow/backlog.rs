@@ -1,6 +1,7 @@
 //! Checks that the counters distinguish a throttled backlog from one caused by slow consumers.
 
-use pelton::{DispatchRate, SubscriptionStats};
+use pelton::policy::DispatchRate;
+use pelton::stats::SubscriptionStats;
 
 use super::figure::{Expected, Figure};
 use super::harness::take;

@@ -1,7 +1,8 @@
 //! Checks that the throttled time and `explain` name whichever is slower: a limit or the consumer.
 
 use pelton::diagnostics::Why;
-use pelton::{Consumer, Delivery, DispatchRate};
+use pelton::policy::DispatchRate;
+use pelton::{Consumer, Delivery};
 
 use super::backlog::throttled_seconds;
 use super::figure::{Expected, Figure};

@@ -1,7 +1,8 @@
 //! Measures the most bytes that a rate limit admits in any 100 ms. Uses the manual clock, because
 //! preemption would distort the timestamps.
 
-use pelton::{Consumer, DispatchRate, Durability, Engine, Policy};
+use pelton::policy::DispatchRate;
+use pelton::{Consumer, Durability, Engine, Policy};
 
 use super::dispatches::{Dispatch, max_in_window, merged};
 use super::figure::{Expected, Figure};

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use pelton::{Clock, HandlerGuard, InitialPosition, Message, Topic, Verdict};
+use pelton::threading::Clock;
+use pelton::{HandlerGuard, InitialPosition, Message, Topic, Verdict};
 
 use super::dispatches::Dispatch;
 use super::legacy::Entry;

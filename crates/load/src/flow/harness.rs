@@ -4,9 +4,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pelton::simulation::ManualClock;
+use pelton::stats::{EngineMetrics, SubscriptionStats};
+use pelton::threading::Clock;
 use pelton::{
-    Builder, Clock, Consumer, Delivery, Driver, Durability, Engine, EngineStats, InitialPosition,
-    ManualClock, Message, SubscribeBuilder, SubscriptionStats, Topic,
+    Builder, Consumer, Delivery, Driver, Durability, Engine, InitialPosition, Message,
+    SubscribeBuilder, Topic,
 };
 use pelton_metrics::Counter;
 
@@ -190,8 +193,8 @@ impl Harness {
         }
     }
 
-    pub(super) fn stats(&mut self) -> Result<EngineStats, LoadError> {
-        let request = self.engine.begin_stats();
+    pub(super) fn stats(&mut self) -> Result<EngineMetrics, LoadError> {
+        let request = self.engine.begin_metrics();
         let stats = self.wait(request)?;
         let metrics = stats.merged();
         self.reads = Reads {

@@ -7,7 +7,8 @@ use std::iter::repeat_n;
 
 use std::time::Duration;
 
-use pelton::{Delivery, DispatchRate, Message, Policy, Position, Producer, SharedConsumer, Topic};
+use pelton::policy::DispatchRate;
+use pelton::{Delivery, Message, Policy, Position, Producer, SharedConsumer, Topic};
 
 use super::dispatches::{Dispatch, excess, max_in_window, per_second};
 use super::figure::{Expected, Figure};

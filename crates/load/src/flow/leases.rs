@@ -3,7 +3,8 @@
 //! A consumer with a lease takes new messages from the topic's shared tail. A message that arrives
 //! before the shard has taken a turn can only have come that way.
 
-use pelton::{Consumer, DispatchRate, Policy, Producer, SubscriptionKind};
+use pelton::policy::DispatchRate;
+use pelton::{Consumer, Policy, Producer, SubscriptionKind};
 
 use super::dispatches::{Dispatch, excess, per_second};
 use super::figure::{Expected, Figure};

@@ -1,6 +1,7 @@
 //! Rate limiter timing: oversized entries, long idle periods and wall clock jumps.
 
-use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
+use pelton::policy::DispatchRate;
+use pelton::{Durability, Engine, Policy, Topic};
 use pelton_shard::broker::update;
 
 use super::dispatches::{Dispatch, excess};

@@ -7,7 +7,9 @@
 //! of 100 KB/s. After a pause, the workers may get the burst and what was still on offer, which is
 //! at most 20 ms of the rate and one entry.
 
-use pelton::{DispatchRate, Policy, SharedConsumer, SubscriptionStats};
+use pelton::policy::DispatchRate;
+use pelton::stats::SubscriptionStats;
+use pelton::{Policy, SharedConsumer};
 
 use super::backlog::{throttle_events, throttled_seconds};
 use super::dispatches::{Dispatch, excess, max_in_window, per_second};

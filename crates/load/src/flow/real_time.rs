@@ -2,7 +2,8 @@
 //!
 //! In `scopes`, a different scope has the lowest limit in each of three engines.
 
-use pelton::{DispatchRate, Durability, Engine, Policy, Topic};
+use pelton::policy::DispatchRate;
+use pelton::{Durability, Engine, Policy, Topic};
 use pelton_shard::broker::update;
 
 use super::collector::{Collector, publish};
@@ -63,7 +64,7 @@ pub(super) fn bytes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadEr
         collector.subscribe(topic, "all")?;
         publish(topic, entry, count)?;
     }
-    let stats = free.stats().map_err(LoadError::engine)?;
+    let stats = free.metrics().map_err(LoadError::engine)?;
     let topic = stats.topic("t").cloned().unwrap_or_default();
     let entry_bytes = topic.bytes / topic.entries.max(1);
     let mut collected = collector.collect(watch, what)?;

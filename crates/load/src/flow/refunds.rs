@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use pelton::{DispatchRate, Message, Position, Producer, SharedConsumer, Topic};
+use pelton::policy::DispatchRate;
+use pelton::{Message, Position, Producer, SharedConsumer, Topic};
 
 use super::figure::{Expected, Figure};
 use super::harness::Harness;

@@ -2,7 +2,8 @@
 //!
 //! In `wake`, an event arrives halfway between two tokens.
 
-use pelton::{Consumer, Delivery, DispatchRate, Message, Policy, SubscriptionKind};
+use pelton::policy::DispatchRate;
+use pelton::{Consumer, Delivery, Message, Policy, SubscriptionKind};
 
 use super::figure::{Expected, Figure};
 use super::harness::{Harness, take};

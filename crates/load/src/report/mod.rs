@@ -16,7 +16,7 @@ pub(crate) mod table;
 
 use std::collections::BTreeMap;
 
-use pelton::Trace;
+use pelton::diagnostics::Trace;
 use pelton_metrics::{Histogram, Stages};
 use serde::Serialize;
 

@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crossbeam_channel::{Receiver, Sender as Arrivals, after, unbounded};
-use pelton::{Clock, Durability, Engine, HandlerGuard, InitialPosition, Topic, TopicMoved};
+use pelton::balancing::TopicMoved;
+use pelton::threading::Clock;
+use pelton::{Durability, Engine, HandlerGuard, InitialPosition, Topic};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;

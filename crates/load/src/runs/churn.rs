@@ -65,7 +65,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, seconds: f64) -> Result<Part, LoadError
     session.driver.flush()?;
     session
         .driver
-        .compare_acks(&engine.stats().map_err(LoadError::engine)?);
+        .compare_acks(&engine.metrics().map_err(LoadError::engine)?);
     let mut part = session.part("key-churn", measured_s)?;
     report(&mut part, &totals, bench.options.message_bytes());
     drop(session);
@@ -109,7 +109,7 @@ fn churn(
 
 impl ChurnStats {
     fn sample(&mut self, engine: &Engine) -> Result<(), LoadError> {
-        let stats = engine.stats().map_err(LoadError::engine)?;
+        let stats = engine.metrics().map_err(LoadError::engine)?;
         let measured = stats.merged();
         self.read_bytes = measured.counters.get(Counter::BytesRead);
         self.written_bytes = measured.counters.get(Counter::BytesWritten);

@@ -5,7 +5,9 @@
 
 use std::collections::VecDeque;
 
-use pelton::{Clock, Engine, EngineStats, Pending, Producer, Topic};
+use pelton::stats::EngineMetrics;
+use pelton::threading::Clock;
+use pelton::{Engine, Pending, Producer, Topic};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
@@ -311,7 +313,7 @@ struct RequestLoad<'e> {
 enum Request {
     Topic(Pending<Result<Topic, pelton::Error>>),
     Producer(Box<Pending<Result<Producer, pelton::Error>>>),
-    Stats(Pending<Result<EngineStats, pelton::Error>>),
+    Stats(Pending<Result<EngineMetrics, pelton::Error>>),
 }
 
 /// A response, kept alive until it is timed because dropping a producer sends another request.
@@ -394,7 +396,7 @@ impl<'e> RequestLoad<'e> {
     fn send(&mut self, n: u64, due_ns: u64) {
         let topic = &self.topics[n as usize % self.topics.len()];
         let request = match () {
-            () if n % STATS_EVERY == STATS_EVERY - 1 => Request::Stats(self.engine.begin_stats()),
+            () if n % STATS_EVERY == STATS_EVERY - 1 => Request::Stats(self.engine.begin_metrics()),
             () if n.is_multiple_of(2) => {
                 let again = self.engine.topic(topic.name());
                 Request::Topic(again.durability(topic.durability()).begin())

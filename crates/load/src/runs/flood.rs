@@ -8,7 +8,9 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release},
 };
 
-use pelton::{Clock, EngineStats, HandlerGuard, InitialPosition, Topic, Verdict as HandlerVerdict};
+use pelton::stats::EngineMetrics;
+use pelton::threading::Clock;
+use pelton::{HandlerGuard, InitialPosition, Topic, Verdict as HandlerVerdict};
 
 use crate::bench::Shape;
 use crate::error::LoadError;
@@ -126,7 +128,7 @@ impl Flood {
     }
 
     /// Returns the verdict, with ack counts from `stats`. Call after [`Flood::drain`].
-    pub(crate) fn verdict(&self, stats: &EngineStats) -> Verdict {
+    pub(crate) fn verdict(&self, stats: &EngineMetrics) -> Verdict {
         let each = self.topics.iter().flat_map(|topic| {
             let found = |name| stats.subscription(topic.name(), name);
             SUBSCRIPTIONS.into_iter().filter_map(found)

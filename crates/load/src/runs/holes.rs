@@ -1,8 +1,9 @@
 //! The `ack-holes` scenario: ack cost, memory use and crash recovery time with a million ack holes.
 
+use pelton::consumers::OnDrop;
 use pelton::{
-    Consumer, Durability, Engine, InitialPosition, Message, OnDrop, Policy, Position,
-    SubscriptionKind, Topic,
+    Consumer, Durability, Engine, InitialPosition, Message, Policy, Position, SubscriptionKind,
+    Topic,
 };
 use pelton_shard::broker::update;
 

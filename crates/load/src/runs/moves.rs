@@ -1,6 +1,7 @@
 //! The `move` scenario: repeatedly moves a topic between two busy shards.
 
-use pelton::{Engine, MoveRecord, Pending};
+use pelton::balancing::MoveRecord;
+use pelton::{Engine, Pending};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;

@@ -5,7 +5,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release},
 };
 
-use pelton::{Clock, Engine, InitialPosition, Message, Topic, Verdict as HandlerVerdict};
+use pelton::threading::Clock;
+use pelton::{Engine, InitialPosition, Message, Topic, Verdict as HandlerVerdict};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;

@@ -2,7 +2,8 @@
 
 use std::task::{Context, Waker};
 
-use pelton::{Message, Producer, Topic, TrySendError};
+use pelton::error::TrySendError;
+use pelton::{Message, Producer, Topic};
 
 use crate::driver::tuning::queue;
 use crate::error::LoadError;

@@ -50,7 +50,7 @@ impl Header {
 
     /// Parses the header of an entry that was sent as a single message.
     #[inline]
-    pub(crate) fn of_first(mut messages: pelton::Messages<'_>) -> Option<Header> {
+    pub(crate) fn of_first(mut messages: pelton::consumers::Messages<'_>) -> Option<Header> {
         Header::read(messages.next()?.payload)
     }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pelton::{SubscriptionKind, WINDOW_MESSAGES_MAX};
+use pelton::SubscriptionKind;
+use pelton::consumers::WINDOW_MESSAGES_MAX;
 use pelton_sys::nanos;
 
 use crate::error::LoadError;

@@ -3,7 +3,6 @@
 //! | Call | Returns | Use |
 //! |---|---|---|
 //! | [`Engine::metrics`] | [`EngineMetrics`] | Totals since the engine was opened, also in Prometheus format |
-//! | [`Engine::stats`] | [`EngineStats`] | Every shard, topic and consumer |
 //! | [`Engine::topics`] | [`TopicSummary`] | A list of the topics |
 //! | [`Topic::subscriptions`] | [`SubscriptionStats`] | The backlog and the consumers of a topic's subscriptions |
 //! | [`Engine::memory`] | [`MemoryStats`] | Each shard's use of memory |
@@ -15,20 +14,16 @@
 #[cfg(doc)]
 use crate::*;
 
-pub use crate::engine::{EngineMetrics, EngineStats, PROMETHEUS_CONTENT_TYPE};
+pub use crate::engine::{EngineMetrics, PROMETHEUS_CONTENT_TYPE};
 
 #[doc(inline)]
 pub use pelton_shard::broker::{
-    BrokerStats, ConsumerStats, KeyStats, KeyedPoolStats, StorageStats, SubscriptionLatency,
-    SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, WriteCounts,
+    ConsumerStats, KeyStats, KeyedPoolStats, StorageStats, SubscriptionLatency, SubscriptionStats,
+    Timestamps, TopicStats, TopicSummary, Waited, WriteCounts,
 };
 #[doc(inline)]
 pub use pelton_shard::metrics::{
     Counter, Counters, Histogram, ShardMetrics, Stage, Stages, Summary, Throttled,
 };
 #[doc(inline)]
-pub use pelton_shard::port::ShardStats;
-#[doc(inline)]
 pub use pelton_shard::port::memory::MemoryStats;
-#[doc(inline)]
-pub use pelton_shard::{LongTurn, TurnWork};

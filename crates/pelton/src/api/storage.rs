@@ -31,7 +31,7 @@
 //!   [`ReceiptError::Unknown`], and later sends with [`SendError::Poisoned`]. Reopen the engine to
 //!   recover the entries that had receipts.
 //! - A corrupt entry fails one receive with [`Gap`](crate::RecvError::Gap), and stays in the backlog.
-//!   [`SubscriptionStats::damaged_entries`] counts such entries, and [`ShardStats::notes`] identifies
+//!   [`SubscriptionStats::damaged_entries`] counts such entries, and [`EngineMetrics::notes`] identifies
 //!   the first.
 //! - A failed read is retried with exponential backoff from 10 ms to 10 s, while the subscription
 //!   waits at that entry ([`Why::ReadFailed`]).

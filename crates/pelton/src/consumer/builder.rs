@@ -365,7 +365,7 @@ impl SubscribeBuilder {
     ///     producer.send(price)?;
     /// }
     /// # producer.flush()?;
-    /// # engine.stats()?;
+    /// # topic.subscriptions()?;
     ///
     /// // Some time later:
     /// let message = consumer.recv_message()?;

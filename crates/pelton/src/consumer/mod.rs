@@ -362,7 +362,7 @@ impl Consumer {
     /// Returns the number of messages granted and not yet received, on all partitions. It is negative
     /// after an overshoot.
     ///
-    /// [`Engine::stats`](crate::Engine::stats) can show fewer, because the shard deducts permits at
+    /// [`Topic::subscriptions`](crate::Topic::subscriptions) can show fewer, because the shard deducts permits at
     /// dispatch.
     #[must_use]
     pub fn permits(&self) -> i64 {

@@ -1,7 +1,6 @@
 //! An engine's metrics, and their Prometheus text.
 
 use pelton_ordered::OrderedMap;
-use pelton_shard::broker::KeyedPoolStats;
 use pelton_shard::exposition::{
     self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, JOB_FAMILIES, LATENCY_FAMILIES,
     SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
@@ -12,10 +11,9 @@ use super::Engine;
 use super::stats::{ask_shards, join_all};
 use crate::error::{Action, Error};
 use crate::pending::Pending;
-use crate::port::ShardHandle;
+use crate::port::{ShardHandle, ShardStats};
 use crate::{
-    FastPath, MemoryStats, ShardHealth, ShardMetrics, ShardStats, StorageStats, SubscriptionStats,
-    TopicStats,
+    FastPath, MemoryStats, ShardHealth, ShardMetrics, StorageStats, SubscriptionStats, TopicStats,
 };
 
 /// The HTTP content type of [`EngineMetrics::to_prometheus`].
@@ -131,17 +129,34 @@ impl EngineMetrics {
         self.topics.values()
     }
 
+    /// Returns the statistics of a topic, under any spelling of its name. Each partition is a topic of
+    /// its own here.
+    #[must_use]
+    pub fn topic(&self, name: &str) -> Option<&TopicStats> {
+        let short = pelton_shard::names::short;
+        (self.topics.get(name)).or_else(|| self.topics().find(|it| short(&it.name) == short(name)))
+    }
+
+    /// Returns the statistics of a subscription. Messages that wait for a consumer on the fast path
+    /// count only as backlog here, while [`Topic::subscriptions`](crate::Topic::subscriptions) first
+    /// dispatches them.
+    #[must_use]
+    pub fn subscription(&self, topic: &str, name: &str) -> Option<&SubscriptionStats> {
+        let mut all = self.topic(topic)?.subscriptions.iter();
+        all.find(|it| it.name == name)
+    }
+
+    /// Returns what the shards have noted, such as the results of recovery and later problems.
+    pub fn notes(&self) -> impl Iterator<Item = &str> {
+        self.shards
+            .iter()
+            .flat_map(|it| &it.notes)
+            .map(String::as_str)
+    }
+
     /// Returns what [`Engine::explain_fast_path`] does, by name.
     pub fn fast_paths(&self) -> impl Iterator<Item = &FastPath> {
         self.topics().filter_map(|it| it.fast_path.as_deref())
-    }
-
-    /// Returns the figures of a subscription's keys, if it has a
-    /// [keyed pool](crate::SharedConsumer#keyed-pools). Each partition is a topic of its own here.
-    #[must_use]
-    pub fn keyed_pool(&self, topic: &str, subscription: &str) -> Option<KeyedPoolStats> {
-        let mut all = self.topics.get(topic)?.subscriptions.iter();
-        all.find(|it| it.name == subscription)?.keyed_pool
     }
 
     /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].

@@ -50,7 +50,6 @@ pub use control::ControlSocket;
 pub use driver::Driver;
 pub use metrics::{EngineMetrics, PROMETHEUS_CONTENT_TYPE};
 pub use simulated::Simulation;
-pub use stats::EngineStats;
 
 /// The subject of an error about the engine-wide limit.
 const ENGINE: &str = "the engine";
@@ -220,23 +219,6 @@ impl Engine {
         self.context.shards.command(shard, request, to_error)
     }
 
-    /// Returns the statistics of all shards. Blocks until each has replied.
-    ///
-    /// It first dispatches what waits for consumers on the fast path, which briefly takes those that are
-    /// behind off that path. [`Engine::metrics`] does not.
-    ///
-    /// # Errors
-    /// Fails if the engine is closed or this thread runs a shard.
-    pub fn stats(&self) -> Result<EngineStats, Error> {
-        self.wait_policy()
-            .call(Action::ReadStats, || self.begin_stats())
-    }
-
-    /// The non-blocking form of [`Engine::stats`].
-    pub fn begin_stats(&self) -> Pending<Result<EngineStats, Error>> {
-        stats::begin(self.wait_policy(), self.runtime.handles())
-    }
-
     /// Returns the disk use and collection work of each shard, by index. Blocks until each has
     /// replied. The cost does not depend on the number of topics.
     ///
@@ -321,7 +303,7 @@ impl Engine {
 
     /// Returns the startup decisions about spinning and CPU pinning, one per line.
     ///
-    /// Recovery results and later problems are in [`ShardStats::notes`](crate::ShardStats::notes).
+    /// Recovery results and later problems are in [`EngineMetrics::notes`].
     #[must_use]
     pub fn notes(&self) -> &[String] {
         self.runtime.notes()

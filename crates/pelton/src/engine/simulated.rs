@@ -36,7 +36,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// simulation.cut_power(driver);
 ///
 /// let (engine, mut driver) = simulation.open()?;
-/// let stats = driver.run_until(engine.begin_stats())?;
+/// let stats = driver.run_until(engine.begin_metrics())?;
 /// assert_eq!(stats.subscription("orders", "billing").unwrap().backlog_entries, 1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -285,7 +285,7 @@ mod tests {
             driver.run_for(Duration::from_secs(1));
             simulation.kill(driver);
             let (engine, mut driver) = simulation.open().unwrap();
-            let stats = driver.run_until(engine.begin_stats()).unwrap();
+            let stats = driver.run_until(engine.begin_metrics()).unwrap();
             assert_eq!(
                 stats.subscription("t", "s").unwrap().backlog_entries,
                 backlog

@@ -7,63 +7,9 @@ use pelton_shard::Router;
 
 use crate::error::{Action, Error, ErrorKind, Failure};
 use crate::pending::Pending;
-use crate::port::{NoReply, ShardHandle, ShardStats};
+use crate::port::{NoReply, ShardHandle};
 use crate::wait::WaitPolicy;
-use crate::{Explanation, ShardMetrics, StorageStats, SubscriptionStats, TopicStats};
-
-/// The statistics of all shards, returned by [`Engine::stats`](crate::Engine::stats).
-///
-/// Shards are sampled independently, so a migrating topic may be missing or listed twice. Each
-/// reports a few topics per turn, so only the figures within one topic are of the same instant.
-#[derive(Debug)]
-pub struct EngineStats {
-    /// The statistics of each shard, by index.
-    ///
-    /// Topic and subscription figures are current values, and `metrics` covers the time since the
-    /// engine was opened.
-    pub shards: Vec<ShardStats>,
-}
-
-impl EngineStats {
-    /// Returns the statistics of a topic.
-    #[must_use]
-    pub fn topic(&self, name: &str) -> Option<&TopicStats> {
-        let topics = || self.shards.iter().flat_map(|shard| &shard.broker.topics);
-        let short = pelton_shard::names::short;
-        let exact = topics().find(|topic| topic.name == name);
-        exact.or_else(|| topics().find(|topic| short(&topic.name) == short(name)))
-    }
-
-    /// Returns the statistics of a subscription.
-    #[must_use]
-    pub fn subscription(&self, topic: &str, name: &str) -> Option<&SubscriptionStats> {
-        self.topic(topic)?
-            .subscriptions
-            .iter()
-            .find(|subscription| subscription.name == name)
-    }
-
-    /// Returns the combined metrics of all shards.
-    #[must_use]
-    pub fn merged(&self) -> ShardMetrics {
-        let mut all = ShardMetrics::new();
-        for shard in &self.shards {
-            all.merge(&shard.metrics);
-        }
-        all
-    }
-}
-
-/// Requests statistics from every shard.
-pub(super) fn begin(
-    wait: WaitPolicy,
-    handles: &[ShardHandle],
-) -> Pending<Result<EngineStats, Error>> {
-    let shards = join_all(Vec::from_iter(handles.iter().map(ShardHandle::stats)));
-    ask_shards(wait, async move {
-        shards.await.map(|shards| EngineStats { shards })
-    })
-}
+use crate::{Explanation, StorageStats};
 
 /// Requests the storage figures of every shard.
 pub(super) fn begin_storage(

@@ -48,7 +48,7 @@ fn age_the_logs(engine: &Engine, driver: &mut Driver, rounds: u64, mut each_roun
 
 fn check(engine: &Engine, driver: &mut Driver, seed: u64) {
     let large = Vec::from_iter((0..20).map(|number| format!("{number:05}").repeat(2_000)));
-    let stats = driver.run_until(engine.begin_stats()).unwrap();
+    let stats = driver.run_until(engine.begin_metrics()).unwrap();
     for (name, subscription, expected) in [
         ("holes", "s", "14578"),
         ("batches", "s", "bd"),

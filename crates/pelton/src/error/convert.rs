@@ -1,13 +1,16 @@
 //! The kind that each of the other errors has as an [`Error`].
 
 use pelton_shard::BackupError;
+use pelton_shard::broker::keys::AssignError;
 use pelton_shard::port::MoveError;
 
 use super::ErrorKind as Kind;
+use super::request::WOULD_DEADLOCK;
 use super::{
     DecodeError, Error, OpenError, ParsePositionError, QUEUE_FULL, ReceiptError, RecvError,
     ReplyError, SendError, StageError, StoreError, TrySendError, WorkersError, WriteError,
 };
+use crate::Pending;
 
 /// Implements the conversion for each listed type, from an expression that gives the kind.
 macro_rules! convert {
@@ -29,6 +32,7 @@ convert! {
     RecvError: |error| of_recv(error);
     DecodeError: |_| Kind::Corrupt;
     ParsePositionError: |_| Kind::Invalid;
+    AssignError: |_| Kind::Invalid;
     StoreError: |error| match error {
         StoreError::Send(error) => of_send(error),
         StoreError::Receipt(error) => of_receipt(error),
@@ -80,7 +84,30 @@ impl<T> From<TrySendError<T>> for Error {
     }
 }
 
-/// The functions of [`inspect`](crate::inspect) and [`repair`](crate::repair) fail with I/O errors.
+/// [`Pending::wait`] fails with itself on a thread that runs a shard. This drops it.
+impl<T> From<Pending<T>> for Error {
+    #[cold]
+    fn from(_: Pending<T>) -> Error {
+        let text = format!("waiting for a request would deadlock: {WOULD_DEADLOCK}");
+        Error::new(Kind::WouldBlock, text)
+    }
+}
+
+/// Checks such as [`Policy::check`](crate::Policy::check) fail with a text. The kind is `Invalid`.
+impl From<&'static str> for Error {
+    fn from(text: &'static str) -> Error {
+        Error::new(Kind::Invalid, text)
+    }
+}
+
+/// Parsers such as [`Disk::parse`](crate::storage::Disk::parse) fail with a text. The kind is `Invalid`.
+impl From<String> for Error {
+    fn from(text: String) -> Error {
+        Error::new(Kind::Invalid, text)
+    }
+}
+
+/// Lets a function that returns [`Result`](crate::Result) use files and sockets too.
 impl From<std::io::Error> for Error {
     #[cold]
     fn from(error: std::io::Error) -> Error {

@@ -5,10 +5,9 @@ use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Waker};
 
-use pelton::{
-    BacklogPolicy, BacklogQuota, Durability, Engine, InitialPosition, Message, Producer,
-    ReceiptError, SendError, SubscriptionKind, Verdict,
-};
+use pelton::error::{ReceiptError, SendError};
+use pelton::policy::{BacklogPolicy, BacklogQuota};
+use pelton::{Durability, Engine, InitialPosition, Message, Producer, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, Wakes, block_on, memory, receive, small};
 use crate::first_message::FirstMessage;

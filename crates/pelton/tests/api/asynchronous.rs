@@ -8,6 +8,7 @@ use pelton::SubscriptionKind;
 
 use crate::common::{LONG, Wakes, block_on, eventually, memory, receive, small, subscribed};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 #[test]
 fn everything_can_be_awaited() {

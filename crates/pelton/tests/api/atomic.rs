@@ -5,11 +5,14 @@ mod job_commits;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::error::ErrorKind;
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::{Obstacle, Why};
+use pelton::error::{ErrorKind, ReceiptError, WriteError};
+use pelton::pipeline::{AtomicWriter, WriteReceipt};
+use pelton::policy::{BacklogPolicy, BacklogQuota};
+use pelton::simulation::Fault;
 use pelton::{
-    AtomicWriter, BacklogPolicy, BacklogQuota, Consumer, Delivery, Durability, Engine, Fault,
-    InitialPosition, Message, Obstacle, OnDrop, Policy, Position, ReceiptError, Topic, Why,
-    WriteError, WriteReceipt,
+    Consumer, Delivery, Durability, Engine, InitialPosition, Message, Policy, Position, Topic,
 };
 use pelton_shard::broker::update;
 

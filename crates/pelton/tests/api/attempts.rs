@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::Why;
 use pelton::stats::Counter;
-use pelton::{DeadLetter, Delivery, Durability, OnDrop, Policy, SubscriptionKind, Why};
+use pelton::{DeadLetter, Delivery, Durability, Policy, SubscriptionKind};
 use pelton_shard::broker::update;
 
 use crate::common::{eventually, small};
 use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
+use crate::snapshot::Stats;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -10,9 +10,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use pelton::error::ErrorKind;
+use pelton::storage::BackupReport;
+use pelton::threading::Clock;
 use pelton::{
-    BackupReport, Clock, DeadLetter, Durability, Engine, Pending, Policy, Producer,
-    SubscriptionKind, Topic, inspect,
+    DeadLetter, Durability, Engine, Pending, Policy, Producer, SubscriptionKind, Topic, inspect,
 };
 use pelton_shard::broker::update;
 use tempfile::TempDir;
@@ -20,6 +21,7 @@ use tempfile::TempDir;
 use crate::common::{LONG, memory, receive, shared, small, stats_of};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 use crate::volume::volume;
 
 /// Every message whose number is a multiple of this is rejected.

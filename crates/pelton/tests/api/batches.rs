@@ -5,9 +5,11 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::consumers::OnDrop;
+use pelton::error::SendError;
 use pelton::{
-    Consumer, DeadLetter, Durability, Engine, InitialPosition, Message, OnDrop, Policy,
-    ReceivedMessage, SendError, Verdict,
+    Consumer, DeadLetter, Durability, Engine, InitialPosition, Message, Policy, ReceivedMessage,
+    Verdict,
 };
 use pelton_shard::broker::update;
 

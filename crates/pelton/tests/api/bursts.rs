@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pelton::{Consumer, Delivery, Durability, MemoryStats, Message, SubscriptionKind};
+use pelton::stats::MemoryStats;
+use pelton::{Consumer, Delivery, Durability, Message, SubscriptionKind};
 
 use crate::fixture::Fixture;
 

@@ -1,8 +1,9 @@
 //! Messages that are written in place.
 
+use pelton::error::SendError;
+use pelton::producers::{KEY_BYTES_MAX, key_hash};
 use pelton::{
-    DeadLetter, Durability, Engine, InitialPosition, KEY_BYTES_MAX, Producer, SendError,
-    SubscriptionKind, Verdict, key_hash,
+    DeadLetter, Durability, Engine, InitialPosition, Producer, SubscriptionKind, Verdict,
 };
 
 use crate::common::{LONG, memory, receive, shared, small, subscribed};

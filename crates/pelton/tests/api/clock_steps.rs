@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::Shared;
-use pelton::{BacklogPolicy, InitialPosition, Message, Policy};
+use pelton::policy::BacklogPolicy;
+use pelton::{InitialPosition, Message, Policy};
 
 use crate::fixture::Fixture;
 

@@ -10,12 +10,15 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
+use pelton::stats::SubscriptionStats;
+use pelton::threading::Clock;
 use pelton::{
-    Builder, Clock, Consumer, Delivery, Engine, InitialPosition, Pending, Policy, SharedConsumer,
-    SubscriptionKind, SubscriptionStats, Topic,
+    Builder, Consumer, Delivery, Engine, InitialPosition, Pending, Policy, SharedConsumer,
+    SubscriptionKind, Topic,
 };
 
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 use crate::volume::volume;
 
 /// A timeout that only a failing test reaches, even on a loaded machine.
@@ -308,7 +311,7 @@ impl Random {
 }
 
 /// A retention with which a topic that nobody reads drops its older messages, and refuses no send.
-pub(crate) const ONE_MIB: pelton::Retention = pelton::Retention {
+pub(crate) const ONE_MIB: pelton::policy::Retention = pelton::policy::Retention {
     retention_time_in_minutes: -1,
     retention_size_in_mb: 1,
 };

@@ -135,7 +135,7 @@ fn an_update_that_expires_does_not_bring_the_old_value_back() {
 fn a_subscribe_fails_while_the_view_cannot_catch_up() {
     let mut fixture = compacted(Synced);
     send(&mut fixture, "a=1 a=2");
-    fixture.world.fault(pelton::Fault::Sync);
+    fixture.world.fault(pelton::simulation::Fault::Sync);
     let receipt = fixture.producer.send("fails").unwrap();
     fixture.driver.run_until(receipt).unwrap_err();
     let late = fixture.topic.subscribe("late").non_durable();

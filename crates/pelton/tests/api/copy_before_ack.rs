@@ -11,10 +11,14 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::Durability::{Synced, Written};
+use pelton::consumers::OnDrop;
+use pelton::pipeline::Forwarder;
+use pelton::policy::Letters;
+use pelton::simulation::Simulation;
 use pelton::workers::{JobError, Stop};
 use pelton::{
-    Consumer, DeadLetter, Driver, Durability, Engine, Forwarder, HandlerDelivery, Letters, OnDrop,
-    Policy, Producer, Simulation, SubscriptionKind, Topic, Verdict,
+    Consumer, DeadLetter, Driver, Durability, Engine, HandlerDelivery, Policy, Producer,
+    SubscriptionKind, Topic, Verdict,
 };
 use pelton_shard::broker::update;
 use pelton_sys::HeldSyncs;

@@ -1,6 +1,7 @@
 //! CPU lists, pinning and the automatic number of shards.
 
-use pelton::{Engine, OpenError};
+use pelton::Engine;
+use pelton::error::OpenError;
 use pelton_sys::{CpuSet, cpus_allowed, quota};
 
 use crate::common::{LONG, small};
@@ -23,7 +24,7 @@ fn engines_in_one_process_never_share_a_cpu() {
     assert!(refusal(listed()).contains("another engine in this process holds CPU"));
     assert!(refusal(listed().auto_shards()).contains("1 shard on the CPU list"));
 
-    let shards = cpus_allowed().len().min(pelton::SHARDS_MAX);
+    let shards = cpus_allowed().len().min(pelton::threading::SHARDS_MAX);
     if shards == cpus_allowed().len() {
         let unpinned = Engine::in_memory().pin(true).shards(shards).open().unwrap();
         assert!(unpinned.cpus().is_empty());

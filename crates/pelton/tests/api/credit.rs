@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use pelton::Durability::Memory;
 use pelton::SubscriptionKind::Exclusive;
-use pelton::{
-    BacklogPolicy, BacklogQuota, Delivery, Message, Policy, Position, Producer, ReceiptError,
-};
+use pelton::error::ReceiptError;
+use pelton::policy::{BacklogPolicy, BacklogQuota};
+use pelton::{Delivery, Message, Policy, Position, Producer};
 use pelton_shard::broker::update;
 
 use crate::first_message::FirstMessage;

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use pelton::error::ReceiptError;
+use pelton::policy::BacklogPolicy;
 use pelton::{
-    BacklogPolicy, Consumer, DeadLetter, Driver, Durability, Engine, InitialPosition, Message,
-    Policy, Producer, ReceiptError, SubscriptionKind, Topic, Verdict,
+    Consumer, DeadLetter, Driver, Durability, Engine, InitialPosition, Message, Policy, Producer,
+    SubscriptionKind, Topic, Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, shared, small};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 fn policy(max_redeliver_count: u32) -> Policy {
     update!(Policy {
@@ -183,7 +186,7 @@ fn an_entry_of_the_maximum_size_can_be_a_dead_letter() {
             .unwrap()
             .merged()
             .counters
-            .warnings(pelton::Warning::OriginDropped);
+            .warnings(pelton::diagnostics::Warning::OriginDropped);
         assert_eq!(warnings, u64::from(!has_room_for_origin));
     }
 }
@@ -208,7 +211,7 @@ fn a_dead_letter_holds_only_the_unacked_messages_of_its_batch() {
     c.reject();
     let letter = dead.recv_timeout(LONG).unwrap().expect("a letter");
     assert_eq!(Vec::from_iter(letter.messages()), messages[1..]);
-    assert_eq!(letter.key_hash(), pelton::key_hash(b"b"));
+    assert_eq!(letter.key_hash(), pelton::producers::key_hash(b"b"));
 }
 
 #[test]

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use pelton::{
-    Clock, Durability, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind, Why,
-};
+use pelton::diagnostics::Why;
+use pelton::error::ReceiptError;
+use pelton::threading::Clock;
+use pelton::{Durability, Engine, Message, Policy, Receipt, SubscriptionKind};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_of, subscribed};

@@ -4,17 +4,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use pelton::error::ErrorKind;
+use pelton::error::{ErrorKind, ReceiptError, SendError};
+use pelton::policy::DispatchRate;
+use pelton::producers::ProducerAccess;
+use pelton::threading::Clock;
 use pelton::{
-    Clock, Consumer, Delivery, DispatchRate, Driver, Durability, Engine, InitialPosition, Message,
-    Pending, Policy, ProducerAccess, ReceiptError, RecvError, SendError, SubscriptionKind, Topic,
-    Verdict,
+    Consumer, Delivery, Driver, Durability, Engine, InitialPosition, Message, Pending, Policy,
+    RecvError, SubscriptionKind, Topic, Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::common::small;
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 #[test]
 fn a_message_round_trips_on_one_thread() {
@@ -58,7 +61,7 @@ fn blocking_calls_on_the_driver_thread_return_would_block() {
     let receipt = producer.send("x").unwrap();
     assert_eq!(receipt.wait(), Err(ReceiptError::WouldBlock));
     assert_eq!(producer.flush(), Err(ReceiptError::WouldBlock));
-    let pending: Pending<_> = engine.begin_stats();
+    let pending: Pending<_> = engine.begin_metrics();
     let pending = pending.wait().expect_err("waiting would deadlock");
     driver.run_until(pending).unwrap();
     assert!(receipt.wait().is_ok(), "a completed receipt does not block");
@@ -84,7 +87,7 @@ fn make_blocking_calls(engine: &Engine, topic: &Topic) {
             "{:?}",
             engine.move_topic(name, 1 - topic.shard() as u32, "")
         ),
-        format!("{:?}", engine.stats()),
+        format!("{:?}", engine.metrics()),
         format!("{:?}", topic.set_paused("s", true)),
         format!(
             "{:?}",

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use pelton::{
-    Disk, Durability, Engine, InitialPosition, ReceiptError, SendError, SubscriptionKind, inspect,
-};
+use pelton::error::{ReceiptError, SendError};
+use pelton::storage::Disk;
+use pelton::{Durability, Engine, InitialPosition, SubscriptionKind, inspect};
 
 use crate::block_segments::BlockedSegments;
 use crate::common::{LONG, eventually, receive, small, stats_of};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 /// Returns a payload large enough to roll segments of 64 KiB quickly.
 fn payload(i: u32) -> Vec<u8> {
@@ -335,7 +336,11 @@ fn a_corrupt_entry_fails_a_call_before_anything_overtakes_it() {
     crate::common::until("the handler has stopped", || {
         let mut all = engine.explain().unwrap().into_iter();
         all.any(|it| {
-            it.subscription == "handler" && it.reasons.iter().any(|it| it.why == pelton::Why::Gap)
+            it.subscription == "handler"
+                && it
+                    .reasons
+                    .iter()
+                    .any(|it| it.why == pelton::diagnostics::Why::Gap)
         })
     });
     crate::common::some_turns(&engine);

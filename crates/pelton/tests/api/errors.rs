@@ -4,11 +4,9 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pelton::error::ErrorKind;
-use pelton::{
-    Durability, Engine, KEY_BYTES_MAX, Message, OpenError, RecvError, SendError, SubscriptionKind,
-    TrySendError,
-};
+use pelton::error::{ErrorKind, OpenError, SendError, TrySendError};
+use pelton::producers::KEY_BYTES_MAX;
+use pelton::{Durability, Engine, Message, RecvError, SubscriptionKind};
 
 use crate::common::{LONG, memory, receive, shared, small, subscribed};
 use crate::failed::Failed;
@@ -339,7 +337,7 @@ fn every_handle_reports_a_closed_engine() {
             .delete_topic("t")
             .failed_with(ErrorKind::Closed, "closed")
     );
-    assert!(engine.stats().is_err());
+    assert!(engine.metrics().is_err());
     assert!(
         topic
             .producer()
@@ -513,6 +511,9 @@ fn round_trip(engine: &Engine, payload: &[u8]) -> pelton::Result<Vec<u8>> {
     let mut producer = topic.producer().open()?;
     producer.send(payload)?.wait()?;
     producer.try_send(payload)?;
+    topic.begin_policy().wait()??.check()?;
+    pelton::consumers::KeyRange::new(0, 9)?;
+    pelton::storage::Disk::parse("pread")?;
     let message = consumer.recv_message()?;
     let _: pelton::Position = message.position().to_string().parse()?;
     Ok(message.payload().to_vec())

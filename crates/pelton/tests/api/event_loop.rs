@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
+use pelton::storage::Disk;
+use pelton::threading::Work;
 use pelton::{
-    Consumer, Delivery, Disk, Driver, Durability, Engine, Message, Pending, Producer, Topic,
-    Verdict, Work,
+    Consumer, Delivery, Driver, Durability, Engine, Message, Pending, Producer, Topic, Verdict,
 };
 
 use crate::common::{LONG, small};

@@ -2,7 +2,9 @@
 
 use std::sync::mpsc;
 
-use pelton::{Clock, Engine, InitialPosition, SubscriptionKind, Verdict, Why};
+use pelton::diagnostics::Why;
+use pelton::threading::Clock;
+use pelton::{Engine, InitialPosition, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, eventually, memory, receive, some_turns, subscribed};
 use crate::fixture::Fixture;

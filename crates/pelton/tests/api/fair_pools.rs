@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::Why;
+use pelton::policy::DispatchRate;
 use pelton::{
-    Delivery, DispatchRate, Engine, InitialPosition, Message, OnDrop, Position, SharedConsumer,
-    SubscribeBuilder, Why,
+    Delivery, Engine, InitialPosition, Message, Position, SharedConsumer, SubscribeBuilder,
 };
 
 use crate::first_message::FirstMessage;

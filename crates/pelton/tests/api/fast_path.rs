@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
-use pelton::ReceiveFallback::{Expiry, KeyedPool, Limit};
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
-use pelton::{
-    Consumer, Delivery, DispatchRate, EngineMetrics, Message, Policy, ReceiveFallback, SeekTo,
-    SendFallback, SharedConsumer,
-};
+use pelton::diagnostics::ReceiveFallback::{Expiry, KeyedPool, Limit};
+use pelton::diagnostics::{ReceiveFallback, SendFallback};
+use pelton::policy::DispatchRate;
+use pelton::stats::EngineMetrics;
+use pelton::{Consumer, Delivery, Message, Policy, SeekTo, SharedConsumer};
 
 use crate::fixture::{Fixture, letters};
 use crate::shared_tail::{append, open_tail, take_leased};

@@ -3,12 +3,17 @@
 
 use std::time::Duration;
 
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::Why;
+use pelton::simulation::Simulation;
+use pelton::stats::SubscriptionStats;
 use pelton::{
-    Consumer, DeadLetter, Delivery, Driver, Durability, Engine, InitialPosition, Message, OnDrop,
-    Policy, Position, Producer, SeekTo, Simulation, SubscribeBuilder, SubscriptionKind,
-    SubscriptionStats, Topic, Why,
+    Consumer, DeadLetter, Delivery, Driver, Durability, Engine, InitialPosition, Message, Policy,
+    Position, Producer, SeekTo, SubscribeBuilder, SubscriptionKind, Topic,
 };
 use pelton_shard::broker::update;
+
+use crate::snapshot::Stats;
 
 /// Longer than any operation that does not wait for a timer.
 const BRIEF_RUN: Duration = Duration::from_millis(50);

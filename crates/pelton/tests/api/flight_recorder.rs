@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use pelton::{Activity, Engine, OpenError, Span, Verdict};
+use pelton::diagnostics::Span;
+use pelton::error::OpenError;
+use pelton::{Activity, Engine, Verdict};
 use pelton_sys::{ThreadTimer, cpus_allowed, pin};
 
 use crate::common::{LONG, memory, receive, small, subscribed};

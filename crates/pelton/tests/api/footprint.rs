@@ -84,7 +84,7 @@ fn handles_that_keep_up_stay_small_and_leave_the_report_when_dropped() {
 #[test]
 fn spare_blocks_that_were_never_written_are_not_reported() {
     // While the clock stands still, each refill of the tail makes its spare blocks grow.
-    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let _consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();

@@ -4,15 +4,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use pelton::diagnostics::{Obstacle, Why};
 use pelton::error::ErrorKind;
+use pelton::policy::BacklogPolicy;
+use pelton::simulation::Fault;
 use pelton::{
-    BacklogPolicy, Consumer, Driver, Durability, Engine, Fault, HandlerGuard, InitialPosition,
-    Message, Obstacle, Policy, SubscriptionKind, Topic, Verdict, Why,
+    Consumer, Driver, Durability, Engine, HandlerGuard, InitialPosition, Message, Policy,
+    SubscriptionKind, Topic, Verdict,
 };
 
 use crate::common::{LONG, eventually, memory, small, subscribed};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -131,7 +135,7 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn open(world: &pelton::Simulation) -> Pipe {
+    fn open(world: &pelton::simulation::Simulation) -> Pipe {
         let (engine, mut driver) = world.open_with_shards(2).unwrap();
         let [source, target] = [("source", 0), ("target", 1)].map(|(name, shard)| {
             let topic = driver.run_until(engine.topic(name).begin()).unwrap();
@@ -541,7 +545,7 @@ fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
     const FORWARDS_FROM: u64 = 3_000;
     const PANICS_AT: u64 = 4_950;
     for (call_ns, expected_pass) in [(10, 1_000), (50, 400), (10_000, 100)] {
-        let (clock, hands) = pelton::Clock::manual();
+        let (clock, hands) = pelton::threading::Clock::manual();
         let (engine, mut driver) = Engine::in_memory()
             .clock(clock.clone())
             .open_driven()
@@ -599,7 +603,7 @@ fn a_fast_handlers_entry_keeps_its_place_among_its_other_outputs() {
     // `e` forwards the entry, `m` forwards a message, and `!` rejects the entry.
     const PLANS: [&str; 8] = ["e", "e", "em", "me", "ee", "e!", "", "eme"];
     for is_exactly_once in [false, true] {
-        let (clock, hands) = pelton::Clock::manual();
+        let (clock, hands) = pelton::threading::Clock::manual();
         let builder = Engine::in_memory().clock(clock.clone());
         let (engine, mut driver) = builder.open_driven().unwrap();
         let [source, target] =
@@ -630,7 +634,7 @@ fn a_fast_handlers_entry_keeps_its_place_among_its_other_outputs() {
             producer.try_send(message).unwrap();
             let steps = plan.chars().filter(|_| !plan.ends_with('!'));
             expected.extend(steps.map(|step| match step {
-                'e' => (payload.to_vec(), pelton::key_hash(&payload)),
+                'e' => (payload.to_vec(), pelton::producers::key_hash(&payload)),
                 _ => (b"m".to_vec(), 0),
             }));
             if number % 100 == 0 {

@@ -3,7 +3,8 @@
 use std::sync::mpsc;
 
 use pelton::error::ErrorKind;
-use pelton::{CloseReason, Engine, InitialPosition, Message, RecvError, SubscriptionKind, Verdict};
+use pelton::pipeline::CloseReason;
+use pelton::{Engine, InitialPosition, Message, RecvError, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, block_on, eventually, memory, receive, subscribed};
 use crate::failed::Failed;
@@ -197,7 +198,7 @@ fn a_reject_applies_even_if_a_nack_in_the_same_run_rewinds() {
 #[test]
 fn the_fast_handlers_of_a_topic_share_one_short_turn() {
     for handlers in [1, 4] {
-        let (clock, hands) = pelton::Clock::manual();
+        let (clock, hands) = pelton::threading::Clock::manual();
         let builder = Engine::in_memory().clock(clock.clone());
         let (engine, mut driver) = builder.open_driven().unwrap();
         let topic = driver.run_until(engine.topic("t").begin()).unwrap();

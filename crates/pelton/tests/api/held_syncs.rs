@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
-use pelton::{Clock, Durability, Engine, Why};
+use pelton::diagnostics::Why;
+use pelton::threading::Clock;
+use pelton::{Durability, Engine};
 use pelton_sys::HeldSyncs;
 
 use crate::common::{receive, until};
 use crate::mappable::mappable_dir;
+use crate::snapshot::Stats;
 
 const MIB: u64 = 1 << 20;
 

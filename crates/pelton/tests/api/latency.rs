@@ -5,9 +5,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::{
-    Clock, Delivery, Driver, Durability, Engine, Message, Producer, SubscriptionKind, Verdict,
-};
+use pelton::threading::Clock;
+use pelton::{Delivery, Driver, Durability, Engine, Message, Producer, SubscriptionKind, Verdict};
 
 use crate::fixture::Fixture;
 
@@ -189,7 +188,7 @@ fn run_in_closure(is_handler: bool, load: Load) {
         .unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let ((sender, latencies), clocks) = (mpsc::channel(), (clock.clone(), manual.clone()));
-    let work = move |mut messages: pelton::Messages<'_>| {
+    let work = move |mut messages: pelton::consumers::Messages<'_>| {
         let [due_ns, work_ns] = times(messages.next().unwrap().payload);
         let end_ns = clocks.0.now_ns() + work_ns;
         clocks.1.set_ns(end_ns);

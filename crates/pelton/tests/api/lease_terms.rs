@@ -6,7 +6,11 @@ use std::time::Duration;
 
 use pelton::Durability::Memory;
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::{Consumer, Delivery, DispatchRate, KeyRange, Message, Policy, Why, key_hash};
+use pelton::consumers::KeyRange;
+use pelton::diagnostics::Why;
+use pelton::policy::DispatchRate;
+use pelton::producers::key_hash;
+use pelton::{Consumer, Delivery, Message, Policy};
 
 use crate::common::Wakes;
 use crate::first_message::FirstMessage;

@@ -38,7 +38,7 @@ fn lone_messages_and_runs_arrive_in_order_and_are_acked() {
                 delivery.ack();
             }
         }
-        let each = |entry: pelton::Entry<'_>| {
+        let each = |entry: pelton::consumers::Entry<'_>| {
             got.push(number(entry.payload()));
             Verdict::Ack
         };

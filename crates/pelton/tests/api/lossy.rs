@@ -4,9 +4,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::policy::{BacklogPolicy, BacklogQuota};
 use pelton::{
-    BacklogPolicy, BacklogQuota, Consumer, Durability, Engine, HandlerGuard, InitialPosition,
-    Message, Policy, SubscriptionKind, Verdict,
+    Consumer, Durability, Engine, HandlerGuard, InitialPosition, Message, Policy, SubscriptionKind,
+    Verdict,
 };
 use pelton_shard::broker::update;
 

@@ -23,6 +23,8 @@ mod message_ids;
 mod message_loops;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
+#[path = "../../../../tests/snapshot.rs"]
+mod snapshot;
 #[path = "../../../../tests/volume.rs"]
 mod volume;
 

@@ -7,8 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
+use pelton::consumers::Select;
 use pelton::workers::{JobError, Stop};
-use pelton::{Driver, Engine, InitialPosition, Producer, Select, SharedConsumer, Topic};
+use pelton::{Driver, Engine, InitialPosition, Producer, SharedConsumer, Topic};
 
 use crate::common::{LONG, Wakes, small};
 

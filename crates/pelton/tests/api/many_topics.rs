@@ -1,11 +1,16 @@
 //! Statistics and explanations of more topics than one turn reports.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
 use pelton::error::ErrorKind;
-use pelton::{DispatchRate, Driver, Engine, Pending, Policy};
+use pelton::policy::DispatchRate;
+use pelton::{Driver, Engine, Policy};
 use pelton_shard::broker::update;
 
 use crate::common::{block_on, small};
 use crate::failed::Failed;
+use crate::snapshot::Stats;
 
 const TOPICS: usize = 500;
 
@@ -14,10 +19,11 @@ fn names() -> Vec<String> {
 }
 
 /// Returns the result and the number of turns that it took.
-fn count_turns<T>(driver: &mut Driver, mut pending: Pending<T>) -> (T, usize) {
+fn count_turns<T>(driver: &mut Driver, mut request: impl Future<Output = T> + Unpin) -> (T, usize) {
+    let mut task = Context::from_waker(Waker::noop());
     for turns in 1..10_000 {
         driver.run_once();
-        if let Some(result) = pending.try_take() {
+        if let Poll::Ready(result) = Pin::new(&mut request).poll(&mut task) {
             return (result, turns);
         }
     }

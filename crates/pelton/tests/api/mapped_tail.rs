@@ -6,11 +6,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pelton::error::ErrorKind;
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::{FailureKind, SendFallback};
+use pelton::error::{ErrorKind, OpenError};
+use pelton::policy::Retention;
 use pelton::{
-    Builder, Consumer, Delivery, Driver, Durability, Engine, FailureKind, InitialPosition, Message,
-    OnDrop, OpenError, Policy, Position, Producer, Retention, SendFallback, SubscriptionKind,
-    Topic, inspect, repair,
+    Builder, Consumer, Delivery, Driver, Durability, Engine, InitialPosition, Message, Policy,
+    Position, Producer, SubscriptionKind, Topic, inspect, repair,
 };
 use pelton_shard::broker::update;
 use tempfile::TempDir;
@@ -20,6 +22,7 @@ use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::mappable::mappable_dir;
 use crate::shared_tail::take_leased;
+use crate::snapshot::Stats;
 
 const TAIL: &str = "shard-0/tail";
 

@@ -5,10 +5,11 @@ mod waiting_jobs;
 
 use std::task::{Context, Waker};
 
-use pelton::{
-    Builder, Clock, Consumer, Driver, Durability, Engine, Idle, MemoryPart, MemoryStats, Producer,
-    Topic, TrySendError, Verdict, Why,
-};
+use pelton::diagnostics::{MemoryPart, Why};
+use pelton::error::TrySendError;
+use pelton::stats::MemoryStats;
+use pelton::threading::{Clock, Idle};
+use pelton::{Builder, Consumer, Driver, Durability, Engine, Producer, Topic, Verdict};
 
 use crate::common::{LONG, receive, subscribed};
 use crate::first_message::FirstMessage;
@@ -324,7 +325,7 @@ fn unacked_entries_are_reported_and_hold_their_subscription_at_the_limit() {
             .unwrap()
             .merged()
             .counters
-            .warnings(pelton::Warning::TrackingFull)
+            .warnings(pelton::diagnostics::Warning::TrackingFull)
     };
     assert_eq!(warnings(), 0);
     let mut held = 0;

@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Shared;
-use pelton::{
-    Durability, Engine, ID_BYTES_MAX, Message, Position, ReceiptError, SendError, Warning,
-};
+use pelton::diagnostics::Warning;
+use pelton::error::{ReceiptError, SendError};
+use pelton::producers::ID_BYTES_MAX;
+use pelton::{Durability, Engine, Message, Position};
 
 use crate::common::{LONG, memory, small};
 use crate::fixture::Fixture;
 use crate::silent_losses::{assert_logged, logged};
+use crate::snapshot::Stats;
 
 fn send(f: &mut Fixture, id: &str) -> (Position, bool) {
     let message = Message::new(id.as_bytes()).id(id.as_bytes());

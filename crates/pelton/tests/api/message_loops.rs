@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use pelton::InitialPosition::Earliest;
-use pelton::consumers::{MessageSource, MessageStream};
-use pelton::{Durability, ReceivedMessage, RecvError, Select, SubscriptionKind};
+use pelton::consumers::{MessageSource, MessageStream, Select};
+use pelton::{Durability, ReceivedMessage, RecvError, SubscriptionKind};
 
 use crate::common::{LONG, Wakes, block_on, memory, subscribed};
 use crate::fixture::Fixture;

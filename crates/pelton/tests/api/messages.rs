@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use pelton::{Engine, InitialPosition, Message, SubscriptionKind, Verdict, key_hash};
+use pelton::producers::key_hash;
+use pelton::{Engine, InitialPosition, Message, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, eventually, memory, receive, shared, subscribed};
 use crate::first_message::FirstMessage;

@@ -9,6 +9,7 @@ use pelton::{Durability, Engine, InitialPosition, SubscriptionKind};
 
 use crate::common::{LONG, memory, receive, small, subscribed};
 use crate::failed::Failed;
+use crate::snapshot::Stats;
 
 #[test]
 fn totals_grow_whoever_reads_them() {

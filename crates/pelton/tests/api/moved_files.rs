@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pelton::error::ErrorKind;
-use pelton::{
-    Builder, Clock, Consumer, Disk, Engine, FailureKind, OpenError, Producer, SendError, Unhealthy,
-    inspect,
-};
+use pelton::diagnostics::{FailureKind, Unhealthy};
+use pelton::error::{ErrorKind, OpenError, SendError};
+use pelton::storage::Disk;
+use pelton::threading::Clock;
+use pelton::{Builder, Consumer, Engine, Producer, inspect};
 
 use crate::common::{LONG, copy_dir, receive, small, subscribed, until};
 use crate::failed::Failed;

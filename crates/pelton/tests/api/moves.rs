@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, spawn};
 
 use pelton::error::ErrorKind;
+use pelton::threading::Clock;
 use pelton::{
-    Clock, Durability, Engine, InitialPosition, Message, RecvError, SubscriptionKind, Topic,
-    Verdict,
+    Durability, Engine, InitialPosition, Message, RecvError, SubscriptionKind, Topic, Verdict,
 };
 
 use crate::common::{LONG, eventually, receive, small, some_turns, subscribed};
@@ -29,7 +29,7 @@ fn durable() -> (tempfile::TempDir, Engine) {
 }
 
 /// Migrates the topic to the other shard.
-fn migrate(engine: &Engine, topic: &Topic) -> pelton::MoveRecord {
+fn migrate(engine: &Engine, topic: &Topic) -> pelton::balancing::MoveRecord {
     let to = 1 - topic.shard() as u32;
     let record = (0..10).find_map(|_| {
         let asked_ns = engine.clock().now_ns();

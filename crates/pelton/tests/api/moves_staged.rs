@@ -6,18 +6,23 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use pelton::balancing::MoveRecord;
+use pelton::diagnostics::Why;
 use pelton::error::ErrorKind;
+use pelton::policy::DispatchRate;
+use pelton::producers::ProducerAccess;
+use pelton::simulation::{Fault, Simulation};
 use pelton::workers::JobError;
 use pelton::{
-    Consumer, DeadLetter, DispatchRate, Driver, Durability, Engine, Fault, MoveRecord, Pending,
-    Policy, Producer, ProducerAccess, Receipt, SharedConsumer, Simulation, SubscriptionKind, Topic,
-    Verdict, Why,
+    Consumer, DeadLetter, Driver, Durability, Engine, Pending, Policy, Producer, Receipt,
+    SharedConsumer, SubscriptionKind, Topic, Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::common::LONG;
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 type Moving = Pending<Result<MoveRecord, pelton::Error>>;
 

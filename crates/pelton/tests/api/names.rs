@@ -1,11 +1,13 @@
 //! The spellings of a topic's name.
 
+use pelton::diagnostics::Why;
 use pelton::error::ErrorKind;
-use pelton::{DeadLetter, Durability, Engine, Policy, Why};
+use pelton::{DeadLetter, Durability, Engine, Policy};
 use pelton_shard::broker::update;
 
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 const SPELLINGS: [&str; 3] = ["t", "public/default/t", "persistent://public/default/t"];
 

@@ -5,7 +5,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::error::ErrorKind;
-use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError};
+use pelton::policy::DispatchRate;
+use pelton::{Durability, Engine, Message, Policy, RecvError};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, memory};

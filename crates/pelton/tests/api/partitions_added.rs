@@ -263,7 +263,7 @@ fn new_and_recreated_partitions_get_the_rate_and_pause_that_all_others_have() {
     for name in ["all", "one"] {
         drop(topic.subscribe(name).open().unwrap());
     }
-    let rate = Some(pelton::DispatchRate::messages_per_second(7));
+    let rate = Some(pelton::policy::DispatchRate::messages_per_second(7));
     for (index, name) in [(0, "all"), (1, "all"), (1, "one")] {
         let partition = &topic.partitions()[index];
         partition.set_paused(name, true).unwrap();

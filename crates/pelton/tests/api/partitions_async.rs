@@ -6,6 +6,7 @@ use pelton::error::ErrorKind;
 use pelton::{Engine, Message};
 
 use crate::failed::Failed;
+use crate::snapshot::Stats;
 
 #[test]
 fn a_driver_opens_sends_receives_and_closes() {

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pelton::error::ErrorKind;
-use pelton::{Driver, Engine, InitialPosition, Simulation};
+use pelton::simulation::Simulation;
+use pelton::{Driver, Engine, InitialPosition};
 
 use crate::common::{memory, small};
 use crate::failed::Failed;
+use crate::snapshot::Stats;
 
 fn names(engine: &Engine) -> Vec<String> {
     Vec::from_iter(engine.topics().unwrap().into_iter().map(|it| it.name))

@@ -1,8 +1,8 @@
 //! The calls of a topic, on all partitions.
 
 use pelton::InitialPosition::{At, Earliest, Latest};
-use pelton::error::ErrorKind;
-use pelton::{Cancellation, Message, SendError};
+use pelton::error::{ErrorKind, SendError};
+use pelton::{Cancellation, Message};
 
 use crate::common::memory;
 use crate::failed::Failed;

@@ -1,7 +1,8 @@
 //! Reading a policy, and changing part of it.
 
 use pelton::error::ErrorKind;
-use pelton::{DispatchRate, Durability, InitialPosition, Policy, Retention};
+use pelton::policy::{DispatchRate, Retention};
+use pelton::{Durability, InitialPosition, Policy};
 use pelton_shard::broker::update;
 
 use crate::common::{memory, small};

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Shared;
+use pelton::policy::DispatchRate;
 use pelton::{
-    Cancellation, DispatchRate, Driver, Durability, Engine, InitialPosition, Message, Policy,
-    Position, Producer, SharedConsumer, Topic,
+    Cancellation, Driver, Durability, Engine, InitialPosition, Message, Policy, Position, Producer,
+    SharedConsumer, Topic,
 };
 use pelton_shard::broker::update;
 

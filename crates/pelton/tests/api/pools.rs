@@ -6,10 +6,12 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::consumers::Selectable;
+use pelton::consumers::{OnDrop, Select, Selectable};
+use pelton::diagnostics::Why;
+use pelton::policy::DispatchRate;
 use pelton::{
-    Cancellation, Delivery, DispatchRate, Durability, InitialPosition, Message, OnDrop, Position,
-    RecvError, Select, SharedConsumer, SubscribeBuilder, Why,
+    Cancellation, Delivery, Durability, InitialPosition, Message, Position, RecvError,
+    SharedConsumer, SubscribeBuilder,
 };
 use pelton_shard::broker::update;
 
@@ -113,7 +115,7 @@ fn threads_get_every_job_once_with_any_window() {
 fn every_job_of_a_round_wakes_a_thread() {
     const WORKERS: usize = 3;
     let engine = pelton::Engine::in_memory()
-        .waiting(pelton::Idle::Park)
+        .waiting(pelton::threading::Idle::Park)
         .open()
         .unwrap();
     let topic = engine.topic("t").open().unwrap();

@@ -3,12 +3,14 @@
 use pelton::Durability::{Memory, Synced};
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::simulation::Fault;
 use pelton::stats::Counter;
-use pelton::{Fault, Position, SeekTo};
+use pelton::{Position, SeekTo};
 
 use crate::common::{memory, subscribed};
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
+use crate::snapshot::Stats;
 
 #[test]
 fn a_seek_discards_queued_entries_and_ignores_stale_acks() {

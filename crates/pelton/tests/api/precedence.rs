@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::producers::ProducerAccess;
 use pelton::{
-    Consumer, Driver, Engine, InitialPosition, Message, Pending, Policy, Position, ProducerAccess,
-    Topic,
+    Consumer, Driver, Engine, InitialPosition, Message, Pending, Policy, Position, Topic,
 };
 use pelton_shard::broker::update;
 
@@ -14,6 +14,7 @@ use crate::common::LONG;
 use crate::common::submit_policy;
 use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
+use crate::snapshot::Stats;
 
 const BRIEF_RUN: Duration = Duration::from_millis(50);
 

@@ -1,6 +1,7 @@
 //! Limits on the producer names that deduplication remembers.
 
-use pelton::{DeduplicationLimits, Engine, InitialPosition, Message, Producer, Topic};
+use pelton::policy::DeduplicationLimits;
+use pelton::{Engine, InitialPosition, Message, Producer, Topic};
 
 use crate::common::{LONG, copy_dir, copy_open_dir, memory, receive, small, subscribed};
 

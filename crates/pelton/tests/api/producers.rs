@@ -1,7 +1,8 @@
 //! Producer access modes and deduplication.
 
-use pelton::error::ErrorKind;
-use pelton::{Message, Policy, Position, Producer, ProducerAccess, ReceiptError, SendError};
+use pelton::error::{ErrorKind, ReceiptError, SendError};
+use pelton::producers::ProducerAccess;
+use pelton::{Message, Policy, Position, Producer};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, memory, receive, small, subscribed};

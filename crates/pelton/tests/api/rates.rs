@@ -1,7 +1,9 @@
 //! Rate limits. Periods are an hour long, so no token is refilled during a test.
 
+use pelton::diagnostics::{LimitScope, LimitUnit, Why};
 use pelton::error::ErrorKind;
-use pelton::{Consumer, DispatchRate, Engine, LimitScope, LimitUnit, Policy, Producer, Why};
+use pelton::policy::DispatchRate;
+use pelton::{Consumer, Engine, Policy, Producer};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, memory, receive, small, some_turns, stats_of, subscribed};

@@ -1,8 +1,9 @@
 //! Nacks, dropped deliveries, closed consumers and cumulative acks. Cases ACK-UNACKED-OWNER and
 //! WAKE-LOST-PERMITS-DURING-SEND.
 
+use pelton::consumers::OnDrop;
 use pelton::error::ErrorKind;
-use pelton::{InitialPosition, OnDrop, SubscriptionKind, Verdict};
+use pelton::{InitialPosition, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, eventually, memory, receive, shared, some_turns, stats_of, subscribed};
 use crate::failed::Failed;

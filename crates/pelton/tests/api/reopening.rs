@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pelton::ProducerAccess::{Exclusive, ExclusiveWithFencing, Shared, WaitForExclusive};
 use pelton::error::ErrorKind;
+use pelton::producers::ProducerAccess::{
+    Exclusive, ExclusiveWithFencing, Shared, WaitForExclusive,
+};
 use pelton::{
     Driver, Durability, Engine, InitialPosition, Message, Pending, Policy, Producer, Topic, Verdict,
 };
@@ -18,7 +20,7 @@ struct World {
     topic: Topic,
     driver: Driver,
     engine: Engine,
-    simulation: pelton::Simulation,
+    simulation: pelton::simulation::Simulation,
 }
 
 impl World {

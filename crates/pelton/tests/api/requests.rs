@@ -3,9 +3,9 @@
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use pelton::error::SendError;
 use pelton::{
-    Consumer, Durability, Engine, Message, ReceivedMessage, ReplyError, SendError,
-    SubscriptionKind, Verdict,
+    Consumer, Durability, Engine, Message, ReceivedMessage, ReplyError, SubscriptionKind, Verdict,
 };
 use pelton_shard::broker::update;
 
@@ -215,7 +215,7 @@ fn a_request_that_cannot_be_answered_fails_with_the_cause() {
     assert!(matches!(error, ReplyError::Duplicate { .. }), "{error}");
     assert!(matches!(first.wait(), Err(ReplyError::WouldBlock { .. })));
 
-    f.world.fault(pelton::Fault::Write);
+    f.world.fault(pelton::simulation::Fault::Write);
     let failed = f.driver.run_until(f.producer.request_async("x", LONG));
     assert!(matches!(failed, Err(ReplyError::Receipt(_))), "{failed:?}");
 }
@@ -227,7 +227,7 @@ fn the_timeout_covers_the_wait_for_room() {
     let mut producer = topic.producer().queue(2).open().unwrap();
     let hold = |policy: &mut pelton::Policy| {
         policy.backlog_quota.limit_size = 1;
-        policy.backlog_quota.policy = pelton::BacklogPolicy::ProducerRequestHold;
+        policy.backlog_quota.policy = pelton::policy::BacklogPolicy::ProducerRequestHold;
     };
     topic.update_policy(hold).unwrap();
     producer.send("over the quota").unwrap().wait().unwrap();

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::SubscriptionKind::Exclusive;
+use pelton::diagnostics::{ReceiveFallback, SendFallback};
 use pelton::error::ErrorKind;
 use pelton::{
-    Builder, Consumer, Driver, Engine, InitialPosition, Message, Policy, Producer, ReceiveFallback,
-    SendFallback, Topic, Verdict,
+    Builder, Consumer, Driver, Engine, InitialPosition, Message, Policy, Producer, Topic, Verdict,
 };
 
 use crate::common::{LONG, memory, subscribed};

@@ -1,9 +1,8 @@
 //! Retention and backlog quotas.
 
-use pelton::error::ErrorKind;
-use pelton::{
-    BacklogPolicy, BacklogQuota, InitialPosition, Policy, ReceiptError, Retention, TrySendError,
-};
+use pelton::error::{ErrorKind, ReceiptError, TrySendError};
+use pelton::policy::{BacklogPolicy, BacklogQuota, Retention};
+use pelton::{InitialPosition, Policy};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, memory, receive, small, subscribed};

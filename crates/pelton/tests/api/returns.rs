@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::Shared;
-use pelton::{Consumer, DeadLetter, Delivery, Durability, Engine, Letters, Policy, Topic, Verdict};
+use pelton::policy::Letters;
+use pelton::{Consumer, DeadLetter, Delivery, Durability, Engine, Policy, Topic, Verdict};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, eventually, small};
 use crate::fixture::{Fixture, letters};
+use crate::snapshot::Stats;
 
 fn policy() -> Policy {
     let dead_letter = Some(DeadLetter {
@@ -23,7 +25,9 @@ fn policy() -> Policy {
 }
 
 fn subscribe(fixture: &mut Fixture, topic: &Topic, name: &str) -> Consumer {
-    let builder = topic.subscribe(name).on_drop(pelton::OnDrop::Keep);
+    let builder = topic
+        .subscribe(name)
+        .on_drop(pelton::consumers::OnDrop::Keep);
     fixture.driver.run_until(builder.begin()).unwrap()
 }
 

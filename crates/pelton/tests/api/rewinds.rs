@@ -2,13 +2,15 @@
 
 use std::sync::mpsc;
 
+use pelton::consumers::OnDrop;
 use pelton::{
-    Consumer, Durability, Engine, InitialPosition, OnDrop, Producer, SubscribeBuilder,
-    SubscriptionKind, Topic, Verdict,
+    Consumer, Durability, Engine, InitialPosition, Producer, SubscribeBuilder, SubscriptionKind,
+    Topic, Verdict,
 };
 
 use crate::common::{LONG, small};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 fn send(producer: &mut Producer, numbers: std::ops::Range<u32>) {
     for number in numbers {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use pelton::consumers::Select;
 use pelton::error::ErrorKind;
-use pelton::{Consumer, Engine, RecvError, Select};
+use pelton::{Consumer, Engine, RecvError};
 
 use crate::common::{LONG, memory, some_turns, subscribed};
 use crate::failed::Failed;
@@ -35,7 +36,7 @@ fn consumers_with_a_backlog_take_turns_also_within_a_batch() {
 #[test]
 fn a_parked_wait_is_woken_by_any_engine() {
     let dir = tempfile::tempdir().unwrap();
-    let parking = Engine::in_memory().waiting(pelton::Idle::Park);
+    let parking = Engine::in_memory().waiting(pelton::threading::Idle::Park);
     let engines = [parking, crate::common::small(dir.path())].map(|it| it.open().unwrap());
     let [(first, mut a), (second, mut b)] = engines.each_ref().map(|it| subscribed(it, "t", "s"));
     let mut producers = [first, second].map(|it| it.producer().open().unwrap());

@@ -6,12 +6,11 @@ use std::sync::{Arc, Barrier, OnceLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use pelton::error::ErrorKind;
-use pelton::error::StoreError;
-use pelton::{
-    BacklogPolicy, Consumer, Durability, Fault, InitialPosition, Message, ProducerAccess,
-    ReceiptError, SendError, Sender, SubscriptionKind,
-};
+use pelton::error::{ErrorKind, ReceiptError, SendError, StoreError};
+use pelton::policy::BacklogPolicy;
+use pelton::producers::ProducerAccess;
+use pelton::simulation::Fault;
+use pelton::{Consumer, Durability, InitialPosition, Message, Sender, SubscriptionKind};
 
 use crate::common::{LONG, Wakes, block_on, memory, receive, small, subscribed, until};
 use crate::failed::Failed;

@@ -9,15 +9,19 @@ use std::time::Duration;
 
 use pelton::Durability::Memory;
 use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::diagnostics::{MemoryPart, Why};
+use pelton::error::{SendError, TrySendError};
+use pelton::policy::DispatchRate;
 use pelton::{
-    Consumer, Delivery, DispatchRate, Engine, InitialPosition, MemoryPart, Message, Policy,
-    Position, Producer, Receipt, RecvError, SendError, TrySendError, Verdict, Why,
+    Consumer, Delivery, Engine, InitialPosition, Message, Policy, Position, Producer, Receipt,
+    RecvError, Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, block_on, eventually, memory, subscribed};
 use crate::first_message::FirstMessage;
 use crate::fixture::{Fixture, letters};
+use crate::snapshot::Stats;
 
 /// A payload that no tail takes.
 static LARGE: [u8; 17 << 10] = [0; 17 << 10];
@@ -696,7 +700,9 @@ fn the_latency_of_a_stalled_lessee_includes_the_entries_that_it_has_left() {
 
 #[test]
 fn a_shard_that_never_sleeps_finds_the_appends_of_more_tails_than_it_polls() {
-    let engine = Engine::in_memory().shards(2).idle(pelton::Idle::Busy);
+    let engine = Engine::in_memory()
+        .shards(2)
+        .idle(pelton::threading::Idle::Busy);
     let (engine, (sender, handled)) = (engine.open().unwrap(), mpsc::channel());
     let mut open = |index: u8| {
         let (topic, sender) = (
@@ -729,7 +735,7 @@ fn a_shard_that_never_sleeps_finds_the_appends_of_more_tails_than_it_polls() {
 /// Returns how many messages one of many topics takes without the shard, after the first and the last
 /// of some turns that are `gap_ms` apart.
 fn appended_between_turns(topics: usize, gap_ms: u64) -> (usize, usize) {
-    let (clock, manual_clock) = pelton::Clock::manual();
+    let (clock, manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let mut producers = Vec::from_iter((0..topics).map(|index| {
         let topic = driver.run_until(engine.topic(format!("t{index}")).begin());

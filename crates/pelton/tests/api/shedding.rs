@@ -1,9 +1,11 @@
 //! When the memory topics of a shard have no memory left, lossy backlogs are cut to their share of a quarter.
 
 use pelton::SubscriptionKind::Shared;
-use pelton::{Consumer, Driver, Engine, Message, Producer, Receipt, Topic, Warning};
+use pelton::diagnostics::Warning;
+use pelton::{Consumer, Driver, Engine, Message, Producer, Receipt, Topic};
 
 use crate::common::{LONG, receive, until};
+use crate::snapshot::Stats;
 
 #[test]
 fn a_limit_above_the_memory_holds_up_no_producer() {

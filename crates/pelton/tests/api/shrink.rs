@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use pelton::{Builder, Clock, Engine, Fault, InitialPosition, OpenError};
+use pelton::error::OpenError;
+use pelton::simulation::Fault;
+use pelton::threading::Clock;
+use pelton::{Builder, Engine, InitialPosition};
 
 use crate::first_message::FirstMessage;
 use crate::volume::volume;
@@ -35,7 +38,7 @@ fn no_number_of_shards_loses_a_message_or_an_ack() {
             }
             let (engine, mut driver) = match world.open_with_shards(asked) {
                 // An outage of up to 15 reads can outlast the 9 that one attempt makes.
-                Err(pelton::OpenError::Shrink { .. }) if has_outage => {
+                Err(pelton::error::OpenError::Shrink { .. }) if has_outage => {
                     world.open_with_shards(asked).unwrap()
                 }
                 opened => opened.unwrap(),

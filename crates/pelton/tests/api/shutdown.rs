@@ -3,7 +3,9 @@
 
 use std::sync::mpsc;
 
-use pelton::{BacklogPolicy, Durability, Engine, Policy, SendError, SubscriptionKind, Verdict};
+use pelton::error::SendError;
+use pelton::policy::BacklogPolicy;
+use pelton::{Durability, Engine, Policy, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, memory, receive, small};
 use crate::fixture::Fixture;
@@ -132,9 +134,12 @@ fn the_engine_can_be_dropped_inside_a_handler() {
         .recv_timeout(LONG)
         .expect("the drop did not wait for its own thread");
     // The shard ends by itself.
-    let end = pelton::Clock::new().now_ns() + LONG.as_nanos() as u64;
+    let end = pelton::threading::Clock::new().now_ns() + LONG.as_nanos() as u64;
     while producer.send("more").is_ok() {
-        assert!(pelton::Clock::new().now_ns() < end, "the shard never ended");
+        assert!(
+            pelton::threading::Clock::new().now_ns() < end,
+            "the shard never ended"
+        );
         std::thread::yield_now();
     }
     drop(guard);

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::Shared;
-use pelton::{Delivery, Fault, Verdict, Warning};
+use pelton::diagnostics::Warning;
+use pelton::simulation::Fault;
+use pelton::{Delivery, Verdict};
 
 use crate::common::LONG;
 use crate::fixture::Fixture;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pelton::{
-    Driver, Durability, Engine, FailureKind, Fault, InitialPosition, Message, ReceiptError,
-    Simulation, SubscriptionKind, Topic, Unhealthy, Why,
-};
+use pelton::diagnostics::{FailureKind, Unhealthy, Why};
+use pelton::error::ReceiptError;
+use pelton::simulation::{Fault, Simulation};
+use pelton::{Driver, Durability, Engine, InitialPosition, Message, SubscriptionKind, Topic};
 
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pelton::diagnostics::Why;
 use pelton::stats::Stage;
-use pelton::{Clock, Delivery, Durability, Engine, Message, SubscriptionKind, Why};
+use pelton::threading::Clock;
+use pelton::{Delivery, Durability, Engine, Message, SubscriptionKind};
 use pelton_control::report::peek::backlogs;
 
 use crate::fixture::Fixture;
@@ -234,7 +236,7 @@ fn peek_and_the_series_follow_a_job_from_its_delay_to_its_dead_letter() {
     f.driver.run_until(worker.recv_async()).unwrap().nack();
     f.driver.run_for(Duration::from_secs(1));
     assert_eq!((series(&mut f), peek(&mut f)), ([2, 1, 0, 0], vec![]));
-    assert_eq!(f.warnings(pelton::Warning::DeadLetter), 1);
+    assert_eq!(f.warnings(pelton::diagnostics::Warning::DeadLetter), 1);
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use pelton::error::ErrorKind;
+use pelton::diagnostics::{Obstacle, Why};
+use pelton::error::{ErrorKind, StageError};
+use pelton::policy::Retention;
 use pelton::{
-    Durability, Engine, InitialPosition, Message, Obstacle, RecvError, Retention, SeekTo,
-    StageError, SubscriptionKind, Topic, Verdict, Why,
+    Durability, Engine, InitialPosition, Message, RecvError, SeekTo, SubscriptionKind, Topic,
+    Verdict,
 };
 
 use crate::common::{LONG, block_on, eventually, memory, receive, small, subscribed};
@@ -295,7 +297,7 @@ fn forward_entry_leaves_out_the_acked_messages_of_a_batch() {
             assert_eq!(output.entry().batch_messages() as usize, expected.len());
             assert_eq!(
                 output.key_hash(),
-                pelton::key_hash(&expected.as_bytes()[..1])
+                pelton::producers::key_hash(&expected.as_bytes()[..1])
             );
             output.ack();
         }

@@ -4,11 +4,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use pelton::{Durability, Engine, InitialPosition, Retention, Topic};
+use pelton::policy::Retention;
+use pelton::{Durability, Engine, InitialPosition, Topic};
 
 use crate::common::{LONG, Wakes, receive, stats_of};
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
+use crate::snapshot::Stats;
 
 /// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for
 /// deliveries.

@@ -6,11 +6,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, Shared};
-use pelton::diagnostics::SlowMessage;
-use pelton::{
-    Clock, Consumer, Delivery, DispatchRate, Driver, Durability, Engine, Message, Position, Trace,
-    Verdict,
-};
+use pelton::diagnostics::{SlowMessage, Trace};
+use pelton::policy::DispatchRate;
+use pelton::threading::Clock;
+use pelton::{Consumer, Delivery, Driver, Durability, Engine, Message, Position, Verdict};
 
 use crate::fixture::Fixture;
 
@@ -48,7 +47,7 @@ fn assert_stalls(rows: &[SlowMessage], stalled: impl IntoIterator<Item = Positio
     assert_eq!(named, planted);
 }
 
-fn number(mut messages: pelton::Messages<'_>) -> u32 {
+fn number(mut messages: pelton::consumers::Messages<'_>) -> u32 {
     u32::from_le_bytes(messages.next().unwrap().payload.try_into().unwrap())
 }
 

@@ -9,12 +9,10 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::error::ErrorKind;
+use pelton::consumers::Select;
+use pelton::error::{ErrorKind, StageError};
 use pelton::workers::Stop;
-use pelton::{
-    Consumer, Durability, Engine, InitialPosition, ReceivedMessage, RecvError, Select, StageError,
-    Verdict,
-};
+use pelton::{Consumer, Durability, Engine, InitialPosition, ReceivedMessage, RecvError, Verdict};
 
 use crate::common::{LONG, Wakes, block_on, memory, small, stats_of, until};
 use crate::failed::Failed;

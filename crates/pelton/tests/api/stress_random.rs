@@ -18,15 +18,18 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use std::thread::{Scope, ScopedJoinHandle, scope};
 use std::time::Duration;
 
-use pelton::error::ErrorKind;
+use pelton::consumers::{Entry, Select};
+use pelton::error::{ErrorKind, StageError};
+use pelton::policy::DispatchRate;
 use pelton::{
-    Consumer, DispatchRate, Durability, Engine, Entry, HandlerDelivery, HandlerGuard, Message,
-    Policy, Position, Producer, Receipt, RecvError, Select, StageError, Topic, Verdict,
+    Consumer, Durability, Engine, HandlerDelivery, HandlerGuard, Message, Policy, Position,
+    Producer, Receipt, RecvError, Topic, Verdict,
 };
 
 use crate::common::{LONG, Random, block_on, check_cases, eventually, submit_policy};
 use crate::failed::Failed;
 use crate::mappable::mappable_dir;
+use crate::snapshot::Stats;
 
 const STEPS: usize = 20;
 /// Two threads that only send, and the one that takes the steps.
@@ -401,7 +404,7 @@ impl Sender {
         let receipt = match numbered {
             None => self.producer.send_message(message).unwrap(),
             // Another thread switches deduplication on and off.
-            Some(Err(pelton::SendError::NoDeduplication { .. })) => {
+            Some(Err(pelton::error::SendError::NoDeduplication { .. })) => {
                 self.producer.flush().unwrap();
                 // The name is free only once the old producer is dropped.
                 self.producer = self.builder.clone().name("").open().unwrap();

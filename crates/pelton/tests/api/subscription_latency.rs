@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::Exclusive;
-use pelton::{Clock, Driver, Durability, Engine, InitialPosition, Verdict};
+use pelton::threading::Clock;
+use pelton::{Driver, Durability, Engine, InitialPosition, Verdict};
 
 use crate::fixture::Fixture;
 

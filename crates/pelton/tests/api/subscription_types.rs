@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::consumers::KeyRange;
+use pelton::diagnostics::{CapScope, Why};
 use pelton::error::ErrorKind;
-use pelton::{
-    CapScope, Clock, Delivery, Engine, InitialPosition, KeyRange, Policy, Position,
-    SubscribeBuilder, Why, key_hash,
-};
+use pelton::producers::key_hash;
+use pelton::threading::Clock;
+use pelton::{Delivery, Engine, InitialPosition, Policy, Position, SubscribeBuilder};
 use pelton_shard::broker::update;
 
 use crate::common::{eventually, receive, shared, some_turns};
@@ -323,7 +324,7 @@ fn a_pause_survives_seeks_reconnects_and_power_cuts() {
         let mut fixture = fixture.after_power_cut();
         let mut consumer = fixture.join(kind, |it| it);
         assert_eq!(fixture.read(&mut consumer), "");
-        let by = pelton::PausedBy::Operator;
+        let by = pelton::diagnostics::PausedBy::Operator;
         assert_eq!(
             (fixture.why(), fixture.stats().paused),
             (Why::Paused { by }, true)

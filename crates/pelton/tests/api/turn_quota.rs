@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, mpsc};
 
-use pelton::{Clock, Driver, Durability, Engine, Verdict};
+use pelton::threading::Clock;
+use pelton::{Driver, Durability, Engine, Verdict};
 
 const HANDLERS: usize = 100;
 const HANDLER_NS: u64 = 10_000;

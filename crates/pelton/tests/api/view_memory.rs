@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pelton::Durability::Memory;
-use pelton::{
-    Driver, Engine, InitialPosition, Message, Producer, Receipt, ReceiptError, Topic, TrySendError,
-};
+use pelton::error::{ReceiptError, TrySendError};
+use pelton::{Driver, Engine, InitialPosition, Message, Producer, Receipt, Topic};
 use pelton_shard::broker::update;
 
 use crate::common::Random;
+use crate::snapshot::Stats;
 use crate::volume::volume;
 
 /// What a value counts beside its framed size.
@@ -156,7 +156,7 @@ fn a_full_view_refuses_new_keys_and_takes_updates_and_tombstones() {
         let warnings = metrics
             .merged()
             .counters
-            .warnings(pelton::Warning::ViewFull);
+            .warnings(pelton::diagnostics::Warning::ViewFull);
         assert_eq!(warnings as usize, 10 - keys % 10);
 
         for _ in 0..volume(1, 3) {

@@ -7,16 +7,20 @@ use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced};
 use pelton::SubscriptionKind::Shared;
-use pelton::error::ErrorKind;
+use pelton::diagnostics::{Warning, Why};
+use pelton::error::{ErrorKind, ReceiptError, SendError, WriteError};
+use pelton::pipeline::{AtomicWriter, WriteReceipt};
+use pelton::policy::BacklogPolicy;
+use pelton::simulation::{Fault, Simulation};
 use pelton::{
-    AtomicWriter, BacklogPolicy, Consumer, DeadLetter, Delivery, Driver, Engine, Fault, Policy,
-    Producer, Receipt, ReceiptError, SendError, Simulation, SubscribeBuilder, Topic, Verdict,
-    Warning, Why, WriteError, WriteReceipt,
+    Consumer, DeadLetter, Delivery, Driver, Engine, Policy, Producer, Receipt, SubscribeBuilder,
+    Topic, Verdict,
 };
 use pelton_shard::broker::update;
 
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 const STEP: Duration = Duration::from_millis(5);
 

@@ -5,11 +5,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::{Warning, Why};
 use pelton::error::ErrorKind;
-use pelton::{
-    DeadLetter, Durability, InitialPosition, Message, OnDrop, Policy, SubscribeBuilder, Verdict,
-    Warning, Why,
-};
+use pelton::{DeadLetter, Durability, InitialPosition, Message, Policy, SubscribeBuilder, Verdict};
 use pelton_shard::broker::update;
 
 use crate::common::LONG;

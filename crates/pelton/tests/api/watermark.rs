@@ -6,14 +6,18 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::Durability::{self, Synced, Written};
+use pelton::diagnostics::{ReceiveFallback, SendFallback};
+use pelton::error::ReceiptError;
+use pelton::simulation::{Fault, Simulation};
+use pelton::stats::EngineMetrics;
 use pelton::{
-    Consumer, Driver, Engine, EngineMetrics, Fault, Message, Policy, Position, Producer, Receipt,
-    ReceiptError, ReceiveFallback, SendFallback, Simulation, SubscriptionKind, Topic,
+    Consumer, Driver, Engine, Message, Policy, Position, Producer, Receipt, SubscriptionKind, Topic,
 };
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, Wakes, block_on};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 use crate::volume::volume;
 
 const MS: Duration = Duration::from_millis(1);

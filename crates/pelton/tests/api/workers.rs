@@ -19,10 +19,11 @@ use std::thread;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
+use pelton::diagnostics::Why;
 use pelton::error::{RecvError, WorkersError};
 use pelton::policy::Letters;
 use pelton::workers::{ERROR_PROPERTY, Job, JobError, Report, Stop, Workers, WorkersBuilder};
-use pelton::{InitialPosition, Message, Position, SubscriptionKind, Topic, Why};
+use pelton::{InitialPosition, Message, Position, SubscriptionKind, Topic};
 use tokio::sync::Notify;
 
 use crate::common::{LONG, block_on, memory, stats_of, until};

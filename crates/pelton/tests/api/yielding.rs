@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Poll, Waker};
 
-use pelton::{Clock, Consumer, Driver, Engine, InitialPosition, ManualClock, Producer, Topic};
+use pelton::simulation::ManualClock;
+use pelton::threading::Clock;
+use pelton::{Consumer, Driver, Engine, InitialPosition, Producer, Topic};
 
 use crate::common::Wakes;
 
@@ -177,7 +179,8 @@ fn a_partitioned_consumer_yields() {
     let sender = topic.sender().open().unwrap();
     (0..BACKLOG).for_each(|_| drop(sender.send("x").unwrap()));
     for partition in topic.partitions() {
-        let is_sent = |it: &pelton::SubscriptionStats| it.delivered_messages == BACKLOG as u64 / 2;
+        let is_sent =
+            |it: &pelton::stats::SubscriptionStats| it.delivered_messages == BACKLOG as u64 / 2;
         crate::common::eventually(&engine, (partition.name(), "s"), is_sent);
     }
     crate::common::some_turns(&engine);

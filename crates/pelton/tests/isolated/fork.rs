@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
-use pelton::error::ErrorKind;
-use pelton::{
-    Builder, Disk, Durability, Engine, InitialPosition, ProducerAccess, ReceiptError, RecvError,
-    SendError, Verdict,
-};
+use pelton::error::{ErrorKind, ReceiptError, SendError};
+use pelton::producers::ProducerAccess;
+use pelton::storage::Disk;
+use pelton::{Builder, Durability, Engine, InitialPosition, RecvError, Verdict};
 use pelton_sys::fork::run_in_child;
 use tempfile::TempDir;
 
@@ -165,7 +164,7 @@ fn a_driver_does_nothing_in_the_child(disk: Disk) {
     let handles = with_fork((engine, driver, producer), drop);
     let (_engine, mut driver, _producer) = with_fork(handles, |it| {
         let (engine, mut driver, mut producer) = it;
-        assert_eq!(driver.run_once(), pelton::Work::default());
+        assert_eq!(driver.run_once(), pelton::threading::Work::default());
         driver.park(Duration::MAX);
         assert!(matches!(receipt.wait(), Err(ReceiptError::Unknown { .. })));
         assert_forked(receipt.wait());
@@ -222,7 +221,7 @@ fn a_pool_fails_in_the_child() {
             assert_forked(clone.flush_acks());
             assert_forked(clone.seek(InitialPosition::Earliest));
         }
-        assert_forked(pelton::Select::biased().recv(&mut clones));
+        assert_forked(pelton::consumers::Select::biased().recv(&mut clones));
         assert_forked(topic.subscribe("new").open_shared());
         held.into_iter().for_each(|it| it.nack());
         clones[0].stop();
@@ -246,7 +245,7 @@ fn a_request_is_answered_only_in_the_parent() {
         assert_forked(pending.wait());
         assert_forked(producer.request("x", LONG));
         assert!(matches!(producer.send("x"), Err(SendError::Forked { .. })));
-        assert_forked(pelton::Select::new().recv(&mut [consumer]));
+        assert_forked(pelton::consumers::Select::new().recv(&mut [consumer]));
     });
     assert!(request.reply("parent"));
     assert_eq!(pending.wait().unwrap().payload(), b"parent");

@@ -1,6 +1,7 @@
 //! The heap memory of an idle memory topic with a producer and a consumer.
 
-use pelton::{Clock, Engine};
+use pelton::Engine;
+use pelton::threading::Clock;
 
 use crate::{ALLOCATOR, in_own_process};
 

@@ -20,6 +20,8 @@ mod page_faults;
 mod sender_memory;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
+#[path = "../../../../tests/snapshot.rs"]
+mod snapshot;
 #[path = "../../../../tests/volume.rs"]
 mod volume;
 mod zero_alloc;

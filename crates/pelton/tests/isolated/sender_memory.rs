@@ -6,6 +6,7 @@ use std::task::{Context, Waker};
 
 use pelton::{Engine, InitialPosition, Message};
 
+use crate::snapshot::Stats;
 use crate::{ALLOCATOR, in_own_process};
 
 const TASKS: u64 = 100_000;

@@ -1,7 +1,8 @@
 //! Publish, dispatch, receive and ack allocate nothing in steady state.
 
 use pelton::SubscriptionKind::KeyShared;
-use pelton::{Consumer, Durability, Engine, Idle, Message, Producer, SubscribeBuilder, Verdict};
+use pelton::threading::Idle;
+use pelton::{Consumer, Durability, Engine, Message, Producer, SubscribeBuilder, Verdict};
 use pelton_sys::alloc::Counted;
 
 use crate::first_message::FirstMessage;
@@ -20,7 +21,7 @@ fn messages() -> u64 {
 /// Counts allocations for [`messages`] in entries of `batch` messages. `receive` takes at least one
 /// entry and returns how many. The test drives the shard, so pools reach the same size in every run.
 fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted {
-    let (clock, manual_clock) = pelton::Clock::manual();
+    let (clock, manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
@@ -51,7 +52,7 @@ fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted 
 
 /// Counts allocations while four clones of a pool take turns. The jobs of a burst have `keys` different keys.
 fn pooled(keys: u64, with: fn(SubscribeBuilder) -> SubscribeBuilder) -> Counted {
-    let (clock, manual_clock) = pelton::Clock::manual();
+    let (clock, manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let pool = driver.run_until(with(topic.subscribe("s")).begin_shared());
@@ -87,7 +88,7 @@ fn pooled(keys: u64, with: fn(SubscribeBuilder) -> SubscribeBuilder) -> Counted 
 /// Counts allocations while the shard's thread and the client park for each message.
 fn threaded(messages: u64) -> Counted {
     // On a real clock, the spare blocks would follow the rate that the host allows.
-    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
     let engine = Engine::in_memory().idle(Idle::Park).waiting(Idle::Park);
     let engine = engine.clock(clock).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
@@ -131,7 +132,7 @@ fn leased() -> Counted {
 
 /// Counts allocations of async sends that wait for room, and of receives that yield.
 fn asynchronous() -> Counted {
-    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     driver.run_until(async {
         let topic = engine.topic("t").begin().await.unwrap();
@@ -157,7 +158,7 @@ fn asynchronous() -> Counted {
 
 /// Counts allocations of a sender. On a non-persistent topic, every message goes through its queue.
 fn sent(durability: Durability) -> Counted {
-    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver
         .run_until(engine.topic("t").durability(durability).begin())
@@ -183,7 +184,7 @@ fn sent(durability: Durability) -> Counted {
 
 /// Counts allocations of requests, ten in flight, and of their replies.
 fn requests() -> Counted {
-    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
@@ -210,7 +211,7 @@ fn requests() -> Counted {
 
 /// Counts allocations of async workers, each of whose jobs sends another.
 fn jobs() -> Counted {
-    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
     let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
     let timeout = std::time::Duration::from_secs(30);

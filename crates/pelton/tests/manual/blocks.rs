@@ -447,7 +447,7 @@ engine.set_dispatch_rate(DispatchRate::bytes_per_second(1_000_000))?;
 }
 
 ("docs/reference/DISPATCH.md", 3) => {
-if let Some(billing) = engine.stats()?.subscription("orders", "billing") {
+if let Some(billing) = engine.metrics()?.subscription("orders", "billing") {
     println!("{:?}", billing.throttled);
 }
 }

@@ -17,7 +17,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token, unix::SourceFd};
-use pelton::workers::Stop;
+use pelton::consumers::*;
+use pelton::error::*;
+use pelton::pipeline::*;
+use pelton::policy::*;
+use pelton::producers::*;
+use pelton::threading::*;
 use pelton::*;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 

@@ -10,11 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use pelton::error::{RecvError, StageError};
-use pelton::policy::{BacklogPolicy, Letters};
+use pelton::policy::{BacklogPolicy, DispatchRate, Letters};
 use pelton::workers::{JobError, Stop};
-use pelton::{
-    Consumer, DispatchRate, Durability, Engine, InitialPosition, Message, Position, Sender, Topic,
-};
+use pelton::{Consumer, Durability, Engine, InitialPosition, Message, Position, Sender, Topic};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 

@@ -24,7 +24,8 @@ use std::thread;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
-use pelton::{InitialPosition, Message, Select, SubscriptionKind};
+use pelton::consumers::Select;
+use pelton::{InitialPosition, Message, SubscriptionKind};
 use pelton_sys::pause::{Pause, Place, Tour, Unpaused};
 
 use self::world::World;

@@ -7,9 +7,11 @@ use std::task::{Context, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use pelton::consumers::Select;
+use pelton::threading::Idle;
 use pelton::workers::{JobError, Stop};
 use pelton::{
-    Consumer, Durability, Engine, Idle, InitialPosition, Message, ReceivedMessage, Select, Sender,
+    Consumer, Durability, Engine, InitialPosition, Message, ReceivedMessage, Sender,
     SharedConsumer, SubscriptionKind, Topic,
 };
 

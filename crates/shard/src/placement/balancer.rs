@@ -16,9 +16,7 @@ use pelton_ordered::{OrderedMap, OrderedSet};
 use pelton_sys::{Clock, nanos, spawn_named};
 
 use crate::names;
-use crate::port::{
-    Control, MoveError, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, reply,
-};
+use crate::port::{Control, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, reply};
 use crate::stats::ShardLoad;
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -65,8 +63,8 @@ pub struct TopicMove {
 pub struct TopicMoved {
     /// The planned move.
     pub planned: TopicMove,
-    /// The result. After an error the topic remains on its shard.
-    pub ended: Result<MoveRecord, MoveError>,
+    /// The record, or the text of the error. After an error the topic remains on its shard.
+    pub ended: Result<MoveRecord, String>,
 }
 
 /// The balancer's mode. A round runs once per second.
@@ -269,6 +267,7 @@ impl Coordinator {
         if self.history.len() == HISTORY_MAX {
             self.history.pop_front();
         }
+        let ended = ended.map_err(|error| error.to_string());
         self.history.push_back(TopicMoved { planned, ended });
         outcome
     }

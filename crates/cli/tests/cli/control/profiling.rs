@@ -10,8 +10,9 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
+use pelton::policy::DispatchRate;
 use pelton::server::Server;
-use pelton::{DispatchRate, Durability, Engine, Topic, Verdict};
+use pelton::{Durability, Engine, Topic, Verdict};
 use pelton_sys::HeldSyncs;
 use pelton_testkit::{TIMEOUT, binary, wait_until};
 

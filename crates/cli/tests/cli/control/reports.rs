@@ -8,6 +8,7 @@ use pelton_testkit::{TIMEOUT, wait_until};
 use serde_json::Value;
 
 use super::fixture::{Cli, assert_has, backlog, small, with_backlog, with_letters};
+use crate::snapshot::Stats;
 
 /// Returns the path of every field.
 fn fields(value: &Value, path: &str) -> BTreeSet<String> {

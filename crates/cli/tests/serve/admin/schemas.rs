@@ -361,11 +361,11 @@ fn a_version_keeps_the_time_of_its_registration() {
     it.run(&format!(
         r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "BACKWARD""#
     ));
-    let before = pelton::Clock::new().wall_ms();
+    let before = pelton::threading::Clock::new().wall_ms();
     it.expect(200, &upload("AVRO", r#""long""#));
     let time = it.get(PATH)["timestamp"].as_u64().unwrap();
     assert!(
-        (before..=pelton::Clock::new().wall_ms()).contains(&time),
+        (before..=pelton::threading::Clock::new().wall_ms()).contains(&time),
         "{time}"
     );
     let it = it.restart(&[]);

@@ -5,10 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pelton::{
-    DeadLetter, DispatchRate, Engine, Message, Policy, ProducerAccess, Retention, SubscriptionKind,
-    Topic,
-};
+use pelton::policy::{DispatchRate, Retention};
+use pelton::producers::ProducerAccess;
+use pelton::{DeadLetter, Engine, Message, Policy, SubscriptionKind, Topic};
 use pelton_shard::broker::update;
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with};
 use pelton_wire::commands::{Ack, Producer, SubType};
@@ -20,6 +19,7 @@ use pelton_wire::{
 use super::server_data::{SCHEMAS, settings};
 use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, packs, serve};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 #[test]
 #[ignore = "a generator, run once per release"]

@@ -64,7 +64,7 @@ fn new_jobs_wait_for_the_old_ones_of_their_key(commit: &str) {
     let (mut a, b) = (receive(&mut pool, "a1"), receive(&mut pool, "b2"));
     assert_eq!(
         (a.redelivery_count(), a.key_hash()),
-        (1, pelton::key_hash(b"a"))
+        (1, pelton::producers::key_hash(b"a"))
     );
     for next in ["a2", "a3", "a4", "a5"] {
         // A job that could start too early would come before this one.

@@ -3,11 +3,13 @@
 use std::path::Path;
 
 use pelton::SubscriptionKind::Shared;
-use pelton::{Consumer, Delivery, Durability, Engine, InitialPosition, Message, ProducerAccess};
+use pelton::producers::ProducerAccess;
+use pelton::{Consumer, Delivery, Durability, Engine, InitialPosition, Message};
 use pelton_testkit::TIMEOUT;
 
 use super::{YEAR_2200_MS, large, library, open, packs, unpack, unpack_from};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 fn next(consumer: &mut Consumer) -> Delivery {
     consumer.recv_timeout(TIMEOUT).unwrap().expect("an entry")

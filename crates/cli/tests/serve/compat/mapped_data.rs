@@ -7,6 +7,7 @@ use pelton_shard::broker::update;
 
 use super::{YEAR_2200_MS, open, unpack_from};
 use crate::first_message::FirstMessage;
+use crate::snapshot::Stats;
 
 /// The log has this many entries with the payload `logged`.
 const LOGGED: u64 = 300;

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use pelton::{DeduplicationLimits, Message, Topic};
+use pelton::policy::DeduplicationLimits;
+use pelton::{Message, Topic};
 
 use super::{library, open, unpack_from};
 

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::library_data::backlog;
 use super::{NAMESPACE, TOPICS, library, serve, unpack, unpack_from};
+use crate::snapshot::Stats;
 
 #[test]
 fn the_server_adopts_the_partitions_and_policies_of_an_old_library() {

@@ -243,13 +243,13 @@ fn a_message_that_is_late_when_the_server_starts_keeps_its_schema() {
     }
     {
         // The policy is stored, and its first sweep is left to the next start.
-        let (clock, time) = pelton::Clock::manual();
+        let (clock, time) = pelton::threading::Clock::manual();
         time.set_wall_ms(1);
         let engine = Engine::builder(dir.0.path()).shards(1).clock(clock);
         let engine = engine.open().unwrap();
         let policy = update!(Policy {
             dead_letter: Some(DeadLetter::default()),
-            deadline_action: pelton::DeadlineAction::DeadLetter,
+            deadline_action: pelton::policy::DeadlineAction::DeadLetter,
             max_delivery_lag_millis: 1,
             ..Policy::default()
         });

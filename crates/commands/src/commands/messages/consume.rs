@@ -6,7 +6,8 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pelton::{Clock, Position};
+use pelton::Position;
+use pelton::threading::Clock;
 use pelton_client::{Client, ConsumerId, Event, Subscription};
 use pelton_codec::native::Frame;
 use pelton_codec::{Decoder, Stored};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
-use pelton::Clock;
+use pelton::threading::Clock;
 use pelton_client::{Client, Event, ProducerId};
 use pelton_load::units;
 use pelton_wire::{KeyValue, MessageMetadata, Values};

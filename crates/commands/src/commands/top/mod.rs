@@ -8,7 +8,7 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use pelton::Clock;
+use pelton::threading::Clock;
 use pelton_control::protocol::Request;
 use pelton_control::report::overview::Overview;
 use ratatui::DefaultTerminal;

@@ -47,7 +47,7 @@ fn check_list<C>(consumers: &[C]) -> Result<(), Error> {
 /// let mut consumers = [orders.subscribe("billing").open()?, refunds.subscribe("billing").open()?];
 /// producer.send("refund 1")?;
 ///
-/// let mut select = pelton::Select::new();
+/// let mut select = pelton::consumers::Select::new();
 /// let (index, message) = select.recv_message(&mut consumers)?;
 /// assert_eq!((index, message.payload()), (1, &b"refund 1"[..]));
 /// message.ack();

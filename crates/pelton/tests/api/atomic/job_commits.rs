@@ -4,12 +4,14 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use pelton::Durability::Synced;
-use pelton::error::WriteError;
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::Warning;
+use pelton::error::{ReceiptError, WriteError};
+use pelton::pipeline::{AtomicWriter, WriteReceipt};
+use pelton::producers::ProducerAccess;
+use pelton::simulation::Fault;
 use pelton::workers::{ERROR_PROPERTY, Job, JobError, Workers};
-use pelton::{
-    AtomicWriter, Consumer, Fault, Message, OnDrop, Policy, ProducerAccess, ReceiptError, Topic,
-    Warning, WriteReceipt,
-};
+use pelton::{Consumer, Message, Policy, Topic};
 use pelton_shard::broker::update;
 
 use crate::first_message::FirstMessage;

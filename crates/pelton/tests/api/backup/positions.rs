@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use pelton::{Builder, Clock, Durability, Engine, InitialPosition, Position, repair};
+use pelton::threading::Clock;
+use pelton::{Builder, Durability, Engine, InitialPosition, Position, repair};
 
 use crate::common::{LONG, copy_dir, receive, shared, small, stats_of};
 

@@ -1,8 +1,9 @@
 //! A batch loses no message, and breaks the order of no key.
 
 use pelton::Durability::Memory;
+use pelton::Message;
 use pelton::SubscriptionKind::KeyShared;
-use pelton::{Message, SendError};
+use pelton::error::SendError;
 
 use crate::fixture::Fixture;
 

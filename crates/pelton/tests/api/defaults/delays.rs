@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::diagnostics::Why;
 use pelton::error::ErrorKind;
-use pelton::{InitialPosition, Message, Policy, Verdict, Why};
+use pelton::{InitialPosition, Message, Policy, Verdict};
 use pelton_shard::broker::update;
 
 use super::retries::letter;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use pelton::InitialPosition::{At, Earliest, Latest, Since};
 use pelton::SubscriptionKind::Exclusive;
+use pelton::diagnostics::Why;
 use pelton::error::ErrorKind;
-use pelton::{Durability, InitialPosition, Message, Policy, Position, Reader, RecvError, Why};
+use pelton::{Durability, InitialPosition, Message, Policy, Position, Reader, RecvError};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, ONE_MIB, memory, some_turns};
@@ -162,7 +163,7 @@ fn what_expires_or_is_evicted_is_no_gap() {
     });
     let mut eviction = Policy::default();
     eviction.backlog_quota.limit_size = 150_000;
-    eviction.backlog_quota.policy = pelton::BacklogPolicy::ConsumerBacklogEviction;
+    eviction.backlog_quota.policy = pelton::policy::BacklogPolicy::ConsumerBacklogEviction;
     for policy in [expiry, eviction] {
         let mut it = Fixture::new(Durability::Memory);
         it.set_policy(&policy);

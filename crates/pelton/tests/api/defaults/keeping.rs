@@ -5,7 +5,8 @@ use std::time::Duration;
 use pelton::Durability::{Memory, NonPersistent, Synced, Written};
 use pelton::InitialPosition::{Earliest, Latest};
 use pelton::SubscriptionKind::Exclusive;
-use pelton::{Engine, Policy, Reader, ReceiptError, SubscribeBuilder, Verdict};
+use pelton::error::ReceiptError;
+use pelton::{Engine, Policy, Reader, SubscribeBuilder, Verdict};
 use pelton_shard::broker::update;
 
 use crate::common::{LONG, ONE_MIB, memory, small};

@@ -2,7 +2,8 @@
 
 use pelton::Durability::{Memory, NonPersistent, Synced};
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::{Consumer, DeadlineAction, Message, SubscribeBuilder, Verdict};
+use pelton::policy::DeadlineAction;
+use pelton::{Consumer, Message, SubscribeBuilder, Verdict};
 
 use crate::fixture::Fixture;
 

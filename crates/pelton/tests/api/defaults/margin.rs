@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use pelton::Durability::Synced;
+use pelton::error::{ReceiptError, SendError};
 use pelton::workers::JobError;
-use pelton::{Engine, InitialPosition, ReceiptError, SendError, Verdict};
+use pelton::{Engine, InitialPosition, Verdict};
 
 use crate::fixture::Fixture;
 

@@ -1,6 +1,8 @@
 //! A `meta.redb` that was restored alone does not silently cost a subscription its backlog.
 
-use pelton::{Engine, FailureKind, InitialPosition, OpenError, repair};
+use pelton::diagnostics::FailureKind;
+use pelton::error::OpenError;
+use pelton::{Engine, InitialPosition, repair};
 use tempfile::TempDir;
 
 /// Returns a directory whose metadata lacks "second", the only subscription with a backlog.

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, NonPersistent};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::consumers::{KeyRange, OnDrop};
+use pelton::policy::DispatchRate;
 use pelton::stats::Counter;
-use pelton::{
-    DispatchRate, Engine, Idle, KeyRange, Message, OnDrop, Policy, SubscribeBuilder, Verdict,
-};
+use pelton::threading::Idle;
+use pelton::{Engine, Message, Policy, SubscribeBuilder, Verdict};
 
 use crate::fixture::Fixture;
+use crate::snapshot::Stats;
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
-use pelton::{Consumer, Delivery, Entry, Message, SubscriptionKind, Verdict, Why};
+use pelton::consumers::Entry;
+use pelton::diagnostics::Why;
+use pelton::{Consumer, Delivery, Message, SubscriptionKind, Verdict};
 
 use crate::fixture::{Fixture, letters};
 

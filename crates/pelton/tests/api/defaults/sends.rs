@@ -10,11 +10,10 @@ use std::thread;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced, Written};
+use pelton::error::ReceiptError;
+use pelton::policy::BacklogPolicy;
 use pelton::workers::{Job, JobError, Stop};
-use pelton::{
-    BacklogPolicy, Consumer, Engine, InitialPosition, Message, Policy, ReceiptError, RecvError,
-    Topic,
-};
+use pelton::{Consumer, Engine, InitialPosition, Message, Policy, RecvError, Topic};
 
 use crate::common::{memory, small, stats_of, subscribed, until};
 use crate::fixture::Fixture;
@@ -391,7 +390,7 @@ fn one_stop_ends_a_chain_of_loops() {
                     .unwrap()
                     .into_iter()
                     .flat_map(|it| it.reasons);
-                all.any(|it| it.why == pelton::Why::BacklogQuota)
+                all.any(|it| it.why == pelton::diagnostics::Why::BacklogQuota)
             });
             stop.stop();
             assert!(matches!(last.recv(), Err(RecvError::Stopped { .. })));
@@ -477,7 +476,7 @@ fn a_sequence_id_fails_the_send_while_the_topic_does_not_deduplicate() {
         match producer.send_message(Message::from("x").sequence(1)) {
             Ok(_) => assert!(is_on),
             Err(error) => {
-                assert!(!is_on && matches!(error, pelton::SendError::NoDeduplication { .. }))
+                assert!(!is_on && matches!(error, pelton::error::SendError::NoDeduplication { .. }))
             }
         }
         it.run_briefly();

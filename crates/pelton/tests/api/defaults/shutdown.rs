@@ -1,7 +1,8 @@
 //! A shutdown is clean only if nothing was lost.
 
 use pelton::Durability::{Memory, Synced};
-use pelton::{Engine, Message, Receipt, ShardReport};
+use pelton::threading::ShardReport;
+use pelton::{Engine, Message, Receipt};
 
 use crate::common::LONG;
 use crate::fixture::Fixture;

@@ -54,7 +54,7 @@ fn keys_with_one_routing_hash_are_told_apart_and_still_show_that_hash() {
     let mut seen = BTreeMap::new();
     let collide = |key: String| {
         Some([
-            seen.insert(pelton::key_hash(key.as_bytes()), key.clone())?,
+            seen.insert(pelton::producers::key_hash(key.as_bytes()), key.clone())?,
             key,
         ])
     };
@@ -66,7 +66,10 @@ fn keys_with_one_routing_hash_are_told_apart_and_still_show_that_hash() {
     scene.flood(4, 1, |it| keys[it % 2].clone());
     let started = scene.start();
     assert_eq!(words(&started), "0 1");
-    assert_eq!(started[1].key_hash(), pelton::key_hash(keys[0].as_bytes()));
+    assert_eq!(
+        started[1].key_hash(),
+        pelton::producers::key_hash(keys[0].as_bytes())
+    );
 }
 
 /// Runs a backlog on disk, and returns the entries that were read for each job.

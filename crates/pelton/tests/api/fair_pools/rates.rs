@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use pelton::Delivery;
 use pelton::Durability::Memory;
-use pelton::{Delivery, DispatchRate, Why};
+use pelton::diagnostics::Why;
+use pelton::policy::DispatchRate;
 
 use super::{SECOND, Scene, words};
 use crate::fixture::Fixture;
@@ -44,7 +46,10 @@ fn each_key_starts_its_burst_and_then_exactly_its_rate() {
         .driver
         .run_until(scene.f.engine.begin_metrics())
         .unwrap();
-    let keys = metrics.keyed_pool("t", "s").unwrap();
+    let keys = metrics
+        .subscription("t", "s")
+        .and_then(|it| it.keyed_pool)
+        .unwrap();
     assert_eq!(
         (keys.throttle_events, keys.waiting_keys, keys.queued_jobs),
         (300, 0, 0)

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use pelton::Durability::Synced;
+use pelton::consumers::OnDrop;
+use pelton::diagnostics::{Warning, Why};
+use pelton::policy::DispatchRate;
 use pelton::stats::Counter;
-use pelton::{
-    Delivery, DispatchRate, Engine, InitialPosition, Message, OnDrop, SharedConsumer,
-    SubscribeBuilder, Warning, Why,
-};
+use pelton::{Delivery, Engine, InitialPosition, Message, SharedConsumer, SubscribeBuilder};
 
 use crate::fixture::Fixture;
 use crate::volume::volume;

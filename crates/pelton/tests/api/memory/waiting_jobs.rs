@@ -9,16 +9,19 @@ use std::time::Duration;
 use pelton::Durability::{Memory, Synced};
 use pelton::InitialPosition::{At, Earliest};
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::diagnostics::SendFallback;
 use pelton::error::ErrorKind;
+use pelton::policy::Retention;
 use pelton::{
-    Consumer, Delivery, Driver, Durability, Engine, Message, Policy, Position, Producer, Retention,
-    SendFallback, SharedConsumer, SubscribeBuilder, SubscriptionKind, Topic,
+    Consumer, Delivery, Driver, Durability, Engine, Message, Policy, Position, Producer,
+    SharedConsumer, SubscribeBuilder, SubscriptionKind, Topic,
 };
 
 use crate::common::{Random, Source, check_seeds};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
 use crate::fixture::Fixture;
+use crate::snapshot::Stats;
 
 const LIMIT: u64 = 2 << 20;
 const JOB_BYTES: usize = 1_000;

@@ -6,8 +6,11 @@ use std::sync::mpsc::Sender;
 use std::task::Poll;
 use std::time::Duration;
 
+use pelton::error::SendError;
+use pelton::pipeline::Forwarder;
+use pelton::threading::Clock;
 use pelton::workers::{Job, JobError};
-use pelton::{Clock, Forwarder, HandlerDelivery, Message, SendError, Verdict};
+use pelton::{HandlerDelivery, Message, Verdict};
 
 use super::event::{How, Receiver, Seen};
 use super::label::Label;

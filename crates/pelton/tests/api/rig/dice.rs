@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pelton::Simulation;
+use pelton::simulation::Simulation;
 
 pub(super) trait Dice {
     fn index(&self, len: usize) -> usize;

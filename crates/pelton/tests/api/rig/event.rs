@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton::{Cancellation, Entry, InitialPosition, Message, Position, StoredWrite, WriteError};
+use pelton::consumers::Entry;
+use pelton::error::WriteError;
+use pelton::pipeline::StoredWrite;
+use pelton::{Cancellation, InitialPosition, Message, Position};
 
 use super::label::Label;
 use super::plan::{Limit, Rate};
@@ -289,7 +292,7 @@ pub(super) enum Moment {
     Drained,
     /// A shutdown has refused this many sends and writes, whose receipts the program had not read by its end.
     ShutDown {
-        report: pelton::ShardReport,
+        report: pelton::threading::ShardReport,
         refused_sends: u64,
         refused_writes: u64,
     },

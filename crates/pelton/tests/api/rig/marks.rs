@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::Exclusive;
 use pelton::diagnostics::Warning;
-use pelton::stats::KeyedPoolStats;
-use pelton::stats::{Counter, Counters};
-use pelton::{EngineMetrics, SubscriptionStats, TopicStats};
+use pelton::stats::{
+    Counter, Counters, EngineMetrics, KeyedPoolStats, SubscriptionStats, TopicStats,
+};
 
 use super::plan::{Plan, Style, SubPlan, TopicPlan};
 use super::process::Process;
@@ -233,7 +233,9 @@ impl Marks {
                         sub,
                         stats,
                         is_later: plan.owner(at) != at,
-                        keys: metrics.keyed_pool(part.name(), &stats.name),
+                        keys: metrics
+                            .subscription(part.name(), &stats.name)
+                            .and_then(|it| it.keyed_pool),
                         has_tail: path.is_some_and(|it| it.send_fallback.is_none()),
                         has_lease: receives.is_some_and(|it| it.receive_fallback.is_none()),
                     };

@@ -4,7 +4,8 @@ use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pelton::{Consumer, Delivery, ReceivedMessage, RecvError, Select, SharedConsumer};
+use pelton::consumers::Select;
+use pelton::{Consumer, Delivery, ReceivedMessage, RecvError, SharedConsumer};
 
 use super::event::{How, Receiver, Seen};
 use super::task::Task;

@@ -38,7 +38,8 @@ mod task;
 use std::sync::mpsc;
 use std::thread::available_parallelism;
 
-use pelton::{Engine, Simulation};
+use pelton::Engine;
+use pelton::simulation::Simulation;
 
 use self::check::Checker;
 use self::event::Moment;

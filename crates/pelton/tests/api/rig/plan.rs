@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
-use pelton::{BacklogPolicy, DeadLetter, DispatchRate, Durability, Policy};
+use pelton::policy::{BacklogPolicy, DispatchRate};
+use pelton::{DeadLetter, Durability, Policy};
 use pelton_shard::broker::update;
 
 use super::dice::ms;

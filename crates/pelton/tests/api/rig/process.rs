@@ -4,14 +4,15 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use pelton::{
-    Driver, Engine, EngineStats, Explanation, Fault, InitialPosition, Pending, SharedConsumer,
-    Simulation, SubscribeBuilder, SubscriptionStats, Topic, Why,
-};
+use pelton::diagnostics::{Explanation, Why};
+use pelton::simulation::{Fault, Simulation};
+use pelton::stats::SubscriptionStats;
+use pelton::{Driver, Engine, InitialPosition, Pending, SharedConsumer, SubscribeBuilder, Topic};
 
 use super::dice::ms;
 use super::plan::{Plan, topic_name};
 use super::step::{Ending, Step};
+use crate::snapshot::{Snapshot, Stats};
 
 /// Longer than any timer, delay and clock step together.
 pub(super) const PATIENCE: Duration = Duration::from_secs(200);
@@ -159,14 +160,14 @@ impl<'w> Process<'w> {
         own.flat_map(|it| it.reasons).map(|it| it.why).collect()
     }
 
-    pub(super) fn stats(&mut self) -> EngineStats {
+    pub(super) fn stats(&mut self) -> Snapshot {
         self.wait(self.engine.begin_stats()).unwrap()
     }
 
     /// Returns a subscription's statistics on each partition, unless one is missing as it moves.
     pub(super) fn stats_of<'s>(
         &self,
-        all: &'s EngineStats,
+        all: &'s Snapshot,
         sub: usize,
     ) -> Option<Vec<&'s SubscriptionStats>> {
         let parts = self.parts_of(sub);

@@ -5,7 +5,10 @@ use std::fmt::Debug;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use pelton::{Consumer, DispatchRate, Durability, Fault, Simulation, WriteReceipt};
+use pelton::pipeline::WriteReceipt;
+use pelton::policy::DispatchRate;
+use pelton::simulation::{Fault, Simulation};
+use pelton::{Consumer, Durability};
 
 use super::callback::Report;
 use super::dice::{Dice, ms};

@@ -9,13 +9,14 @@ use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
-use pelton::BacklogPolicy::{ProducerException, ProducerRequestHold};
 use pelton::Durability::{Memory, Synced, Written};
+use pelton::diagnostics::{Obstacle, Warning, Why};
+use pelton::error::ReceiptError;
+use pelton::policy::BacklogPolicy::{ProducerException, ProducerRequestHold};
+use pelton::producers::ProducerAccess;
+use pelton::threading::Idle;
 use pelton::workers::{Job, JobError, Stop, Workers, WorkersBuilder};
-use pelton::{
-    Engine, Idle, Message, Obstacle, Policy, Producer, ProducerAccess, ReceiptError, Sender, Topic,
-    Warning, Why,
-};
+use pelton::{Engine, Message, Policy, Producer, Sender, Topic};
 
 use super::Scene;
 use crate::common::{LONG, small, until};

@@ -6,8 +6,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use pelton::Durability::Memory;
+use pelton::diagnostics::{Warning, Why};
 use pelton::workers::{Report, Stop, WorkersBuilder};
-use pelton::{Engine, Message, Topic, Warning, Why};
+use pelton::{Engine, Message, Topic};
 
 use super::{OK, SECOND, counts, letter, send};
 use crate::common::{LONG, memory, stats_of, until};

@@ -115,12 +115,12 @@ fn a_refused_follow_up_fails_the_attempt() {
     scene.it.send("ab");
     let mut running = pin!(scene.run(workers, stop.clone(), true));
     assert!(scene.poll(running.as_mut()).is_none());
-    let access = pelton::ProducerAccess::ExclusiveWithFencing;
+    let access = pelton::producers::ProducerAccess::ExclusiveWithFencing;
     let fencing = scene.output.producer().access(access).begin();
     scene.it.driver.run_until(fencing).unwrap();
     stop.stop();
     assert_eq!(counts(&scene.poll(running).unwrap().unwrap()), (1, 1, 0));
-    let error = pelton::ReceiptError::Fenced;
+    let error = pelton::error::ReceiptError::Fenced;
     assert_eq!(scene.it.last_errors(), [format!("a: {error}")]);
 }
 

@@ -2,7 +2,9 @@
 
 use std::sync::RwLock;
 
-use pelton::{DispatchRate, Durability, Policy, Warning};
+use pelton::diagnostics::Warning;
+use pelton::policy::DispatchRate;
+use pelton::{Durability, Policy};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! `warn_after`.
 
-use pelton::Warning;
+use pelton::diagnostics::Warning;
 
 use super::*;
 

@@ -6,10 +6,11 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
+use pelton::Engine;
 use pelton::SubscriptionKind::Shared;
 use pelton::error::WorkersError;
+use pelton::simulation::Fault;
 use pelton::workers::{JobError, Stop, WorkersBuilder};
-use pelton::{Engine, Fault};
 
 use super::{OK, SECOND, counts};
 use crate::fixture::Fixture;

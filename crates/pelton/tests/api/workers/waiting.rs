@@ -2,9 +2,11 @@
 
 use std::pin::{Pin, pin};
 
-use pelton::BacklogPolicy::{ConsumerBacklogEviction, ProducerRequestHold};
+use pelton::policy::BacklogPolicy::{ConsumerBacklogEviction, ProducerRequestHold};
+use pelton::policy::DispatchRate;
+use pelton::simulation::{Fault, Simulation};
 use pelton::stats::Counter;
-use pelton::{DispatchRate, Durability, Engine, Fault, Sender, Simulation};
+use pelton::{Durability, Engine, Sender};
 
 use super::*;
 
@@ -257,7 +259,7 @@ fn a_refusal_excuses_only_the_attempt_that_has_seen_it() {
     f.send("j");
     let refuse = out.update_policy_async(|it| {
         it.backlog_quota.limit_size = 1;
-        it.backlog_quota.policy = pelton::BacklogPolicy::ProducerException;
+        it.backlog_quota.policy = pelton::policy::BacklogPolicy::ProducerException;
     });
     f.driver.run_until(refuse).unwrap();
     let attempts = RefCell::new(Vec::new());
@@ -369,7 +371,7 @@ fn failing_jobs_without_a_key_stop_no_key() {
     };
     let running = workers.run_async(later, async |job| by_letter(&job));
     let report = f.driver.run_until(running).unwrap();
-    assert!(f.warnings(pelton::Warning::RetriesFull) > 0);
+    assert!(f.warnings(pelton::diagnostics::Warning::RetriesFull) > 0);
     assert!(
         report.succeeded == 1 && report.failed >= 25_500,
         "{report:?}"
@@ -448,7 +450,8 @@ fn crash_recovery_ends_although_a_job_waits_behind_a_postponed_one() {
             }
             count.set(commits().await - count.get());
             let reasons = engine.begin_explain().await.unwrap().remove(0).reasons;
-            let is_recovery = |it: &pelton::Reason| matches!(it.why, Why::CrashRecovery { .. });
+            let is_recovery =
+                |it: &pelton::diagnostics::Reason| matches!(it.why, Why::CrashRecovery { .. });
             assert!(!reasons.iter().any(is_recovery), "{reasons:?}");
         };
         let running = workers.run_async(load, async |it| work(&it).await);

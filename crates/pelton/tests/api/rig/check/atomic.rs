@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pelton::{StoredWrite, WriteError};
+use pelton::error::WriteError;
+use pelton::pipeline::StoredWrite;
 
 use super::Checker;
 use crate::rig::event::{Event, Seen};

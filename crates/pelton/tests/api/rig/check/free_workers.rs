@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pelton::{Explanation, MemoryPart, Why};
+use pelton::diagnostics::{Explanation, MemoryPart, Why};
 
 use super::Checker;
 use crate::rig::event::Moment;

@@ -7,7 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pelton::{Durability, InitialPosition, WriteError};
+use pelton::error::WriteError;
+use pelton::{Durability, InitialPosition};
 
 use super::Checker;
 use crate::rig::event::{Event, How, Moment, Outcome};

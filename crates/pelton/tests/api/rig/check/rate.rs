@@ -148,7 +148,7 @@ impl Checker for Rates {
                 let whys = process.whys(sub);
                 let is_limited = whys
                     .iter()
-                    .any(|it| matches!(it, pelton::Why::RateLimited { .. }));
+                    .any(|it| matches!(it, pelton::diagnostics::Why::RateLimited { .. }));
                 // The reasons are those of all partitions, and of all topics of the same workers.
                 let owner = history.plan.owner(sub);
                 let has_several = limit.paid.len() > 1 || history.plan.served(owner).count() > 1;

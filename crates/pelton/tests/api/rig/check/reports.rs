@@ -5,7 +5,7 @@ use pelton::Durability::Memory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pelton::{Explanation, Why};
+use pelton::diagnostics::{Explanation, Why};
 
 use super::Checker;
 use crate::rig::event::Moment;
@@ -192,7 +192,9 @@ impl Checker for Reports {
                     continue;
                 };
                 let ([least, most], age) = (truth.running_messages, Duration::from_secs_f64(age));
-                let keys = metrics.keyed_pool(topic.name(), &name);
+                let keys = metrics
+                    .subscription(topic.name(), &name)
+                    .and_then(|it| it.keyed_pool);
                 assert!(
                     (least..=most).contains(&(running as u64))
                         && (truth.age[0]..=truth.age[1] + Duration::from_millis(2)).contains(&age)

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pelton::{StoredWrite, WriteError};
+use pelton::error::WriteError;
+use pelton::pipeline::StoredWrite;
 
 use super::History;
 use super::job::{Bounds, Failure, State};

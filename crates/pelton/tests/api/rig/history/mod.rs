@@ -11,7 +11,9 @@ mod resets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pelton::{Cancellation, Durability, Position, StoredWrite, WriteError};
+use pelton::error::WriteError;
+use pelton::pipeline::StoredWrite;
+use pelton::{Cancellation, Durability, Position};
 
 pub(super) use self::attempts::Attempt;
 pub(super) use self::job::{Job, State};

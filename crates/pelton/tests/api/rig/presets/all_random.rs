@@ -2,8 +2,8 @@
 //! draws its features independently, so that they meet in combinations that nobody has thought of.
 
 use pelton::Durability::{self, Memory, Synced, Written};
-use pelton::Simulation;
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};

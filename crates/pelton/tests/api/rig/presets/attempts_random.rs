@@ -2,8 +2,8 @@
 //! it is a dead letter, which shows how many deliveries the engine had counted.
 
 use pelton::Durability::{Memory, Synced};
-use pelton::Simulation;
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use pelton::Durability;
 use pelton::Durability::{Memory, Synced, Written};
 use pelton::SubscriptionKind::{KeyShared, Shared};
-use pelton::{Durability, Simulation};
+use pelton::simulation::Simulation;
 
 use crate::common::LONG;
 use crate::rig::campaign;

@@ -4,8 +4,8 @@
 //! synced, and the acks of one shard could be durable long before the follow-ups of the other.
 
 use pelton::Durability::{Synced, Written};
-use pelton::Simulation;
 use pelton::SubscriptionKind::{KeyShared, Shared};
+use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
-use pelton::Simulation;
 use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};

@@ -7,8 +7,8 @@
 //! ```
 
 use pelton::Durability::Synced;
-use pelton::Simulation;
 use pelton::SubscriptionKind::Exclusive;
+use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::dice::{Dice, ms};

@@ -1,8 +1,8 @@
 //! Streams that stay on the shared tail of any durability, with ids that their producers append themselves.
 
 use pelton::Durability::{Memory, Synced, Written};
-use pelton::Simulation;
 use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::simulation::Simulation;
 
 use crate::rig::campaign;
 use crate::rig::check::Checker;

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use pelton::SubscriptionKind::KeyShared;
 use pelton::error::WorkersError;
+use pelton::pipeline::{Forwarder, Stage};
 use pelton::workers::{Job, Report, Stop};
-use pelton::{Forwarder, HandlerGuard, SharedConsumer, Stage, SubscribeBuilder, Topic};
+use pelton::{HandlerGuard, SharedConsumer, SubscribeBuilder, Topic};
 
 use crate::rig::callback::{self, Destination, Reporter};
 use crate::rig::dice::{Dice, ms};

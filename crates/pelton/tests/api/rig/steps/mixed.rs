@@ -1,6 +1,7 @@
 //! Batches whose messages have different keys.
 
-use pelton::{Message, SendError};
+use pelton::Message;
+use pelton::error::SendError;
 
 use crate::rig::dice::Dice;
 use crate::rig::plan::BATCH_MAX;

@@ -12,7 +12,8 @@ mod writing;
 
 use std::time::Duration;
 
-use pelton::{Durability, Fault};
+use pelton::Durability;
+use pelton::simulation::Fault;
 
 pub(super) use self::groups::Group;
 pub(super) use self::sending::Outlet;

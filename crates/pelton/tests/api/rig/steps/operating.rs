@@ -2,8 +2,9 @@
 
 use std::fmt::Debug;
 
+use pelton::InitialPosition;
 use pelton::error::ErrorKind;
-use pelton::{InitialPosition, Letters};
+use pelton::policy::Letters;
 
 use crate::common::{submit_policy, try_finish};
 use crate::failed::Failed;

@@ -1,6 +1,7 @@
 //! Receiving and settling.
 
-use pelton::{OnDrop, RecvError};
+use pelton::RecvError;
+use pelton::consumers::OnDrop;
 
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, How, Receiver, Seen};

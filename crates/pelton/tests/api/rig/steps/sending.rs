@@ -4,10 +4,8 @@ use std::collections::VecDeque;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use pelton::error::ErrorKind;
-use pelton::{
-    Durability, Message, Position, Producer, Receipt, ReceiptError, SendError, Sender, TrySendError,
-};
+use pelton::error::{ErrorKind, ReceiptError, SendError, TrySendError};
+use pelton::{Durability, Message, Position, Producer, Receipt, Sender};
 
 use crate::failed::Failed;
 use crate::rig::dice::{Dice, ms};

@@ -1,6 +1,7 @@
 //! Ending the receives of a subscription's members with a `Stop`.
 
-use pelton::{RecvError, StageError};
+use pelton::RecvError;
+use pelton::error::StageError;
 
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Seen};

@@ -1,8 +1,11 @@
 //! Atomic writes.
 
-use pelton::{
-    AtomicWriter, Durability, Fault, InitialPosition, Message, OnDrop, ProducerAccess, WriteError,
-};
+use pelton::consumers::OnDrop;
+use pelton::error::WriteError;
+use pelton::pipeline::AtomicWriter;
+use pelton::producers::ProducerAccess;
+use pelton::simulation::Fault;
+use pelton::{Durability, InitialPosition, Message};
 
 use crate::common::LONG;
 use crate::rig::dice::{Dice, ms};

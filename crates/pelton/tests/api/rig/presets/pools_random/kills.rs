@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use pelton::Durability::{Synced, Written};
 use pelton::SubscriptionKind::KeyShared;
-use pelton::{Delivery, Engine, Message, OnDrop, SharedConsumer, Simulation};
+use pelton::consumers::OnDrop;
+use pelton::simulation::Simulation;
+use pelton::{Delivery, Engine, Message, SharedConsumer};
 
 use super::TIMEOUT;
 use crate::common::Random;

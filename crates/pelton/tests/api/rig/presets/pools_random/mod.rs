@@ -6,8 +6,8 @@ mod kills;
 use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced, Written};
-use pelton::Simulation;
 use pelton::SubscriptionKind::{KeyShared, Shared};
+use pelton::simulation::Simulation;
 
 use crate::common::check_seeds;
 use crate::rig::campaign;

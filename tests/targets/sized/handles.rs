@@ -25,7 +25,7 @@ pub(super) fn partitions(run: &Run) {
             sender.send(Message::new(SMALL).key(&key)).unwrap();
             let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
             let index = delivery.partition();
-            assert_eq!(index, topic.partition_of(&key));
+            assert_eq!(index, topic.partition_of(key));
             delivery.ack();
         }
     });

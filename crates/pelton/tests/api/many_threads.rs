@@ -181,7 +181,7 @@ fn a_flush_is_not_woken_by_queues_that_it_does_not_wait_for() {
         .unwrap();
     let [held, flowing] = [0, 1].map(|it| {
         (0u8..)
-            .find(|key| topic.partition_of(&[*key]) == it)
+            .find(|key| topic.partition_of([*key]) == it)
             .unwrap()
     });
     let sender = driver.run_until(topic.sender().begin()).unwrap();

@@ -106,7 +106,7 @@ pub enum SendError {
     /// A segment file cannot be created, for a reason other than a full disk.
     #[error(
         "sending to {topic:?} failed: cannot create a segment file; see the notes of \
-         Engine::stats for the cause"
+         Engine::metrics for the cause"
     )]
     NoSegment {
         /// The topic.
@@ -309,7 +309,7 @@ pub enum ReceiptError {
     /// Not stored: a segment file cannot be created, for a reason other than a full disk.
     #[error(
         "storing an entry failed: cannot create a segment file; fix the cause given in the notes \
-         of Engine::stats, and resend"
+         of Engine::metrics, and resend"
     )]
     NoSegment,
     /// Not stored: the log had been poisoned before.

@@ -169,12 +169,11 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
         (2, Synced, "producer"),
         (3, Synced, "commit"),
     ] {
-        let world = Engine::simulated(1).memory_backlog_bytes(1 << 20);
-        let mut it = Fixture::open(world, Synced);
+        let mut it = Fixture::new(Synced);
         let all = (0..count).map(|at| it.destination(&format!("t{at}"), durability));
         let all = Vec::from_iter(all);
         let mut first_jobs = 0;
-        for _ in 0..if way == "memory" { 1_000 } else { JOBS } {
+        for _ in 0..JOBS {
             for (_, sender) in &all {
                 first_jobs += usize::from(sender.try_send(&[2; 2_000]).is_ok());
             }
@@ -188,20 +187,16 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
             let writer = (way == "commit").then(|| it.writer_between(topic, next));
             parts.push((it.default_workers(topic), next, sender, producer, writer));
         }
-        for (topic, _) in all.iter().filter(|_| way != "memory") {
+        for (topic, _) in &all {
             it.update(topic, tiny_quota);
         }
         let (runs, world) = (&Cell::new(0), &it.world);
         let mut loops = Vec::<Loop<'_>>::new();
-        for (at, (workers, next, sender, producer, writer)) in parts.into_iter().enumerate() {
+        for (workers, next, sender, producer, writer) in parts {
             loops.push(Box::pin(async move {
                 // Each job is passed on twice.
                 let running = workers.run_async(pending::<()>(), async |job| {
                     runs.set(runs.get() + 1);
-                    // The others are faster, so the backlog gathers here while new jobs keep coming.
-                    if way == "memory" && at == 0 {
-                        world.sleep(Duration::from_micros(100)).await;
-                    }
                     let Some(hops) = job.payload()[0].checked_sub(1) else {
                         return OK;
                     };
@@ -228,6 +223,60 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
         assert_eq!(runs.get(), 3 * first_jobs, "{way}");
         assert!(all.iter().all(|(to, _)| it.backlog_of(to) == 0), "{way}");
     }
+}
+
+/// The first workers are slower, so the backlog gathers in their topic while new jobs keep coming to the others.
+fn drain_a_full_memory(count: usize, limit_bytes: u64, jobs: usize, burst: usize) {
+    let world = Engine::simulated(1).memory_backlog_bytes(limit_bytes);
+    let mut it = Fixture::open(world, Memory);
+    let all = Vec::from_iter((0..count).map(|at| it.destination(&format!("t{at}"), Memory)));
+    let workers = Vec::from_iter(all.iter().map(|to| it.default_workers(&to.0)));
+    let (runs, world, mut loops) = (&Cell::new(0), &it.world, Vec::<Loop<'_>>::new());
+    for (_, sender) in &all {
+        loops.push(Box::pin(async move {
+            for sent in 1..=jobs {
+                let receipt = sender.send_async([2; 2_000]).await.unwrap();
+                if sent % burst == 0 {
+                    receipt.await.unwrap();
+                }
+            }
+        }));
+    }
+    assert!(!(it.driver).run_until(join_until(&mut loops, world.sleep(SECOND))));
+    for (at, workers) in workers.into_iter().enumerate() {
+        let next = &all[(at + 1) % count].1;
+        loops.push(Box::pin(async move {
+            let running = workers.run_async(pending::<()>(), async |job| {
+                runs.set(runs.get() + 1);
+                if at == 0 {
+                    world.sleep(Duration::from_micros(200)).await;
+                }
+                if let Some(hops) = job.payload()[0].checked_sub(1) {
+                    next.send_async([hops; 2_000]).await?;
+                }
+                OK
+            });
+            running.await.unwrap();
+        }));
+    }
+    (it.driver).run_until(join_until(&mut loops, world.sleep(60 * SECOND)));
+    let explained = it.driver.run_until(it.engine.begin_explain());
+    assert_eq!(runs.get(), 3 * jobs * count, "{explained:?}");
+}
+
+#[test]
+fn two_workers_in_a_cycle_drain_a_small_memory() {
+    drain_a_full_memory(2, 1 << 20, 1_000, 1);
+}
+
+#[test]
+fn two_workers_in_a_cycle_drain_a_memory_that_bursts_keep_full() {
+    drain_a_full_memory(2, 16 << 20, 5_000, 500);
+}
+
+#[test]
+fn three_workers_in_a_cycle_drain_a_full_memory() {
+    drain_a_full_memory(3, 16 << 20, 3_500, 1);
 }
 
 #[test]

@@ -536,7 +536,7 @@ pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Resul
     let cpu = CpuMeter::start();
     beside(vec![echo], &mut || {
         time_each(&mut times, Length::Messages(count), |number| {
-            let reply = requester.request(&message::<BYTES>(number), TIMEOUT)?;
+            let reply = requester.request(message::<BYTES>(number), TIMEOUT)?;
             answered.record(reply.payload());
             Ok(())
         })

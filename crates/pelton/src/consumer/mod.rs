@@ -223,7 +223,7 @@ impl Consumer {
     /// assert!(consumer.try_recv()?.is_none());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         match self.take() {
             Some(delivery) => Ok(Some(delivery)),

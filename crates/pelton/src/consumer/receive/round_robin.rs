@@ -140,7 +140,8 @@ impl Consumer {
         if_empty: IfEmpty<'_>,
     ) -> Result<Option<Delivery>, RecvError> {
         let take: Take<Delivery> = match if_empty {
-            IfEmpty::Return => |it, _| it.try_recv().transpose(),
+            // Calling `try_recv` would make it recursive, and keep it from being inlined.
+            IfEmpty::Return => |it, _| it.take_own_or(None, |it| it.check_end().err().map(Err)),
             _ => Consumer::take_or_end,
         };
         self.take_from_partitions(if_empty, take)

@@ -133,16 +133,14 @@ impl SharedConsumer {
             return Some(Err(self.parts.closed()));
         }
         *ended += usize::from(claimer.part.signal.at_end());
-        let mut claimed = claimer.claim(&self.seat, &mut self.key_check);
-        if claimed.is_none() && claimer.part.signal.at_gap() {
-            std::hint::cold_path();
+        let Some(claimed) = claimer.claim(&self.seat, &mut self.key_check) else {
             // The shard offers what precedes a gap before it announces that, possibly since the claim.
-            claimed = claimer.claim(&self.seat, &mut self.key_check);
-            if claimed.is_none() {
-                return claimer.part.report_gap(&self.parts.subscription).map(Err);
+            let part = &claimer.part;
+            if !part.signal.at_gap() || part.port.has_entry() {
+                return None;
             }
-        }
-        let claimed = claimed?;
+            return part.report_gap(&self.parts.subscription).map(Err);
+        };
         self.claimed = self.claimed.wrapping_add(1);
         if index != self.last {
             self.claimers[std::mem::replace(&mut self.last, index)].leave();

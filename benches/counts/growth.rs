@@ -170,7 +170,7 @@ impl Scene {
         let (report, was_sent) = mpsc::sync_channel(0);
         let body = move || {
             // The first attempt asks the shard to open the thread's queue.
-            while sender.try_send(&PAYLOAD).is_err() {
+            while sender.try_send(PAYLOAD.as_slice()).is_err() {
                 report.send(false).expect("the scene waits for it");
             }
             report.send(true).expect("the scene waits for it");

@@ -54,7 +54,7 @@ fn run_child(dir: &Path) {
             let _may_exist = topic.create_subscription("s", InitialPosition::Earliest);
             let sender = topic.sender().open().expect("it attaches");
             (first..first + count)
-                .for_each(|it| _ = sender.store(&payload(it)).expect("it is written"));
+                .for_each(|it| _ = sender.store(payload(it)).expect("it is written"));
         }
         println!(
             "\ndone {}",

@@ -58,8 +58,8 @@ fn post(engine: &Engine, [transfers, debits, credits]: &[Topic; 3]) -> Result<()
         // A write acks a whole entry, so it must cover every message of a batch.
         for message in transfer.messages() {
             let [payer, payee, amount]: [u8; 3] = message.payload.try_into()?;
-            write.send(debits, &[payer, amount])?;
-            write.send(credits, &[payee, amount])?;
+            write.send(debits, [payer, amount])?;
+            write.send(credits, [payee, amount])?;
         }
         write.ack(transfer)?;
         // Many writes share a sync. If one fails, its transfer is delivered again.

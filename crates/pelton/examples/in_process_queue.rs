@@ -15,7 +15,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 fn submit(sender: &Sender, jobs: Range<u32>) -> Result<()> {
     for job in jobs {
-        sender.send(&job.to_le_bytes())?; // waits while the topic and the queue are full
+        sender.send(job.to_le_bytes())?; // waits while the topic and the queue are full
     }
     Ok(sender.flush()?)
 }

@@ -49,7 +49,7 @@ fn charge(order: &str) -> Result<u32, &'static str> {
 fn bill(job: &Job, invoices: &Sender) -> Result<(), BoxError> {
     let order = str::from_utf8(job.payload())?;
     let cents = charge(order).inspect_err(|why| println!("cannot bill {order}: {why}"))?;
-    invoices.store(&format!("{order}: {cents}"))?;
+    invoices.store(format!("{order}: {cents}"))?;
     println!("billed {order}");
     Ok(())
 }

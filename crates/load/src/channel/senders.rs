@@ -15,7 +15,7 @@ const STREAM: Measure = Measure::stream(1_000_000);
 impl<const BYTES: usize> Sender<BYTES> for pelton::Sender {
     #[inline(always)]
     fn send(&mut self, message: [u8; BYTES]) -> Result<()> {
-        Ok(pelton::Sender::send(self, &message).map(drop)?)
+        Ok(pelton::Sender::send(self, message.as_slice()).map(drop)?)
     }
 
     fn flush(&mut self) -> Result<()> {

@@ -201,7 +201,7 @@ fn a_batch_among_turns_is_delivered_by_a_pass() {
     let mut fixture = Fixture::new(Memory);
     let mut consumers = [(); 2].map(|()| fixture.join(Shared, |it| it));
     lease_to_all(&mut fixture, &mut consumers);
-    let batch = [b"a", b"b"].map(|it| Message::new(it));
+    let batch = [b"a", b"b"].map(Message::new);
     fixture.producer.send_batch(batch).unwrap();
     assert!(consumers.iter_mut().all(|it| take_leased(it).is_empty()));
     let got = consumers.each_mut().map(|it| fixture.read(it));

@@ -344,7 +344,7 @@ fn received_plus_missed_equals_sent_while_the_topic_moves() {
                     [n + 1, n + 2]
                         .map(u64::to_le_bytes)
                         .iter()
-                        .map(|it| Message::new(it)),
+                        .map(Message::new),
                 )
                 .unwrap();
             if n % 9_000 == 0 {

@@ -289,7 +289,7 @@ fn the_last_of_three_stages_replies_to_an_event_loop() {
     // Order 0 gets no reply.
     let mut waiting = Vec::from_iter((0..100).map(|order| {
         let wait = if order == 0 { SHORT * 40 } else { LONG };
-        (order, producer.try_request(&[order], wait).unwrap())
+        (order, producer.try_request([order], wait).unwrap())
     }));
     let mut events = mio::Events::with_capacity(1);
     while !waiting.is_empty() {

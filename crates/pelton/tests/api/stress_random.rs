@@ -420,9 +420,7 @@ impl Sender {
         let numbers = self.messages..self.messages + 2 + self.random.below(8);
         let payloads =
             Vec::from_iter(numbers.map(|it| payload(self.id, it, self.random.below(50))));
-        let receipt = self
-            .producer
-            .send_batch(payloads.iter().map(|it| Message::new(it)));
+        let receipt = self.producer.send_batch(payloads.iter().map(Message::new));
         self.record(receipt.unwrap(), payloads.len());
     }
 

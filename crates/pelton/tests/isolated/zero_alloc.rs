@@ -167,7 +167,7 @@ fn sent(durability: Durability) -> Counted {
     let sender = driver.run_until(topic.sender().begin()).unwrap();
     let mut transfer = || {
         for _ in 0..JOBS / BURST {
-            (0..BURST).for_each(|_| drop(sender.send(&BODY).unwrap()));
+            (0..BURST).for_each(|_| drop(sender.send(BODY).unwrap()));
             while driver.run_once().items > 0 {}
             consumer
                 .messages()
@@ -192,7 +192,7 @@ fn requests() -> Counted {
     let timeout = std::time::Duration::from_secs(60);
     let mut transfer = || {
         for _ in 0..4_000 {
-            let mut all = [(); 10].map(|()| producer.try_request(&BODY, timeout).unwrap());
+            let mut all = [(); 10].map(|()| producer.try_request(BODY, timeout).unwrap());
             while driver.run_once().items > 0 {}
             for pending in &mut all {
                 assert!(pending.try_take().is_none());

@@ -206,7 +206,7 @@ impl World {
             (0..8).for_each(|_| _ = self.sender.store("job").unwrap());
             (0..WORTHWHILE_JOBS).for_each(|_| _ = self.sender.send("job").unwrap());
             let id = self.new_id();
-            self.sender.send(&[&id[..], &[0]].concat()).unwrap();
+            self.sender.send([&id[..], &[0]].concat()).unwrap();
             done.iter().find(|&it| it == u64::from_le_bytes(id));
             if is_fast() {
                 return;

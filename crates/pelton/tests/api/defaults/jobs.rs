@@ -175,7 +175,7 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
         let mut first_jobs = 0;
         for _ in 0..JOBS {
             for (_, sender) in &all {
-                first_jobs += usize::from(sender.try_send(&[2; 2_000]).is_ok());
+                first_jobs += usize::from(sender.try_send([2; 2_000]).is_ok());
             }
             it.driver.run_for(Duration::from_millis(1));
         }
@@ -207,7 +207,7 @@ fn workers_that_send_to_each_others_full_topics_drain_them() {
                         (_, Some(writer)) => {
                             let mut writer = writer.borrow_mut();
                             let mut write = writer.try_write()?.unwrap();
-                            write.send(next, &payload)?;
+                            write.send(next, payload)?;
                             job.commit(write)?;
                         }
                         _ => drop(sender.send_async(&payload).await?),

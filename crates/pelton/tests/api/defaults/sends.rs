@@ -233,7 +233,7 @@ fn threads_that_send_in_turn_keep_their_order() {
         let (next, sent) = (Mutex::new(0), Barrier::new(4));
         let send = |bytes| {
             let mut next = next.lock().unwrap();
-            let is_sent = sender.try_send(&numbered(*next, bytes)).is_ok();
+            let is_sent = sender.try_send(numbered(*next, bytes)).is_ok();
             *next += u32::from(is_sent);
         };
         let rounds = Barrier::new(3);
@@ -317,7 +317,7 @@ fn a_termination_admits_earlier_sends_past_every_limit_and_no_later_one() {
             it.update(&topic, tiny_quota);
         }
         for number in 0..100 {
-            sender.try_send(&numbered(number, LARGE)).unwrap();
+            sender.try_send(numbered(number, LARGE)).unwrap();
             it.producer.try_send(numbered(number, LARGE)).unwrap();
             if number == 50 {
                 it.run_briefly();

@@ -196,7 +196,7 @@ fn an_ack_does_not_wait_for_the_job_that_its_thread_runs_next() {
             return OK;
         }
         for _ in 0..OUTPUTS {
-            job.ack_after(job.send_follow_up(&sender, &OUTPUT)?);
+            job.ack_after(job.send_follow_up(&sender, OUTPUT)?);
         }
         OK
     };

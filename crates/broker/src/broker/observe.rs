@@ -328,7 +328,13 @@ impl Broker {
             }
         }
         if closes_idle_memory && !uses_memory {
-            self.producers.close_memory(&mut self.topics);
+            // A topic that got an entry in this turn becomes active only at the next dispatch.
+            uses_memory = self.topics.iter().map(|it| it.info()).any(|it| {
+                it.durability == Durability::Memory && log.backlog_messages(it.slot, 0) > 0
+            });
+            if !uses_memory {
+                self.producers.close_memory(&mut self.topics);
+            }
         }
         (loads, uses_memory)
     }

@@ -499,6 +499,20 @@ fn a_log_without_its_end_keeps_no_sequence_that_it_may_have_erased() {
 }
 
 #[test]
+fn an_entry_that_no_dispatch_has_seen_keeps_its_memory_topic_from_a_handover() {
+    let mut world = World::with(Durability::Memory);
+    world.attach(0);
+    world.run_until_idle();
+    world.broker.take_loads(false);
+    assert!(!world.broker.take_loads(false).1);
+    world.publish(1, 1);
+    assert!(world.broker.take_loads(true).1);
+    world.run_until_idle();
+    let next = world.publish_by(world.producer, None);
+    assert!(matches!(next, Outcome::Stored(_)));
+}
+
+#[test]
 fn memory_topics_that_are_found_idle_for_a_handover_store_nothing_more() {
     let refused = Outcome::Refused(Refusal::Closed);
     let is_stored = |it| matches!(it, Outcome::Stored(_));

@@ -24,7 +24,6 @@ pub(crate) enum CliError {
 }
 
 impl CliError {
-    #[cfg(feature = "top")]
     pub(crate) fn into_line(self) -> String {
         match self {
             CliError::Reported => String::new(),

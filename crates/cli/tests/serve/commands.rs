@@ -282,6 +282,22 @@ fn a_seek_to_messages_that_are_gone_fails_and_moves_nothing() {
 }
 
 #[test]
+fn a_seek_that_fails_on_one_partition_names_those_that_it_has_moved() {
+    let server = Server::start(&[]);
+    ok(&server, "topics create t --partitions 3");
+    ok(&server, "subscriptions create t s");
+    ok(&server, "produce t-partition-1 1 2 3");
+    ok(&server, "subscriptions skip t-partition-1 s 2");
+    let trim = "/admin/v2/persistent/public/default/t-partition-1/trim";
+    assert_eq!(server.http("POST", trim, "").0, 200);
+    let reason = error(&server, "subscriptions seek t s 1h", b"");
+    let (failed, moved) = reason.split_once("already moved on").expect(&reason);
+    assert!(failed.contains("t-partition-1"), "{reason}");
+    let is_named = |index| moved.contains(&format!("t-partition-{index}"));
+    assert_eq!([0, 1, 2].map(is_named), [true, false, false], "{reason}");
+}
+
+#[test]
 fn subscriptions_are_created_moved_and_deleted_on_all_partitions() {
     let server = Server::start(&["--durability", "written"]);
     for (topic, partitions) in [("t", 0), ("p", 2)] {

@@ -139,17 +139,22 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
     if let Some(id) = change.id {
         check_not_past_end(&admin, &topic, id)?;
     }
-    for target in targets {
-        let path = topic_path(&TopicName::parse(&target).map_err(CliError::failed)?);
+    let verb = change.verb;
+    for (done, target) in targets.iter().enumerate() {
+        let path = topic_path(&TopicName::parse(target).map_err(CliError::failed)?);
         let path = format!("{path}/subscription/{}{}", path_segment(name), change.route);
         admin
             .call(change.method.clone(), &path, &change.body)
             .map_err(|error| match change.method {
                 Method::DELETE => suggest_force(error),
+                _ if done > 0 => CliError::Failed(format!(
+                    "{target}: {}; subscription {name} was already {verb} on {}",
+                    CliError::from(error).into_line(),
+                    targets[..done].join(", ")
+                )),
                 _ => error.into(),
             })?;
     }
-    let verb = change.verb;
     let mut json = json!({ "topic": topic.to_string() });
     json[verb] = json!(name);
     let mut sentence = format!("{verb} subscription {name} of {topic}");

@@ -45,7 +45,7 @@ fn ignored_acks_parameters_and_parts_of_policies_are_logged() {
     };
     set(1_000, 0.0, 0);
     server.get(&format!(
-        "{TOPICS}/t/subscriptions?authoritative=true&newer=false"
+        "{TOPICS}/t/subscriptions?authoritative=true&newer=false&peltonRedirected=true"
     ));
 
     client.flow(2, 1);

@@ -21,10 +21,11 @@ const PARAMETERS: &str = "applied backlogQuotaMap backlogQuotaType bundle checkA
     listenerName messagePosition mode node perPartition replicated search splitCounts \
     subscription topic";
 
-/// Parameters that Pulsar's clients send in ordinary use, and that make no difference here.
+/// Parameters that Pulsar's clients send in ordinary use, and that make no difference here. A node of 0.7.0
+/// adds `peltonRedirected` to its redirects during a rolling upgrade.
 const HINTS: &str = "authoritative createLocalTopicOnly getPreciseBacklog \
     getTotalNonContiguousDeletedMessagesRange includeSystemTopic metadata metadataAutoCreationEnabled \
-    subscriptionBacklogSize updateLocal updateLocalTopicOnly";
+    peltonRedirected subscriptionBacklogSize updateLocal updateLocalTopicOnly";
 
 fn is_known(parameter: &str) -> bool {
     let mut listed = PARAMETERS.split(' ').chain(HINTS.split(' '));

@@ -7,21 +7,17 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
-// The client states only the first sequence id of a batch.
-func TestBatchWithDuplicatesAndNewMessagesFails(t *testing.T) {
+// The client states only the first sequence id of a batch, and no error fails just one of its sends.
+func TestBatchWithDuplicatesAndNewMessagesIsStoredWhole(t *testing.T) {
 	ns := namespace(t)
 	topic := topicIn(t, ns, "t")
 	ok(t, admin.Namespaces().SetDeduplicationStatus(ns.String(), true))
 	newConsumer(t, pulsar.ConsumerOptions{Topic: topic.String(), SubscriptionName: "s"})
-	// A refusal makes the client close its connection, which other tests must not share.
-	own := must(pulsar.NewClient(pulsar.ClientOptions{URL: *serviceURL, Logger: log.DefaultNopLogger()}))(t)
-	defer own.Close()
-	sendBatch := func(count int64, sendTimeout time.Duration) error {
-		producer := must(own.CreateProducer(pulsar.ProducerOptions{
-			Topic: topic.String(), Name: "p", SendTimeout: sendTimeout, CompressionType: pulsar.LZ4,
+	sendBatch := func(count int64) error {
+		producer := must(client.CreateProducer(pulsar.ProducerOptions{
+			Topic: topic.String(), Name: "p", SendTimeout: timeout, CompressionType: pulsar.LZ4,
 			BatchingMaxPublishDelay: time.Hour,
 		}))(t)
 		defer producer.Close()
@@ -35,10 +31,10 @@ func TestBatchWithDuplicatesAndNewMessagesFails(t *testing.T) {
 		_ = producer.Flush()
 		return <-results
 	}
-	ok(t, sendBatch(4, timeout))
-	ok(t, sendBatch(4, timeout))
-	if sendBatch(6, time.Second) == nil {
-		t.Fatal("the batch with two new messages got a receipt")
-	}
+	ok(t, sendBatch(4))
+	ok(t, sendBatch(4))
 	equal(t, backlog(t, topic, "s"), 4)
+	ok(t, sendBatch(6))
+	ok(t, sendBatch(6))
+	equal(t, backlog(t, topic, "s"), 10)
 }

@@ -122,6 +122,7 @@ final class Messages {
                     Check.fails(PulsarClientException.NotAllowedException.class, () -> send.get(Check.TIMEOUT_S, TimeUnit.SECONDS));
                 }
                 sends.get(7).get(Check.TIMEOUT_S, TimeUnit.SECONDS);
+                Check.equal(producer.getLastDisconnectedTimestamp(), 0L);
             }
             Check.equal(Fixture.take(consumer, 8), List.of(0, 1, 2, 3, 6, 7, 8, 9));
         }

@@ -246,6 +246,8 @@ pub enum Overlap {
     Refuse,
     /// It is always refused, because it has messages without an id.
     HasUnnumbered,
+    /// It is stored whole unless all of its ids are duplicates.
+    Store,
 }
 
 impl Numbered {

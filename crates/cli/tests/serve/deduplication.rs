@@ -286,7 +286,7 @@ fn batch(first: u64, last: u64) -> Vec<u8> {
     send_frame_with(1, metadata, &payload)
 }
 
-/// Encodes a batch as the Go client does, from the id and the key of each message.
+/// Encodes a batch as the Go and C++ clients do, from the id and the key of each message.
 fn go_batch(messages: &[(u64, &str)]) -> Vec<u8> {
     let mut payload = Vec::new();
     for &(id, key) in messages {
@@ -311,29 +311,44 @@ fn responses(client: &mut Client, frames: &[Vec<u8>]) -> Vec<Response> {
 }
 
 #[test]
-fn a_batch_of_duplicates_and_new_messages_fails_also_after_a_kill() {
-    use Response::{Closed, Error, Receipt};
-    let start = |dir| Server::start_in(dir, &["--durability=synced"]);
-    let mut server = start(tempfile::tempdir().unwrap());
-    server.post("/admin/v2/namespaces/public/default/deduplication", "true");
+fn a_batch_of_duplicates_and_new_messages_fails_and_the_producer_goes_on() {
+    use Response::{Error, Receipt};
+    let server = deduplicating(&[]);
     let mut client = server.backlog(SubType::Exclusive, 0);
     let old = [batch(0, 3), batch(0, 3), batch(2, 3)];
     assert_eq!(responses(&mut client, &old), [0, 0, 2].map(Receipt));
+    assert_eq!(server.stat("msgBacklog"), 4);
     // The second time is the resend of a client that has missed both responses.
     for _ in 0..2 {
         let got = responses(&mut client, &[batch(2, 5), batch(6, 7)]);
-        assert_eq!(got, [Error(5, ServerError::NotAllowed), Closed]);
-        server = start(server.kill());
-        client = Client::connected(&server);
-        assert_eq!(produce(&mut client, 1), 3);
+        assert_eq!(got, [Error(5, ServerError::NotAllowed), Receipt(6)]);
+        assert_eq!(server.stat("msgBacklog"), 6);
     }
-    let new = [batch(4, 5), batch(6, 7), batch(2, 5)];
-    assert_eq!(responses(&mut client, &new), [4, 6, 2].map(Receipt));
+    let new = [batch(4, 5), batch(2, 5)];
+    assert_eq!(responses(&mut client, &new), [4, 2].map(Receipt));
     assert_eq!(server.stat("msgBacklog"), 8);
 }
 
 #[test]
-fn the_ids_of_a_batch_of_the_go_client_are_read_from_its_messages() {
+fn a_batch_of_duplicates_and_new_messages_of_the_go_client_is_stored_whole_and_once() {
+    let server = deduplicating(&[]);
+    drop(server.backlog(SubType::Exclusive, 0));
+    let mut client = Client::raw(&server);
+    client.connect_as("Pulsar-Go-v0.20.0");
+    assert_eq!(client.produce("t", 1, "go"), Ok(()));
+    let messages = [0, 1, 2, 3, 4].map(|id| (id, "a"));
+    let frames = [0..1, 0..3, 3..5].map(|range| go_batch(&messages[range]));
+    for _resent in 0..2 {
+        assert_eq!(
+            responses(&mut client, &frames),
+            [0, 0, 3].map(Response::Receipt)
+        );
+        assert_eq!(server.stat("msgBacklog"), 6);
+    }
+}
+
+#[test]
+fn the_ids_of_a_batch_that_states_only_the_first_are_read_from_its_messages() {
     use Response::{Error, Receipt};
     let server = deduplicating(&[]);
     drop(server.backlog(SubType::Exclusive, 0));
@@ -344,10 +359,10 @@ fn the_ids_of_a_batch_of_the_go_client_are_read_from_its_messages() {
     ];
     for (messages, name) in cases.into_iter().zip(["consecutive", "gaps"]) {
         let mut client = Client::raw(&server);
-        client.connect_as("Pulsar-Go-v0.20.0");
+        client.connect_as("Pulsar-CPP-v4.2.0");
         assert_eq!(client.produce("t", 1, name), Ok(()));
         let frames = [2, 2, 3].map(|count| go_batch(&messages[..count]));
-        let expected = [Receipt(0), Receipt(0), Error(0, ServerError::Persistence)];
+        let expected = [Receipt(0), Receipt(0), Error(0, ServerError::Checksum)];
         assert_eq!(responses(&mut client, &frames), expected);
     }
     assert_eq!(server.stat("msgBacklog"), 4);

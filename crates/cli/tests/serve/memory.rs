@@ -3,7 +3,7 @@
 use std::thread;
 
 use pelton_testkit::{Client, Server, send_frame, wait_for, wait_until};
-use pelton_wire::commands::{Command, SubType};
+use pelton_wire::commands::{AccessMode, Command, Producer, SubType};
 use serde_json::Value;
 
 use crate::startup::check_refused;
@@ -185,6 +185,74 @@ fn a_connection_that_fills_the_topic_it_consumes_gets_every_message_in_order() {
         }
         assert!(is_reopened, "the sends never had to wait");
     }
+}
+
+#[test]
+fn a_client_that_never_resends_gets_an_error_for_each_send_in_front_of_its_acks() {
+    let server = Server::start(&[LIMIT]);
+    let mut client = Client::raw(&server);
+    client.connect_as("pulsar-rs-v6.3.0");
+    assert_eq!(client.produce("t", 1, "p"), Ok(()));
+    assert_eq!(client.subscribe("t", "s", SubType::Shared, 1), Ok(()));
+    let count = 1_200;
+    (0..count).for_each(|it| client.publish(1, it, &[7; 50_000]));
+    client.flow(1, count as u32);
+    let (mut receipted, mut failed, mut is_closed) = (Vec::new(), Vec::new(), false);
+    while !is_closed || receipted.len() + failed.len() < count as usize {
+        let message = client.expect("progress", |command| {
+            match command {
+                Command::SendReceipt(it) => receipted.push(it.sequence_id),
+                Command::SendError(it) => failed.push(it.sequence_id),
+                Command::CloseProducer(_) => is_closed = true,
+                Command::Message(it) => {
+                    return Some(Some((it.message_id.ledger_id, it.message_id.entry_id)));
+                }
+                _ => return None,
+            }
+            Some(None)
+        });
+        if let Some(id) = message {
+            send_ack(&mut client, id);
+        }
+    }
+    assert!(!failed.is_empty(), "the sends never had to wait");
+    assert_eq!([receipted, failed].concat(), Vec::from_iter(0..count));
+    client.publish(1, count, b"after the close");
+    client.expect("an error", |command| {
+        matches!(command, Command::SendError(it) if it.sequence_id == count).then_some(())
+    });
+}
+
+#[test]
+fn an_exclusive_producer_that_only_awaits_a_receipt_stays_open_when_acks_are_held() {
+    let server = Server::start(&[LIMIT]);
+    let mut client = producer(&server, "other", "p");
+    client.send(Producer {
+        topic: "t",
+        producer_id: 2,
+        producer_access_mode: Some(AccessMode::Exclusive),
+        ..Producer::default()
+    });
+    assert_eq!(client.response(0), Ok(()));
+    assert_eq!(client.subscribe("t", "s", SubType::Shared, 1), Ok(()));
+    assert_eq!(client.subscribe("other", "s", SubType::Shared, 2), Ok(()));
+    let (mut sent, payload) = (0, vec![7; 250_000]);
+    while server.stat("msgBacklog") == sent {
+        client.publish(2, sent, &payload);
+        sent += 1;
+        wait_for(|| match server.stat("msgBacklog") == sent {
+            true => Ok(Value::Null),
+            false => find_full(&server, "backlog"),
+        });
+    }
+    (0..1_200).for_each(|it| client.publish(1, it, &payload[..50_000]));
+    receive_all(&mut consumer(&server, "t"), sent);
+    client.publish(2, sent, b"last");
+    client.expect("a receipt", |command| match command {
+        Command::CloseProducer(it) if it.producer_id == 2 => panic!("it was closed"),
+        Command::SendReceipt(it) if (it.producer_id, it.sequence_id) == (2, sent) => Some(()),
+        _ => None,
+    });
 }
 
 #[test]

@@ -68,7 +68,10 @@ impl Topic {
         let new = (ids.highest() > highest).then(|| Numbered::new(highest + 1, ids.highest()));
         match ids.overlap {
             _ if refused.contains(key, old) => Duplicates::None,
-            Overlap::Refuse if new.is_none() && !refused.overlaps(key, old) => Duplicates::All,
+            Overlap::Refuse | Overlap::Store if new.is_none() && !refused.overlaps(key, old) => {
+                Duplicates::All
+            }
+            Overlap::Store => Duplicates::None,
             Overlap::Refuse | Overlap::HasUnnumbered => Duplicates::Some(new),
         }
     }

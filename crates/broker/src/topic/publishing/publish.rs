@@ -13,7 +13,7 @@
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
 use pelton_metrics::Counter;
-use pelton_storage::{Durability, IdHash, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
 use super::receipts::{Append, ReceiptQueue};
@@ -708,6 +708,10 @@ impl Topic {
                 | Refusal::UnreadLetters
         );
         let stops = match producer.stop_on() {
+            // A client fails that batch for good, and has no resend for which the later ones could wait.
+            _ if why == Refusal::PartlyDuplicate && producer.encoding() == Encoding::Pulsar => {
+                false
+            }
             StopOn::Never => false,
             StopOn::Numbered => deduplicates && entry.numbered.is_some(),
             StopOn::Quota => why == Refusal::BacklogQuota,

@@ -3,7 +3,7 @@
 //! Commands are handled in order, so the acks behind a send that has no room are not read. If they are
 //! what would make that room, the wait never ends. So the connection closes the producers that wait,
 //! which drops their further sends unanswered, and reads on. The client resends those in order once
-//! the earlier ones have their receipts.
+//! the earlier ones have their receipts. A client that never resends gets an error for each instead.
 
 /// Long enough for a wait that others end, and well within the clients' send timeout of 30 s.
 const WAIT_MAX_NS: u64 = 2_000_000_000;

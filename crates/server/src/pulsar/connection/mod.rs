@@ -289,7 +289,8 @@ impl Connection {
             _ if session.is_shutting_down() => {}
             Command::Send(it) => {
                 let (is_admitted, expects_acks) = (self.input.is_reserved(), !consumers.is_empty());
-                return producers.send(it, content, is_admitted, expects_acks, cx.now.mono_ns);
+                let now_ns = cx.now.mono_ns;
+                return producers.send(it, content, is_admitted, expects_acks, session, now_ns);
             }
             Command::Flow(it) => consumers.flow(*it, session, cx),
             Command::AuthResponse(it) => handshake.refresh(it, socket, cx)?,

@@ -9,7 +9,7 @@ use pelton_codec::decompress;
 use pelton_wire::{Batch, Entry};
 
 /// Returns the last id of the batch in `content`, unless other batches may have ids before that one.
-#[cold]
+#[inline(never)]
 pub(super) fn last_id(content: &[u8]) -> Option<u64> {
     let Entry {
         metadata, payload, ..

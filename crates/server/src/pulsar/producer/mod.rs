@@ -43,6 +43,7 @@ use open::{OpenResponse, Opening};
 use overflow::Overflow;
 use prepare::{count_messages, prepare};
 use publisher::Publisher;
+use send_error::{ClientKind, dropped_for_acks};
 
 const PRODUCERS_MAX: usize = 10_000;
 const RING_ENTRIES: usize = 256;
@@ -72,7 +73,7 @@ pub(crate) struct Producers {
     /// The topics and names of producers that wait for exclusive access.
     queued: BTreeMap<ProducerKey, (Topic, String)>,
     /// Producers that the server closed. SENDs that crossed the close are dropped.
-    closed: Recent<ProducerKey, ()>,
+    closed: Recent<ProducerKey, Dropped>,
     was_used: bool,
     /// When to retry the last SEND, if a publish rate has held it back.
     throttled_until_ns: Option<u64>,
@@ -83,12 +84,30 @@ struct Producer {
     overflow: Overflow,
     chunk_names: ChunkNames,
     closing: Option<Closing>,
+    dropped: Dropped,
     topic: Topic,
     claim: Claim,
     permit: ProducerPermit,
     access: ProducerAccess,
     /// Kept for a repeated PRODUCER command.
     response: OpenResponse,
+}
+
+/// The response to the SENDs of a producer that is closing or closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dropped {
+    /// The client resends messages that have no receipt.
+    Silently,
+    WithError,
+}
+
+impl Dropped {
+    #[cold]
+    fn respond(self, send: &Send<'_>, session: &mut Session) {
+        if self == Dropped::WithError {
+            session.send(dropped_for_acks(send));
+        }
+    }
 }
 
 struct Attaching {
@@ -190,18 +209,18 @@ impl Producers {
         content: &[u8],
         is_admitted: bool,
         expects_acks: bool,
+        session: &mut Session,
         now_ns: u64,
     ) -> Result<bool, CloseReason> {
         let (key, may_send) = (ProducerKey(send.producer_id), self.may_send(expects_acks));
         let Some(producer) = self.open.get_mut(&key) else {
-            return self
-                .closed
-                .get(key)
-                .map(|()| true)
-                .ok_or(CloseReason::UnknownProducer);
+            let dropped = self.closed.get(key).ok_or(CloseReason::UnknownProducer)?;
+            dropped.respond(send, session);
+            return Ok(true);
         };
         if producer.closing.is_some() {
-            return Ok(true); // The client resends messages that have no receipt.
+            producer.dropped.respond(send, session);
+            return Ok(true);
         }
         let messages = || count_messages(send, content);
         if let Some(until_ns) = producer.permit.delay(messages, content.len(), now_ns) {
@@ -231,9 +250,11 @@ impl Producers {
         if send.messages > 1
             && producer.publisher.handle().may_deduplicate()
             && let Some(numbered) = &mut send.extras.numbered
-            && numbered.last == numbered.first
         {
-            numbered.last = numbered.last.max(batch_ids::last_id(content).unwrap_or(0));
+            numbered.overlap = producer.publisher.client().overlap();
+            if numbered.last == numbered.first {
+                numbered.last = numbered.last.max(batch_ids::last_id(content).unwrap_or(0));
+            }
         }
         producer.permit.on_sent();
         self.in_flight += 1;
@@ -460,6 +481,7 @@ impl Producers {
             overflow: Overflow::default(),
             chunk_names: ChunkNames::new(opened.recent_chunks),
             closing: None,
+            dropped: Dropped::Silently,
             topic,
             claim: opening.claim,
             permit: attaching.permit,
@@ -508,9 +530,18 @@ impl Producers {
     }
 
     /// Closes `first`, whose SEND has found no room, and the producers whose SENDs take up that room.
+    /// Exclusive ones among the latter stay, or another could take the topic while they reconnect.
     pub(crate) fn evict_waiting(&mut self, first: ProducerKey, session: &mut Session) {
-        let waits = |(key, it): &(ProducerKey, &Producer)| *key == first || !it.is_idle();
-        for key in Vec::from_iter(self.open.iter().filter(waits).map(|(key, _)| key)) {
+        let mut waiting = Vec::new();
+        for (key, producer) in self.open.iter_mut() {
+            if key == first || (!producer.is_idle() && producer.access == ProducerAccess::Shared) {
+                if producer.publisher.client() == ClientKind::NeverResends {
+                    producer.dropped = Dropped::WithError;
+                }
+                waiting.push(key);
+            }
+        }
+        for key in waiting {
             self.evict(key, session);
         }
     }
@@ -557,7 +588,7 @@ impl Producers {
         for key in self.finished.drain(..) {
             let producer = self.open.remove(&key).expect("it is open");
             if !matches!(producer.closing, Some(Closing::Client(_))) {
-                self.closed.insert(key, ());
+                self.closed.insert(key, producer.dropped);
             }
             self.tasks.push(producer.detach(key, session));
         }

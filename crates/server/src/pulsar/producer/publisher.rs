@@ -43,6 +43,10 @@ impl Publisher {
         &self.handle
     }
 
+    pub(super) fn client(&self) -> ClientKind {
+        self.client
+    }
+
     pub(super) fn poll_room(&mut self, waker: &Waker) -> bool {
         self.handle.poll_room(waker)
     }

@@ -7,8 +7,9 @@
 //! | Go | ignores all later receipts | reconnects, resends | reconnects, resends |
 
 use pelton_shard::ReceiptState;
-use pelton_shard::broker::{Refusal, StopOn};
+use pelton_shard::broker::{Overlap, Refusal, StopOn};
 use pelton_wire::ServerError::{self, Checksum, NotAllowed, Persistence};
+use pelton_wire::commands::{Send, SendError};
 
 /// A family of client libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,15 @@ impl ClientKind {
         match self {
             ClientKind::NeverResends => StopOn::Quota,
             _ => StopOn::Refusal,
+        }
+    }
+
+    /// What becomes of this client's batch if it has both duplicates and new messages.
+    pub(super) fn overlap(self) -> Overlap {
+        match self {
+            // No code fails a single send, so the client would resend the batch and block all later ones.
+            ClientKind::Go => Overlap::Store,
+            _ => Overlap::Refuse,
         }
     }
 
@@ -79,6 +89,17 @@ impl InvalidSend {
             InvalidSend::Checksum => (Checksum, "checksum mismatch"),
             InvalidSend::Metadata => (NotAllowed, "malformed metadata or invalid message count"),
         }
+    }
+}
+
+/// Returns the response to a SEND that is dropped so that the acks behind it can be read.
+pub(super) fn dropped_for_acks(send: &Send<'_>) -> SendError<'static> {
+    SendError {
+        producer_id: send.producer_id,
+        sequence_id: send.highest_sequence_id().max(send.sequence_id),
+        error: ServerError::ServiceNotReady,
+        message: "the producer was closed because its sends waited for memory in front of acks: \
+                  open it again, on a connection without consumers",
     }
 }
 

@@ -445,7 +445,7 @@ fn an_undecodable_entry_is_reported_once_and_kept_until_it_is_settled() {
     let mut consumer = library.join(Shared);
     let [first, second] = [(); 2].map(|()| encrypted_at(consumer.recv().unwrap_err()));
     consumer.ack_position(first).unwrap();
-    consumer.reject_position(second);
+    consumer.reject_position(second).unwrap();
     library.wait_for_backlog(0);
     encrypted_at(dead.recv().unwrap_err());
 }
@@ -568,6 +568,7 @@ fn a_stream_and_a_partitioned_consumer_do_not_swallow_an_undecodable_entry() {
     let server = both_ports().start(&engine).unwrap();
     let topic = engine.topic("t").open_partitioned(2).unwrap();
     let mut partitioned = topic.subscribe("all").open().unwrap();
+    let mut acking = topic.subscribe("discard").open().unwrap();
     let mut stream = topic.subscribe("one").open().unwrap().into_message_stream();
     let mut client = Ports::of(&server).client();
     client.produce("t-partition-1", 1, "p").unwrap();
@@ -586,11 +587,19 @@ fn a_stream_and_a_partitioned_consumer_do_not_swallow_an_undecodable_entry() {
     encrypted_at(next().unwrap_err());
     assert_eq!(next().unwrap().payload(), b"next");
 
+    encrypted_at(acking.recv_timeout(TIMEOUT).unwrap_err());
+    acking.ack_position(position).unwrap();
+    acking.recv_message().unwrap().ack();
+    acking.close().unwrap();
+    let rows = topic.partitions()[1].subscriptions().unwrap();
+    assert_eq!((&*rows[1].name, rows[1].backlog_messages), ("discard", 0));
+
     // The other partition has a sound entry, which a reject by position must not touch.
     let sender = topic.partitions()[0].sender().open().unwrap();
     sender.store("sound").unwrap();
     let sound = partitioned.recv_message().unwrap();
-    partitioned.reject_position(position);
+    partitioned.reject_position(position).unwrap();
+    partitioned.reject_position(position).unwrap_err();
     partitioned.flush_acks().unwrap();
     let dead = engine.topic("t-all-DLQ").open().unwrap();
     let mut letters = dead.subscribe("dlq").open().unwrap();

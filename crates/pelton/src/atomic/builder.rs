@@ -6,6 +6,7 @@ use super::receipt::Origin;
 use super::{AtomicWriter, Destination};
 use crate::context::{EngineContext, TopicContext};
 use crate::error::{Action, Error, ErrorKind};
+use crate::partitions::Partitions;
 use crate::pending::Pending;
 use crate::port::{ShardCall, WriterState};
 use crate::producer::ProducerBuilder;
@@ -18,7 +19,7 @@ use crate::{Durability, Topic};
 pub struct AtomicWriterBuilder {
     engine: EngineContext,
     sources: Vec<Arc<TopicContext>>,
-    destinations: Vec<Arc<TopicContext>>,
+    destinations: Vec<Partitions>,
 }
 
 impl AtomicWriterBuilder {
@@ -30,15 +31,17 @@ impl AtomicWriterBuilder {
         }
     }
 
-    /// Adds a topic whose deliveries the writes may acknowledge.
+    /// Adds a topic whose deliveries the writes may acknowledge, with all of its [`partitions`](Topic::partitions).
     pub fn source(mut self, topic: &Topic) -> AtomicWriterBuilder {
-        self.sources.push(Arc::clone(topic.context()));
+        self.sources.extend_from_slice(topic.whole().known());
         self
     }
 
     /// Adds a topic that the writes may send to. The writer counts as one of its producers.
+    ///
+    /// It needs [one partition](Topic#partitions). Add each of several, and choose with [`Topic::partition_of`].
     pub fn destination(mut self, topic: &Topic) -> AtomicWriterBuilder {
-        self.destinations.push(Arc::clone(topic.context()));
+        self.destinations.push(topic.whole().clone());
         self
     }
 
@@ -46,8 +49,8 @@ impl AtomicWriterBuilder {
     /// its writes have finished.
     ///
     /// # Errors
-    /// Fails unless all topics are [`Synced`](Durability::Synced) and on one shard, and each destination
-    /// accepts a producer.
+    /// Fails unless all topics and partitions are [`Synced`](Durability::Synced) and on one shard, and each
+    /// destination has one partition and accepts a producer.
     pub fn open(self) -> Result<AtomicWriter, Error> {
         let topic = self.topics().next().ok_or_else(no_topic)?.name.clone();
         let wait = self.engine.shards.wait_policy();
@@ -60,14 +63,17 @@ impl AtomicWriterBuilder {
     }
 
     fn topics(&self) -> impl Iterator<Item = &Arc<TopicContext>> {
-        self.sources.iter().chain(&self.destinations)
+        let destinations = self.destinations.iter().map(Partitions::first);
+        self.sources.iter().chain(destinations)
     }
 
     async fn open_async(self) -> Result<AtomicWriter, Error> {
+        let topics = (self.destinations.iter()).map(|it| it.only("an atomic write's destination"));
+        let topics = topics.collect::<Result<Vec<_>, _>>()?;
         let state = Arc::<WriterState>::default();
         let shard = self.pin_topics(&state).await?;
         let (mut destinations, mut names) = (Vec::new(), Vec::new());
-        for topic in &self.destinations {
+        for topic in topics {
             let builder = ProducerBuilder::new(Arc::clone(topic)).for_forwarder();
             // The producer only identifies the writer to the topic. Writes reach the shard through
             // its data lane, so the producer's queue stays empty and can be tiny.

@@ -52,10 +52,14 @@ impl Write<'_> {
     /// can be repeated safely.
     ///
     /// # Errors
-    /// Fails if the topic is no destination of the writer, the write would exceed a limit, or the message
-    /// is invalid or has a sequence number.
+    /// Fails if the topic is no destination of the writer or has several [partitions](Topic#partitions), the write
+    /// would exceed a limit, or the message is invalid or has a sequence number.
     pub fn send(&mut self, topic: &Topic, message: impl AsMessage) -> Result<(), WriteError> {
-        let (topic, message) = (topic.context(), message.as_message());
+        let [topic] = topic.whole().known() else {
+            let topic = topic.name().to_owned();
+            return Err(WriteError::Partitioned { topic });
+        };
+        let message = message.as_message();
         let index = self
             .writer
             .destinations

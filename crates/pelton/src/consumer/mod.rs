@@ -108,7 +108,7 @@ pub struct Consumer {
     waiter: Waiter,
     pacer: Pacer,
     coop: Coop,
-    /// Present if it has a [`SubscribeBuilder::stop_on`].
+    /// Present if it has a [`SubscribeBuilder::stop_on`], or is a reader or a stage that a new partition would stop.
     stop_link: Option<Arc<StopLink>>,
     topic: Arc<TopicContext>,
     subscription: String,
@@ -158,13 +158,13 @@ impl Consumer {
         (self.partitions.as_ref()).map_or_else(plain, |it| it.topic().clone())
     }
 
-    /// Returns the consumer for a `call` that needs one partition.
+    /// Returns the consumer for a `call` that needs one partition, and may concern the entry at `position`.
     #[inline]
-    fn only(&mut self, call: &str) -> Result<&mut Consumer, Error> {
-        if let Some(all) = &self.partitions {
-            all.topic().only(call)?;
+    fn only(&mut self, call: &str, position: Option<Position>) -> Result<&mut Consumer, Error> {
+        match self.partitions {
+            Some(ref mut all) => all.only(call, position),
+            None => Ok(self),
         }
-        Ok(&mut self.partitions()[0])
     }
 
     fn cursor(&self) -> Cursor<'_> {
@@ -340,7 +340,7 @@ impl Consumer {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn grant(&mut self, n: u32) -> Result<(), Error> {
-        self.only("grant")?.grant_own(n)
+        self.only("grant", None)?.grant_own(n)
     }
 
     fn grant_own(&mut self, n: u32) -> Result<(), Error> {
@@ -405,7 +405,7 @@ impl Consumer {
     /// has acknowledged every entry.
     pub fn reached_end(&mut self) -> bool {
         let is_at_end = |it: &mut Consumer| {
-            it.handle.signal().at_end() && !it.handle.signal().at_gap() && !it.has_entry()
+            it.handle.signal().at_end() && !it.has_omission() && !it.has_entry()
         };
         self.partitions().iter_mut().all(is_at_end)
             && !self.partitions.as_ref().is_some_and(|it| it.is_attaching())
@@ -510,9 +510,10 @@ impl Consumer {
     /// Unknown and already acknowledged positions are ignored.
     ///
     /// # Errors
-    /// Fails if there are several [partitions](Consumer::partitions).
+    /// Fails if there are several [partitions](Consumer::partitions), except for the entry that was last
+    /// reported as [undecodable](RecvError::Undecodable).
     pub fn ack_position(&mut self, position: Position) -> Result<(), Error> {
-        self.only("ack_position")?.ack_own(position);
+        self.only("ack_position", Some(position))?.ack_own(position);
         Ok(())
     }
 

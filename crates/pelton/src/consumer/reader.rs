@@ -210,7 +210,7 @@ impl Reader {
     }
 
     /// Returns `true` if the topic has an entry after the last one read, or the next read reports a
-    /// [gap](RecvError::Gap).
+    /// [gap](RecvError::Gap) or a [new partition](RecvError::NewPartition).
     ///
     /// Blocks for the shard's reply if no entry is prefetched.
     ///
@@ -253,7 +253,7 @@ impl Reader {
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
         // Look at the queue again. During the request, an entry may have been dispatched to it and
         // then removed from the topic, so that `last` does not show it.
-        let has_entry = self.consumer.has_entry() || self.is_at_gap();
+        let has_entry = self.consumer.has_entry() || self.consumer.has_omission();
         // If the topic ends with the first chunks of a message, the rest may never come. Count
         // those as read, or the caller would block in `read`.
         let chunk = self.consumer.converter.last_waiting();
@@ -292,10 +292,6 @@ impl Reader {
     /// Returns `true` if the topic is terminated and every entry has been read.
     pub fn reached_end(&mut self) -> bool {
         self.consumer.reached_end() && self.consumer.open_batch().is_none()
-    }
-
-    fn is_at_gap(&self) -> bool {
-        self.consumer.handle.signal().at_gap()
     }
 
     fn mark_read(&mut self, result: Result<Delivery, RecvError>) -> Result<Delivery, RecvError> {

@@ -60,6 +60,7 @@ convert! {
         WriteError::Unknown { .. } => Kind::Unknown,
         WriteError::TooLarge { .. } | WriteError::TooManyOperations { .. } => Kind::TooLarge,
         WriteError::NotADestination { .. } => Kind::Invalid,
+        WriteError::Partitioned { .. } => Kind::Partitioned,
         WriteError::Unsupported { .. } => Kind::Unsupported,
         WriteError::Send(error) => of_send(error),
         WriteError::WouldBlock => Kind::WouldBlock,

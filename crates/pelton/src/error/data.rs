@@ -520,8 +520,8 @@ pub enum RecvError {
 fn describe_gap(position: Option<crate::Position>) -> String {
     match position {
         Some(position) => format!(
-            "entry {position} is damaged; check the disk, and receive or run again to go on after it, or \
-             set auto_skip_non_recoverable_data to give it up"
+            "entry {position} is damaged; check the disk; receive or run again on this engine to go on after it, \
+             and set auto_skip_non_recoverable_data to give it up, or it is reported again after a restart"
         ),
         None => "its next entries were removed; receive again to skip them, and give a reader a retention \
                  that covers its lag"

@@ -58,6 +58,15 @@ pub enum WriteError {
         /// The topic.
         topic: String,
     },
+    /// The topic has several [partitions](crate::Topic#partitions).
+    #[error(
+        "an atomic send needs one partition, but topic {topic:?} has several; use one of its partitions()"
+    )]
+    #[non_exhaustive]
+    Partitioned {
+        /// The topic.
+        topic: String,
+    },
     /// The message or the delivery cannot be part of this write.
     #[error("{why}")]
     #[non_exhaustive]

@@ -56,11 +56,15 @@ impl TopicBuilder {
     /// Opens the topic with all [partitions](Topic#partitions) that it has, or creates it without any. Blocks
     /// until a new topic is durable.
     ///
+    /// The number of partitions is not stored. So the topic has fewer, and routes keys differently, if its last
+    /// partition was deleted or an [`open_partitioned`](TopicBuilder::open_partitioned) has not finished. A program
+    /// that relies on the order of keys should send through the result of that call, which creates the missing ones.
+    ///
     /// # Errors
     /// Fails if the name is invalid, or if the [durability](TopicBuilder::durability) that was set
     /// differs from the existing topic's or needs a data directory that the engine lacks. Returns
     /// [`ErrorKind::Conflict`] instead of creating a topic that the subscribers of another would
-    /// miss: `orders` if one of its partitions was deleted, or
+    /// miss: `orders` if a partition before its last one was deleted, or
     /// `orders-partition-2` if `orders` has fewer or none.
     pub fn open(self) -> Result<Topic, Error> {
         let name = self.name.clone();

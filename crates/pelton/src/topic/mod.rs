@@ -80,7 +80,11 @@ impl Topic {
         }
     }
 
-    /// Returns the first partition.
+    pub(crate) fn whole(&self) -> &Partitions {
+        &self.all
+    }
+
+    /// Returns the first partition, which stands for the others only in what they share, such as the engine.
     pub(crate) fn context(&self) -> &Arc<TopicContext> {
         self.all.first()
     }

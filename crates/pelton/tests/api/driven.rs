@@ -203,7 +203,7 @@ fn run_until_completes_futures_with_disk_and_handlers() {
             delivery.ack();
         }
         driver.run_until(consumer.begin_flush_acks()).unwrap();
-        assert!(driver.run_until(guard.close()));
+        driver.run_until(guard.close()).unwrap();
         assert_eq!(counted.try_iter().sum::<u32>(), 50, "round {round}");
         let flushed =
             std::future::poll_fn(|context: &mut Context<'_>| producer.poll_flush(context));

@@ -289,7 +289,8 @@ fn a_stage_that_waits_for_a_quota_closes_and_shuts_down_at_once_and_repeats_noth
         pipe.send(600);
         let start_ns = pipe.engine.clock().now_ns();
         if closes {
-            assert!(pipe.driver.run_until(pipe.guard.take().unwrap().close()));
+            let closed = pipe.guard.take().unwrap().close();
+            pipe.driver.run_until(closed).unwrap();
         }
         assert!(pipe.driver.shutdown(LONG).unwrap().clean);
         // The clock is simulated.
@@ -463,7 +464,7 @@ fn a_postponement_that_ends_in_the_turn_of_the_close_calls_the_handler_no_more()
     driver.run_until(producer.send("a").unwrap()).unwrap();
     driver.run_for(Duration::from_millis(1));
     assert!(all.try_iter().count() > 0);
-    driver.run_until(guard.close());
+    driver.run_until(guard.close()).unwrap();
     assert_eq!(all.try_iter().count(), 0);
 }
 

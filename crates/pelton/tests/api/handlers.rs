@@ -68,7 +68,7 @@ fn a_detached_handler_stops_and_its_subscription_remains() {
     let mut producer = topic.producer().open().unwrap();
     producer.send("one").unwrap();
     all.recv_timeout(LONG).unwrap();
-    assert!(block_on(guard.close()));
+    block_on(guard.close()).unwrap();
     assert!(
         matches!(all.try_recv(), Err(mpsc::TryRecvError::Disconnected)),
         "it was dropped"

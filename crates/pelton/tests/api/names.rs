@@ -146,12 +146,30 @@ fn of_two_opens_that_race_with_and_without_partitions_one_wins() {
             engine.topic(format!("t{number}"))
         };
         std::thread::scope(|scope| {
-            let plain = scope.spawn(|| {
-                topic()
-                    .open()
-                    .is_ok_and(|it| it.partitions()[0].name() == it.name())
-            });
-            assert_ne!(topic().open_partitioned(2).is_ok(), plain.join().unwrap());
+            let whole = scope.spawn(|| topic().open());
+            let (partitioned, whole) = (topic().open_partitioned(2), whole.join().unwrap());
+            let parts = |it: pelton::Topic| {
+                Vec::from_iter(it.partitions().iter().map(|it| it.name().to_owned()))
+            };
+            let name = format!("t{number}");
+            let mut created = names(&engine);
+            created.retain(|it| it.split('-').next() == Some(&name));
+            created.sort();
+            match (partitioned.map(parts), whole.map(parts)) {
+                (Err(error), whole) => {
+                    assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
+                    assert_eq!(created, [name]);
+                    assert_eq!(whole.unwrap(), created);
+                }
+                (Ok(all), whole) => {
+                    assert_eq!((all.len(), &all), (2, &created));
+                    // The loser is refused, or gets the partitions that exist by then.
+                    match whole {
+                        Ok(found) => assert!(all.starts_with(&found), "{found:?}"),
+                        Err(error) => assert_eq!(error.kind(), ErrorKind::Conflict, "{error}"),
+                    }
+                }
+            }
         });
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pelton::InitialPosition::{At, Earliest, Latest};
 use pelton::consumers::{Entry, Select};
+use pelton::diagnostics::Why;
 use pelton::error::{ErrorKind, RecvError, StageError};
 use pelton::policy::{DispatchRate, Letters, Retention};
 use pelton::{
@@ -14,6 +15,8 @@ use pelton::{
 };
 
 use crate::common::{LONG, block_on, some_turns, until};
+use crate::fixture::Fixture;
+use crate::silent_losses::{assert_logged, logged};
 
 /// With this many keys, every partition has some.
 const KEYS: u8 = 24;
@@ -319,6 +322,7 @@ fn a_call_that_needs_one_partition_fails_with_several() {
         }
         consumer.recv().unwrap().keep();
         needs_one(topic, consumer.ack_position(at));
+        needs_one(topic, consumer.reject_position(at));
         needs_one(topic, topic.cancel("s", at));
     });
 }
@@ -344,5 +348,117 @@ fn a_reader_a_stage_and_a_handler_report_a_partition_that_they_would_miss() {
     for error in errors {
         assert!(matches!(error, RecvError::NewPartition { .. }), "{error}");
         assert!(error.to_string().contains("partitions()"), "{error}");
+    }
+}
+
+#[test]
+fn an_atomic_write_acks_on_every_partition_and_sends_to_the_one_that_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = crate::common::small(dir.path()).shards(1).open().unwrap();
+    let [from, to] = ["from", "to"].map(|it| engine.topic(it).open_partitioned(3).unwrap());
+    needs_one(&to, engine.atomic_writer().destination(&to).open());
+
+    let shared = from.subscribe("s").kind(SubscriptionKind::Shared);
+    let (mut inputs, mut outputs) = (shared.open().unwrap(), to.subscribe("s").open().unwrap());
+    let builder = engine.atomic_writer().source(&from);
+    let builder = (to.partitions().iter()).fold(builder, |all, it| all.destination(it));
+    let mut writer = builder.open().unwrap();
+    send(&from);
+    let mut write = writer.write().unwrap();
+    needs_one(&to, write.send(&to, "a").map_err(Into::into));
+    for _ in 0..KEYS {
+        let input = inputs.recv().unwrap();
+        let key = [input.messages().next().unwrap().payload[0]];
+        write
+            .send(&to.partitions()[to.partition_of(key)], key)
+            .unwrap();
+        write.ack(input).unwrap();
+    }
+    write.commit().wait().unwrap();
+    assert_eq!(backlog(&from), 0);
+    expect_all(|| {
+        let output = outputs.recv_message().unwrap();
+        assert_eq!(output.partition(), to.partition_of(output.payload()));
+        Some(ack(output))
+    });
+}
+
+#[test]
+fn a_message_has_the_number_of_its_partition_through_any_handle() {
+    let engine = Engine::in_memory().open().unwrap();
+    let old = engine.topic("t").open_partitioned(1).unwrap();
+    let mut whole = old.subscribe("s").open().unwrap();
+    let grown = engine.topic("t").open_partitioned(3).unwrap();
+    let last = &grown.partitions()[2];
+    let mut own = last.subscribe("own").open().unwrap();
+    last.sender().open().unwrap().store("a").unwrap();
+    assert_eq!(own.recv_message().unwrap().partition(), 2);
+    let message = whole.recv_message().unwrap();
+    assert_eq!(whole.partitions()[message.partition()].topic(), last.name());
+}
+
+#[test]
+fn an_outgrown_reader_or_handler_does_not_end_silently() {
+    let engine = Engine::in_memory().open().unwrap();
+    let topic = engine.topic("t").open_partitioned(1).unwrap();
+    let mut reader = topic.reader(Earliest).open().unwrap();
+    let guard = topic.subscribe("h").handler(|_| Verdict::Ack).unwrap();
+    topic.terminate().unwrap();
+    until("both end", || reader.reached_end() && guard.reached_end());
+    assert!(!reader.has_message_available().unwrap());
+
+    let lines = logged(|| drop(engine.topic("t").open_partitioned(2).unwrap()));
+    assert_logged(&lines, &[&["ERROR", "handler_outgrown", "partition 1"]]);
+    assert!(!reader.reached_end() && !guard.reached_end());
+    assert!(reader.has_message_available().unwrap());
+    assert!(block_on(reader.has_message_available_async()).unwrap());
+    for error in [
+        reader.read().unwrap_err(),
+        block_on(guard.close()).unwrap_err(),
+    ] {
+        assert!(matches!(error, RecvError::NewPartition { .. }), "{error}");
+    }
+}
+
+#[test]
+fn an_overtaken_handler_is_logged_and_explained_and_fails_to_close() {
+    let lines = logged(|| {
+        let mut f = Fixture::new(pelton::Durability::Memory);
+        let faster = f.topic.subscribe("s").begin_handler(|_| Verdict::Ack);
+        let _faster = f.driver.run_until(faster).unwrap();
+        let (go_on, may_go_on) = std::sync::mpsc::channel();
+        let slow = f.topic.subscribe("slow").non_durable().window(1);
+        let slow = slow.begin_handler(move |entry| match may_go_on.try_recv() {
+            Ok(()) => Verdict::Ack,
+            Err(_) => entry.postpone(Duration::from_millis(1)),
+        });
+        let guard = f.driver.run_until(slow).unwrap();
+        for payload in ["a", "b", "c"] {
+            f.send(payload);
+            f.run_briefly();
+        }
+        (0..3).for_each(|_| go_on.send(()).unwrap());
+        f.run_briefly();
+        let all = f.driver.run_until(f.engine.begin_explain()).unwrap();
+        let mut reasons = all.iter().flat_map(|it| &it.reasons);
+        assert!(reasons.any(|it| matches!(it.why, Why::Gap)), "{all:?}");
+        let error = f.driver.run_until(guard.close()).unwrap_err();
+        assert!(matches!(error, RecvError::Gap { .. }), "{error}");
+    });
+    assert_logged(&lines, &[&["ERROR", "handler_held", "slow"]]);
+}
+
+#[test]
+fn only_an_open_with_the_count_restores_a_deleted_partition() {
+    let engine = Engine::in_memory().open().unwrap();
+    let count = || engine.topic("t").open().map(|it| it.partitions().len());
+    engine.topic("t").open_partitioned(3).unwrap();
+    for (deleted, left) in [(1, Err(ErrorKind::Conflict)), (2, Ok(2))] {
+        engine
+            .delete_topic(&format!("t-partition-{deleted}"))
+            .unwrap();
+        assert_eq!(count().map_err(|it| it.kind()), left);
+        engine.topic("t").open_partitioned(3).unwrap();
+        assert_eq!(count(), Ok(3));
     }
 }

@@ -142,8 +142,9 @@ fn a_power_cut_or_shutdown_leaves_all_partitions_or_none() {
             left == (0, 0) || (left == (4, 4) && !is_deleted),
             "{seed}: {left:?}"
         );
-        let plain = driver.run_until(engine.topic("t").begin());
-        assert_eq!(plain.is_ok(), left == (0, 0));
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        assert_eq!(topic.partitions().len(), left.0.max(1));
+        assert_eq!(topic.partitions()[0].name() == "t", left == (0, 0));
         outcomes.insert(left);
     }
     assert_eq!(outcomes.len(), 2);

@@ -505,7 +505,7 @@ let server = pelton::server::Server::builder()
 match consumer.recv_message() {
     Ok(message) => process(message),
     // To the dead-letter topic. `ack_position` discards it instead.
-    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position),
+    Err(RecvError::Undecodable { position, .. }) => consumer.reject_position(position)?,
     Err(error) => return Err(error.into()),
 }
 }

@@ -289,6 +289,9 @@ impl Consumers {
     ) {
         if let Some(port) = find(&mut self.ports, id) {
             port.signal.describe_gap(id, position);
+            if let Sink::Handler(handler) = &mut port.sink {
+                handler.on_gap(position);
+            }
             port.ending.at_gap = true;
             port.signal_ending();
         }

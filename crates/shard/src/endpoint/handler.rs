@@ -118,6 +118,10 @@ impl HandlerPort {
         }
     }
 
+    pub(super) fn on_gap(&mut self, first: Option<pelton_broker::storage::Position>) {
+        self.handler.with(|it| it.on_gap(first));
+    }
+
     /// Grants the window again after a seek. Returns true if the dispatcher must be woken.
     pub(super) fn reset(&mut self, granter: Granter) -> bool {
         self.runs.clear();

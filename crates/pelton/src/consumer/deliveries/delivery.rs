@@ -256,8 +256,10 @@ impl Delivery {
         self.entry().position()
     }
 
-    /// Returns the index of the [partition](crate::Topic::partitions) to which its position belongs, or 0
-    /// on a plain topic.
+    /// Returns the `n` of the partition `<name>-partition-<n>` to which its position belongs, or 0 on a plain topic.
+    ///
+    /// That is its index in the [`partitions`](crate::Consumer::partitions) of a consumer of the whole topic.
+    /// The handle of one partition lists only itself, and a `Topic` lists none that were added after it was opened.
     #[must_use]
     pub fn partition(&self) -> usize {
         self.held().acker().partition()

@@ -126,13 +126,14 @@ impl Consumer {
     /// Sends an entry to the [dead-letter topic](crate::policy#dead-letters) by position, typically after
     /// [`RecvError::Undecodable`]. See [`Delivery::reject`].
     ///
-    /// A position that this consumer does not hold is ignored. With several [partitions](Consumer::partitions),
-    /// it holds only those that it has reported as undecodable.
-    pub fn reject_position(&mut self, position: Position) {
-        match self.partitions.as_deref_mut() {
-            Some(all) => all.reject(position),
-            None => self.acker.reject(self.converter.entries_of(&position)),
-        }
+    /// A position that this consumer does not hold is ignored.
+    ///
+    /// # Errors
+    /// Same as [`Consumer::ack_position`].
+    pub fn reject_position(&mut self, position: Position) -> Result<(), crate::Error> {
+        let holder = self.only("reject_position", Some(position))?;
+        holder.acker.reject(holder.converter.entries_of(&position));
+        Ok(())
     }
 
     /// Converts entries of the current run until something is next, or the run ends.

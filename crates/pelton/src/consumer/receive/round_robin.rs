@@ -12,7 +12,7 @@ use pelton_shard::Sleepers;
 
 use super::follower::Follower;
 use crate::consumer::{Consumer, Delivery, Entry, ReceivedMessage};
-use crate::error::RecvError;
+use crate::error::{Error, RecvError};
 use crate::partitions::Partitions;
 use crate::wait::Waiter;
 use crate::{Position, Verdict};
@@ -40,8 +40,8 @@ pub(in crate::consumer) struct RoundRobin {
     /// The partition that has delivered last.
     last: usize,
     sleepers: Sleepers,
-    /// The entries that were reported as undecodable and have not been rejected, with their partitions.
-    undecodable: Vec<(usize, Position)>,
+    /// The entry that was last reported as undecodable, with its partition, until it is settled.
+    undecodable: Option<(usize, Position)>,
 }
 
 impl RoundRobin {
@@ -51,7 +51,7 @@ impl RoundRobin {
             follower,
             last: 0,
             sleepers: Sleepers::default(),
-            undecodable: Vec::new(),
+            undecodable: None,
         }
     }
 
@@ -80,15 +80,18 @@ impl RoundRobin {
         (self.consumers.iter_mut()).fold(true, |all, it| all & is_drained(it))
     }
 
-    /// Rejects the entry at `position`. Of several partitions, only those that have reported it as
-    /// undecodable do so, because any other may have a sound entry at the same position.
-    pub(super) fn reject(&mut self, position: Position) {
-        let reported = self.undecodable.extract_if(.., |it| it.1 == position);
-        let mut indices = Vec::from_iter(reported.map(|it| it.0));
-        if self.consumers.len() == 1 {
-            indices = vec![0];
-        }
-        (indices.iter()).for_each(|&it| self.consumers[it].reject_position(position));
+    /// Returns the consumer that has just reported `position` as undecodable, or else the only one. Any
+    /// other partition may have a sound entry at the same position.
+    pub(in crate::consumer) fn only(
+        &mut self,
+        call: &str,
+        position: Option<Position>,
+    ) -> Result<&mut Consumer, Error> {
+        let index = match self.undecodable.take_if(|it| Some(it.1) == position) {
+            Some((index, _)) => index,
+            None => self.topic().only(call).map(|_| 0)?,
+        };
+        Ok(&mut self.lend()[index])
     }
 
     /// Polls each partition once, starting after the one that has delivered last. Skips those that were
@@ -109,7 +112,7 @@ impl RoundRobin {
                     Some(found) if found.as_ref().err().is_none_or(RecvError::is_passing) => {
                         self.last = index;
                         if let Err(RecvError::Undecodable { position, .. }) = &found {
-                            self.undecodable.push((index, *position));
+                            self.undecodable = Some((index, *position));
                         }
                         return Some(found);
                     }

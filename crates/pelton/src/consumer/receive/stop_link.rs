@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::Durability;
+use crate::consumer::Consumer;
 use crate::partitions::Partitions;
 use crate::port::{AckSender, AtomicArc, ConsumerHandle, ConsumerSignal, TopicId, partition};
 use crate::shards::Shards;
@@ -73,6 +74,13 @@ impl StopLink {
         if self.signal.is_stopped() {
             handle.notices().raise_attention();
         }
+    }
+}
+
+impl Consumer {
+    /// Returns whether a receive has to report entries that it does not get: a gap, or a new partition.
+    pub(in crate::consumer) fn has_omission(&self) -> bool {
+        self.handle.signal().at_gap() || self.stop_link.as_ref().is_some_and(|it| it.is_outgrown())
     }
 }
 

@@ -25,10 +25,10 @@ use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
     Called, CloseReason, ConsumerId, ConsumerOp, ConsumerSignal, Encoding, Forwarding, Handle,
-    Handler, Request, ShardDelivery, ShardHandle, nanos,
+    Handler, Request, ShardDelivery, ShardHandle, TopicId, nanos, partition,
 };
 use crate::producer::Forwarder;
-use crate::{Clock, Position, Verdict};
+use crate::{Clock, Durability, Position, Verdict};
 
 /// An entry passed to a [handler](crate::SubscribeBuilder::handler). Dereferences to [`Entry`].
 pub struct HandlerDelivery<'a> {
@@ -232,6 +232,10 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
         self.converter.postponed = None;
         self.outbox.get_mut().forget_inputs();
     }
+
+    fn on_gap(&mut self, first: Option<Position>) {
+        self.converter.report_gap(first);
+    }
 }
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
@@ -401,6 +405,19 @@ impl Converter {
         }
     }
 
+    fn report_gap(&self, position: Option<Position>) {
+        let error = RecvError::Gap {
+            position,
+            topic: self.topic.clone(),
+            subscription: self.subscription.clone(),
+        };
+        log!(
+            ERROR,
+            "handler_held",
+            "a handler waits until HandlerGuard::error has returned this: {error}"
+        );
+    }
+
     fn report_failures(&mut self) {
         while let Some((position, cause)) = self.decoder.next_failure() {
             let error = RecvError::undecodable(&self.topic, &self.subscription, position, cause);
@@ -421,6 +438,7 @@ pub struct HandlerGuard {
     id: ConsumerId,
     signal: Arc<ConsumerSignal>,
     error: FirstError,
+    _growth: Option<Arc<GrowthLog>>,
 }
 
 impl HandlerGuard {
@@ -432,6 +450,7 @@ impl HandlerGuard {
         error: FirstError,
     ) -> HandlerGuard {
         HandlerGuard {
+            _growth: (topic.can_grow()).then(|| GrowthLog::start(&topic, &subscription)),
             topic,
             subscription,
             id,
@@ -463,13 +482,7 @@ impl HandlerGuard {
     #[must_use]
     pub fn error(&self) -> Option<RecvError> {
         if !(self.signal.at_gap() && self.signal.take_gap()) {
-            let outgrown = || {
-                self.topic
-                    .only("a handler")
-                    .err()
-                    .map(|cause| RecvError::NewPartition { cause })
-            };
-            return self.error.get().cloned().or_else(outgrown);
+            return lasting_error(&self.error, &self.topic);
         }
         let error = RecvError::gap(&self.topic.first().name, &self.subscription, &self.signal);
         self.topic.first().shards().pass_gap(&self.signal);
@@ -479,21 +492,85 @@ impl HandlerGuard {
     /// Returns `true` if the topic is terminated and the subscription has acknowledged every entry.
     #[must_use]
     pub fn reached_end(&self) -> bool {
-        self.signal.at_end()
+        self.signal.at_end() && !self.topic.has_grown()
     }
 
     /// Detaches the handler, and redelivers its unacknowledged entries. What it has forwarded gets up
     /// to a second to be stored first.
     ///
-    /// The result is available once the closure has been dropped. It is `false` if the engine was
+    /// The result is available once the closure has been dropped.
+    ///
+    /// # Errors
+    /// Fails with the handler's [error](HandlerGuard::error), or with [`RecvError::Closed`] if the engine was
     /// already closed.
-    pub fn close(self) -> Pending<bool> {
+    pub fn close(self) -> Pending<Result<(), RecvError>> {
+        let (whole, subscription) = (self.topic.clone(), self.subscription.clone());
+        let (signal, first) = (Arc::clone(&self.signal), Arc::clone(&self.error));
+        let finish = move |is_closed: bool| {
+            let topic = whole.first().name.clone();
+            let gap = || RecvError::gap(&topic, &subscription, &signal);
+            match (signal.at_gap().then(gap)).or_else(|| lasting_error(&first, &whole)) {
+                Some(error) => Err(error),
+                None if is_closed => Err(RecvError::Closed {
+                    topic,
+                    subscription,
+                }),
+                None => Ok(()),
+            }
+        };
         let request = Request::Consumer(self.id, ConsumerOp::Close);
         // Dropping `self` repeats the request, which is harmless.
-        self.topic
-            .first()
-            .shards()
-            .request(self.shard(), request, |result| result.is_ok())
+        let shards = self.topic.first().shards();
+        shards.request(self.shard(), request, |result| finish(result.is_err()))
+    }
+}
+
+/// Returns a handler's error other than a gap.
+fn lasting_error(first: &FirstError, topic: &Partitions) -> Option<RecvError> {
+    let outgrown = || topic.only("a handler").err();
+    (first.get().cloned()).or_else(|| outgrown().map(|cause| RecvError::NewPartition { cause }))
+}
+
+/// Logs the partitions that a handler misses, because a program may never ask its guard.
+#[derive(Debug)]
+struct GrowthLog {
+    topic: String,
+    subscription: String,
+}
+
+impl GrowthLog {
+    fn start(topic: &Partitions, subscription: &str) -> Arc<GrowthLog> {
+        let log = Arc::new(GrowthLog {
+            topic: topic.name().to_owned(),
+            subscription: subscription.to_owned(),
+        });
+        topic.follow(&log);
+        // A partition may have been added before the registration.
+        if topic.has_grown() {
+            log.report(1);
+        }
+        log
+    }
+
+    fn report(&self, index: u32) {
+        let GrowthLog {
+            topic,
+            subscription,
+        } = self;
+        log!(
+            ERROR,
+            "handler_outgrown",
+            "the handler of subscription {subscription:?} does not consume partition {index} of {topic:?}; \
+             open the topic again, and attach a handler to each of its partitions()"
+        );
+    }
+}
+
+impl partition::Follower for GrowthLog {
+    fn follow(&self, index: u32, _: TopicId, _: Durability) {
+        if index > 0 {
+            self.report(index);
+        }
     }
 }
 

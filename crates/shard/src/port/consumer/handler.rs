@@ -45,6 +45,9 @@ pub trait Handle: Send {
 
     /// Forgets the entries so far, which a seek has revoked.
     fn reset(&mut self) {}
+
+    /// Tells the handler that it is held at a gap, whose first entry may still have a position.
+    fn on_gap(&mut self, _first: Option<Position>) {}
 }
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for F {

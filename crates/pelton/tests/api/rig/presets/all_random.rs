@@ -74,7 +74,7 @@ const SETTLES: [(usize, Settle); 10] = [
 
 fn draw_topic(world: &Simulation, usual: Durability, ids: u32) -> TopicPlan {
     let durability = world.pick(&[usual, usual, usual, Memory, Written, Synced]);
-    let partitions = world.pick(&[0, 0, 0, 0, 2]);
+    let partitions = world.pick(&[0, 0, 0, 1, 2]);
     let limit = world.weighted(&[
         (5, Limit::None),
         (1, Limit::Hold(2_000)),

@@ -168,7 +168,13 @@ impl Run<'_, '_> {
 
     fn add_consumer(&mut self, sub: usize, partition: usize, is_new: bool) -> Option<()> {
         let by = self.new_receiver(sub, false);
-        let builder = self.process.parts_of(sub)[partition].subscribe(self.plan.sub_name(sub));
+        // A member has one partition. If that is the only one, it receives as a consumer of the whole topic.
+        let topics = &self.process.topics[self.plan.subs[sub].topic];
+        let topic = match &topics.parts[..] {
+            [_] => &topics.whole,
+            parts => &parts[partition],
+        };
+        let builder = topic.subscribe(self.plan.sub_name(sub));
         let source = Source::Consumer(self.ask(self.options(by, is_new)(builder).begin())?.into());
         let member = Member::new(by, partition, source, self.plan.subs[sub].by_message);
         self.groups[sub].members.push(member);
@@ -300,7 +306,7 @@ impl Run<'_, '_> {
         }
         let mut group = std::mem::take(&mut self.groups[sub]);
         for guard in group.handlers.drain(..) {
-            self.process.wait(guard.close());
+            let _ = self.process.wait(guard.close());
         }
         let members = Vec::from_iter(std::mem::take(&mut group.numbers));
         drop(group);

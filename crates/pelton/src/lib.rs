@@ -5,7 +5,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use pelton::{Engine, Message, Stop};
+//! use pelton::{Engine, Message, Stop, workers::JobError};
 //!
 //! fn main() -> pelton::Result<()> {
 //!     // Open. `Engine::builder("data")` stores the topics on disk.
@@ -16,7 +16,7 @@
 //!
 //!     // Send, from any thread or task. `store` returns once the message is stored.
 //!     let sender = orders.sender().open()?;
-//!     sender.store(Message::new(b"order 1").key(b"ann"))?;
+//!     sender.store(Message::new("order 1").key("ann"))?;
 //!
 //!     // Receive. Each subscription gets every message, until it acks it.
 //!     let message = billing.recv_message()?;
@@ -25,8 +25,8 @@
 //!
 //!     // Run workers until the stop. A job that fails is retried, and then becomes a dead letter.
 //!     let stop = Stop::new();
-//!     mail.run(stop.clone(), move |job| -> pelton::Result<()> {
-//!         println!("mailing {:?}", job.payload());
+//!     mail.run(stop.clone(), move |job| -> Result<(), JobError> {
+//!         println!("mailing {}", str::from_utf8(job.payload())?);
 //!         stop.stop();
 //!         Ok(())
 //!     })?;

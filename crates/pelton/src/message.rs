@@ -234,7 +234,8 @@ impl<'a> Message<'a> {
     /// as its message, and is remembered for [a window](crate::Topic::set_id_window), also after the
     /// message was acknowledged. Only a 128-bit hash is kept, so consumers do not see the id.
     ///
-    /// A message with an id cannot be part of a batch. If it has no key, the id chooses its partition.
+    /// A message with an id cannot be part of a batch. Each partition remembers its own ids, so resend a message
+    /// with the same key. If it has no key, the id chooses its partition.
     ///
     /// # Examples
     /// ```

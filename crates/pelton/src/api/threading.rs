@@ -86,6 +86,8 @@
 //! |---|---|
 //! | `open`, `seek` and other requests | `begin`, `begin_seek` and so on, which return [`Pending`] |
 //! | [`Producer::send`] | [`Producer::send_async`] |
+//! | [`Sender::send`], [`Sender::store`] | [`Sender::send_async`], [`Sender::store_async`] |
+//! | [`Workers::run`](workers::Workers::run) | [`Workers::run_async`](workers::Workers::run_async) |
 //! | [`Producer::send_batch`] | [`Producer::send_batch_async`] |
 //! | [`Producer::flush`] | [`Producer::flush_async`] |
 //! | [`Producer::request`] | [`Producer::request_async`] |

@@ -45,10 +45,14 @@ fn space(root: &Path) -> (u64, u64) {
 
 /// Leaves `room_bytes` outside the margin.
 fn fill_except(root: &Path, room_bytes: u64) {
-    let free_bytes = room_bytes + space(root).0 / 20;
+    // btrfs counts the space of deleted files only after a sync.
+    let synced = Command::new("sync").arg("-f").arg(root).status();
+    assert!(synced.expect("it runs").success());
+    let (total, free) = space(root);
     let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
     let balloon = balloon.expect("it exists");
-    let bytes = balloon.metadata().expect("it exists").len() - free_bytes;
+    // Root can also fill the blocks that ext4 reserves for it, which do not count as free.
+    let bytes = balloon.metadata().expect("it exists").len().min(free) - room_bytes - total / 20;
     balloon
         .set_len(bytes)
         .and_then(|()| balloon.sync_all())

@@ -142,7 +142,7 @@ pub enum Control {
     /// A migration barrier, sent only by shards.
     Barrier(Barrier),
     /// Requests statistics with the first page of topics, and fills `spare` with the metrics since the
-    /// shard started. [`ShardHandle::stats`] and [`ShardHandle::totals`] add the other topics.
+    /// shard started. [`ShardHandle::stats`] and [`ShardHandle::scrape`] add the other topics.
     Stats {
         /// Empty metrics.
         spare: Box<ShardMetrics>,

@@ -391,7 +391,7 @@ impl<'a> From<&'a str> for Message<'a> {
     }
 }
 
-/// What a send takes: a [`Message`], a reference to one, or a bare payload. That is anything which implements
+/// The argument of a send: a [`Message`], a reference to one, or a bare payload. That is anything which implements
 /// `AsRef<[u8]>`, such as a string or bytes, owned or borrowed.
 ///
 /// The trait is sealed.

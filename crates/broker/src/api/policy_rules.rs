@@ -1,4 +1,4 @@
-//! What a topic's policy means for dead letters, delays and quotas.
+//! The dead-letter rule, delay limits and quotas that follow from a topic's policy.
 
 use super::{BacklogPolicy, BacklogQuota, DeadLetter, Now, Policy, Publish};
 

@@ -61,14 +61,6 @@ impl PartialEq for SubscriptionLatency {
 
 impl Eq for SubscriptionLatency {}
 
-/// A topic's delivery totals since the engine was opened, including subscriptions that have ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Delivered {
-    pub(crate) entries: u64,
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
-}
-
 /// The entries written since the engine was opened. Samples divide them among Pulsar's buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

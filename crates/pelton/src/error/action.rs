@@ -16,7 +16,7 @@ use crate::port::RequestError;
 const GAP: &str = "entries from that position on were removed; start at Earliest or later, or set a \
     retention that covers it";
 
-/// What a request does, which begins the text of its errors. A field is the topic, and a second one
+/// The operation of a request, which begins the text of its errors. A field is the topic, and a second one
 /// the subscription, unless the variant says otherwise.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {

@@ -1,4 +1,4 @@
-//! What the sends take, and what they give back.
+//! The argument and return types of the sends.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use pelton_storage::Log;
 
-use crate::api::{Delivered, Now, Reason, TopicId, Why};
+use crate::api::{Now, Reason, TopicId, Why};
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
 use crate::topic::Topic;
@@ -100,6 +100,14 @@ impl Load {
     }
 }
 
+/// A topic's delivery totals since the engine was opened, including subscriptions that have ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Delivered {
+    pub(super) entries: u64,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
 fn add_deliveries(total: Delivered, sub: &Subscription) -> Delivered {
     let (entries, messages, bytes) = sub.counters().delivered();
     Delivered {
@@ -110,7 +118,7 @@ fn add_deliveries(total: Delivered, sub: &Subscription) -> Delivered {
 }
 
 impl Topic {
-    pub(in crate::topic) fn delivered(&self, subs: &Subscriptions) -> Delivered {
+    pub(super) fn delivered(&self, subs: &Subscriptions) -> Delivered {
         self.subs_in(subs).fold(self.load.ended, add_deliveries)
     }
 

@@ -20,7 +20,7 @@ use crate::{Position, Verdict};
 /// Returns a consumer's next item or the reason there will be none, after registering the waker.
 type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
 
-/// What a receive does if no partition has anything.
+/// The behaviour of a receive when all partitions are empty.
 #[derive(Clone, Copy)]
 pub(in crate::consumer) enum IfEmpty<'a> {
     /// It gives up, and the application will not be woken.

@@ -35,7 +35,11 @@ sizes() { release build --bin pelton --bench targets --message-format json | pyt
 # Prints speed and memory figures beside their targets. Fails if a step fails, or a bound other than a timing is missed.
 targets_of() { PELTON=$target/release/pelton release bench --bench targets -- "$1"; } # GROUP
 
-targets_figures() { targets_of figures; }
+# The checks of flow control in real time need a quiet host too.
+targets_figures() {
+  targets_of figures
+  workspace_test --lib _in_real_time -- --ignored
+}
 
 # Runs a seeded campaign for its share of the budget, which is CPU time, so that steps beside it cost it no seeds.
 #

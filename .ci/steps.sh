@@ -71,7 +71,7 @@ clippy_all() {
   cargo clippy --workspace --all-targets --features pelton-benches/counts --locked -- -D warnings
   # In the workspace, the library and the binary always have the server and the cluster, and never `usdt`.
   cargo clippy -p pelton -p pelton-cli --no-default-features --features usdt --locked -- -D warnings
-  # Only the overview uses the load generator without its scenarios.
+  # In the workspace, the overview always has all its scenes.
   cargo clippy -p pelton-overview --locked -- -D warnings
 }
 

@@ -89,7 +89,7 @@ from_git() {
   git init -q
   git add -A
   git -c user.name=test -c user.email=test@localhost commit -qm snapshot
-  # The README's first command. Only it runs the load generator without its default features.
+  # The README's first command.
   cargo run --locked --profile "$profile" --package pelton-overview
   cd "$work/git"
   write_readme_programs "git = \"$url\""

@@ -164,7 +164,7 @@ CHANGED = (
     subject("sanitizer", *UNSAFE, "crates/pelton/tests/api/stress_random*"),
     subject("aarch64", *UNSAFE, *crates("c"), *C_TESTS, "tests/platforms.sh", programs=("aarch64-linux-gnu-gcc", "qemu-aarch64")),
     subject("fuzz", *FUZZED, "fuzz/*", programs=("c++", "cargo-fuzz")),
-    subject("packaging_sources", "*Cargo.toml", "*/build.rs", *crates("load"), "benches/overview/*", "README.md", "tests/packaging.sh"),
+    subject("packaging_sources", "*Cargo.toml", "*/build.rs", *crates("measure"), "benches/overview/*", "README.md", "tests/packaging.sh"),
     subject("mutants_flow", *crates("flow", "rings"), *MUTANTS_JUDGES),
     subject("mutants_storage", *crates("storage"), *MUTANTS_JUDGES),
     subject("mutants_library", *crates("pelton", "shard"), *MUTANTS),

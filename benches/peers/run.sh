@@ -61,7 +61,7 @@ need() { # PROGRAM PEER
 RUSTFLAGS=${RUSTFLAGS:-} cargo build --release --locked --manifest-path "$here/Cargo.toml" --target-dir "$home/build"
 client=("$home/build/release/pelton-peers" --home "$home")
 for argument; do
-  [[ $argument != -h && $argument != --help && ${argument%%=*} != --@(scenes|uses) ]] || exec "${client[@]}" "$@"
+  [[ $argument != -h && $argument != --help && ${argument%%=*} != --scenes ]] || exec "${client[@]}" "$@"
 done
 selected=$("${client[@]}" --list "$@")
 for peer in $selected; do

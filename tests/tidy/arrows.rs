@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 23] = [
+const ALLOWED: [(&str, &[&str]); 24] = [
     ("pelton-c", &["pelton"]),
     ("pelton-cli", &["pelton-commands"]),
     (
@@ -31,12 +31,13 @@ const ALLOWED: [(&str, &[&str]); 23] = [
         &[
             "pelton",
             "pelton-client",
+            "pelton-measure",
             "pelton-metrics",
-            "pelton-shard",
             "pelton-sys",
             "pelton-wire",
         ],
     ),
+    ("pelton-measure", &["pelton-sys"]),
     (
         "pelton-client",
         &["pelton-sys", "pelton-tls", "pelton-wire"],
@@ -114,7 +115,9 @@ const ALLOWED: [(&str, &[&str]); 23] = [
 ];
 
 /// Additional allowed dev-dependencies.
-const ALLOWED_IN_TESTS: [(&str, &str); 10] = [
+const ALLOWED_IN_TESTS: [(&str, &str); 11] = [
+    // It turns on its own feature `all-scenes`.
+    ("pelton-overview", "pelton-overview"),
     // The counting allocator and forks, which are unsafe code.
     ("pelton", "pelton-sys"),
     // The binary's tests speak the protocol, embed the server and read its files and reports.
@@ -274,6 +277,12 @@ fn only_their_features_compile_the_network_crates() {
     assert_eq!(compiled("stream"), [false; 5]);
     assert_eq!(compiled("server"), [true, true, true, false, false]);
     assert_eq!(compiled("cluster"), [true; 5]);
+}
+
+#[test]
+fn the_overview_compiles_no_load_generator_and_no_client() {
+    let crates = ["pelton-load", "pelton-client", "rustls", "clap"];
+    assert_eq!(compiles("pelton-overview", "", crates), [false; 4]);
 }
 
 #[test]

@@ -183,7 +183,7 @@ fn every_rust_block_is_compiled() {
 /// The recipe's first three blocks open the queue, send a job and run the workers.
 #[test]
 fn the_benchmark_of_the_job_recipe_runs_its_code() {
-    const SCENE: &str = "crates/load/src/channel/recipe.rs";
+    const SCENE: &str = "benches/overview/src/recipe.rs";
     let recipe = rust_blocks(&read(root().join("docs/embedding/RECIPES.md")).text)[..3].concat();
     let scene = read(root().join(SCENE)).text;
     let marked = scene.lines().filter_map(|it| it.strip_suffix("// recipe"));

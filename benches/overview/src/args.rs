@@ -2,14 +2,14 @@
 
 use std::ffi::OsString;
 
-use pelton_load::channel::Plan;
+use pelton_overview::Plan;
 
 pub(crate) const USAGE: &str = "\
 Shows Pelton's dispatch at work, and compares topics with crossbeam channels.
 
 Usage: pelton-overview [SCENE... [OPTIONS]]
 
-Without arguments, it prints an overview after 20 s. A SCENE is a name such as
+Without arguments, it prints an overview after 30 s. A SCENE is a name such as
 parked or plain.wake, the beginning of a name, or all. Scenes other than parked
 and spinning need a build with --features all-scenes.
 

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use pelton_load::{LoadError, Watch, channel};
+use pelton_overview::{RunError, Watch, scenes, select, summary};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::args::{Command, USAGE};
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         Ok(Ok(())) => return ExitCode::SUCCESS,
         Ok(Err(error)) => (
             error.to_string(),
-            error.downcast_ref().is_some_and(LoadError::is_usage),
+            matches!(error.downcast_ref(), Some(RunError::Options { .. })),
         ),
         Err(error) => (error, true),
     };
@@ -35,10 +35,7 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> Result<(), Box<dyn Error>> {
-    let watch = Watch {
-        announce: &|line| eprintln!("{line}"),
-        ..Watch::new(&|_| ())
-    };
+    let watch = Watch::new(&|_| ());
     // The first signal ends the run early, so that it can remove its files. The second exits at once.
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&watch.stop))?;
@@ -46,16 +43,19 @@ fn run(command: Command) -> Result<(), Box<dyn Error>> {
     }
     let mut out = anstream::stdout();
     match command {
-        Command::Overview => write!(out, "{}", channel::summary(&watch)?)?,
+        Command::Overview => {
+            eprintln!("measuring for about 30 s; --help lists more");
+            write!(out, "{}", summary(&watch)?)?;
+        }
         Command::Help => writeln!(out, "{USAGE}")?,
         Command::List => {
-            for scene in channel::scenes() {
+            for scene in scenes() {
                 writeln!(out, "{}", scene.name())?;
             }
         }
         Command::Scenes(names, plan) => {
-            let scenes = channel::select(channel::scenes(), &names)?;
-            channel::run(&scenes, &plan, &watch, &mut out)?;
+            let scenes = select(scenes(), &names)?;
+            pelton_overview::run(&scenes, &plan, &watch, &mut out)?;
         }
     }
     if watch.stop.load(Ordering::Relaxed) {

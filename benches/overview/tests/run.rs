@@ -99,11 +99,7 @@ fn every_scene_passes_its_checks_and_has_ratios_ranges_and_cpu_time() {
             "{name}\n{table}"
         );
         assert!(lines.len() >= 2, "{name}\n{table}");
-        // The feed's backlog can be 0 bytes, which gives no ratio.
-        for cells in lines
-            .iter()
-            .filter(|it| !["halfway", "at end"].contains(&it[2]))
-        {
+        for cells in lines {
             assert!(
                 !cells[3..6].contains(&"") && !cells[10..12].contains(&""),
                 "{cells:?}"

@@ -1,4 +1,4 @@
-//! More queues for the harness of `pelton_load::channel`: one thread sends 64 B messages and
+//! More queues for the harness of `pelton_overview`: one thread sends 64 B messages and
 //! another receives them.
 
 use std::thread;
@@ -6,9 +6,7 @@ use std::thread;
 use disruptor::{BusySpin, ProcessorSettings as _, Producer as _};
 use pelton::threading::Idle;
 use pelton::{Engine, Verdict};
-use pelton_load::channel::{
-    BACKLOG_BYTES, Called, Measure, Result, Round, Sender, Setup, callback,
-};
+use pelton_overview::{BACKLOG_BYTES, Called, Measure, Result, Round, Sender, Setup, callback};
 
 const BYTES: usize = 64;
 

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use pelton_load::channel::{CPU, Reading, Round};
+use pelton_overview::{CPU, Reading, Round};
 
 use crate::tail::Load;
 

@@ -19,8 +19,8 @@ use std::{fs, io, process, thread};
 use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 use nix::sys::signal::{SigSet, Signal};
-use pelton_load::channel::{BusyThreads, Length, Measure, Reading, Round, Setup};
-use pelton_load::{Watch, channel};
+use pelton_overview::Watch;
+use pelton_overview::{BusyThreads, Length, Measure, Reading, Round, Setup};
 use tempfile::TempDir;
 
 use crate::options::{Name, Options};
@@ -47,9 +47,6 @@ fn main() -> Result<()> {
     if options.install_only {
         return Ok(());
     }
-    if options.uses {
-        return run_scenes(&["stalled_feed", "atomic"].map(String::from), &options);
-    }
     if let Some(names) = &options.scenes {
         return run_scenes(names, &options);
     }
@@ -65,20 +62,20 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Runs scenes of the load generator, which this workspace builds with Cargo's default profile.
+/// Runs scenes of `pelton-overview`, which this workspace builds with Cargo's default profile.
 fn run_scenes(names: &[String], options: &Options) -> Result<()> {
-    let mut scenes = channel::scenes();
+    let mut scenes = pelton_overview::scenes();
     scenes.extend(tasks::scenes());
     scenes.extend(embedded::scenes());
-    let scenes = channel::select(scenes, names)?;
+    let scenes = pelton_overview::select(scenes, names)?;
     let data = data_directory(options, None)?;
-    let plan = channel::Plan {
+    let plan = pelton_overview::Plan {
         rounds: options.rounds.unwrap_or(ROUNDS).into(),
         pelton_only: options.pelton_only,
         dir: Some(data.path().to_owned()),
-        ..channel::Plan::default()
+        ..pelton_overview::Plan::default()
     };
-    Ok(channel::run(
+    Ok(pelton_overview::run(
         &scenes,
         &plan,
         &Watch::new(&|_| ()),
@@ -101,10 +98,10 @@ fn run_tail(rows: &[tail::Name], options: &Options) -> Result<()> {
     let shm = shm.as_ref().map(TempDir::path);
     let data = data_directory(options, shm)?;
     let build = options.home.join("jvm");
-    let plan = channel::Plan {
+    let plan = pelton_overview::Plan {
         rounds: options.rounds.unwrap_or(TAIL_ROUNDS).into(),
         dir: Some(data.path().to_owned()),
-        ..channel::Plan::default()
+        ..pelton_overview::Plan::default()
     };
     let load = tail::Load {
         paced: options.seconds,
@@ -169,7 +166,7 @@ impl System {
         }
     }
 
-    fn latency(&self, setup: &Setup, duration: Duration) -> channel::Result<Round> {
+    fn latency(&self, setup: &Setup, duration: Duration) -> pelton_overview::Result<Round> {
         match self {
             System::Queue(_, run) => run(Measure::paced(1_000, duration.as_millis() as u64), setup),
             System::Server(peer) => {
@@ -182,7 +179,7 @@ impl System {
         }
     }
 
-    fn stream(&self, setup: &Setup, duration: Duration) -> channel::Result<Round> {
+    fn stream(&self, setup: &Setup, duration: Duration) -> pelton_overview::Result<Round> {
         match self {
             System::Queue(_, run) => run(
                 Measure::Stream(Length::Ns(duration.as_nanos() as u64)),
@@ -210,23 +207,24 @@ fn measure(names: &[Name], options: &Options, data: &Path) -> Result<Vec<Row>> {
         systems.push(open(name, options, data).with_context(|| format!("starting {name:?}"))?);
     }
     // Returns the rounds of each system, on an idle host and then on a busy one.
-    let run = |what, round: &dyn Fn(&System, &Setup) -> channel::Result<Round>| {
+    let run = |what, round: &dyn Fn(&System, &Setup) -> pelton_overview::Result<Round>| {
         let mut rows = Vec::new();
         for system in &systems {
             for (host, is_busy) in [("an idle", false), ("a busy", true)] {
                 let name = format!("the {what} of {} on {host} host", system.label());
-                rows.push(channel::Row::new(name, move |setup| {
+                rows.push(pelton_overview::Row::new(name, move |setup| {
                     let _threads = is_busy.then(BusyThreads::start).transpose()?;
                     round(system, setup)
                 }));
             }
         }
-        let plan = channel::Plan {
+        let plan = pelton_overview::Plan {
             rounds: ROUNDS.into(),
-            ..channel::Plan::default()
+            ..pelton_overview::Plan::default()
         };
-        let measured = channel::measure(&rows, &plan, &Watch::new(&|line| eprintln!("{line}")));
-        channel::verdict(&measured).map(|()| measured)
+        let measured =
+            pelton_overview::measure(&rows, &plan, &Watch::new(&|line| eprintln!("{line}")));
+        pelton_overview::verdict(&measured).map(|()| measured)
     };
     let third = options.duration / ROUNDS / 3;
     // Latency comes first, because servers are still cleaning up after a throughput round.

@@ -34,14 +34,14 @@ pub struct Options {
     pub pelton: Option<PathBuf>,
 
     /// Compares default options and calls with a channel, in Cargo's default release profile.
-    /// A name selects a scene (key_shared) or one measure (key_shared.stream), or is a prefix (default: all)
+    /// A name selects a group (plain) or one scene (plain.stream), or is a prefix (default: all)
     #[arg(long, value_name = "NAME", num_args = 0.., group = "in_rounds", conflicts_with_all = NOT_FOR_SCENES)]
     pub scenes: Option<Vec<String>>,
 
     /// Measures latency up to p99.99 beside Aeron and Chronicle Queue. A name is a row (mapped+prepared+scrape)
     /// or a group: targets, rust (the same without Java), disturbed, settings or top (default: targets disturbed)
     #[arg(long, value_name = "NAME", num_args = 0.., group = "in_rounds", conflicts_with_all = NOT_FOR_SCENES)]
-    #[arg(conflicts_with_all = ["uses", "pelton_only"])]
+    #[arg(conflicts_with = "pelton_only")]
     pub tail: Option<Vec<String>>,
 
     /// Seconds for which --tail times the latency of a row, after a warm-up
@@ -64,10 +64,6 @@ pub struct Options {
     /// Runs only Pelton's side of each scene, for profiling
     #[arg(long, requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]
     pub pelton_only: bool,
-
-    /// The same as --scenes stalled_feed atomic
-    #[arg(long)]
-    pub(crate) uses: bool,
 
     /// Installs and builds, but measures nothing
     #[arg(long)]

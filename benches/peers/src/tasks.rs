@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use pelton::{Consumer, Engine, Producer};
-use pelton_load::channel::{CpuMeter, Reading, Round, Scene, Setup};
+use pelton_overview::{CpuMeter, Reading, Round, Scene, Setup};
 
 use crate::workload::{Checker, message};
 

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use pelton_measure::{BusyError, DirectoryError};
+
 /// An error from running a benchmark. Displays as one line with the cause and a remedy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -25,33 +27,17 @@ pub enum LoadError {
         remedy: &'static str,
     },
     /// The working directory could not be created.
-    #[error("creating directory {} failed: {why}; set --dir to a writable directory", path.display())]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// The underlying error.
-        why: std::io::Error,
-    },
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
     /// An engine operation failed.
     #[error("{0}")]
     Engine(String),
     /// The target server is unreachable or rejected a request.
-    #[cfg(feature = "scenarios")]
     #[error(transparent)]
     Server(#[from] pelton_client::ClientError),
-    /// A baseline could not be measured.
-    #[error("measuring {what} in {} failed: {why}; set --dir to a directory with several GB free", dir.display())]
-    Limit {
-        /// The baseline's name.
-        what: &'static str,
-        /// The directory being measured.
-        dir: PathBuf,
-        /// The cause.
-        why: String,
-    },
     /// The busy threads could not be started.
-    #[error("starting a busy thread on each CPU failed: {0}; omit --busy")]
-    Busy(String),
+    #[error("{0}; omit --busy")]
+    Busy(#[from] BusyError),
     /// The target has stopped responding.
     #[error("the target made no progress for 10 s")]
     Stalled,

@@ -15,12 +15,12 @@ use serde_json::Value;
 
 use crate::error::LoadError;
 use crate::render::Table;
-use crate::report::compare::{median, trimmed_range};
 use crate::syntax::json_cause;
 use crate::text::{self, printable};
 use crate::units;
+use pelton_measure::compare::{median, trimmed_range};
 
-/// The compared figures and their labels. Ratios to baselines are compared too.
+/// The compared figures and their labels. Ratios are compared too.
 const FIGURES: [(&str, &str); 8] = [
     ("rate.achieved_per_s", "rate"),
     ("highest_per_s", "highest rate"),

@@ -4,11 +4,9 @@ use std::path::{Path, PathBuf};
 
 use pelton::Durability;
 use pelton::threading::Idle;
-#[cfg(feature = "scenarios")]
 use pelton_client::{Address, Security};
 
 use crate::error::LoadError;
-#[cfg(feature = "scenarios")]
 use crate::workload::events::InputFormat;
 use crate::workload::payload::HEADER_BYTES;
 use crate::workload::spec::{Arrivals, Workload};
@@ -16,8 +14,7 @@ use crate::workload::spec::{Arrivals, Workload};
 /// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// `channel` at each durability, about 10 s in total. Short runs of `rtt`, `throughput`, `batch`
-    /// and `synced` come first if the report is saved or has no [overview](Options::has_overview).
+    /// Short runs of `rtt`, `throughput`, `batch` and `synced`, about 10 s in total.
     Mix,
     /// One message in flight, to a consumer on the sender's thread and to a handler on the shard.
     Rtt,
@@ -50,15 +47,13 @@ pub enum Scenario {
     AckHoles,
     /// 10 to 10,000 consumers on one subscription, Shared and KeyShared.
     Consumers,
-    /// A topic in place of a channel between two threads.
-    Channel,
     /// The user's own [`Options::workload`].
     Run,
 }
 
 impl Scenario {
     /// The fixed scenarios, which are all but [`Scenario::Run`].
-    pub const ALL: [Scenario; 17] = [
+    pub const ALL: [Scenario; 16] = [
         Scenario::Mix,
         Scenario::Rtt,
         Scenario::Throughput,
@@ -75,7 +70,6 @@ impl Scenario {
         Scenario::KeyChurn,
         Scenario::AckHoles,
         Scenario::Consumers,
-        Scenario::Channel,
     ];
 
     /// Returns the name used on the command line and in reports.
@@ -98,7 +92,6 @@ impl Scenario {
             Scenario::KeyChurn => "key-churn",
             Scenario::AckHoles => "ack-holes",
             Scenario::Consumers => "consumers",
-            Scenario::Channel => "channel",
             Scenario::Run => "run",
         }
     }
@@ -107,9 +100,7 @@ impl Scenario {
     #[must_use]
     pub fn help(self) -> &'static str {
         match self {
-            Scenario::Mix => {
-                "10 s overview: a memory, a written and a synced topic, each beside its peer"
-            }
+            Scenario::Mix => "10 s overview: short runs of rtt, throughput, batch and synced",
             Scenario::Rtt => "latency to a consumer and to a handler, one message in flight",
             Scenario::Throughput => "single-message entries, at maximum rate",
             Scenario::Batch => "entries of 100 messages, at maximum rate",
@@ -123,9 +114,6 @@ impl Scenario {
             Scenario::Balance => "rebalance 20 unevenly loaded topics that start on one shard",
             Scenario::Move => "a topic moved 1,000 times between two shards at 70 % load",
             Scenario::Replay => "replay a JSON Lines or CSV file (--input), paced by its times",
-            Scenario::Channel => {
-                "a topic of any --durability against a crossbeam channel, between two threads"
-            }
             Scenario::Run => "a workload of your own",
             Scenario::IdleTopics => "100,000 idle topics: memory and open time of each",
             Scenario::KeyChurn => "ordering of 10,000 keys while 16 consumers join and leave",
@@ -198,13 +186,10 @@ pub enum DiskDriver {
 #[derive(Clone, Debug)]
 pub struct Server {
     /// Its Pulsar address.
-    #[cfg(feature = "scenarios")]
     pub url: Address,
     /// Its admin API, if that is not at the usual port.
-    #[cfg(feature = "scenarios")]
     pub admin: Option<Address>,
     /// Credentials and trusted certificates for both.
-    #[cfg(feature = "scenarios")]
     pub security: Security,
     /// The namespace for the run's topics, as `tenant/name`.
     pub namespace: String,
@@ -222,7 +207,6 @@ pub struct Options {
     /// File to replay.
     pub input: Option<PathBuf>,
     /// How to read it.
-    #[cfg(feature = "scenarios")]
     pub format: InputFormat,
     /// Replay speed relative to the recording; must be positive.
     pub speed: Option<f64>,
@@ -248,14 +232,10 @@ pub struct Options {
     pub dir: Option<PathBuf>,
     /// The disk driver. Defaults to the value of `PELTON_DISK`.
     pub disk: Option<DiskDriver>,
-    /// Whether to run a busy thread on each CPU, during the baselines too.
+    /// Whether to run a busy thread on each CPU.
     pub busy: bool,
-    /// Whether to measure the host's limits between the rounds.
-    pub baselines: bool,
     /// Whether the report has a trace of the last engine.
     pub trace: bool,
-    /// Whether the report goes to a file or a program. `mix` then runs all its parts.
-    pub saves_report: bool,
 }
 
 impl Options {
@@ -266,7 +246,6 @@ impl Options {
             scenario,
             server: None,
             input: None,
-            #[cfg(feature = "scenarios")]
             format: InputFormat::default(),
             workload: Workload::default(),
             speed: None,
@@ -282,9 +261,7 @@ impl Options {
             dir: None,
             disk: None,
             busy: false,
-            baselines: true,
             trace: false,
-            saves_report: false,
         }
     }
 
@@ -297,16 +274,6 @@ impl Options {
             _ => 10.0,
         };
         self.seconds.unwrap_or(default)
-    }
-
-    /// Returns whether the run is shown as a one-screen overview. That has one embedded topic of
-    /// 64 B messages in each row, so it cannot show the effect of a size or of more shards.
-    #[must_use]
-    pub fn has_overview(&self) -> bool {
-        self.scenario == Scenario::Mix
-            && self.server.is_none()
-            && self.message_bytes.is_none()
-            && self.shards == 1
     }
 
     /// Returns the shard count, at least 2 for scenarios that move topics.
@@ -322,7 +289,6 @@ impl Options {
 
     /// Returns `embedded` or the server's URL.
     pub(crate) fn target(&self) -> String {
-        #[cfg(feature = "scenarios")]
         if let Some(server) = &self.server {
             return server.url.to_string();
         }
@@ -391,7 +357,6 @@ impl Options {
             () if !replay && self.input.is_some() => {
                 invalid(not_applicable("--input"), "use it with replay, or omit it")
             }
-            #[cfg(feature = "scenarios")]
             () if !replay && (self.format != InputFormat::default() || self.speed.is_some()) => {
                 invalid(
                     not_applicable(
@@ -418,9 +383,6 @@ impl Options {
                 ),
                 "specify an existing one with --dir DIR",
             ),
-            () if scenario == Scenario::Channel && self.message_bytes.is_some() => {
-                invalid(not_applicable("--size"), "omit it: channel sends 64 bytes")
-            }
             () if scenario == Scenario::Rtt && self.shards > 1 => invalid(
                 not_applicable("--shards"),
                 "omit it: rtt uses a single shard",
@@ -549,7 +511,6 @@ mod tests {
     fn invalid_options_are_rejected_with_a_remedy() {
         assert!(error_for(|o| o.scenario = Scenario::Replay).contains("--input FILE"));
         assert!(error_for(|o| o.input = Some("x".into())).contains("throughput"));
-        #[cfg(feature = "scenarios")]
         assert!(error_for(|o| o.format.key = Some("x".into())).contains("--key"));
         assert!(error_for(|o| o.rate = Some(0)).contains("--rate 1"));
         assert!(

@@ -17,7 +17,7 @@ pub struct Point {
     pub start_s: f64,
     /// The length in seconds.
     pub seconds: f64,
-    /// The seconds of it with load, which leaves out drains and baselines. Rates cover only these.
+    /// The seconds of it with load, which leaves out drains. Rates cover only these.
     pub loaded_s: f64,
     /// Messages published.
     pub sent: u64,

@@ -8,7 +8,7 @@ use std::{io, thread};
 use apalis::prelude::*;
 use apalis_sqlite::{Config, SqliteConnectOptions, SqlitePoolOptions, SqliteStorage};
 use futures::StreamExt as _;
-use pelton_load::channel::{Callback, Result, Round, callback, is_end_marker};
+use pelton_overview::{Callback, Result, Round, callback, is_end_marker};
 use sqlx::SqlitePool;
 use tokio::runtime::Runtime;
 

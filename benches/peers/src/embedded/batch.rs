@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::{Condvar, Mutex};
 
-use pelton_load::channel::{Result, Sender};
+use pelton_overview::{Result, Sender};
 
 use super::{BYTES, Job};
 

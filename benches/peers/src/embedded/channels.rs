@@ -3,7 +3,7 @@
 use std::thread;
 
 use disruptor::{BusySpin, Producer as _};
-use pelton_load::channel::{self, Result, Round, callback};
+use pelton_overview::{Result, Round, callback};
 
 use super::batch::Batches;
 use super::{BYTES, CAPACITY, Job, Trial};
@@ -36,5 +36,5 @@ pub fn disruptor(trial: &Trial<'_>) -> Result<Round> {
         });
         Ok(())
     });
-    trial.run_on(channel::Queue::from_sender(sender, called))
+    trial.run_on(pelton_overview::Queue::from_sender(sender, called))
 }

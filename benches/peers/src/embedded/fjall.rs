@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use pelton::Durability;
-use pelton_load::channel::{Callback, Result, Round};
+use pelton_overview::{Callback, Result, Round};
 
 use super::table::{self, Table};
 use super::{Job, Trial};

@@ -1,8 +1,8 @@
 //! The least code that gives each durability. It has no acks, checksums or recovery.
 
 use pelton::Durability;
-use pelton_load::channel::peers::{self, Like, Wait};
-use pelton_load::channel::{Measure, Result, Round};
+use pelton_overview::peers::{self, Like, Wait};
+use pelton_overview::{Measure, Result, Round};
 
 use super::batch::TRANSACTION_JOBS;
 use super::{BYTES, Trial};

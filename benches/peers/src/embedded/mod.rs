@@ -17,9 +17,8 @@ mod topic;
 use std::time::Duration;
 
 use pelton::Durability::{self, Memory, Synced, Written};
-use pelton_load::channel::{
-    self, Arrivals, Called, Length, Measure, Receivers, Result, Round, Scene, Sender, Setup,
-    compute,
+use pelton_overview::{
+    Arrivals, Called, Length, Measure, Receivers, Result, Round, Scene, Sender, Setup, compute,
 };
 
 use self::batch::Batches;
@@ -135,10 +134,13 @@ impl Trial<'_> {
     /// Runs the load with a clone of `sender` for each thread.
     fn run(&self, sender: impl Sender<BYTES> + Clone, called: Called) -> Result<Round> {
         let senders = vec![sender; self.load.threads];
-        self.run_on(channel::Queue::from_senders(senders, called))
+        self.run_on(pelton_overview::Queue::from_senders(senders, called))
     }
 
-    fn run_on(&self, queue: channel::Queue<impl Sender<BYTES>, impl Receivers>) -> Result<Round> {
+    fn run_on(
+        &self,
+        queue: pelton_overview::Queue<impl Sender<BYTES>, impl Receivers>,
+    ) -> Result<Round> {
         self.load.measure.on_job_queue(self.setup, queue)
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use okaywal::{Configuration, Entry, EntryId, LogManager, SegmentReader, WriteAheadLog};
-use pelton_load::channel::{Callback, Result, Round, callback};
+use pelton_overview::{Callback, Result, Round, callback};
 
 use super::batch::TRANSACTION_JOBS;
 use super::{Job, Trial, check_empty};

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
 use pelton::Durability;
-use pelton_load::channel::{Callback, Result, Round};
+use pelton_overview::{Callback, Result, Round};
 use rusqlite::Connection;
 
 use super::table::{self, Table};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 use std::time::Duration;
 
-use pelton_load::channel::{Callback, Result, Round, callback};
+use pelton_overview::{Callback, Result, Round, callback};
 
 use super::batch::{Group, TRANSACTION_JOBS};
 use super::{CAPACITY, Job, Trial, check_empty};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pelton::threading::Idle;
 use pelton::workers::Stop;
 use pelton::{Builder, Topic};
-use pelton_load::channel::{Callback, Result, Round, Sender, callback};
+use pelton_overview::{Callback, Result, Round, Sender, callback};
 
 use super::{BYTES, Job, Trial, check_empty};
 

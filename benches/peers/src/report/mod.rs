@@ -6,7 +6,7 @@ mod table;
 pub use plot::plot;
 pub use table::table;
 
-use pelton_load::channel::Measured;
+use pelton_overview::Measured;
 
 use crate::options::Name;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use pelton_load::channel::{CPU, Histogram, RATE, Round, Spread, host};
+use pelton_overview::{CPU, Histogram, RATE, Round, Spread, host};
 
 use super::{Results, Row, TIME_UNITS, groups, scaled};
 use crate::options::Name;

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use pelton_load::channel::{History, Step, Totals};
+use pelton_overview::{History, Step, Totals};
 
 #[derive(Clone, Copy)]
 enum Cause {
@@ -145,7 +145,7 @@ impl Blame {
 
 #[cfg(test)]
 mod tests {
-    use pelton_load::channel::{OffCpu, Stall};
+    use pelton_overview::{OffCpu, Stall};
 
     use super::*;
 

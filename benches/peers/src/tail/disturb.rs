@@ -9,8 +9,8 @@ use pelton::{Engine, InitialPosition, Topic};
 use pelton_control::Client;
 use pelton_control::protocol::Request;
 use pelton_control::report::overview::Overview;
-use pelton_load::channel::{Check as _, InOrder, Record as _, Result, Task, beside, message};
-use pelton_load::units;
+use pelton_measure::units;
+use pelton_overview::{Check as _, InOrder, Record as _, Result, Task, beside, message};
 
 use super::spinning::BYTES;
 

@@ -13,8 +13,8 @@ mod tables;
 use std::cell::RefCell;
 use std::io::Write;
 
-use pelton_load::channel::{Plan, Row, measure, verdict};
-use pelton_load::{LoadError, Watch};
+use pelton_overview::{Plan, Row, measure, verdict};
+use pelton_overview::{RunError, Watch};
 
 pub use names::{Name, select};
 pub use round::Load;
@@ -31,7 +31,7 @@ pub fn run(
     plan: &Plan,
     watch: &Watch<'_>,
     out: &mut dyn Write,
-) -> Result<(), LoadError> {
+) -> Result<(), RunError> {
     let remarks = Vec::from_iter(names.iter().map(|_| RefCell::new(Vec::new())));
     let rows = Vec::from_iter(names.iter().zip(&remarks).map(|(name, all)| {
         let mut row = Row::new(&name.name, move |setup| {
@@ -53,7 +53,7 @@ pub fn run(
     rows.retain(|it| !it.measured.rounds().is_empty());
     let written = out.write_all(tables::all(&rows, load).as_bytes());
     verdict
-        .and(written.map_err(|why| LoadError::Engine(format!("writing the tables failed: {why}"))))
+        .and(written.map_err(|why| RunError::Failed(format!("writing the tables failed: {why}"))))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The names of rows: a scene and any changes to it, as in `mapped+prepared+scrape`.
 
-use pelton_load::LoadError;
-use pelton_load::channel::Feature;
+use pelton_overview::Feature;
+use pelton_overview::RunError;
 
 use super::disturb::Disturbance;
 
@@ -115,14 +115,14 @@ pub(super) fn reserve_bytes(feature: Feature) -> Option<u64> {
     }
 }
 
-fn refuse(why: String) -> LoadError {
-    LoadError::Options {
+fn refuse(why: String) -> RunError {
+    RunError::Options {
         why,
         remedy: "give a row such as mapped+prepared+scrape, or one of the groups targets, rust, disturbed, settings and top",
     }
 }
 
-fn find<T: Copy>(what: &str, known: &[(&str, T)], name: &str) -> Result<T, LoadError> {
+fn find<T: Copy>(what: &str, known: &[(&str, T)], name: &str) -> Result<T, RunError> {
     known
         .iter()
         .find(|it| it.0 == name)
@@ -134,7 +134,7 @@ fn find<T: Copy>(what: &str, known: &[(&str, T)], name: &str) -> Result<T, LoadE
 }
 
 impl Name {
-    pub(super) fn parse(name: &str, runs_once: bool) -> Result<Name, LoadError> {
+    pub(super) fn parse(name: &str, runs_once: bool) -> Result<Name, RunError> {
         let mut parts = name.split('+');
         let first = parts.next().unwrap_or_default();
         let kind = find("scene", KINDS, first)?;
@@ -177,7 +177,7 @@ impl Name {
 ///
 /// # Errors
 /// If a name is unknown, or has a change that does not apply to its scene.
-pub fn select(names: &[String]) -> Result<Vec<Name>, LoadError> {
+pub fn select(names: &[String]) -> Result<Vec<Name>, RunError> {
     if names.is_empty() {
         return select(&["targets", "disturbed"].map(String::from));
     }

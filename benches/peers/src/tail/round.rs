@@ -6,8 +6,8 @@ use std::time::Duration;
 use pelton::threading::Idle;
 use pelton::{Builder, Engine};
 use pelton_control::Client;
-use pelton_load::channel::peers::{self, Like, Wait};
-use pelton_load::channel::{
+use pelton_overview::peers::{self, Like, Wait};
+use pelton_overview::{
     Arrivals, Check, Feature, InOrder, Length, NO_WORK, OnceEach, Pace, Queue, Receivers, Result,
     Round, SUBSCRIPTION, Sender, ends, paced, recipe, stream, watched,
 };

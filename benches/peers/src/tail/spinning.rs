@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton::{Consumer, Verdict};
-use pelton_load::channel::{Padded, Queue, Receivers, Record, Result, Sender, Task};
+use pelton_overview::{Padded, Queue, Receivers, Record, Result, Sender, Task};
 
 pub(super) const BYTES: usize = 128;
 

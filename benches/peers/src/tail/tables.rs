@@ -1,8 +1,8 @@
 //! The results as Markdown.
 
-use pelton_load::channel::{CPU, Figure, Measured, PERCENTILES, RATE, Round, STREAM_CPU, host};
-use pelton_load::render::Table;
-use pelton_load::units::{self, duration};
+use pelton_measure::Table;
+use pelton_measure::units::{self, duration};
+use pelton_overview::{CPU, Figure, Measured, PERCENTILES, RATE, Round, STREAM_CPU, host};
 
 use super::blame::{Blame, CAUSES};
 use super::names::Name;
@@ -299,8 +299,8 @@ fn threads(traces: &[(String, &Blame)]) -> String {
 mod tests {
     use std::cell::Cell;
 
-    use pelton_load::Watch;
-    use pelton_load::channel::{Plan, Reading, Row, measure};
+    use pelton_overview::Watch;
+    use pelton_overview::{Plan, Reading, Row, measure};
 
     use super::*;
 

@@ -6,10 +6,10 @@ use serde_json::Value;
 
 const DOCS: &str = include_str!("../../../../docs/internals/FLOW.md");
 
-/// Returns the cells of a table row, except those that only a scene's first row has.
+/// Returns the cells of a table row, except the one that only a scene's first row has.
 fn cells(line: &str) -> Option<Vec<&str>> {
     let line = line.strip_prefix('|')?.strip_suffix('|')?;
-    Some(line.split('|').map(str::trim).skip(2).collect())
+    Some(line.split('|').map(str::trim).skip(1).collect())
 }
 
 fn flow(args: &[&str]) -> (Option<i32>, String) {
@@ -28,26 +28,7 @@ fn flow(args: &[&str]) -> (Option<i32>, String) {
 #[test]
 fn deterministic_scenes_pass_and_match_the_docs() {
     let docs: Vec<_> = DOCS.lines().filter_map(cells).collect();
-    let scenes = [
-        "permits",
-        "debt",
-        "mixed",
-        "instants",
-        "bursts",
-        "idle",
-        "wake",
-        "backlog",
-        "bottleneck",
-        "leased-rates",
-        "leased-permits",
-        "pool-permits",
-        "pool-rates",
-        "pool-backlog",
-        "pool-refunds",
-        "key-turns",
-        "key-rates",
-    ];
-    for scene in scenes {
+    for scene in ["permits", "bursts", "backlog"] {
         let (code, table) = flow(&["--scene", scene]);
         assert_eq!(code, Some(0), "{table}");
         assert!(table.contains("figures hold"), "{table}");
@@ -62,7 +43,7 @@ fn deterministic_scenes_pass_and_match_the_docs() {
 
 #[test]
 fn json_reports_measurements_and_verdicts() {
-    let (code, text) = flow(&["--scene", "debt", "--json"]);
+    let (code, text) = flow(&["--scene", "permits", "--json"]);
     assert_eq!(code, Some(0), "{text}");
     let json: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(
@@ -70,8 +51,8 @@ fn json_reports_measurements_and_verdicts() {
         (&true.into(), &"set".into())
     );
     let figure = &json["scenes"][0]["figures"][0];
-    assert_eq!(figure["pelton"], serde_json::json!([100, 0, 100]));
-    let (code, text) = flow(&["--scene", "deft"]);
+    assert_eq!(figure["pelton"], 1);
+    let (code, text) = flow(&["--scene", "burts"]);
     assert_eq!(code, Some(2));
-    assert!(text.contains("debt"), "{text}");
+    assert!(text.contains("bursts"), "{text}");
 }

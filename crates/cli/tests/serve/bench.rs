@@ -36,16 +36,12 @@ fn bench_drives_the_server_and_verifies_every_message() {
 }
 
 #[test]
-fn a_blocking_client_is_compared_with_the_disk_paced_alike() {
+fn a_blocking_client_keeps_its_rate_and_times_its_receipts() {
     let report = bench(&["synced", "--rate", "200", "--duration", "2"]);
     assert_eq!(report["rate"]["offered_per_s"], 200.0);
     let receipts = &report["latency_ns"]["publish_receipt"]["count"];
     assert!(
         (1..=400).contains(&receipts.as_u64().expect("a number")),
-        "{report}"
-    );
-    assert!(
-        report["ratio"]["receipt_p50_vs_paced"].as_f64() > Some(0.0),
         "{report}"
     );
 }

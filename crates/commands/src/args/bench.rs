@@ -16,7 +16,7 @@ use crate::outcome::{CliError, warn, warn_of_ignored};
 
 const NAMESPACE: &str = "public/default";
 
-/// Without a scenario, compares a memory, a written and a synced topic with their peers for 10 s.
+/// Without a scenario, measures the latency and the rates of memory and synced topics for 10 s.
 ///
 /// The engine runs in this process on a temporary directory. The exit code is 1 if any message is
 /// lost, duplicated, reordered, left unacked or delivered without a permit.
@@ -29,10 +29,6 @@ pub(crate) struct Bench {
     /// Scenario to run
     #[arg(value_name = "SCENARIO", default_value = "mix", value_parser = scenario_parser(), ignore_case = true)]
     pub(crate) scenario: Scenario,
-
-    /// Leaves out the measurements of this machine's limits, e.g. to keep them out of a profile
-    #[arg(long)]
-    pub(crate) no_baselines: bool,
 
     #[command(flatten)]
     pub(crate) setup: Setup,
@@ -47,7 +43,6 @@ pub(crate) struct Bench {
 const BENCH_HELP: &str = "\
 Examples:
   pelton bench rtt
-  pelton bench channel --durability synced
   pelton bench throughput --rate 200k --html page.html
   pelton bench --target pulsar://127.0.0.1:6650
   pelton bench synced --target pulsar://127.0.0.1:6650 --busy
@@ -189,8 +184,7 @@ pub(crate) struct Setup {
     #[arg(long, value_name = "LIST", value_parser = Cpus::parse, allow_negative_numbers = true)]
     cpus: Option<Cpus>,
 
-    /// How a shard waits for work; a busy one keeps its CPU during the baselines too (default:
-    /// adaptive)
+    /// How a shard waits for work (default: adaptive)
     #[arg(long, value_enum, ignore_case = true)]
     idle: Option<Idle>,
 
@@ -202,12 +196,12 @@ pub(crate) struct Setup {
     #[arg(long, value_enum, ignore_case = true)]
     disk: Option<Disk>,
 
-    /// Runs a busy thread on each CPU, during the baselines too
+    /// Runs a busy thread on each CPU
     #[arg(long)]
     busy: bool,
 
     /// An engine in this process, or a Pulsar-protocol server. For a server, set --durability to the
-    /// server's own, which selects the baseline
+    /// server's own
     #[arg(long, value_name = "embedded|pulsar[+ssl]://HOST:PORT", default_value = "embedded", value_parser = target)]
     target: Target,
 

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use clap::builder::{PossibleValue, TypedValueParser};
 use pelton_load::Scene;
 
-/// Runs scenes about permits, batches, debt and rate limits on an in-process engine, and compares
-/// each with accounting that counts an entry as one message. Scenes with the clock "set" are
-/// deterministic; those with "real" take a few seconds.
+/// Runs scenes about permits, rate limits and throttle counters on an in-process engine with a
+/// simulated clock, and compares each with accounting that counts an entry as one message.
 ///
 /// The exit code is 1 if a result differs from the expected value.
 #[derive(Debug, clap::Args)]

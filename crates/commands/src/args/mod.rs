@@ -78,7 +78,7 @@ Exit codes: 0 success, 1 failure or failed check, 2 usage error.";
 pub(crate) enum Command {
     /// Writes a consistent copy of the data directory of a running server or program
     Backup(Backup),
-    /// Benchmarks an engine against the hardware baseline and verifies every message
+    /// Benchmarks an engine or a server, and verifies every message
     Bench(Box<Bench>),
     /// Checks the host; exits with 1 if a requirement is not met
     Check(Check),

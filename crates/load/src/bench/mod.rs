@@ -1,7 +1,5 @@
 //! Setup and measurements shared by all scenarios.
 
-#[cfg(feature = "scenarios")]
-mod baselines;
 pub(crate) mod rounds;
 
 use std::{
@@ -24,27 +22,22 @@ use pelton::{Builder, Durability, Engine, Topic};
 use pelton_metrics::Counter;
 
 use crate::error::LoadError;
-use crate::report::compare::{Comparison, Figure, Round};
-use crate::report::{Cpu, Limits, Part, Report};
+use crate::report::{Cpu, Part, Report};
 use crate::scenario::{DiskDriver, Options};
 use crate::timeline::{Interval, Timeline};
-use crate::workdir::WorkDir;
-use crate::workload::busy::BusyThreads;
 use crate::workload::wait::CLEAN_UP;
+use pelton_measure::BusyThreads;
+use pelton_measure::WorkDir;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the name of a shard's thread starts.
 const SHARD_THREAD: &str = "pelton-shard";
 
-/// The fewest commits in a round that give a reliable median.
-pub(crate) const SYNCS_MIN: usize = 25;
-
 /// The state of one benchmark run.
 pub(crate) struct Bench<'a> {
     pub(crate) options: &'a Options,
     pub(crate) clock: Clock,
-    pub(crate) limits: Limits,
     /// The trace of the engine that was closed last.
     pub(crate) trace: Option<Trace>,
     watch: &'a Watch<'a>,
@@ -56,8 +49,6 @@ pub(crate) struct Bench<'a> {
 pub struct Watch<'a> {
     /// Called with a short description of the current step.
     pub progress: &'a dyn Fn(&str),
-    /// Called when `mix` starts a part, with a line that is worth keeping on the screen.
-    pub announce: &'a dyn Fn(&str),
     /// Set to stop early. Messages in flight are still verified, and partial results are reported.
     pub stop: Arc<AtomicBool>,
     /// Receives each second's measurements.
@@ -77,7 +68,6 @@ impl<'a> Watch<'a> {
     pub fn new(progress: &'a dyn Fn(&str)) -> Watch<'a> {
         Watch {
             progress,
-            announce: &|_| (),
             stop: Arc::default(),
             intervals: None,
         }
@@ -138,7 +128,6 @@ impl<'a> Bench<'a> {
         Bench {
             options,
             clock: Clock::new(),
-            limits: Limits::default(),
             trace: None,
             watch,
             work: None,
@@ -178,7 +167,6 @@ impl<'a> Bench<'a> {
             interrupted,
             parts,
             headline: headline.min(last),
-            limits: bench.limits,
             host: bench.host(),
             trace: bench.trace,
         })
@@ -187,14 +175,6 @@ impl<'a> Bench<'a> {
     /// Reports the current step.
     pub(crate) fn progress(&self, what: &str) {
         (self.watch.progress)(what);
-    }
-
-    pub(crate) fn watch(&self) -> &'a Watch<'a> {
-        self.watch
-    }
-
-    pub(crate) fn announce(&self, part: &str) {
-        (self.watch.announce)(part);
     }
 
     /// Returns the stop flag.
@@ -368,38 +348,6 @@ fn sum_of_threads(prefix: &str, file: &str, value: impl Fn(&str) -> Option<u64>)
         .filter(|path| read(path, "comm").starts_with(prefix))
         .filter_map(|path| value(&read(&path, file)))
         .sum()
-}
-
-/// Compares a part's median latency with the baselines measured before and after it: receipts with
-/// fdatasync for synced topics, otherwise deliveries with a ring round trip. `others` is the CPU
-/// share of other processes.
-pub(crate) fn p50_over_limit(
-    part: &Part,
-    durability: Durability,
-    baselines: [f64; 2],
-    others: f64,
-) -> Option<Comparison> {
-    let (histogram, name, what, against) = match durability {
-        Durability::Synced => (
-            &part.publish_receipt,
-            "receipt_p50_vs_fdatasync",
-            "receipt p50",
-            "one raw write + fdatasync",
-        ),
-        _ => (
-            &part.end_to_end,
-            "p50_vs_ring_rtt",
-            "p50",
-            "the round trip over two rings",
-        ),
-    };
-    let measured = histogram.quantile(5_000)? as f64;
-    let rounds = baselines.map(|baseline| Round {
-        measured,
-        baseline,
-        others,
-    });
-    Comparison::from_rounds(name, what, against, Figure::LatencyNs, &rounds)
 }
 
 /// Shuts an engine down gracefully.

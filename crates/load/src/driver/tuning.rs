@@ -9,7 +9,7 @@ pub(crate) const BURST: usize = 64;
 /// Maximum bytes per burst, so that it stays in the CPU's nearest caches.
 const BURST_BYTES: usize = 16 << 10;
 
-/// Maximum entries in a producer's queue. The crossbeam baseline uses the same capacity.
+/// Maximum entries in a producer's queue.
 pub(crate) const CAPACITY: usize = 1_024;
 
 /// Target size of a producer's queue. Slots keep their buffers, so all of it passes through the
@@ -58,7 +58,7 @@ impl Tuning {
 
     /// Loads an embedded engine several times harder, with generated messages and without work
     /// times, nacks or stalls. `in_flight` limits the entries of each subscription. It defaults to
-    /// two producer queues, like the two channels of the baseline.
+    /// two producer queues.
     pub(crate) fn bulk(
         workload: &Workload,
         content: &Content,

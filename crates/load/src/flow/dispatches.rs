@@ -16,6 +16,7 @@ pub(super) fn merged(some: &[Vec<Dispatch>]) -> Vec<Dispatch> {
 
 /// Returns the largest excess over `per_s` in any window. For an exact limiter, this is at most its
 /// burst plus one entry.
+#[cfg(test)]
 pub(super) fn excess(dispatched: &[Dispatch], per_s: u64) -> f64 {
     let mut worst = 0.0_f64;
     let mut excess = 0.0_f64;
@@ -46,6 +47,7 @@ pub(super) fn max_in_window(dispatched: &[Dispatch], window_ns: u64) -> u64 {
 }
 
 /// Returns the mean rate in `from_ns..to_ns`.
+#[cfg(test)]
 pub(super) fn per_second(dispatched: &[Dispatch], from_ns: u64, to_ns: u64) -> f64 {
     let within = |one: &&Dispatch| (from_ns..to_ns).contains(&one.at_ns);
     let sum: u64 = dispatched.iter().filter(within).map(|one| one.amount).sum();

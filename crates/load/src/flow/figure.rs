@@ -85,6 +85,7 @@ impl Expected {
     }
 
     /// Expects a value within `percent` percent of `of`.
+    #[cfg(test)]
     pub(super) fn within(percent: f64, of: f64) -> Expected {
         let off = of * percent / 100.0;
         Expected::Between(of - off, of + off)

@@ -45,7 +45,6 @@ pub(super) struct Reads {
     started: u64,
     ended: u64,
     pub(super) entries: u64,
-    pub(super) messages: u64,
 }
 
 /// Totals received by a consumer.
@@ -168,6 +167,7 @@ impl Harness {
     }
 
     /// Shifts the wall clock relative to the monotonic clock.
+    #[cfg(test)]
     pub(super) fn jump_wall(&mut self, by_ms: i64) {
         self.wall_offset_ms += by_ms;
         self.set(self.now_ns);
@@ -201,7 +201,6 @@ impl Harness {
             started: metrics.counters.get(Counter::DiskReads),
             ended: metrics.read.count(),
             entries: metrics.counters.get(Counter::EntriesRead),
-            messages: metrics.counters.get(Counter::MessagesRead),
         };
         Ok(stats)
     }

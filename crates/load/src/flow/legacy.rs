@@ -56,6 +56,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Enables `preciseDispatcherFlowControl`.
+    #[cfg(test)]
     pub(super) fn estimating(self) -> Reader<'a> {
         let average = Some(0.0);
         Reader { average, ..self }

@@ -4,13 +4,11 @@ use std::fmt::Write as _;
 
 use serde_json::json;
 
-use super::{FlowReport, SceneClock};
+use super::{Figure, FlowReport};
 use crate::render::Table;
 use crate::render::style::{BOLD_RED, GREEN, PLAIN};
 
-const HEAD: [&str; 6] = [
-    "scene", "clock", "measured", "must be", "Pelton", "old rule",
-];
+const HEAD: [&str; 5] = ["scene", "measured", "must be", "Pelton", "old rule"];
 
 impl FlowReport {
     /// Renders one row per figure and a summary line, with ANSI colours.
@@ -42,7 +40,7 @@ impl FlowReport {
                 })
             });
             json!({
-                "scene": result.scene, "clock": result.clock,
+                "scene": result.scene, "clock": "set",
                 "figures": figures.collect::<Vec<_>>(),
             })
         });
@@ -53,51 +51,41 @@ impl FlowReport {
         format!("{report:#}\n")
     }
 
-    fn figures_table(&self) -> Table<6> {
+    fn figures_table(&self) -> Table<5> {
         let mut table = Table::new(HEAD);
         for result in &self.scenes {
             for (index, figure) in result.figures.iter().enumerate() {
-                let clock = match result.clock {
-                    SceneClock::Set => "set",
-                    SceneClock::Real => "real",
-                };
-                let [scene, clock] = match index {
-                    0 => [result.scene.name(), clock].map(str::to_owned),
-                    _ => Default::default(),
-                };
-                let holds = figure.holds();
-                let old = figure
-                    .old
-                    .as_ref()
-                    .map_or("-".to_owned(), ToString::to_string);
-                let broken = if holds { "" } else { " BROKEN" };
-                table.styled_row(
-                    if holds { "" } else { BOLD_RED },
-                    [
-                        scene,
-                        clock,
-                        figure.what.clone(),
-                        figure.expected.to_string(),
-                        format!("{}{broken}", figure.pelton),
-                        old,
-                    ],
-                );
+                let scene = if index == 0 { result.scene.name() } else { "" };
+                let style = if figure.holds() { "" } else { BOLD_RED };
+                table.styled_row(style, row(scene, figure));
             }
         }
         table
     }
 }
 
+/// Returns the cells below [`HEAD`].
+pub(super) fn row(scene: &str, figure: &Figure) -> [String; 5] {
+    let old = figure.old.as_ref();
+    let broken = if figure.holds() { "" } else { " BROKEN" };
+    [
+        scene.to_owned(),
+        figure.what.clone(),
+        figure.expected.to_string(),
+        format!("{}{broken}", figure.pelton),
+        old.map_or("-".to_owned(), ToString::to_string),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::{Expected, Figure, Scene, SceneResult};
+    use super::super::{Expected, Scene, SceneResult};
     use super::*;
 
     fn report(pelton: u64) -> FlowReport {
         let figure = Figure::new("entries read", Expected::be(1_u64), pelton, 500_u64);
         let result = SceneResult {
             scene: Scene::Permits,
-            clock: SceneClock::Set,
             figures: vec![figure],
         };
         FlowReport {
@@ -112,11 +100,11 @@ mod tests {
         let rows: Vec<&str> = table.lines().collect();
         assert_eq!(
             rows[1],
-            "| ------- | ----- | ------------ | ------- | ------ | -------- |"
+            "| ------- | ------------ | ------- | ------ | -------- |"
         );
         assert_eq!(
             rows[2],
-            "| permits | set   | entries read | 1       | 1      | 500      |"
+            "| permits | entries read | 1       | 1      | 500      |"
         );
         assert!(table.contains("1 of 1 figures hold"));
         assert!(report(1).holds());

@@ -1,14 +1,9 @@
 //! Tables, plots and colours, for the reports and for the binary's other commands.
 
-pub mod style;
-
-#[cfg(feature = "scenarios")]
 mod plot;
-mod table;
 
-#[cfg(feature = "scenarios")]
+pub use pelton_measure::{Table, style, table};
 pub use plot::{Curve, Panel, Plot, Scale};
-pub use table::{Table, table};
 
 /// Escapes text for HTML or SVG content and double-quoted attributes. Control characters other than
 /// line breaks are spelled out, because a browser obeys those that reorder text.

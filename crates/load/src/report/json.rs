@@ -1,7 +1,7 @@
 //! The JSON form of a report.
 //!
-//! In schema 1, durations are integer nanoseconds, rates are per second, and ratios divide an
-//! engine result by a baseline. Unmeasured values and quantiles with fewer than 10 samples above
+//! In schema 1, durations are integer nanoseconds, rates are per second, and ratios divide a
+//! result by that of another load. Unmeasured values and quantiles with fewer than 10 samples above
 //! them are `null`.
 
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use pelton_metrics::{Histogram, Summary};
 use serde::Serialize;
 
-use crate::report::compare::noise_of;
-use crate::report::spread::Spread;
-use crate::report::{Cpu, Limits, Moves, Part, Report};
+use crate::report::{Cpu, Moves, Part, Report};
 use crate::timeline::Point;
 use crate::verify::Verdict;
+use pelton_measure::Spread;
+use pelton_measure::compare::noise_of;
 
 impl Report {
     /// Renders the report as a newline-terminated JSON object.
@@ -83,7 +83,6 @@ impl Report {
                     .collect(),
             },
             moves: part.moves,
-            limits: self.limits,
             ratio: ratios(part).collect(),
             range: ranges(part).collect(),
             figures: part
@@ -178,7 +177,6 @@ struct Object<'a> {
     latency_ns: LatencyNs,
     #[serde(skip_serializing_if = "Option::is_none")]
     moves: Option<Moves>,
-    limits: Limits,
     ratio: BTreeMap<&'static str, f64>,
     range: BTreeMap<&'static str, Range>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -344,7 +342,6 @@ mod tests {
             "messages",
             "rate",
             "latency_ns",
-            "limits",
             "ratio",
             "range",
             "cpu",
@@ -357,7 +354,7 @@ mod tests {
             assert!(found >= at, "{key} is out of place");
             at = found;
         }
-        assert_eq!(value.as_object().unwrap().len(), 16, "and no others");
+        assert_eq!(value.as_object().unwrap().len(), 15, "and no others");
         let keys = |v: &serde_json::Value| {
             v.as_object()
                 .unwrap()
@@ -383,11 +380,6 @@ mod tests {
             "count max min p50 p90 p99 p999 p9999"
         );
         assert_eq!(
-            keys(&value["limits"]),
-            "crossbeam_pipeline_per_s fdatasync_ns_p50 loopback_rtt_ns_p50 read_bytes_per_s \
-             ring_per_s ring_rtt_noisy ring_rtt_ns_p50 write_bytes_per_s"
-        );
-        assert_eq!(
             keys(&value["cpu"]),
             "server_ns_per_message shard_busy_ns_per_message voluntary_switches wakeups"
         );
@@ -396,7 +388,6 @@ mod tests {
             let range = &value["range"]["first_vs_ring"][side];
             assert_eq!(keys(range), "highest lowest median rounds");
         }
-        assert_eq!(value["limits"]["read_bytes_per_s"], serde_json::Value::Null);
     }
 
     #[test]

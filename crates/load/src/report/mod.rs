@@ -1,17 +1,9 @@
 //! Benchmark results. Submodules render them.
 
-pub(crate) mod compare;
-#[cfg(feature = "scenarios")]
 pub(crate) mod hgrm;
-#[cfg(feature = "scenarios")]
 pub(crate) mod hlog;
-#[cfg(feature = "scenarios")]
 pub(crate) mod html;
-#[cfg(feature = "scenarios")]
 pub(crate) mod json;
-mod overview;
-pub(crate) mod screen;
-pub(crate) mod spread;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;
@@ -21,10 +13,10 @@ use pelton_metrics::{Histogram, Stages};
 use serde::Serialize;
 
 use crate::DIGITS;
-use crate::report::compare::Comparison;
 use crate::timeline::Point;
 use crate::verify::Verdict;
 use crate::workload::schedule::Lag;
+use pelton_measure::compare::Comparison;
 
 /// One measured part of a run. Most scenarios have one; `synced` and the mix have several.
 #[derive(Clone, Debug)]
@@ -37,7 +29,7 @@ pub struct Part {
     pub description: &'static str,
     /// Durability of its topics.
     pub durability: &'static str,
-    /// The measured duration, excluding baselines.
+    /// The measured duration.
     pub seconds: f64,
     /// The verification result.
     pub verdict: Verdict,
@@ -61,7 +53,7 @@ pub struct Part {
     pub others: Vec<(&'static str, Histogram)>,
     /// Sampled per-stage latencies inside the shards, from arrival to ack.
     pub stages: Stages,
-    /// Comparisons with baselines.
+    /// Comparisons of two loads.
     pub comparisons: Vec<Comparison>,
     /// The generator's schedule lag.
     pub lag: Lag,
@@ -205,27 +197,6 @@ pub struct Cpu {
     pub server_ns_per_message: Option<f64>,
 }
 
-/// Host baselines measured during the run. Those that the scenario does not use are `None`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Limits {
-    /// Median round trip between two spinning threads over two SPSC rings.
-    pub ring_rtt_ns_p50: Option<u64>,
-    /// Whether those threads shared a CPU, so that the result reflects the scheduler.
-    pub ring_rtt_noisy: bool,
-    /// Median loopback round trip of a message-sized payload.
-    pub loopback_rtt_ns_p50: Option<u64>,
-    /// Messages per second to a second thread and back over two SPSC rings.
-    pub ring_per_s: Option<f64>,
-    /// Messages per second to a second thread and back over two bounded crossbeam channels.
-    pub crossbeam_pipeline_per_s: Option<f64>,
-    /// Median 4 KiB overwrite and fdatasync.
-    pub fdatasync_ns_p50: Option<u64>,
-    /// Sequential write with a sync every 4 MiB.
-    pub write_bytes_per_s: Option<f64>,
-    /// O_DIRECT reads, 4 of 256 KiB in flight.
-    pub read_bytes_per_s: Option<f64>,
-}
-
 /// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -245,8 +216,6 @@ pub struct Report {
     pub parts: Vec<Part>,
     /// Index of the part that provides the run's overall rate.
     pub headline: usize,
-    /// The host baselines.
-    pub limits: Limits,
     /// The host report's values by name.
     pub host: BTreeMap<String, String>,
     /// The flight recorder's trace of the last engine, if it was requested.
@@ -294,9 +263,7 @@ impl Report {
     /// Describes the busy threads, if there were any.
     fn busy_text(&self) -> Option<String> {
         let threads = self.busy_threads;
-        (threads > 0).then(|| {
-            format!("a busy thread ran on each CPU ({threads} in all), during the baselines too")
-        })
+        (threads > 0).then(|| format!("a busy thread ran on each CPU ({threads} in all)"))
     }
 
     /// Returns the run's primary latency histogram and its label.
@@ -317,7 +284,7 @@ impl Report {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::report::compare::{Figure, Round};
+    use pelton_measure::compare::{Figure, Round};
 
     /// Removes the ANSI styles.
     pub(crate) fn plain(text: &str) -> String {
@@ -367,10 +334,6 @@ pub(crate) mod tests {
             interrupted: false,
             parts: (0..parts).map(part).collect(),
             headline: parts - 1,
-            limits: Limits {
-                ring_rtt_ns_p50: Some(400),
-                ..Limits::default()
-            },
             host: [("kernel".to_owned(), "6.18".to_owned())].into(),
             trace: None,
         }

@@ -27,7 +27,6 @@ impl Report {
             part_table(&mut out, part);
             out.push('\n');
         }
-        self.limits_line(&mut out);
         if self.parts.len() > 1 {
             self.summary(&mut out);
         }
@@ -44,8 +43,8 @@ impl Report {
 
     /// Appends a line for each part, within 80 columns.
     fn summary(&self, out: &mut String) {
-        let mut table = Table::new(["summary", ">rate", ">p50", ">p99", "against this machine"])
-            .min_widths([22, 12, 7, 7, 0])
+        let mut table = Table::new(["summary", ">rate", ">p50", ">p99"])
+            .min_widths([22, 12, 7, 7])
             .header_style(BOLD);
         for part in &self.parts {
             let latency = |per_10_000| {
@@ -55,62 +54,18 @@ impl Report {
                     .and_then(|(_, it)| it.quantile(per_10_000));
                 ns.map_or_else(|| "-".to_owned(), units::duration)
             };
-            let ratio = part.comparisons.first().map_or(String::new(), |it| {
-                let baseline = it
-                    .name
-                    .rsplit("_vs_")
-                    .next()
-                    .unwrap_or_default()
-                    .replace('_', " ");
-                let doubt = if it.noise().is_some() { "?" } else { "" };
-                format!("{}{doubt} {baseline}", units::ratio(it.ratio))
-            });
             table.row([
                 part.name.to_owned(),
                 units::rate(part.achieved_per_s, "msg"),
                 latency(5_000),
                 latency(9_900),
-                ratio,
             ]);
         }
         let _ = write!(out, "\n{}", table.text());
         let _ = writeln!(
             out,
-            "{DIM}At the maximum rate, latency is mostly queueing. A ratio with ? was noisy.{PLAIN}"
+            "{DIM}At the maximum rate, latency is mostly queueing.{PLAIN}"
         );
-    }
-
-    fn limits_line(&self, out: &mut String) {
-        let limits = &self.limits;
-        let mut items = Vec::new();
-        if let Some(ns) = limits.ring_rtt_ns_p50 {
-            let noisy = match limits.ring_rtt_noisy {
-                true => " (noisy: its two threads had to share a CPU)",
-                false => "",
-            };
-            items.push(format!("ring round trip {}{noisy}", units::duration(ns)));
-        }
-        if let Some(rate) = limits.ring_per_s {
-            items.push(format!("rings, two hops {}", units::rate(rate, "msg")));
-        }
-        if let Some(rate) = limits.crossbeam_pipeline_per_s {
-            items.push(format!("crossbeam, two hops {}", units::rate(rate, "msg")));
-        }
-        if let Some(ns) = limits.loopback_rtt_ns_p50 {
-            items.push(format!("loopback round trip {}", units::duration(ns)));
-        }
-        if let Some(ns) = limits.fdatasync_ns_p50 {
-            items.push(format!("write + fdatasync {}", units::duration(ns)));
-        }
-        if let Some(rate) = limits.write_bytes_per_s {
-            items.push(format!("sequential write {}/s", units::bytes(rate)));
-        }
-        if let Some(rate) = limits.read_bytes_per_s {
-            items.push(format!("O_DIRECT read {}/s", units::bytes(rate)));
-        }
-        if !items.is_empty() {
-            line(out, "this machine", &items.join(", "));
-        }
     }
 }
 
@@ -301,7 +256,6 @@ mod tests {
             "1.00 M msg/s",
             "p50 800 ns = 2.00 x the ring round trip (400 ns; one round, lower is better)",
             "published 100 = delivered = acked for each of 2 subscriptions; 0 lost",
-            "ring round trip 400 ns",
             "nothing lost, duplicated or out of order",
         ] {
             assert!(table.contains(expected), "{expected:?} is not in\n{table}");
@@ -313,7 +267,7 @@ mod tests {
         let plain = plain(&example(2).table());
         let summary = &plain[plain.find("summary").unwrap()..];
         assert!(
-            summary.contains("second                  2.00 M msg/s   100 us   198 us  2.00 x ring"),
+            summary.contains("second                  2.00 M msg/s   100 us   198 us"),
             "{summary}"
         );
         assert!(summary.lines().count() < 24 && summary.lines().all(|line| line.len() <= 80));

@@ -4,11 +4,10 @@ use std::{fs, path::Path};
 
 use pelton::Engine;
 
-use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::rounds::{ROUNDS, Rounds};
 use crate::bench::{Bench, NO_SAMPLE, Shape};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure};
 use crate::runs::session::Session;
 use crate::scenario::durability_name;
 use crate::units;
@@ -17,11 +16,8 @@ use crate::workload::schedule::{Pace, Schedule};
 /// Several times a shard's 32 MiB tail cache, so that nearly all reads go to disk.
 const BYTES_MIN: u64 = 256 << 20;
 
-/// Backlog size per second of requested duration, allowing for the drain and its baseline.
+/// Backlog size per second of requested duration, allowing for the drain.
 const BYTES_PER_SECOND: f64 = (64 << 20) as f64;
-
-/// Bytes per baseline round.
-const RAW_READ_BYTES: u64 = 128 << 20;
 
 /// The prefetch window, in messages.
 const WINDOW: u32 = 8_192;
@@ -49,8 +45,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
 
     let mut busy_s = 0.0;
     session.begin()?;
-    let [rounds] = Rounds::new("backlog: draining,").run(bench, |bench, n| {
-        let baseline = bench.read_bytes_per_s(RAW_READ_BYTES)?;
+    Rounds::new("backlog: draining,").run(bench, |_, n| {
         // The last round includes the remainder.
         let share = if n == ROUNDS {
             entries - entries / ROUNDS * (ROUNDS - 1)
@@ -59,8 +54,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         };
         let delivered = session.delivered(|driver| driver.receive_exactly(share))?;
         busy_s += delivered.seconds;
-        let measured = delivered.bytes_per_s;
-        Ok([baseline.map(|baseline| Sample { measured, baseline })])
+        Ok([])
     })?;
     // Drain anything left after an early stop or a failure.
     let drain_start_ns = session.driver.now_ns();
@@ -82,17 +76,6 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         "write rate",
         format!("{write_rate}/s of payload, with no consumer"),
     ));
-    part.comparisons.extend(Comparison::from_rounds(
-        "backlog_vs_read_bandwidth",
-        "drain",
-        "O_DIRECT reads of 256 KiB, 4 in flight",
-        Figure::BytesPerSecond,
-        &rounds,
-    ));
-    if rounds.is_empty() && !bench.stopped() {
-        part.notes
-            .push("no ratio: this file system has no O_DIRECT".into());
-    }
     Ok(part)
 }
 
@@ -110,7 +93,7 @@ fn drop_segments(dir: &Path) -> usize {
                 .is_some_and(|it| it == "log" || it == "pack");
             match () {
                 () if path.is_dir() => drop_segments(&path),
-                () if segment && pelton_shard::limits::drop_page_cache(&path).is_ok() => 1,
+                () if segment && pelton_sys::drop_page_cache(&path).is_ok() => 1,
                 () => 0,
             }
         })

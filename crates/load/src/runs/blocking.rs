@@ -6,12 +6,11 @@ use std::{thread, time::Duration};
 use pelton_metrics::{Histogram, Summary};
 
 use crate::DIGITS;
-use crate::baseline::commit::RawLog;
 use crate::bench::rounds::Rounds;
 use crate::bench::{Bench, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::runs::paced::{Limit, Paced};
+use crate::runs::paced::Paced;
 use crate::runs::session::{Session, Target};
 use crate::scenario::Server;
 use crate::units;
@@ -23,17 +22,13 @@ const RATE_PER_S: u64 = 1_000;
 /// Short, so that the first seconds of a new data directory are measured too.
 const WARM_UP_NS: u64 = 50_000_000;
 
-/// Compares the time from send to receipt with a raw write and fdatasync on the same schedule.
+/// Measures the time from send to receipt.
 pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Result<Part, LoadError> {
     let options = bench.options;
     let rate = options.rate.unwrap_or(RATE_PER_S);
     let bytes = options.message_bytes();
-    let mut log = match options.baselines {
-        true => Some(RawLog::create(bench.work()?.path())?),
-        false => None,
-    };
     let mut session = Session::open(bench, Target::Server(server), options)?;
-    let mut paced = Paced::new(Limit::Commit, rate, 1, seconds);
+    let paced = Paced::new(rate, 1, seconds);
     bench.progress("synced: warming up");
     let now_ns = bench.clock.now_ns();
     let end_ns = now_ns + warm_up_ns(WARM_UP_NS, seconds);
@@ -44,10 +39,8 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
     session.begin()?;
     let mut receipts = Histogram::unbounded(DIGITS);
     let mut measured_ns = 0;
-    let plan = Rounds::new("synced:")
-        .count(paced.rounds())
-        .against(session.server_cpu());
-    let rounds = plan.run(bench, |bench, _| {
+    let plan = Rounds::new("synced:").count(paced.rounds());
+    plan.run(bench, |bench, _| {
         let start_ns = bench.clock.now_ns();
         let measured = time_calls(
             bench,
@@ -59,17 +52,7 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
         // Receiving between rounds checks every message and keeps deliveries out of the timing.
         session.driver.receive_backlog()?;
         receipts.merge(&measured);
-        let Some(log) = &mut log else {
-            return Ok([None; 3]);
-        };
-        let start_ns = bench.clock.now_ns();
-        let raw = time_calls(
-            bench,
-            paced.schedule(start_ns),
-            paced.end_ns(start_ns),
-            || log.commit(bytes),
-        )?;
-        Ok(paced.compare(&measured, &raw))
+        Ok([])
     })?;
     let mut part = session.part("synced, blocking", measured_ns as f64 / 1e9)?;
     part.warnings.extend(session.close());
@@ -84,10 +67,7 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
         "one blocking client, messages of {bytes} B at {}",
         units::rate(rate as f64, "msg")
     );
-    part.description = "time from each send to its receipt; --dir must be on the server's disk";
-    if options.baselines {
-        paced.report(&mut part, &rounds);
-    }
+    part.description = "time from each send to its receipt";
     Ok(part)
 }
 

@@ -15,11 +15,11 @@ use crate::bench::rounds::{ROUNDS, Rounds, Sample};
 use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
 use crate::runs::flood::Flood;
 use crate::scenario::durability_name;
 use crate::units;
 use crate::workload::schedule::{Lag, Pace, Schedule};
+use pelton_measure::compare::{Comparison, Figure, Round};
 
 /// 32 queues of 1,024 entries hold several milliseconds of work, more than a request takes.
 const PRODUCERS: usize = 32;
@@ -83,7 +83,6 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let rounds = plan.run(bench, |bench, _| {
         results.round(bench, &mut target, slice_ns)
     })?;
-    bench.ring_rtt_ns(50_000_000)?;
     let mut part = Part::new("control", durability_name(shape.durability));
     let stats_read = meter.read(&mut part)?;
     part.verdict = target.flood.verdict(&stats_read);
@@ -94,20 +93,6 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     );
     part.description = "control request latency under overload; control has priority over data";
     results.report(&mut part, &rounds, shape.message_bytes);
-    let cost = pelton_shard::limits::lane_cost((seconds * 1e9) as u64 / 50);
-    part.figures.push((
-        "priority lane",
-        format!(
-            "{:.1} ns per data item through the inbox with it, {:.1} without: {:+.1} ns",
-            cost.two_lanes_ns,
-            cost.one_ring_ns,
-            cost.two_lanes_ns - cost.one_ring_ns
-        ),
-    ));
-    part.numbers.extend([
-        ("data_item_two_lanes_ns".into(), cost.two_lanes_ns),
-        ("data_item_one_ring_ns".into(), cost.one_ring_ns),
-    ]);
     Ok(part)
 }
 

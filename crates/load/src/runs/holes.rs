@@ -5,7 +5,6 @@ use pelton::{
     Consumer, Durability, Engine, InitialPosition, Message, Policy, Position, SubscriptionKind,
     Topic,
 };
-use pelton_shard::broker::update;
 
 use crate::bench::close;
 use crate::bench::{Bench, Shape, shard_cpu_ns};
@@ -49,7 +48,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
     let Some(first) = first else {
         return Err(LoadError::engine("no published message was delivered"));
     };
-    let before_bytes = pelton_shard::limits::process_rss_bytes();
+    let before_bytes = pelton_sys::process_rss_bytes();
     let mut steps_ns = Vec::new();
     for step in 0..STEPS {
         if bench.stopped() {
@@ -66,7 +65,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
         consumer.flush_acks().map_err(LoadError::engine)?;
         steps_ns.push((shard_cpu_ns() - cpu_ns) as f64 / each as f64);
     }
-    let after_bytes = pelton_shard::limits::process_rss_bytes();
+    let after_bytes = pelton_sys::process_rss_bytes();
     let acked = steps_ns.len() as u64 * (holes / STEPS);
     // Simulate a crash.
     engine.abort();
@@ -110,11 +109,9 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
 fn open(engine: &Engine, shape: &Shape) -> Result<(Topic, Consumer), LoadError> {
     let topic = engine.topic(TOPIC).durability(shape.durability).open();
     let topic = topic.map_err(LoadError::engine)?;
-    let policy = update!(Policy {
-        max_unacked_messages_per_consumer: 0,
-        max_unacked_messages_per_subscription: 0,
-        ..Policy::default()
-    });
+    let mut policy = Policy::default();
+    policy.max_unacked_messages_per_consumer = 0;
+    policy.max_unacked_messages_per_subscription = 0;
     topic
         .update_policy(|it| it.clone_from(&policy))
         .map_err(LoadError::engine)?;

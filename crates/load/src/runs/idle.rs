@@ -28,7 +28,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadEr
     let mut opened = Histogram::unbounded(DIGITS);
     let mut topics = Vec::with_capacity(TOPICS);
     let clock = engine.clock();
-    let before_bytes = pelton_shard::limits::process_rss_bytes();
+    let before_bytes = pelton_sys::process_rss_bytes();
     let start_ns = clock.now_ns();
     for i in 0..TOPICS {
         if bench.stopped() {
@@ -73,7 +73,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine) -> Result<Part, LoadEr
     }
     let opened_count = topics.len();
     let seconds = (clock.now_ns() - start_ns) as f64 / 1e9;
-    let after_bytes = pelton_shard::limits::process_rss_bytes();
+    let after_bytes = pelton_sys::process_rss_bytes();
     let mut part = Part::new("idle-topics", "memory");
     part.title = format!(
         "{} memory topics with one subscription each, consumer detached",

@@ -16,6 +16,7 @@ mod replay;
 mod rtt;
 pub(crate) mod runner;
 mod sender;
+mod server_cpu;
 pub(crate) mod session;
 mod stream;
 mod synced;

@@ -2,12 +2,11 @@
 
 use pelton::{Durability, SubscriptionKind};
 
-use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::rounds::{ROUNDS, Rounds};
 use crate::bench::{Bench, warm_up_ns};
 use crate::driver::Driver;
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure};
 use crate::runs::session::{Session, Target};
 use crate::runs::{blocking, workload};
 use crate::scenario::{Options, Scenario, Server};
@@ -18,12 +17,7 @@ use crate::workload::spec::Workload;
 /// A rate low enough to avoid queueing while latency is measured.
 const LATENCY_PER_S: u64 = 5_000;
 
-const NS_PER_S: u64 = 1_000_000_000;
-
 const WARM_UP_NS: u64 = 200_000_000;
-
-/// Approximate overhead of a SEND frame: command, checksum and metadata.
-const FRAMING_BYTES: usize = 80;
 
 /// Returns the scenario's parts and the index of the headline part.
 pub(crate) fn run(bench: &mut Bench<'_>, server: &Server) -> Result<(Vec<Part>, usize), LoadError> {
@@ -71,8 +65,7 @@ fn preset(scenario: Scenario) -> Workload {
     }
 }
 
-/// Compares latency at a low rate with a loopback round trip or, for synced topics, latency with
-/// one message in flight with fdatasync.
+/// Measures latency at a low rate or, for synced topics, with one message in flight.
 fn latency(
     bench: &mut Bench<'_>,
     server: &Server,
@@ -92,25 +85,11 @@ fn latency(
     )?;
     session.begin()?;
     let mut busy_ns = 0;
-    let plan = Rounds::new("latency:").against(session.server_cpu());
-    let [rounds] = plan.run(bench, |bench, _| {
-        let baseline = match synced {
-            true => bench.fdatasync_ns(round_ns / 4)?,
-            false => {
-                let bytes = options.message_bytes() + FRAMING_BYTES;
-                bench.loopback_ns(bytes, NS_PER_S / LATENCY_PER_S, round_ns / 4)?
-            }
-        };
+    Rounds::new("latency:").run(bench, |bench, _| {
         let start_ns = bench.clock.now_ns();
-        run_for(&mut session.driver, synced, round_ns * 3 / 4, bench)?;
+        run_for(&mut session.driver, synced, round_ns, bench)?;
         busy_ns += bench.clock.now_ns() - start_ns;
-        let round = session.driver.measurements.end_round();
-        let compared = if synced {
-            round.receipt
-        } else {
-            round.end_to_end
-        };
-        Ok([Sample::of_median(&compared, baseline)])
+        Ok([])
     })?;
     let mut part = session.part("latency", busy_ns as f64 / 1e9)?;
     part.warnings.extend(session.close());
@@ -124,18 +103,6 @@ fn latency(
         ),
     };
     part.description = "producer-to-consumer latency through the server";
-    let (name, what, against) = match synced {
-        true => (
-            "receipt_p50_vs_fdatasync",
-            "receipt p50",
-            "one raw write + fdatasync",
-        ),
-        false => ("p50_vs_loopback", "p50", "a bare round trip over loopback"),
-    };
-    let figure = Figure::LatencyNs;
-    part.comparisons.extend(Comparison::from_rounds(
-        name, what, against, figure, &rounds,
-    ));
     Ok(part)
 }
 

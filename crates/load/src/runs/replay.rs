@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::baseline::neighbours::Neighbours;
-use crate::bench::{Bench, p50_over_limit};
+use crate::bench::Bench;
 use crate::driver::content::Content;
 use crate::error::LoadError;
 use crate::report::Part;
@@ -24,7 +23,7 @@ pub(super) fn read(options: &Options) -> Result<Arc<Events>, LoadError> {
 }
 
 pub(super) fn run(
-    bench: &mut Bench<'_>,
+    bench: &Bench<'_>,
     target: Target<'_>,
     events: &Arc<Events>,
 ) -> Result<Part, LoadError> {
@@ -37,14 +36,6 @@ pub(super) fn run(
     let mut session = Session::with_content(bench, target, &options, content)?;
     session.driver.open_windows()?;
     let (pace, pace_text) = pace(&options, events);
-    // This host's limits say nothing about a server's.
-    let has_baseline = matches!(target, Target::Engine(_)) && pace != Pace::Saturated;
-    let baseline = |bench: &mut Bench<'_>| match has_baseline {
-        true => bench.latency_limit(options.durability()),
-        false => Ok(0.0),
-    };
-    let baseline_before = baseline(bench)?;
-    let neighbours = Neighbours::now();
     let lines = units::count(events.len() as u64);
     bench.progress(&format!("replay: {lines} lines, {pace_text}"));
     session.begin()?;
@@ -90,13 +81,6 @@ pub(super) fn run(
         "recorded events: every line must arrive once, unchanged, and in order per key";
     part.notes.extend_from_slice(events.notes());
     part.warnings.extend(session.close());
-    let baselines = [baseline_before, baseline(bench)?];
-    part.comparisons.extend(p50_over_limit(
-        &part,
-        options.durability(),
-        baselines,
-        neighbours.share(),
-    ));
     Ok(part)
 }
 

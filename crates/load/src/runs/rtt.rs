@@ -10,11 +10,10 @@ use pelton::{Engine, InitialPosition, Message, Topic, Verdict as HandlerVerdict}
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::rounds::{ROUNDS, Rounds};
 use crate::bench::{Bench, Shape, topics_on_all_shards, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure};
 use crate::runs::session::Session;
 use crate::scenario::durability_name;
 use crate::units;
@@ -48,17 +47,12 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut busy_s = 0.0;
     session.begin()?;
-    let [rings, handlers] = Rounds::new("rtt:").run(bench, |bench, _| {
-        let baseline = bench.ring_rtt_ns(round_ns / 5)?;
+    Rounds::new("rtt:").run(bench, |bench, _| {
         let start_ns = session.driver.now_ns();
-        repeat(bench, round_ns * 3 / 5, || session.driver.round_trip())?;
+        repeat(bench, round_ns * 3 / 4, || session.driver.round_trip())?;
         busy_s += (session.driver.now_ns() - start_ns) as f64 / 1e9;
-        let by_ring = session.driver.measurements.end_round().end_to_end;
-        let by_handler = probe.round(bench, round_ns / 5)?;
-        Ok([
-            Sample::of_median(&by_ring, baseline),
-            Sample::of_median(&by_handler, baseline),
-        ])
+        repeat(bench, round_ns / 4, || probe.once(&bench.clock))?;
+        Ok([])
     })?;
     session.driver.drain()?;
     let mut part = session.part("rtt", busy_s)?;
@@ -70,22 +64,6 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         durability_name(shape.durability)
     );
     part.description = "publish-to-delivery latency on an otherwise idle engine; on a memory topic, only the handler is on another thread";
-    let against = "the round trip over two rings";
-    let figure = Figure::LatencyNs;
-    part.comparisons.extend(Comparison::from_rounds(
-        "rtt_p50_vs_ring_rtt",
-        "p50",
-        against,
-        figure,
-        &rings,
-    ));
-    part.comparisons.extend(Comparison::from_rounds(
-        "handler_p50_vs_ring_rtt",
-        "handler p50",
-        against,
-        figure,
-        &handlers,
-    ));
     Ok(part)
 }
 
@@ -186,15 +164,6 @@ impl HandlerProbe {
                 )));
             }
         }
-    }
-
-    /// Runs one round and returns its latencies, also adding them to the total.
-    fn round(&mut self, bench: &Bench<'_>, for_ns: u64) -> Result<Histogram, LoadError> {
-        let kept = std::mem::replace(&mut self.latency, Histogram::unbounded(DIGITS));
-        repeat(bench, for_ns, || self.once(&bench.clock))?;
-        let round = std::mem::replace(&mut self.latency, kept);
-        self.latency.merge(&round);
-        Ok(round)
     }
 
     fn verdict(&self) -> Verdict {

@@ -3,10 +3,6 @@
 use pelton::{Durability, Engine};
 
 use crate::bench::{Bench, Watch, close};
-use crate::channel::{
-    self,
-    overview::{Shares, each_durability},
-};
 use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
@@ -46,7 +42,8 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
             return Ok((vec![part?], 0));
         }
         _ if let Some(server) = &options.server => return runs::remote::run(bench, server),
-        Scenario::Mix => return mix(bench, seconds),
+        // The headline is `throughput`.
+        Scenario::Mix => return Ok((mix(bench, seconds)?, 1)),
         Scenario::KeyChurn => return Ok((vec![runs::churn::run(bench, seconds)?], 0)),
         Scenario::AckHoles => return Ok((vec![runs::holes::run(bench, runs::holes::HOLES)?], 0)),
         Scenario::Consumers => {
@@ -77,10 +74,6 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         Scenario::Control => (vec![runs::control::run(bench, &engine, seconds)?], 0),
         Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
         Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
-        Scenario::Channel => {
-            let part = channel::scenario::run(bench, &engine, options.durability(), seconds)?;
-            (vec![part], 0)
-        }
         Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),
     };
     close(bench, &engine)?;
@@ -113,35 +106,17 @@ fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Pa
     Ok(parts)
 }
 
-/// The measured fraction of a part in [`single_thread_parts`]. The rest is warm-up, baselines,
-/// startup and shutdown.
-const MEASURED_SHARE: f64 = 0.6;
+/// The measured fraction of a part of [`mix`]. The rest is warm-up, startup and shutdown.
+const MEASURED_SHARE: f64 = 0.8;
 
-/// Runs `channel` at each durability, in `seconds` overall. Unless only the overview is wanted,
-/// five other parts come first.
-fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadError> {
-    let has_all_parts = bench.options.saves_report || !bench.options.has_overview();
-    let mut shares = Shares::begin(bench, seconds, if has_all_parts { 5 } else { 0 })?;
-    let mut parts = Vec::new();
-    if has_all_parts {
-        bench.announce("measuring rtt, throughput, batch and synced");
-        parts = single_thread_parts(bench, &mut shares)?;
-    }
-    // A trace is that of the synced parts.
-    let trace = bench.trace.take();
-    parts.extend(each_durability(bench, shares)?);
-    bench.trace = trace.or(bench.trace.take());
-    // The headline is `throughput`, if it ran.
-    Ok((parts, usize::from(has_all_parts)))
-}
-
-/// Runs the five parts of `mix` in which one client thread both sends and receives.
-fn single_thread_parts(bench: &mut Bench<'_>, shares: &mut Shares) -> Result<Vec<Part>, LoadError> {
+/// Runs five short parts, in `seconds` overall.
+fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<Vec<Part>, LoadError> {
     let options = bench.options;
-    let mut part_s = |bench: &Bench<'_>| shares.take(bench, 1) * MEASURED_SHARE;
+    let part_s = seconds / 5.0 * MEASURED_SHARE;
+    // The first parts need no directory, but a run that cannot have one should fail at once.
+    bench.work()?;
     let memory = bench.engine(Durability::Memory, "memory")?;
-    let rtt_s = part_s(bench);
-    let mut parts = vec![runs::rtt::run(bench, &memory, rtt_s)?];
+    let mut parts = vec![runs::rtt::run(bench, &memory, part_s)?];
     for scenario in [Scenario::Throughput, Scenario::Batch] {
         if bench.stopped() {
             break;
@@ -150,7 +125,7 @@ fn single_thread_parts(bench: &mut Bench<'_>, shares: &mut Shares) -> Result<Vec
             scenario,
             ..options.clone()
         };
-        let stream = runs::stream::stream_of(&options, part_s(bench));
+        let stream = runs::stream::stream_of(&options, part_s);
         parts.push(runs::stream::run(bench, &memory, &stream)?);
     }
     close(bench, &memory)?;
@@ -158,12 +133,10 @@ fn single_thread_parts(bench: &mut Bench<'_>, shares: &mut Shares) -> Result<Vec
         return Ok(parts);
     }
     let durable = bench.engine(Durability::Synced, "synced")?;
-    let depth_1_s = part_s(bench);
-    parts.push(runs::synced::depth_1(bench, &durable, depth_1_s)?);
+    parts.push(runs::synced::depth_1(bench, &durable, part_s)?);
     if !bench.stopped() {
         let size = SizeCase::SMALL;
-        let saturated_s = part_s(bench);
-        parts.push(runs::synced::saturated(bench, &durable, size, saturated_s)?);
+        parts.push(runs::synced::saturated(bench, &durable, size, part_s)?);
     }
     close(bench, &durable)?;
     Ok(parts)
@@ -210,7 +183,6 @@ mod tests {
             (Scenario::Control, 4),
             (Scenario::Move, 1),
             (Scenario::Balance, 1),
-            (Scenario::Channel, 1),
         ] {
             let verdict = run_verified(&short(scenario)).verdict();
             let name = scenario.name();
@@ -223,12 +195,11 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_mix_compares_all_eight_parts() {
+    fn the_mix_has_five_parts() {
         let parent = temp_dir("tour-time");
         let options = Options {
-            seconds: Some(3.0),
+            seconds: Some(0.5),
             dir: Some(parent.clone()),
-            saves_report: true,
             ..Options::new(Scenario::Mix)
         };
         let report = run_verified(&options);
@@ -236,39 +207,10 @@ mod tests {
         let names = Vec::from_iter(report.parts.iter().map(|part| part.name));
         assert_eq!(
             names.join("; "),
-            "rtt; throughput; batch; synced, one in flight; synced, 256 B; \
-             channel; channel, written; channel, synced"
+            "rtt; throughput; batch; synced, one in flight; synced, 256 B"
         );
         assert_eq!(report.parts[report.headline].name, "throughput");
-        for part in &report.parts {
-            assert!(!part.comparisons.is_empty(), "{} has no ratio", part.name);
-        }
-        let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-        for peer in ["equal_channel", "equal_written_file", "equal_group_commit"] {
-            assert!(json["ratio"][format!("rate_vs_{peer}")].is_f64(), "{peer}");
-        }
-        assert!(json["ratio"]["cpu_vs_equal_group_commit"].is_f64());
         std::fs::remove_dir_all(&parent).unwrap();
-    }
-
-    #[test]
-    fn the_overview_of_mix_fits_one_screen() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut report = run_verified(&Options {
-            dir: Some(dir.path().into()),
-            ..short(Scenario::Mix)
-        });
-        let durabilities = Vec::from_iter(report.parts.iter().map(|part| part.durability));
-        assert_eq!(durabilities, ["memory", "written", "synced"]);
-        report.busy_threads = 128;
-        let text = crate::report::tests::plain(&report.overview());
-        assert_eq!(text.matches("\nPelton, ").count(), 3, "{text}");
-        for peer in ["channel", "written file", "group commit"] {
-            assert!(text.contains(&format!("\n  {peer} ")), "{text}");
-        }
-        // Each part also prints a line of progress.
-        assert!(text.lines().count() + report.parts.len() <= 24, "{text}");
-        assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     }
 
     #[test]
@@ -284,7 +226,6 @@ mod tests {
             let watch = Watch {
                 stop: std::sync::Arc::clone(&stop),
                 intervals: None,
-                announce: &|_| (),
                 progress: &|what| {
                     // On a slow host the first round may also be the last.
                     if what.contains("round 2 of") || what == "stopping the engine" {
@@ -333,31 +274,6 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_compared_with_the_raw_limit_paced_alike() {
-        let parent = temp_dir("paced");
-        for (durability, ratio) in [
-            (Durability::Memory, "p50_vs_paced"),
-            (Durability::Synced, "receipt_p50_vs_paced"),
-        ] {
-            let options = Options {
-                rate: Some(500),
-                durability: Some(durability),
-                seconds: Some(1.0),
-                dir: Some(parent.clone()),
-                ..Options::new(Scenario::Throughput)
-            };
-            let report = run_verified(&options);
-            let part = &report.parts[0];
-            assert_eq!(part.publish_receipt.count(), part.end_to_end.count());
-            let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-            assert!(json["ratio"][ratio].as_f64() > Some(0.0), "{json}");
-            let raw = &json["latency_ns"]["others"]["paced raw limit"];
-            assert!((1..=500).contains(&raw["count"].as_u64().unwrap()), "{raw}");
-        }
-        std::fs::remove_dir_all(&parent).unwrap();
-    }
-
-    #[test]
     fn busy_threads_run_on_every_cpu_and_are_reported() {
         let options = Options {
             busy: true,
@@ -391,22 +307,6 @@ mod tests {
         );
         for text in [report.table(), report.html()] {
             assert!(text.contains("a busy thread ran on each CPU"), "{text}");
-        }
-    }
-
-    #[test]
-    fn without_baselines_none_is_measured() {
-        let dir = tempfile::tempdir().unwrap();
-        for (scenario, rate) in [(Scenario::Mix, None), (Scenario::Throughput, Some(1_000))] {
-            let report = run_verified(&Options {
-                baselines: false,
-                saves_report: true,
-                rate,
-                dir: Some(dir.path().into()),
-                ..short(scenario)
-            });
-            assert_eq!(report.limits, crate::Limits::default());
-            assert!(report.parts.iter().all(|part| part.comparisons.is_empty()));
         }
     }
 

@@ -4,7 +4,6 @@ use pelton::workers::WorkersBuilder;
 use pelton::{Engine, SubscriptionKind, Topic};
 use pelton_sys::nanos;
 
-use crate::baseline::server_cpu::ServerCpu;
 use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
 use crate::driver::Driver;
 use crate::driver::checks::subscription_name;
@@ -16,6 +15,7 @@ use crate::driver::transport::Transport;
 use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
 use crate::report::Part;
+use crate::runs::server_cpu::ServerCpu;
 use crate::scenario::{Options, Server, durability_name};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
@@ -323,11 +323,6 @@ impl<'e> Session<'e> {
     /// Returns the server's CPU time since an earlier [`Session::used_ns`].
     fn used_since_ns(&self, before_ns: Option<u64>) -> Option<u64> {
         Some(self.used_ns()?.saturating_sub(before_ns?))
-    }
-
-    /// Returns the CPU counter of a server on this host.
-    pub(super) fn server_cpu(&self) -> Option<ServerCpu> {
-        self.server_cpu.clone()
     }
 }
 

@@ -1,17 +1,12 @@
 //! The `throughput`, `batch`, `shared` and `fanout` scenarios.
 
-use pelton::{Durability, Engine};
+use pelton::Engine;
 
-use crate::baseline::commit::RawLog;
-use crate::baseline::neighbours::Neighbours;
-use crate::baseline::{echo, let_shards_park};
-use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, Shape, p50_over_limit, warm_up_ns};
-use crate::channel::relay;
+use crate::bench::rounds::{ROUNDS, Rounds};
+use crate::bench::{Bench, Shape, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure};
-use crate::runs::paced::{Limit, Paced};
+use crate::runs::paced::Paced;
 use crate::runs::session::Session;
 use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
@@ -27,31 +22,22 @@ pub(crate) struct Stream {
     /// Messages per second; `None` for as fast as possible.
     pub(crate) rate: Option<u64>,
     pub(crate) seconds: f64,
-    /// Key of the ratio in the report.
-    pub(crate) ratio: &'static str,
 }
 
 /// Returns the workload for `options`.
 pub(crate) fn stream_of(options: &Options, seconds: f64) -> Stream {
-    let (name, ratio, description) = match options.scenario {
-        Scenario::Batch => (
-            "batch",
-            "batch_vs_crossbeam",
-            "messages per second with producer batching",
-        ),
+    let (name, description) = match options.scenario {
+        Scenario::Batch => ("batch", "messages per second with producer batching"),
         Scenario::Shared => (
             "shared",
-            "shared_vs_crossbeam",
             "messages per second when 100 consumers share one subscription",
         ),
         Scenario::Fanout => (
             "fanout",
-            "fanout_vs_crossbeam",
             "deliveries per second when ten subscriptions each get every message",
         ),
         _ => (
             "throughput",
-            "throughput_vs_crossbeam",
             "messages per second, each published, dispatched by permits, checked and acked individually",
         ),
     };
@@ -64,7 +50,6 @@ pub(crate) fn stream_of(options: &Options, seconds: f64) -> Stream {
     Stream {
         name,
         description,
-        ratio,
         shape: Shape {
             subscriptions,
             consumers,
@@ -103,7 +88,7 @@ pub(crate) fn run(
     Ok(part)
 }
 
-/// Runs closed-loop rounds, alternating with the baseline.
+/// Runs closed-loop rounds.
 fn saturated(
     bench: &mut Bench<'_>,
     stream: &Stream,
@@ -112,98 +97,45 @@ fn saturated(
     let round_ns = (stream.seconds * 1e9) as u64 / ROUNDS;
     let mut seconds = 0.0;
     session.begin()?;
-    let [rounds] = Rounds::new(format!("{}:", stream.name)).run(bench, |bench, _| {
-        let baseline = bench.crossbeam(round_ns / 4, |ns| {
-            relay::per_s(stream.shape.message_bytes, ns).map_err(LoadError::engine)
-        })?;
+    let mut rates = Vec::new();
+    Rounds::new(format!("{}:", stream.name)).run(bench, |_, _| {
         let delivered = session.saturate(round_ns)?;
         seconds += delivered.seconds;
-        let measured = delivered.messages_per_s;
-        Ok([Some(Sample { measured, baseline })])
+        rates.push(delivered.messages_per_s);
+        Ok([])
     })?;
-    bench.ring_per_s(round_ns / 4)?;
     let mut part = session.part(stream.name, seconds)?;
-    part.rate_samples = rounds.iter().map(|round| round.measured).collect();
-    part.comparisons.extend(Comparison::from_rounds(
-        stream.ratio,
-        "rate",
-        "the crossbeam pipeline over the same two hops",
-        Figure::MessagesPerSecond,
-        &rounds,
-    ));
+    part.rate_samples = rates;
     part.notes.push(Part::CLOSED_LOOP.into());
     Ok(part)
 }
 
-/// Runs open-loop rounds at `rate`, alternating with the raw limit on the same schedule. Latency
-/// is measured from the intended send times.
+/// Runs open-loop rounds at `rate`. Latency is measured from the intended send times.
 fn at_rate(
     bench: &mut Bench<'_>,
     stream: &Stream,
     session: &mut Session<'_>,
     rate: u64,
 ) -> Result<Part, LoadError> {
-    let Shape {
-        durability,
-        message_bytes,
-        batch,
-        ..
-    } = stream.shape;
-    let (limit, mut log) = match durability {
-        Durability::Synced if bench.options.baselines => (
-            Limit::GroupCommit,
-            Some(RawLog::create(bench.work()?.path())?),
-        ),
-        _ => (Limit::Echo, None),
-    };
-    let idle = bench.options.idle.unwrap_or_default();
-    let mut paced = Paced::new(limit, rate, batch as u64, stream.seconds);
-    let baseline_before = bench.latency_limit(durability)?;
-    let neighbours = Neighbours::now();
+    let paced = Paced::new(rate, stream.shape.batch as u64, stream.seconds);
     session.begin()?;
     let mut measured_ns = 0;
     let label = format!("{}: {},", stream.name, units::rate(rate as f64, "msg"));
-    let rounds = Rounds::new(label)
+    Rounds::new(label)
         .count(paced.rounds())
         .run(bench, |bench, _| {
-            let clock = &bench.clock;
             let start_ns = session.driver.now_ns();
             session
                 .driver
                 .run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
             session.driver.drain()?;
             measured_ns += paced.round_ns(session.driver.now_ns() - start_ns, bench.stopped());
-            let_shards_park();
-            let schedule = paced.schedule(clock.now_ns());
-            let end_ns = paced.end_ns(clock.now_ns());
-            let over = |now_ns| now_ns >= end_ns || bench.stopped();
-            let round = session.driver.measurements.end_round();
-            Ok(match &mut log {
-                _ if !bench.options.baselines => [None; 3],
-                Some(log) => {
-                    let raw = log.group_commits(clock, schedule, message_bytes * batch, over)?;
-                    paced.compare(&round.receipt, &raw)
-                }
-                None => paced.compare(
-                    &round.end_to_end,
-                    &echo::round_trips(clock, idle, schedule, over),
-                ),
-            })
+            Ok([])
         })?;
     let mut part = session.part(stream.name, measured_ns as f64 / 1e9)?;
     part.others
         .push(("generator lag", part.lag.histogram().clone()));
-    if bench.options.baselines {
-        paced.report(&mut part, &rounds);
-    }
     part.offered_per_s = Some(rate as f64);
-    let baseline_after = bench.latency_limit(durability)?;
-    part.comparisons.extend(p50_over_limit(
-        &part,
-        durability,
-        [baseline_before, baseline_after],
-        neighbours.share(),
-    ));
     Ok(part)
 }
 

@@ -2,16 +2,18 @@
 
 use pelton::{Durability, Engine};
 
-use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, SYNCS_MIN, Shape, warm_up_ns};
+use crate::bench::rounds::{ROUNDS, Rounds};
+use crate::bench::{Bench, Shape, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure};
 use crate::runs::session::Session;
 use crate::scenario::durability_name;
 
 /// Payload in flight, matching the log's two commit buffers.
 const IN_FLIGHT_BYTES: u64 = 8 << 20;
+
+/// The fewest commits in a round that give a reliable median.
+const SYNCS_MIN: usize = 25;
 
 /// Long enough for the log to start reusing fully written segments.
 const WARM_UP_NS: u64 = 700_000_000;
@@ -20,15 +22,12 @@ const WARM_UP_NS: u64 = 700_000_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SizeCase {
     name: &'static str,
-    /// The key of its ratio.
-    ratio: &'static str,
     message_bytes: usize,
 }
 
 impl SizeCase {
     pub(crate) const SMALL: SizeCase = SizeCase {
         name: "synced, 256 B",
-        ratio: "synced_256_vs_write_bandwidth",
         message_bytes: 256,
     };
 
@@ -37,14 +36,12 @@ impl SizeCase {
         match message_bytes {
             Some(message_bytes) => vec![SizeCase {
                 name: "synced, saturated",
-                ratio: "synced_vs_write_bandwidth",
                 message_bytes,
             }],
             None => vec![
                 SizeCase::SMALL,
                 SizeCase {
                     name: "synced, 4 KiB",
-                    ratio: "synced_4k_vs_write_bandwidth",
                     message_bytes: 4_096,
                 },
             ],
@@ -88,8 +85,7 @@ pub(crate) fn depth_1(
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut busy_s = 0.0;
     session.begin()?;
-    let [rounds] = Rounds::new("synced, one in flight:").run(bench, |bench, _| {
-        let baseline = bench.fdatasync_ns(round_ns / 4)?;
+    Rounds::new("synced, one in flight:").run(bench, |bench, _| {
         let start_ns = session.driver.now_ns();
         let mut commits = 0;
         let short = |now_ns, commits| now_ns - start_ns < round_ns || commits < SYNCS_MIN;
@@ -99,8 +95,7 @@ pub(crate) fn depth_1(
         }
         busy_s += (session.driver.now_ns() - start_ns) as f64 / 1e9;
         session.driver.drain()?;
-        let round = session.driver.measurements.end_round();
-        Ok([Sample::of_median(&round.receipt, baseline)])
+        Ok([])
     })?;
     let mut part = session.part("synced, one in flight", busy_s)?;
     part.title = format!(
@@ -109,17 +104,10 @@ pub(crate) fn depth_1(
         shape.message_bytes
     );
     part.description = "time until a message is durable, dominated by the disk's sync latency";
-    part.comparisons.extend(Comparison::from_rounds(
-        "synced_p50_vs_fdatasync",
-        "receipt p50",
-        "one raw write + fdatasync",
-        Figure::LatencyNs,
-        &rounds,
-    ));
     Ok(part)
 }
 
-/// Compares saturated throughput with the directory's sequential write bandwidth.
+/// Measures saturated throughput.
 pub(crate) fn saturated(
     bench: &mut Bench<'_>,
     engine: &Engine,
@@ -128,7 +116,6 @@ pub(crate) fn saturated(
 ) -> Result<Part, LoadError> {
     let SizeCase {
         name,
-        ratio,
         message_bytes,
     } = case;
     let shape = shape(bench, message_bytes);
@@ -140,26 +127,19 @@ pub(crate) fn saturated(
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut busy_s = 0.0;
     session.begin()?;
-    let [rounds] = Rounds::new(format!("{name}:")).run(bench, |bench, _| {
-        let baseline = bench.write_bytes_per_s(round_ns / 4)?;
+    let mut rates = Vec::new();
+    Rounds::new(format!("{name}:")).run(bench, |_, _| {
         let delivered = session.saturate(round_ns)?;
         busy_s += delivered.seconds;
-        let measured = delivered.bytes_per_s;
-        Ok([Some(Sample { measured, baseline })])
+        rates.push(delivered.bytes_per_s);
+        Ok([])
     })?;
     let mut part = session.part(name, busy_s)?;
-    part.rate_samples = rounds.iter().map(|round| round.measured).collect();
+    part.rate_samples = rates;
     part.title = format!(
         "{} single-message entries of {message_bytes} B, at maximum rate; 1 client thread",
         durability_name(shape.durability)
     );
-    part.description = "durable messages per second, compared with the disk's write bandwidth";
-    part.comparisons.extend(Comparison::from_rounds(
-        ratio,
-        "payload",
-        "sequential writes with a sync every 4 MiB",
-        Figure::BytesPerSecond,
-        &rounds,
-    ));
+    part.description = "durable messages per second";
     Ok(part)
 }

@@ -9,12 +9,12 @@ pub use report::Sweep;
 
 use crate::bench::{Bench, Watch};
 use crate::error::LoadError;
-use crate::report::compare::median;
 use crate::runs::runner::on_target;
 use crate::runs::session::Session;
 use crate::scenario::Options;
 use crate::units;
-use crate::workload::busy::BusyThreads;
+use pelton_measure::BusyThreads;
+use pelton_measure::compare::median;
 use report::Step;
 
 /// The rounds at each rate. Their median decides, so one stall of the host does not.

@@ -3,10 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-#[cfg(feature = "scenarios")]
 use pelton_sys::nanos;
 
-#[cfg(feature = "scenarios")]
 use crate::parse;
 use crate::units;
 
@@ -53,7 +51,6 @@ impl Fault {
     }
 }
 
-#[cfg(feature = "scenarios")]
 impl std::str::FromStr for Fault {
     type Err = String;
 
@@ -99,7 +96,6 @@ impl fmt::Display for Fault {
     }
 }
 
-#[cfg(feature = "scenarios")]
 #[cfg(test)]
 mod tests {
     use super::*;

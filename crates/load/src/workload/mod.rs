@@ -1,7 +1,5 @@
 //! Workloads: their topology, message contents, send schedules and faults.
 
-pub(crate) mod busy;
-#[cfg(feature = "scenarios")]
 pub(crate) mod events;
 pub(crate) mod faults;
 pub(crate) mod payload;

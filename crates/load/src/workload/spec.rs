@@ -353,7 +353,6 @@ impl Workload {
     }
 }
 
-#[cfg(feature = "scenarios")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,6 +3,8 @@
 use std::hint::spin_loop;
 use std::time::Duration;
 
+pub(crate) use pelton_measure::STALL_NS;
+
 /// Idle time before parking. Longer than a wake-up, so that a busy engine never pays for one.
 const SPIN_NS: u64 = 30_000;
 
@@ -12,9 +14,6 @@ const EARLY_NS: u64 = 120_000;
 /// Maximum park time, because setting the stop flag does not wake the thread.
 pub(crate) const STOP_POLL_NS: u64 = 50_000_000;
 
-/// Outstanding messages count as lost after this long without progress.
-pub(crate) const STALL_NS: u64 = 10_000_000_000;
-
 /// How long a target that has stalled gets to remove a topic, or to shut down. It may only have lost
 /// a message, and still respond.
 pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
@@ -22,8 +21,7 @@ pub(crate) const CLEAN_UP: Duration = Duration::from_secs(2);
 /// A reply is overdue after this long, which is more than waking its thread normally takes.
 const OVERDUE_NS: u64 = 50_000;
 
-/// The waiting strategy. The engine's client and the paced baselines share it, so that both pay
-/// the same for it.
+/// The waiting strategy.
 #[derive(Debug, Default)]
 pub(crate) struct Waiter {
     /// The start of the time without sends and replies.

@@ -84,7 +84,7 @@ fn reports(facts: &mut Facts) {
     for command in [
         "bench rtt --duration 0.05 --json -",
         "bench run --duration 0.05 --rate 1k --durability memory --json -",
-        "bench flow --scene debt --json",
+        "bench flow --scene permits --json",
         "simulate S0 --json FILE",
     ] {
         let dir = tempfile::tempdir().unwrap();

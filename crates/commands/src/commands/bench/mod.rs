@@ -29,7 +29,6 @@ pub(crate) fn run(bench: &Bench) -> Result<(), CliError> {
                 input: bench.replay.input.clone(),
                 format: bench.replay.format(),
                 speed: bench.replay.speed,
-                baselines: !bench.no_baselines,
                 ..bench.setup.options(bench.scenario)?
             };
             let has_pace = options.speed.is_some() || options.seconds.is_some();
@@ -73,9 +72,6 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
         }
     }
     options.trace = trace.is_some();
-    options.saves_report = [json, hgrm, hlog, html, trace]
-        .iter()
-        .any(|it| it.is_some());
     let progress = match options.scenario {
         _ if *quiet => Progress::Quiet,
         Scenario::Run | Scenario::Replay => Progress::Seconds,
@@ -84,12 +80,7 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
     let report = watch(progress, hlog.as_deref(), |watch| {
         pelton_load::run(&options, watch)
     })?;
-    let table = if options.has_overview() {
-        report.overview()
-    } else {
-        report.table()
-    };
-    print_results(json.as_deref(), &table, &report.json())?;
+    print_results(json.as_deref(), &report.table(), &report.json())?;
     if let Some(path) = html {
         write(path, &report.html())?;
     }

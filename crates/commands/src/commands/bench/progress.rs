@@ -43,15 +43,9 @@ pub(in crate::commands) fn watch<T>(
         Progress::Steps => print(message),
         _ => status.set_message(message.to_owned()),
     };
-    let announce = |line: &str| {
-        if progress != Progress::Quiet {
-            print(line);
-        }
-    };
     let (sender, intervals) = crossbeam_channel::unbounded();
     let watch = Watch {
         progress: &show,
-        announce: &announce,
         // If a second signal kills the run, the next run removes its directory.
         stop: stop_flag(&[SIGINT, SIGTERM, SIGHUP])?,
         intervals: Some(sender),

@@ -59,6 +59,7 @@
 
 mod sync;
 
+mod aligned;
 mod atomic_arc;
 mod block;
 mod block_memory;
@@ -92,6 +93,7 @@ mod work_bits;
 #[cfg(test)]
 mod tests;
 
+pub use aligned::AlignedBytes;
 pub use atomic_arc::AtomicArc;
 pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Bodies, Filled, Found, OVERDUE};
 pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredRecord, lent_words};

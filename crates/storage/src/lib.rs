@@ -87,7 +87,7 @@ pub use log::watermarks::Watermarks;
 pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Execute, Fill, SegmentId};
 pub use options::{Options, PublishTime};
-pub use page::{PAGE_BYTES, PageBuf};
+pub use page::{HugePages, PAGE_BYTES, PageBuf};
 pub use pelton_rings::{Bodies, LentMemory, Watermark};
 pub use position::{ParsePositionError, Position};
 pub use recovery::scan::ReadAt;

@@ -1,9 +1,10 @@
 //! Configuration of a log.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use crate::cache::pool::{CLASSES, class_bytes, class_charge};
-use crate::page::PAGE_BYTES;
+use crate::page::{HugePages, PAGE_BYTES};
 
 /// Smallest [`Options::memory_backlog_bytes`].
 const MEMORY_BACKLOG_BYTES_MIN: u64 = 64 << 10;
@@ -56,8 +57,8 @@ pub struct Options {
     pub block_bytes: u32,
     /// Maximum size of a commit of several blocks.
     pub commit_bytes: u32,
-    /// Asks the kernel to back memory that was never written with huge pages. Large commits then use such memory.
-    pub advise_huge_pages: Option<fn(&mut [u8])>,
+    /// The source of huge pages, which large commits and long runs of reads then use.
+    pub huge_pages: Option<Arc<dyn HugePages>>,
     /// A write with at least this many entries of a topic is reported as [`crate::LogEvent::Stream`], unless the
     /// topic has an open tail.
     pub stream_entries: u64,
@@ -123,7 +124,7 @@ impl Default for Options {
             gather_bytes_max: 8 << 20,
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,
-            advise_huge_pages: None,
+            huge_pages: None,
             stream_entries: u64::MAX,
             slice_bytes: 64 << 10,
             extends_blocks: true,

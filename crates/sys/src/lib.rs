@@ -70,8 +70,9 @@ pub use fs::held_syncs::HeldSyncs;
 pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};
 pub use fs::mapped::MappedWords;
+pub use fs::mapped::huge::map_huge_buffers;
 pub use fs::margin::room_bytes;
-pub use fs::memory::{MEMORY_ALIGN, Memory, advise_huge_pages};
+pub use fs::memory::{MEMORY_ALIGN, Memory};
 pub use fs::overwrite::own_blocks;
 pub use fs::reserve::{Reserve, disable_copy_on_write, is_on_btrfs, take_space};
 pub use host::limits::{

@@ -594,13 +594,13 @@ fn task(task: FileTask) -> Op {
 }
 
 fn memory_of(buffer: PageBuf) -> Memory {
-    let (bytes, start, len) = buffer.into_parts();
-    Memory::from_parts(bytes, start, len)
+    let (bytes, len) = buffer.into_parts();
+    Memory::from_parts(bytes, len)
 }
 
 fn buffer_of(memory: Memory) -> PageBuf {
-    let (bytes, start, len) = memory.into_parts();
-    PageBuf::from_parts(bytes, start, len)
+    let (bytes, len) = memory.into_parts();
+    PageBuf::from_parts(bytes, len)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub(crate) mod disk_error;
 mod file_guard;
 mod gate;
 pub(crate) mod high_water;
+pub(crate) mod huge_pages;
 pub(crate) mod layout;
 pub(crate) mod local;
 mod meta_queue;

@@ -82,7 +82,6 @@ impl Default for EngineOptions {
             helper_cpus: None,
             clock: Clock::new(),
             log: LogOptions {
-                advise_huge_pages: Some(pelton_sys::advise_huge_pages),
                 stream_entries: STREAM_ENTRIES,
                 ..LogOptions::default()
             },

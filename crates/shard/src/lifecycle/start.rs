@@ -17,6 +17,7 @@ use pelton_sys::{
     pool_threads,
 };
 
+use crate::backend::huge_pages::PoolPages;
 use crate::backend::layout::{
     META_FILE, Records, TAIL_FILE, count_shards, create_shard_dirs, failed, lacks_metadata,
     lock_dir, shard_dir,
@@ -245,6 +246,7 @@ impl ShardConfig {
             tail_file::check_folder(dir)?;
         }
         let log_options = LogOptions {
+            huge_pages: Some(Arc::new(PoolPages(data.pool.calls()))),
             room_bytes: pelton_sys::room_bytes(dir, data.folders.len()).ok(),
             ..log_options
         };

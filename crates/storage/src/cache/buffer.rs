@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::Judged;
-use pelton_rings::{AtomicArc, Bodies};
+use pelton_rings::{AlignedBytes, AtomicArc, Bodies};
 
 use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
@@ -29,7 +29,8 @@ pub(crate) const PADDING_MAX: usize = PAYLOAD_ALIGN - 1;
 pub struct EntryBuf {
     data: Vec<u8>,
     metas: Vec<EntryMeta>,
-    pages: Option<Pages>,
+    /// The read buffer, which takes the place of `data`. The box stays when that is recycled.
+    pages: Option<Box<AlignedBytes>>,
     /// The entries of a block of a shared tail, which has neither `data` nor `metas`.
     shared: Option<Arc<SharedBlock>>,
     /// The block that follows it in the shared tail.
@@ -92,13 +93,6 @@ impl Judged for EntryAt<'_> {
     fn deadline_ms(&self) -> u64 {
         self.buffer.meta(self.slot).deadline_ms
     }
-}
-
-/// The aligned window of a read buffer within `data`.
-#[derive(Clone, Copy, Debug)]
-struct Pages {
-    start: usize,
-    len: usize,
 }
 
 impl EntryBuf {
@@ -190,16 +184,25 @@ impl EntryBuf {
     #[must_use]
     #[inline]
     pub fn capacity(&self) -> usize {
-        match &self.shared {
-            Some(block) => block.capacity(),
-            None if self.was_read() => self.data.capacity(),
-            None => self.data.capacity().saturating_sub(PADDING_MAX),
+        match (&self.shared, &self.pages) {
+            (Some(block), _) => block.capacity(),
+            (None, Some(pages)) => pages.memory_bytes(),
+            (None, None) => self.data.capacity().saturating_sub(PADDING_MAX),
         }
     }
 
     /// Returns the [`PageBuf::capacity`] of its read buffer, or 0.
     pub(super) fn read_capacity(&self) -> usize {
-        self.pages.map_or(0, |pages| self.data.len() - pages.start)
+        self.pages.as_ref().map_or(0, |it| it.as_slice().len())
+    }
+
+    /// Returns a range of `data`, or else of the read buffer. The check of its bounds tells which.
+    #[inline(always)]
+    fn bytes(&self, range: Range<usize>) -> &[u8] {
+        match self.data.get(range.clone()) {
+            Some(bytes) => bytes,
+            None => &self.pages.as_ref().expect("it was read").as_slice()[range],
+        }
     }
 
     /// Returns the number of entries. Their slots are `0..len()`. It is 0 for a block of a shared tail,
@@ -360,7 +363,7 @@ impl EntryBuf {
         }
         let meta = &self.metas[slot as usize];
         let start = meta.offset as usize;
-        &self.data[start..start + meta.bytes as usize]
+        self.bytes(start..start + meta.bytes as usize)
     }
 
     /// Returns the body and the number of messages of each entry in `slots`, if this is a block of a shared tail.
@@ -383,7 +386,7 @@ impl EntryBuf {
             return &[];
         }
         let end = meta.offset as usize;
-        &self.data[end - meta.properties_bytes as usize..end]
+        self.bytes(end - meta.properties_bytes as usize..end)
     }
 
     /// Calls `visit` with an entry's metadata, and with its properties followed by its body.
@@ -396,7 +399,7 @@ impl EntryBuf {
         let meta = &self.metas[slot as usize];
         let body = meta.offset as usize;
         let start = body - meta.properties_bytes as usize;
-        visit(meta, &self.data[start..body + meta.bytes as usize]);
+        visit(meta, self.bytes(start..body + meta.bytes as usize));
     }
 
     /// Returns whether a payload of `bytes` fits without reallocation.
@@ -495,22 +498,19 @@ impl EntryBuf {
 
     /// Takes ownership of a read buffer. `self` must be empty.
     pub(crate) fn install(&mut self, buffer: PageBuf) {
-        let (data, start, len) = buffer.into_parts();
         self.metas.clear();
-        self.data = data;
-        self.pages = Some(Pages { start, len });
+        **self.pages.get_or_insert_default() = buffer.into_parts().0;
     }
 
     /// Adds an entry whose body is at `meta.offset` within the read buffer.
     pub(crate) fn push_read(&mut self, mut meta: EntryMeta) {
-        let start = self.pages.map_or(0, |pages| pages.start);
-        meta.offset += start as u32;
+        let data = self.pages.as_mut().expect("it was read").as_mut_slice();
         let body = meta.offset as usize..meta.offset as usize + meta.bytes as usize;
-        let bytes = &self.data[body.clone()];
+        let bytes = &data[body.clone()];
         // The stored header has been parsed, so the entry can move into its last bytes.
         if let past @ 1.. = misalignment(bytes.as_ptr().addr(), bytes, meta.encoding) {
             let first = body.start - meta.properties_bytes as usize;
-            self.data.copy_within(first..body.end, first - past);
+            data.copy_within(first..body.end, first - past);
             meta.offset -= past as u32;
         }
         self.metas.push(meta);
@@ -527,13 +527,9 @@ impl EntryBuf {
 
     /// Removes and returns the read buffer.
     pub(crate) fn uninstall(&mut self) -> Option<PageBuf> {
-        let pages = self.pages.take()?;
+        let pages = std::mem::take(&mut **self.pages.as_mut()?);
         self.metas.clear();
-        Some(PageBuf::from_parts(
-            std::mem::take(&mut self.data),
-            pages.start,
-            pages.len,
-        ))
+        Some(PageBuf::from_parts(pages, 0))
     }
 }
 

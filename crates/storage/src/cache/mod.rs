@@ -9,6 +9,7 @@ mod pinned;
 pub(crate) mod pool;
 pub(crate) mod record;
 pub(crate) mod reserve;
+mod spare_reads;
 mod tail_limit;
 
 use std::ops::Range;
@@ -711,7 +712,12 @@ mod tests {
 
     #[test]
     fn room_is_reported_once_when_a_quarter_is_free() {
-        let mut cache = Cache::new(BufPool::new(0, 1, 4096), 0, 800, u64::MAX);
+        let mut cache = Cache::new(
+            BufPool::new(0, &crate::options::Options::default()),
+            0,
+            800,
+            u64::MAX,
+        );
         let mut events = Events::new();
         cache.charge_backlog(800);
         assert_eq!(

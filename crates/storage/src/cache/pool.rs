@@ -6,7 +6,9 @@ use std::sync::Arc;
 use crate::cache::buffer::{EntryBuf, PADDING_MAX, SLOTS_MAX};
 use crate::cache::limits::MemoryLimits;
 use crate::cache::record::{Origin, SharedBlock};
+use crate::cache::spare_reads::SpareReads;
 use crate::entry::EntryMeta;
+use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageBuf};
 
 /// Smallest class: 512 B.
@@ -73,7 +75,7 @@ pub(crate) struct BufPool {
     lent_bytes: u64,
     /// The part of `lent_bytes` that belongs to durable topics.
     lent_stored_bytes: u64,
-    read_free: Vec<PageBuf>,
+    read_free: SpareReads,
     read_out: u32,
     read_buffers: u32,
     read_buffer_bytes: u32,
@@ -148,7 +150,7 @@ pub(crate) const LOOSE_FACTOR: u64 = 1 << (LARGER_CLASSES - 1);
 const LENT_CHECKS: usize = 4;
 
 impl BufPool {
-    pub(crate) fn new(free_bytes_max: u64, read_buffers: u32, read_buffer_bytes: u32) -> BufPool {
+    pub(crate) fn new(free_bytes_max: u64, options: &Options) -> BufPool {
         BufPool {
             free: Default::default(),
             free_shared: Default::default(),
@@ -158,10 +160,10 @@ impl BufPool {
             lent: VecDeque::new(),
             lent_bytes: 0,
             lent_stored_bytes: 0,
-            read_free: Vec::new(),
+            read_free: SpareReads::new(options),
             read_out: 0,
-            read_buffers,
-            read_buffer_bytes,
+            read_buffers: options.read_buffers,
+            read_buffer_bytes: options.read_buffer_bytes,
             large_read_bytes: 0,
             large_read_bytes_max: u64::MAX,
             refused_read_bytes: 0,
@@ -257,7 +259,7 @@ impl BufPool {
             // Each delivery of a scattered entry would otherwise hold a whole buffer.
             return Some(PageBuf::new(bytes));
         }
-        let mut buffer = self.read_free.pop().unwrap_or_else(|| PageBuf::new(usual));
+        let mut buffer = self.read_free.take();
         buffer.set_len(bytes);
         Some(buffer)
     }
@@ -281,7 +283,7 @@ impl BufPool {
 
     /// Returns `capacity` if a read buffer of that size is oversized, and otherwise 0.
     fn oversized_bytes(&self, capacity: usize) -> u64 {
-        match capacity > self.read_buffer_bytes as usize + PAGE_BYTES {
+        match capacity > self.read_buffer_bytes as usize {
             true => capacity as u64,
             false => 0,
         }
@@ -305,12 +307,8 @@ impl BufPool {
 
     /// Keeps a read buffer unless it has another size or was replaced while it was lent.
     fn keep_read(&mut self, buffer: PageBuf) {
-        let is_usual = self.oversized_bytes(buffer.capacity()) == 0
-            && buffer.capacity() >= self.read_buffer_bytes as usize;
-        let has_room = self.read_free.len() + (self.read_out as usize) < self.read_buffers as usize;
-        if is_usual && has_room {
-            self.read_free.push(buffer);
-        }
+        let room = self.read_buffers - self.read_out;
+        self.read_free.put(buffer, room as usize);
     }
 
     /// Records that an operation did not return its read buffer.
@@ -343,7 +341,7 @@ impl BufPool {
 
     /// Returns the bytes of empty buffers.
     pub(super) fn free_bytes(&self) -> u64 {
-        self.free_bytes + self.read_free.len() as u64 * u64::from(self.read_buffer_bytes)
+        self.free_bytes + self.read_free.bytes()
     }
 
     /// Returns the part of [`BufPool::free_bytes`] that was never written.
@@ -526,6 +524,14 @@ mod tests {
     use crate::entry::NewEntry;
     use crate::position::Position;
 
+    fn reads(read_buffers: u32) -> Options {
+        Options {
+            read_buffers,
+            read_buffer_bytes: 8192,
+            ..Options::default()
+        }
+    }
+
     fn entry(body: &[u8]) -> NewEntry<'_> {
         NewEntry {
             body,
@@ -536,7 +542,7 @@ mod tests {
 
     #[test]
     fn a_lent_buffer_is_recycled_after_its_last_delivery() {
-        let mut pool = BufPool::new(1 << 20, 2, 8192);
+        let mut pool = BufPool::new(1 << 20, &reads(2));
         let (mut buf, _) = pool.take(0, Fit::Exact);
         Arc::get_mut(&mut buf)
             .unwrap()
@@ -557,7 +563,7 @@ mod tests {
 
     #[test]
     fn read_buffers_are_bounded_and_recycled() {
-        let mut pool = BufPool::new(1 << 20, 1, 8192);
+        let mut pool = BufPool::new(1 << 20, &reads(1));
         let buffer = pool.take_read(4096).unwrap();
         assert!(pool.take_read(4096).is_none());
         let mut shell = pool.take_shell();
@@ -568,7 +574,7 @@ mod tests {
 
     #[test]
     fn a_lent_read_buffer_does_not_count_against_the_limit() {
-        let mut pool = BufPool::new(1 << 20, 1, 8192);
+        let mut pool = BufPool::new(1 << 20, &reads(1));
         let buffer = pool.take_read(4096).unwrap();
         let mut shell = pool.take_shell();
         Arc::get_mut(&mut shell).unwrap().install(buffer);
@@ -579,14 +585,14 @@ mod tests {
         assert!(pool.take_read(4096).is_none(), "the limit still applies");
         drop(held);
         pool.poll_lent();
-        assert_eq!((pool.lent_bytes(), pool.read_free.len()), (0, 0));
+        assert_eq!((pool.lent_bytes(), pool.free_bytes()), (0, 0));
         pool.put_read(another);
-        assert_eq!((pool.read_out(), pool.read_free.len()), (0, 1));
+        assert_eq!((pool.read_out(), pool.free_bytes()), (0, 8192));
     }
 
     #[test]
     fn large_reads_are_limited_by_bytes_and_one_always_starts() {
-        let mut pool = BufPool::new(0, 64, 8192);
+        let mut pool = BufPool::new(0, &reads(64));
         pool.large_read_bytes_max = 100_000;
         let usual = pool.take_read(8192).unwrap();
         let mut shell = pool.take_shell();

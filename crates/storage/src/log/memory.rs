@@ -62,12 +62,13 @@ impl Log {
         }
     }
 
-    /// Like [`Log::memory_use`], without the parts of free blocks that were never written. The
-    /// backlog still includes [those of each topic](Log::topic_memory).
+    /// Like [`Log::memory_use`], without the parts of free blocks that were never written, and with the
+    /// buffers of large commits. The backlog still includes [those of each topic](Log::topic_memory).
     #[must_use]
     pub fn resident_memory(&self) -> MemoryUse {
         let mut memory = self.memory_use();
         memory.free -= self.topics.cache().untouched_free_bytes();
+        memory.free += (self.store.as_ref()).map_or(0, |it| it.writer().buffer_bytes());
         memory
     }
 

@@ -2,6 +2,7 @@
 
 mod pages;
 pub(crate) mod plan;
+mod verify;
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,6 @@ use crate::cache::Cache;
 use crate::cache::eviction::BufKey;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, Fetch, LogEvent};
-use crate::format::entry::{StoredEntry, decode_entry};
 use crate::op::{DiskDone, DiskError, DiskOpKind, SegmentId};
 use crate::options::Options;
 use crate::page::PageBuf;
@@ -306,7 +306,7 @@ impl Fetcher {
             Err(_) => 0,
         };
         let intact = self.verify(topic, &plan, &buffer.as_slice()[..read]);
-        let unused = if !intact && !is_current(topic, &plan) {
+        let unused = if !intact && !verify::is_current(topic, &plan) {
             Some(buffer)
         } else if !intact && read < buffer.len() {
             // The bytes were not read, so no entry is known to be damaged.
@@ -387,95 +387,6 @@ impl Fetcher {
         self.retry(half, buffer, topic, io);
         None
     }
-
-    /// Decodes the live entries of a read into `metas`, with a default value for each bad one.
-    /// Returns whether all are intact.
-    fn verify(&mut self, topic: &TopicState, plan: &ReadPlan, bytes: &[u8]) -> bool {
-        self.metas.clear();
-        self.ordinals.clear();
-        let mut intact = true;
-        for ordinal in live_ordinals(topic, plan) {
-            self.ordinals.push(ordinal);
-            let meta = verify_entry(topic, plan, ordinal, bytes);
-            intact &= meta.is_some();
-            self.metas.push(meta.unwrap_or_default());
-        }
-        intact
-    }
-
-    /// Counts the verified entries, and reports the damaged ones.
-    fn account(
-        &mut self,
-        request: &Request,
-        topic: &mut TopicState,
-        io: &mut Io,
-        events: &mut Events,
-    ) {
-        for (&ordinal, meta) in self.ordinals.iter().zip(&self.metas) {
-            if !is_bad(meta) {
-                io.stats.entries_read += 1;
-                io.stats.messages_read += u64::from(meta.messages);
-            } else if topic.reads_mut().on_damage(ordinal) {
-                io.stats.entries_failed += 1;
-                let (slot, id) = (request.topic.slot(), io.segments.id(request.plan.segment));
-                if let Some(location) = topic.index().get(ordinal) {
-                    self.damage.push_back((slot, id, location.offset));
-                }
-                // Merging a pack copies a damaged entry as it is.
-                if !id.is_pack() && io.segments.quarantine(request.plan.segment) {
-                    events.push_back(LogEvent::Quarantined(id));
-                }
-            }
-        }
-    }
-
-    /// Caches the intact entries. The first run keeps the buffer, and any others are copied.
-    /// Returns the buffer if no entry is intact.
-    ///
-    /// A read can span entries that nobody wants, between two that are wanted. If a run of those
-    /// kept the buffer, it would stay unused, and other reads could not have it for a second. The
-    /// first run has the entry that was asked for.
-    ///
-    /// The memory for copies is limited. Runs that find no room are dropped, and read again on demand.
-    fn install(
-        &self,
-        slot: TopicSlot,
-        buffer: PageBuf,
-        topics: &mut Topics,
-        now_ns: u64,
-    ) -> Option<PageBuf> {
-        let mut end = 0;
-        let mut runs = std::iter::from_fn(move || {
-            let start = (end..self.metas.len()).find(|&at| !is_bad(&self.metas[at]))?;
-            let first = self.ordinals[start];
-            let rest = self.metas[start..].iter().zip(&self.ordinals[start..]);
-            let run = (first..).zip(rest);
-            let run = run.take_while(|(expected, (meta, at))| expected == *at && !is_bad(meta));
-            end = start + run.count();
-            Some((BufKey { slot, first }, &self.metas[start..end]))
-        });
-        let Some((kept, metas)) = runs.next() else {
-            return Some(buffer);
-        };
-        // Finding the victims looks at every copy, so it is done at most once for a read.
-        let mut victims = None;
-        'runs: for (key, run) in runs {
-            while !topics.cache().has_room_for_copy() {
-                let find = || Vec::from_iter(topics.cache().copy_victims(now_ns)).into_iter();
-                match victims.get_or_insert_with(find).next() {
-                    Some(victim) => topics.evict(victim),
-                    None => break 'runs,
-                };
-            }
-            let buf = topics
-                .cache_mut()
-                .copy_read(key, buffer.as_slice(), run, now_ns);
-            topics.get_or_default(slot).insert_read(buf);
-        }
-        let buf = topics.cache_mut().adopt_read(kept, buffer, metas, now_ns);
-        topics.get_or_default(slot).insert_read(buf);
-        None
-    }
 }
 
 /// Returns whether one more read would take the buffer of a reader that needs the entries up to `end`.
@@ -485,41 +396,4 @@ fn would_evict_reader(topics: &Topics, slot: TopicSlot, end: u64, now_ns: u64) -
         key.slot == slot && topic.and_then(|it| it.fetched_end(key.first)) >= Some(end)
     };
     !cache.pool().has_read_buffer() && cache.read_victim(now_ns).is_some_and(is_needed)
-}
-
-/// Returns the entries of a read that have not been trimmed or removed.
-fn live_ordinals(topic: &TopicState, plan: &ReadPlan) -> impl Iterator<Item = u64> {
-    let ordinals = plan.first.max(topic.first())..plan.ordinals().end;
-    topic.index().live_in(ordinals)
-}
-
-/// Returns whether the index still has the live entries of a read where it looked for them. They
-/// may have been packed, or their page evicted.
-fn is_current(topic: &TopicState, plan: &ReadPlan) -> bool {
-    let mut ordinals = live_ordinals(topic, plan);
-    ordinals.all(|at| (topic.index().get(at)).is_some_and(|it| it.segment == plan.segment))
-}
-
-/// Returns whether `meta` is the placeholder for an entry that failed verification.
-fn is_bad(meta: &EntryMeta) -> bool {
-    meta.position.ledger == 0
-}
-
-/// Decodes an entry and checks that it is the one that the index describes.
-fn verify_entry(
-    topic: &TopicState,
-    plan: &ReadPlan,
-    ordinal: u64,
-    bytes: &[u8],
-) -> Option<EntryMeta> {
-    let location = topic.index().get(ordinal)?;
-    let span = topic.ledgers().span_of(ordinal)?;
-    let at = usize::try_from(u64::from(location.offset).checked_sub(plan.offset)?).ok()?;
-    let bytes = bytes.get(at..).filter(|_| location.segment == plan.segment);
-    let StoredEntry { mut meta, epoch } = decode_entry(bytes?)?;
-    meta.offset += at as u32;
-    let matches = (meta.position, epoch) == (span.position(ordinal), span.epoch)
-        && meta.payload_bytes() == location.bytes
-        && Some(meta.hints()) == topic.index().hints(ordinal);
-    matches.then_some(meta)
 }

@@ -93,11 +93,7 @@ impl Topics {
         next_ledger: u64,
         epoch: u32,
     ) -> Topics {
-        let pool = BufPool::new(
-            options.tail_bytes.max(POOL_BYTES_MIN),
-            options.read_buffers,
-            options.read_buffer_bytes,
-        );
+        let pool = BufPool::new(options.tail_bytes.max(POOL_BYTES_MIN), options);
         Topics {
             rows: Vec::new(),
             vacant: Vec::new(),

@@ -4,15 +4,14 @@ use std::collections::VecDeque;
 
 use crate::op::DiskOpKind;
 use crate::options::Options;
-use crate::page::{HUGE_PAGE_BYTES, PageBuf};
+use crate::page::{HUGE_PAGE_BYTES, HugeSupply, PageBuf};
 use crate::segment::Io;
 use crate::write::chain::{Content, PendingBlock};
 
 /// One buffer fills while another is in flight.
 const SPARES_MAX: usize = 2;
 
-/// Buffers get huge pages after the first commit of this size. The disk then gets one request for a commit
-/// instead of several, and the kernel pins one page. A log with small commits would only waste the memory.
+/// Buffers get huge pages after commits of this size. A log with small commits would only waste the memory.
 const LARGE_BYTES: usize = 512 << 10;
 
 /// Stages the blocks of the next commit while the previous one is in flight.
@@ -26,41 +25,37 @@ pub(super) struct DirectWriter {
     spare: Vec<PageBuf>,
     /// Size limit of a commit with more than one block.
     bytes_max: usize,
-    /// Present if buffers of that size can have huge pages.
-    advise_huge_pages: Option<fn(&mut [u8])>,
-    has_had_large: bool,
+    supply: HugeSupply,
+    /// The buffers with huge pages, wherever they are. They are never freed.
+    huge_buffers: usize,
 }
 
 impl DirectWriter {
     pub(super) fn new(options: &Options) -> DirectWriter {
         let bytes_max = options.commit_bytes as usize;
+        let source = (options.huge_pages.clone())
+            .filter(|_| bytes_max.is_multiple_of(HUGE_PAGE_BYTES))
+            // With less memory, commits never fill their buffers.
+            .filter(|_| options.gather_bytes_max >= (SPARES_MAX * bytes_max) as u64);
         DirectWriter {
             bytes_max,
-            advise_huge_pages: (options.advise_huge_pages)
-                .filter(|_| bytes_max.is_multiple_of(HUGE_PAGE_BYTES))
-                // With less memory, commits never fill their buffers.
-                .filter(|_| options.gather_bytes_max >= (SPARES_MAX * bytes_max) as u64),
+            supply: HugeSupply::new(source),
             ..DirectWriter::default()
         }
     }
 
     /// Allocates and touches the buffers.
     pub(super) fn prepare(&mut self) {
-        self.has_had_large = true;
-        self.spare = Vec::from_iter((0..SPARES_MAX).map(|_| self.new_buffer(self.bytes_max)));
-        // The compiler would drop a store of zeros to a new allocation.
-        (self.spare.iter_mut()).for_each(|it| it.as_mut_slice().fill(1));
-    }
-
-    fn huge_pages(&self) -> Option<fn(&mut [u8])> {
-        self.advise_huge_pages.filter(|_| self.has_had_large)
-    }
-
-    fn new_buffer(&self, capacity: usize) -> PageBuf {
-        match self.huge_pages() {
-            Some(advise) if capacity == self.bytes_max => PageBuf::huge(capacity, advise),
-            _ => PageBuf::new(capacity),
+        for _ in 0..SPARES_MAX {
+            let huge = self.supply.map_now(self.bytes_max);
+            self.huge_buffers += usize::from(huge.is_some());
+            self.keep(huge.unwrap_or_else(|| PageBuf::touched(self.bytes_max)));
         }
+    }
+
+    /// Returns the size of the buffers with huge pages, which are resident however little a commit uses.
+    pub(super) fn huge_bytes(&self) -> u64 {
+        (self.huge_buffers * self.bytes_max + self.supply.ordered_bytes()) as u64
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -88,9 +83,9 @@ impl DirectWriter {
     pub(super) fn stage(&mut self, len: usize, encode: impl FnOnce(&mut [u8]) -> PendingBlock) {
         let from = self.buffer.len();
         if self.staged.is_empty() {
-            let capacity = len.max(self.bytes_max);
-            let spare = self.spare.pop().filter(|it| it.capacity() >= capacity);
-            self.buffer = spare.unwrap_or_else(|| self.new_buffer(capacity));
+            let fitting = self.spare.iter().rposition(|it| it.capacity() >= len);
+            let spare = fitting.map(|at| self.spare.remove(at));
+            self.buffer = spare.unwrap_or_else(|| PageBuf::new(len.max(self.bytes_max)));
         }
         self.buffer.set_len(from + len);
         let space = &mut self.buffer.as_mut_slice()[from..];
@@ -121,12 +116,48 @@ impl DirectWriter {
     }
 
     pub(super) fn recycle(&mut self, buffer: PageBuf) {
-        self.has_had_large |= buffer.len() >= LARGE_BYTES;
-        // Oversized buffers served a single large entry.
-        let is_usual = buffer.capacity() < 2 * self.bytes_max
-            && (self.huge_pages().is_none() || buffer.is_huge());
-        if self.spare.len() < SPARES_MAX && is_usual {
-            self.spare.push(buffer);
+        for huge in self.supply.poll() {
+            self.huge_buffers += 1;
+            self.keep(huge);
         }
+        // Oversized buffers served a single large entry.
+        if buffer.capacity() < 2 * self.bytes_max {
+            if buffer.len() >= LARGE_BYTES && !buffer.is_huge() && self.huge_buffers < SPARES_MAX {
+                self.supply.order(self.bytes_max, 1);
+            }
+            self.keep(buffer);
+        }
+    }
+
+    /// Adds a spare. Those with huge pages are used first, and displace the others.
+    fn keep(&mut self, buffer: PageBuf) {
+        self.spare.push(buffer);
+        self.spare.sort_by_key(PageBuf::is_huge);
+        let small = self.spare.partition_point(|it| !it.is_huge());
+        (self.spare).drain(..small.saturating_sub(SPARES_MAX - self.huge_buffers));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::page::tests::Helper;
+
+    #[test]
+    fn only_large_commits_get_huge_pages_and_a_helper_maps_them() {
+        let helper = Helper::new();
+        let mut writer = DirectWriter::new(&Options {
+            huge_pages: Some(helper.clone()),
+            ..Options::default()
+        });
+        let mut commit = |len| {
+            let mut buffer = PageBuf::new(2 << 20);
+            buffer.set_len(len);
+            writer.recycle(buffer);
+            (helper.serve(), writer.huge_bytes() >> 20)
+        };
+        assert_eq!(commit(LARGE_BYTES - 1), (0, 0));
+        assert_eq!([LARGE_BYTES; 3].map(commit), [(1, 2), (1, 4), (0, 4)]);
+        assert!(writer.spare.len() == 2 && writer.spare.iter().all(PageBuf::is_huge));
     }
 }

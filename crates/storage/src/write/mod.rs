@@ -195,6 +195,11 @@ impl Writer {
         (self.syncs).limit_cached(options.cached_bytes_max() - u64::from(has_tails) * tail_bytes)
     }
 
+    /// Returns the memory that the buffers of commits keep resident.
+    pub(crate) fn buffer_bytes(&self) -> u64 {
+        self.direct.huge_bytes()
+    }
+
     pub(crate) fn request_barrier(&mut self) {
         self.schedule.barrier = true;
     }

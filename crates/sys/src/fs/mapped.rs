@@ -3,6 +3,7 @@
 //! A store to it survives the death of the process without a system call. In return, an I/O error
 //! cannot be reported: the access raises SIGBUS.
 
+pub(crate) mod huge;
 mod resident;
 
 use std::io::{self, Write as _};

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use super::{MappedWords, Mapping, READ_WRITE};
 use crate::fs::memory::MEMORY_ALIGN;
 
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
 impl MappedWords {
     /// Maps `count` zeroed words that belong to no file, and touches each of their pages.
     ///
@@ -14,11 +16,30 @@ impl MappedWords {
     /// If the kernel refuses the mapping.
     pub fn anonymous(count: usize) -> io::Result<MappedWords> {
         let bytes = count.checked_mul(8).ok_or(io::ErrorKind::OutOfMemory)?;
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        // Older kernels do not align a mapping to huge pages.
+        let surplus = match bytes.is_multiple_of(HUGE_PAGE_BYTES) {
+            true => HUGE_PAGE_BYTES,
+            false => 0,
+        };
+        let (all, flags) = (
+            bytes.saturating_add(surplus),
+            libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
+        );
         // SAFETY: it creates a new mapping.
-        let address = unsafe { libc::mmap(std::ptr::null_mut(), bytes, READ_WRITE, flags, -1, 0) };
+        let address = unsafe { libc::mmap(std::ptr::null_mut(), all, READ_WRITE, flags, -1, 0) };
         let address = NonNull::new(address).filter(|it| it.as_ptr() != libc::MAP_FAILED);
-        let address = address.ok_or_else(io::Error::last_os_error)?;
+        let first = address.ok_or_else(io::Error::last_os_error)?;
+        let before = first.addr().get().wrapping_neg() % surplus.max(1);
+        // SAFETY: `before` is less than the surplus, so this lies within the mapping.
+        let address = unsafe { first.byte_add(before) };
+        if surplus > 0 {
+            // SAFETY: this is the end of our mapping, which nothing refers to.
+            unsafe { libc::munmap(address.byte_add(bytes).as_ptr(), surplus - before) };
+        }
+        if before > 0 {
+            // SAFETY: and this is its start.
+            unsafe { libc::munmap(first.as_ptr(), before) };
+        }
         // All of it is resident anyway, so huge pages waste nothing and save misses of the TLB.
         // SAFETY: the advice changes no contents. A kernel without huge pages refuses it.
         unsafe { libc::madvise(address.as_ptr(), bytes, libc::MADV_HUGEPAGE) };

@@ -712,12 +712,7 @@ mod tests {
 
     #[test]
     fn room_is_reported_once_when_a_quarter_is_free() {
-        let mut cache = Cache::new(
-            BufPool::new(0, &crate::options::Options::default()),
-            0,
-            800,
-            u64::MAX,
-        );
+        let mut cache = Cache::new(BufPool::new(0, 1, 4096), 0, 800, u64::MAX);
         let mut events = Events::new();
         cache.charge_backlog(800);
         assert_eq!(

@@ -8,8 +8,7 @@ use crate::cache::limits::MemoryLimits;
 use crate::cache::record::{Origin, SharedBlock};
 use crate::cache::spare_reads::SpareReads;
 use crate::entry::EntryMeta;
-use crate::options::Options;
-use crate::page::{PAGE_BYTES, PageBuf};
+use crate::page::{HugePages, PAGE_BYTES, PageBuf};
 
 /// Smallest class: 512 B.
 const CLASS_BITS_MIN: u32 = 9;
@@ -150,7 +149,7 @@ pub(crate) const LOOSE_FACTOR: u64 = 1 << (LARGER_CLASSES - 1);
 const LENT_CHECKS: usize = 4;
 
 impl BufPool {
-    pub(crate) fn new(free_bytes_max: u64, options: &Options) -> BufPool {
+    pub(crate) fn new(free_bytes_max: u64, read_buffers: u32, read_buffer_bytes: u32) -> BufPool {
         BufPool {
             free: Default::default(),
             free_shared: Default::default(),
@@ -160,16 +159,22 @@ impl BufPool {
             lent: VecDeque::new(),
             lent_bytes: 0,
             lent_stored_bytes: 0,
-            read_free: SpareReads::new(options),
+            read_free: SpareReads::new(read_buffers, read_buffer_bytes, None),
             read_out: 0,
-            read_buffers: options.read_buffers,
-            read_buffer_bytes: options.read_buffer_bytes,
+            read_buffers,
+            read_buffer_bytes,
             large_read_bytes: 0,
             large_read_bytes_max: u64::MAX,
             refused_read_bytes: 0,
             recycled_backlog: 0,
             touches_blocks: false,
         }
+    }
+
+    /// Gives a new pool the source of huge pages for its read buffers.
+    pub(crate) fn with_huge_pages(mut self, source: Option<Arc<dyn HugePages>>) -> BufPool {
+        self.read_free = SpareReads::new(self.read_buffers, self.read_buffer_bytes, source);
+        self
     }
 
     pub(super) fn set_limits(&mut self, limits: &MemoryLimits) {
@@ -524,14 +529,6 @@ mod tests {
     use crate::entry::NewEntry;
     use crate::position::Position;
 
-    fn reads(read_buffers: u32) -> Options {
-        Options {
-            read_buffers,
-            read_buffer_bytes: 8192,
-            ..Options::default()
-        }
-    }
-
     fn entry(body: &[u8]) -> NewEntry<'_> {
         NewEntry {
             body,
@@ -542,7 +539,7 @@ mod tests {
 
     #[test]
     fn a_lent_buffer_is_recycled_after_its_last_delivery() {
-        let mut pool = BufPool::new(1 << 20, &reads(2));
+        let mut pool = BufPool::new(1 << 20, 2, 8192);
         let (mut buf, _) = pool.take(0, Fit::Exact);
         Arc::get_mut(&mut buf)
             .unwrap()
@@ -563,7 +560,7 @@ mod tests {
 
     #[test]
     fn read_buffers_are_bounded_and_recycled() {
-        let mut pool = BufPool::new(1 << 20, &reads(1));
+        let mut pool = BufPool::new(1 << 20, 1, 8192);
         let buffer = pool.take_read(4096).unwrap();
         assert!(pool.take_read(4096).is_none());
         let mut shell = pool.take_shell();
@@ -574,7 +571,7 @@ mod tests {
 
     #[test]
     fn a_lent_read_buffer_does_not_count_against_the_limit() {
-        let mut pool = BufPool::new(1 << 20, &reads(1));
+        let mut pool = BufPool::new(1 << 20, 1, 8192);
         let buffer = pool.take_read(4096).unwrap();
         let mut shell = pool.take_shell();
         Arc::get_mut(&mut shell).unwrap().install(buffer);
@@ -592,7 +589,7 @@ mod tests {
 
     #[test]
     fn large_reads_are_limited_by_bytes_and_one_always_starts() {
-        let mut pool = BufPool::new(0, &reads(64));
+        let mut pool = BufPool::new(0, 64, 8192);
         pool.large_read_bytes_max = 100_000;
         let usual = pool.take_read(8192).unwrap();
         let mut shell = pool.take_shell();

@@ -1,7 +1,8 @@
 //! The free read buffers of the usual size.
 
-use crate::options::Options;
-use crate::page::{HUGE_PAGE_BYTES, HugeSupply, PageBuf};
+use std::sync::Arc;
+
+use crate::page::{HUGE_PAGE_BYTES, HugePages, HugeSupply, PageBuf};
 
 /// Reads into small pages after which a huge page is ordered. A log that reads less would only waste it.
 const READS_PER_ORDER: u32 = 8;
@@ -11,7 +12,7 @@ const READS_PER_ORDER: u32 = 8;
 /// A part is never freed, since the rest of its page would keep it resident. So there are at most as
 /// many as the log may use at once.
 #[derive(Debug, Default)]
-pub(crate) struct SpareReads {
+pub(super) struct SpareReads {
     small: Vec<PageBuf>,
     huge: Vec<PageBuf>,
     buffer_bytes: usize,
@@ -23,15 +24,18 @@ pub(crate) struct SpareReads {
 }
 
 impl SpareReads {
-    pub(crate) fn new(options: &Options) -> SpareReads {
-        let buffer_bytes = options.read_buffer_bytes as usize;
-        let source = options.huge_pages.clone();
+    pub(super) fn new(
+        buffers: u32,
+        buffer_bytes: u32,
+        source: Option<Arc<dyn HugePages>>,
+    ) -> SpareReads {
+        let buffer_bytes = buffer_bytes as usize;
         SpareReads {
             buffer_bytes,
             supply: HugeSupply::new(
                 source.filter(|_| HUGE_PAGE_BYTES.is_multiple_of(buffer_bytes)),
             ),
-            parts_left: options.read_buffers as usize,
+            parts_left: buffers as usize,
             ..SpareReads::default()
         }
     }
@@ -77,11 +81,7 @@ mod tests {
     #[test]
     fn huge_pages_come_only_with_many_reads_and_stay_counted() {
         let helper = Helper::new();
-        let mut spares = SpareReads::new(&Options {
-            huge_pages: Some(helper.clone()),
-            read_buffers: 12,
-            ..Options::default()
-        });
+        let mut spares = SpareReads::new(12, 256 << 10, Some(helper.clone()));
         for _ in 0..READS_PER_ORDER {
             assert_eq!(helper.serve(), 0);
             let buffer = spares.take();

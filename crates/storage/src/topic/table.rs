@@ -93,7 +93,12 @@ impl Topics {
         next_ledger: u64,
         epoch: u32,
     ) -> Topics {
-        let pool = BufPool::new(options.tail_bytes.max(POOL_BYTES_MIN), options);
+        let pool = BufPool::new(
+            options.tail_bytes.max(POOL_BYTES_MIN),
+            options.read_buffers,
+            options.read_buffer_bytes,
+        )
+        .with_huge_pages(options.huge_pages.clone());
         Topics {
             rows: Vec::new(),
             vacant: Vec::new(),

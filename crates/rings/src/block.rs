@@ -38,6 +38,12 @@ const ZEROED_BYTES_MAX: usize = 1 << 10;
 const PREFETCH_BYTES: usize = 1 << 10;
 const PREFETCH_CELLS: usize = 24;
 
+/// How long a writer pauses after losing a cell to another, which is about a microsecond.
+///
+/// Two streams that take cells in turn move the cells' cache line for each record. During the pause the
+/// winner appends without that cost. The scene `four_producers` measures the gain.
+const BACKOFF_SPINS: u32 = 64;
+
 /// Records in the order of their cells, and a header of type `H`.
 // The alignment keeps the reference counts of an `Arc` off the lines that every access reads.
 #[repr(align(128))]
@@ -564,7 +570,7 @@ impl<H> BlockWriter<H> {
                 // Whoever stored the seal has got its sleepers.
                 Err(SEAL) => return Err(self.block.after_other_writer(index, 0)),
                 // Another writer has taken the cell since `skip_records` saw it empty.
-                Err(_) => {}
+                Err(_) => (0..BACKOFF_SPINS).for_each(|_| std::hint::spin_loop()),
             }
         }
     }

@@ -110,7 +110,12 @@ impl Producer {
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
         match self.watermarked {
             None => self.append_stored(message),
-            Some(_) => self.append_out_of_line(&message.for_slow_path()),
+            Some(_) => {
+                // A tail call would put the result of both arms in memory. The caller's load of a receipt
+                // from the other arm then has to wait for the narrower stores that have written it.
+                let receipt = self.append_out_of_line(&message.for_slow_path())?;
+                Some(receipt)
+            }
         }
     }
 

@@ -1,10 +1,10 @@
 //! The scenes and their names. This package's README describes them.
 
-use pelton::Engine;
+use pelton::{Durability, Engine};
 
 use crate::checks::{Check, InOrder, OnceEach, PerKey, Sum};
 use crate::measures::Measure;
-use crate::peers::{Like, Peer, Route};
+use crate::peers::{Input, Like, Peer, Route};
 use crate::queue::{Queue, Receivers, Sender, in_turn};
 use crate::scene::Scene;
 use crate::setup::Setup;
@@ -14,19 +14,37 @@ use crate::{Result, durable, features, headline, keyed, peers, pools, topics};
 /// The message size in the scenes of features.
 const BYTES: usize = 128;
 
-const STREAM: Measure = Measure::stream(1_000_000);
+type Ordered = InOrder<BYTES>;
+
+const STREAM: Measure = Measure::STREAM;
 const WAKE: Measure = Measure::paced(1_000, 200);
 const PACED: Measure = Measure::paced(100_000, 200);
 
 /// Returns the scenes, in the order of the table. Without the feature `all-scenes`, these are only
-/// the groups `parked` and `spinning`.
+/// the groups `parked` and `spinning`, and the streams of the summary.
 #[must_use]
 pub fn scenes() -> Vec<Scene> {
     let mut scenes = Vec::from(headline::scenes());
+    scenes.extend(summary_streams());
     if cfg!(feature = "all-scenes") {
         scenes.extend(others());
     }
     scenes
+}
+
+fn summary_streams() -> [Scene; 4] {
+    let written = |setup: &Setup, like, _| peers::written(like, setup.dir()?);
+    let synced = |setup: &Setup, like, receivers| peers::synced(like, setup.dir()?, receivers);
+    [
+        feature::<Ordered, _>("plain.stream", STREAM, Feature::Plain, 1, channel),
+        feature::<Ordered, _>("written.stream", STREAM, Feature::Written, 1, written),
+        feature::<Ordered, _>("synced.stream", STREAM, Feature::Synced, 1, synced),
+        pools::job_recipe("pool.recipe", STREAM, Durability::Memory),
+    ]
+}
+
+fn channel(_: &Setup, like: Like, receivers: usize) -> Result<Peer<Input<BYTES>, BYTES>> {
+    Ok(peers::channel(like, 1, receivers))
 }
 
 fn others() -> Vec<Scene> {
@@ -45,13 +63,12 @@ fn others() -> Vec<Scene> {
 }
 
 fn with_features() -> Vec<Scene> {
-    type Ordered = InOrder<BYTES>;
-    let channel = |_: &Setup, like, receivers| Ok(peers::channel(like, 1, receivers));
+    let mapped = |setup: &Setup, like, _| peers::mapped(like, setup.dir()?);
     let by_key = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::KeyOwner, receivers));
     let to_all = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::All, receivers));
     let in_turn = |_: &Setup, like, receivers| Ok(peers::routed(like, Route::InTurn, receivers));
     vec![
-        feature::<Ordered, _>("plain.stream", STREAM, Feature::Plain, 1, channel),
+        feature::<Ordered, _>("mapped.stream", STREAM, Feature::Mapped, 1, mapped),
         feature::<Ordered, _>("plain.wake", WAKE, Feature::Plain, 1, channel),
         feature::<Ordered, _>("plain.paced", PACED, Feature::Plain, 1, channel),
         feature::<Ordered, _>("rate_limit.stream", STREAM, Feature::RateLimit, 1, channel),

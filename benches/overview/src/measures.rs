@@ -247,6 +247,10 @@ pub enum Measure {
 }
 
 impl Measure {
+    /// The stream of a long-running service. A topic takes its memory and a log its first files during a second
+    /// of warm-up, and the next second is timed.
+    pub const STREAM: Measure = Measure::Stream(Length::Ns(1_000_000_000));
+
     pub(crate) const fn stream(messages: u64) -> Measure {
         Measure::Stream(Length::Messages(messages))
     }

@@ -2,7 +2,7 @@
 
 use std::iter::repeat_n;
 
-use pelton::{Durability, Engine, Producer, SharedConsumer};
+use pelton::{Durability, Engine, SharedConsumer};
 
 use crate::checks::OnceEach;
 use crate::features::{self, Extra};
@@ -15,13 +15,10 @@ use crate::{Result, peers, recipe};
 
 const BYTES: usize = 128;
 
-const STREAM: Measure = Measure::stream(200_000);
-
-pub(crate) fn scenes() -> [Scene; 3] {
+pub(crate) fn scenes() -> [Scene; 2] {
     [
-        pool("pool.stream_4", STREAM, 4),
-        pool("pool.stream_32", STREAM, 32),
-        job_recipe("pool.recipe", STREAM, Durability::Memory),
+        pool("pool.stream_4", Measure::STREAM, 4),
+        pool("pool.stream_32", Measure::STREAM, 32),
     ]
 }
 
@@ -35,11 +32,14 @@ impl Receiver for SharedConsumer {
     }
 }
 
-pub(crate) fn open(engine: &Engine, workers: usize) -> Result<Handles<Producer, SharedConsumer>> {
+pub(crate) fn open(
+    engine: &Engine,
+    workers: usize,
+) -> Result<Handles<pelton::Sender, SharedConsumer>> {
     let topic = engine.topic("jobs").open()?;
     let pool = topic.subscribe(SUBSCRIPTION).open_shared()?;
     Ok(Queue::new(
-        [topic.producer().open()?],
+        [topic.sender().open()?],
         repeat_n(pool, workers),
     ))
 }

@@ -1,5 +1,6 @@
 //! Lets the sender of a stream wait until its receivers have caught up.
 
+use std::hint;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,6 +28,16 @@ impl<K: Record> Record for Counted<K> {
     #[inline]
     fn record(&mut self, message: &[u8]) -> bool {
         // Only the holder of the record writes the count, so it needs no locked instruction.
+        // A service reads its messages. A receiver that does not is about as fast as the sender, so chance
+        // decides whether it keeps up. A channel's rate then varies tenfold, because it is fast only while
+        // its two threads are far apart.
+        let words = message
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(u64::from_le_bytes);
+        hint::black_box(words.fold(0, u64::wrapping_add));
         let count = &self.count.0;
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.check.record(message)

@@ -41,11 +41,6 @@ impl Setup {
         Setup { parent, dir, scale }
     }
 
-    /// Returns a setup with a directory of its own, for a round that opens several queues.
-    pub(crate) fn fresh(&self) -> Setup {
-        Setup::new(self.parent.clone(), self.scale)
-    }
-
     /// Returns the round's directory, which starts empty and is removed afterwards.
     ///
     /// # Errors

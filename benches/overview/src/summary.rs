@@ -8,17 +8,17 @@ use crate::runner::Plan;
 use crate::screen::{self, RANGES, host};
 use crate::setup::Setup;
 use crate::watch::Watch;
-use crate::{headline, mechanisms};
+use crate::{mechanisms, scenes};
 use pelton_measure::WorkDir;
 use pelton_measure::style::{DIM, GREEN, PLAIN};
 
-/// The scenes of the table, each with the label of its peer.
-const SCENES: [(&str, &str); 5] = [
-    ("parked.memory", "channel"),
-    ("parked.written", "written file"),
-    ("parked.synced", "group commit"),
-    ("parked.recipe", "channel"),
-    ("spinning.memory", "channel"),
+/// The rows of the table: the scene of the waits, that of the rate, and the label of their peer.
+const ROWS: [(&str, Option<&str>, &str); 5] = [
+    ("parked.memory", Some("plain.stream"), "channel"),
+    ("parked.written", Some("written.stream"), "written file"),
+    ("parked.synced", Some("synced.stream"), "group commit"),
+    ("parked.recipe", Some("pool.recipe"), "channel"),
+    ("spinning.memory", None, "channel"),
 ];
 
 const LEGEND: &str = "\
@@ -46,20 +46,25 @@ pub fn summary(watch: &Watch<'_>) -> Result<String, RunError> {
     }
     let mut table = screen::table([">p50 wait ", ">p99 wait ", ">CPU for a job ", ">msg/s "]);
     let mut heading = String::new();
-    for scene in headline::scenes() {
-        let (wait, topic) = scene.name().split_once('.').expect("it is in a group");
-        let Some((_, peer)) = SCENES.iter().find(|it| it.0 == scene.name()) else {
-            continue;
-        };
-        let [ours, theirs] = scene.measure(&plan, watch)?;
+    let scenes = scenes();
+    let measure = |name: &str| {
+        let scene = scenes.iter().find(|it| it.name() == name);
+        scene.expect("every build has it").measure(&plan, watch)
+    };
+    for (jobs, stream, peer) in ROWS {
+        let (wait, topic) = jobs.split_once('.').expect("it is in a group");
+        let [ours, theirs] = measure(jobs)?;
         if theirs.rounds.is_empty() {
             break;
         }
+        let stream = stream.map(measure).transpose()?;
         if heading != wait {
             table.note(format!("{DIM}With {wait} receivers{PLAIN}"));
             heading = wait.to_owned();
         }
-        let figures = ["p50", "p99", CPU, RATE].map(|what| ours.against(&theirs, what));
+        let [p50, p99, cpu] = ["p50", "p99", CPU].map(|what| ours.against(&theirs, what));
+        let rate = stream.and_then(|[ours, theirs]| ours.against(&theirs, RATE));
+        let figures = [p50, p99, cpu, rate];
         screen::add_pair(
             &mut table,
             [topic, peer],

@@ -32,6 +32,13 @@ impl<const BYTES: usize> Sender<BYTES> for Producer {
     }
 }
 
+impl<const BYTES: usize> Sender<BYTES> for pelton::Sender {
+    #[inline(always)]
+    fn send(&mut self, message: [u8; BYTES]) -> Result<()> {
+        Ok(pelton::Sender::send(self, &message[..]).map(drop)?)
+    }
+}
+
 impl Receiver for Consumer {
     #[inline(always)]
     fn receive<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T> {
@@ -203,11 +210,7 @@ impl Feature {
         })
     }
 
-    pub(crate) fn open(
-        self,
-        engine: &Engine,
-        consumers: usize,
-    ) -> Result<Handles<(Producer, Feature)>> {
+    pub(crate) fn open(self, engine: &Engine, consumers: usize) -> Result<Handles<Featured>> {
         let topic = engine.topic("topic").durability(self.durability()).open()?;
         topic.update_policy(move |policy| match self {
             Feature::RateLimit => {
@@ -217,12 +220,11 @@ impl Feature {
             Feature::Quota => policy.backlog_quota.limit_size = QUOTA_BYTES as i64,
             _ => {}
         })?;
-        let name = if self == Feature::Dedup { "p" } else { "" };
-        let producer = topic.producer().name(name).open()?;
-        Ok(Queue::new(
-            [(producer, self)],
-            self.subscribe(&topic, consumers)?,
-        ))
+        let sender = match self {
+            Feature::Dedup => Featured::Numbered(Box::new(topic.producer().name("p").open()?)),
+            _ => Featured::Unnumbered(topic.sender().open()?, self),
+        };
+        Ok(Queue::new([sender], self.subscribe(&topic, consumers)?))
     }
 
     fn subscribe(self, topic: &Topic, consumers: usize) -> Result<Vec<Consumer>> {
@@ -238,19 +240,30 @@ impl Feature {
     }
 }
 
-impl<const BYTES: usize> Sender<BYTES> for (Producer, Feature) {
+/// Sends messages that use a feature.
+pub(crate) enum Featured {
+    Unnumbered(pelton::Sender, Feature),
+    /// Only a named producer has sequence numbers.
+    Numbered(Box<Producer>),
+}
+
+impl<const BYTES: usize> Sender<BYTES> for Featured {
     #[inline(always)]
     fn send(&mut self, payload: [u8; BYTES]) -> Result<()> {
-        let (to, feature) = self;
         let message = || Message::new(&payload);
-        let receipt = match feature {
-            Feature::Deadline => {
-                to.send_message(message().deadline_after(Duration::from_nanos(DEADLINE_NS)))
+        match self {
+            Featured::Numbered(to) => {
+                Producer::send(to, message().sequence(sequence(&payload))).map(drop)?
             }
-            Feature::Dedup => to.send_message(message().sequence(sequence(&payload))),
-            Feature::KeyShared => to.send_message(message().key(&key(&payload).to_le_bytes())),
-            _ => to.send(payload),
-        };
-        Ok(receipt.map(drop)?)
+            Featured::Unnumbered(to, Feature::Deadline) => {
+                let message = message().deadline_after(Duration::from_nanos(DEADLINE_NS));
+                pelton::Sender::send(to, message).map(drop)?
+            }
+            Featured::Unnumbered(to, Feature::KeyShared) => {
+                pelton::Sender::send(to, message().key(&key(&payload).to_le_bytes())).map(drop)?
+            }
+            Featured::Unnumbered(to, _) => pelton::Sender::send(to, message()).map(drop)?,
+        }
+        Ok(())
     }
 }

@@ -36,7 +36,10 @@ RECIPE = {
     "durable.send": ("`send` at full speed, into a growing backlog", "Its peer"),
 }
 STREAMS = {
-    "plain.stream": "No feature",
+    "plain.stream": "A memory topic",
+    "written.stream": "`Written`",
+    "mapped.stream": "`Written`, with a mapped tail",
+    "synced.stream": "`Synced`",
     "rate_limit.stream": "A rate limit that is not reached",
     "deadline.stream": "A deadline on each message",
     "dedup.stream": "Deduplication",
@@ -90,7 +93,7 @@ def render(outputs: dict[str, str]) -> dict[str, str]:
         "headlines": layout.headlines(outputs["alternatives"], outputs["systems"]),
         "alternatives": layout.alternatives(outputs["alternatives"]),
         "systems": layout.systems(outputs["systems"]),
-        "arrivals": layout.pairs(ARRIVALS, waits | {"Stream, msg/s": "rate"}, outputs["arrivals"]),
+        "arrivals": layout.pairs(ARRIVALS, waits, outputs["arrivals"]),
         "recipe": layout.pairs(RECIPE, waits | {"Jobs a second": "rate"}, outputs["recipe"]),
         "streams": layout.streams(STREAMS, outputs["streams"]),
         "tail": layout.tail(TAIL, outputs["tail"]),

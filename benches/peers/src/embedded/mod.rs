@@ -45,7 +45,7 @@ struct Load {
 const SECOND: Length = Length::Ns(1_000_000_000);
 
 const STREAM: Load = Load {
-    measure: Measure::Stream(SECOND),
+    measure: Measure::STREAM,
     threads: 1,
     stores: false,
 };

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 24] = [
+const ALLOWED: [(&str, &[&str]); 25] = [
     ("pelton-c", &["pelton"]),
     ("pelton-cli", &["pelton-commands"]),
     (
@@ -23,6 +23,7 @@ const ALLOWED: [(&str, &[&str]); 24] = [
             "pelton-codec",
             "pelton-control",
             "pelton-balance",
+            "pelton-text",
             "pelton-wire",
         ],
     ),
@@ -34,13 +35,14 @@ const ALLOWED: [(&str, &[&str]); 24] = [
             "pelton-measure",
             "pelton-metrics",
             "pelton-sys",
+            "pelton-text",
             "pelton-wire",
         ],
     ),
     ("pelton-measure", &["pelton-sys"]),
     (
         "pelton-client",
-        &["pelton-sys", "pelton-tls", "pelton-wire"],
+        &["pelton-sys", "pelton-text", "pelton-tls", "pelton-wire"],
     ),
     (
         "pelton",
@@ -53,7 +55,10 @@ const ALLOWED: [(&str, &[&str]); 24] = [
             "pelton-ordered",
         ],
     ),
-    ("pelton-cluster", &["pelton-shard", "pelton-tls"]),
+    (
+        "pelton-cluster",
+        &["pelton-shard", "pelton-text", "pelton-tls"],
+    ),
     (
         "pelton-server",
         &[
@@ -61,6 +66,7 @@ const ALLOWED: [(&str, &[&str]); 24] = [
             "pelton-codec",
             "pelton-control",
             "pelton-metrics",
+            "pelton-text",
             "pelton-tls",
             "pelton-wire",
         ],
@@ -75,7 +81,8 @@ const ALLOWED: [(&str, &[&str]); 24] = [
             "pelton-wire",
         ],
     ),
-    ("pelton-tls", &["pelton-sys"]),
+    ("pelton-tls", &["pelton-text"]),
+    ("pelton-text", &["pelton-sys"]),
     ("pelton-codec", &["pelton-broker", "pelton-wire"]),
     (
         "pelton-shard",
@@ -281,8 +288,14 @@ fn only_their_features_compile_the_network_crates() {
 
 #[test]
 fn the_overview_compiles_no_load_generator_and_no_client() {
-    let crates = ["pelton-load", "pelton-client", "rustls", "clap"];
-    assert_eq!(compiles("pelton-overview", "", crates), [false; 4]);
+    let crates = [
+        "pelton-load",
+        "pelton-client",
+        "rustls",
+        "clap",
+        "encoding_rs",
+    ];
+    assert_eq!(compiles("pelton-overview", "", crates), [false; 5]);
 }
 
 #[test]

@@ -10,7 +10,8 @@ use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
-use pelton_load::{syntax, text};
+use pelton_load::syntax;
+use pelton_text as text;
 use toml::{Spanned, Value};
 
 use crate::outcome::{CliError, usage_error_text, warn};

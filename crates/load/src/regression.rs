@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::error::LoadError;
 use crate::render::Table;
 use crate::syntax::json_cause;
-use crate::text::{self, printable};
+use crate::text::printable;
 use crate::units;
 use pelton_measure::compare::{median, trimmed_range};
 
@@ -363,7 +363,7 @@ impl Runs {
             Err(_) => [path.to_owned()].into(),
         };
         let read = |file: &PathBuf| {
-            let text = text::read(file).map_err(|error| invalid(file, error.to_string()))?;
+            let text = pelton_text::read(file).map_err(|error| invalid(file, error.to_string()))?;
             match serde_json::from_str::<Value>(&text) {
                 Ok(report) if report["schema"] == 1 && report["scenario"].is_string() => Ok(report),
                 Ok(_) => Err(invalid(

@@ -8,7 +8,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`repair`] | replaces the damaged files of a data directory |
-//! | [`inspect`], [`limits`] | read-only verification of a data directory; machine baselines |
+//! | [`inspect`] | read-only verification of a data directory |
 //! | [`cluster`] | the interface between a cluster and the programs on its nodes |
 //! | [`exposition`] | the Prometheus series that the library and the server share |
 //! | `lifecycle` | opens an engine, runs its shards and shuts them down |
@@ -33,7 +33,6 @@
 pub mod cluster;
 pub mod exposition;
 pub mod inspect;
-pub mod limits;
 pub mod names;
 pub mod partition;
 pub mod port;

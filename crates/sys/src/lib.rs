@@ -75,11 +75,7 @@ pub use fs::margin::room_bytes;
 pub use fs::memory::{MEMORY_ALIGN, Memory};
 pub use fs::overwrite::own_blocks;
 pub use fs::reserve::{Reserve, disable_copy_on_write, is_on_btrfs, take_space};
-pub use host::limits::{
-    RawLimits, Switches, process_rss_bytes, raw_fdatasync_ns, raw_limits, raw_read_bytes_per_s,
-    raw_write_bytes_per_s, thread_cpu_ns, thread_switches,
-};
-pub use host::loopback::loopback_rtt_ns;
+pub use host::limits::{Switches, process_rss_bytes, thread_cpu_ns, thread_switches};
 pub use host::{
     Fact, HostReport, Verdict, disable_huge_pages, host_report, release_arena_end,
     release_free_memory,

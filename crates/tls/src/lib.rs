@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use pelton_sys::text;
+use pelton_text as text;
 use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;

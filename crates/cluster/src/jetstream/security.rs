@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_nats::{ConnectOptions, ServerAddr};
-use pelton_shard::{log, text};
+use pelton_shard::log;
+use pelton_text as text;
 use pelton_tls as tls;
 use rustls::client::ResolvesClientCert;
 use rustls::sign::CertifiedKey;

@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::Subcommand;
 use clap::builder::{PossibleValue, TypedValueParser};
 use pelton_client::Address;
-use pelton_load::{Fault, InputFormat, Objective, Options, Scenario, Server, TimeUnit, parse};
+use pelton_load::{Fault, Objective, Options, Scenario, Server, parse};
 
 use super::connection::SecurityArgs;
-use super::values::{at_least_1, namespace, one_of, positive, positive_bytes, positive_duration};
+use super::replay::Replay;
+use super::values::{at_least_1, namespace, one_of, positive_bytes, positive_duration};
 use super::workload::WorkloadArgs;
 use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
 use crate::outcome::{CliError, warn, warn_of_ignored};
@@ -293,50 +294,6 @@ impl Setup {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Replay")]
-pub(crate) struct Replay {
-    /// File of events: JSON Lines or CSV, optionally in gzip
-    #[arg(long, value_name = "FILE")]
-    pub(crate) input: Option<PathBuf>,
-
-    /// Field or column that holds a line's key; order is kept and checked per key
-    #[arg(long, value_name = "FIELD")]
-    key: Option<String>,
-
-    /// Field or column that holds a line's time, in ISO 8601 or as a Unix time (default: time_ms)
-    #[arg(long, value_name = "FIELD")]
-    time_field: Option<String>,
-
-    /// Unit of numeric times (default: from the field's name or the numbers' size)
-    #[arg(long, value_name = "UNIT", value_parser = time_unit_parser(), ignore_case = true)]
-    time_unit: Option<TimeUnit>,
-
-    /// CSV delimiter: one character, or tab (default: detected)
-    #[arg(long, value_name = "CHAR", value_parser = delimiter)]
-    delimiter: Option<u8>,
-
-    /// Line of the CSV header, or 0 if there is none (default: detected)
-    #[arg(long, value_name = "LINE")]
-    header: Option<usize>,
-
-    /// Speed relative to the recording (default: fit into --duration)
-    #[arg(long, value_name = "X", value_parser = positive, allow_negative_numbers = true)]
-    pub(crate) speed: Option<f64>,
-}
-
-impl Replay {
-    pub(crate) fn format(&self) -> InputFormat {
-        InputFormat {
-            key: self.key.clone(),
-            time_field: self.time_field.clone(),
-            time_unit: self.time_unit,
-            delimiter: self.delimiter,
-            header: self.header,
-        }
-    }
-}
-
-#[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Output")]
 pub(crate) struct Outputs {
     /// Writes the results as JSON; with - or no file, prints them in place of the table
@@ -379,18 +336,6 @@ fn target(text: &str) -> Result<Target, String> {
             .map(Target::Server)
             .map_err(|why| format!("{why}, or embedded")),
     }
-}
-
-fn delimiter(text: &str) -> Result<u8, String> {
-    match text.as_bytes() {
-        name if name.eq_ignore_ascii_case(b"tab") || name == b"\\t" => Ok(b'\t'),
-        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
-        _ => Err("expected one ASCII character, or tab".into()),
-    }
-}
-
-fn time_unit_parser() -> impl TypedValueParser<Value = TimeUnit> {
-    one_of(TimeUnit::ALL.map(|(unit, symbol)| (PossibleValue::new(symbol), unit)))
 }
 
 fn scenario_parser() -> impl TypedValueParser<Value = Scenario> {

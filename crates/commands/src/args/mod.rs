@@ -8,6 +8,7 @@ pub(crate) mod cpus;
 pub(crate) mod flow;
 pub(crate) mod manage;
 pub(crate) mod messages;
+pub(crate) mod replay;
 #[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;

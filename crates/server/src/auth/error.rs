@@ -50,7 +50,7 @@ pub enum FileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Text(#[from] pelton_shard::text::TextError),
+    Text(#[from] pelton_text::TextError),
     #[error(
         "line {0} is not user:hash with a valid bcrypt, SHA-crypt or apr1 hash; create it with `htpasswd -B`"
     )]

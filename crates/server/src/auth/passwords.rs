@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use pelton_shard::text::{self, TextError};
+use pelton_text::TextError;
 use sha_crypt::{Params, PasswordHashRef, PasswordVerifier as _, ShaCrypt};
 
 use super::error::{ConfigError, FileError};
@@ -31,7 +31,11 @@ impl Passwords {
     /// If a user has several entries, the last one wins.
     fn parse(bytes: &[u8]) -> Result<Passwords, FileError> {
         let mut users = BTreeMap::new();
-        for (entry, line) in text::decode_lossy(bytes).lines().map(str::trim).zip(1..) {
+        for (entry, line) in pelton_text::decode_lossy(bytes)
+            .lines()
+            .map(str::trim)
+            .zip(1..)
+        {
             if entry.is_empty() || entry.starts_with('#') {
                 continue;
             }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use pelton_shard::text;
+use pelton_text as text;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 

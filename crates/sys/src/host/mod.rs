@@ -3,7 +3,6 @@
 mod facts;
 mod interrupts;
 pub(crate) mod limits;
-pub(crate) mod loopback;
 
 use std::fmt;
 use std::path::Path;

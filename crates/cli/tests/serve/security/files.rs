@@ -175,6 +175,25 @@ fn replay_input_variants() {
     }
 }
 
+#[test]
+fn a_raw_access_log_is_replayed_with_a_time_format() {
+    let path = file(
+        "::1 - - [10/Oct/2000:13:55:38 -0700] \"GET /a HTTP/1.0\" 200 2\n\
+         ::1 - - [10/Oct/2000:13:55:36 -0700] \"GET /b HTTP/1.0\" 200 2\n",
+    );
+    let command = "bench replay --durability memory --duration 0.01 --delimiter [ --header 0";
+    let mut args = Vec::from_iter(command.split(' ').chain(["--time-field", "2", "--input"]));
+    let refusal = String::from_utf8(run(&args, &path).stderr).unwrap();
+    assert!(refusal.contains("--time-format"), "{refusal}");
+    args.insert(2, "--time-format=%d/%b/%Y:%T %z]");
+    let report = stdout(&args, &path);
+    assert!(report.contains("2.00 s of events"), "{report}");
+    assert!(
+        report.contains("sorted by time, starting with line 2"),
+        "{report}"
+    );
+}
+
 fn assert_names_line_3(stderr: &str, path: &TempPath) {
     assert!(
         stderr.contains(text(path)) && stderr.contains("line 3"),

@@ -3,7 +3,7 @@
 use std::{ops::Range, path::Path};
 
 use pelton_balance::simulate::{LoadChanges, Scenario};
-use pelton_load::text;
+use pelton_text as text;
 use serde::Deserialize;
 use toml::Spanned;
 

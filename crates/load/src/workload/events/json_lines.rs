@@ -64,10 +64,12 @@ fn object(number: usize, line: &str) -> Result<Map<String, Value>, InputError> {
     })
 }
 
-/// Returns a field as text. `a.b` is the field `b` of `a`, unless a field has that whole name.
+/// Returns a field as text, unless it is null. `a.b` is the field `b` of `a`, unless a field has that
+/// whole name.
 fn field(object: &Map<String, Value>, name: &str) -> Option<String> {
     match object.get(name) {
         Some(Value::String(text)) => Some(text.clone()),
+        Some(Value::Null) => None,
         Some(other) => Some(other.to_string()),
         None => {
             let (outer, inner) = name.split_once('.')?;

@@ -1,8 +1,8 @@
 //! Reads the input of the replay scenario: JSON Lines or CSV, optionally in gzip.
 //!
 //! The text is UTF-8 or UTF-16. These are refused as ambiguous: two delimiters that both fit, a
-//! column name that occurs twice, numbers of unknown unit, dates such as `01/02/2024`, and times in
-//! mixed forms.
+//! column name that occurs twice, numbers of unknown unit, dates such as `01/02/2024` without a
+//! pattern, and times in mixed forms.
 
 mod json_lines;
 mod record;
@@ -15,12 +15,12 @@ use std::io::{self, Read};
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
 use flate2::read::MultiGzDecoder;
+use pelton_text as text;
 
 pub use record::InputFormat;
 pub use record::TimeUnit;
 
 use crate::error::LoadError;
-use crate::text;
 use record::{FIX_LINE, InputError, Record};
 use times::Times;
 
@@ -30,13 +30,13 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The maximum line length, derived from the engine's 5 MiB entry limit.
 const LINE_BYTES_MAX: usize = 5 << 20;
 
-/// Lines of a file, their keys and their arrival times.
+/// The lines of a file in the order of their times, with their keys.
 #[derive(Debug)]
 pub struct Events {
     text: String,
     lines: Vec<Event>,
-    keys: Vec<String>,
-    has_keys: bool,
+    /// `None` stands for the lines without a key.
+    keys: Vec<Option<String>>,
     notes: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ pub struct Events {
 struct Event {
     bytes: Range<usize>,
     key: u32,
-    /// Non-decreasing offset from the first line.
+    /// The time since the earliest line.
     offset_ns: u64,
 }
 
@@ -54,7 +54,7 @@ impl Events {
     ///
     /// # Errors
     /// If the file is unreadable, empty, too large or ambiguous, or a line is malformed or lacks a
-    /// required field. The message names the file and line.
+    /// time. The message names the file and line.
     pub fn read(path: &Path, format: &InputFormat) -> Result<Events, LoadError> {
         let events = read_text(path).and_then(|text| Events::parse(text, format));
         events.map_err(|(why, remedy)| LoadError::Input {
@@ -67,7 +67,8 @@ impl Events {
     fn parse(text: String, format: &InputFormat) -> Result<Events, InputError> {
         let mut lines = Vec::new();
         let mut ids = BTreeMap::new();
-        let mut times = Times::new(format.time_field(), format.time_unit);
+        let mut times = Times::new(format);
+        let mut keyless = 0;
         let mut add = |record: Record| {
             let number = record.line;
             if record.bytes.len() > LINE_BYTES_MAX {
@@ -76,15 +77,12 @@ impl Events {
                     format!("line {number} has {bytes} bytes, the maximum is {LINE_BYTES_MAX}");
                 return Err((why, FIX_LINE));
             }
-            if let (Some(field), None) = (&format.key, &record.key) {
-                let why = format!("line {number} has no field {field:?}");
-                return Err((why, "set --key to a field that every line has, or omit it"));
-            }
             times.add(number, record.time.as_deref())?;
+            keyless += usize::from(record.key.is_none());
             let next_id = ids.len() as u32;
             lines.push(Event {
                 bytes: record.bytes,
-                key: *ids.entry(record.key.unwrap_or_default()).or_insert(next_id),
+                key: *ids.entry(record.key).or_insert(next_id),
                 offset_ns: 0,
             });
             Ok(())
@@ -111,28 +109,37 @@ impl Events {
                 () => ("all its rows are empty".into(), other_file),
             });
         }
+        let lacking = |field: &str| {
+            format!("no line has a value in the field {field:?}, and the first has {fields:?}")
+        };
+        if let Some(field) = &format.key {
+            if keyless == lines.len() {
+                return Err((lacking(field), "set --key to one of those, or omit it"));
+            }
+            let note = || format!("lines without {field}, sent without a key: {keyless}");
+            notes.extend((keyless > 0).then(note));
+        }
         match times.offsets_ns(&mut notes)? {
-            Some(offsets) => lines
-                .iter_mut()
-                .zip(offsets)
-                .for_each(|(line, ns)| line.offset_ns = ns),
-            None if format.time_field.is_some() => {
-                let why = format!(
-                    "no line has the field {:?}, and the first has {fields:?}",
-                    format.time_field()
-                );
+            Some(offsets) => {
+                for (line, ns) in lines.iter_mut().zip(offsets) {
+                    line.offset_ns = ns;
+                }
+                // The sort is stable, so lines with equal times keep their order.
+                lines.sort_by_key(|line| line.offset_ns);
+            }
+            None if format.time_field.is_some() || format.time_format.is_some() => {
+                let why = lacking(format.time_field());
                 return Err((why, "set --time-field to one of those"));
             }
             None => notes.extend(suggest_time_field(&fields)),
         }
-        let mut keys = vec![String::new(); ids.len()];
+        let mut keys = vec![None; ids.len()];
         ids.into_iter()
             .for_each(|(name, id)| keys[id as usize] = name);
         Ok(Events {
             text,
             lines,
             keys,
-            has_keys: format.key.is_some(),
             notes,
         })
     }
@@ -144,16 +151,16 @@ impl Events {
         self.lines.len()
     }
 
-    /// Returns the number of distinct keys, at least 1.
+    /// Returns the number of distinct keys.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        self.keys.len()
+        self.keys.iter().flatten().count()
     }
 
-    /// Returns the text of a key.
+    /// Returns the text of a key, which is empty for the lines without one.
     #[must_use]
     pub fn key_name(&self, key: u32) -> &str {
-        &self.keys[key as usize]
+        self.keys[key as usize].as_deref().unwrap_or_default()
     }
 
     /// Returns the key id of a line.
@@ -162,13 +169,12 @@ impl Events {
         self.lines[line].key
     }
 
-    /// Returns the key to send a line with, if the file has a key field.
+    /// Returns the key to send a line with, if it has one.
     pub(crate) fn message_key(&self, line: usize) -> Option<&[u8]> {
-        self.has_keys
-            .then(|| self.key_name(self.key(line)).as_bytes())
+        Some(self.keys[self.key(line) as usize].as_ref()?.as_bytes())
     }
 
-    /// Describes what was skipped, retimed or assumed.
+    /// Describes what was skipped, sorted or assumed.
     #[must_use]
     pub fn notes(&self) -> &[String] {
         &self.notes

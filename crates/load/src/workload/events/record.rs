@@ -41,6 +41,8 @@ pub struct InputFormat {
     pub key: Option<String>,
     /// The field with the arrival time. Defaults to `time_ms`, if there is one.
     pub time_field: Option<String>,
+    /// The `strptime` pattern of the times. Without one, they are in ISO 8601 or are numbers.
+    pub time_format: Option<String>,
     /// The unit of numeric times.
     pub time_unit: Option<TimeUnit>,
     /// The delimiter of a CSV file.

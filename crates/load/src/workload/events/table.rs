@@ -107,11 +107,14 @@ pub(super) fn read(
                 FIX_LINE,
             ));
         }
-        let cell = |column: Option<usize>| Some(row.cells.get(column?)?.trim().to_owned());
+        let cell = |column: Option<usize>| {
+            let cell = row.cells.get(column?)?.trim();
+            (!cell.is_empty()).then(|| cell.to_owned())
+        };
         add(Record {
             line: row.line,
             key: cell(key),
-            time: cell(time).filter(|time| !time.is_empty()),
+            time: cell(time),
             bytes: row.bytes,
         })?;
     }

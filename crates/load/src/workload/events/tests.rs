@@ -27,20 +27,19 @@ fn lines_keep_their_bytes_keys_and_times() {
     assert_eq!((events.len(), events.key_count()), (3, 3));
     assert_eq!(events.line(0), b"{\"time_ms\":1000,\"k\":\"a\"}");
     assert_eq!(
-        events.line(2),
+        events.line(1),
         b"{\"time_ms\":2000,\"k\":\"\"} ",
         "whitespace is preserved"
     );
     let names: Vec<_> = (0..3).map(|i| events.key_name(events.key(i))).collect();
-    assert_eq!(names, ["a", "2", ""]);
-    // The third timestamp goes backwards and is clamped to the second.
-    assert_eq!(events.offsets_ns(1.0), [0, 2_000_000_000, 2_000_000_000]);
-    assert_eq!(events.offsets_ns(20_000.0), [0, 100_000, 100_000]);
+    assert_eq!(names, ["a", "", "2"]);
+    assert_eq!(events.offsets_ns(1.0), [0, 1_000_000_000, 2_000_000_000]);
+    assert_eq!(events.offsets_ns(20_000.0), [0, 50_000, 100_000]);
     assert_eq!(
         events.notes(),
         [
             "blank lines skipped: 1",
-            "lines whose time_ms goes backwards, sent with the preceding line: 1"
+            "the lines were sorted by time, starting with line 1"
         ]
     );
     assert_eq!(events.longest(), 24);
@@ -49,7 +48,7 @@ fn lines_keep_their_bytes_keys_and_times() {
 #[test]
 fn a_file_without_times_is_untimed() {
     let events = parse("{\"a\":1}\n{}\n", None).unwrap();
-    assert_eq!((events.key_count(), events.span_ns()), (1, 0));
+    assert_eq!((events.key_count(), events.span_ns()), (0, 0));
 }
 
 #[test]
@@ -74,11 +73,11 @@ fn invalid_input_is_reported_with_its_line() {
             .contains("\"origin\"")
     );
     let refused = |text: &str, key| parse(text, key).unwrap_err();
-    let error = refused("{\"k\":1}\n\n{\"l\":1}\n", Some("k"));
-    assert_eq!(error, "line 3 has no field \"k\"");
+    let error = refused("{\"time_ms\":1}\n{\"time_ms\":null}", None);
+    assert!(error.starts_with("line 2 has no time_ms"), "{error}");
     let error = refused("{\"time_ms\":1}\r\n{}", None);
     assert!(error.starts_with("line 2 has no time_ms"), "{error}");
-    for bad in ["-1", "true", "\"soon\"", "null"] {
+    for bad in ["-1", "true", "\"soon\""] {
         let error = refused(&format!("{{\"time_ms\":{bad}}}"), None);
         assert!(error.starts_with("time_ms of line 1 is not"), "{error}");
     }
@@ -161,8 +160,8 @@ fn tables_are_read_however_they_were_saved() {
 fn times_are_iso_8601_or_unix_times_in_any_unit() {
     for (first, second) in [
         ("2024-03-01T12:00:00Z", "2024-03-01T13:00:01.5+01:00"),
-        ("2024-03-01 12:00:00", "2024/03/01 12:00:01.500"),
-        ("2024-03-01 12:00:00 UTC", "2024-03-01 07:00:01.5 -0500"),
+        ("2024-03-01 12:00:00", "2024-03-01 12:00:01,500"),
+        ("2024-03-01", "2024-03-01T00:00:01.5"),
         ("1700000000", "1700000001,5"),
         ("1700000000000", "1700000001500"),
         ("1700000000000000", "1700000001500000"),
@@ -182,6 +181,118 @@ fn times_are_iso_8601_or_unix_times_in_any_unit() {
             .span_ns(),
         1_500_000_000
     );
+}
+
+#[test]
+fn a_null_or_absent_key_is_no_key() {
+    let json = "{\"k\":null}\n{}\n{\"k\":\"null\"}";
+    for text in [json, "n,k\n1,\n2\n3,null"] {
+        let events = parse(text, Some("k")).expect(text);
+        let keys = [0, 1, 2].map(|line| events.message_key(line));
+        assert_eq!(keys, [None, None, Some(&b"null"[..])], "{text}");
+        assert_eq!(events.key_count(), 1);
+        let note = "lines without k, sent without a key: 2".to_owned();
+        assert!(events.notes().contains(&note), "{:?}", events.notes());
+    }
+}
+
+#[test]
+fn lines_are_sorted_by_time_and_equal_times_keep_their_order() {
+    let rows = (0..300).map(|n| format!("{},{n}\n", 9 - n % 3));
+    let text = format!("time_ms,n\n{}", String::from_iter(rows));
+    let events = parse(&text, Some("n")).unwrap();
+    let order = (0..300).map(|line| events.key_name(events.key(line)).parse::<u64>().unwrap());
+    assert!(order.eq([2, 1, 0].into_iter().flat_map(|it| (it..300).step_by(3))));
+    let offsets = events.offsets_ns(1.0);
+    assert_eq!(
+        [0, 99, 100, 299].map(|it| offsets[it]),
+        [0, 0, 1_000_000, 2_000_000]
+    );
+
+    // This is how Go prints a time that was never set.
+    let unset = "t,k\n2024-03-01T12:00:00Z,a\n0001-01-01T00:00:00Z,b";
+    assert_eq!(
+        parse_as(unset, &format(None, Some("t"))).unwrap_err(),
+        "t of line 3 is centuries before that of line 2"
+    );
+}
+
+fn parse_with_pattern(pattern: Option<&str>, times: [&str; 2]) -> Result<Events, InputError> {
+    let format = InputFormat {
+        time_format: pattern.map(Into::into),
+        ..format(None, Some("t"))
+    };
+    Events::parse(
+        times.map(|it| format!("{{\"t\":{it:?}}}\n")).concat(),
+        &format,
+    )
+}
+
+#[test]
+fn other_spellings_take_a_pattern_which_the_error_names() {
+    let go = "%F %T%.f %z";
+    for (pattern, first, second) in [
+        (
+            go,
+            "2024-01-02 15:04:05.999999999 -0700 MST",
+            "2024-01-02 22:04:07.999999999 +0000 UTC",
+        ),
+        (
+            go,
+            "2024-01-02 15:04:05 -0300 -03 m=+0.000012345",
+            "2024-01-02 15:04:07 -0300 -03 m=+2.1",
+        ),
+        (
+            "%Y/%m/%d %T%.f",
+            "2009/11/10 23:00:00",
+            "2009/11/10 23:00:02.000000",
+        ),
+        (
+            "%d/%b/%Y:%T %z",
+            "10/Oct/2000:13:55:36 -0700",
+            "10/Oct/2000:12:55:38 -0800",
+        ),
+        (
+            "%m/%d/%Y %I:%M:%S %p",
+            "01/02/2024 11:59:59 AM",
+            "01/02/2024 12:00:01 PM",
+        ),
+        (
+            "%F %T UTC",
+            "2024-03-01 12:00:00 UTC",
+            "2024-03-01 12:00:02 UTC",
+        ),
+    ] {
+        let events = parse_with_pattern(Some(pattern), [first, second]);
+        assert_eq!(events.expect(first).span_ns(), 2_000_000_000, "{first}");
+        let (_, remedy) = parse_with_pattern(None, [first, second]).unwrap_err();
+        assert!(remedy.contains("--time-format"), "{first}: {remedy}");
+    }
+}
+
+#[test]
+fn a_pattern_drops_nothing_silently() {
+    let read = |pattern, second| parse_with_pattern(Some(pattern), ["2024-03-01 12:00:00", second]);
+    let events = read("%F %T", "2024-03-01 12:00:01 +0100").unwrap();
+    assert_eq!(
+        events.notes(),
+        [r#"text after the time is ignored, such as "+0100""#]
+    );
+    for (pattern, second, expected) in [
+        (
+            "%F %T",
+            "2024-03-01 12:00:01.5",
+            r#"line 2 does not match the pattern "%F %T" (".5" is left over)"#,
+        ),
+        ("%F %T", "2024-02-30 12:00:01", "line 2 does not match"),
+        ("2024-%m-%d %T", "", "line 1 does not match"),
+    ] {
+        let (why, remedy) = read(pattern, second).unwrap_err();
+        assert!(
+            why.contains(expected) && remedy.contains("--time-format"),
+            "{why}"
+        );
+    }
 }
 
 #[test]

@@ -63,9 +63,19 @@ fn check(data: &[u8]) {
     let (entries, damage) = rest.split_at(usize::from(*entries).min(rest.len()));
     let mut world = World::open(Files::default()).expect("an empty log opens");
     let mut unacked = Unacked::new();
+    // One topic then fills most of each segment, which becomes a pack in place.
+    let is_dense = flags & 4 != 0;
     for part in entries.chunks(100) {
-        part.iter()
-            .for_each(|&code| world.append(code, &mut unacked));
+        for &code in part {
+            world.append(
+                (code, code % 2 * u8::from(!is_dense)),
+                code.into(),
+                &mut unacked,
+            );
+        }
+        if is_dense {
+            world.append((15, 0), 40_000, &mut unacked);
+        }
         world.churn();
     }
     let (damage, _) = damage.as_chunks();
@@ -119,11 +129,8 @@ impl World {
         })
     }
 
-    fn append(&mut self, code: u8, unacked: &mut Unacked) {
-        let (slot, body) = (
-            self.slots[usize::from(code % 2)],
-            vec![code; usize::from(code)],
-        );
+    fn append(&mut self, (code, topic): (u8, u8), bytes: usize, unacked: &mut Unacked) {
+        let (slot, body) = (self.slots[usize::from(topic)], vec![code; bytes]);
         let entry = NewEntry {
             body: &body,
             messages: 1 + u32::from(code % 3),

@@ -69,8 +69,8 @@ pub trait Volume: Debug + Send + Sync + RefUnwindSafe {
     /// Blocks while another owner may have taken the volume, until that is known.
     fn wait_for_ownership_lease(&self);
 
-    /// Returns whether every node that may take the volume over reads log format 5.
-    fn allows_log_format_5(&self) -> bool;
+    /// Returns the newest log format that every node reads which may take the volume over.
+    fn log_format(&self) -> u32;
 }
 
 /// Carries dead letters to the topics of other engines.

@@ -103,7 +103,8 @@ mod tests {
     fn collection_keeps_confirmed_data_across_crashes() {
         // Each seed writes several times as much as in the other scenarios.
         let totals = run_all(run_packs, 4);
-        assert!(totals.packs > 0 && totals.pages > 0 && totals.moves > 0);
+        assert!((1..totals.packs).contains(&totals.packs_in_place));
+        assert!(totals.pages > 0 && totals.moves > 0);
     }
 
     #[test]

@@ -29,6 +29,7 @@
 //! - A *segment* is a file, and a *block* is a checksummed unit of whole pages in it.
 //! - A *pack* is an immutable file of the entries that were still live when their segment grew old.
 //!   It consists of *extents*, each with an *index page* that is read on demand.
+//!   A segment that is mostly live becomes a pack *in place*.
 //! - A *hole* is an ordinal whose entry was removed although an earlier one is live.
 //! - An *entry buffer* holds entries in memory, and a *run* is consecutive entries of one buffer.
 //! - A *mark* is a cursor's mark-delete position.
@@ -76,6 +77,7 @@ pub use format::attempts::{Attempts, DeadReason, Running};
 
 pub use cache::pool::{Overhead, buffer_bytes, condensed_bytes};
 pub use cache::reserve::{RESERVE_STEP_BYTES, ReserveBlocks};
+pub use format::gate::FormatGate;
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};

@@ -50,7 +50,10 @@ impl Links {
             ids.push((file.reference.id, reference.id));
         }
         if !slots.is_empty() {
-            let op = io.ops.push(DiskOpKind::Link { shard, packs: ids });
+            let op = io.ops.push(DiskOpKind::Link {
+                shard: Some(shard),
+                packs: ids,
+            });
             self.in_flight.push((op, (slot, slots.clone())));
         }
         slots

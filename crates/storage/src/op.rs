@@ -140,11 +140,11 @@ pub enum DiskOpKind {
         /// The data.
         buffer: PageBuf,
     },
-    /// Give packs of another log a name in this one, and sync the directory.
+    /// Give files a further name as packs of this log, and sync the directory.
     Link {
-        /// The shard of the other log.
-        shard: u32,
-        /// The id of each pack there and here.
+        /// The shard of the log that has these packs, or `None` for a sealed segment of this one.
+        shard: Option<u32>,
+        /// The id of each file there, and of its pack here.
         packs: Vec<(SegmentId, SegmentId)>,
     },
     /// Unlink the file, if it exists. Sync the directory, unless it is a pack: recovery removes

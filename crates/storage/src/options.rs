@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::cache::pool::{CLASSES, class_bytes, class_charge};
+use crate::format::gate::FormatGate;
 use crate::page::{HugePages, PAGE_BYTES};
 
 /// Smallest [`Options::memory_backlog_bytes`].
@@ -42,6 +43,10 @@ pub struct Options {
     /// sealed. At four times as many, appends wait for that. A pack holds up to half of it.
     /// With `u64::MAX` nothing is moved, not even on a full disk.
     pub log_bytes: u64,
+    /// Whether a segment that is mostly live becomes a pack without a copy, by a [link](crate::DiskOpKind::Link).
+    pub links_segments: bool,
+    /// The log formats that may be written.
+    pub format_gate: FormatGate,
     /// Memory for caching recently written entries of durable topics.
     pub tail_bytes: u64,
     /// Read buffers of `read_buffer_bytes` each, in flight or cached.
@@ -117,6 +122,8 @@ impl Default for Options {
             prepare: false,
             lock_memory: false,
             log_bytes: 128 << 20,
+            links_segments: true,
+            format_gate: FormatGate::default(),
             tail_bytes: 32 << 20,
             read_buffers: 64,
             read_buffer_bytes: 256 << 10,

@@ -63,6 +63,8 @@ pub struct LogStats {
     pub index_bytes: u64,
     /// Packs written.
     pub packs_written: u64,
+    /// Those of them that were made in place.
+    pub packs_in_place: u64,
     /// Bytes of entries copied into packs.
     pub collected_bytes: u64,
     /// Packs that could not be written.

@@ -350,7 +350,7 @@ impl Store {
         self.fit_admission();
     }
 
-    /// See [`crate::Log::lend_margin`].
+    /// Sets whether appends may grow the files into the disk's margin. Returns whether that is a change.
     pub(crate) fn lend_margin(&mut self, is_lent: bool) -> bool {
         let margin = self.margin.as_mut().filter(|it| it.is_lent() != is_lent);
         margin.map(|it| it.lend(is_lent)).is_some()
@@ -767,7 +767,11 @@ impl Store {
                     self.fetcher.on_done(done, topics, io, events);
                 }
             }
-            OpClass::Link => self.links.on_done(done, &mut self.writer, io),
+            OpClass::Link => {
+                if let Some(done) = self.collector.on_done(done, &io.segments) {
+                    self.links.on_done(done, &mut self.writer, io);
+                }
+            }
             OpClass::Allocation => {
                 self.allocator.on_done(done, io);
                 self.follow_files(events);

@@ -58,8 +58,7 @@ impl Broker {
         let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
         for topic in content {
             let slot = topic.info().slot;
-            let (in_log, untouched) = log.topic_memory(slot);
-            let mut state = size_of::<Topic>() + TOPIC_EXTRA_BYTES + in_log;
+            let mut state = size_of::<Topic>() + TOPIC_EXTRA_BYTES + log.state_bytes(slot);
             let mut records = 0;
             for sub in topic.subs_in(&self.subs) {
                 state += size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
@@ -70,7 +69,7 @@ impl Broker {
             sum.state += state as u64;
             sum.tracking += log.id_count(slot) * ID_MEMORY_BYTES;
             sum.tracked_index += records;
-            sum.untouched_backlog += untouched;
+            sum.untouched_backlog += log.untouched_bytes(slot);
         }
         Paged { content: sum, next }
     }

@@ -289,7 +289,8 @@ fn a_trim_that_a_missing_page_held_back_does_not_follow_a_seek() {
 
 #[test]
 fn an_unreadable_segment_does_not_stop_the_collection_of_later_ones() {
-    let (mut world, _) = published(|_, _| {});
+    // With a deadline each entry has a full header, so that they take more than one segment.
+    let (mut world, _) = published(|_, publish| publish.deadline_ms = 1 << 40);
     world.disk.bad_bytes = Some(77_u64.to_le_bytes());
     let mut world = world.pack();
     assert_eq!(world.broker.log().stats().collections_failed, 1);

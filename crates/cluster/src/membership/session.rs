@@ -13,7 +13,7 @@ use tokio::time::{self, Instant};
 
 use super::joining::Joining;
 use super::role::Role;
-use super::view::{Activity, NodeId, Ownership, Phase, View, to_json, unique_id};
+use super::view::{Activity, FORMAT, NodeId, Ownership, Phase, View, to_json, unique_id};
 use crate::error::{Error, Result};
 use crate::jetstream::bucket::Bucket;
 use crate::jetstream::nats::{Connector, Nats, RETRY_DELAY, retry_during_election};
@@ -205,12 +205,12 @@ impl Session {
         Ok(volume)
     }
 
-    /// Lets a volume's engine write log format 5, now or when the cluster's format has risen.
+    /// Lets a volume's engine write the newer log formats, now or when the cluster's format has risen.
     fn follow_format(&self, volume: &ReplicatedVolume) {
-        let (mut view, flag) = (self.view.clone(), volume.log_format_5_flag());
+        let (mut view, format) = (self.view.clone(), volume.shared_log_format());
         let is_done = move |view: &View| {
-            flag.store(view.has_attempts_format(), Ordering::Relaxed);
-            view.has_attempts_format() || Arc::strong_count(&flag) == 1
+            format.fetch_max(view.log_format(), Ordering::Relaxed);
+            view.has_format(FORMAT) || Arc::strong_count(&format) == 1
         };
         if !is_done(&view.borrow()) {
             tokio::spawn(async move { view.wait_for(is_done).await.map(drop) });

@@ -28,11 +28,13 @@ pub(crate) const DIRECTIVES_KEY: &str = "directives";
 pub(crate) const NO_ROOM: &str = "has no room for it";
 
 /// The newest format of a cluster that this release reads. Formats 1 and 2 are those of the log.
-pub(crate) const FORMAT: u8 = ATTEMPTS_FORMAT;
+pub(crate) const FORMAT: u8 = RUNS_FORMAT;
 /// The format from which the partitions of a topic can be in several logical shards.
 pub(crate) const SPREAD_FORMAT: u8 = 3;
 /// The format from which the logs can have the records of log format 5: attempts and ids.
 const ATTEMPTS_FORMAT: u8 = 4;
+/// The format from which they can have those of log format 6: runs.
+const RUNS_FORMAT: u8 = 5;
 
 /// Identifies one run of a node. Ids sort by the time of their start.
 pub(crate) type NodeId = String;
@@ -263,11 +265,16 @@ impl View {
 
     /// Returns whether the cluster has [`SPREAD_FORMAT`] or a later one.
     pub(crate) fn has_spread_format(&self) -> bool {
-        (self.settings.as_ref()).is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
+        self.has_format(SPREAD_FORMAT)
     }
 
-    pub(crate) fn has_attempts_format(&self) -> bool {
-        (self.settings.as_ref()).is_some_and(|(it, _)| it.format >= ATTEMPTS_FORMAT)
+    /// Returns the newest log format that every node reads.
+    pub(crate) fn log_format(&self) -> u32 {
+        4 + u32::from(self.has_format(ATTEMPTS_FORMAT)) + u32::from(self.has_format(RUNS_FORMAT))
+    }
+
+    pub(crate) fn has_format(&self, format: u8) -> bool {
+        (self.settings.as_ref()).is_some_and(|(it, _)| it.format >= format)
     }
 
     /// Returns the directives and their revision.

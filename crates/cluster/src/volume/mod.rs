@@ -12,7 +12,7 @@ mod writer;
 use std::panic::RefUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,7 +52,7 @@ struct Inner {
     directories: Directories,
     /// `None` if no lease limits the volume.
     lease_end: watch::Sender<Option<Instant>>,
-    allows_log_format_5: Arc<AtomicBool>,
+    log_format: Arc<AtomicU32>,
 }
 
 impl ReplicatedVolume {
@@ -77,7 +77,7 @@ impl ReplicatedVolume {
             writer: Writer::start(log, Arc::clone(&cache), &threads.commits),
             cache,
             lease_end: watch::Sender::new(None),
-            allows_log_format_5: Arc::default(),
+            log_format: Arc::default(),
         }));
         volume.in_background(async move |it| {
             let (packs, directories) = (&it.0.packs, &it.0.directories);
@@ -87,9 +87,9 @@ impl ReplicatedVolume {
         Ok(volume)
     }
 
-    /// Returns the flag behind [`Volume::allows_log_format_5`], which is clear at first.
-    pub(crate) fn log_format_5_flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0.allows_log_format_5)
+    /// Returns the number behind [`Volume::log_format`], which is 0 at first.
+    pub(crate) fn shared_log_format(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.0.log_format)
     }
 
     /// Makes the engine pause at `end`, unless this is called again.
@@ -408,8 +408,8 @@ impl Volume for ReplicatedVolume {
         self.0.writer.is_closed()
     }
 
-    fn allows_log_format_5(&self) -> bool {
-        self.0.allows_log_format_5.load(Ordering::Relaxed)
+    fn log_format(&self) -> u32 {
+        self.0.log_format.load(Ordering::Relaxed)
     }
 
     fn wait_for_ownership_lease(&self) {

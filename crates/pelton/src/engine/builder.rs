@@ -190,8 +190,8 @@ impl Builder {
     /// Sets how far each shard's log grows before its oldest live entries are moved to packs. The
     /// default is 128 MiB, and a value below [`Builder::segment_bytes`] counts as that.
     ///
-    /// Entries that are acknowledged within this many bytes of later writes are never copied. A
-    /// larger log takes more disk space and memory, and longer to open.
+    /// Entries that are acknowledged within this many bytes of later writes are never copied, nor are
+    /// those of a segment that is mostly unacknowledged and has few topics. A larger log takes more disk space and memory, and longer to open.
     ///
     /// If the log reaches four times this size, sends wait for the collector, unless that is
     /// failing.

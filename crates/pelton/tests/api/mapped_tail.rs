@@ -197,11 +197,11 @@ fn a_kill_loses_no_entry_and_a_second_replay_repeats_none() {
     fs::remove_file(without_tail.join(TAIL)).unwrap();
     assert!(mapped.recover(&without_tail).len() <= mapped.sent.len() - 300);
 
-    assert_eq!(format_of(&copy), "6\n");
+    assert_eq!(format_of(&copy), "7\n");
     let tail = fs::read(copy.join(TAIL)).unwrap();
     assert_eq!(mapped.recover(&copy), mapped.all());
     assert!(!copy.join(TAIL).exists());
-    assert_eq!(format_of(&copy), "6\n");
+    assert_eq!(format_of(&copy), "7\n");
     // A crash between the replay and the removal of the file.
     fs::write(copy.join(TAIL), tail).unwrap();
     assert_eq!(mapped.recover(&copy), mapped.all());
@@ -443,7 +443,7 @@ fn a_shutdown_removes_the_file_and_an_abort_loses_nothing() {
         // That releases the directory.
         mapped.engine.shutdown(LONG);
         let data = mapped.data();
-        assert!(!is_clean || !data.join(TAIL).exists() && format_of(&data) == "6\n");
+        assert!(!is_clean || !data.join(TAIL).exists() && format_of(&data) == "7\n");
         assert_eq!(mapped.recover(&data), mapped.all());
     }
 }

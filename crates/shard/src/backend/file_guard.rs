@@ -104,6 +104,8 @@ impl FileGuard {
                 self.creating.insert(segment, op.id);
             }
             DiskOpKind::Link { ref packs, .. } => {
+                let segments = packs.iter().filter(|(from, _)| !from.is_pack());
+                segments.for_each(|&(from, _)| self.watch.check_file(from));
                 (self.creating).extend(packs.iter().map(|&(_, to)| (to, op.id)));
             }
             _ => {}

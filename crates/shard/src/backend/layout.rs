@@ -23,8 +23,9 @@ pub(crate) const META_FILE: &str = "meta.redb";
 /// Holds [`FORMAT`] in decimal. Releases before format 4 refuse a directory with this file, as they
 /// do for any that they do not know.
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
-/// The newest format of anything in the directory. Format 5 adds the [`TAIL_FILE`], and 6 adds log format 5.
-const FORMAT: u32 = 6;
+/// The newest format of anything in the directory. Format 5 adds the [`TAIL_FILE`], 6 adds log format 5,
+/// and 7 adds log format 6.
+const FORMAT: u32 = 7;
 
 /// The file in a shard's folder that holds the mapped tails of its `Written` topics.
 pub(crate) const TAIL_FILE: &str = "tail";
@@ -118,16 +119,26 @@ fn read_format(dir: &AnchoredPath) -> Option<u32> {
 
 /// Marks a directory with the current format. The caller must sync it before it writes anything else.
 ///
-/// The name alone keeps older releases out, and every segment states its own format. So a crash or a
-/// full disk may leave the file empty until the next open.
+/// An earlier mark is overwritten in place, which needs no space and cannot leave it empty. A crash or a
+/// full disk may leave a new one empty until the next open.
 fn mark_format(dir: &AnchoredPath) -> Result<(), OpenError> {
-    if read_format(dir) == Some(FORMAT) {
+    let earlier = read_format(dir);
+    if earlier == Some(FORMAT) {
         return Ok(());
     }
     let path = dir.join(FORMAT_FILE);
-    let mut file = path.create_file(0o600).map_err(failed(&path))?;
-    let _ = writeln!(file, "{FORMAT}").and_then(|()| file.sync_all());
-    Ok(())
+    let (mut file, text) = (
+        path.open_or_create().map_err(failed(&path))?,
+        format!("{FORMAT}\n"),
+    );
+    let written = (file.write_all(text.as_bytes()))
+        .and_then(|()| file.set_len(text.len() as u64))
+        .and_then(|()| file.sync_all());
+    match earlier {
+        // The earlier release would take the records of this one for damage.
+        Some(_) => written.map_err(failed(&path)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the number of shards in a directory. Fails if it has a newer format or a foreign file.
@@ -239,16 +250,23 @@ mod tests {
     fn format_is_marked_and_a_newer_one_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let mark = dir.path().join(FORMAT_FILE);
-        for earlier in [None, Some(""), Some("\0\0"), Some("3\n"), Some("5\n")] {
+        for earlier in [
+            None,
+            Some(""),
+            Some("\0\0"),
+            Some("3\n"),
+            Some("6\n"),
+            Some("damaged"),
+        ] {
             earlier.inspect(|text| fs::write(&mark, text).unwrap());
             drop(lock_dir(dir.path(), 1).unwrap());
-            assert_eq!(fs::read_to_string(&mark).unwrap(), "6\n");
+            assert_eq!(fs::read_to_string(&mark).unwrap(), "7\n");
         }
-        fs::write(&mark, "7\n").unwrap();
-        fs::write(dir.path().join("new-in-format-7"), []).unwrap();
+        fs::write(&mark, "8\n").unwrap();
+        fs::write(dir.path().join("new-in-format-8"), []).unwrap();
         let error = lock_dir(dir.path(), 1).unwrap_err().to_string();
-        assert!(error.contains("format 7"), "{error}");
-        assert_eq!(fs::read_to_string(&mark).unwrap(), "7\n");
+        assert!(error.contains("format 8"), "{error}");
+        assert_eq!(fs::read_to_string(&mark).unwrap(), "8\n");
     }
 
     #[test]

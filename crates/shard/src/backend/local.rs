@@ -311,7 +311,7 @@ impl LocalDisk {
                 )
             }
             DiskOpKind::Link { shard, packs } => {
-                let source = &self.folders[shard as usize];
+                let source = shard.map_or(&self.dir, |it| &self.folders[it as usize]);
                 let paths = packs
                     .into_iter()
                     .map(|(from, to)| (source.join(from.to_string()), path(to)));
@@ -715,7 +715,14 @@ mod tests {
             .map(|it| (SegmentId::pack(it), SegmentId::pack(10 + it)))
             .collect();
         assert_eq!(
-            run(&mut target, [DiskOpKind::Link { shard: 0, packs }])[0].result,
+            run(
+                &mut target,
+                [DiskOpKind::Link {
+                    shard: Some(0),
+                    packs
+                }]
+            )[0]
+            .result,
             Ok(0)
         );
         // The last one does not exist.

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_broker::storage::{DiskOp, DiskOpKind, Log, Options as LogOptions, Recovered};
+use pelton_broker::storage::{
+    DiskOp, DiskOpKind, FormatGate, Log, Options as LogOptions, Recovered,
+};
 use pelton_broker::{Letter, MetaDone, MetaOp};
 use pelton_metrics::{Counter, ShardMetrics};
 use pelton_rings::{QueueReceiver, QueueSender, unbounded};
@@ -51,6 +53,10 @@ pub(crate) fn recover(replica: &Replica, mut options: LogOptions) -> Result<Reco
     options.first_segment_bytes = options.segment_bytes.next_power_of_two();
     // For the same reason, a new segment is never refused for lack of space, and appends need not wait for it.
     options.overcommits = true;
+    // A pack is uploaded in any case.
+    options.links_segments = false;
+    let volume = Arc::clone(&replica.volume);
+    options.format_gate = FormatGate::new(move || volume.log_format());
     let (volume, dir) = (&replica.volume, || PathBuf::from("the replicated log"));
     let mut read = |file, offset, into: &mut [u8]| volume.read(file, offset, into);
     let recovered = Log::recover(options, &volume.files(), &mut read)

@@ -391,10 +391,6 @@ impl ShardConfig {
             acked_tail_entries: engine.acked_tail_entries,
             format: engine.format,
         };
-        if let Some(replica) = &engine.replica {
-            let volume = Arc::clone(&replica.volume);
-            log.gate_format_5(move || volume.allows_log_format_5());
-        }
         let mut broker = Broker::new(log, options);
         broker.share_isolation(self.isolation.clone());
         broker

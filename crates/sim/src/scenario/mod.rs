@@ -43,6 +43,8 @@ pub struct Totals {
     pub moves: u64,
     /// Packs written.
     pub packs: u64,
+    /// Those of them that were made in place.
+    pub packs_in_place: u64,
     /// Index pages read from packs.
     pub pages: u64,
     /// Entries that producers appended to a shared tail themselves.
@@ -89,6 +91,7 @@ impl std::ops::AddAssign for Totals {
         self.waited += other.waited;
         self.moves += other.moves;
         self.packs += other.packs;
+        self.packs_in_place += other.packs_in_place;
         self.pages += other.pages;
         self.appended += other.appended;
         self.switches += other.switches;

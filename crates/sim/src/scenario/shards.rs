@@ -107,6 +107,7 @@ impl Shards {
         for core in &mut self.cores {
             let stats = core.broker().log().stats();
             self.totals.packs += stats.packs_written;
+            self.totals.packs_in_place += stats.packs_in_place;
             self.totals.pages += stats.index_pages_read;
         }
     }

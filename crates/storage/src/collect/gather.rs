@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::collect::in_place::Layout;
 use crate::collect::{Parts, STEP_WORK, Step, Walk};
 use crate::entry::TopicKey;
 use crate::event::Fetch;
@@ -32,7 +33,7 @@ pub(super) struct Piece {
     /// The page's place is set when the piece is laid out.
     pub(super) summary: Summary,
     pub(super) sources: Vec<Source>,
-    /// Its size in the pack.
+    /// The size of its copy.
     pub(super) stored_bytes: usize,
 }
 
@@ -44,17 +45,25 @@ pub(super) struct Gather {
     bytes: u64,
     /// The last extent visited is the end of the last piece.
     can_join: bool,
+    /// Present while the only source is a segment that may become the pack.
+    layout: Option<Layout>,
 }
 
 impl Gather {
-    pub(super) fn new(pack_bytes: u64) -> Gather {
+    pub(super) fn new(pack_bytes: u64, layout: Option<Layout>) -> Gather {
         Gather {
             pack_bytes,
             walk: Walk::default(),
             pieces: Vec::new(),
             bytes: 0,
             can_join: false,
+            layout,
         }
+    }
+
+    /// Returns whether the pieces of the result stay where they are.
+    pub(super) fn is_in_place(&self) -> bool {
+        self.layout.is_some()
     }
 
     pub(super) fn includes(&self, topic: TopicRef) -> bool {
@@ -70,8 +79,9 @@ impl Gather {
         let (mut work, merges) = (0, files[0].is_pack());
         while work < STEP_WORK {
             let slot = self.walk.topic(parts.topics);
-            let Some(slot) = slot.filter(|_| self.bytes < self.pack_bytes) else {
-                return Step::Done(self.finish());
+            let Some(slot) = slot.filter(|_| self.bytes < self.pack_bytes || self.is_in_place())
+            else {
+                return self.finish();
             };
             let (reference, key) = (parts.topics.reference(slot), parts.topics.key(slot));
             let topic = parts.topics.get(slot).expect("the walk found it");
@@ -97,7 +107,7 @@ impl Gather {
                     .load_page(slot, first, true, parts.topics, parts.io)
                 {
                     // The page cannot be read at present.
-                    Fetch::NotNeeded => Step::Done(self.finish()),
+                    Fetch::NotNeeded => self.finish(),
                     _ => Step::Poll,
                 };
             }
@@ -124,6 +134,7 @@ impl Gather {
                 && summary.entries() + u64::from(extent.entries()) <= EXTENT_ENTRIES_MAX.into()
                 && summary.bytes + extent.totals().bytes <= EXTENT_BYTES
         };
+        let continues = self.pieces.last().is_some_and(|it| it.topic == reference);
         if !(self.can_join && self.pieces.last().is_some_and(joins)) {
             self.pieces.push(Piece {
                 topic: reference,
@@ -163,24 +174,41 @@ impl Gather {
         piece.stored_bytes += bytes;
         self.bytes += bytes as u64;
         let (file, page) = (extent.file(), Arc::clone(page));
-        piece.sources.push(Source {
+        let source = Source {
             file,
             page,
             records,
-        });
+        };
+        if let Some(layout) = &mut self.layout {
+            layout.add(
+                (&source.page, source.records.clone()),
+                bytes as u64,
+                continues,
+            );
+            work += u64::from(extent.entries()) / 2;
+        }
+        piece.sources.push(source);
         work
     }
 
     /// Returns the pieces, or only those of a topic that has a large share of a pack. A pack of
     /// one topic is freed as that is consumed and moves with it, without being merged.
-    fn finish(&mut self) -> Vec<Piece> {
+    fn finish(&mut self) -> Step<Vec<Piece>> {
         let mut pieces = std::mem::take(&mut self.pieces);
+        match self.layout.as_ref().map(Layout::stays) {
+            Some(true) => return Step::Done(pieces),
+            Some(false) => {
+                *self = Gather::new(self.pack_bytes, None);
+                return Step::Continue;
+            }
+            None => {}
+        }
         let bytes = |of: &[Piece]| of.iter().map(|it| it.stored_bytes as u64).sum::<u64>();
         let mut topics = pieces.chunk_by(|a, b| a.topic == b.topic);
         if let Some(large) = topics.find(|of| bytes(of) >= self.pack_bytes / 4) {
             let topic = large[0].topic;
             pieces.retain(|piece| piece.topic == topic);
         }
-        pieces
+        Step::Done(pieces)
     }
 }

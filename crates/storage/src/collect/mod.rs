@@ -1,4 +1,4 @@
-//! Keeps the log short and packs dense, by copying live entries to new packs.
+//! Keeps the log short and packs dense, by moving live entries to new packs.
 //!
 //! ```text
 //! Sweep ------------------> Gather ---------------> Pack
@@ -7,11 +7,13 @@
 //! removes acked ones        sparse packs
 //! ```
 //!
-//! The source files are then without live entries, and are freed like any other. Every step is
+//! A segment that is mostly live is not copied, but becomes the pack [in place](in_place). The source
+//! files are then without live entries, and are freed like any other. Every step is
 //! short, and at most one disk operation is in flight.
 
 pub(crate) mod evict;
 mod gather;
+mod in_place;
 mod pack;
 pub(crate) mod sweep;
 
@@ -20,6 +22,7 @@ use std::ops::Range;
 use pelton_ordered::CompactSort;
 
 use crate::collect::gather::Gather;
+use crate::collect::in_place::Layout;
 use crate::collect::pack::PackWriter;
 use crate::collect::sweep::{AckedExtent, Removal, Sweep};
 use crate::entry::TopicSlot;
@@ -115,6 +118,7 @@ pub(crate) struct Collector {
     window_bytes: usize,
     slice_bytes: usize,
     publish_time: Option<PublishTime>,
+    links_segments: bool,
     phase: Phase,
     /// The files being copied, each with a reference.
     sources: Vec<SegmentSlot>,
@@ -149,6 +153,7 @@ impl Collector {
             window_bytes: options.collect_bytes as usize,
             slice_bytes: options.collect_write_bytes as usize,
             publish_time: options.publish_time,
+            links_segments: options.links_segments,
             phase: Phase::Idle,
             sources: Vec::new(),
             window: PageBuf::default(),
@@ -178,8 +183,8 @@ impl Collector {
 
     /// Returns the size of the buffer, or its limit while a pack is being written.
     pub(crate) fn buffer_bytes(&self) -> u64 {
-        match self.phase {
-            Phase::Pack(_) => self.window_bytes as u64,
+        match &self.phase {
+            Phase::Pack(pack) if !pack.is_in_place() => self.window_bytes as u64,
             _ => self.window.capacity() as u64,
         }
     }
@@ -262,11 +267,17 @@ impl Collector {
             }
             Phase::Gather(gather) => {
                 let step = gather.step(&self.sources, parts);
+                let in_place = gather.is_in_place().then(|| self.sources[0]);
                 match self.schedule(step, now_ns) {
                     Some(pieces) if pieces.is_empty() => self.end_round(false, parts),
                     Some(pieces) => {
                         let window = (std::mem::take(&mut self.window), self.window_bytes);
-                        let pack = PackWriter::new(pieces, window, self.publish_time, parts.io);
+                        let pack = PackWriter::new(
+                            (pieces, in_place),
+                            window,
+                            self.publish_time,
+                            parts.io,
+                        );
                         self.phase = Phase::Pack(Box::new(pack));
                     }
                     None => {}
@@ -346,12 +357,24 @@ impl Collector {
         // Recovery relies on a block preceding the log's own packs.
         if may_merge && parts.writer.synced_seq() > 0 {
             let entries_max = self.index_bytes / (2 * INDEX_RECORD_BYTES);
-            self.sources = segments
-                .packs()
-                .to_merge(pack_bytes, entries_max, slack_bytes);
+            // A pack that was made in place is as large as its segment.
+            let lone_bytes = if parts.is_disk_full {
+                pack_bytes
+            } else {
+                u64::MAX
+            };
+            self.sources =
+                segments
+                    .packs()
+                    .to_merge((pack_bytes, lone_bytes), entries_max, slack_bytes);
         }
-        if self.sources.is_empty() {
-            self.sources.extend(segment.map(|it| it.slot));
+        let mut layout = None;
+        if let Some(segment) = segment.filter(|_| self.sources.is_empty()) {
+            self.sources.push(segment.slot);
+            // On a full disk, only a copy frees space.
+            if self.links_segments && !parts.is_disk_full {
+                layout = Layout::new(segment.slot, segments);
+            }
         }
         if self.sources.is_empty() {
             let remains = segments.live_segments().any(|it| Some(it.slot) == through);
@@ -366,7 +389,7 @@ impl Collector {
         for &source in &self.sources {
             segments.begin_read(source);
         }
-        self.phase = Phase::Gather(Gather::new(pack_bytes));
+        self.phase = Phase::Gather(Gather::new(pack_bytes, layout));
     }
 
     /// Schedules the next round: at once after progress, and otherwise after a rest.

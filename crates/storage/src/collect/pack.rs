@@ -3,6 +3,9 @@
 //! The pack is sorted by topic and its sources are not. It is therefore written one *window* at a
 //! time: the entries of a window are read in the order of their files, and each is copied to its
 //! place in the buffer. The window is then stored in *slices*, so that commits get the disk in between.
+//!
+//! A pack that is made [in place](super::in_place) has no window. Its entries are read only if the directory
+//! needs their producers' publish times.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,8 +15,10 @@ use std::ops::Range;
 use crate::collect::gather::{Piece, Source};
 use crate::collect::{Parts, STEP_WORK, Step};
 use crate::format::ENTRIES_HEADER_BYTES;
-use crate::format::entry::{decode_entry, stored_bytes};
+use crate::format::entry::{encode_entry, stored_bytes};
 use crate::format::pack::{PackRef, PageBuilder, Region, push_trailer};
+use crate::format::places::GroupEntry;
+use crate::format::run::{Decoder, Shape};
 use crate::op::{DiskDone, DiskOpKind, SegmentId};
 use crate::options::PublishTime;
 use crate::page::{PAGE_BYTES, PageBuf};
@@ -41,12 +46,16 @@ struct Cursor {
 #[derive(Clone, Debug)]
 struct Placement {
     from: Range<usize>,
-    to: usize,
+    shape: Shape,
+    /// Its place in the window, where it has the full header.
+    to: Range<usize>,
     piece: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
+    /// Giving the segment the name of the pack.
+    Link,
     /// Assigning pieces to the window.
     Layout,
     Read {
@@ -66,6 +75,7 @@ enum State {
 #[derive(Debug)]
 pub(super) struct PackWriter {
     id: SegmentId,
+    is_in_place: bool,
     pieces: Vec<Piece>,
     /// The first piece that is not laid out, or later not installed.
     next: usize,
@@ -91,20 +101,24 @@ pub(super) struct PackWriter {
 }
 
 impl PackWriter {
+    /// `in_place` is the segment that holds all the pieces, if they stay there.
     pub(super) fn new(
-        pieces: Vec<Piece>,
+        (pieces, in_place): (Vec<Piece>, Option<SegmentSlot>),
         (mut window, window_bytes): (PageBuf, usize),
         publish_time: Option<PublishTime>,
         io: &mut Io,
     ) -> PackWriter {
         let bytes: usize = pieces.iter().map(|it| it.stored_bytes).sum();
         let capacity = bytes.next_multiple_of(PAGE_BYTES).min(window_bytes);
-        if window.capacity() < capacity {
+        if in_place.is_some() {
+            window = PageBuf::default();
+        } else if window.capacity() < capacity {
             window = PageBuf::new(capacity);
         }
         window.set_len(0);
-        PackWriter {
+        let mut writer = PackWriter {
             id: io.segments.packs_mut().new_id(true),
+            is_in_place: in_place.is_some(),
             pieces,
             next: 0,
             state: State::Layout,
@@ -121,7 +135,18 @@ impl PackWriter {
             index: Vec::new(),
             index_at: 0,
             publish_time,
+        };
+        if let Some(segment) = in_place {
+            io.segments.share(segment);
+            let (shard, packs) = (None, vec![(io.segments.id(segment), writer.id)]);
+            writer.in_flight = Some(io.ops.push(DiskOpKind::Link { shard, packs }));
+            (writer.state, writer.stored) = (State::Link, io.segments.bytes(segment));
         }
+        writer
+    }
+
+    pub(super) fn is_in_place(&self) -> bool {
+        self.is_in_place
     }
 
     pub(super) fn includes(&self, topic: TopicRef) -> bool {
@@ -147,11 +172,15 @@ impl PackWriter {
     /// Writes at most `slice_bytes`, which are whole pages. The result is whether the pack was written.
     pub(super) fn step(&mut self, slice_bytes: usize, parts: &mut Parts<'_>) -> Step<bool> {
         self.slice_bytes = slice_bytes;
-        let done = self.done.take().and_then(|done| {
-            let buffer = done.buffer?;
-            Some((done.result == Ok(buffer.len()), buffer))
-        });
+        let done = self.done.take().map(|it| (it.result, it.buffer));
+        let is_linked = matches!((self.state, &done), (State::Link, Some((Ok(_), _))));
+        let done = done.and_then(|(result, buffer)| buffer.map(|it| (result == Ok(it.len()), it)));
         match (self.state, done) {
+            (State::Link, _) if self.in_flight.is_some() => Step::Wait,
+            (State::Link, _) if is_linked => {
+                self.state = State::Layout;
+                Step::Continue
+            }
             (State::Layout, _) => self.lay_out(parts.io),
             (State::Install(pack), _) => self.install(pack, parts),
             (
@@ -211,7 +240,7 @@ impl PackWriter {
             work += piece.summary.entries() + 16;
             self.lay_out_next();
         }
-        match self.window.is_empty() {
+        match self.order.is_empty() {
             true => {
                 let crc = self.finish_index();
                 self.store_index(crc, io)
@@ -223,20 +252,32 @@ impl PackWriter {
     /// Gives the next piece its place in the window, and encodes its head and page.
     fn lay_out_next(&mut self) {
         let (piece, at) = (&mut self.pieces[self.next], self.window.len());
-        self.window.set_len(at + piece.stored_bytes);
         let summary = &mut piece.summary;
-        summary.encode_head(&mut self.window.as_mut_slice()[at..]);
+        if !self.is_in_place {
+            self.window.set_len(at + piece.stored_bytes);
+            summary.encode_head(&mut self.window.as_mut_slice()[at..]);
+        }
         summary.times.produced_ms = self.publish_time.map_or(u64::MAX, |_| 0);
         let mut to = at + ENTRIES_HEADER_BYTES;
-        let mut page = PageBuilder::new(&mut self.index, (self.stored + to as u64) as u32);
+        let offset = (!self.is_in_place).then_some((self.stored + to as u64) as u32);
+        let mut page = PageBuilder::new(&mut self.index, offset);
         let mut numbers = summary.runs.iter().cloned().flatten();
         for source in piece.sources.drain(..) {
             let (start, mut first) = (to, None);
             for (location, hints) in source.page.entries(source.records.clone()) {
-                let entry = numbers.next().expect("the runs list every entry");
-                page.push(entry, location.bytes, location.messages, &hints);
+                let entry = GroupEntry {
+                    offset: location.offset,
+                    bytes: location.bytes,
+                    messages: location.messages,
+                    shape: location.shape,
+                    hints,
+                };
+                page.push(numbers.next().expect("the runs list every entry"), &entry);
                 first.get_or_insert(location.offset);
                 to += stored_bytes(location.bytes, &hints);
+            }
+            if self.is_in_place && self.publish_time.is_none() {
+                continue;
             }
             let (first, index) = (first.unwrap_or(0), self.cursors.len());
             self.order.push(Reverse((source.file, first, index)));
@@ -252,20 +293,26 @@ impl PackWriter {
 
     /// Reads the next entries of the window, or stores it if it is complete.
     fn read_or_store(&mut self, io: &mut Io) -> Step<bool> {
-        let Some(&Reverse((file, first, _))) = self.order.peek() else {
+        let Some(&Reverse((file, first, cursor))) = self.order.peek() else {
             self.cursors.clear();
+            if self.is_in_place {
+                self.state = State::Layout;
+                return Step::Continue;
+            }
             let used = self.window.len();
             self.window.set_len(used.next_multiple_of(PAGE_BYTES));
             self.window.as_mut_slice()[used..].fill(0);
             return self.store_window(0, io);
         };
-        let offset = u64::from(first) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+        let Source { page, records, .. } = &self.cursors[cursor].source;
+        let start = page.get(records.start).map_or(first, |it| it.start());
+        let offset = u64::from(start) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         let mut stop = u64::from(first);
         self.placements.clear();
         while let Some(mut next) = self.order.peek_mut() {
             let cursor = &mut self.cursors[next.0.2];
             let Source { page, records, .. } = &mut cursor.source;
-            let mut location = *page
+            let mut location = page
                 .get(records.start)
                 .expect("the cursor is not at its end");
             location.segment = next.0.0;
@@ -275,9 +322,16 @@ impl PackWriter {
                 break;
             }
             let from = (u64::from(location.offset) - offset) as usize..(end - offset) as usize;
-            let (to, piece) = (cursor.to, cursor.piece);
-            (cursor.to, stop, records.start) = (to + from.len(), end, records.start + 1);
-            self.placements.push(Placement { from, to, piece });
+            let (shape, piece) = (location.shape, cursor.piece);
+            let growth = Shape::FULL.header_bytes(false) - shape.header_bytes(false);
+            let to = cursor.to..cursor.to + from.len() + growth;
+            (cursor.to, stop, records.start) = (to.end, end, records.start + 1);
+            self.placements.push(Placement {
+                from,
+                shape,
+                to,
+                piece,
+            });
             match page.get(records.start) {
                 Some(location) => next.0.1 = location.offset,
                 None => drop(PeekMut::pop(next)),
@@ -310,20 +364,45 @@ impl PackWriter {
         Step::Wait
     }
 
-    /// Copies the entries of a read to the window. Returns whether all are intact.
+    /// Copies the entries of a read to the window, if there is one. Returns whether all are intact.
     fn copy(&mut self, read: &[u8], io: &mut Io) -> bool {
-        let (window, mut are_intact) = (self.window.as_mut_slice(), true);
-        for Placement { from, to, piece } in self.placements.iter().cloned() {
-            let (stored, summary) = (&read[from], &mut self.pieces[piece].summary);
-            window[to..to + stored.len()].copy_from_slice(stored);
-            io.stats.collected_bytes += stored.len() as u64;
-            let meta = decode_entry(stored).map(|it| it.meta).filter(|meta| {
-                (meta.stored_bytes(), meta.position.ledger) == (stored.len(), summary.ledger)
+        let (mut decoder, mut are_intact) = (Decoder::new(read), true);
+        for Placement {
+            from,
+            shape,
+            to,
+            piece,
+        } in self.placements.iter().cloned()
+        {
+            let summary = &mut self.pieces[piece].summary;
+            let entry = decoder.decode(from.start, shape).filter(|it| {
+                let (meta, end) = (&it.meta, it.meta.offset as usize + it.meta.bytes as usize);
+                (meta.stored_bytes(), end, meta.position.ledger)
+                    == (to.len(), from.end, summary.ledger)
             });
-            are_intact &= meta.is_some();
+            are_intact &= entry.is_some();
+            if !self.is_in_place {
+                io.stats.collected_bytes += to.len() as u64;
+                let (stored, out) = (&read[from.clone()], &mut self.window.as_mut_slice()[to]);
+                if let Some(it) = entry.filter(|_| shape.is_follower()) {
+                    encode_entry(
+                        out,
+                        &it.meta,
+                        it.epoch,
+                        &stored[shape.header_bytes(false)..],
+                    );
+                } else {
+                    // A damaged follower gets zeros for the rest of its header.
+                    let (zeros, out) = out.split_at_mut(out.len() - stored.len());
+                    zeros.fill(0);
+                    out.copy_from_slice(stored);
+                }
+            }
             if let Some(publish_time) = self.publish_time {
-                let own = meta
-                    .map(|it| publish_time(&stored[it.offset as usize..]).unwrap_or(it.publish_ms));
+                let own = entry.map(|it| {
+                    publish_time(&read[it.meta.offset as usize..from.end])
+                        .unwrap_or(it.meta.publish_ms)
+                });
                 let times = &mut summary.times;
                 times.produced_ms = times.produced_ms.max(own.unwrap_or(times.max_ms));
             }
@@ -355,7 +434,7 @@ impl PackWriter {
             piece.summary.encode(&mut self.index);
         }
         let directory = Region::of(self.index_at as usize + pages, &self.index[pages..]);
-        push_trailer(&mut self.index, directory);
+        push_trailer(&mut self.index, directory, self.is_in_place);
         directory.crc
     }
 
@@ -386,10 +465,12 @@ impl PackWriter {
         let pack = packs.insert(PackFile::new(
             PackRef { id, crc, alias },
             self.stored,
+            self.is_in_place,
             summaries,
         ));
         parts.writer.record_pack(packs.list(pack));
         parts.io.stats.packs_written += 1;
+        parts.io.stats.packs_in_place += u64::from(self.is_in_place);
         (self.state, self.next) = (State::Install(pack), 0);
     }
 

@@ -117,10 +117,12 @@ impl Disk {
         Log::recover(options, &self.infos(), &mut read)
     }
 
-    /// Returns the size of all files.
+    /// Returns the size of all files. One with two names counts once.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.files.values().map(|it| it.cached.len() as u64).sum()
+        let is_counted = |it: &&File| it.segment.is_none_or(|id| !self.files.contains_key(&id));
+        let files = self.files.values().filter(is_counted);
+        files.map(|it| it.cached.len() as u64).sum()
     }
 
     fn room_bytes(&self) -> Option<u64> {
@@ -178,14 +180,17 @@ impl Disk {
         disk_of: impl Fn(&mut T) -> &mut Disk,
         (shard, index): (usize, usize),
     ) -> DiskDone {
-        if let DiskOpKind::Link { shard: from, .. } =
-            disk_of(&mut disks[shard]).in_flight[index].op.kind
+        if let DiskOpKind::Link {
+            shard: Some(from), ..
+        } = disk_of(&mut disks[shard]).in_flight[index].op.kind
         {
             let packs = disk_of(&mut disks[from as usize])
                 .files
                 .iter()
                 .filter(|(id, _)| id.is_pack());
-            let packs = packs.map(|(&id, file)| (id, file.clone())).collect();
+            let packs = packs
+                .map(|(&id, file)| (id, File::new(file.cached.clone())))
+                .collect();
             disk_of(&mut disks[shard]).linkable = packs;
         }
         disk_of(&mut disks[shard]).complete(index)
@@ -427,6 +432,13 @@ impl Disk {
                 let result = fault.map_or(Ok(stored), |_| Err(error(DiskError::ENOSPC, "no room")));
                 done(id, result, Some(buffer))
             }
+            DiskOpKind::Link { shard: None, packs } => {
+                if self.take_fault(|fault| fault == Fault::Create).is_some() {
+                    return done(id, Err(error(DiskError::EIO, "link failed")), None);
+                }
+                self.link_segments(&packs);
+                done(id, Ok(0), None)
+            }
             DiskOpKind::Link { packs, .. } => {
                 let mut theirs = std::mem::take(&mut self.linkable);
                 let fault = self.take_fault(|fault| fault == Fault::Create);
@@ -459,13 +471,34 @@ impl Disk {
         }
     }
 
+    fn link_segments(&mut self, packs: &[(SegmentId, SegmentId)]) {
+        for &(segment, pack) in packs {
+            match self
+                .files
+                .get(&segment)
+                .filter(|it| it.dirty().next().is_none())
+            {
+                Some(file) => {
+                    let mut file = file.clone();
+                    file.segment = Some(segment);
+                    self.add(pack, file);
+                }
+                None => self.misuse = Some(format!("link to missing or unsynced {segment}")),
+            }
+        }
+    }
+
     fn store(&mut self, pack: SegmentId, offset: u64, bytes: &[u8]) {
         let file = self.files.entry(pack).or_default();
         if file.cached.len() as u64 != offset {
             self.misuse = Some(format!("a write at {offset} does not append to {pack}"));
         }
-        file.write(offset as usize, bytes);
-        file.sync_all();
+        for id in [Some(pack), file.segment].into_iter().flatten() {
+            if let Some(file) = self.files.get_mut(&id) {
+                file.write(offset as usize, bytes);
+                file.sync_all();
+            }
+        }
     }
 
     /// A commit is a write and a sync in one operation, so the faults of both apply.
@@ -545,6 +578,9 @@ impl Disk {
 
     /// Recycles a segment up to a stage: 0 unchanged, 1 renamed, 2 header rewritten.
     fn rename(&mut self, from: SegmentId, to: SegmentId, header: &PageBuf, step: u64) {
+        if self.files.values().any(|it| it.segment == Some(from)) {
+            self.misuse = Some(format!("recycling {from}, which is a pack too"));
+        }
         if step == 0 {
             return;
         }
@@ -618,6 +654,7 @@ impl Disk {
                 let stored = rng.below(buffer.len() as u64 + 1) as usize;
                 self.store(segment, offset, &buffer.as_slice()[..stored]);
             }
+            DiskOpKind::Link { shard: None, packs } if rng.one_in(2) => self.link_segments(&packs),
             DiskOpKind::Unlink { segment } if rng.one_in(2) => {
                 self.files.remove(&segment);
             }

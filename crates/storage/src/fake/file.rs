@@ -21,6 +21,8 @@ pub struct File {
     device: OrderedMap<usize, Vec<u8>>,
     /// Pages that the kernel considers dirty.
     dirty: OrderedSet<usize>,
+    /// For a pack that was made in place, the other name of its file.
+    pub(super) segment: Option<SegmentId>,
 }
 
 /// A copy of a cached page, with its number.

@@ -1,9 +1,10 @@
 //! Encoding of a stored entry.
 
 use crate::entry::{Encoding, EntryMeta, Hints, NewEntry};
+use crate::format::Reader;
 use crate::position::Position;
 
-/// Bytes of the header before each stored entry.
+/// Bytes of the full header. Only a [follower](super::run) has a shorter one.
 ///
 /// ```text
 ///  0 u32 crc32c of all bytes from 4 on              32 u64 producer
@@ -42,7 +43,7 @@ pub(crate) fn stored_bytes(payload_bytes: u32, hints: &Hints) -> usize {
 }
 
 impl NewEntry<'_> {
-    /// Returns the encoded size.
+    /// Returns the encoded size with the full header.
     #[inline]
     pub(crate) fn stored_bytes(&self) -> usize {
         let times = times_bytes(self.hints().is_timed());
@@ -51,7 +52,7 @@ impl NewEntry<'_> {
 }
 
 impl EntryMeta {
-    /// Returns the encoded size.
+    /// Returns the encoded size with the full header.
     #[inline]
     pub(crate) fn stored_bytes(&self) -> usize {
         stored_bytes(self.payload_bytes(), &self.hints())
@@ -92,51 +93,34 @@ pub(crate) struct StoredEntry {
     pub(crate) epoch: u32,
 }
 
-/// Decodes the entry at the start of `bytes`, with `offset` relative to `bytes`. Returns `None` if
-/// it is truncated or fails its checksum.
-pub(crate) fn decode_entry(bytes: &[u8]) -> Option<StoredEntry> {
-    let header = bytes.first_chunk::<ENTRY_HEADER_BYTES>()?;
+/// Returns the size that the header at the start of `bytes` gives its entry.
+#[inline]
+pub(crate) fn claimed_bytes(bytes: &[u8]) -> Option<usize> {
+    let meta = decode_header(bytes.first_chunk()?).meta;
+    (meta.offset as usize).checked_add(meta.bytes as usize)
+}
+
+/// Decodes a header without the times that may follow it, and verifies nothing.
+#[inline(always)]
+pub(crate) fn decode_header(header: &[u8; ENTRY_HEADER_BYTES]) -> StoredEntry {
     let u32_at = |at: usize| u32::from_le_bytes(header.as_chunks().0[at / 4]);
     let u64_at = |at: usize| u64::from_le_bytes(header.as_chunks().0[at / 8]);
-    let body_bytes = u32_at(4);
     let properties_bytes = u32_at(60) & PAYLOAD_BYTES_MAX as u32;
-    let is_timed = u32_at(60) & HAS_TIMES != 0;
-    let body_at =
-        (ENTRY_HEADER_BYTES + times_bytes(is_timed)).checked_add(properties_bytes as usize)?;
-    let end = body_at.checked_add(usize::try_from(body_bytes).ok()?)?;
-    if end - ENTRY_HEADER_BYTES > PAYLOAD_BYTES_MAX + TIMES_BYTES {
-        return None;
-    }
-    let covered = bytes.get(4..end)?;
-    if crc_fast::crc32_iscsi(covered) != u32_at(0) {
-        return None;
-    }
-    let times = bytes[ENTRY_HEADER_BYTES..].first_chunk::<TIMES_BYTES>();
-    let (deliver_at_ms, deadline_ms) = match times.filter(|_| is_timed) {
-        Some(times) => (
-            u64::from_le_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|i| times[i])),
-            u64::from_le_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|i| times[8 + i])),
-        ),
-        None => (0, 0),
-    };
-    if is_timed && deliver_at_ms | deadline_ms == 0 {
-        // The encoder never produces this, and its length would disagree with the index.
-        return None;
-    }
+    let header_bytes = ENTRY_HEADER_BYTES + times_bytes(u32_at(60) & HAS_TIMES != 0);
     let meta = EntryMeta {
         position: Position {
             ledger: u64_at(8),
             entry: u64_at(16),
         },
-        offset: body_at as u32,
-        bytes: body_bytes,
+        offset: header_bytes as u32 + properties_bytes,
+        bytes: u32_at(4),
         messages: u32_at(28),
         key_hash: u32_at(56),
         producer: u64_at(32),
         sequence: u64_at(40),
         publish_ms: u64_at(48),
-        deliver_at_ms,
-        deadline_ms,
+        deliver_at_ms: 0,
+        deadline_ms: 0,
         properties_bytes,
         is_numbered: u32_at(60) & IS_NUMBERED != 0,
         encoding: match u32_at(60) >> ENCODING_SHIFT & 3 {
@@ -147,10 +131,32 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Option<StoredEntry> {
         arrived_ns: 0,
         appended_ns: 0,
     };
-    Some(StoredEntry {
+    StoredEntry {
         meta,
         epoch: u32_at(24),
-    })
+    }
+}
+
+/// Decodes the entry at the start of `bytes`, with `offset` relative to `bytes`. Returns `None` if
+/// it is truncated or fails its checksum.
+pub(crate) fn decode_entry(bytes: &[u8]) -> Option<StoredEntry> {
+    let header = bytes.first_chunk()?;
+    let mut entry = decode_header(header);
+    let meta = &mut entry.meta;
+    if meta.bytes > PAYLOAD_BYTES_MAX as u32 - meta.properties_bytes {
+        return None;
+    }
+    let covered = bytes.get(4..(meta.offset + meta.bytes) as usize)?;
+    if crc_fast::crc32_iscsi(covered) != Reader::new(header).u32()? {
+        return None;
+    }
+    if (meta.offset - meta.properties_bytes) as usize > ENTRY_HEADER_BYTES {
+        let mut times = Reader::new(&bytes[ENTRY_HEADER_BYTES..]);
+        (meta.deliver_at_ms, meta.deadline_ms) = (times.u64()?, times.u64()?);
+        // The encoder never produces other times, and their length would disagree with the index.
+        meta.hints().is_timed().then_some(())?;
+    }
+    Some(entry)
 }
 
 #[cfg(test)]

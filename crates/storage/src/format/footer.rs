@@ -2,7 +2,8 @@
 
 use crate::entry::Hints;
 use crate::format::builder::BlockBuilder;
-use crate::format::entry::{ENTRY_HEADER_BYTES, times_bytes};
+use crate::format::places::{GroupEntry, Places, decode_hints, push_hints};
+use crate::format::run::Shape;
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, Reader,
     SECTION_HEADER_BYTES, push_varint, put_u32, section,
@@ -17,6 +18,8 @@ pub(crate) struct FooterBuilder {
     sections: u32,
     open_at: usize,
     open_count: u32,
+    /// Present if the open group has runs.
+    open_places: Option<Places>,
     /// Publish time of the previous entry, the base for delta encoding.
     last_ms: u64,
     blocks: u32,
@@ -36,6 +39,8 @@ pub(crate) struct GroupHead {
     pub(crate) offset: u32,
     pub(crate) count: u32,
     pub(crate) epoch: u32,
+    /// It indexes a `runs` section.
+    pub(crate) has_runs: bool,
 }
 
 /// The footer's summary of its segment.
@@ -52,11 +57,6 @@ pub(crate) struct Summary {
 const SUMMARY_BYTES: usize = 32;
 /// The bytes of groups that share a page with the block's header.
 const FIRST_PAGE_BYTES: usize = PAGE_BYTES - BLOCK_HEADER_BYTES;
-
-/// Flags for the hints that follow an entry.
-const HAS_KEY_HASH: u8 = 1;
-const HAS_PUBLISH_TIME: u8 = 2;
-const HAS_TIMES: u8 = 4;
 
 impl FooterBuilder {
     /// Continues the footer of a partly written segment, whose groups this holds.
@@ -139,6 +139,7 @@ impl FooterBuilder {
     pub(crate) fn begin_group(&mut self, head: &GroupHead) {
         self.open_at = self.groups.len();
         self.open_count = 0;
+        self.open_places = head.has_runs.then(Places::default);
         self.groups.extend_from_slice(&section::GROUP.to_le_bytes());
         self.groups.extend_from_slice(&[0; 4]);
         self.groups.extend_from_slice(&head.topic.to_le_bytes());
@@ -148,13 +149,17 @@ impl FooterBuilder {
         self.groups.extend_from_slice(&head.offset.to_le_bytes());
         self.groups.extend_from_slice(&[0; 4]);
         self.groups.extend_from_slice(&head.epoch.to_le_bytes());
-        self.groups.extend_from_slice(&[0; 4]);
+        (self.groups).extend_from_slice(&u32::from(head.has_runs).to_le_bytes());
     }
 
-    /// Adds an entry: bytes of its properties and body, messages, hints.
+    /// Adds an entry: bytes of its properties and body, messages, shape and hints.
     #[inline(always)]
-    pub(crate) fn entry(&mut self, bytes: u32, messages: u32, hints: &Hints) {
-        push_indexed(&mut self.groups, &mut self.last_ms, bytes, messages, hints);
+    pub(crate) fn entry(&mut self, bytes: u32, messages: u32, shape: Shape, hints: &Hints) {
+        let (out, last_ms) = (&mut self.groups, &mut self.last_ms);
+        match &mut self.open_places {
+            Some(places) => places.push((out, last_ms), (bytes, messages, shape), hints),
+            None => push_indexed(out, last_ms, bytes, messages, hints),
+        }
         self.open_count += 1;
     }
 
@@ -245,28 +250,6 @@ pub(super) fn push_indexed(
     }
 }
 
-fn push_hints(out: &mut Vec<u8>, last_ms: &mut u64, hints: &Hints) {
-    let at = out.len();
-    out.push(0);
-    let mut flags = 0;
-    if hints.key_hash != 0 {
-        flags |= HAS_KEY_HASH;
-        out.extend_from_slice(&hints.key_hash.to_le_bytes());
-    }
-    if hints.publish_ms != *last_ms {
-        flags |= HAS_PUBLISH_TIME;
-        let delta = hints.publish_ms.wrapping_sub(*last_ms).cast_signed();
-        push_varint(out, (delta << 1 ^ delta >> 63).cast_unsigned());
-        *last_ms = hints.publish_ms;
-    }
-    if hints.is_timed() {
-        flags |= HAS_TIMES;
-        out.extend_from_slice(&hints.deliver_at_ms.to_le_bytes());
-        out.extend_from_slice(&hints.deadline_ms.to_le_bytes());
-    }
-    out[at] = flags;
-}
-
 /// Decodes the index record of the entry at `offset`, and advances that past the entry.
 #[inline(always)]
 pub(super) fn decode_indexed(
@@ -275,15 +258,16 @@ pub(super) fn decode_indexed(
     offset: &mut u32,
 ) -> Option<GroupEntry> {
     let (bytes, messages) = (r.varint_u32()?, r.varint()?);
-    let hints = decode_hints(r, messages & 1 == 1, last_ms)?;
-    let header = ENTRY_HEADER_BYTES + times_bytes(hints.is_timed());
-    let end = offset.checked_add(bytes)?.checked_add(header as u32)?;
-    Some(GroupEntry {
-        offset: std::mem::replace(offset, end),
+    let flags = if messages & 1 == 1 { r.u8()? } else { 0 };
+    let entry = GroupEntry {
+        offset: *offset,
         bytes,
         messages: u32::try_from(messages >> 1).ok()?,
-        hints,
-    })
+        shape: Shape::FULL,
+        hints: decode_hints(r, flags, last_ms)?,
+    };
+    *offset = entry.checked_end()?;
+    Some(entry)
 }
 
 /// Reads a summary section.
@@ -307,23 +291,13 @@ pub(crate) fn decode_summary(payload: &[u8]) -> Option<Summary> {
     })
 }
 
-/// An entry in a footer group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct GroupEntry {
-    /// Byte offset of its stored header in the segment.
-    pub(crate) offset: u32,
-    /// Bytes of its properties and body.
-    pub(crate) bytes: u32,
-    pub(crate) messages: u32,
-    pub(crate) hints: Hints,
-}
-
 /// The encoded entries of a group section.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Group<'a> {
     records: Reader<'a>,
     offset: u32,
     count: u32,
+    has_runs: bool,
 }
 
 impl<'a> Group<'a> {
@@ -336,17 +310,18 @@ impl<'a> Group<'a> {
             offset: r.u32()?,
             count: r.u32()?,
             epoch: r.u32()?,
+            has_runs: r.u32().filter(|&it| it <= 1)? == 1,
         };
-        r.u32()?;
         head.first_entry.checked_add(u64::from(head.count))?;
         let (records, GroupHead { offset, count, .. }) = (r, head);
         let group = Group {
             records,
             offset,
             count,
+            has_runs: head.has_runs,
         };
-        // Each entry takes two bytes at least.
-        (u64::from(count) * 2 <= r.rest.len() as u64).then_some((head, group))
+        // Each entry takes a byte at least.
+        (u64::from(count) <= r.rest.len() as u64).then_some((head, group))
     }
 
     /// Decodes the entries. `last_ms` is the publish time of the previous entry in the footer,
@@ -357,40 +332,15 @@ impl<'a> Group<'a> {
         last_ms: &mut u64,
         mut entry: impl FnMut(GroupEntry),
     ) -> Option<()> {
+        let mut places = Places::at(self.offset);
         for _ in 0..self.count {
-            entry(decode_indexed(
-                &mut self.records,
-                last_ms,
-                &mut self.offset,
-            )?);
+            entry(match self.has_runs {
+                true => places.decode(&mut self.records, last_ms)?,
+                false => decode_indexed(&mut self.records, last_ms, &mut self.offset)?,
+            });
         }
         self.records.rest.is_empty().then_some(())
     }
-}
-
-#[inline(always)]
-fn decode_hints(r: &mut Reader<'_>, follow: bool, last_ms: &mut u64) -> Option<Hints> {
-    let mut hints = Hints::default();
-    let flags = if follow { r.u8()? } else { 0 };
-    if flags & !(HAS_KEY_HASH | HAS_PUBLISH_TIME | HAS_TIMES) != 0 {
-        return None;
-    }
-    if flags & HAS_KEY_HASH != 0 {
-        hints.key_hash = r.u32()?;
-    }
-    if flags & HAS_PUBLISH_TIME != 0 {
-        let delta = r.varint()?;
-        let delta = (delta >> 1) ^ (delta & 1).wrapping_neg();
-        *last_ms = last_ms.wrapping_add(delta);
-    }
-    if flags & HAS_TIMES != 0 {
-        (hints.deliver_at_ms, hints.deadline_ms) = (r.u64()?, r.u64()?);
-        if !hints.is_timed() {
-            return None;
-        }
-    }
-    hints.publish_ms = *last_ms;
-    Some(hints)
 }
 
 #[cfg(test)]
@@ -413,10 +363,11 @@ mod tests {
             offset: 4096,
             count: 0,
             epoch: 5,
+            has_runs: false,
         };
         footer.begin_group(&head);
-        footer.entry(10, 1, &Hints::default());
-        footer.entry(300, 7, &Hints::default());
+        footer.entry(10, 1, Shape::FULL, &Hints::default());
+        footer.entry(300, 7, Shape::FULL, &Hints::default());
         footer.end_group();
         let payload = footer.groups[SECTION_HEADER_BYTES..].to_vec();
         let mut entries = Vec::new();
@@ -454,14 +405,15 @@ mod tests {
             groups in prop::collection::vec(
                 prop::collection::vec((0..1u32 << 20, any::<u32>(), hints()), 1..20), 1..4,
             ),
+            has_runs in any::<bool>(),
         ) {
             let mut footer = FooterBuilder::default();
-            let head = GroupHead { topic: 1, ledger: 2, first_entry: 3, offset: 4096, count: 0, epoch: 5 };
+            let head = GroupHead { topic: 1, ledger: 2, first_entry: 3, offset: 4096, count: 0, epoch: 5, has_runs };
             for group in &groups {
                 let bound = footer.bytes_with(1, group.len());
                 footer.begin_group(&head);
                 for (bytes, messages, hints) in group {
-                    footer.entry(*bytes, *messages, hints);
+                    footer.entry(*bytes, *messages, Shape::FULL, hints);
                 }
                 footer.end_group();
                 prop_assert!(footer.bytes_with(0, 0) <= bound);
@@ -476,7 +428,7 @@ mod tests {
                 prop_assert_eq!(entries.len(), group.len());
                 for (entry, (bytes, messages, hints)) in entries.iter().zip(group) {
                     let expected = GroupEntry {
-                        offset, bytes: *bytes, messages: *messages, hints: *hints,
+                        offset, bytes: *bytes, messages: *messages, shape: Shape::FULL, hints: *hints,
                     };
                     prop_assert_eq!(*entry, expected);
                     offset += bytes + 64 + if hints.is_timed() { 16 } else { 0 };
@@ -488,6 +440,8 @@ mod tests {
         fn any_bytes_are_read_without_a_panic(payload in prop::collection::vec(any::<u8>(), 40..200)) {
             let mut payload = payload;
             put_u32(&mut payload, 28, 20);
+            let has_runs = payload[36] % 2;
+            put_u32(&mut payload, 36, has_runs.into());
             let _ = decode_group(&payload, &mut 7, |_| ());
         }
     }

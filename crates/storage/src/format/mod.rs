@@ -8,6 +8,9 @@
 //! block with a new section for an incomplete write, so the format of the directory or of the cluster
 //! keeps them out.
 //!
+//! Format 6 adds section 19 with its [runs](run), the footer groups of such sections, and packs that are
+//! made [in place](pack). It keeps earlier releases out in the same way.
+//!
 //! A segment file is a sequence of 4 KiB pages; all numbers are little endian.
 //!
 //! ```text
@@ -60,10 +63,11 @@
 //! 10 summary      (footer) u64 first sequence, u64 next segment, u32 crc before the first block,
 //!                 u32 blocks, u32 checkpoints started here, u32 ended here, their u64 numbers
 //! 11 group        (footer) u64 topic, u64 ledger, u64 first entry, u32 offset of the first stored
-//!                 entry, u32 count, u32 epoch, u32 zero, count x (varint bytes of properties and
+//!                 entry, u32 count, u32 epoch, u32 0, count x (varint bytes of properties and
 //!                 body, varint 2 x messages + 1 if hints follow; then u8 flags: 1 u32 hash of
 //!                 the key, 2 zigzag varint publish time - that of the entry before in this
-//!                 footer, 4 u64 deliver-at, u64 deadline)
+//!                 footer, 4 u64 deliver-at, u64 deadline). For section 19, the 0 is a 1 and the
+//!                 records are those of `places.rs`.
 //! 12 partial      u64 topic, u64 subscription, u64 ledger, u64 entry, u32 number of the first
 //!                 word, u32 words of the whole set, words x u64 bits: 1 is a message not acked
 //! 13 sequences    u64 topic, n x (u64 producer, u64 highest sequence); see also `dedup::FORGET`
@@ -77,6 +81,7 @@
 //!                 u64 Unix ms of the redelivery or 0, u16 crashes, u16 of those alone, u32 1 if it
 //!                 may be running, 2 if alone. The last record of an entry applies.
 //! 18 ids          u64 topic, n x (u128 hash of the id, u64 ledger, u64 entry, u64 publish time)
+//! 19 runs         like 1, but an entry may be a follower (`run.rs`)
 //! ```
 //!
 //! Trailer (last page of a sealed segment, 64 bytes used):
@@ -92,10 +97,14 @@ pub(crate) mod builder;
 pub(crate) mod description;
 pub(crate) mod entry;
 pub(crate) mod footer;
+pub(crate) mod gate;
 pub(crate) mod ids;
 pub(crate) mod pack;
+pub(crate) mod places;
+pub(crate) mod run;
 pub(crate) mod tail;
 
+use crate::format::run::Walk;
 use crate::page::PAGE_BYTES;
 use crate::position::Position;
 
@@ -134,6 +143,7 @@ pub(crate) mod section {
     pub(crate) const DESCRIPTION: u32 = 16;
     pub(crate) const ATTEMPTS: u32 = 17;
     pub(crate) const IDS: u32 = 18;
+    pub(crate) const RUNS: u32 = 19;
 }
 
 /// Returns the number of pages needed for `bytes`.
@@ -278,6 +288,15 @@ pub(crate) struct Section<'a> {
     /// Offset of the payload in the block.
     pub(crate) at: usize,
     pub(crate) payload: &'a [u8],
+}
+
+impl<'a> Section<'a> {
+    /// Returns the stored entries, if it has any.
+    pub(crate) fn entries(&self) -> Option<Walk<'a>> {
+        let stored = self.payload.get(ENTRIES_HEADER_BYTES..)?;
+        matches!(self.kind, section::ENTRIES | section::RUNS)
+            .then(|| Walk::new(stored, self.kind == section::RUNS))
+    }
 }
 
 /// An iterator over sections, which yields `None` for a malformed one.

@@ -13,6 +13,10 @@
 //! The *directory* has a [`Summary`] of each extent: its fields in order, as varints, with the
 //! number of runs and for each run the entry numbers skipped and present.
 //!
+//! A pack that is made *in place* is a whole sealed segment, followed by the index pages, the directory and
+//! the trailer, whose version is 5. Its extents list the entries that were live, where they lie in the
+//! blocks. Each of its index pages is a u32 0, and then the records of `places.rs`.
+//!
 //! Trailer (the last 24 bytes of the file, whose length is a multiple of 4 KiB):
 //! ```text
 //!  0 u32 magic "PPK1"       8 u32 version                    16 u32 length of the directory
@@ -22,7 +26,9 @@
 use std::ops::Range;
 
 use crate::entry::{Hints, TopicKey};
-use crate::format::footer::{GroupEntry, decode_indexed, push_indexed};
+use crate::format::entry::PAYLOAD_BYTES_MAX;
+use crate::format::footer::{decode_indexed, push_indexed};
+use crate::format::places::{GroupEntry, Places};
 use crate::format::{
     ENTRIES_HEADER_BYTES, Reader, SECTION_HEADER_BYTES, VERSION, push_section, push_varint,
     put_u32, put_u64, section,
@@ -32,7 +38,8 @@ use crate::page::PAGE_BYTES;
 use crate::position::Position;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"PPK1");
-const TRAILER_BYTES: usize = 24;
+pub(crate) const TRAILER_BYTES: usize = 24;
+const IN_PLACE_VERSION: u32 = 5;
 /// The most entries in an extent, which bounds the size of its page.
 pub(crate) const EXTENT_ENTRIES_MAX: u32 = 1_024;
 
@@ -210,6 +217,7 @@ impl Summary {
         }
         let is_sane = (1..=EXTENT_ENTRIES_MAX).contains(&entries)
             && summary.messages <= u64::from(entries) * u64::from(u32::MAX)
+            && summary.bytes <= u64::from(entries) * PAYLOAD_BYTES_MAX as u64
             && end < 1 << 60
             && summary.ledger != 0;
         is_sane.then_some(summary)
@@ -232,24 +240,32 @@ pub(crate) struct PageBuilder<'a> {
     start: usize,
     next_entry: u64,
     last_ms: u64,
+    /// Present in a pack that is made in place.
+    places: Option<Places>,
 }
 
 impl<'a> PageBuilder<'a> {
-    /// Starts the page of an extent whose first entry is stored at `offset`.
-    pub(crate) fn new(out: &'a mut Vec<u8>, offset: u32) -> PageBuilder<'a> {
+    /// Starts the page of an extent whose entries are copied to `offset`, or else stay in place.
+    pub(crate) fn new(out: &'a mut Vec<u8>, offset: Option<u32>) -> PageBuilder<'a> {
         let start = out.len();
-        out.extend_from_slice(&offset.to_le_bytes());
+        out.extend_from_slice(&offset.unwrap_or(0).to_le_bytes());
         PageBuilder {
             out,
             start,
             next_entry: 0,
             last_ms: 0,
+            places: offset.is_none().then(Places::default),
         }
     }
 
-    pub(crate) fn push(&mut self, entry: u64, bytes: u32, messages: u32, hints: &Hints) {
-        push_varint(self.out, entry - self.next_entry);
-        push_indexed(self.out, &mut self.last_ms, bytes, messages, hints);
+    pub(crate) fn push(&mut self, entry: u64, it: &GroupEntry) {
+        let (skipped, last_ms) = (entry - self.next_entry, &mut self.last_ms);
+        if let Some(places) = &mut self.places {
+            places.push_at((self.out, last_ms), skipped, it);
+        } else {
+            push_varint(self.out, skipped);
+            push_indexed(self.out, last_ms, it.bytes, it.messages, &it.hints);
+        }
         self.next_entry = entry + 1;
     }
 
@@ -264,20 +280,36 @@ impl<'a> PageBuilder<'a> {
 pub(crate) fn decode_page(page: &[u8], mut each: impl FnMut(u64, GroupEntry)) -> Option<()> {
     let mut r = Reader::new(page);
     let (mut offset, mut last_ms, mut next) = (r.u32()?, 0, 0_u64);
+    let mut places = (offset == 0).then(Places::default);
     while !r.rest.is_empty() {
-        let entry = next.checked_add(r.varint()?)?;
-        each(entry, decode_indexed(&mut r, &mut last_ms, &mut offset)?);
+        let (skipped, it) = match &mut places {
+            Some(places) => (
+                places.decode_jump(&mut r)?,
+                places.decode(&mut r, &mut last_ms)?,
+            ),
+            None => (
+                r.varint()?,
+                decode_indexed(&mut r, &mut last_ms, &mut offset)?,
+            ),
+        };
+        let entry = next.checked_add(skipped)?;
+        each(entry, it);
         next = entry.checked_add(1)?;
     }
     Some(())
 }
 
 /// Pads the end of a pack to whole pages, the last of which ends with the trailer.
-pub(crate) fn push_trailer(out: &mut Vec<u8>, directory: Region) {
+pub(crate) fn push_trailer(out: &mut Vec<u8>, directory: Region, is_in_place: bool) {
     out.resize((out.len() + TRAILER_BYTES).next_multiple_of(PAGE_BYTES), 0);
     let at = out.len() - TRAILER_BYTES;
     let Region { offset, bytes, crc } = directory;
-    let words = [MAGIC, 0, VERSION.into(), offset, bytes, crc];
+    let version = if is_in_place {
+        IN_PLACE_VERSION
+    } else {
+        VERSION.into()
+    };
+    let words = [MAGIC, 0, version, offset, bytes, crc];
     for (word, at) in words.into_iter().zip((at..).step_by(4)) {
         put_u32(out, at, word);
     }
@@ -285,28 +317,32 @@ pub(crate) fn push_trailer(out: &mut Vec<u8>, directory: Region) {
     put_u32(out, at + 4, crc);
 }
 
-/// Returns the place of the directory, given the end of a pack.
-pub(crate) fn decode_trailer(end: &[u8]) -> Option<Region> {
+/// Given the end of a pack, returns the place of its directory and whether it was made in place.
+pub(crate) fn decode_trailer(end: &[u8]) -> Option<(Region, bool)> {
     let trailer = end.last_chunk::<TRAILER_BYTES>()?;
     let mut r = Reader::new(trailer);
-    let expected = [MAGIC, crc_fast::crc32_iscsi(&trailer[8..]), VERSION.into()];
-    ([r.u32()?, r.u32()?, r.u32()?] == expected).then_some(Region {
+    let is_intact = [r.u32()?, r.u32()?] == [MAGIC, crc_fast::crc32_iscsi(&trailer[8..])];
+    let version = r
+        .u32()
+        .filter(|it| [VERSION.into(), IN_PLACE_VERSION].contains(it))?;
+    let directory = Region {
         offset: r.u32()?,
         bytes: r.u32()?,
         crc: r.u32()?,
-    })
+    };
+    is_intact.then_some((directory, version == IN_PLACE_VERSION))
 }
 
 /// Given the end of a pack, returns the offset from which recovery reads it for its directory.
 #[must_use]
 pub fn pack_directory_offset(end: &[u8]) -> Option<u64> {
-    decode_trailer(end).map(|region| region.aligned().start)
+    decode_trailer(end).map(|(region, _)| region.aligned().start)
 }
 
 /// Given a pack from `offset` to its end, returns whether that holds its directory, intact.
 #[must_use]
 pub fn has_pack_directory(end: &[u8], offset: u64) -> bool {
-    decode_trailer(end).is_some_and(|region| region.verified(end, offset).is_some())
+    decode_trailer(end).is_some_and(|(region, _)| region.verified(end, offset).is_some())
 }
 
 /// A log's reference to a pack.
@@ -351,11 +387,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::format::run::Shape;
 
     proptest! {
         #[test]
         fn a_pack_index_round_trips_and_a_flipped_bit_is_detected(
             runs in prop::collection::vec((1..1u64 << 40, 1..20u64), 1..20),
+            is_in_place in any::<bool>(),
             flip in any::<prop::sample::Index>(),
         ) {
             let mut end = 0;
@@ -365,24 +403,30 @@ mod tests {
             });
             let (runs, mut file) = (runs.collect::<Vec<_>>(), Vec::new());
             let hints = |entry| Hints { publish_ms: entry, deadline_ms: entry % 2, ..Hints::default() };
-            let mut page = PageBuilder::new(&mut file, 32);
+            let mut page = PageBuilder::new(&mut file, Some(32).filter(|_| !is_in_place));
+            let (mut entries, mut offset) = (Vec::new(), 32);
             for entry in runs.iter().cloned().flatten() {
-                page.push(entry, 10, 2, &hints(entry));
+                let follows = is_in_place && entry % 2 == 0;
+                offset += u32::from(is_in_place && (entry % 3 == 0 || entries.is_empty())) * 500;
+                let shape = Shape::follower(90, entry as u8 / 2 % 8).filter(|_| follows).unwrap_or_default();
+                let it = GroupEntry { offset, bytes: 10, messages: 2, shape, hints: hints(entry) };
+                page.push(entry, &it);
+                entries.push((entry, it));
+                offset = it.end() as u32;
             }
             let (topic, page, times) = (TopicKey(1), page.finish(), Times::of(&hints(3)));
             let summary = Summary { topic, ledger: 2, epoch: 3, messages: 4, bytes: 5, page, times, runs };
             let at = file.len();
             summary.encode(&mut file);
             let (used, directory) = (file.len(), Region::of(at, &file[at..]));
-            push_trailer(&mut file, directory);
+            push_trailer(&mut file, directory, is_in_place);
             let read = |file: &[u8]| {
-                let directory = decode_trailer(file)?;
+                let directory = decode_trailer(file).filter(|it| it.1 == is_in_place)?.0;
                 let summaries = decode_directory(directory.verified(file, 0)?, directory.offset)?;
                 let mut entries = Vec::new();
-                decode_page(summaries[0].page.verified(file, 0)?, |at, it| entries.push((at, it.hints)))?;
+                decode_page(summaries[0].page.verified(file, 0)?, |at, it| entries.push((at, it)))?;
                 Some((summaries, entries))
             };
-            let entries = summary.runs.iter().cloned().flatten().map(|at| (at, hints(at))).collect();
             prop_assert_eq!(read(&file), Some((vec![summary], entries)));
             let bit = flip.index((used + TRAILER_BYTES) * 8);
             let byte = if bit / 8 < used { bit / 8 } else { file.len() - 1 - (bit / 8 - used) };

@@ -40,17 +40,19 @@ impl Log {
                 + id.map_or(0, |_| SentId::LONE_BYTES);
             footer_bytes += FOOTER_BYTES_MAX;
         }
-        let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
-        // A write with acks drains a backlog, so it may use the margin.
-        let is_lent = !acks.is_empty() && store.lend_margin(true);
-        let admitted = match entries.clone().next() {
-            Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut self.events),
-            None => store.admit_acks(bytes, now_ns, &mut self.events),
+        let admit = |log: &mut Log, _| {
+            let store = log.store.as_mut().ok_or(Refused::NoDisk)?;
+            match entries.clone().next() {
+                Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut log.events),
+                None => store.admit_acks(bytes, now_ns, &mut log.events),
+            }
         };
-        if is_lent {
-            store.lend_margin(false);
+        match acks {
+            [] => admit(self, false)?,
+            // A write with acks drains a backlog, so it may use the margin.
+            _ => Log::with_margin(self, |it| it, admit)?,
         }
-        admitted?;
+        let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
         Ok(store.writer_mut().append_all(
             &mut self.topics,
             (entries, acks),
@@ -77,10 +79,7 @@ impl Log {
     ) -> Result<Appended, Refused> {
         let is_stored = self.topics.durability(slot).is_stored();
         let result = if subs.is_empty() || !is_stored {
-            self.lend_margin(true);
-            let appended = self.append(slot, entry, now_ns);
-            self.lend_margin(false);
-            appended
+            Log::with_margin(self, |it| it, |log, _| log.append(slot, entry, now_ns))
         } else {
             let (ordinal, mut appended) = (self.end(slot), None);
             let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));

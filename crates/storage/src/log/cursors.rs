@@ -34,8 +34,16 @@ impl Log {
     }
 
     /// Returns whether an [`AckDelta::Attempts`] may be recorded now.
-    pub fn can_record_attempts(&mut self) -> bool {
+    #[must_use]
+    pub fn can_record_attempts(&self) -> bool {
         self.can_record() && self.writes_format_5()
+    }
+
+    /// Returns whether attempts and ids can be stored.
+    #[inline]
+    #[must_use]
+    pub fn writes_format_5(&self) -> bool {
+        self.options.format_gate.allows(5)
     }
 
     /// Returns whether the previous run has ended without a clean shutdown.

@@ -63,7 +63,7 @@ impl Log {
     }
 
     /// Like [`Log::memory_use`], without the parts of free blocks that were never written, and with the
-    /// buffers of large commits. The backlog still includes [those of each topic](Log::topic_memory).
+    /// buffers of large commits. The backlog still includes [those of each topic](Log::untouched_bytes).
     #[must_use]
     pub fn resident_memory(&self) -> MemoryUse {
         let mut memory = self.memory_use();
@@ -72,17 +72,19 @@ impl Log {
         memory
     }
 
-    /// Returns the memory of a topic's state that [`Log::memory_use`] does not include, and the part of its
-    /// backlog that was never written.
+    /// Returns the memory of a topic's state that [`Log::memory_use`] does not include.
+    #[must_use]
+    pub fn state_bytes(&self, slot: TopicSlot) -> usize {
+        self.topics.get(slot).map_or(0, |it| it.fixed_bytes())
+    }
+
+    /// Returns the part of a topic's backlog that was never written.
     ///
     /// After a burst, a shared tail has large spare blocks that it may never use. They count in full
     /// against the limits, but take no physical memory yet.
     #[must_use]
-    pub fn topic_memory(&self, slot: TopicSlot) -> (usize, u64) {
-        let topic = self.topics.get(slot);
-        topic.map_or((0, 0), |it| {
-            (it.fixed_bytes(), it.buffers().untouched_bytes())
-        })
+    pub fn untouched_bytes(&self, slot: TopicSlot) -> u64 {
+        (self.topics.get(slot)).map_or(0, |it| it.buffers().untouched_bytes())
     }
 
     /// Returns the bytes of the memory topics' backlog, and its limit.

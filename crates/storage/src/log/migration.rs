@@ -235,10 +235,7 @@ impl Log {
         self.topics.continue_at(slot, meta.position);
         let entry = meta.to_new(buf.properties(at), buf.body(at));
         // The original is removed afterwards, so the files do not grow for long.
-        self.lend_margin(true);
-        let appended = self.append(slot, &entry, now_ns);
-        self.lend_margin(false);
-        appended
+        Log::with_margin(self, |it| it, |log, _| log.append(slot, &entry, now_ns))
     }
 
     /// Completes a copy. The topic may be used once the returned ticket is synced.

@@ -2,7 +2,6 @@
 
 mod atomic;
 mod cursors;
-mod format_gate;
 mod holes;
 mod ids;
 mod lookup;
@@ -24,7 +23,6 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events, LogEvent, Refused};
 use crate::format::description::Description;
 use crate::format::entry::PAYLOAD_BYTES_MAX;
-use crate::log::format_gate::FormatGate;
 use crate::op::{DiskDone, DiskError, DiskOp, Execute, SegmentId};
 use crate::options::Options;
 use crate::recovery::rebuild::rebuild;
@@ -55,7 +53,6 @@ pub struct Log {
     is_cut: bool,
     /// Whether the previous run has ended without a clean shutdown.
     has_crashed: bool,
-    format_gate: Option<FormatGate>,
 }
 
 /// The result of [`Log::recover`].
@@ -141,7 +138,6 @@ impl Log {
             last_mapped: Ticket(0),
             is_cut: false,
             has_crashed: false,
-            format_gate: None,
         }
     }
 

@@ -26,9 +26,22 @@ impl Log {
         (self.store.as_mut()?).maintain(now_ns, &mut self.topics, readers)
     }
 
-    /// Sets whether appends may grow the files into the disk's margin. Returns whether that is a change.
-    pub fn lend_margin(&mut self, is_lent: bool) -> bool {
-        (self.store.as_mut()).is_some_and(|store| store.lend_margin(is_lent))
+    /// Calls `work`, and meanwhile lets the appends to the log of `owner` grow the files into the disk's
+    /// margin. Its second argument is false if they could already.
+    pub fn with_margin<O, T>(
+        owner: &mut O,
+        log_of: impl Fn(&mut O) -> &mut Self,
+        work: impl FnOnce(&mut O, bool) -> T,
+    ) -> T {
+        let lend = |owner: &mut O, is_lent| {
+            (log_of(owner).store.as_mut()).is_some_and(|store| store.lend_margin(is_lent))
+        };
+        let is_new = lend(owner, true);
+        let result = work(owner, is_new);
+        if is_new {
+            lend(owner, false);
+        }
+        result
     }
 
     /// Turns entries of a durable topic into holes.

@@ -46,7 +46,7 @@ impl ReadPlan {
         if ordinals.is_empty() || segment == SegmentSlot::PENDING {
             return None;
         }
-        let offset = u64::from(location.offset) / page * page;
+        let offset = u64::from(location.start()) / page * page;
         let (mut stop, mut next) = (index.stored_end(first, &location), first + 1);
         let (mut entries, mut holes) = (1, 0);
         loop {

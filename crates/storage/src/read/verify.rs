@@ -5,7 +5,8 @@ use super::{Fetcher, Request};
 use crate::cache::eviction::BufKey;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent};
-use crate::format::entry::{StoredEntry, decode_entry};
+use crate::format::entry::StoredEntry;
+use crate::format::run::Decoder;
 use crate::page::PageBuf;
 use crate::segment::Io;
 use crate::topic::TopicState;
@@ -17,10 +18,10 @@ impl Fetcher {
     pub(super) fn verify(&mut self, topic: &TopicState, plan: &ReadPlan, bytes: &[u8]) -> bool {
         self.metas.clear();
         self.ordinals.clear();
-        let mut intact = true;
+        let (mut intact, mut decoder) = (true, Decoder::new(bytes));
         for ordinal in live_ordinals(topic, plan) {
             self.ordinals.push(ordinal);
-            let meta = verify_entry(topic, plan, ordinal, bytes);
+            let meta = verify_entry(topic, plan, ordinal, &mut decoder);
             intact &= meta.is_some();
             self.metas.push(meta.unwrap_or_default());
         }
@@ -125,15 +126,14 @@ fn verify_entry(
     topic: &TopicState,
     plan: &ReadPlan,
     ordinal: u64,
-    bytes: &[u8],
+    decoder: &mut Decoder<'_>,
 ) -> Option<EntryMeta> {
     let location = topic.index().get(ordinal)?;
     let span = topic.ledgers().span_of(ordinal)?;
     let at = usize::try_from(u64::from(location.offset).checked_sub(plan.offset)?).ok()?;
-    let bytes = bytes.get(at..).filter(|_| location.segment == plan.segment);
-    let StoredEntry { mut meta, epoch } = decode_entry(bytes?)?;
-    meta.offset += at as u32;
-    let matches = (meta.position, epoch) == (span.position(ordinal), span.epoch)
+    let StoredEntry { meta, epoch } = decoder.decode(at, location.shape)?;
+    let matches = location.segment == plan.segment
+        && (meta.position, epoch) == (span.position(ordinal), span.epoch)
         && meta.payload_bytes() == location.bytes
         && Some(meta.hints()) == topic.index().hints(ordinal);
     matches.then_some(meta)

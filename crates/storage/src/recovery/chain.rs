@@ -344,6 +344,12 @@ impl ScannedFiles {
 }
 
 impl ScannedFile {
+    /// Returns whether something follows the segment in its file. That is the index of a pack which
+    /// was made in place, and which this log, another one or a backup may still use.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.header.is_some_and(|it| self.info.bytes > it.bytes)
+    }
+
     fn read_blocks(
         &mut self,
         log_id: Option<u128>,

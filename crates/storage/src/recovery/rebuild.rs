@@ -67,7 +67,7 @@ pub(crate) fn rebuild(
     let log_id = files.log_id.unwrap_or(options.log_id);
     let mut state = Rebuilder {
         segments: Segments::default(),
-        chain: Chain::new(log_id, epoch, last),
+        chain: Chain::new(log_id, epoch, last, options.format_gate.clone()),
         topics: RecoveredTopics::new(),
         indexes: OrderedMap::new(),
         next_ledger,
@@ -156,11 +156,12 @@ impl Rebuilder {
                 self.segments.reserve_id(info.id);
                 continue;
             };
-            let (reference, (crc, summaries)) = (listed[at], read_directory(read, info)?);
+            let (reference, (crc, summaries, is_in_place)) =
+                (listed[at], read_directory(read, info)?);
             if crc != reference.crc {
                 return Err(damaged(info, 0, "it is not the pack that the log recorded"));
             }
-            let file = PackFile::new(reference, info.bytes, summaries.iter());
+            let file = PackFile::new(reference, info.bytes, is_in_place, summaries.iter());
             let slot = self.segments.packs_mut().insert(file);
             self.segments.packs_mut().list(slot);
             slots.push(slot);
@@ -214,8 +215,7 @@ impl Rebuilder {
             self.report.blocks_scanned += u64::from(scan.blocks);
         }
         if plan.freed.contains(&id.0) {
-            self.segments
-                .insert(id, header.bytes, SegmentState::Freed(1));
+            self.insert(file, header.bytes, SegmentState::Freed(1));
             return Ok(());
         }
         self.repairs
@@ -232,7 +232,7 @@ impl Rebuilder {
             self.note_unwritten(id, offset_of(last.page as usize)..header.bytes, false);
             SegmentState::Active
         };
-        let slot = self.segments.insert(id, header.bytes, state);
+        let slot = self.insert(file, header.bytes, state);
         self.segments
             .extend(slot, last.seq, scan.footer.has_groups());
         self.segments.on_synced(slot);
@@ -247,6 +247,10 @@ impl Rebuilder {
     /// Adds a file outside the chain as the active segment or a spare, or discards it.
     fn add_spare(&mut self, file: &ScannedFile, successor: Option<u64>, options: &Options) {
         let id = file.info.id;
+        if file.is_extended() && successor != Some(id.0) {
+            self.repairs.push(Repair::Unlink(id));
+            return self.segments.reserve_id(id);
+        }
         self.truncate(file, false);
         if file.scan.has_blocks() {
             self.repairs.push(Repair::Sync(id));
@@ -270,6 +274,14 @@ impl Rebuilder {
             self.note_unwritten(id, offset_of(1)..bytes, state == SegmentState::Ready);
         }
         self.segments.insert(id, bytes, state);
+    }
+
+    fn insert(&mut self, file: &ScannedFile, bytes: u64, state: SegmentState) -> SegmentSlot {
+        let slot = self.segments.insert(file.info.id, bytes, state);
+        if file.is_extended() {
+            self.segments.share(slot);
+        }
+        slot
     }
 
     fn note_unwritten(&mut self, segment: SegmentId, range: Range<u64>, is_spare: bool) {
@@ -316,7 +328,7 @@ impl Rebuilder {
             let index = self.indexes.entry(TopicKey(head.topic)).or_default();
             let (ledger, mut entry, mut in_order) = (head.ledger, head.first_entry, true);
             entries.for_each(&mut last_ms, |it| {
-                let location = Location::new(slot, it.offset, it.bytes, it.messages);
+                let location = Location::of(slot, &it);
                 let at = (Position { ledger, entry }, head.epoch);
                 in_order &= (index.push(at, (location, &it.hints), &mut self.segments)).is_some();
                 entry += 1;

@@ -7,12 +7,14 @@ use pelton_ordered::OrderedMap;
 use crate::format::ack_set::decode_fragment;
 use crate::format::attempts::Attempts;
 use crate::format::description::DescriptionPart;
-use crate::format::entry::{ENTRY_HEADER_BYTES, decode_entry, times_bytes};
-use crate::format::footer::{FooterBuilder, GroupEntry, GroupHead, Summary, decode_summary};
+use crate::format::footer::{FooterBuilder, GroupHead, Summary, decode_summary};
 use crate::format::ids::SentId;
 use crate::format::pack::PackRef;
+use crate::format::places::GroupEntry;
+use crate::format::run::Shape;
 use crate::format::{
-    BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Reader, SegmentHeader, Trailer, section,
+    BLOCK_HEADER_BYTES, BlockHeader, BlockKind, ENTRIES_HEADER_BYTES, Reader, Section,
+    SegmentHeader, Trailer, section,
 };
 use crate::op::{DiskError, SegmentId};
 use crate::page::{PAGE_BYTES, PageBuf};
@@ -328,7 +330,7 @@ fn ledgers_of(block: &BlockHeader, bytes: &[u8]) -> Vec<u64> {
     let mut ledgers = Vec::new();
     for section in block.sections(bytes).flatten() {
         let mut r = Reader::new(section.payload);
-        if section.kind == section::ENTRIES
+        if section.entries().is_some()
             && let (Some(_), Some(ledger)) = (r.u64(), r.u64())
             && !ledgers.contains(&ledger)
         {
@@ -397,9 +399,9 @@ impl SegmentScan {
         for section in block.sections(bytes) {
             let section = section?;
             match section.kind {
-                section::ENTRIES => {
+                section::ENTRIES | section::RUNS => {
                     let at = base.checked_add(u32::try_from(section.at).ok()?)?;
-                    self.accept_entries(block.seq, section.payload, at)?;
+                    self.accept_entries(block.seq, &section, at)?;
                 }
                 section::CHECKPOINT_START | section::CHECKPOINT_END => {
                     let number = Reader::new(section.payload).u64()?;
@@ -429,15 +431,12 @@ impl SegmentScan {
     }
 
     /// `at` is the payload's offset in the segment.
-    fn accept_entries(&mut self, seq: u64, payload: &[u8], at: u32) -> Option<()> {
-        let mut r = Reader::new(payload);
+    fn accept_entries(&mut self, seq: u64, section: &Section<'_>, at: u32) -> Option<()> {
+        let mut r = Reader::new(section.payload);
         let (topic, ledger, first_entry) = (r.u64()?, r.u64()?, r.u64()?);
         let (epoch, count) = (r.u32()?, r.u32()?);
-        if u64::from(count) * ENTRY_HEADER_BYTES as u64 > r.rest.len() as u64 || count == 0 {
-            return None;
-        }
         first_entry.checked_add(u64::from(count))?;
-        let offset = at + (payload.len() - r.rest.len()) as u32;
+        let offset = at + ENTRIES_HEADER_BYTES as u32;
         let head = GroupHead {
             topic,
             ledger,
@@ -445,28 +444,31 @@ impl SegmentScan {
             offset,
             count,
             epoch,
+            has_runs: section.kind == section::RUNS,
         };
         self.footer.begin_group(&head);
-        let mut highest = OrderedMap::new();
+        let (mut highest, mut entries, mut lead) = (OrderedMap::new(), section.entries()?, 0);
         for index in 0..u64::from(count) {
-            let stored = decode_entry(r.rest)?;
+            let walked = entries.next()?;
+            let stored = walked.entry?;
             let position = stored.meta.position;
             if (position.ledger, position.entry, stored.epoch)
                 != (ledger, first_entry + index, epoch)
             {
                 return None;
             }
-            let bytes = stored.meta.stored_bytes();
-            r.bytes(bytes)?;
+            let shape =
+                (walked.fields).map_or(Some(Shape::FULL), |it| Shape::follower(lead, it))?;
+            lead = shape.lead() as usize + walked.stored.len();
             if stored.meta.is_numbered {
                 let sequence = highest.entry(stored.meta.producer).or_default();
                 *sequence = stored.meta.sequence.max(*sequence);
             }
             let meta = stored.meta;
             self.footer
-                .entry(meta.payload_bytes(), meta.messages, &meta.hints());
+                .entry(meta.payload_bytes(), meta.messages, shape, &meta.hints());
         }
-        if !r.rest.is_empty() || ledger == 0 {
+        if entries.next().is_some() || count == 0 || ledger == 0 {
             return None;
         }
         self.footer.end_group();
@@ -504,9 +506,8 @@ impl SegmentScan {
 
 /// Returns whether an entry lies within the data area of a segment.
 fn is_inside(entry: &GroupEntry, segment_bytes: u64) -> bool {
-    let header = ENTRY_HEADER_BYTES + times_bytes(entry.hints.is_timed());
-    let end = u64::from(entry.offset) + header as u64 + u64::from(entry.bytes);
-    u64::from(entry.offset) >= (PAGE_BYTES + BLOCK_HEADER_BYTES) as u64 && end <= segment_bytes
+    u64::from(entry.offset) >= (PAGE_BYTES + BLOCK_HEADER_BYTES) as u64
+        && entry.end() <= segment_bytes
 }
 
 /// Checks a record's length against its counts.

@@ -6,6 +6,7 @@ use pelton_ordered::{OrderedMap, OrderedSet};
 
 use crate::entry::TopicKey;
 use crate::format::entry::{StoredEntry, decode_entry};
+use crate::format::run::{Leader, RUN_BYTES, seed_of};
 use crate::format::{ENTRIES_HEADER_BYTES, Reader, SECTION_HEADER_BYTES};
 use crate::options::LEDGER_LIMIT;
 use crate::position::Position;
@@ -17,6 +18,8 @@ const DISTANCES: [usize; 3] = [
     ENTRIES_HEADER_BYTES,
     SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES,
 ];
+/// Bounds the possible leaders among damaged bytes, each of which a follower could match by chance.
+const LEADERS_MAX: usize = 16;
 /// No entry number gets this high.
 const ENTRY_LIMIT: u64 = 1 << 48;
 /// With the ledger id, forms the key for entries whose topic cannot be told.
@@ -52,6 +55,9 @@ pub(super) struct Carved {
     pub(super) count: u64,
     /// Their probable head, from the bytes since the previous run. No checksum covers it.
     head: Option<Head>,
+    has_followers: bool,
+    /// See [`Run::leader`].
+    leader: Option<Box<Leader>>,
 }
 
 impl Carved {
@@ -66,6 +72,8 @@ impl Carved {
             first: self.first,
             bytes: self.bytes.clone(),
             is_stray: topic.0 & STRAY_BIT != 0,
+            has_followers: self.has_followers,
+            leader: self.leader.clone(),
         }
     }
 }
@@ -73,16 +81,15 @@ impl Carved {
 /// Returns the intact entries within `range`.
 pub(super) fn carve(bytes: &[u8], range: Range<usize>) -> Vec<Carved> {
     let (bytes, mut runs) = (&bytes[..range.end], Vec::<Carved>::new());
-    let mut from = range.start;
-    loop {
-        let mut starts = (DISTANCES.map(|by| from + by).into_iter()).chain(from + 1..range.end);
-        let Some((start, entry)) = starts.find_map(|at| Some((at, entry_at(bytes, at)?))) else {
-            return runs;
-        };
-        let (at, end) = (entry.meta.position, start + entry.meta.stored_bytes());
+    let (mut from, mut leaders) = (range.start, Vec::new());
+    while let Some((start, entry)) = next_entry(bytes, from, &mut leaders) {
+        let StoredEntry { meta, .. } = entry;
+        let (at, end) = (meta.position, start + (meta.offset + meta.bytes) as usize);
+        let leader = (leaders.first().filter(|it| it.0 < start)).map(|it| &it.1);
         match runs.last_mut() {
             Some(run) if start == from && run.last.ledger == at.ledger && run.last < at => {
                 (run.bytes.end, run.last, run.count) = (end, at, run.count + 1);
+                run.has_followers |= leader.is_some();
             }
             _ => runs.push(Carved {
                 bytes: start..end,
@@ -90,17 +97,58 @@ pub(super) fn carve(bytes: &[u8], range: Range<usize>) -> Vec<Carved> {
                 last: at,
                 count: 1,
                 head: find_head(&bytes[from..start], &entry),
+                has_followers: leader.is_some(),
+                leader: leader.copied().map(Box::new),
             }),
         }
         from = end;
     }
+    runs
 }
 
-fn entry_at(bytes: &[u8], at: usize) -> Option<StoredEntry> {
-    // This saves computing a checksum at nearly every offset.
-    let is_plausible = (1..LEDGER_LIMIT).contains(&u64_at(bytes, at + 8)?)
-        && u64_at(bytes, at + 16)? < ENTRY_LIMIT;
-    is_plausible.then(|| decode_entry(&bytes[at..]))?
+/// Returns the first intact entry from `from` on, with its offset. `leaders` has the full header that the
+/// previous entry used, with its offset, and afterwards has that of this one.
+fn next_entry(
+    bytes: &[u8],
+    from: usize,
+    leaders: &mut Vec<(usize, Leader)>,
+) -> Option<(usize, StoredEntry)> {
+    let full_at = |at| is_plausible(bytes, at).then(|| Some((at, decode_entry(&bytes[at..])?)))?;
+    for at in from..bytes.len() {
+        leaders.retain(|it| at - it.0 < RUN_BYTES);
+        if !leaders.is_empty()
+            && let Some(seed) = seed_of(&bytes[at..])
+            && let Some(&leader) = leaders.iter().find(|it| it.1.seed == seed)
+            && let Some(entry) = leader.1.decode_follower(&bytes[at..])
+        {
+            *leaders = vec![leader];
+            return Some((at, entry));
+        }
+        let found = match at == from {
+            true => DISTANCES.into_iter().find_map(|by| full_at(from + by)),
+            false => full_at(at),
+        };
+        if let Some((start, entry)) = found {
+            *leaders = vec![(start, Leader::decode(&bytes[start..])?)];
+            return Some((start, entry));
+        }
+        // A leader whose body is damaged still has its followers.
+        if leaders.len() < LEADERS_MAX && is_plausible(bytes, at) {
+            let may_lead = |it: &Leader| it.entry.meta.messages > 0 && it.entry.epoch > 0;
+            leaders.extend(
+                Leader::decode(&bytes[at..])
+                    .filter(may_lead)
+                    .map(|it| (at, it)),
+            );
+        }
+    }
+    None
+}
+
+/// Returns whether a full header may start at `at`. This saves computing a checksum at nearly every offset.
+fn is_plausible(bytes: &[u8], at: usize) -> bool {
+    u64_at(bytes, at + 8).is_some_and(|it| (1..LEDGER_LIMIT).contains(&it))
+        && u64_at(bytes, at + 16).is_some_and(|it| it < ENTRY_LIMIT)
 }
 
 fn find_head(skipped: &[u8], entry: &StoredEntry) -> Option<Head> {

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use crate::entry::{EntryMeta, TopicKey};
+use crate::entry::TopicKey;
 use crate::format::Reader;
-use crate::format::entry::{ENTRY_HEADER_BYTES, PAYLOAD_BYTES_MAX, decode_entry, times_bytes};
+use crate::format::run::{Leader, Walk};
 use crate::op::{DiskError, SegmentId};
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::position::Position;
@@ -22,6 +22,18 @@ pub(super) struct Run {
     pub(super) bytes: Range<usize>,
     /// See [`crate::FoundTopic::is_stray`].
     pub(super) is_stray: bool,
+    pub(super) has_followers: bool,
+    /// The leader of the first entry, if that is a follower.
+    pub(super) leader: Option<Box<Leader>>,
+}
+
+impl Run {
+    /// Returns the entries, given the bytes at their place.
+    pub(super) fn entries<'a>(&self, stored: &'a [u8]) -> Walk<'a> {
+        let mut walk = Walk::new(stored, self.has_followers);
+        walk.leader = self.leader.as_deref().copied();
+        walk
+    }
 }
 
 /// The contents of a segment or pack.
@@ -34,6 +46,10 @@ pub(super) struct Contents {
     pub(super) damage: Vec<(usize, &'static str)>,
     /// Entries may be lost that are not among the suspects.
     pub(super) has_unknown: bool,
+    /// The runs may have entries that were acked and removed, and whose acks are no longer recorded.
+    pub(super) may_have_removed: bool,
+    /// The offsets of the bytes that were corrected.
+    pub(super) corrected: Vec<usize>,
 }
 
 impl Contents {
@@ -100,18 +116,4 @@ pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Reader::new(bytes.get(at..)?).u64()
-}
-
-/// Splits adjacent stored entries by the lengths in their headers. A damaged one has no metadata.
-pub(super) fn entries(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], Option<EntryMeta>)> {
-    let claimed_bytes = |header: &[u8]| {
-        let (body, extra) = (u32_at(header, 4)? as usize, u32_at(header, 60)? as usize);
-        let times = times_bytes(extra >> 31 == 1);
-        Some(ENTRY_HEADER_BYTES + times + (extra & PAYLOAD_BYTES_MAX) + body)
-    };
-    std::iter::from_fn(move || {
-        let bytes = claimed_bytes(rest).map_or(rest.len(), |bytes| bytes.min(rest.len()));
-        let stored = rest.split_off(..bytes).filter(|it| !it.is_empty())?;
-        Some((stored, decode_entry(stored).map(|it| it.meta)))
-    })
 }

@@ -110,7 +110,7 @@ impl Outline {
             section::SUMMARY => {
                 return Some(SegmentId(decode_summary(section.payload)?.next_segment));
             }
-            section::ENTRIES | section::GROUP => {
+            section::ENTRIES | section::RUNS | section::GROUP => {
                 let head = Head::decode(section.payload)?;
                 self.owners.add(head.topic, Some(head.first.ledger));
             }
@@ -217,7 +217,7 @@ impl History {
                     .chunks(8)
                     .filter_map(|id| u64_at(id, 0).map(SegmentId));
                 match kind {
-                    section::ENTRIES | section::GROUP | section::SUMMARY => {}
+                    section::ENTRIES | section::RUNS | section::GROUP | section::SUMMARY => {}
                     // The records that freed the files of an older list may be gone.
                     section::CHECKPOINT_START if self.floor.is_none() => self.required.clear(),
                     section::LIVE_SEGMENTS => self.required.extend(ids),

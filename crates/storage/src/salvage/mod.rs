@@ -21,6 +21,7 @@ mod segment;
 use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 
 use crate::entry::{EntryMeta, SubKey, TopicKey, TopicSlot};
+use crate::format::run::Walked;
 use crate::log::salvaged::FoundTopic;
 use crate::op::{DiskError, Execute, SegmentId};
 use crate::options::Options;
@@ -28,7 +29,7 @@ use crate::page::PAGE_BYTES;
 use crate::position::Position;
 use crate::recovery::scan::ReadAt;
 use crate::recovery::{RecoverError, SegmentInfo};
-use crate::salvage::contents::{Contents, Run, changed, entries, load};
+use crate::salvage::contents::{Contents, Run, changed, load};
 use crate::salvage::history::History;
 use crate::salvage::losses::Losses;
 use crate::salvage::rewrite::Rewriter;
@@ -92,7 +93,7 @@ pub struct Salvaged {
     /// False if entries were lost together with their index. Gaps in the entry numbers then count
     /// as lost, and the last entries of a ledger may be lost without leaving one.
     pub is_exact: bool,
-    /// Blocks were lost that may have held acks or seeks.
+    /// Blocks were lost that may have held acks or seeks, or the list of a pack's unacked entries was.
     pub has_lost_records: bool,
     /// The sequence number of the new log's last block, or 0 if none was written.
     pub end: u64,
@@ -102,6 +103,8 @@ pub struct Salvaged {
 #[derive(Debug, Default)]
 struct Stored {
     packed: Vec<(SegmentId, Run)>,
+    /// The bytes of those runs that were corrected: the file, the offset and the right value.
+    corrected: Vec<(SegmentId, usize, u8)>,
     /// See [`Contents::suspects`].
     suspects: Vec<(Position, u64)>,
     last: Option<Position>,
@@ -118,6 +121,8 @@ pub struct Salvage {
     damage: Vec<Damage>,
     /// Whether segments, and whether packs, have lost entries that nothing lists.
     has_unknown: [bool; 2],
+    /// See [`Contents::may_have_removed`].
+    may_have_removed: bool,
     entry_bytes_max: usize,
 }
 
@@ -138,6 +143,7 @@ impl Salvage {
             stored: OrderedMap::new(),
             damage: Vec::new(),
             has_unknown: [false; 2],
+            may_have_removed: false,
             entry_bytes_max: 0,
         };
         salvage.has_unknown[0] = salvage.history.has_unknown_blocks();
@@ -155,9 +161,8 @@ impl Salvage {
         }
         for &info in files.iter().filter(|info| info.id.is_pack()) {
             if let Some(reference) = salvage.history.pack(info.id) {
-                let bytes = load(read, info.id, 0..info.bytes)?;
-                let contents =
-                    pack::contents(bytes.as_slice(), reference, salvage.history.owners());
+                let mut bytes = load(read, info.id, 0..info.bytes)?;
+                let contents = pack::contents(&mut bytes, reference, salvage.history.owners());
                 salvage.add(info.id, bytes.as_slice(), contents, |_| None);
             }
         }
@@ -173,6 +178,7 @@ impl Salvage {
         seq_from: impl Fn(usize) -> Option<u64>,
     ) {
         self.has_unknown[usize::from(file.is_pack())] |= contents.has_unknown;
+        self.may_have_removed |= contents.may_have_removed;
         let damage = contents.damage.into_iter();
         self.damage.extend(damage.map(|(at, what)| Damage {
             file,
@@ -189,7 +195,8 @@ impl Salvage {
             // This adds a topic of which only entries are left.
             history.topic_mut(run.topic);
             stored.is_stray |= run.is_stray;
-            for meta in entries(&bytes[run.bytes.clone()]).filter_map(|(_, meta)| meta) {
+            let entries = run.entries(&bytes[run.bytes.clone()]);
+            for meta in entries.filter_map(|it| Some(it.entry?.meta)) {
                 stored.last = stored.last.max(Some(meta.position));
                 self.entry_bytes_max = self.entry_bytes_max.max(meta.stored_bytes());
                 if meta.is_numbered && !history.replaces_sequence(run.topic, meta.producer, seq) {
@@ -202,6 +209,11 @@ impl Salvage {
                 }
             }
             if file.is_pack() {
+                let corrected = contents
+                    .corrected
+                    .iter()
+                    .filter(|at| run.bytes.contains(at));
+                (stored.corrected).extend(corrected.map(|&at| (file, at, bytes[at])));
                 stored.packed.push((file, run));
             }
         }
@@ -256,8 +268,9 @@ impl Salvage {
                 let Some(copy) = copies.get_mut(&run.topic) else {
                     continue;
                 };
-                for (stored, meta) in entries(&segment.bytes()[run.bytes]) {
-                    if let Some(meta) = meta {
+                for Walked { stored, entry, .. } in run.entries(&segment.bytes()[run.bytes.clone()])
+                {
+                    if let Some(meta) = entry.map(|it| it.meta) {
                         copy.push_packed(meta.position, read, &mut log)?;
                         copy.push((stored, &meta), !is_exact, &mut log)?;
                     }
@@ -272,7 +285,7 @@ impl Salvage {
             damage: self.damage,
             topics,
             is_exact,
-            has_lost_records: self.history.has_lost_records(),
+            has_lost_records: self.history.has_lost_records() || self.may_have_removed,
             end: log.map_or(Ok(0), Rewriter::close)?,
         })
     }
@@ -294,6 +307,8 @@ impl Salvage {
         Options {
             segment_bytes: old.max(needed as u64),
             entry_bytes_max: u32::MAX,
+            // The target need not be able to link files.
+            links_segments: false,
             ..options
         }
     }
@@ -311,6 +326,8 @@ struct TopicCopy<'a> {
     slot: TopicSlot,
     /// The runs in packs that are not copied yet, last first.
     packed: Vec<(SegmentId, Run)>,
+    /// See [`Stored::corrected`].
+    corrected: Vec<(SegmentId, usize, u8)>,
     /// Whether a gap before a packed run is a loss. Otherwise it is a hole.
     has_lost_packs: bool,
     partly_acked: OrderedSet<Position>,
@@ -333,6 +350,7 @@ impl<'a> TopicCopy<'a> {
             state,
             slot: slot.unwrap_or_default(),
             packed: stored.packed,
+            corrected: stored.corrected,
             has_lost_packs,
             partly_acked: cursors.flat_map(|it| it.partly_acked()).collect(),
             losses: Losses::new(state.trimmed(), &stored.suspects),
@@ -351,10 +369,16 @@ impl<'a> TopicCopy<'a> {
     ) -> Result<(), DiskError> {
         while let Some((file, run)) = self.packed.pop_if(|(_, run)| run.first <= through) {
             let base = run.bytes.start / PAGE_BYTES * PAGE_BYTES;
-            let bytes = load(read, file, base as u64..run.bytes.end as u64).map_err(unreadable)?;
+            let mut bytes =
+                load(read, file, base as u64..run.bytes.end as u64).map_err(unreadable)?;
+            for &(pack, at, byte) in &self.corrected {
+                if pack == file && run.bytes.contains(&at) {
+                    bytes.as_mut_slice()[at - base] = byte;
+                }
+            }
             let bytes = &bytes.as_slice()[run.bytes.start - base..run.bytes.end - base];
-            for (stored, meta) in entries(bytes) {
-                let meta = meta.ok_or_else(|| unreadable(changed(file)))?;
+            for Walked { stored, entry, .. } in run.entries(bytes) {
+                let meta = entry.ok_or_else(|| unreadable(changed(file)))?.meta;
                 let gap_is_loss = self.has_lost_packs && meta.position == run.first;
                 self.push((stored, &meta), gap_is_loss, log)?;
             }

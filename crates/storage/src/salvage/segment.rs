@@ -45,10 +45,18 @@ pub(super) struct Segment {
 impl Segment {
     pub(super) fn load(read: &mut ReadAt<'_>, info: SegmentInfo) -> Result<Segment, RecoverError> {
         let bytes = load(read, info.id, 0..info.bytes.min(u32::MAX.into()))?;
+        Ok(Segment::new(info.id, bytes))
+    }
+
+    pub(super) fn new(id: SegmentId, mut bytes: PageBuf) -> Segment {
+        // The index of a pack that was made in place follows the segment.
+        if let Some(header) = SegmentHeader::decode(bytes.as_slice()) {
+            bytes.set_len(bytes.len().min(header.bytes as usize));
+        }
         let trailer = bytes.as_slice().rchunks(PAGE_BYTES).next();
         let mut segment = Segment {
-            id: info.id,
-            trailer: (trailer.and_then(Trailer::decode)).filter(|it| it.segment == info.id.0),
+            id,
+            trailer: (trailer.and_then(Trailer::decode)).filter(|it| it.segment == id.0),
             bytes,
             blocks: Vec::new(),
         };
@@ -62,7 +70,11 @@ impl Segment {
             segment.blocks.extend(block);
             at = block.map_or(at + PAGE_BYTES, |block| block.bytes().end);
         }
-        Ok(segment)
+        segment
+    }
+
+    pub(super) fn into_bytes(self) -> PageBuf {
+        self.bytes
     }
 
     fn block_at(&mut self, at: usize) -> Option<Block> {
@@ -175,10 +187,10 @@ impl Segment {
             Check::Corrected(at) => Some((start + at, "a flipped bit was corrected")),
             Check::BadEntries => Some((start, "a block has damaged entries")),
         });
-        for section in self
-            .sections(block)
-            .filter(|it| it.kind == section::ENTRIES)
-        {
+        if let Check::Corrected(at) = block.check {
+            contents.corrected.push(start + at);
+        }
+        for section in self.sections(block).filter(|it| it.entries().is_some()) {
             let Some(Head {
                 topic,
                 first,
@@ -196,6 +208,8 @@ impl Segment {
                 first,
                 bytes: section.at + ENTRIES_HEADER_BYTES..section.at + section.payload.len(),
                 is_stray: false,
+                has_followers: section.kind == section::RUNS,
+                leader: None,
             });
         }
     }

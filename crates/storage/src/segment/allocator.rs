@@ -164,15 +164,16 @@ impl Allocator {
         }
     }
 
-    /// Recycles the segments whose `freed` record is synced, or unlinks them if spares abound. Packs
-    /// are always unlinked.
+    /// Recycles the segments whose `freed` record is synced, or unlinks them if spares abound. Packs,
+    /// and segments that have become one, are always unlinked.
     pub(crate) fn reclaim(&mut self, synced_seq: u64, io: &mut Io) {
         while let Some(segment) = io.segments.packs_mut().reclaim_next(synced_seq) {
             io.ops.push(DiskOpKind::Unlink { segment });
         }
         while let Some(from) = io.segments.reclaim_next(synced_seq) {
             let (segment, bytes) = (io.segments.id(from), io.segments.bytes(from));
-            let is_usable = (self.size.current()..=self.size.max()).contains(&bytes);
+            let is_usable = (self.size.current()..=self.size.max()).contains(&bytes)
+                && !io.segments.is_shared(from);
             if is_usable && io.segments.count_spares() < self.spares_max {
                 let (to, header) = self.prepare(bytes, &mut io.segments);
                 let op = io.ops.push(DiskOpKind::Recycle {

@@ -133,8 +133,10 @@ impl Margin {
         // Consumed segments are not reused during a backup, so then they count too.
         let idle_max = (self.spares.1 + 1) * segment_bytes;
         let held = usage.held.max(usage.files.saturating_sub(idle_max));
-        // A stream needs one segment to write while the last is being consumed.
-        let ceiling = self.ceiling.max(2 * segment_bytes);
+        // A stream needs one segment to write while the last is being consumed. A few entries that
+        // have stayed behind in packs must not cost it one of them.
+        let least = 2 * segment_bytes + usage.packs.min(segment_bytes);
+        let ceiling = self.ceiling.max(least);
         // The tolerance is for a pack whose sources have not been freed yet.
         self.allowance = if held + segment_bytes <= ceiling {
             Allowance::Ample

@@ -18,7 +18,7 @@ pub(crate) struct PackFile {
     pub(crate) reference: PackRef,
     /// Length of the file.
     pub(crate) bytes: u64,
-    /// [`Live::bytes`] of all its entries.
+    /// The [`Live::bytes`] with which none of it counts as wasted.
     pub(crate) entry_bytes: u64,
 }
 
@@ -26,11 +26,14 @@ impl PackFile {
     pub(crate) fn new<'a>(
         reference: PackRef,
         bytes: u64,
+        is_in_place: bool,
         summaries: impl Iterator<Item = &'a Summary>,
     ) -> PackFile {
-        let entry_bytes = summaries
-            .map(|it| Live::new(it.entries(), it.bytes).bytes)
-            .sum();
+        let entry_bytes = match is_in_place {
+            // It has waste from the start, which a copy would not have.
+            true => bytes,
+            false => (summaries.map(|it| Live::new(it.entries(), it.bytes).bytes)).sum(),
+        };
         PackFile {
             reference,
             bytes,
@@ -187,10 +190,11 @@ impl Packs {
     /// Sparse packs are merged once all packs together waste a third of their live size plus
     /// `slack_bytes`, so one that is being drained in order is left alone. Small ones are merged
     /// when there are many.
-    /// Several packs have at most `entries_max` live entries together.
+    /// Several packs have at most `entries_max` live entries together. A single one may use up to
+    /// `lone_bytes`, and is then copied in several rounds.
     pub(crate) fn to_merge(
         &self,
-        pack_bytes: u64,
+        (pack_bytes, lone_bytes): (u64, u64),
         entries_max: u64,
         slack_bytes: u64,
     ) -> Vec<SegmentSlot> {
@@ -200,7 +204,7 @@ impl Packs {
         let bytes: u64 = packs.iter().map(|(_, pack)| pack.file.bytes).sum();
         let percent_used = |pack: &Pack| pack.used_bytes() * 100 / pack.file.bytes.max(1);
         if bytes - used > used / 3 + slack_bytes {
-            packs.retain(|(_, pack)| percent_used(pack) <= 75 && pack.used_bytes() <= pack_bytes);
+            packs.retain(|(_, pack)| percent_used(pack) <= 75 && pack.used_bytes() <= lone_bytes);
             packs.compact_sort_by_key(|(_, pack)| percent_used(pack));
         } else {
             packs.retain(|(_, pack)| {
@@ -215,7 +219,8 @@ impl Packs {
         let fitting = packs.iter().take_while(|(_, pack)| {
             total += pack.used_bytes();
             entries += pack.live.entries;
-            total <= pack_bytes && entries <= entries_max.max(pack.live.entries)
+            total <= pack_bytes.max(pack.used_bytes())
+                && entries <= entries_max.max(pack.live.entries)
         });
         fitting
             .map(|&(index, _)| SegmentSlot::pack(index))

@@ -33,7 +33,7 @@ impl SegmentSlot {
     }
 }
 
-/// A number of entries and their size with headers.
+/// A number of entries and their size with full headers, which is what a copy of them takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Live {
     pub(crate) entries: u64,

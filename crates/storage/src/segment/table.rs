@@ -51,6 +51,8 @@ struct Segment {
     reads_in_flight: u32,
     /// Has damaged entries, so it is never reused.
     quarantined: bool,
+    /// A pack may be the same file, so it is never reused, nor made a pack again.
+    is_shared: bool,
     /// Safe to read with O_DIRECT once sealed.
     synced: bool,
     /// Sequence number of its last block, or 0.
@@ -60,6 +62,15 @@ struct Segment {
 impl Segment {
     fn index_bytes(&self) -> u64 {
         (self.live.entries + self.timed.min(self.live.entries)) * INDEX_RECORD_BYTES
+    }
+
+    /// Returns the space that it takes, unless a pack has taken that over.
+    fn own_bytes(&self) -> u64 {
+        match self.state {
+            SegmentState::Removing => 0,
+            _ if self.is_shared && self.live.entries == 0 => 0,
+            _ => self.bytes,
+        }
     }
 
     fn is_consumed(&self) -> bool {
@@ -97,6 +108,8 @@ pub(crate) struct Usage {
     pub(crate) files: u64,
     /// The part that is not a spare, and will not become one without further acks.
     pub(crate) held: u64,
+    /// The part of that in packs.
+    pub(crate) packs: u64,
 }
 
 /// All segments of a log, and its packs.
@@ -141,6 +154,7 @@ impl Segments {
             has_entries: false,
             reads_in_flight: 0,
             quarantined: false,
+            is_shared: false,
             synced: false,
             last_seq: 0,
         };
@@ -369,6 +383,15 @@ impl Segments {
             && self.iter().map(|(_, it)| it.index_bytes()).sum::<u64>() > index_bytes / 5
     }
 
+    /// Records that a pack may be the same file as this segment.
+    pub(crate) fn share(&mut self, segment: SegmentSlot) {
+        self.get_mut(segment).is_shared = true;
+    }
+
+    pub(crate) fn is_shared(&self, segment: SegmentSlot) -> bool {
+        self.get(segment).is_shared
+    }
+
     pub(crate) fn note_extent(&mut self, segment: SegmentSlot) {
         self.get_mut(segment).has_extents = true;
     }
@@ -493,15 +516,12 @@ impl Segments {
     pub(crate) fn usage(&self) -> Usage {
         let packs = self.packs.usage().1;
         let (mut files, mut held) = (packs, packs);
-        for (_, it) in self
-            .iter()
-            .filter(|it| it.1.state != SegmentState::Removing)
-        {
+        for (_, it) in self.iter() {
             let is_unused = it.state == SegmentState::Active && !it.has_entries;
-            files += it.bytes;
-            held += it.bytes * u64::from(it.live.entries > 0 || it.quarantined || is_unused);
+            files += it.own_bytes();
+            held += it.own_bytes() * u64::from(it.live.entries > 0 || it.quarantined || is_unused);
         }
-        Usage { files, held }
+        Usage { files, held, packs }
     }
 
     pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
@@ -511,9 +531,7 @@ impl Segments {
         stats.index_bytes = extents.summaries + extents.pages + extents.pinned;
         for (_, segment) in self.iter() {
             stats.index_bytes += segment.index_bytes();
-            if segment.state != SegmentState::Removing {
-                stats.disk_bytes += segment.bytes;
-            }
+            stats.disk_bytes += segment.own_bytes();
             match segment.state {
                 SegmentState::Preparing | SegmentState::Removing => {}
                 SegmentState::Ready => stats.spares_ready += 1,

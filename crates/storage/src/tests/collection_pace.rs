@@ -27,6 +27,7 @@ impl Backlog {
             segment_bytes: 256 << 10,
             log_bytes: 512 << 10,
             collect_write_bytes: SLICE_BYTES as u32,
+            links_segments: false,
             ..small()
         });
         let slot = world.topic(1);

@@ -1,7 +1,7 @@
 //! Lists the blocks and entries of possibly damaged segments.
 use crate::entry::{EntryMeta, TopicKey};
-use crate::format::entry::decode_entry;
-use crate::format::{BlockHeader, Reader, SegmentHeader, section};
+use crate::format::run::Walked;
+use crate::format::{BlockHeader, Reader, Section, SegmentHeader};
 use crate::page::PAGE_BYTES;
 use crate::recovery::scan::{ReadAt, Window, scan_blocks};
 use crate::recovery::{RecoverError, SegmentInfo};
@@ -53,9 +53,7 @@ pub(crate) fn dump(
             let bytes = window.get(offset, block.pages as usize * PAGE_BYTES)?;
             show(DumpItem::Block);
             for section in block.sections(bytes).flatten() {
-                if section.kind == section::ENTRIES {
-                    show_entries(section.payload, show);
-                }
+                show_entries(&section, show);
             }
             page += block.pages;
         }
@@ -69,19 +67,36 @@ pub(crate) fn dump(
     Ok(())
 }
 
-fn show_entries(payload: &[u8], show: &mut dyn FnMut(DumpItem<'_>)) {
-    let mut r = Reader::new(payload);
-    let Some(topic) = r.u64() else { return };
-    let _ = r.bytes(24);
-    while let Some(stored) = decode_entry(r.rest) {
-        let meta = stored.meta;
-        let start = meta.offset as usize;
+fn show_entries(section: &Section<'_>, show: &mut dyn FnMut(DumpItem<'_>)) {
+    let topic = Reader::new(section.payload).u64().unwrap_or(0);
+    for Walked { stored, entry, .. } in section.entries().into_iter().flatten() {
+        let Some(meta) = entry.map(|it| it.meta) else {
+            return;
+        };
+        let (before, body) = stored.split_at(meta.offset as usize);
         show(DumpItem::Entry {
             topic: TopicKey(topic),
             meta: &meta,
-            properties: &r.rest[start - meta.properties_bytes as usize..start],
-            body: &r.rest[start..start + meta.bytes as usize],
+            properties: &before[before.len() - meta.properties_bytes as usize..],
+            body,
         });
-        let _ = r.bytes(meta.stored_bytes());
     }
+}
+
+/// Returns the place of each entry in the blocks of a file, and that of its full header or its leader's.
+pub(crate) fn places(file: &[u8]) -> Vec<(std::ops::Range<usize>, usize)> {
+    let (mut places, mut leader) = (Vec::new(), 0);
+    for start in (0..file.len()).step_by(PAGE_BYTES) {
+        let block = &file[start..];
+        let header = BlockHeader::peek(block).filter(|it| it.is_intact(block));
+        for section in header.iter().flat_map(|it| it.sections(block)).flatten() {
+            let mut at = start + section.at + crate::format::ENTRIES_HEADER_BYTES;
+            for walked in section.entries().into_iter().flatten() {
+                leader = walked.fields.map_or(at, |_| leader);
+                places.push((at..at + walked.stored.len(), leader));
+                at += walked.stored.len();
+            }
+        }
+    }
+    places
 }

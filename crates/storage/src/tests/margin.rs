@@ -2,7 +2,7 @@
 
 use super::{World, seeds};
 use crate::fake::{Disk, Rng};
-use crate::{AckDelta, LogEvent, Options, Refused, SubKey, TopicSlot};
+use crate::{AckDelta, Log, LogEvent, Options, Refused, SubKey, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
 const SEGMENT: u64 = 256 << 10;
@@ -60,6 +60,14 @@ impl Run {
         }
         self.world.run_until_idle();
         left == 0
+    }
+
+    fn send_outputs(&mut self, count: u64) -> bool {
+        Log::with_margin(
+            self,
+            |it| &mut it.world.log,
+            |it, is_new| is_new && it.send(count),
+        )
     }
 
     /// Sends until a rest brings no more room.
@@ -147,12 +155,30 @@ fn sends_get_nothing_of_what_outputs_take_from_the_margin() {
     let mut run = Run::new(1, 16 * SEGMENT);
     run.fill();
     for _ in 0..20 {
-        assert!(run.world.log.lend_margin(true) && run.send(40));
-        assert!(run.world.log.lend_margin(false) && !run.send(1));
+        assert!(run.send_outputs(40) && !run.send(1));
         run.rest();
     }
     assert!(run.world.disk.bytes() > 20 * SEGMENT);
     run.consume_all_but(0);
     run.rest();
     assert!(!run.is_at_margin() && run.send(200));
+}
+
+#[test]
+fn a_log_that_opens_at_the_margin_takes_sends_beside_a_small_pack() {
+    for seed in seeds(8, 100) {
+        let mut run = Run::new(seed, 0);
+        let other = run.world.topic(2);
+        run.world.publish(other, b"stays unacked");
+        run.fill();
+        run.consume_all_but(1);
+        assert!(run.send_outputs(200), "seed {seed}");
+        for _ in 0..5 {
+            run.consume_all_but(1);
+            run.rest();
+            assert!(run.world.log.stats().packs > 0, "seed {seed}");
+            assert!(!run.is_at_margin() && run.send(1), "seed {seed}");
+            run.fill();
+        }
+    }
 }

@@ -117,8 +117,19 @@ fn a_bad_sector_does_not_fail_neighbouring_entries() {
         .filter(|&number| bodies[number] == b"FAILED")
         .collect();
     assert!(failed.contains(&31), "{failed:?}");
-    // Reads are page-aligned, so every entry in the sector's page fails.
-    assert!(failed.len() <= 6, "{failed:?}");
+    // Reads are page-aligned, and begin at the header that an entry shares.
+    let (page, index) = (
+        (offset + 100) as u64 / 4_096,
+        world.log.topic_state(slot).index(),
+    );
+    let needs_page = |&number: &usize| {
+        let location = index.get(number as u64).unwrap();
+        let end = index.stored_end(number as u64, &location);
+        world.log.segments().id(location.segment) == segment
+            && (u64::from(location.start()) / 4_096..end.div_ceil(4_096)).contains(&page)
+    };
+    assert_eq!(failed, Vec::from_iter((0..100).filter(needs_page)));
+    assert!(failed.len() <= 10, "{failed:?}");
     assert!((0..100).all(|number| failed.contains(&number) || bodies[number] == body(number)));
     let stats = world.log.stats();
     assert_eq!(

@@ -47,9 +47,19 @@ struct Model {
 impl Model {
     /// Writes three lives of a log with packs, holes, reused segments and partial acks.
     fn new(rng: &mut Rng) -> Model {
+        Model::with(rng, false)
+    }
+
+    /// With `is_dense`, each life sends bursts to one topic, so that segments become packs in place.
+    fn with(rng: &mut Rng, is_dense: bool) -> Model {
         let (mut disk, mut reached, mut entries) = (Disk::default(), 0, Vec::<Published>::new());
-        for _ in 0..3 {
-            let mut world = World::open(disk, options()).unwrap().0;
+        for life in 0..3 {
+            let segment_bytes = if is_dense { 256 << 10 } else { 64 << 10 };
+            let options = Options {
+                segment_bytes,
+                ..options()
+            };
+            let mut world = World::open(disk, options).unwrap().0;
             let slots = Vec::from_iter((1..=TOPICS).map(|key| world.topic(key)));
             for (key, &slot) in (1..).zip(&slots) {
                 world.log.describe(slot, &kept(key).description);
@@ -57,12 +67,21 @@ impl Model {
                     world.log.open_sub(slot, sub, None);
                 }
             }
-            for _ in 0..20 + rng.below(20) {
+            let (rounds, least) = if is_dense { (10, 60) } else { (20, 1) };
+            for _ in 0..rounds + rng.below(rounds) {
                 let start = entries.len();
-                for _ in 0..1 + rng.below(12) {
-                    let (topic, index) = (1 + rng.below(TOPICS), entries.len());
+                for _ in 0..least + rng.below(12) {
+                    let topic = if is_dense {
+                        2 + life % 2
+                    } else {
+                        1 + rng.below(TOPICS)
+                    };
+                    let index = entries.len();
                     let mut body = [MARKER, &(index as u32).to_le_bytes()].concat();
-                    body.extend((0..rng.below(1_500)).map(|_| rng.draw() as u8));
+                    body.extend(
+                        (0..rng.below(if is_dense { 700 } else { 1_500 }))
+                            .map(|_| rng.draw() as u8),
+                    );
                     let entry = NewEntry {
                         body: &body,
                         messages: 2,
@@ -91,7 +110,9 @@ impl Model {
                     });
                 }
                 // The first topic is acked in order, the second with gaps, and the third by one.
-                for entry in &mut entries[start.saturating_sub(20)..start] {
+                for entry in
+                    &mut entries[start.saturating_sub(if is_dense { 6 } else { 20 })..start]
+                {
                     let (slot, at) = (slots[entry.topic as usize - 1], entry.position);
                     for (sub, is_acked) in SUBS.into_iter().zip(&mut entry.is_acked) {
                         let delta = match entry.topic {
@@ -118,6 +139,8 @@ impl Model {
             reached = world.log.synced_sequence();
             disk = world.kill();
         }
+        let mut packs = disk.files.iter().filter(|(id, _)| id.is_pack());
+        assert!(!is_dense || packs.any(|(_, it)| it.cached.starts_with(b"PSG1")));
         Model {
             disk,
             reached,
@@ -125,9 +148,11 @@ impl Model {
         }
     }
 
-    /// Returns the entries of which a copy overlaps `range` of a file.
+    /// Returns the entries of which a copy, or the header that it shares, overlaps `range` of a file.
     fn touched(&self, file: SegmentId, range: &Range<usize>) -> BTreeSet<usize> {
         let bytes = &self.disk.files[&file].cached;
+        let mut followers = super::dump::places(bytes);
+        followers.retain(|&(_, leader)| leader + 8 < range.end && range.start < leader + 64);
         let copies = bytes
             .windows(MARKER.len() + 4)
             .enumerate()
@@ -135,7 +160,8 @@ impl Model {
                 let index =
                     u32::from_le_bytes(window.strip_prefix(MARKER)?.try_into().ok()?) as usize;
                 let end = at + self.entries.get(index)?.body.len();
-                (at < range.end + 64 && range.start < end).then_some(index)
+                let has_lost_leader = followers.iter().any(|it| it.0.contains(&at));
+                (at < range.end + 64 && range.start < end || has_lost_leader).then_some(index)
             });
         copies.collect()
     }
@@ -300,12 +326,17 @@ pub(super) fn salvage(
 /// Runs `test` on copies of several logs, each time with a file and a byte of it that is in use.
 fn at_random_places(first_seed: u64, test: impl Fn(&Model, &mut Rng, (SegmentId, usize))) {
     let seeds = super::seeds(super::volume::volume(1, 4), 50);
-    for seed in first_seed + seeds.start..=first_seed + seeds.end {
+    let seeds = first_seed + seeds.start..=first_seed + seeds.end;
+    for (seed, is_dense) in seeds.flat_map(|seed| [(seed, false), (seed, true)]) {
         let rng = &mut Rng(seed);
-        let model = Model::new(rng);
+        let model = Model::with(rng, is_dense);
         let files = model.disk.infos();
         assert!(files.iter().any(|it| it.id.is_pack()));
-        for _ in 0..40 {
+        for _ in 0..if is_dense {
+            super::volume::volume(8, 40)
+        } else {
+            40
+        } {
             let id = files[rng.below(files.len() as u64) as usize].id;
             let bytes = &model.disk.files[&id].cached;
             let page = rng.below((bytes.len() / PAGE_BYTES) as u64) as usize * PAGE_BYTES;
@@ -317,7 +348,7 @@ fn at_random_places(first_seed: u64, test: impl Fn(&Model, &mut Rng, (SegmentId,
                 2 if id.is_pack() => bytes.len() - PAGE_BYTES + rng.below(300) as usize,
                 _ => page + rng.below(PAGE_BYTES as u64) as usize,
             };
-            println!("seed {seed}: {id} at {at}");
+            println!("seed {seed}, dense {is_dense}: {id} at {at}");
             test(&model, rng, (id, at));
         }
     }
@@ -331,10 +362,12 @@ fn changed(model: &Model, id: SegmentId, change: impl FnOnce(&mut Vec<u8>)) -> D
 
 #[test]
 fn a_sound_log_is_copied_whole() {
-    let model = Model::new(&mut Rng(1));
-    let (result, missing) = model.check(&model.disk, &BTreeSet::new());
-    assert!(missing == 0 && result.is_exact && !result.has_lost_records);
-    assert_eq!(result.damage, []);
+    for is_dense in [false, true] {
+        let model = Model::with(&mut Rng(1), is_dense);
+        let (result, missing) = model.check(&model.disk, &BTreeSet::new());
+        assert!(missing == 0 && result.is_exact && !result.has_lost_records);
+        assert_eq!(result.damage, []);
+    }
 }
 
 #[test]
@@ -365,6 +398,23 @@ fn garbage_within_an_entry_costs_no_ack() {
         });
         let (result, _) = model.check(&disk, &model.touched(id, &range));
         assert!(result.is_exact && !result.has_lost_records, "{result:?}");
+    });
+}
+
+#[test]
+fn damage_to_a_shared_header_costs_no_ack_and_at_most_its_run() {
+    at_random_places(5_000, |model, rng, (id, from)| {
+        let places = super::dump::places(&model.disk.files[&id].cached);
+        let Some(&(_, leader)) = places.iter().find(|it| it.0.start > from.max(it.1)) else {
+            return;
+        };
+        let (at, is_one_bit) = (leader + 8 + rng.below(50) as usize, rng.one_in(2));
+        let disk = changed(model, id, |bytes| {
+            bytes[at] ^= if is_one_bit { 4 } else { 0x55 }
+        });
+        let (result, missing) = model.check(&disk, &model.touched(id, &(at..at + 1)));
+        assert!(result.is_exact && !result.has_lost_records, "{result:?}");
+        assert!(!is_one_bit || missing == 0);
     });
 }
 

@@ -22,6 +22,7 @@ use std::ops::Range;
 
 use crate::cache::{Cache, FrozenBuf};
 use crate::entry::{EntryMeta, NewEntry, SubKey, Ticket};
+use crate::format::run::Shape;
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::buffers::Buffers;
@@ -328,14 +329,14 @@ impl TopicState {
         }
     }
 
-    /// Passes frozen entries to `write`, and indexes each at the offset in `segment` that it
-    /// returns.
+    /// Passes frozen entries to `write`, and indexes each at the offset in `segment` and with the shape
+    /// that it returns.
     #[inline]
     pub(crate) fn store(
         &mut self,
         mut ordinals: Range<u64>,
         segment: SegmentSlot,
-        mut write: impl FnMut(&EntryMeta, &[u8]) -> u32,
+        mut write: impl FnMut(&EntryMeta, &[u8]) -> (u32, Shape),
     ) {
         while !ordinals.is_empty() {
             let buf = self.buffers.get(ordinals.start);

@@ -2,8 +2,9 @@
 
 use crate::entry::TopicKey;
 use crate::format::builder::{BlockBuilder, EarlyPages};
-use crate::format::entry::encode_entry;
 use crate::format::footer::{FooterBuilder, GroupHead};
+use crate::format::gate::FormatGate;
+use crate::format::run::{Encoder, RUNS_BODY_LIMIT};
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, BlockKind, SECTION_HEADER_BYTES, Trailer, pages, section,
 };
@@ -95,11 +96,17 @@ pub(crate) struct Chain {
     /// No block extends beyond the place that it gives the footer.
     plan: Option<Box<FooterPlan>>,
     last: LastBlock,
+    gate: FormatGate,
 }
 
 impl Chain {
     /// Continues after `last`, which must be synced before the next block is written.
-    pub(crate) fn new(log_id: u128, epoch: u32, last: Option<BlockHeader>) -> Chain {
+    pub(crate) fn new(
+        log_id: u128,
+        epoch: u32,
+        last: Option<BlockHeader>,
+        gate: FormatGate,
+    ) -> Chain {
         let (seq, prev_crc) = last.map_or((0, 0), |last| (last.seq, last.crc));
         Chain {
             log_id,
@@ -111,6 +118,7 @@ impl Chain {
             footer: FooterBuilder::default(),
             plan: None,
             last: LastBlock::default(),
+            gate,
         }
     }
 
@@ -173,7 +181,10 @@ impl Chain {
             // Skipping a removed topic leaves a gap in a ledger that is never read again.
             if let Some(topic) = topics.resolve(group.topic) {
                 entries += u64::from(group.count);
-                payload_bytes += self.put_group(&mut out, group, key, topic, segment);
+                let has_runs = group.count > 1
+                    && batch.entry_bytes() <= RUNS_BODY_LIMIT
+                    && self.gate.allows(6);
+                payload_bytes += self.put_group(&mut out, (group, has_runs), key, topic, segment);
                 if let timed @ 1.. = topic.index().tail().count_timed(group.first..group.end()) {
                     io.segments.note_timed(segment, timed);
                 }
@@ -212,7 +223,7 @@ impl Chain {
     fn put_group(
         &mut self,
         out: &mut BlockBuilder<'_>,
-        group: &Group,
+        (group, has_runs): (&Group, bool),
         key: TopicKey,
         topic: &mut TopicState,
         segment: SegmentSlot,
@@ -221,8 +232,13 @@ impl Chain {
         let span = *span.expect("an unwritten entry has a ledger");
         let first_entry = span.position(group.first).entry;
         let (base, footer) = (self.page as usize * PAGE_BYTES, &mut self.footer);
-        let mut payload_bytes = 0;
-        out.section(section::ENTRIES, |out| {
+        let (mut payload_bytes, mut encoder) = (0, Encoder::new(span.epoch, has_runs));
+        let kind = if has_runs {
+            section::RUNS
+        } else {
+            section::ENTRIES
+        };
+        out.section(kind, |out| {
             let epoch_and_count = u64::from(span.epoch) | u64::from(group.count) << 32;
             out.put_words([key.0, span.ledger, first_entry, epoch_and_count]);
             footer.begin_group(&GroupHead {
@@ -232,6 +248,7 @@ impl Chain {
                 offset: (base + out.offset()) as u32,
                 count: group.count,
                 epoch: span.epoch,
+                has_runs,
             });
             topic.store(
                 group.first..group.end(),
@@ -239,10 +256,10 @@ impl Chain {
                 #[inline(always)]
                 |meta, payload| {
                     let offset = (base + out.offset()) as u32;
-                    encode_entry(out.reserve(meta.stored_bytes()), meta, span.epoch, payload);
-                    footer.entry(meta.payload_bytes(), meta.messages, &meta.hints());
+                    let shape = encoder.push(out, meta, payload);
+                    footer.entry(meta.payload_bytes(), meta.messages, shape, &meta.hints());
                     payload_bytes += payload.len() as u64;
-                    offset
+                    (offset, shape)
                 },
             );
             footer.end_group();

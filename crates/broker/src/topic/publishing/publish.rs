@@ -13,7 +13,7 @@
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
 use pelton_metrics::Counter;
-use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, Encoding, IdHash, Log, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
 use super::receipts::{Append, ReceiptQueue};
@@ -458,8 +458,8 @@ impl Producers {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Handled {
-        let producer = &mut self.by_port[id];
-        let topic = &mut topics[producer.topic()];
+        let producer = &self.by_port[id];
+        let topic = &topics[producer.topic()];
         if error == Refused::NoMemory && topic.info.durability == Durability::Memory {
             return self.on_backlog_full(id, entry, topics, subs, cx);
         }
@@ -468,12 +468,16 @@ impl Producers {
             && (producer.is_forwarder()
                 || producer.passes_quota(entry)
                 || entry.exemption == Exemption::Output)
-            && cx.log.lend_margin(true)
         {
-            let handled = self.publish_checked(id, entry, topics, subs, cx);
-            cx.log.lend_margin(false);
-            return handled;
+            let retry = |cx: &mut Ctx, is_new: bool| {
+                is_new.then(|| self.publish_checked(id, entry, topics, subs, cx))
+            };
+            if let Some(handled) = Log::with_margin(cx, |cx| &mut cx.log, retry) {
+                return handled;
+            }
         }
+        let producer = &mut self.by_port[id];
+        let topic = &mut topics[producer.topic()];
         // Whatever else it waits for is the same for all topics, and the shard keeps that in order.
         topic.leave_line(producer);
         let why = match error {

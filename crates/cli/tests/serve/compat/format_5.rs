@@ -109,7 +109,7 @@ fn older_logs_continue_in_format_5() {
         write(&engine);
         assert!(engine.shutdown(TIMEOUT).clean);
         drop(engine);
-        assert_eq!(std::fs::read(data.path().join("FORMAT")).unwrap(), b"6\n");
+        assert_eq!(std::fs::read(data.path().join("FORMAT")).unwrap(), b"7\n");
         check(data.path());
     }
 }

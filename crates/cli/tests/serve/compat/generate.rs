@@ -135,6 +135,12 @@ fn freeze_the_mapped_tail() {
     super::mapped_data::write(|data| archive_to(&output("mapped.tar.gz"), data));
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_format_6() {
+    pack(&output("backlogs.tar.gz"), super::format_6::write);
+}
+
 fn output(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
     fs::create_dir_all(&folder).unwrap();

@@ -4,6 +4,7 @@ mod admin_data;
 mod amended_data;
 mod compacted_data;
 mod format_5;
+mod format_6;
 mod generate;
 mod interface;
 mod keyed_data;

@@ -5,10 +5,12 @@ use std::ops::Range;
 
 use crate::entry::Hints;
 use crate::format::entry::{ENTRY_HEADER_BYTES, times_bytes};
+use crate::format::places::GroupEntry;
+use crate::format::run::{PAYLOAD_LIMIT, Shape};
 use crate::segment::slot::Live;
 use crate::segment::table::{SegmentSlot, Segments};
 
-/// The index record of an entry, 24 bytes in size.
+/// Where an entry is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
     /// [`SegmentSlot::PENDING`] until the entry is in a block.
@@ -18,16 +20,11 @@ pub(crate) struct Location {
     /// Length of its properties and body.
     pub(crate) bytes: u32,
     pub(crate) messages: u32,
-    key_hash: u32,
-    /// Publish time in milliseconds relative to the chunk's base, or [`FAR`] if out of range.
-    published: i32,
+    pub(crate) shape: Shape,
 }
 
-/// The publish time is in [`Dense::far`].
-const FAR: i32 = i32::MIN;
-
 impl Location {
-    /// Creates a location. [`Dense::push`] fills in the hints.
+    /// Creates the location of an entry with the full header.
     #[inline]
     pub(crate) fn new(segment: SegmentSlot, offset: u32, bytes: u32, messages: u32) -> Location {
         Location {
@@ -35,8 +32,61 @@ impl Location {
             offset,
             bytes,
             messages,
-            key_hash: 0,
-            published: 0,
+            shape: Shape::FULL,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of(segment: SegmentSlot, entry: &GroupEntry) -> Location {
+        Location {
+            shape: entry.shape,
+            ..Location::new(segment, entry.offset, entry.bytes, entry.messages)
+        }
+    }
+
+    /// Returns the offset from which the entry has to be read: that of its leader, if it has one.
+    #[inline]
+    pub(crate) fn start(&self) -> u32 {
+        self.offset - self.shape.lead()
+    }
+}
+
+/// The index record of an entry, 24 bytes in size.
+#[derive(Clone, Copy, Debug)]
+struct Record {
+    segment: SegmentSlot,
+    offset: u32,
+    /// The length of its properties and body. A follower has [`IS_FOLLOWER`] and its shape above that.
+    size: u32,
+    messages: u32,
+    key_hash: u32,
+    /// Publish time in milliseconds relative to the chunk's base, or [`FAR`] if out of range.
+    published: i32,
+}
+
+const IS_FOLLOWER: u32 = 1 << 31;
+/// The publish time is in [`Dense::far`].
+const FAR: i32 = i32::MIN;
+
+impl Record {
+    #[inline(always)]
+    fn size_of(bytes: u32, shape: Shape) -> u32 {
+        match shape.is_follower() {
+            true => IS_FOLLOWER | (u32::from(shape.0) * PAYLOAD_LIMIT as u32) | bytes,
+            false => bytes,
+        }
+    }
+
+    #[inline(always)]
+    fn location(&self) -> Location {
+        let limit = PAYLOAD_LIMIT as u32;
+        let (bytes, shape) = match self.size & IS_FOLLOWER {
+            0 => (self.size, Shape::FULL),
+            _ => (self.size % limit, Shape((self.size / limit) as u16)),
+        };
+        Location {
+            shape,
+            ..Location::new(self.segment, self.offset, bytes, self.messages)
         }
     }
 }
@@ -102,7 +152,7 @@ struct Timed {
 /// The locations of consecutive ordinals from `first` on. Each is covered by a chunk.
 #[derive(Debug, Default)]
 pub(crate) struct Dense {
-    locations: VecDeque<Location>,
+    locations: VecDeque<Record>,
     first: u64,
     /// Chunk `i` covers the ordinals from `CHUNK * (first_chunk + i)` on.
     chunks: VecDeque<Chunk>,
@@ -151,7 +201,7 @@ impl Dense {
 
     /// Returns the entries among `ordinals` with their hints.
     pub(crate) fn entries(&self, ordinals: Range<u64>) -> impl Iterator<Item = (Location, Hints)> {
-        ordinals.filter_map(|ordinal| Some((*self.get(ordinal)?, self.hints(ordinal)?)))
+        ordinals.filter_map(|ordinal| Some((self.get(ordinal)?, self.hints(ordinal)?)))
     }
 
     /// Frees the capacity that an earlier backlog left behind.
@@ -177,10 +227,13 @@ impl Dense {
             Some(after) => i32::try_from(after).unwrap_or(FAR),
             None => i32::try_from(base_ms - hints.publish_ms).map_or(FAR, |before| -before),
         };
-        self.locations.push_back(Location {
+        self.locations.push_back(Record {
+            segment: location.segment,
+            offset: location.offset,
+            size: Record::size_of(location.bytes, location.shape),
+            messages: location.messages,
             key_hash: hints.key_hash,
             published,
-            ..location
         });
         self.totals.count(location.messages, location.bytes);
         if published == FAR || hints.is_timed() {
@@ -188,7 +241,7 @@ impl Dense {
         }
     }
 
-    /// Records the times that do not fit in a [`Location`].
+    /// Records the times that do not fit in a [`Record`].
     #[inline(never)]
     fn push_times(&mut self, ordinal: u64, is_far: bool, hints: &Hints) {
         if is_far {
@@ -223,18 +276,23 @@ impl Dense {
     }
 
     #[inline]
-    pub(crate) fn get(&self, ordinal: u64) -> Option<&Location> {
+    pub(crate) fn get(&self, ordinal: u64) -> Option<Location> {
+        self.record(ordinal).map(Record::location)
+    }
+
+    #[inline]
+    fn record(&self, ordinal: u64) -> Option<&Record> {
         self.locations
             .get(usize::try_from(ordinal.checked_sub(self.first)?).ok()?)
     }
 
     /// Returns the offset at which a stored entry ends.
     pub(crate) fn stored_end(&self, ordinal: u64, location: &Location) -> u64 {
-        let times = times_bytes(self.times(ordinal).is_some());
-        u64::from(location.offset) + (ENTRY_HEADER_BYTES + times) as u64 + u64::from(location.bytes)
+        let header = location.shape.header_bytes(self.times(ordinal).is_some());
+        u64::from(location.offset) + header as u64 + u64::from(location.bytes)
     }
 
-    /// Returns the bytes that entries take in a block.
+    /// Returns the bytes that entries take in a block with their full headers.
     pub(crate) fn stored_bytes(&self, ordinals: Range<u64>) -> usize {
         let payloads = self.totals_from(ordinals.start) - self.totals_from(ordinals.end);
         let headers = (ordinals.end - ordinals.start) as usize * ENTRY_HEADER_BYTES;
@@ -246,7 +304,7 @@ impl Dense {
     pub(crate) fn hints(&self, ordinal: u64) -> Option<Hints> {
         let times = self.times(ordinal);
         Some(Hints {
-            key_hash: self.get(ordinal)?.key_hash,
+            key_hash: self.record(ordinal)?.key_hash,
             publish_ms: self.publish_ms(ordinal)?,
             deliver_at_ms: times.map_or(0, |times| times.deliver_at_ms),
             deadline_ms: times.map_or(0, |times| times.deadline_ms),
@@ -286,7 +344,7 @@ impl Dense {
 
     #[inline]
     pub(super) fn publish_ms(&self, ordinal: u64) -> Option<u64> {
-        let published = self.get(ordinal)?.published;
+        let published = self.record(ordinal)?.published;
         if published == FAR {
             let at = self.far.binary_search_by_key(&ordinal, |&(far, _)| far);
             return Some(self.far.get(at.ok()?)?.1);
@@ -297,19 +355,24 @@ impl Dense {
         Some(chunk.base_ms.wrapping_add_signed(i64::from(published)))
     }
 
-    pub(crate) fn place(&mut self, ordinal: u64, segment: SegmentSlot, offset: u32) {
+    pub(crate) fn place(
+        &mut self,
+        ordinal: u64,
+        segment: SegmentSlot,
+        (offset, shape): (u32, Shape),
+    ) {
         let at = usize::try_from(ordinal - self.first).expect("an index fits memory");
-        let location = &mut self.locations[at];
-        location.segment = segment;
-        location.offset = offset;
+        let record = &mut self.locations[at];
+        (record.segment, record.offset) = (segment, offset);
+        record.size = Record::size_of(record.size, shape);
     }
 
     /// Removes the locations below `before`, passing each to `removed`.
     fn trim(&mut self, before: u64, mut removed: impl FnMut(&Location)) {
         while self.first < before
-            && let Some(location) = self.locations.pop_front()
+            && let Some(record) = self.locations.pop_front()
         {
-            removed(&location);
+            removed(&record.location());
             self.first = self.first.wrapping_add(1);
         }
         while self.first_chunk < self.first / CHUNK && self.chunks.pop_front().is_some() {
@@ -370,12 +433,12 @@ impl Dense {
 
     /// Returns the capacity that no record uses.
     pub(crate) fn spare_bytes(&self) -> usize {
-        (self.locations.capacity() - self.locations.len()) * size_of::<Location>()
+        (self.locations.capacity() - self.locations.len()) * size_of::<Record>()
     }
 
     /// Returns the memory used by the records.
     pub(crate) fn state_bytes(&self) -> usize {
-        self.locations.len() * size_of::<Location>()
+        self.locations.len() * size_of::<Record>()
             + self.chunks.len() * size_of::<Chunk>()
             + self.timed.len() * size_of::<Timed>()
             + self.far.len() * size_of::<(u64, u64)>()
@@ -404,7 +467,7 @@ fn drop_below<T>(list: &mut VecDeque<T>, is_below: impl Fn(&T) -> bool) {
 }
 
 const _: () = assert!(
-    size_of::<Location>() == 24 && size_of::<Chunk>() == 32 && size_of::<Timed>() == 24,
+    size_of::<Record>() == 24 && size_of::<Chunk>() == 32 && size_of::<Timed>() == 24,
     "update the documented sizes"
 );
 

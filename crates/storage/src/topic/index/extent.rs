@@ -354,8 +354,7 @@ impl Extent {
             }
             if run.contains(&ordinal) {
                 is_inside &= u64::from(it.offset) + u64::from(it.bytes) < self.region.end();
-                let location = Location::new(self.file, it.offset, it.bytes, it.messages);
-                page.push(location, &it.hints);
+                page.push(Location::of(self.file, &it), &it.hints);
             }
         });
         let expected = (self.entries().into(), self.totals);
@@ -370,7 +369,7 @@ impl Extent {
     }
 
     /// Stands in for a damaged page with one that has the same totals. Its entries all point at
-    /// the head of the pack's first extent, so each is found damaged when it is read.
+    /// the start of the pack, so each is found damaged when it is read.
     pub(super) fn load_placeholder(&mut self, now_ns: u64) {
         let entries = u64::from(self.entries());
         let mut page = Dense::with_capacity(entries);

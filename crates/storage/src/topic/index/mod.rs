@@ -19,6 +19,7 @@ use self::dense::Dense;
 use self::extent::Extent;
 use crate::entry::Hints;
 use crate::format::pack::{EXTENT_ENTRIES_MAX, Summary};
+use crate::format::run::Shape;
 use crate::segment::slot::SegmentSlot;
 use crate::segment::table::Segments;
 use crate::topic::ledgers::LedgerList;
@@ -123,11 +124,11 @@ impl Index {
     #[inline]
     pub(crate) fn get(&self, ordinal: u64) -> Option<Location> {
         if ordinal >= self.tail.first() {
-            return self.tail.get(ordinal).copied();
+            return self.tail.get(ordinal);
         }
         let extent = self.extent_from(ordinal)?;
         let (page, at) = extent.record(ordinal)?;
-        let mut location = *page.get(at)?;
+        let mut location = page.get(at)?;
         // A page can be shared with another log.
         location.segment = extent.file();
         Some(location)
@@ -235,8 +236,8 @@ impl Index {
     }
 
     #[inline]
-    pub(crate) fn place(&mut self, ordinal: u64, segment: SegmentSlot, offset: u32) {
-        self.tail.place(ordinal, segment, offset);
+    pub(crate) fn place(&mut self, ordinal: u64, segment: SegmentSlot, place: (u32, Shape)) {
+        self.tail.place(ordinal, segment, place);
     }
 
     /// Makes the tail, which must be empty, start no earlier than `ordinal`.
@@ -306,7 +307,7 @@ impl Index {
     pub(crate) fn cut_tail(&mut self, ledgers: &LedgerList, segments: &mut Segments) -> u64 {
         let first = self.tail.first();
         let span = ledgers.split(first, self.end()).next();
-        let (Some((_, _, count)), Some(&Location { segment, .. })) = (span, self.tail.get(first))
+        let (Some((_, _, count)), Some(Location { segment, .. })) = (span, self.tail.get(first))
         else {
             return 0;
         };

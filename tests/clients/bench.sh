@@ -10,14 +10,14 @@ seconds=${SECONDS_EACH:-9}
 for durability in memory synced; do
   echo "--- pelton serve --durability $durability"
   start 1 "$work/$durability" --durability "$durability"
-  "$bin" bench --target "$url" --admin "$admin" --durability "$durability" --duration "$seconds" --dir "$work"
+  "$bin" bench --target "$url" --admin "$admin" --duration "$seconds"
   ended
 done
 
 for busy in "" --busy; do
-  echo "--- pelton serve, one blocking client $busy"
+  echo "--- pelton serve, one message in flight $busy"
   start 1 "$work/blocking$busy"
-  "$bin" bench synced --target "$url" --admin "$admin" --duration "$seconds" --dir "$work" ${busy:+"$busy"}
+  "$bin" bench synced --target "$url" --admin "$admin" --duration "$seconds" ${busy:+"$busy"}
   ended
 done
 

@@ -12,6 +12,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 use pelton_load::syntax;
 use pelton_text as text;
+use serde::de::DeserializeOwned;
 use toml::{Spanned, Value};
 
 use crate::outcome::{CliError, usage_error_text, warn};
@@ -22,14 +23,10 @@ pub(crate) const NOT_KEYS: [&str; 2] = ["config", "print_config"];
 /// The least similarity for a suggestion. clap uses the same threshold.
 const SIMILARITY_MIN: f64 = 0.7;
 
-/// Returns the arguments of the subcommand `name`. Flags override `file`, which overrides the
-/// defaults.
-pub(crate) fn load<T: Args>(name: &'static str, file: Option<&Path>) -> Result<T, CliError> {
-    load_with(name, file, |text, flags| {
-        Ok(merge_into(name, text, flags)?.0)
-    })
-}
+/// The keys of a file or of one of its tables, with their places in the text.
+pub(crate) type Table = BTreeMap<Spanned<String>, Value>;
 
+/// Calls `merge` with the text of `file` and the flags of the subcommand `name`.
 pub(crate) fn load_with<T>(
     name: &str,
     file: Option<&Path>,
@@ -53,16 +50,22 @@ pub(crate) fn load_with<T>(
     })
 }
 
-pub(crate) fn merge_into<T: Args>(
-    name: &'static str,
-    text: &str,
-    flags: Vec<OsString>,
-) -> Result<(T, ArgMatches), String> {
-    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|error| {
+pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| {
         let line = text::line_number(text, error.span().unwrap_or_default().start);
         let cause = toml_cause(text, &error);
         format!("line {line}: TOML parse error: {cause}")
-    })?;
+    })
+}
+
+/// Returns the arguments of the subcommand `name`. Flags override `table`, which is a part of
+/// `text` and overrides the defaults.
+pub(crate) fn merge_into<T: Args>(
+    name: &'static str,
+    text: &str,
+    table: &Table,
+    flags: Vec<OsString>,
+) -> Result<(T, ArgMatches), String> {
     let command = command::<T>(name);
     let parse = |args: Vec<OsString>| {
         command
@@ -71,7 +74,7 @@ pub(crate) fn merge_into<T: Args>(
             .map_err(|error| first_line(&error))
     };
     let (given, mut args) = (parse(flags.clone())?, Vec::new());
-    for (key, value) in &table {
+    for (key, value) in table {
         let line = text::line_number(text, key.span().start);
         let at_line = |error: String| format!("line {line}: {error}");
         let key = key.get_ref();

@@ -1,6 +1,6 @@
 //! The load generator behind `pelton bench`.
 //!
-//! [`run`] executes a [`Scenario`] or a user's [`Workload`] and returns a [`Report`]. [`sweep()`]
+//! [`run`] executes [`Workload`]s or another [`Scenario`], and returns a [`Report`]. [`sweep()`]
 //! searches for the highest rate that holds an objective, [`Changes`] compares saved reports, and
 //! [`flow()`] runs the flow control checks. Printing and exit codes are left to the caller.
 //!
@@ -39,7 +39,7 @@ pub use pelton_sys::text;
 pub use regression::Changes;
 pub use report::hgrm::hgrm;
 pub use report::hlog::IntervalLog;
-pub use report::{Cpu, Moves, Part, Report};
+pub use report::{Cpu, DiskTraffic, Moves, Part, Report};
 pub use runs::runner::run;
 pub use scenario::{DiskDriver, Options, Scenario, Server};
 pub use sweep::{Objective, Sweep, sweep};
@@ -48,4 +48,5 @@ pub use verify::Verdict;
 pub use workload::events::{Events, InputFormat, TimeUnit};
 pub use workload::faults::Fault;
 pub use workload::schedule::Lag;
+pub use workload::sizes::{Size, Sizes};
 pub use workload::spec::{Arrivals, Workload};

@@ -32,6 +32,10 @@ const FIGURES: [(&str, &str); 8] = [
     ("latency_ns.control.p99", "control p99"),
 ];
 
+/// Reports of 0.7.0 also compare with the host and with channels. Only the ratios of `control`
+/// remain, and no part has a name that starts like this.
+const RETIRED_PARTS: &str = "channel";
+
 /// No noise excuses a change by more than this factor. Otherwise one wild run could hide any.
 const EXCUSED_FACTOR_MAX: f64 = 3.0;
 
@@ -147,7 +151,11 @@ impl Changes {
         );
         let all_parts = all().flat_map(parts);
         for name in distinct(all_parts.filter_map(|part| part["scenario"].as_str())) {
+            let is_retired = name.starts_with(RETIRED_PARTS) && values("scenario").contains("mix");
             if after.parts(name).next().is_none() {
+                if is_retired {
+                    continue;
+                }
                 violations.push(format!("the second side lacks {name}"));
                 continue;
             }
@@ -255,6 +263,7 @@ fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'
 fn figures<'a>(parts: impl Iterator<Item = &'a Value>) -> Vec<(String, String)> {
     let ratios = parts.filter_map(|part| part["ratio"].as_object()).flatten();
     let ratios = distinct(ratios.map(|(name, _)| name.as_str()))
+        .filter(|name| name.contains("control"))
         .map(|name| (format!("ratio.{name}"), name.replace('_', " ")));
     let fixed = FIGURES.map(|(path, label)| (path.to_owned(), label.to_owned()));
     fixed.into_iter().chain(ratios).collect()
@@ -283,8 +292,8 @@ fn compare(part: &str, figure: String, label: String, sides: [Side; 2], threshol
         .map(|([_, up], [down, _])| up * down - 1.0)
         .filter(|it| it.is_finite());
     let is_tail = figure.contains("p90") || figure.contains("p99");
-    // The name of a ratio of times has its percentile, `rtt` or `cpu`.
-    let is_time = is_tail || ["p50", "rtt", "cpu"].iter().any(|it| figure.contains(it));
+    // The name of a time, or of a ratio of times, has its percentile.
+    let is_time = is_tail || figure.contains("p50");
     // As a factor, so that halving a rate counts like doubling a latency.
     let worse = if is_time {
         after / before
@@ -515,10 +524,14 @@ mod tests {
     }
 
     #[test]
-    fn more_cpu_time_is_worse() {
-        let with =
-            |ratio| [json!({ "scenario": "mix", "ratio": { "cpu_vs_equal_channel": ratio } })];
-        assert_eq!(judge(&with(1.0), &with(2.0)), [Regression]);
+    fn what_only_a_report_of_0_7_0_has_is_no_regression() {
+        let mix = |parts: &[Value]| Runs(vec![json!({ "scenario": "mix", "parts": parts })]);
+        let now = run(1.0, 1, None);
+        let (mut old, mut channel) = (now.clone(), now.clone());
+        old["ratio"] = json!({ "throughput_vs_crossbeam": 1 });
+        channel["scenario"] = json!("channel, synced");
+        let changes = Changes::of(&mix(&[old, channel]), &mix(&[now]), 0.1).unwrap();
+        assert_eq!((changes.changes.len(), changes.regressions()), (3, 0));
     }
 
     #[test]
@@ -544,7 +557,7 @@ mod tests {
             ["the p50 of run is missing in 1 report of the second side"]
         );
         let mut more = whole.clone();
-        more["ratio"] = json!({ "rate_vs_channel": 1 });
+        more["ratio"] = json!({ "data_rate_vs_no_control": 1 });
         assert_eq!(of(&[&whole, &more], &[&whole]).regressions(), 1);
     }
 }

@@ -78,6 +78,8 @@ impl Point {
 /// An interval with its histograms.
 #[derive(Debug)]
 pub struct Interval {
+    /// The name of its group, if the run has several.
+    pub group: Option<String>,
     /// Its figures.
     pub point: Point,
     /// Its end, in Unix milliseconds.
@@ -101,6 +103,7 @@ pub(crate) struct Totals {
 pub(crate) struct Timeline {
     clock: Clock,
     intervals: Option<Sender<Interval>>,
+    group: Option<String>,
     /// When the measurement began, or `None` during the warm-up.
     origin_ns: Option<u64>,
     started_ns: u64,
@@ -116,10 +119,11 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    pub(crate) fn new(intervals: Option<Sender<Interval>>) -> Timeline {
+    pub(crate) fn new(intervals: Option<Sender<Interval>>, group: Option<String>) -> Timeline {
         Timeline {
             clock: Clock::new(),
             intervals,
+            group,
             origin_ns: None,
             started_ns: 0,
             ends_ns: u64::MAX,
@@ -208,6 +212,7 @@ impl Timeline {
         };
         self.points.push(point);
         let interval = Interval {
+            group: self.group.clone(),
             point,
             ended_unix_ms: self.clock.wall_ms(),
             end_to_end: mem::replace(&mut self.end_to_end, Histogram::unbounded(DIGITS)),

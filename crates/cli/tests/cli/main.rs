@@ -9,6 +9,7 @@ mod control;
 mod first_message;
 mod fixture;
 mod flow;
+mod groups;
 mod ignored_flags;
 mod repair;
 mod shrink;
@@ -83,10 +84,10 @@ fn a_bench_prints_a_table_without_colours_and_writes_its_files() {
 fn usage_errors_exit_with_2_and_a_one_line_remedy() {
     for (args, remedy) in [
         (&["bench", "replay"][..], "--input FILE"),
-        (&["bench", "rtt", "--rate", "5"], "omit it"),
+        (&["bench", "control", "--rate", "5"], "omit it"),
         (&["bench", "throughput", "--size", "3"], "--size 24"),
         (&["bench", "rtt", "--dir", "/nonexistent/x"], "--dir DIR"),
-        (&["bench", "backlog", "--hgrm", "x"], "leave --hgrm out"),
+        (&["bench", "move", "--print-config"], "omit --print-config"),
         (
             &["bench", "rtt", "--json", "/nonexistent/x.json"],
             "a directory that exists",

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::{pelton, text};
 
-fn bench(dir: &TempDir, line: &str) -> Output {
+pub(crate) fn bench(dir: &TempDir, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
     command
         .arg("bench")
@@ -18,7 +18,7 @@ fn bench(dir: &TempDir, line: &str) -> Output {
         .unwrap()
 }
 
-fn report(dir: &TempDir, line: &str) -> Value {
+pub(crate) fn report(dir: &TempDir, line: &str) -> Value {
     let out = bench(dir, &format!("{line} --json"));
     assert!(
         out.status.success(),
@@ -55,6 +55,7 @@ fn every_subscription_type_survives_faults() {
     for workload in [
         "--type exclusive --batch 10 --durability memory",
         "--type failover --consumers 2 --rate 2k --arrivals burst --durability written",
+        "--type key-shared --consumers 3 --size 24,100,2KiB:5% --batch 3 --retention 1MiB",
         "--consumers 30 --nack 5% --work 100us --durability memory",
         "--type key-shared --consumers 3 --key-skew 1 --nack 5% --rate 2k --arrivals poisson",
     ] {
@@ -301,7 +302,15 @@ fn options_that_would_have_no_effect_are_refused() {
         ("--workers 2 --key-concurrency 0", "at least 1"),
         ("--workers 2 --consumers 2", "omit --consumers"),
         ("--workers 2 --type failover", "omit --type"),
-        ("--workers 2 --fault stall@1s", "only the fault move"),
+        ("--workers 2 --fault drop@1s", "the faults stall and move"),
+        ("--workers 2 --behind 1MiB", "omit --behind"),
+        ("--rate 0", "add --backlog"),
+        ("--readers 1", "add --backlog"),
+        ("--backlog 1MiB --durability memory", "topics on disk"),
+        ("--backlog 1MiB --behind 1MiB --rate 0", "lower --behind"),
+        ("--size 100:50%,200:20%", "shares of --size"),
+        ("--churn 1s", "--consumers 2"),
+        ("--holes 5% --fault drop@1s", "delivered again"),
         ("--workers 6k --topics 2", "10,000 workers"),
         ("--mapped-tail --durability memory", "--durability written"),
         ("--mapped-tail --ids", "omit --ids"),

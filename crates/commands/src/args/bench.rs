@@ -6,18 +6,22 @@ use std::time::Duration;
 use clap::Subcommand;
 use clap::builder::{PossibleValue, TypedValueParser};
 use pelton_client::Address;
-use pelton_load::{Fault, Objective, Options, Scenario, Server, parse};
+use pelton_load::{Objective, Options, Scenario, Server, Workload, parse};
 
 use super::connection::SecurityArgs;
+use super::presets::{PRESETS, Preset};
 use super::replay::Replay;
-use super::values::{at_least_1, namespace, one_of, positive_bytes, positive_duration};
+use super::values::{duration, namespace, one_of, positive_duration};
 use super::workload::WorkloadArgs;
-use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
-use crate::outcome::{CliError, warn, warn_of_ignored};
+use super::{Cpus, Disk, Flow, Idle, Shards};
+use crate::outcome::{CliError, warn_of_ignored};
 
 const NAMESPACE: &str = "public/default";
 
-/// Without a scenario, measures the latency and the rates of memory and synced topics for 10 s.
+/// Without a scenario, measures the latency and the rates of memory, written and synced topics
+/// for 10 s.
+///
+/// A scenario is a workload file for `bench run`, and flags override its values.
 ///
 /// The engine runs in this process on a temporary directory. The exit code is 1 if any message is
 /// lost, duplicated, reordered, left unacked or delivered without a permit.
@@ -29,10 +33,17 @@ pub(crate) struct Bench {
 
     /// Scenario to run
     #[arg(value_name = "SCENARIO", default_value = "mix", value_parser = scenario_parser(), ignore_case = true)]
-    pub(crate) scenario: Scenario,
+    pub(crate) scenario: &'static Preset,
+
+    /// Prints the scenario's workload file, without the flags' values, and exits
+    #[arg(long)]
+    pub(crate) print_config: bool,
 
     #[command(flatten)]
     pub(crate) setup: Setup,
+
+    #[command(flatten)]
+    pub(crate) workload: WorkloadArgs,
 
     #[command(flatten)]
     pub(crate) replay: Replay,
@@ -44,6 +55,8 @@ pub(crate) struct Bench {
 const BENCH_HELP: &str = "\
 Examples:
   pelton bench rtt
+  pelton bench shared --consumers 10
+  pelton bench backlog --print-config > mine.toml
   pelton bench throughput --rate 200k --html page.html
   pelton bench --target pulsar://127.0.0.1:6650
   pelton bench synced --target pulsar://127.0.0.1:6650 --busy
@@ -68,6 +81,9 @@ pub(crate) enum BenchCommand {
 
 /// Every flag is also a key of the file, with _ in place of -. Flags override the file.
 ///
+/// Tables [group.NAME] of the file run at once, and tables [step.NAME] one after the other. Each can
+/// have its own values for the flags under Workload.
+///
 /// The exit code is 1 if any message is lost, duplicated or reordered.
 #[derive(Debug, clap::Args)]
 #[command(args_override_self = true)]
@@ -75,11 +91,6 @@ pub(crate) struct Run {
     /// TOML file with values for these flags, e.g. rate = "100k"
     #[arg(value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-
-    /// Injects a fault: stall@2s+500ms and drop@2s+500ms affect a consumer, and move@2s a topic.
-    /// stall:3@2s selects another than the first. Can be repeated
-    #[arg(long, value_name = "FAULT", value_delimiter = ',')]
-    pub(crate) fault: Vec<Fault>,
 
     #[command(flatten)]
     pub(crate) setup: Setup,
@@ -105,10 +116,6 @@ pub(crate) struct Sweep {
     /// The objective, e.g. 'p99<1ms', 'max<50ms' or 'receipt.p99.9<5ms'. Can be repeated
     #[arg(long, value_name = "OBJECTIVE", value_delimiter = ',')]
     pub(crate) slo: Vec<Objective>,
-
-    /// Ignored, so that the file of a run can be used
-    #[arg(long, hide = true, value_delimiter = ',')]
-    pub(crate) fault: Vec<Fault>,
 
     /// Writes the results as JSON; with - or no file, prints them in place of the table
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
@@ -149,29 +156,16 @@ pub(crate) struct Compare {
     pub(crate) json: bool,
 }
 
-/// The load and the system under test.
+/// The time of a run, and the system under test.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Setup {
-    /// Measured time, e.g. 30s; for the mix, the total time (default: 10s)
+    /// Measured time, e.g. 30s; steps share it (default: 10s)
     #[arg(long, value_name = "TIME", value_parser = positive_duration, allow_negative_numbers = true)]
     duration: Option<Duration>,
 
-    /// Messages per second in all, e.g. 100k; latency is then measured from the scheduled send time
-    /// (default: unlimited)
-    #[arg(long, value_name = "R", value_parser = at_least_1::<u64>, allow_negative_numbers = true)]
-    rate: Option<u64>,
-
-    /// Message size, e.g. 1KiB; at least 24 bytes (default: by scenario; 256 for run and sweep)
-    #[arg(long, value_name = "BYTES", value_parser = positive_bytes, allow_negative_numbers = true)]
-    size: Option<u64>,
-
-    /// Messages per entry (default: 1, for batch 100)
-    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>, allow_negative_numbers = true)]
-    batch: Option<usize>,
-
-    /// When a message counts as stored (default: by scenario; synced for run and sweep)
-    #[arg(long, value_enum, ignore_case = true)]
-    durability: Option<Durability>,
+    /// Unmeasured time before the run (default: a fifth of --duration, at most 1s)
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    warm_up: Option<Duration>,
 
     /// Number of shards, one thread each; auto is one per usable CPU
     #[arg(long, value_name = "N", default_value = "1", value_parser = Shards::parse, allow_negative_numbers = true)]
@@ -201,8 +195,7 @@ pub(crate) struct Setup {
     #[arg(long)]
     busy: bool,
 
-    /// An engine in this process, or a Pulsar-protocol server. For a server, set --durability to the
-    /// server's own
+    /// An engine in this process, or a Pulsar-protocol server.
     #[arg(long, value_name = "embedded|pulsar[+ssl]://HOST:PORT", default_value = "embedded", value_parser = target)]
     target: Target,
 
@@ -220,14 +213,18 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn options(&self, scenario: Scenario) -> Result<Options, CliError> {
-        let is_embedded = self.target == Target::Embedded;
-        if scenario == Scenario::Run && !is_embedded && self.durability.is_some() {
-            warn("--durability does not change a server, which keeps its own");
-        }
-        let (has_duration, has_size) = (self.duration.is_some(), self.size.is_some());
-        let is_fixed = matches!(scenario, Scenario::IdleTopics | Scenario::Consumers);
-        let in_this = format!("in the scenario {}", scenario.name());
+    pub(crate) fn has_server(&self) -> bool {
+        self.target != Target::Embedded
+    }
+
+    pub(crate) fn shard_count(&self) -> usize {
+        self.shards.count(self.cpus.as_ref(), None)
+    }
+
+    /// Returns `options` with these flags.
+    pub(crate) fn apply(&self, options: Options) -> Result<Options, CliError> {
+        let is_embedded = !self.has_server();
+        let is_in_memory = |it: &Workload| it.durability == pelton::Durability::Memory;
         warn_of_ignored(&[
             (
                 is_embedded && self.namespace != NAMESPACE,
@@ -240,17 +237,12 @@ impl Setup {
                 "without --target",
             ),
             (
-                has_duration && (is_fixed || scenario == Scenario::AckHoles),
-                "--duration",
-                &in_this,
+                self.warm_up.is_some() && options.scenario != Scenario::Run,
+                "--warm-up",
+                "in this scenario",
             ),
             (
-                has_size && (is_fixed || scenario == Scenario::Replay),
-                "--size",
-                &in_this,
-            ),
-            (
-                self.disk.is_some() && self.durability == Some(Durability::Memory),
+                self.disk.is_some() && options.workloads.iter().all(is_in_memory),
                 "--disk",
                 "with --durability memory",
             ),
@@ -272,23 +264,15 @@ impl Setup {
         Ok(Options {
             server,
             seconds: self.duration.map(|it| it.as_secs_f64()),
-            rate: self.rate,
-            shards: match (scenario, self.shards) {
-                (Scenario::Rtt, Shards::Auto) => 1,
-                (_, shards) => shards.count(self.cpus.as_ref(), None),
-            },
+            warm_up: self.warm_up,
+            shards: self.shard_count(),
             pin: self.pin,
             cpus: self.cpus.clone().map(|cpus| cpus.0),
             idle: self.idle.map(Into::into),
-            durability: self.durability.map(Into::into),
-            message_bytes: self
-                .size
-                .map(|it| usize::try_from(it).unwrap_or(usize::MAX)),
-            batch: self.batch,
             dir: self.dir.clone(),
             disk: self.disk.map(Into::into),
             busy: self.busy,
-            ..Options::new(scenario)
+            ..options
         })
     }
 }
@@ -338,6 +322,10 @@ fn target(text: &str) -> Result<Target, String> {
     }
 }
 
-fn scenario_parser() -> impl TypedValueParser<Value = Scenario> {
-    one_of(Scenario::ALL.map(|it| (PossibleValue::new(it.name()).help(it.help()), it)))
+fn scenario_parser() -> impl TypedValueParser<Value = &'static Preset> {
+    one_of(
+        PRESETS
+            .iter()
+            .map(|it| (PossibleValue::new(it.name).help(it.help), it)),
+    )
 }

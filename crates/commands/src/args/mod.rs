@@ -8,6 +8,7 @@ pub(crate) mod cpus;
 pub(crate) mod flow;
 pub(crate) mod manage;
 pub(crate) mod messages;
+pub(crate) mod presets;
 pub(crate) mod replay;
 #[cfg(feature = "server")]
 pub(crate) mod serve;
@@ -62,7 +63,7 @@ Start here:
   pelton bench                 measure this machine in 10 s
   pelton check                 check the host and suggest fixes
   pelton bench flow            compare exact and entry-based flow control
-  pelton bench synced          compare durable sends with raw disk speed
+  pelton bench synced          measure durable sends
   pelton serve                 serve Apache Pulsar clients
   pelton produce orders hello  send a message to that server
   pelton consume orders        print its messages
@@ -268,8 +269,6 @@ pub(crate) enum LogCommand {
 mod tests {
     use clap::CommandFactory as _;
 
-    use pelton_load::Scenario;
-
     use super::*;
 
     #[test]
@@ -308,16 +307,16 @@ mod tests {
             panic!("expected the bench command");
         };
         assert_eq!(
-            (bench.scenario, bench.setup.shards),
-            (Scenario::Mix, Shards::Exactly(1))
+            (bench.scenario.name, bench.setup.shards),
+            ("mix", Shards::Exactly(1))
         );
     }
 
     #[test]
     fn only_known_scenarios_are_accepted() {
-        for scenario in Scenario::ALL {
-            let args = ["pelton", "bench", scenario.name()];
-            assert!(Args::try_parse_from(args).is_ok(), "{}", scenario.name());
+        for scenario in &presets::PRESETS {
+            let args = ["pelton", "bench", scenario.name];
+            assert!(Args::try_parse_from(args).is_ok(), "{}", scenario.name);
         }
         assert!(Args::try_parse_from(["pelton", "bench", "speed"]).is_err());
     }
@@ -333,6 +332,12 @@ mod tests {
                 "--size",
                 "--batch",
             ] {
+                // A rate of 0 only drains a backlog.
+                let bad = if (option, bad) == ("--rate", "0") {
+                    "0.5"
+                } else {
+                    bad
+                };
                 let error = Args::try_parse_from(["pelton", "bench", option, bad]).unwrap_err();
                 assert_eq!(error.exit_code(), 2, "{option} {bad}");
                 let text = error.to_string();

@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use pelton::SubscriptionKind;
-use pelton_load::{Workload, parse};
+use pelton_load::{Fault, Size, Sizes, Workload, parse};
 
+use super::Durability;
 use super::values::{at_least_1, duration, partitions, positive_duration};
 
 /// The keys of a key-shared or skewed workload that names no number.
 const DEFAULT_KEYS: usize = 1_000;
+
+/// Stands for `--topics auto`.
+const AUTO: usize = 0;
 
 /// A subscription type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -60,11 +64,34 @@ impl Work {
     }
 }
 
+// These are also the keys that a group or a step of a file can have.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Workload")]
 pub(crate) struct WorkloadArgs {
-    /// Topics
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
+    /// Messages per second in all, e.g. 100k; latency is then measured from the scheduled send time.
+    /// With 0, only the backlog is received (default: unlimited)
+    #[arg(long, value_name = "R", value_parser = parse::count::<u64>, allow_negative_numbers = true)]
+    rate: Option<u64>,
+
+    /// Message size of at least 24 bytes, e.g. 1KiB, or a mix such as 128,64KiB:1% (default: 256)
+    #[arg(
+        long,
+        value_name = "BYTES",
+        value_delimiter = ',',
+        allow_negative_numbers = true
+    )]
+    pub(crate) size: Vec<Size>,
+
+    /// Messages per entry (default: 1)
+    #[arg(long, value_name = "N", value_parser = at_least_1::<usize>, allow_negative_numbers = true)]
+    batch: Option<usize>,
+
+    /// When a message counts as stored. A server keeps its own (default: synced)
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) durability: Option<Durability>,
+
+    /// Topics; auto is one on each shard
+    #[arg(long, value_name = "N", default_value = "1", value_parser = topics)]
     topics: usize,
 
     /// Partitions of each topic; 0 leaves it unpartitioned
@@ -145,9 +172,43 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_1::<usize>)]
     connections: usize,
 
-    /// Unmeasured time before the run (default: a fifth of --duration, at most 1s)
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    warm_up: Option<Duration>,
+    /// Entries that each subscription may have outstanding before the producers pause (default:
+    /// none with --rate, or else up to 10k)
+    #[arg(long, value_name = "N", value_parser = at_least_1::<u64>)]
+    in_flight: Option<u64>,
+
+    /// Sends and receives with the library's bulk calls, where the rest of the workload allows that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
+    bulk: bool,
+
+    /// Payload that is on disk and in no cache when the run starts, e.g. 1GiB
+    #[arg(long, value_name = "BYTES", default_value = "0", value_parser = parse::bytes)]
+    backlog: u64,
+
+    /// Payload by which the consumers stay behind the producers
+    #[arg(long, value_name = "BYTES", default_value = "0", value_parser = parse::bytes)]
+    behind: u64,
+
+    /// Size up to which each topic or partition keeps acked messages, in whole MiB
+    #[arg(long, value_name = "BYTES", default_value = "0", value_parser = parse::bytes)]
+    retention: u64,
+
+    /// Threads that seek to random messages of the --backlog and read them, in place of consumers
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = parse::count::<usize>)]
+    readers: usize,
+
+    /// Share of entries that consumers leave unacked until the end, e.g. 50%
+    #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::share)]
+    holes: f64,
+
+    /// Time after which another consumer of each subscription leaves or joins
+    #[arg(long, value_name = "TIME", value_parser = positive_duration)]
+    churn: Option<Duration>,
+
+    /// Injects a fault: stall@2s+500ms affects a consumer or a pool, drop@2s+500ms a consumer, and
+    /// move@2s a topic. stall:3@2s selects another than the first. Can be repeated
+    #[arg(long, value_name = "FAULT", value_delimiter = ',')]
+    fault: Vec<Fault>,
 
     /// Seed of the keys, arrivals and nacks
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -155,7 +216,16 @@ pub(crate) struct WorkloadArgs {
 }
 
 impl WorkloadArgs {
-    pub(crate) fn workload(&self) -> Workload {
+    /// Returns the workload for an engine with `shards` shards.
+    pub(crate) fn workload(&self, name: String, shards: usize) -> Result<Workload, String> {
+        let default = Workload::default();
+        let sizes = match &*self.size {
+            [] => default.sizes,
+            sizes => Sizes::mix(sizes).ok_or(
+                "the shares of --size do not add up to 100%; leave out that of one size, which then gets the rest",
+            )?,
+        };
+        let implied = self.mapped_tail.then_some(Durability::Written);
         if self.arrivals != Arrivals::Burst && self.burst_period != Duration::from_millis(100) {
             crate::outcome::warn("--burst-period has no effect without --arrivals burst");
         }
@@ -181,8 +251,25 @@ impl WorkloadArgs {
         };
         let is_keyed_pool = self.workers.is_some() && kind == SubscriptionKind::KeyShared;
         let needs_keys = kind == SubscriptionKind::KeyShared || self.key_skew > 0.0;
-        Workload {
-            topics: self.topics,
+        Ok(Workload {
+            name,
+            durability: (self.durability.or(implied)).map_or(default.durability, Into::into),
+            sizes,
+            batch: self.batch.unwrap_or(default.batch),
+            rate: self.rate,
+            in_flight: self.in_flight,
+            bulk: self.bulk,
+            backlog_bytes: self.backlog,
+            behind_bytes: self.behind,
+            retention_bytes: self.retention,
+            readers: self.readers,
+            holes: self.holes,
+            churn: self.churn,
+            topics: if self.topics == AUTO {
+                shards
+            } else {
+                self.topics
+            },
             partitions: self.partitions as usize,
             producers: self.producers,
             subscriptions,
@@ -207,10 +294,16 @@ impl WorkloadArgs {
             nack: self.nack,
             window: self.window,
             connections: self.connections,
-            warm_up: self.warm_up,
-            faults: Vec::new(),
+            faults: self.fault.clone(),
             seed: self.seed,
-        }
+        })
+    }
+}
+
+fn topics(text: &str) -> Result<usize, String> {
+    match text.eq_ignore_ascii_case("auto") {
+        true => Ok(AUTO),
+        false => at_least_1(text).map_err(|why| format!("{why}, or auto")),
     }
 }
 

@@ -5,7 +5,6 @@ pub(crate) mod rounds;
 use std::{
     collections::BTreeMap,
     fmt, fs,
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -22,9 +21,10 @@ use pelton::{Builder, Durability, Engine, Topic};
 use pelton_metrics::Counter;
 
 use crate::error::LoadError;
-use crate::report::{Cpu, Part, Report};
+use crate::report::{Cpu, DiskTraffic, Part, Report};
 use crate::scenario::{DiskDriver, Options};
 use crate::timeline::{Interval, Timeline};
+use crate::workload::spec::Workload;
 use crate::workload::wait::CLEAN_UP;
 use pelton_measure::BusyThreads;
 use pelton_measure::WorkDir;
@@ -74,55 +74,6 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// The topology and message parameters of a workload.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
-    /// Producers per topic.
-    pub(crate) producers: usize,
-    /// Subscriptions per topic.
-    pub(crate) subscriptions: usize,
-    /// Consumers per subscription.
-    pub(crate) consumers: usize,
-    /// Distinct keys. With any, the subscriptions are KeyShared.
-    pub(crate) keys: usize,
-    pub(crate) message_bytes: usize,
-    pub(crate) batch: usize,
-    pub(crate) durability: Durability,
-    /// One receipt is timed per this many entries.
-    pub(crate) sample: u64,
-    /// Each consumer's prefetch window, in messages.
-    pub(crate) window: u32,
-    /// Maximum entries in flight per subscription in a closed loop, if not the default.
-    pub(crate) in_flight: Option<u64>,
-}
-
-impl Shape {
-    /// Returns a shape with one producer and consumer per topic, no batching and every receipt
-    /// timed.
-    pub(crate) fn one_to_one(options: &Options) -> Shape {
-        Shape {
-            producers: 1,
-            subscriptions: 1,
-            consumers: 1,
-            keys: 0,
-            message_bytes: options.message_bytes(),
-            batch: 1,
-            durability: options.durability(),
-            sample: 1,
-            window: 512,
-            in_flight: None,
-        }
-    }
-}
-
-/// Returns the warm-up time: a fifth of the measured time, capped at `longest_ns`.
-pub(crate) fn warm_up_ns(longest_ns: u64, measured_s: f64) -> u64 {
-    longest_ns.min((measured_s * 1e9) as u64 / 5)
-}
-
-/// A sampling interval that disables receipt timing.
-pub(crate) const NO_SAMPLE: u64 = u64::MAX;
-
 impl<'a> Bench<'a> {
     pub(crate) fn new(options: &'a Options, watch: &'a Watch<'a>) -> Bench<'a> {
         Bench {
@@ -156,7 +107,7 @@ impl<'a> Bench<'a> {
         }
         let last = parts.len().checked_sub(1).ok_or(LoadError::Interrupted)?;
         Ok(Report {
-            scenario: options.scenario.name(),
+            scenario: options.name,
             target: options.target(),
             shards: options.shards(),
             input: options
@@ -182,8 +133,12 @@ impl<'a> Bench<'a> {
         Arc::clone(&self.watch.stop)
     }
 
-    pub(crate) fn timeline(&self) -> Timeline {
-        Timeline::new(self.watch.intervals.clone())
+    pub(crate) fn timeline(&self, workload: &Workload) -> Timeline {
+        let is_group = !self.options.has_steps && self.options.workloads.len() > 1;
+        Timeline::new(
+            self.watch.intervals.clone(),
+            is_group.then(|| workload.name.clone()),
+        )
     }
 
     /// Returns the flag that a driver sets when it gives up on the target.
@@ -208,25 +163,13 @@ impl<'a> Bench<'a> {
         Ok(self.work.as_ref().expect("initialized above"))
     }
 
-    /// Opens an engine in memory or in the subdirectory `name`.
-    pub(crate) fn engine(
-        &mut self,
-        durability: Durability,
-        name: &str,
-    ) -> Result<Engine, LoadError> {
-        let builder = self.builder(durability, name)?;
-        builder.open().map_err(LoadError::engine)
-    }
-
-    /// Returns the builder for [`Bench::engine`]. Reusing a name reopens that engine's data.
-    pub(crate) fn builder(
-        &mut self,
-        durability: Durability,
-        name: &str,
-    ) -> Result<Builder, LoadError> {
-        let builder = match durability {
-            Durability::Memory => Engine::in_memory(),
-            _ => self.builder_on_disk(name)?,
+    /// Opens an engine for `groups`, in memory or in the subdirectory `name`, whose data it keeps.
+    pub(crate) fn engine(&mut self, groups: &[Workload], name: &str) -> Result<Engine, LoadError> {
+        let builder = match groups.iter().all(|it| it.durability == Durability::Memory) {
+            true => Engine::in_memory(),
+            false => {
+                (self.builder_on_disk(name)?).mapped_tail(groups.iter().any(|it| it.mapped_tail))
+            }
         };
         let idle = self.options.idle.unwrap_or_default();
         let builder = builder.flight_recorder(self.options.trace);
@@ -235,12 +178,11 @@ impl<'a> Bench<'a> {
         if let Some(cpus) = &self.options.cpus {
             builder = builder.cpus(cpus.iter().copied());
         }
-        Ok(builder)
+        builder.open().map_err(LoadError::engine)
     }
 
     fn builder_on_disk(&mut self, name: &str) -> Result<Builder, LoadError> {
         let builder = Engine::builder(self.work()?.sub(name)?);
-        let builder = builder.mapped_tail(self.options.workload.mapped_tail);
         Ok(match self.options.disk {
             None => builder,
             Some(DiskDriver::Auto) => builder.disk(Disk::Auto),
@@ -300,8 +242,13 @@ impl<'e> Meter<'e> {
         })
     }
 
-    /// Adds stage latencies and CPU usage to `part` and returns the engine's statistics.
-    pub(crate) fn read(self, part: &mut Part) -> Result<EngineMetrics, LoadError> {
+    /// Adds stage latencies, CPU usage and disk traffic to `part`, and returns the engine's
+    /// statistics. `payload` has the bytes that were sent to and received from topics on disk.
+    pub(crate) fn read(
+        self,
+        part: &mut Part,
+        payload: [u64; 2],
+    ) -> Result<EngineMetrics, LoadError> {
         // The sum can decrease if another engine's shard threads have exited.
         let switches = shard_switches().saturating_sub(self.switches);
         let stats = self.engine.metrics().map_err(LoadError::engine)?;
@@ -316,38 +263,31 @@ impl<'e> Meter<'e> {
             wakeups: Some(counters.get(Counter::Wakes)),
             server_ns_per_message: None,
         };
+        let per_byte =
+            |counter, bytes: u64| (bytes > 0).then(|| counters.get(counter) as f64 / bytes as f64);
+        part.disk = DiskTraffic {
+            written_per_byte: per_byte(Counter::BytesWritten, payload[0]),
+            read_per_byte: per_byte(Counter::BytesRead, payload[1]),
+        };
         Ok(stats)
     }
 }
 
 /// Returns the voluntary context switches of all shard threads.
 fn shard_switches() -> u64 {
-    sum_of_threads(SHARD_THREAD, "status", |status| {
-        let mut lines = status.lines();
-        let line = lines.find(|line| line.starts_with("voluntary_ctxt_switches"))?;
-        line.split_whitespace().nth(1)?.parse().ok()
-    })
-}
-
-/// Returns the CPU time of all shard threads, or 0 if unavailable. Other processes affect it only
-/// through cache pressure.
-pub(crate) fn shard_cpu_ns() -> u64 {
-    sum_of_threads(SHARD_THREAD, "schedstat", |times| {
-        times.split_whitespace().next()?.parse().ok()
-    })
-}
-
-fn sum_of_threads(prefix: &str, file: &str, value: impl Fn(&str) -> Option<u64>) -> u64 {
-    let Ok(tasks) = fs::read_dir("/proc/self/task") else {
-        return 0;
+    let of_shard = |task: fs::DirEntry| {
+        let status = fs::read_to_string(task.path().join("status")).ok()?;
+        let field = |name| {
+            status
+                .lines()
+                .find_map(|it| it.strip_prefix(name))
+                .map(str::trim)
+        };
+        field("Name:").filter(|name| name.starts_with(SHARD_THREAD))?;
+        field("voluntary_ctxt_switches:")?.parse::<u64>().ok()
     };
-    let read = |path: &Path, file: &str| fs::read_to_string(path.join(file)).unwrap_or_default();
-    tasks
-        .flatten()
-        .map(|task| task.path())
-        .filter(|path| read(path, "comm").starts_with(prefix))
-        .filter_map(|path| value(&read(&path, file)))
-        .sum()
+    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten();
+    tasks.flatten().filter_map(of_shard).sum()
 }
 
 /// Shuts an engine down gracefully.

@@ -19,7 +19,6 @@ pub(crate) struct Sample {
 #[derive(Debug)]
 pub(crate) struct Rounds {
     label: String,
-    count: u64,
     end_ns: u64,
 }
 
@@ -28,13 +27,8 @@ impl Rounds {
     pub(crate) fn new(label: impl Into<String>) -> Rounds {
         Rounds {
             label: label.into(),
-            count: ROUNDS,
             end_ns: u64::MAX,
         }
-    }
-
-    pub(crate) fn count(self, count: u64) -> Rounds {
-        Rounds { count, ..self }
     }
 
     /// Starts no round but the first after `end_ns`.
@@ -50,12 +44,12 @@ impl Rounds {
         mut round: impl FnMut(&mut Bench<'a>, u64) -> Result<[Option<Sample>; N], LoadError>,
     ) -> Result<[Vec<Round>; N], LoadError> {
         let mut results = [const { Vec::new() }; N];
-        for number in 1..=self.count {
+        for number in 1..=ROUNDS {
             let start_ns = bench.clock.now_ns();
             if bench.stopped() || (number > 1 && start_ns > self.end_ns) {
                 break;
             }
-            bench.progress(&format!("{} round {number} of {}", self.label, self.count));
+            bench.progress(&format!("{} round {number} of {ROUNDS}", self.label));
             let neighbours = Neighbours::now();
             let samples = round(bench, number)?;
             let others = neighbours.share();

@@ -35,7 +35,7 @@ struct Place {
 }
 
 #[derive(Debug)]
-pub(super) struct Checks {
+pub(crate) struct Checks {
     workload: Workload,
     is_pelton: bool,
     verifiers: Vec<Verifier>,
@@ -103,6 +103,11 @@ impl Checks {
 
     pub(super) fn totals(&self) -> Totals {
         self.totals
+    }
+
+    /// Returns the number of entries that a partition has got.
+    pub(crate) fn entries(&self, partition: usize) -> u64 {
+        self.verifiers[partition].published_total() / self.workload.batch as u64
     }
 
     pub(super) fn repeated(&self) -> u64 {

@@ -5,7 +5,6 @@
 
 use pelton_sys::nanos;
 
-use crate::driver::budget::Budget;
 use crate::driver::checks::{Checks, subscription_name};
 use crate::driver::content::Received;
 use crate::driver::measurements::Measurements;
@@ -26,8 +25,14 @@ pub(super) struct Consumers {
     workers: Workers,
     /// The permits that each consumer has used and not granted again.
     used: Vec<u32>,
-    budget: Budget,
-    nack: f64,
+    /// Whether they have their permits, which are then granted again as they are used.
+    is_open: bool,
+    /// Whether they work, nack, leave holes and stay behind as the workload says.
+    is_working: bool,
+    /// The backlog that they then leave.
+    pub(super) behind: u64,
+    /// The share of a hole that is due.
+    hole: f64,
     random: fastrand::Rng,
     done: Vec<Job>,
 }
@@ -40,14 +45,17 @@ impl Consumers {
     ) -> Result<Consumers, LoadError> {
         let count = match workload.workers {
             Some(_) => 0,
+            None if workload.is_idle() => 0,
             None => workload.all_partitions() * workload.topic_consumers(),
         };
         let consumers = Consumers {
             workload: workload.clone(),
             workers: Workers::new(workload.topics * workload.topic_consumers()),
             used: vec![0; count],
-            budget: Budget::new(workload.window),
-            nack: 0.0,
+            is_open: false,
+            is_working: false,
+            behind: workload.behind(),
+            hole: 0.0,
             random: fastrand::Rng::with_seed(!workload.seed),
             done: Vec::new(),
         };
@@ -80,18 +88,26 @@ impl Consumers {
         (first..first + partitions).map(move |partition| partition * each + worker % each)
     }
 
+    /// Grants the first permits, unless that has happened.
     pub(super) fn open_windows(&mut self, cx: &mut Context<'_>) -> Result<(), LoadError> {
-        self.budget.remove_limit();
+        if std::mem::replace(&mut self.is_open, true) {
+            return Ok(());
+        }
         (0..self.used.len()).try_for_each(|consumer| grant(cx, consumer, self.workload.window))
     }
 
-    pub(super) fn budget(&mut self) -> &mut Budget {
-        &mut self.budget
+    /// Returns the permits that each consumer should have.
+    #[inline]
+    pub(super) fn window(&self) -> u32 {
+        if self.is_open {
+            self.workload.window
+        } else {
+            0
+        }
     }
 
-    /// Makes the consumers work and nack as the workload says.
     pub(super) fn start_work(&mut self, now_ns: u64) {
-        self.nack = self.workload.nack;
+        self.is_working = true;
         let workload = &self.workload;
         let work_ns = |worker| nanos(workload.work_of(worker / workload.consumers));
         self.workers.restart(work_ns, now_ns);
@@ -99,7 +115,7 @@ impl Consumers {
 
     /// Makes them ack everything at once.
     pub(super) fn stop_work(&mut self, now_ns: u64) {
-        self.nack = 0.0;
+        self.is_working = false;
         self.workers.restart(|_| 0, now_ns);
     }
 
@@ -125,6 +141,12 @@ impl Consumers {
         self.workers.next_ns()
     }
 
+    /// Returns whether entries wait for the producers to get further ahead, or for work to end.
+    #[inline]
+    pub(super) fn has_entries(&self) -> bool {
+        !self.done.is_empty() || self.next_ns() < u64::MAX
+    }
+
     /// Acks or nacks the entries whose work has ended, and returns their number.
     pub(super) fn settle(
         &mut self,
@@ -133,23 +155,46 @@ impl Consumers {
         now_ns: u64,
     ) -> Result<usize, LoadError> {
         self.workers.advance(now_ns, &mut self.done);
-        let count = self.done.len();
-        for job in self.done.drain(..) {
+        let mut count = self.done.len();
+        if self.is_working && self.behind > 0 {
+            let excess = cx.checks.totals().backlog.saturating_sub(self.behind);
+            count = excess
+                .div_ceil(self.workload.batch as u64)
+                .min(count as u64) as usize;
+        }
+        let (nack, holes) = match self.is_working {
+            true => (self.workload.nack, self.workload.holes),
+            false => (0.0, 0.0),
+        };
+        for job in self.done.drain(..count) {
             let Job {
                 consumer, received, ..
             } = job;
-            if self.nack > 0.0 && self.random.f64() < self.nack {
+            if nack > 0.0 && self.random.f64() < nack {
                 cx.checks.nacked(consumer, &received);
                 cx.transport.settle(consumer, job.entry, Settlement::Nack);
                 measurements.record_nack(&received);
             } else {
                 let new = cx.checks.acked(consumer, &received);
-                cx.transport.settle(consumer, job.entry, Settlement::Ack);
-                measurements.record_delivery(&received, new, job.started_ns);
+                self.hole += holes;
+                let mut how = Settlement::Ack;
+                if self.hole >= 1.0 {
+                    (self.hole, how) = (self.hole - 1.0, Settlement::Postpone);
+                }
+                cx.transport.settle(consumer, job.entry, how);
+                // The figures of a workload with readers are those of the seeks.
+                if self.workload.readers == 0 {
+                    let at_ns = if self.behind > 0 {
+                        now_ns
+                    } else {
+                        job.started_ns
+                    };
+                    measurements.record_delivery(&received, new, at_ns);
+                }
             }
             let used = &mut self.used[consumer];
             *used = used.saturating_add(received.messages);
-            if self.budget.is_unlimited() && *used >= self.workload.window.div_ceil(2) {
+            if *used >= self.workload.window.div_ceil(2) {
                 grant(cx, consumer, std::mem::take(used))?;
             }
         }
@@ -209,14 +254,14 @@ impl Consumers {
     fn renew_permits(&mut self, cx: &mut Context<'_>, consumer: usize) -> Result<(), LoadError> {
         cx.checks.revoke_permits(consumer);
         self.used[consumer] = 0;
-        match self.budget.is_unlimited() {
+        match self.is_open {
             true => grant(cx, consumer, self.workload.window),
             false => Ok(()),
         }
     }
 }
 
-pub(super) fn grant(cx: &mut Context<'_>, consumer: usize, messages: u32) -> Result<(), LoadError> {
+fn grant(cx: &mut Context<'_>, consumer: usize, messages: u32) -> Result<(), LoadError> {
     cx.checks.granted(consumer, messages);
     cx.transport.grant(consumer, messages)
 }

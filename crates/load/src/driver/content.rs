@@ -5,13 +5,18 @@ use std::sync::Arc;
 
 use crate::workload::events::Events;
 use crate::workload::payload::{FILL, HEADER_BYTES, Header, is_filled};
+use crate::workload::sizes::Sizes;
 use crate::workload::spec::Workload;
 
 /// The messages of a run.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// Entries of `batch` messages, filled up to `bytes`.
-    Generated { bytes: usize, batch: usize },
+    /// Entries of `batch` messages, filled up to `bytes`, which is the largest size of a `mix`.
+    Generated {
+        bytes: usize,
+        batch: usize,
+        mix: Option<Sizes>,
+    },
     /// The lines of a file.
     Replayed {
         events: Arc<Events>,
@@ -32,7 +37,15 @@ pub(crate) struct Received {
 }
 
 impl Content {
-    /// Routes each key to one partition, which preserves its order.
+    pub(crate) fn generated(workload: &Workload) -> Content {
+        Content::Generated {
+            bytes: workload.sizes.largest(),
+            batch: workload.batch,
+            mix: workload.sizes.is_mixed().then(|| workload.sizes.clone()),
+        }
+    }
+
+    /// Routes each key to one of the topics, which preserves its order.
     pub(crate) fn replayed(events: &Arc<Events>, partitions: usize) -> Content {
         let mut lines = vec![Vec::new(); partitions];
         for line in 0..events.len() {
@@ -52,11 +65,15 @@ impl Content {
         }
     }
 
-    /// Returns the payload size of the largest entry.
+    /// Returns the payload size of an entry: the mean of a mix, and otherwise the largest.
     pub(crate) fn entry_bytes(&self) -> usize {
         match self {
-            Content::Generated { bytes, batch } => bytes * batch,
-            Content::Replayed { events, .. } => HEADER_BYTES + events.longest(),
+            Content::Generated {
+                mix: Some(mix),
+                batch,
+                ..
+            } => mix.mean() * batch,
+            _ => self.message_bytes() * self.batch(),
         }
     }
 
@@ -65,7 +82,20 @@ impl Content {
     pub(super) fn message_bytes(&self) -> usize {
         match self {
             Content::Generated { bytes, .. } => *bytes,
-            Content::Replayed { .. } => self.entry_bytes(),
+            Content::Replayed { events, .. } => HEADER_BYTES + events.longest(),
+        }
+    }
+
+    /// Returns the size of a generated message. Those of an entry all have the same.
+    #[inline]
+    pub(super) fn size_of(&self, header: &Header) -> usize {
+        match self {
+            Content::Generated {
+                mix: Some(mix),
+                batch,
+                ..
+            } => mix.draw((header.sequence / *batch as u64) ^ (u64::from(header.producer) << 40)),
+            _ => self.message_bytes(),
         }
     }
 
@@ -96,7 +126,7 @@ impl Content {
 
     fn matches(&self, partition: usize, header: &Header, payload: &[u8]) -> bool {
         match self {
-            Content::Generated { bytes, .. } => is_filled(payload, *bytes),
+            Content::Generated { .. } => is_filled(payload, self.size_of(header)),
             Content::Replayed { events, lines } => {
                 let line = lines[partition].get(header.sequence as usize);
                 line.is_some_and(|&line| events.line(line as usize) == &payload[HEADER_BYTES..])
@@ -147,7 +177,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(workload: &Workload) -> Source {
+    pub(super) fn new(workload: &Workload, is_bulk: bool) -> Source {
         let ranks = (1..=workload.keys).take_while(|_| workload.key_skew > 0.0);
         let weights = ranks.scan(0.0, |sum, rank| {
             *sum += (rank as f64).powf(-workload.key_skew);
@@ -160,7 +190,7 @@ impl Source {
             keys: workload.keys,
             weights: weights.collect(),
             random: fastrand::Rng::with_seed(workload.seed).fork(),
-            has_cyclic_keys: false,
+            has_cyclic_keys: is_bulk && workload.key_skew == 0.0,
             sent: 0,
             topic: 0,
             producer: 0,
@@ -168,13 +198,6 @@ impl Source {
             next: None,
             key: Vec::new(),
             payloads: Vec::new(),
-        }
-    }
-
-    pub(super) fn cyclic_keys(self, has_cyclic_keys: bool) -> Source {
-        Source {
-            has_cyclic_keys,
-            ..self
         }
     }
 
@@ -188,7 +211,12 @@ impl Source {
         let (key, partition) = match content {
             Content::Replayed { events, .. } => {
                 let key = events.message_key(self.sent);
-                (0, key.map_or(0, |key| partition_of(key, self.partitions)))
+                let partition = key.map_or(0, |key| partition_of(key, self.topics));
+                return Destination {
+                    partition,
+                    producer: 0,
+                    key: 0,
+                };
             }
             _ if self.keys == 0 && self.partitions == 1 => (0, 0),
             _ if self.keys == 0 => (0, (self.laps + self.producer) % self.partitions),
@@ -229,12 +257,20 @@ impl Source {
         header: Header,
     ) -> (Option<&'a [u8]>, &'a [u8]) {
         match content {
-            Content::Generated { bytes, batch } => {
-                self.payloads.resize(bytes * batch, FILL);
-                for (payload, index) in self.payloads.chunks_exact_mut(*bytes).zip(0..) {
+            Content::Generated { bytes, batch, mix } => {
+                // The headers of a batch of another size would be left in the padding.
+                if mix.is_some() && *batch > 1 {
+                    self.payloads.clear();
+                }
+                let bytes = mix.as_ref().map_or(*bytes, |_| content.size_of(&header));
+                if self.payloads.len() < bytes * batch {
+                    self.payloads.resize(bytes * batch, FILL);
+                }
+                let payloads = &mut self.payloads[..bytes * batch];
+                for (payload, index) in payloads.chunks_exact_mut(bytes).zip(0..) {
                     header.nth(index).write(payload);
                 }
-                ((self.keys > 0).then_some(&self.key), &self.payloads)
+                ((self.keys > 0).then_some(&self.key), payloads)
             }
             Content::Replayed { events, .. } => {
                 self.payloads.resize(HEADER_BYTES, 0);
@@ -290,10 +326,11 @@ mod tests {
     const CONTENT: Content = Content::Generated {
         bytes: 32,
         batch: 2,
+        mix: None,
     };
 
     fn destinations(workload: &Workload, count: usize) -> Vec<Destination> {
-        let mut source = Source::new(workload);
+        let mut source = Source::new(workload, false);
         let next = |_| (source.destination(&CONTENT), source.advance()).0;
         (0..count).map(next).collect()
     }
@@ -327,9 +364,29 @@ mod tests {
     }
 
     #[test]
+    fn a_message_of_a_mix_must_have_its_own_size() {
+        let sizes = ["32", "48"].map(|it| it.parse().unwrap());
+        let workload = Workload {
+            sizes: Sizes::mix(&sizes).unwrap(),
+            batch: 3,
+            ..Workload::default()
+        };
+        let (content, mut source) = (Content::generated(&workload), Source::new(&workload, false));
+        for entry in 0..20 {
+            let header = Header::read(&[0; HEADER_BYTES]).unwrap().nth(3 * entry);
+            let sent = source.fill(&content, header).1;
+            let bytes = sent.len() / 3;
+            assert!(content.read(0, sent.chunks(bytes)).is_intact);
+            let mut other = sent[..bytes].to_vec();
+            other.resize(32 + 48 - bytes, FILL);
+            assert!(!content.read(0, [&*other].into_iter()).is_intact);
+        }
+    }
+
+    #[test]
     fn a_changed_or_reordered_batch_is_not_intact() {
         let header = Header::read(&[0; HEADER_BYTES]).unwrap();
-        let sent = Source::new(&Workload::default())
+        let sent = Source::new(&Workload::default(), false)
             .fill(&CONTENT, header)
             .1
             .to_vec();

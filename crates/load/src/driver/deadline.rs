@@ -25,7 +25,7 @@ impl Deadline {
         }
     }
 
-    pub(super) fn from_now() -> Deadline {
+    pub(crate) fn from_now() -> Deadline {
         Deadline::after(Clock::new().now_ns())
     }
 
@@ -38,7 +38,7 @@ impl Deadline {
     }
 
     /// Waits for an embedded engine. Its answer is progress, and so renews the deadline.
-    pub(super) fn wait<T, E: std::fmt::Display>(
+    pub(crate) fn wait<T, E: std::fmt::Display>(
         &mut self,
         mut request: Pending<Result<T, E>>,
     ) -> Result<T, LoadError> {

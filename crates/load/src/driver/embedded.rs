@@ -13,8 +13,8 @@ use pelton::consumers::OnDrop;
 use pelton::error::TrySendError;
 use pelton::policy::DispatchRate;
 use pelton::{
-    Consumer, Delivery, Engine, InitialPosition, Message, Pending, Producer, Receipt, Topic,
-    Verdict,
+    Consumer, Delivery, Engine, InitialPosition, Message, Pending, Position, Producer, Receipt,
+    Topic, Verdict,
 };
 use slab::Slab;
 
@@ -23,6 +23,7 @@ use crate::driver::content::Content;
 use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
 use crate::driver::pools::Pools;
+use crate::driver::readers::Readers;
 use crate::driver::transport::{
     Arrivals, Attachment, EntryId, Event, Outgoing, Settlement, Transport,
 };
@@ -33,6 +34,11 @@ use crate::workload::spec::Workload;
 
 /// Up to this many consumers are polled in turn. Beyond it, idle ones wait for their wakers.
 const POLLED_MAX: usize = 64;
+
+/// With bulk calls, a turn polls up to this many consumers. Of more, it polls only a slice, so that
+/// the sends keep up and a poll usually finds something.
+const SWEPT_MAX: usize = 16;
+const SLICE: usize = 8;
 
 /// Wakes the driver's thread, and names the consumer that has become ready.
 struct Wakeup {
@@ -150,6 +156,13 @@ pub(crate) struct Embedded<'e> {
     deadline: Deadline,
     /// They take the place of the consumers.
     pools: Option<Pools>,
+    readers: Option<Readers>,
+    /// The entries of each partition's backlog, in which the readers seek.
+    backlogs: Vec<u64>,
+    /// The entries whose acks are postponed, with their consumers.
+    holes: Vec<(usize, Position)>,
+    /// The first consumer of the next slice.
+    swept: usize,
     partitions: Vec<Topic>,
     engine: &'e Engine,
 }
@@ -160,6 +173,8 @@ impl<'e> Embedded<'e> {
         partitions: Vec<Topic>,
         workload: &Workload,
         tuning: Tuning,
+        pools: Option<Pools>,
+        backlogs: Vec<u64>,
     ) -> Embedded<'e> {
         Embedded {
             held: Slab::new(),
@@ -175,14 +190,14 @@ impl<'e> Embedded<'e> {
             tuning,
             workload: workload.clone(),
             deadline: Deadline::from_now(),
-            pools: None,
+            pools,
+            readers: None,
+            backlogs,
+            holes: Vec::new(),
+            swept: 0,
             partitions,
             engine,
         }
-    }
-
-    pub(crate) fn with_pools(self, pools: Option<Pools>) -> Embedded<'e> {
-        Embedded { pools, ..self }
     }
 
     /// Waits until no subscription has a backlog. Workers flush their acks only when they stop.
@@ -259,8 +274,17 @@ impl<'e> Embedded<'e> {
                 Ok(())
             })?;
         }
-        for (index, consumer) in attached(&mut self.consumers) {
-            received += inbox.receive_burst(index, |recorder| {
+        let count = self.consumers.len();
+        let first = self.swept;
+        let end = if count > SWEPT_MAX {
+            count.min(first + SLICE)
+        } else {
+            count
+        };
+        self.swept = if end == count { 0 } else { end };
+        let slice = &mut self.consumers[first..end];
+        for (index, consumer) in attached(slice) {
+            received += inbox.receive_burst(first + index, |recorder| {
                 let handled = consumer.try_for_each(self.tuning.burst, |entry| {
                     recorder.entry(entry);
                     Verdict::Ack
@@ -268,8 +292,8 @@ impl<'e> Embedded<'e> {
                 handled.map(drop).map_err(LoadError::engine)
             })?;
         }
-        for (index, consumer) in attached(&mut self.consumers) {
-            if let Some(more) = inbox.top_up(index, consumer.permits()) {
+        for (index, consumer) in attached(slice) {
+            if let Some(more) = inbox.top_up(first + index, consumer.permits()) {
                 consumer.grant(more).map_err(LoadError::engine)?;
             }
         }
@@ -347,6 +371,21 @@ impl Transport for Embedded<'_> {
     fn set_limited(&mut self, is_limited: bool) -> Result<(), LoadError> {
         if let Some(pools) = &mut self.pools {
             pools.set_limited(is_limited, &mut self.deadline)?;
+        }
+        if is_limited && self.workload.readers > 0 {
+            let backlogs = self
+                .partitions
+                .iter()
+                .cloned()
+                .zip(self.backlogs.iter().copied());
+            self.readers = Some(Readers::start(&self.workload, backlogs)?);
+        } else if let Some(readers) = &mut self.readers {
+            readers.stop();
+        }
+        for (consumer, position) in self.holes.drain(..) {
+            let attached = self.consumers[consumer].consumer.as_mut();
+            let acked = attached.map_or(Ok(()), |it| it.ack_position(position));
+            acked.map_err(LoadError::engine)?;
         }
         let Some(per_s) = self.workload.dispatch_rate else {
             return Ok(());
@@ -435,12 +474,22 @@ impl Transport for Embedded<'_> {
             .map_err(LoadError::engine)
     }
 
-    fn settle(&mut self, _consumer: usize, entry: EntryId, how: Settlement) {
+    fn settle(&mut self, consumer: usize, entry: EntryId, how: Settlement) {
         let delivery = self.held.remove(entry.0);
         match how {
             Settlement::Ack => delivery.ack(),
             Settlement::Nack => delivery.nack(),
             Settlement::Abandon => delivery.keep(),
+            Settlement::Postpone => {
+                self.holes.push((consumer, delivery.position()));
+                delivery.keep();
+            }
+        }
+    }
+
+    fn stall_pool(&mut self, pool: usize, until_ns: u64) {
+        if let Some(pools) = &self.pools {
+            pools.stall(pool, until_ns);
         }
     }
 
@@ -461,6 +510,9 @@ impl Transport for Embedded<'_> {
             if let Some(pools) = &self.pools {
                 pools.poll(&mut arrivals.events)?;
             }
+            if let Some(readers) = &self.readers {
+                readers.poll(&mut arrivals.events)?;
+            }
             return Ok(0);
         }
         // These entries are timed as they are taken, so the receipts must not delay them.
@@ -470,6 +522,14 @@ impl Transport for Embedded<'_> {
     }
 
     fn wait(&mut self, ns: u64) -> Result<(), LoadError> {
+        // A wake-up since the last poll has left the thread's token set.
+        if self.can_sleep()? {
+            thread::park_timeout(Duration::from_nanos(ns));
+        }
+        Ok(())
+    }
+
+    fn can_sleep(&mut self) -> Result<bool, LoadError> {
         match self.tuning.is_bulk {
             true => self.register_all()?,
             false => self.stop_polling_idle()?,
@@ -483,25 +543,7 @@ impl Transport for Embedded<'_> {
             let first = self.producers[producer].timed.front_mut();
             first.is_some_and(|timed| Pin::new(&mut timed.receipt).poll(context).is_ready())
         });
-        // A wake-up since the last poll has left the thread's token set.
-        if !has_room && !has_receipt && self.early.is_empty() {
-            thread::park_timeout(Duration::from_nanos(ns));
-        }
-        Ok(())
-    }
-
-    fn wait_for_receipt(&mut self, arrivals: &mut Arrivals) -> Result<(), LoadError> {
-        let oldest = self
-            .unconfirmed
-            .first()
-            .and_then(|&it| self.producers[it].timed.front());
-        if let Some(timed) = oldest {
-            timed
-                .receipt
-                .wait_timeout(self.deadline.left())
-                .map_err(LoadError::engine)?;
-        }
-        self.poll_receipts(&mut arrivals.receipts)
+        Ok(!has_room && !has_receipt && self.early.is_empty())
     }
 
     fn flush(&mut self) -> Result<Option<String>, LoadError> {

@@ -3,7 +3,6 @@
 use pelton::consumers::Entry;
 use pelton::threading::Clock;
 
-use crate::driver::budget::Budget;
 use crate::driver::checks::Checks;
 use crate::driver::content::Content;
 use crate::driver::measurements::Measurements;
@@ -19,7 +18,8 @@ pub(crate) struct Inbox<'a> {
     pub(super) content: &'a Content,
     pub(super) clock: &'a Clock,
     pub(super) checks: &'a mut Checks,
-    pub(super) budget: &'a mut Budget,
+    /// The permits that each consumer should have.
+    pub(super) window: u32,
     pub(super) measurements: &'a mut Measurements,
 }
 
@@ -63,10 +63,12 @@ impl Inbox<'_> {
         Ok(entries)
     }
 
-    /// Returns the permits to grant to a consumer that has `permits` left, if any.
+    /// Returns the permits to grant to a consumer that has `permits` left, once they are less than
+    /// half of its window.
     #[inline]
     pub(super) fn top_up(&mut self, consumer: usize, permits: i64) -> Option<u32> {
-        let more = self.budget.top_up(permits)?;
+        let room = u32::try_from(i64::from(self.window) - permits).ok();
+        let more = room.filter(|&room| room > self.window / 2)?;
         // Recorded before the engine can use them.
         self.checks.granted(consumer, more);
         Some(more)
@@ -137,7 +139,7 @@ impl Recorder<'_> {
             return;
         };
         let new = self.verifier.delivered_run(self.index, first, count);
-        let latency_ns = self.now_ns.saturating_sub(first.intended_ns);
+        let latency_ns = self.measurements.latency_ns(&first, self.now_ns);
         if latency_ns != self.repeated_ns {
             self.flush();
             self.repeated_ns = latency_ns;

@@ -7,35 +7,17 @@ use crate::driver::content::Received;
 use crate::report::Part;
 use crate::timeline::{Timeline, Totals};
 use crate::units;
+use crate::workload::payload::Header;
 use crate::workload::schedule::Lag;
-
-/// The latencies of a round, or of several.
-#[derive(Clone, Debug)]
-pub(crate) struct Latencies {
-    /// From the intended send time until a consumer starts on the message that it then acks.
-    pub(crate) end_to_end: Histogram,
-    pub(crate) receipt: Histogram,
-}
-
-impl Latencies {
-    fn new() -> Latencies {
-        Latencies {
-            end_to_end: Histogram::unbounded(DIGITS),
-            receipt: Histogram::unbounded(DIGITS),
-        }
-    }
-
-    fn clear(&mut self) {
-        self.end_to_end.clear();
-        self.receipt.clear();
-    }
-}
 
 /// The measurements since the last [`Measurements::reset`].
 #[derive(Debug)]
 pub(crate) struct Measurements {
-    round: Latencies,
-    earlier_rounds: Latencies,
+    /// When they began. The latency of an older message, as of a backlog, counts from then.
+    start_ns: u64,
+    /// From the intended send time until a consumer starts on the message that it then acks.
+    end_to_end: Histogram,
+    receipt: Histogram,
     pub(super) lag: Lag,
     /// Distinct messages acked, over all subscriptions.
     pub(crate) messages: u64,
@@ -49,8 +31,9 @@ pub(crate) struct Measurements {
 impl Measurements {
     pub(super) fn new(timeline: Timeline) -> Measurements {
         Measurements {
-            round: Latencies::new(),
-            earlier_rounds: Latencies::new(),
+            start_ns: 0,
+            end_to_end: Histogram::unbounded(DIGITS),
+            receipt: Histogram::unbounded(DIGITS),
             lag: Lag::new(),
             messages: 0,
             bytes: 0,
@@ -60,9 +43,10 @@ impl Measurements {
         }
     }
 
-    pub(super) fn reset(&mut self, totals: Totals) {
-        self.round.clear();
-        self.earlier_rounds.clear();
+    pub(super) fn reset(&mut self, totals: Totals, now_ns: u64) {
+        self.start_ns = now_ns;
+        self.end_to_end.clear();
+        self.receipt.clear();
         self.lag = Lag::new();
         self.messages = 0;
         self.bytes = 0;
@@ -70,19 +54,15 @@ impl Measurements {
         self.timeline.start(totals);
     }
 
-    /// Returns the latencies since the previous call. They still count for the report.
-    pub(crate) fn end_round(&mut self) -> Latencies {
-        let round = self.round.clone();
-        self.round.clear();
-        self.earlier_rounds.end_to_end.merge(&round.end_to_end);
-        self.earlier_rounds.receipt.merge(&round.receipt);
-        round
+    #[inline]
+    pub(super) fn latency_ns(&self, message: &Header, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(message.intended_ns.max(self.start_ns))
     }
 
     /// Counts `messages` new messages with the same latency.
     #[inline]
     pub(super) fn record_latencies(&mut self, latency_ns: u64, messages: u64) {
-        self.round.end_to_end.record_n(latency_ns, messages);
+        self.end_to_end.record_n(latency_ns, messages);
         self.timeline.record_deliveries(latency_ns, messages);
         self.messages += messages;
     }
@@ -90,7 +70,7 @@ impl Measurements {
     /// Records the `new` messages of an entry that were not delivered before.
     pub(super) fn record_delivery(&mut self, entry: &Received, new: u64, now_ns: u64) {
         if let (Some(first), 1..) = (entry.first, new) {
-            self.record_latencies(now_ns.saturating_sub(first.intended_ns), new);
+            self.record_latencies(self.latency_ns(&first, now_ns), new);
             self.bytes += entry.bytes as u64;
         }
     }
@@ -102,7 +82,7 @@ impl Measurements {
     /// Records a receipt. The timeline shows it only if `is_plotted`, since that doubles the cost.
     #[inline]
     pub(super) fn record_receipt(&mut self, latency_ns: u64, is_plotted: bool) {
-        self.round.receipt.record(latency_ns);
+        self.receipt.record(latency_ns);
         if is_plotted {
             self.timeline.record_receipt(latency_ns);
         }
@@ -120,9 +100,8 @@ impl Measurements {
     /// Fills `part` with measurements that took `seconds`.
     pub(super) fn report(&mut self, part: &mut Part, seconds: f64, totals: Totals) {
         part.set_rates(self.messages, self.bytes, seconds);
-        self.end_round();
-        part.end_to_end.merge(&self.earlier_rounds.end_to_end);
-        part.publish_receipt.merge(&self.earlier_rounds.receipt);
+        part.end_to_end.merge(&self.end_to_end);
+        part.publish_receipt.merge(&self.receipt);
         part.lag.merge(&self.lag);
         part.timeline = self.timeline.finish(totals);
         if self.nacked > 0 {
@@ -146,8 +125,8 @@ mod tests {
             published: 0,
             backlog: 0,
         };
-        let mut measurements = Measurements::new(Timeline::new(None));
-        measurements.reset(totals);
+        let mut measurements = Measurements::new(Timeline::new(None, None));
+        measurements.reset(totals, 0);
         measurements.record_latencies(STALL_NS, 1_000);
         measurements.record_receipt(STALL_NS, true);
         let mut part = Part::new("run", "memory");

@@ -2,18 +2,20 @@
 //!
 //! Its [`Tuning`] decides whether it calls the target as an application does, or in bursts.
 
-mod budget;
 pub(crate) mod checks;
+mod churn;
 mod consumers;
 pub(crate) mod content;
-mod deadline;
+pub(crate) mod deadline;
 pub(crate) mod embedded;
 mod inbox;
 pub(crate) mod measurements;
 pub(crate) mod pools;
 mod producers;
+mod readers;
 pub(crate) mod remote;
 mod server_topics;
+pub(crate) mod together;
 pub(crate) mod transport;
 pub(crate) mod tuning;
 mod workers;
@@ -25,15 +27,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pelton::stats::EngineMetrics;
 use pelton::threading::Clock;
 use pelton_client::ClientError;
+use pelton_sys::nanos;
 
 use crate::bench::Bench;
 use crate::driver::checks::{Checks, subscription_name};
+use crate::driver::churn::Churn;
 use crate::driver::consumers::{Consumers, Context};
 use crate::driver::content::Content;
 use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
 use crate::driver::measurements::Measurements;
 use crate::driver::producers::{Outbox, Producers};
+use crate::driver::together::Turn;
 use crate::driver::transport::{Arrivals, Event, Finished, Transport};
 use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
@@ -41,38 +46,43 @@ use crate::report::Part;
 use crate::timeline::Totals;
 use crate::units;
 use crate::workload::faults::{Fault, FaultKind};
-use crate::workload::schedule::Schedule;
+use crate::workload::schedule::{Pace, Schedule};
 use crate::workload::spec::Workload;
-use crate::workload::wait::Waiter;
+use crate::workload::wait::{STALL_NS, Waiter};
 
-/// A step of a [`Fault`].
+/// A step of a [`Fault`], or of the churn.
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Begin(Fault),
     Restore { worker: usize },
+    Churn { every_ns: u64 },
 }
 
 #[derive(Debug)]
 pub(crate) struct Driver<'e> {
-    workload: Workload,
+    pub(crate) workload: Workload,
     clock: Clock,
     stop: Arc<AtomicBool>,
     transport: Box<dyn Transport + 'e>,
     content: Content,
-    tuning: Tuning,
+    pub(crate) tuning: Tuning,
     producers: Producers,
     consumers: Consumers,
     checks: Checks,
     pub(crate) measurements: Measurements,
     /// With their times, the next one last.
     actions: Vec<(u64, Action)>,
+    churn: Churn,
     arrivals: Arrivals,
     deadline: Deadline,
     /// Whether the deadline has passed, which ends the run.
     stalled: Arc<AtomicBool>,
     /// Whether the workload's rate limits apply.
     is_limited: bool,
-    waiter: Waiter,
+    /// When the consumers had received the backlog, if nothing else is sent.
+    pub(crate) drained_ns: Option<u64>,
+    /// Seeks after which a reader got another entry than the one it had sought.
+    wrong_reads: u64,
     /// Producers and consumers that the server closed.
     reattached: u64,
     /// A partition that still had a backlog after its messages were acked.
@@ -81,18 +91,21 @@ pub(crate) struct Driver<'e> {
 
 impl<'e> Driver<'e> {
     /// Attaches the workload's consumers and producers. The consumers have no permits yet.
+    ///
+    /// `filled` has the messages that [`Driver::fill`] has left on the topics.
     pub(crate) fn open(
         mut transport: Box<dyn Transport + 'e>,
         workload: &Workload,
         content: Content,
         tuning: Tuning,
+        filled: Option<Checks>,
         bench: &Bench<'_>,
     ) -> Result<Driver<'e>, LoadError> {
         let consumers = Consumers::attach_all(workload, &mut *transport)?;
         let producers = Producers::open_all(workload, &content, tuning, &mut *transport)?;
         let names = (0..workload.all_partitions()).map(|it| transport.partition_name(it));
         Ok(Driver {
-            checks: Checks::new(workload, names, transport.is_pelton()),
+            checks: filled.unwrap_or_else(|| Checks::new(workload, names, transport.is_pelton())),
             tuning,
             producers,
             workload: workload.clone(),
@@ -101,13 +114,15 @@ impl<'e> Driver<'e> {
             transport,
             content,
             consumers,
-            measurements: Measurements::new(bench.timeline()),
+            measurements: Measurements::new(bench.timeline(workload)),
             actions: Vec::new(),
             arrivals: Arrivals::default(),
             deadline: Deadline::from_now(),
             stalled: bench.stalled(),
             is_limited: false,
-            waiter: Waiter::default(),
+            drained_ns: None,
+            wrong_reads: 0,
+            churn: Churn::new(workload.consumers, workload.seed),
             reattached: 0,
             unacked_partition: None,
         })
@@ -119,6 +134,15 @@ impl<'e> Driver<'e> {
 
     pub(crate) fn totals(&self) -> Totals {
         self.checks.totals()
+    }
+
+    pub(crate) fn partition_name(&self, partition: usize) -> &str {
+        self.transport.partition_name(partition)
+    }
+
+    /// Returns the payload sent since the last reset.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.producers.bytes
     }
 
     fn split(&mut self) -> (&mut Consumers, Context<'_>, &mut Measurements) {
@@ -136,7 +160,7 @@ impl<'e> Driver<'e> {
     }
 
     /// Ends all waits for the target. What is outstanding counts as lost.
-    pub(crate) fn give_up(&mut self) {
+    fn give_up(&mut self) {
         self.stalled.store(true, Ordering::Relaxed);
         self.set_deadline(Deadline { at_ns: 0 });
     }
@@ -157,7 +181,12 @@ impl<'e> Driver<'e> {
             return Ok(());
         }
         self.set_deadline(Deadline::after(from_ns));
-        match step(self) {
+        let result = step(self);
+        self.give_up_if_late(result)
+    }
+
+    fn give_up_if_late(&mut self, result: Result<(), LoadError>) -> Result<(), LoadError> {
+        match result {
             Err(LoadError::Stalled) => {}
             Err(LoadError::Server(ClientError::Connection { .. }))
                 if self.deadline.has_passed() => {}
@@ -167,9 +196,17 @@ impl<'e> Driver<'e> {
         Ok(())
     }
 
-    /// Applies the workload's rate limits and the work of its pools, until the next drain.
-    pub(crate) fn apply_limits(&mut self) -> Result<(), LoadError> {
+    pub(crate) fn starts_cold(&self) -> bool {
+        self.workload.backlog_bytes > 0
+    }
+
+    /// Starts the deliveries or the readers. The workload's rate limits and the work of its pools
+    /// apply until the next drain.
+    pub(crate) fn start(&mut self) -> Result<(), LoadError> {
         self.is_limited = true;
+        if self.workload.readers == 0 {
+            self.open_windows()?;
+        }
         self.step(self.now_ns(), |it| it.transport.set_limited(true))
     }
 
@@ -188,29 +225,40 @@ impl<'e> Driver<'e> {
     }
 
     /// Closes the consumers of a worker. What they have not acked is delivered to others.
-    pub(crate) fn drop_worker(&mut self, worker: usize) -> Result<(), LoadError> {
+    fn drop_worker(&mut self, worker: usize) -> Result<(), LoadError> {
         let (consumers, mut cx, _) = self.split();
         consumers.drop_worker(&mut cx, worker)
     }
 
     /// Attaches the consumers of a dropped worker again.
-    pub(crate) fn restore_worker(&mut self, worker: usize) -> Result<(), LoadError> {
+    fn restore_worker(&mut self, worker: usize) -> Result<(), LoadError> {
         let (consumers, mut cx, _) = self.split();
         consumers.restore_worker(&mut cx, worker)
     }
 
-    /// Starts the deliveries.
-    pub(crate) fn open_windows(&mut self) -> Result<(), LoadError> {
+    /// Drops or restores the same consumer of every subscription.
+    fn change_consumer(&mut self, consumer: usize, joins: bool) -> Result<(), LoadError> {
+        let all = self.workload.topics * self.workload.topic_consumers();
+        let mut workers = (consumer..all).step_by(self.workload.consumers);
+        workers.try_for_each(|worker| match joins {
+            true => self.restore_worker(worker),
+            false => self.drop_worker(worker),
+        })
+    }
+
+    /// Starts the deliveries, unless that has happened.
+    fn open_windows(&mut self) -> Result<(), LoadError> {
         let (consumers, mut cx, _) = self.split();
         consumers.open_windows(&mut cx)
     }
 
     /// Resets the measurements but not the checks.
     pub(crate) fn reset(&mut self) {
-        self.measurements.reset(self.checks.totals());
+        self.measurements.reset(self.checks.totals(), self.now_ns());
+        self.producers.reset();
     }
 
-    /// Schedules the workload's faults, counting from `start_ns`.
+    /// Schedules the workload's faults and its churn, counting from `start_ns`.
     pub(crate) fn schedule_faults(&mut self, start_ns: u64) {
         for &fault in &self.workload.faults {
             if fault.kind == FaultKind::Drop {
@@ -221,46 +269,76 @@ impl<'e> Driver<'e> {
             self.actions
                 .push((start_ns + fault.at_ns, Action::Begin(fault)));
         }
+        if let Some(every_ns) = self.workload.churn.map(nanos) {
+            self.actions
+                .push((start_ns + every_ns, Action::Churn { every_ns }));
+        }
         self.actions.sort_by_key(|&(at_ns, _)| Reverse(at_ns));
     }
 
     /// Sends and receives until `end_ns`, the end of the schedule or a stop request.
     pub(crate) fn run(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
-        self.step(end_ns, |it| it.load(schedule, end_ns))
+        together::run(
+            std::slice::from_mut(self),
+            std::slice::from_mut(schedule),
+            end_ns,
+            |_, schedules| schedules[0].next_ns(0).is_none(),
+        )
     }
 
-    fn load(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
-        self.consumers.start_work(self.now_ns());
-        self.measurements.timeline.resume();
-        loop {
-            let now_ns = self.now_ns();
-            let is_over = now_ns >= end_ns || self.stop.load(Ordering::Relaxed);
-            if is_over {
-                self.measurements.timeline.pause();
-            }
-            if is_over || schedule.next_ns(now_ns).is_none() {
-                return Ok(());
-            }
-            let action_ns = self.act(now_ns)?;
-            let tick_ns = self.measurements.tick(now_ns, self.checks.totals());
-            let (producers, mut outbox) = self.outbox();
-            let sent = producers.send_due(&mut outbox, schedule, now_ns)?;
-            if self.receive()? > 0 {
-                self.waiter.received();
-            } else if sent > 0 {
-                self.waiter.sent();
-            } else {
-                // A send that is due now waits for room, which an event announces.
-                let send_ns = schedule.next_ns(now_ns).filter(|&ns| ns > now_ns);
-                self.idle(
-                    send_ns
-                        .unwrap_or(u64::MAX)
-                        .min(action_ns)
-                        .min(tick_ns)
-                        .min(end_ns),
-                )?;
+    /// Sends all of `schedule`, unless the run is stopped or the target takes nothing for too long.
+    pub(crate) fn send_all(&mut self, schedule: &mut Schedule) -> Result<(), LoadError> {
+        while let now_ns = self.now_ns()
+            && let Some(due_ns) = schedule.next_ns(now_ns)
+            && !(self.is_stalled() || self.is_stopped())
+        {
+            let sent = schedule.sent();
+            self.run(schedule, now_ns + STALL_NS)?;
+            if due_ns <= now_ns && schedule.sent() == sent && !self.is_stopped() {
+                self.give_up();
             }
         }
+        self.measurements.timeline.pause();
+        Ok(())
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Stores the workload's backlog, and returns the checks that expect it.
+    pub(crate) fn fill(mut self) -> Result<Checks, LoadError> {
+        let entries = self.workload.entries_of(self.workload.backlog_bytes);
+        self.producers.tuning = self.tuning.unlimited();
+        self.send_all(&mut Schedule::new(Pace::Saturated, 0).at_most(entries))?;
+        self.receive_while(|it| it.producers.unconfirmed() as u64)?;
+        match () {
+            () if self.is_stalled() => Err(LoadError::Stalled),
+            () if self.is_stopped() => Err(LoadError::Interrupted),
+            () => Ok(self.checks),
+        }
+    }
+
+    /// Sends a burst of what is due, and receives a burst from each consumer.
+    #[inline]
+    fn turn(&mut self, schedule: &mut Schedule, now_ns: u64) -> Result<Turn, LoadError> {
+        let (producers, mut outbox) = self.outbox();
+        let sent = producers.send_due(&mut outbox, schedule, now_ns)?;
+        let received = self.receive()?;
+        // These come last, because in a closed loop the latency counts from `now_ns`.
+        let action_ns = self.act(now_ns)?;
+        let tick_ns = self.measurements.tick(now_ns, self.checks.totals());
+        let send_ns = schedule.next_ns(now_ns);
+        if send_ns.is_none() && self.checks.totals().backlog <= self.consumers.behind {
+            self.drained_ns.get_or_insert(now_ns);
+        }
+        // A send that is due now waits for room, which an event announces.
+        let send_ns = send_ns.filter(|&ns| ns > now_ns).unwrap_or(u64::MAX);
+        Ok(Turn {
+            has_sent: sent > 0,
+            has_received: received > 0,
+            next_ns: send_ns.min(action_ns).min(tick_ns),
+        })
     }
 
     /// Receives and acks everything that is outstanding, without work times, rate limits, nacks or
@@ -274,24 +352,18 @@ impl<'e> Driver<'e> {
             }
         })?;
         self.consumers.stop_work(self.now_ns());
+        self.step(self.now_ns(), Driver::open_windows)?;
         self.receive_while(|it| it.checks.totals().backlog + it.producers.unconfirmed() as u64)
-    }
-
-    /// Receives exactly `messages` messages by granting only that many permits. It needs bulk
-    /// tuning and closed windows.
-    pub(crate) fn receive_exactly(&mut self, messages: u64) -> Result<(), LoadError> {
-        self.consumers.budget().allow(messages);
-        let until = self.measurements.messages + messages;
-        self.receive_while(|it| until.saturating_sub(it.measurements.messages))
     }
 
     /// Receives until `outstanding` is 0. Each change of it is progress.
     fn receive_while(&mut self, outstanding: impl Fn(&Self) -> u64) -> Result<(), LoadError> {
         self.step(self.now_ns(), |it| {
+            let mut waiter = Waiter::default();
             while let before @ 1.. = outstanding(it) {
                 match it.receive()? {
-                    0 => it.idle(u64::MAX)?,
-                    _ => it.waiter.received(),
+                    0 => together::idle(std::slice::from_mut(it), &mut waiter, u64::MAX)?,
+                    _ => waiter.received(),
                 }
                 let now_ns = it.now_ns();
                 if outstanding(it) != before {
@@ -304,63 +376,6 @@ impl<'e> Driver<'e> {
         })
     }
 
-    /// Sends one entry into an empty queue, and returns when that was.
-    #[inline]
-    fn send_one(&mut self) -> Result<u64, LoadError> {
-        let (producers, mut outbox) = self.outbox();
-        let start_ns = outbox.clock.now_ns();
-        match producers.try_send(&mut outbox, start_ns)? {
-            true => Ok(start_ns),
-            false => Err(LoadError::engine(
-                "an empty queue rejected a send; please report this bug",
-            )),
-        }
-    }
-
-    /// Sends one entry and spins until it is delivered.
-    pub(crate) fn round_trip(&mut self) -> Result<(), LoadError> {
-        let start_ns = self.send_one()?;
-        let mut polls = 0_u64;
-        self.receive()?;
-        while self.checks.totals().backlog > 0 {
-            std::hint::spin_loop();
-            polls += 1;
-            if polls.is_multiple_of(1 << 20) && Deadline::after(start_ns).has_passed() {
-                return Err(LoadError::engine(
-                    "a message was not delivered within 10 s; please report this bug",
-                ));
-            }
-            self.receive()?;
-        }
-        Ok(())
-    }
-
-    /// Sends one entry and sleeps until its receipt, which must be timed.
-    pub(crate) fn send_and_wait(&mut self) -> Result<(), LoadError> {
-        let start_ns = self.send_one()?;
-        self.step(start_ns, |it| {
-            while it.producers.unconfirmed() > 0 {
-                if it.now_ns() >= it.deadline.at_ns {
-                    return Err(LoadError::Stalled);
-                }
-                it.transport.wait_for_receipt(&mut it.arrivals)?;
-                it.handle_arrivals()?;
-                it.receive()?;
-            }
-            Ok(())
-        })
-    }
-
-    /// Has the only consumer receive what was sent, and leaves it without permits.
-    pub(crate) fn receive_backlog(&mut self) -> Result<(), LoadError> {
-        let backlog = u32::try_from(self.checks.totals().backlog).unwrap_or(u32::MAX);
-        if backlog > 0 {
-            consumers::grant(&mut self.split().1, 0, backlog)?;
-        }
-        self.drain()?;
-        self.flush()
-    }
-
     /// Handles receipts, deliveries and finished work, and returns how many there were.
     #[inline]
     fn receive(&mut self) -> Result<usize, LoadError> {
@@ -368,7 +383,7 @@ impl<'e> Driver<'e> {
             content: &self.content,
             clock: &self.clock,
             checks: &mut self.checks,
-            budget: self.consumers.budget(),
+            window: self.consumers.window(),
             measurements: &mut self.measurements,
         };
         let acked = self.transport.poll(&mut inbox, &mut self.arrivals)?;
@@ -377,7 +392,7 @@ impl<'e> Driver<'e> {
 
     fn handle_arrivals(&mut self) -> Result<usize, LoadError> {
         let receipts = self.arrivals.receipts.len();
-        let has_work = !self.arrivals.events.is_empty() || self.consumers.next_ns() < u64::MAX;
+        let has_work = !self.arrivals.events.is_empty() || self.consumers.has_entries();
         if receipts == 0 && !has_work {
             return Ok(0);
         }
@@ -407,6 +422,16 @@ impl<'e> Driver<'e> {
                     self.consumers.receive(consumer, entry, received, now_ns);
                 }
                 Event::Job(job) => self.record_job(&job),
+                Event::Read {
+                    received,
+                    took_ns,
+                    is_right,
+                } => {
+                    self.wrong_reads += u64::from(!is_right);
+                    self.measurements
+                        .record_latencies(took_ns, received.messages.into());
+                    self.measurements.bytes += received.bytes as u64;
+                }
                 Event::Resent { producer, entries } => {
                     self.reattached += 1;
                     self.checks
@@ -435,21 +460,22 @@ impl<'e> Driver<'e> {
         }
     }
 
-    fn idle(&mut self, until_ns: u64) -> Result<(), LoadError> {
-        let until_ns = until_ns.min(self.consumers.next_ns());
-        let is_awaiting = self.producers.unconfirmed() > 0 || self.checks.totals().backlog > 0;
-        match self.waiter.idle(self.now_ns(), until_ns, is_awaiting) {
-            Some(ns) => self.transport.wait(ns),
-            None => Ok(()),
-        }
-    }
-
     /// Carries out the actions that are due, and returns when the next one is.
     fn act(&mut self, now_ns: u64) -> Result<u64, LoadError> {
         while let Some((_, action)) = self.actions.pop_if(|(at_ns, _)| *at_ns <= now_ns) {
             match action {
                 Action::Restore { worker } => self.restore_worker(worker)?,
+                Action::Churn { every_ns } => {
+                    let (consumer, joins) = self.churn.change();
+                    self.change_consumer(consumer, joins)?;
+                    self.actions.push((self.now_ns() + every_ns, action));
+                    self.actions.sort_by_key(|&(at_ns, _)| Reverse(at_ns));
+                }
                 Action::Begin(fault) => match fault.kind {
+                    FaultKind::Stall if self.workload.workers.is_some() => {
+                        self.transport
+                            .stall_pool(fault.index, now_ns + fault.for_ns);
+                    }
                     FaultKind::Stall => self.consumers.stall(fault.index, now_ns + fault.for_ns),
                     FaultKind::Drop => self.drop_worker(fault.index)?,
                     FaultKind::Move => self.transport.start_move(fault.index)?,
@@ -470,6 +496,9 @@ impl<'e> Driver<'e> {
                 }
                 _ => {}
             }
+        }
+        while let Some(consumer) = self.churn.join() {
+            self.change_consumer(consumer, true)?;
         }
         Ok(())
     }
@@ -509,6 +538,7 @@ impl<'e> Driver<'e> {
     pub(crate) fn report(&mut self, part: &mut Part, seconds: f64) {
         self.measurements
             .report(part, seconds, self.checks.totals());
+        part.offered_per_s = self.workload.rate.map(|rate| rate as f64);
         let (verdict, warning) = self.checks.verdict();
         part.verdict = verdict;
         part.warnings.extend(warning);
@@ -524,12 +554,23 @@ impl<'e> Driver<'e> {
             let broken = format!("{most} jobs of one key ran at once, with a limit of {limit}");
             part.broken.extend((most > limit).then_some(broken));
         }
+        if let changes @ 1.. = self.churn.changes {
+            part.figures
+                .push(("joins and leaves", units::count(changes)));
+            part.numbers
+                .push(("consumer_changes".into(), changes as f64));
+        }
+        if self.wrong_reads > 0 {
+            let seeks = units::many(self.wrong_reads, "seek");
+            part.broken
+                .push(format!("{seeks} led to a wrong or damaged message"));
+        }
         if let Some(partition) = &self.unacked_partition {
             part.broken.push(format!(
                 "the target still has unacked messages on {partition}"
             ));
         }
-        if self.reattached > 0 && !self.workload.moves_topics() {
+        if self.reattached > 0 && !self.workload.has_fault(FaultKind::Move) {
             let times = units::many(self.reattached, "time");
             part.warnings.push(format!(
                 "a producer or consumer had to reconnect {times}, as after a restart or a move"

@@ -5,16 +5,18 @@
 
 use std::hint::spin_loop;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton::Topic;
 use pelton::policy::DispatchRate;
 use pelton::threading::Clock;
 use pelton::workers::{JobError, Stop, WorkersBuilder};
 use pelton_sys::{nanos, spawn_named};
 
+use crate::driver::checks::subscription_name;
 use crate::driver::content::Content;
 use crate::driver::deadline::Deadline;
 use crate::driver::transport::{Event, Finished};
@@ -52,6 +54,8 @@ struct Shared {
     is_limited: AtomicBool,
     /// The number of running jobs, by pool and key. It is empty unless the pools are keyed.
     running: Vec<AtomicU32>,
+    /// When the stall of each pool ends.
+    stalled_ns: Vec<AtomicU64>,
     finished: Sender<Finished>,
     driver: Thread,
 }
@@ -59,17 +63,24 @@ struct Shared {
 impl Pools {
     /// Returns `None` if the workload has consumers instead. The pools start with the first call of
     /// [`Pools::set_limited`].
-    pub(crate) fn new(
-        builders: Vec<WorkersBuilder>,
-        workload: &Workload,
-        message_bytes: usize,
-    ) -> Option<Pools> {
+    pub(crate) fn new(topics: &[Topic], workload: &Workload) -> Option<Pools> {
         let workers = workload.workers?;
+        let names = || (0..workload.subscriptions).map(subscription_name);
+        let builders = Vec::from_iter(
+            topics
+                .iter()
+                .flat_map(|topic| names().map(|it| topic.workers(it))),
+        );
+        let stalls = workload
+            .faults
+            .iter()
+            .map(|it| Duration::from_nanos(it.for_ns));
+        let margin = TIMEOUT_MARGIN + stalls.sum::<Duration>();
         let configure = |(pool, builder): (usize, WorkersBuilder)| {
             let builder = builder
                 .concurrency(workers)
                 .attempts(u32::MAX)
-                .timeout(workload.work_of(pool) + TIMEOUT_MARGIN);
+                .timeout(workload.work_of(pool) + margin);
             match workload.key_concurrency {
                 Some(jobs) => builder.key_concurrency(jobs),
                 None => builder,
@@ -81,10 +92,8 @@ impl Pools {
         let (report, finished) = unbounded();
         let shared = Shared {
             workload: workload.clone(),
-            content: Content::Generated {
-                bytes: message_bytes,
-                batch: 1,
-            },
+            content: Content::generated(workload),
+            stalled_ns: builders.iter().map(|_| AtomicU64::new(0)).collect(),
             is_limited: AtomicBool::new(false),
             running: (0..keys).map(|_| AtomicU32::new(0)).collect(),
             finished: report,
@@ -131,6 +140,11 @@ impl Pools {
         Ok(())
     }
 
+    /// Makes each worker of a pool hold its next job until `until_ns`.
+    pub(super) fn stall(&self, pool: usize, until_ns: u64) {
+        self.shared.stalled_ns[pool].fetch_max(until_ns, Relaxed);
+    }
+
     /// Appends the jobs that have finished. Fails if a pool has.
     pub(super) fn poll(&self, events: &mut Vec<Event>) -> Result<(), LoadError> {
         // Workers that keep reporting must not keep the driver from its sends.
@@ -159,6 +173,9 @@ impl Drop for Pools {
 
 impl Shared {
     fn run(&self, pool: usize, payload: &[u8], attempt: u32) -> Result<(), JobError> {
+        if let until_ns @ 1.. = self.stalled_ns[pool].load(Relaxed) {
+            self.pass_time(until_ns, false);
+        }
         let started_ns = Clock::new().now_ns();
         let Workload {
             keys,
@@ -172,7 +189,8 @@ impl Shared {
             .and_then(|it| (it.key as usize).checked_rem(keys));
         let counter = key.and_then(|key| self.running.get(pool * keys + key));
         let running = counter.map_or(0, |it| it.fetch_add(1, Relaxed) as usize + 1);
-        self.work(pool, started_ns);
+        let time = self.workload.work_of(pool);
+        self.pass_time(started_ns + nanos(time), time < SLEEP_MIN);
         if let Some(counter) = counter {
             counter.fetch_sub(1, Relaxed);
         }
@@ -201,13 +219,11 @@ impl Shared {
         }
     }
 
-    fn work(&self, pool: usize, started_ns: u64) {
-        let time = self.workload.work_of(pool);
-        let end_ns = started_ns + nanos(time);
+    fn pass_time(&self, end_ns: u64, spins: bool) {
         while self.is_limited.load(Relaxed)
             && let left_ns @ 1.. = end_ns.saturating_sub(Clock::new().now_ns())
         {
-            match time < SLEEP_MIN {
+            match spins {
                 true => spin_loop(),
                 false => thread::park_timeout(Duration::from_nanos(left_ns.min(STOP_POLL_NS))),
             }

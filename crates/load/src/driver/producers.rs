@@ -20,10 +20,11 @@ pub(super) struct Outbox<'a> {
 
 #[derive(Debug)]
 pub(super) struct Producers {
-    tuning: Tuning,
+    pub(super) tuning: Tuning,
     source: Source,
     /// The producers of each partition.
     each: usize,
+    subscriptions: u64,
     /// Whether all that is due goes out in one call, which needs one producer of plain messages.
     sends_bursts: bool,
     /// The intended times of the burst being sent.
@@ -34,6 +35,8 @@ pub(super) struct Producers {
     unconfirmed: usize,
     /// Whether the schedule is behind because a queue was full.
     is_backpressured: bool,
+    /// The payload sent so far.
+    pub(super) bytes: u64,
 }
 
 impl Producers {
@@ -43,28 +46,40 @@ impl Producers {
         tuning: Tuning,
         transport: &mut dyn Transport,
     ) -> Result<Producers, LoadError> {
-        let count = workload.all_partitions() * workload.producers;
+        let count = match workload.is_idle() {
+            true => 0,
+            false => workload.all_partitions() * workload.producers,
+        };
         for producer in 0..count {
             transport.open_producer(producer / workload.producers)?;
         }
         Ok(Producers {
             tuning,
-            source: Source::new(workload).cyclic_keys(tuning.is_bulk),
+            source: Source::new(workload, tuning.is_bulk),
             each: workload.producers,
+            subscriptions: workload.subscriptions as u64,
             sends_bursts: tuning.is_bulk
                 && count == 1
                 && content.batch() == 1
-                && workload.keys == 0,
+                && workload.keys == 0
+                && tuning.backlog_max > workload.subscriptions as u64,
             due_ns: Vec::new(),
             untimed: vec![0; count],
             unconfirmed: 0,
             is_backpressured: false,
+            bytes: 0,
         })
     }
 
     /// Returns the number of timed entries without a receipt.
     pub(super) fn unconfirmed(&self) -> usize {
         self.unconfirmed
+    }
+
+    /// Starts a measurement, in which each producer's first receipt is timed.
+    pub(super) fn reset(&mut self) {
+        self.bytes = 0;
+        self.untimed.fill(self.tuning.sample);
     }
 
     pub(super) fn confirm(&mut self, entries: usize) {
@@ -85,13 +100,18 @@ impl Producers {
                 self.is_backpressured = false;
                 return Ok(sent);
             };
-            let has_room = is_open_loop
-                || (out.cx.checks.totals().backlog < self.tuning.backlog_max
-                    && self.unconfirmed < self.tuning.unconfirmed_max);
-            if has_room && self.sends_bursts {
-                return self.send_burst(out, schedule, now_ns);
+            let room = match () {
+                () if is_open_loop && !self.tuning.limits_rate => u64::MAX,
+                () if self.unconfirmed >= self.tuning.unconfirmed_max => 0,
+                () => (self.tuning.backlog_max).saturating_sub(out.cx.checks.totals().backlog),
+            };
+            if room > 0 && self.sends_bursts {
+                let most = room
+                    .div_ceil(self.subscriptions)
+                    .min(self.tuning.burst as u64);
+                return self.send_burst(out, schedule, now_ns, most as usize);
             }
-            if !has_room || !self.try_send(out, due_ns)? {
+            if room == 0 || !self.try_send(out, due_ns, is_open_loop)? {
                 self.is_backpressured = true;
                 return Ok(sent);
             }
@@ -103,6 +123,8 @@ impl Producers {
                     now_ns
                 };
                 out.lag.sent(due_ns, sent_ns, self.is_backpressured);
+            } else if room <= self.subscriptions {
+                return Ok(sent + 1);
             }
         }
         Ok(self.tuning.burst)
@@ -110,25 +132,22 @@ impl Producers {
 
     /// Sends one entry. Returns false if its producer's queue is full.
     #[inline]
-    pub(super) fn try_send(
+    fn try_send(
         &mut self,
         out: &mut Outbox<'_>,
         intended_ns: u64,
+        is_open_loop: bool,
     ) -> Result<bool, LoadError> {
         let to = self.source.destination(out.content);
-        let timed = usize::from(self.is_timed(to));
+        let timed = usize::from(is_open_loop || self.is_timed(to));
         let producer = self.index(to);
         let header = out.cx.checks.header(to, intended_ns);
         let (key, payloads) = self.source.fill(out.content, header);
-        let batch = out.content.batch();
+        let (batch, bytes) = (out.content.batch(), payloads.len());
         let entry = Outgoing {
             key,
             payloads,
-            message_bytes: if batch == 1 {
-                payloads.len()
-            } else {
-                out.content.message_bytes()
-            },
+            message_bytes: if batch == 1 { bytes } else { bytes / batch },
             intended_ns: &[intended_ns],
             timed,
         };
@@ -136,6 +155,7 @@ impl Producers {
             return Ok(false);
         }
         self.source.advance();
+        self.bytes += bytes as u64;
         out.cx.checks.published(to, 1, batch as u64);
         self.count(to, 1, timed);
         Ok(true)
@@ -148,14 +168,15 @@ impl Producers {
         out: &mut Outbox<'_>,
         schedule: &mut Schedule,
         now_ns: u64,
+        most: usize,
     ) -> Result<usize, LoadError> {
         let is_open_loop = schedule.is_open_loop();
-        schedule.take_due(now_ns, self.tuning.burst, &mut self.due_ns);
+        schedule.take_due(now_ns, most, &mut self.due_ns);
         let to = self.source.destination(out.content);
-        let timed = match self.is_timed(to) {
-            true if is_open_loop => self.due_ns.len(),
+        let timed = match is_open_loop {
+            true => self.due_ns.len(),
             // In a closed loop, they share one intended time.
-            is_timed => usize::from(is_timed),
+            false => usize::from(self.is_timed(to)),
         };
         let producer = self.index(to);
         let message_bytes = out.content.message_bytes();
@@ -179,6 +200,7 @@ impl Producers {
         let is_behind = schedule.due_ns(now_ns).is_some();
         self.is_backpressured = is_behind && (self.is_backpressured || !refused.is_empty());
         if sent > 0 {
+            self.bytes += (sent * message_bytes) as u64;
             out.cx.checks.published(to, sent as u64, 1);
             self.count(to, sent, timed.min(sent));
         }

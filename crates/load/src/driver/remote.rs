@@ -63,13 +63,14 @@ impl Remote {
         server: &Server,
         workload: &Workload,
         content: &Content,
+        prefix: &str,
     ) -> Result<Remote, LoadError> {
         let mut client = Client::connect(
             server.url.clone(),
             server.security.clone(),
             workload.connections,
         )?;
-        let bytes = content.entry_bytes();
+        let bytes = content.message_bytes() * content.batch();
         let max = client.message_bytes_max();
         if bytes > max {
             return Err(LoadError::Options {
@@ -78,7 +79,7 @@ impl Remote {
             });
         }
         Ok(Remote {
-            topics: ServerTopics::create(server, &mut client, workload)?,
+            topics: ServerTopics::create(server, &mut client, workload, prefix)?,
             client,
             clock: Clock::new(),
             deadline: Deadline::from_now(),
@@ -237,7 +238,7 @@ impl Transport for Remote {
                 }
             }
             Settlement::Nack => self.client.nack(slot.id, id),
-            Settlement::Abandon => {}
+            Settlement::Abandon | Settlement::Postpone => {}
         }
     }
 

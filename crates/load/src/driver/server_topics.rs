@@ -11,6 +11,7 @@ use pelton_wire::{TopicName, partition_name};
 use crate::driver::deadline::Deadline;
 use crate::error::LoadError;
 use crate::scenario::Server;
+use crate::workload::faults::FaultKind;
 use crate::workload::spec::Workload;
 use crate::workload::wait::CLEAN_UP;
 
@@ -35,6 +36,7 @@ impl ServerTopics {
         server: &Server,
         client: &mut Client,
         workload: &Workload,
+        prefix: &str,
     ) -> Result<ServerTopics, LoadError> {
         let address = server
             .admin
@@ -46,7 +48,7 @@ impl ServerTopics {
         let mut topics = ServerTopics {
             admin: admin.ok_or_else(|| "the address of the admin API is unknown".into()),
             prefix: format!(
-                "persistent://{namespace}/bench-{now_ms}-{}",
+                "persistent://{namespace}/{prefix}-{now_ms}-{}",
                 std::process::id()
             ),
             created: Vec::new(),
@@ -54,8 +56,10 @@ impl ServerTopics {
             rates: Vec::new(),
             moves: Vec::new(),
         };
-        let needs_admin =
-            workload.partitions > 0 || workload.moves_topics() || workload.dispatch_rate.is_some();
+        let needs_admin = workload.partitions > 0
+            || workload.has_fault(FaultKind::Move)
+            || workload.dispatch_rate.is_some()
+            || workload.retention_bytes > 0;
         for index in 0..workload.topics {
             let name = format!("{}-{index}", topics.prefix);
             let name = TopicName::parse(&name).map_err(LoadError::engine)?;
@@ -67,11 +71,16 @@ impl ServerTopics {
                 result => result?,
             }
             match &topics.admin {
-                Ok(_) => {}
+                Ok(admin) => {
+                    if let Some(retention) = workload.retention() {
+                        let body = serde_json::json!(retention).to_string();
+                        admin.call(Method::POST, &(topic_path(&name) + "/retention"), &body)?;
+                    }
+                }
                 Err(why) if needs_admin => {
                     return Err(LoadError::Options {
                         why: format!(
-                            "partitions, moves and rate limits need the admin API, but {why}"
+                            "partitions, moves, rate limits and a retention need the admin API, but {why}"
                         ),
                         remedy: "specify it with --admin URL",
                     });

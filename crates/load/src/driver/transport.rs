@@ -11,7 +11,6 @@ use crate::driver::content::Received;
 use crate::driver::deadline::Deadline;
 use crate::driver::inbox::Inbox;
 use crate::error::LoadError;
-use crate::workload::wait::STOP_POLL_NS;
 
 /// A transport's handle for an entry that is not yet settled.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +69,12 @@ pub(crate) enum Event {
     },
     /// A worker of a pool has finished a job.
     Job(Finished),
+    /// A reader has sought an entry and read one, which `is_right` if it is that one.
+    Read {
+        received: Received,
+        took_ns: u64,
+        is_right: bool,
+    },
     /// The producer has sent again the entries that had no receipt.
     Resent { producer: usize, entries: usize },
     /// The server closed the consumer, which is now attached again without permits.
@@ -82,6 +87,8 @@ pub(crate) enum Settlement {
     Nack,
     /// Leaves the entry unacked.
     Abandon,
+    /// Acks the entry when the limits are lifted.
+    Postpone,
 }
 
 pub(crate) trait Transport: fmt::Debug {
@@ -95,7 +102,8 @@ pub(crate) trait Transport: fmt::Debug {
     /// Limits how long the calls that follow wait for the target.
     fn set_deadline(&mut self, deadline: Deadline);
 
-    /// Applies the workload's rate limits and the work of its pools, or lifts them.
+    /// Applies the workload's rate limits and the work of its pools and starts its readers, or ends
+    /// all that.
     fn set_limited(&mut self, is_limited: bool) -> Result<(), LoadError>;
 
     /// Opens the next producer.
@@ -124,11 +132,14 @@ pub(crate) trait Transport: fmt::Debug {
     /// Sleeps until there may be an event, and for at most `ns`.
     fn wait(&mut self, ns: u64) -> Result<(), LoadError>;
 
-    /// Sleeps until the oldest timed entry may have its receipt, as a blocking application does.
-    /// A receipt that it does not append to `arrivals` is left for the next poll.
-    fn wait_for_receipt(&mut self, _arrivals: &mut Arrivals) -> Result<(), LoadError> {
-        self.wait(STOP_POLL_NS)
+    /// Asks for a wake-up at the next event, and returns whether the thread may then sleep in the
+    /// [`Transport::wait`] of another group.
+    fn can_sleep(&mut self) -> Result<bool, LoadError> {
+        Ok(false)
     }
+
+    /// Lets a pool start no job before `until_ns`. Only an embedded engine has pools.
+    fn stall_pool(&mut self, _pool: usize, _until_ns: u64) {}
 
     /// Waits until the moves have ended and the acks so far have taken effect. Returns a
     /// partition on which they have not, if the transport can tell.

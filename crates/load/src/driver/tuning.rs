@@ -1,16 +1,19 @@
 //! How hard the driver pushes: the sizes of bursts and queues, and the limits of a closed loop.
 
+use pelton::{Durability, SubscriptionKind};
+
 use crate::driver::content::Content;
+use crate::workload::faults::FaultKind;
 use crate::workload::spec::Workload;
 
 /// Maximum entries per burst before switching between sending and receiving.
-pub(crate) const BURST: usize = 64;
+const BURST: usize = 64;
 
 /// Maximum bytes per burst, so that it stays in the CPU's nearest caches.
 const BURST_BYTES: usize = 16 << 10;
 
 /// Maximum entries in a producer's queue.
-pub(crate) const CAPACITY: usize = 1_024;
+const CAPACITY: usize = 1_024;
 
 /// Target size of a producer's queue. Slots keep their buffers, so all of it passes through the
 /// cache.
@@ -23,25 +26,53 @@ const BACKLOG_BYTES: usize = 64 << 20;
 /// Entries of a producer without a receipt in a closed loop, the default of Pulsar clients.
 const UNCONFIRMED_MAX: usize = 1_000;
 
+/// With bulk calls, timing every receipt of a closed loop would dominate the measurement.
+const BULK_SAMPLE: u64 = 64;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tuning {
     /// Whether the driver uses the library's bulk calls, and acks each entry as it arrives.
-    pub(super) is_bulk: bool,
+    pub(crate) is_bulk: bool,
     /// Entries per burst.
     pub(super) burst: usize,
     /// Entries in the queue of an embedded producer.
     pub(super) queue: usize,
-    /// One receipt is timed per this many entries.
+    /// A closed loop times one receipt per this many entries.
     pub(super) sample: u64,
     /// The backlog at which a closed loop pauses, in messages.
     pub(super) backlog_max: u64,
     /// The entries without a receipt at which it pauses.
     pub(super) unconfirmed_max: usize,
+    /// Whether these two limits also bind at a fixed rate.
+    pub(super) limits_rate: bool,
 }
 
 impl Tuning {
+    pub(crate) fn new(workload: &Workload, content: &Content, has_server: bool) -> Tuning {
+        let mut tuning = match workload.bulk && !has_server && allows_bulk(workload) {
+            true => Tuning::bulk(workload, content),
+            false => Tuning::application(workload, content),
+        };
+        if has_server {
+            // Each poll writes to every connection, so a burst must have enough for all of them.
+            let producers = workload.all_partitions() * workload.producers;
+            tuning.burst *= workload.connections.min(producers).min(BURST);
+        }
+        if let Some(entries) = workload.in_flight {
+            let entries = entries.saturating_mul(workload.topics as u64);
+            tuning.backlog_max = workload.deliveries_of(entries);
+            tuning.unconfirmed_max = usize::try_from(entries).unwrap_or(usize::MAX);
+            if workload.durability != Durability::Memory {
+                tuning.sample = tuning.sample.min(entries);
+            }
+            tuning.limits_rate = true;
+        }
+        tuning.backlog_max = tuning.backlog_max.saturating_add(workload.behind());
+        tuning
+    }
+
     /// Behaves like an application: one call for each entry, and every receipt is awaited.
-    pub(crate) fn application(workload: &Workload, content: &Content) -> Tuning {
+    fn application(workload: &Workload, content: &Content) -> Tuning {
         let entries = (BACKLOG_BYTES / content.entry_bytes()).clamp(16, BACKLOG_ENTRIES);
         // Every consumer must be able to have work.
         let entries = entries.max(2 * workload.topics * workload.concurrency());
@@ -51,32 +82,49 @@ impl Tuning {
             // With many partitions, each gets a small share of the load.
             queue: queue(content.entry_bytes() * workload.all_partitions().div_ceil(16)),
             sample: 1,
-            backlog_max: (entries * content.batch() * workload.subscriptions) as u64,
+            backlog_max: workload.deliveries_of(entries as u64),
             unconfirmed_max: UNCONFIRMED_MAX * workload.topics * workload.producers,
+            limits_rate: false,
         }
     }
 
-    /// Loads an embedded engine several times harder, with generated messages and without work
-    /// times, nacks or stalls. `in_flight` limits the entries of each subscription. It defaults to
-    /// two producer queues.
-    pub(crate) fn bulk(
-        workload: &Workload,
-        content: &Content,
-        sample: u64,
-        in_flight: Option<u64>,
-    ) -> Tuning {
-        let queue = queue(content.entry_bytes());
-        let subscriptions = workload.all_partitions() * workload.subscriptions;
-        let entries = in_flight.unwrap_or(2 * queue as u64);
+    /// Loads an embedded engine several times harder, with two producer queues in flight.
+    fn bulk(workload: &Workload, content: &Content) -> Tuning {
+        let queue = queue(content.entry_bytes() * workload.all_partitions().div_ceil(16));
         Tuning {
             is_bulk: true,
             burst: burst(content.entry_bytes()),
             queue,
-            sample,
-            backlog_max: entries.saturating_mul((content.batch() * subscriptions) as u64),
+            sample: BULK_SAMPLE,
+            backlog_max: workload.deliveries_of((2 * queue * workload.all_partitions()) as u64),
             unconfirmed_max: usize::MAX,
+            limits_rate: false,
         }
     }
+
+    /// Sends as fast as the queues allow, and awaits every receipt.
+    pub(super) fn unlimited(self) -> Tuning {
+        Tuning {
+            sample: 1,
+            backlog_max: u64::MAX,
+            unconfirmed_max: BACKLOG_ENTRIES,
+            ..self
+        }
+    }
+}
+
+/// Bulk calls send messages of one size without ids, and ack each entry as it arrives. Their check
+/// excuses nothing, so consumers may change only where that keeps the order.
+fn allows_bulk(workload: &Workload) -> bool {
+    let changes_consumers = workload.churn.is_some() || workload.has_fault(FaultKind::Drop);
+    let holds_entries = workload.work.iter().any(|it| !it.is_zero())
+        || workload.nack + workload.holes > 0.0
+        || workload.behind_bytes > 0
+        || workload.has_fault(FaultKind::Stall);
+    let has_consumers = workload.workers.is_none() && workload.readers == 0;
+    has_consumers
+        && !(workload.sizes.is_mixed() || workload.ids || holds_entries)
+        && (!changes_consumers || workload.kind == SubscriptionKind::KeyShared)
 }
 
 /// Returns the entries per burst for entries of `entry_bytes` bytes.

@@ -12,7 +12,8 @@ use crate::timeline::Interval;
 const NS_PER_MS: f64 = 1e6;
 
 /// Writes intervals as they come. Values are nanoseconds. End-to-end latency has no tag, because
-/// tools read the untagged lines by default, and that of receipts has the tag `receipt`.
+/// tools read the untagged lines by default, and that of receipts has the tag `receipt`. Those
+/// of a group have the tags `NAME` and `NAME.receipt`.
 #[derive(Debug)]
 pub struct IntervalLog<W> {
     out: W,
@@ -45,9 +46,13 @@ impl<W: Write> IntervalLog<W> {
         builder.with_max_value_divisor(NS_PER_MS);
         let offset = start.saturating_sub(*self.base.get_or_insert(start));
         let mut log = builder.begin_log_with(&mut text, &mut serializer)?;
+        // A tag cannot contain these characters.
+        let group = (interval.group.as_ref()).map(|it| it.replace([',', ' ', '\r', '\n'], "_"));
+        let receipt = (group.as_ref()).map_or("receipt".into(), |it| format!("{it}.receipt"));
         let receipts =
-            (interval.receipt.count() > 0).then(|| (&interval.receipt, Tag::new("receipt")));
-        for (histogram, tag) in [(&interval.end_to_end, None)].into_iter().chain(receipts) {
+            (interval.receipt.count() > 0).then(|| (&interval.receipt, Tag::new(&receipt)));
+        let deliveries = (&interval.end_to_end, group.as_deref().and_then(Tag::new));
+        for (histogram, tag) in [deliveries].into_iter().chain(receipts) {
             log.write_histogram(histogram.as_hdr(), offset, length, tag)
                 .map_err(io::Error::other)?;
         }

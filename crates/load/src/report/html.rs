@@ -104,7 +104,7 @@ fn part_html(body: &mut String, part: &Part) {
     let _ = write!(
         body,
         "<h2>{}</h2><p>{}</p><p class=soft>{}</p>",
-        escape(part.name),
+        escape(&part.name),
         escape(&part.title),
         escape(part.description)
     );
@@ -134,7 +134,8 @@ fn part_html(body: &mut String, part: &Part) {
         .iter()
         .for_each(|summary| paragraph("schedule", summary));
     part.notes.iter().for_each(|note| paragraph("note", note));
-    paragraph("checked", &table::checked_text(&part.verdict));
+    table::disk_text(part).inspect(|text| paragraph("disk", text));
+    table::checked_text(&part.verdict).inspect(|text| paragraph("checked", text));
 }
 
 fn latency_row(body: &mut String, label: &str, histogram: &Histogram) {

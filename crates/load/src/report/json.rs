@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use pelton_metrics::{Histogram, Summary};
 use serde::Serialize;
 
-use crate::report::{Cpu, Moves, Part, Report};
+use crate::report::{Cpu, DiskTraffic, Moves, Part, Report};
 use crate::timeline::Point;
 use crate::verify::Verdict;
 use pelton_measure::Spread;
@@ -26,7 +26,12 @@ impl Report {
         let mut object = self.object(headline, self.scenario);
         let verdict = self.verdict();
         object.messages = Messages::of(&verdict);
-        object.seconds = self.parts.iter().map(|part| part.seconds).sum();
+        object.seconds = self
+            .parts
+            .iter()
+            .filter(|it| !it.is_group)
+            .map(|part| part.seconds)
+            .sum();
         object.ratio = self.parts.iter().flat_map(ratios).collect();
         object.range = self.parts.iter().flat_map(ranges).collect();
         object.host = Some(&self.host);
@@ -38,7 +43,7 @@ impl Report {
         object.latency_ns.publish_receipt = first(|part| &part.publish_receipt);
         object.latency_ns.control = first(|part| &part.control);
         if self.parts.len() > 1 {
-            let parts = self.parts.iter().map(|part| self.object(part, part.name));
+            let parts = self.parts.iter().map(|part| self.object(part, &part.name));
             object.parts = parts.collect();
             // These describe one part, and the top level mixes several.
             (object.workload, object.noise, object.timeline) = Default::default();
@@ -91,6 +96,7 @@ impl Report {
                 .map(|(name, number)| (name.as_str(), *number))
                 .collect(),
             cpu: part.cpu,
+            disk: Some(part.disk).filter(|it| *it != DiskTraffic::default()),
             workload: Some(&part.title),
             noise: noise(part),
             violations: Vec::new(),
@@ -182,6 +188,8 @@ struct Object<'a> {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     figures: BTreeMap<&'a str, f64>,
     cpu: Cpu,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<DiskTraffic>,
     #[serde(skip_serializing_if = "Option::is_none")]
     workload: Option<&'a str>,
     /// The relative variation of figures within the run, by their path.

@@ -7,6 +7,7 @@ pub(crate) mod json;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;
+use std::mem;
 
 use pelton::diagnostics::Trace;
 use pelton_metrics::{Histogram, Stages};
@@ -18,11 +19,13 @@ use crate::verify::Verdict;
 use crate::workload::schedule::Lag;
 use pelton_measure::compare::Comparison;
 
-/// One measured part of a run. Most scenarios have one; `synced` and the mix have several.
+/// One measured part of a run. Each step has one. So has each group, after one for all of them.
 #[derive(Clone, Debug)]
 pub struct Part {
     /// Name in reports.
-    pub name: &'static str,
+    pub name: String,
+    /// Whether it ran at the same time as the part before it.
+    pub is_group: bool,
     /// A one-line description of the workload.
     pub title: String,
     /// An explanation of what is measured.
@@ -73,6 +76,8 @@ pub struct Part {
     pub broken: Vec<String>,
     /// CPU usage.
     pub cpu: Cpu,
+    /// What the engine has written and read.
+    pub disk: DiskTraffic,
 }
 
 impl Part {
@@ -81,10 +86,11 @@ impl Part {
 
     /// Creates an empty part.
     #[must_use]
-    pub fn new(name: &'static str, durability: &'static str) -> Part {
+    pub fn new(name: &str, durability: &'static str) -> Part {
         let empty = || Histogram::unbounded(DIGITS);
         Part {
-            name,
+            name: name.into(),
+            is_group: false,
             title: String::new(),
             description: "",
             durability,
@@ -110,7 +116,44 @@ impl Part {
             numbers: Vec::new(),
             broken: Vec::new(),
             cpu: Cpu::default(),
+            disk: DiskTraffic::default(),
         }
+    }
+
+    /// Returns the sum of `groups`. It takes over what the first has about the whole target, and
+    /// leaves the checks to them.
+    pub(crate) fn of_groups(groups: &mut [Part]) -> Part {
+        let is_alike = groups
+            .iter()
+            .all(|it| it.durability == groups[0].durability);
+        let mut all = Part::new(
+            "all groups",
+            if is_alike {
+                groups[0].durability
+            } else {
+                "mixed"
+            },
+        );
+        all.title = Vec::from_iter(groups.iter().map(|it| &*it.name)).join(", ");
+        mem::swap(&mut all.stages, &mut groups[0].stages);
+        (all.cpu, all.disk) = (
+            mem::take(&mut groups[0].cpu),
+            mem::take(&mut groups[0].disk),
+        );
+        all.seconds = groups.iter().map(|it| it.seconds).fold(0.0, f64::max);
+        // A backlog is received as fast as possible, whatever is sent meanwhile.
+        let offered = |it: &Part| {
+            it.offered_per_s
+                .filter(|&rate| rate > 0.0 || it.verdict.published == 0)
+        };
+        all.offered_per_s = groups.iter().map(offered).sum();
+        for group in groups {
+            group.is_group = true;
+            let share = group.seconds / all.seconds.max(f64::MIN_POSITIVE);
+            all.achieved_per_s += group.achieved_per_s * share;
+            all.bytes_per_s += group.bytes_per_s * share;
+        }
+        all
     }
 
     /// Sets the rates for what was delivered in `seconds`, which is 0 if the run was stopped first.
@@ -195,6 +238,15 @@ pub struct Cpu {
     pub wakeups: Option<u64>,
     /// CPU time of the server process per delivered message.
     pub server_ns_per_message: Option<f64>,
+}
+
+/// The bytes that an engine has moved, for each byte of payload of its topics on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct DiskTraffic {
+    /// Bytes written for each byte that was sent.
+    pub written_per_byte: Option<f64>,
+    /// Bytes read for each byte that was received.
+    pub read_per_byte: Option<f64>,
 }
 
 /// The results of a run.

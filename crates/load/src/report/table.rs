@@ -14,6 +14,9 @@ use crate::verify::Verdict;
 /// Width of the first column.
 const LABEL: usize = 20;
 
+/// The facts of the host report that an overview shows.
+const OVERVIEW_FACTS: [&str; 3] = ["CPUs", "kernel", "data directory"];
+
 pub(crate) const LATENCY_HEADER: [&str; 8] = [
     "", ">p50", ">p90", ">p99", ">p99.9", ">p99.99", ">max", ">samples",
 ];
@@ -27,6 +30,27 @@ impl Report {
             part_table(&mut out, part);
             out.push('\n');
         }
+        self.conclude(out)
+    }
+
+    /// Renders a line for each part, the host and the verdict, on one screen.
+    #[must_use]
+    pub fn overview(&self) -> String {
+        if self.parts.len() == 1 {
+            return self.table();
+        }
+        let mut out = String::new();
+        for fact in OVERVIEW_FACTS {
+            if let Some(value) = self.host.get(fact) {
+                let _ = writeln!(out, "{fact:16}{value:.64}");
+            }
+        }
+        let warnings = self.parts.iter().flat_map(|it| &it.warnings);
+        warnings.for_each(|it| warning_line(&mut out, it));
+        self.conclude(out)
+    }
+
+    fn conclude(&self, mut out: String) -> String {
         if self.parts.len() > 1 {
             self.summary(&mut out);
         }
@@ -43,8 +67,8 @@ impl Report {
 
     /// Appends a line for each part, within 80 columns.
     fn summary(&self, out: &mut String) {
-        let mut table = Table::new(["summary", ">rate", ">p50", ">p99"])
-            .min_widths([22, 12, 7, 7])
+        let mut table = Table::new(["summary", "topics", ">rate", ">payload", ">p50", ">p99"])
+            .min_widths([22, 7, 12, 11, 7, 7])
             .header_style(BOLD);
         for part in &self.parts {
             let latency = |per_10_000| {
@@ -55,8 +79,10 @@ impl Report {
                 ns.map_or_else(|| "-".to_owned(), units::duration)
             };
             table.row([
-                part.name.to_owned(),
+                printable(&part.name).into(),
+                part.durability.into(),
                 units::rate(part.achieved_per_s, "msg"),
+                format!("{}/s", units::bytes(part.bytes_per_s)),
                 latency(5_000),
                 latency(9_900),
             ]);
@@ -64,7 +90,7 @@ impl Report {
         let _ = write!(out, "\n{}", table.text());
         let _ = writeln!(
             out,
-            "{DIM}At the maximum rate, latency is mostly queueing.{PLAIN}"
+            "{DIM}Latency runs from a send to its delivery. At the maximum rate it is queueing.{PLAIN}"
         );
     }
 }
@@ -95,7 +121,7 @@ fn part_table(out: &mut String, part: &Part) {
     let _ = writeln!(
         out,
         "{BOLD}{}{PLAIN}  {}",
-        part.name,
+        printable(&part.name),
         printable(&part.title)
     );
     if !part.description.is_empty() {
@@ -123,13 +149,14 @@ fn part_table(out: &mut String, part: &Part) {
         line(out, "schedule", &format!("{colour}{summary}{PLAIN}"));
     }
     cpu_line(out, part);
+    disk_text(part).inspect(|text| line(out, "disk", text));
     for note in &part.notes {
         line(out, "note", &printable(note));
     }
     part.warnings
         .iter()
         .for_each(|warning| warning_line(out, warning));
-    line(out, "checked", &checked_text(&part.verdict));
+    checked_text(&part.verdict).inspect(|text| line(out, "checked", text));
 }
 
 fn line(out: &mut String, label: &str, text: &str) {
@@ -176,6 +203,7 @@ pub(crate) fn latency_row(label: String, histogram: &Histogram) -> [String; 8] {
 
 pub(crate) fn rate_text(part: &Part) -> String {
     let offered = match part.offered_per_s {
+        Some(0.0) => "nothing sent".into(),
         Some(rate) => format!("offered {}", units::rate(rate, "msg")),
         None => "offered as fast as possible".into(),
     };
@@ -213,7 +241,21 @@ fn cpu_line(out: &mut String, part: &Part) {
     }
 }
 
-pub(crate) fn checked_text(verdict: &Verdict) -> String {
+pub(crate) fn disk_text(part: &Part) -> Option<String> {
+    let written =
+        (part.disk.written_per_byte).map(|it| format!("{it:.2} B written for each byte sent"));
+    let read = (part.disk.read_per_byte).map(|it| format!("{it:.2} B read for each byte received"));
+    written
+        .into_iter()
+        .chain(read)
+        .reduce(|a, b| format!("{a}, {b}"))
+}
+
+/// Returns `None` if there was nothing to check.
+pub(crate) fn checked_text(verdict: &Verdict) -> Option<String> {
+    if *verdict == Verdict::default() {
+        return None;
+    }
     let subscriptions = match verdict.expected.checked_div(verdict.published) {
         Some(n) if n > 1 => format!(" for each of {n} subscriptions"),
         _ => String::new(),
@@ -232,14 +274,14 @@ pub(crate) fn checked_text(verdict: &Verdict) -> String {
             units::count(verdict.acked)
         )
     };
-    format!(
+    Some(format!(
         "{counts}; {} lost, {} duplicated, {} out of order, permit overrun at most {} (allowed {})",
         units::count(verdict.lost),
         units::count(verdict.duplicated),
         units::count(verdict.out_of_order),
         verdict.permit_overrun_max,
         verdict.permit_overrun_allowed
-    )
+    ))
 }
 
 #[cfg(test)]
@@ -267,7 +309,9 @@ mod tests {
         let plain = plain(&example(2).table());
         let summary = &plain[plain.find("summary").unwrap()..];
         assert!(
-            summary.contains("second                  2.00 M msg/s   100 us   198 us"),
+            summary.contains(
+                "second                  memory   2.00 M msg/s    64.0 MB/s   100 us   198 us"
+            ),
             "{summary}"
         );
         assert!(summary.lines().count() < 24 && summary.lines().all(|line| line.len() <= 80));

@@ -35,9 +35,10 @@ const TICK: Duration = Duration::from_micros(500);
 const SECOND_NS: u64 = 1_000_000_000;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
-    let durability = bench.options.durability();
+    let messages = &bench.options.workloads[0];
+    let (durability, message_bytes) = (messages.durability, messages.sizes.largest());
     let topics = topics_on_first_shard(engine, durability)?;
-    let mut workload = Workload::attach(&bench.clock, &topics, bench.options.message_bytes())?;
+    let mut workload = Workload::attach(&bench.clock, &topics, message_bytes)?;
     let meter = Meter::start(engine)?;
     // Run unbalanced for a sixth of the time, as a reference.
     let before = (seconds / 6.0).ceil() as usize;
@@ -57,7 +58,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     workload.drain();
 
     let mut part = Part::new("balance", durability_name(durability));
-    let stats = meter.read(&mut part)?;
+    let stats = meter.read(&mut part, [0; 2])?;
     for topic in &topics {
         if let Some(found) = stats.subscription(topic.name(), SUBSCRIPTION) {
             workload
@@ -75,7 +76,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     part.offered_per_s = Some(workload.offered_per_s as f64);
     part.lag = workload.lag;
     report(&mut part, measured, before, acting_ns, &moved);
-    part.bytes_per_s = part.achieved_per_s * bench.options.message_bytes() as f64;
+    part.bytes_per_s = part.achieved_per_s * message_bytes as f64;
     Ok(part)
 }
 

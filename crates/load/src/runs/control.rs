@@ -12,11 +12,11 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
+use crate::bench::{Bench, Meter, topics_on_all_shards};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::runs::flood::Flood;
-use crate::scenario::durability_name;
+use crate::scenario::{durability_name, warm_up_ns};
 use crate::units;
 use crate::workload::schedule::{Lag, Pace, Schedule};
 use pelton_measure::compare::{Comparison, Figure, Round};
@@ -58,14 +58,12 @@ const LOADS: [(DataLoad, &str, Option<&str>); 4] = [
 const SLICES: u64 = 9;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
-    let shape = Shape {
-        producers: PRODUCERS,
-        ..Shape::one_to_one(bench.options)
-    };
-    let topics = topics_on_all_shards(engine, "control-other", shape.durability)?;
-    let flooded_topics = topics_on_all_shards(engine, "control", shape.durability)?;
+    let workload = &bench.options.workloads[0];
+    let (durability, message_bytes) = (workload.durability, workload.sizes.largest());
+    let topics = topics_on_all_shards(engine, "control-other", durability)?;
+    let flooded_topics = topics_on_all_shards(engine, "control", durability)?;
     let mut target = Target {
-        flood: Flood::attach(&bench.clock, flooded_topics, &shape)?,
+        flood: Flood::attach(&bench.clock, flooded_topics, PRODUCERS, message_bytes)?,
         engine,
         topics: &topics,
         full_per_s: 0.0,
@@ -83,16 +81,16 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let rounds = plan.run(bench, |bench, _| {
         results.round(bench, &mut target, slice_ns)
     })?;
-    let mut part = Part::new("control", durability_name(shape.durability));
-    let stats_read = meter.read(&mut part)?;
+    let mut part = Part::new("control", durability_name(durability));
+    let stats_read = meter.read(&mut part, [0; 2])?;
     part.verdict = target.flood.verdict(&stats_read);
     part.title = format!(
         "topic and producer requests while {PRODUCERS} producers keep their queues full of {} B {} messages for four handlers; 1 client thread",
-        shape.message_bytes,
-        durability_name(shape.durability)
+        message_bytes,
+        durability_name(durability)
     );
     part.description = "control request latency under overload; control has priority over data";
-    results.report(&mut part, &rounds, shape.message_bytes);
+    results.report(&mut part, &rounds, message_bytes);
     Ok(part)
 }
 

@@ -12,7 +12,6 @@ use pelton::stats::EngineMetrics;
 use pelton::threading::Clock;
 use pelton::{HandlerGuard, InitialPosition, Topic, Verdict as HandlerVerdict};
 
-use crate::bench::Shape;
 use crate::error::LoadError;
 use crate::runs::sender::Sender;
 use crate::verify::{Verdict, Verifier};
@@ -46,13 +45,14 @@ struct DeliveryCounts {
 }
 
 impl Flood {
-    /// Attaches the handlers and `shape.producers` producers to each topic.
+    /// Attaches the handlers and `each` producers to each topic.
     pub(crate) fn attach(
         clock: &Clock,
         topics: Vec<Topic>,
-        shape: &Shape,
+        each: usize,
+        message_bytes: usize,
     ) -> Result<Flood, LoadError> {
-        let producers = topics.len() * shape.producers;
+        let producers = topics.len() * each;
         let mut senders = Vec::new();
         let mut arrived = Vec::new();
         let mut guards = Vec::new();
@@ -62,8 +62,8 @@ impl Flood {
                 arrived.push(Arc::clone(&counts));
                 guards.push(handle(topic, subscription, counts, producers)?);
             }
-            for _ in 0..shape.producers {
-                senders.push(Sender::open(topic, senders.len(), shape.message_bytes)?);
+            for _ in 0..each {
+                senders.push(Sender::open(topic, senders.len(), message_bytes)?);
             }
         }
         Ok(Flood {

@@ -5,13 +5,14 @@ use pelton::{Engine, Pending};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::bench::{Bench, Shape, topics_on_all_shards, warm_up_ns};
+use crate::bench::Bench;
 use crate::error::LoadError;
 use crate::report::{Moves, Part};
-use crate::runs::session::Session;
-use crate::scenario::durability_name;
+use crate::runs::session::{Session, Target};
+use crate::scenario::{durability_name, warm_up_ns};
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
+use crate::workload::spec::Workload;
 
 /// Maximum moves per run.
 const MOVES: u64 = 1_000;
@@ -22,47 +23,65 @@ const LOAD_PERCENT: u64 = 70;
 /// Time spent measuring the saturated throughput.
 const FULL_SPEED_NS: u64 = 500_000_000;
 
+/// Each consumer's permits.
+const WINDOW: u32 = 512;
+
 /// Polling interval for the pending move.
 const POLL_NS: u64 = 20_000;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
-    let shape = Shape::one_to_one(bench.options);
-    let topics = topics_on_all_shards(engine, "move", shape.durability)?;
+    let workload = Workload {
+        topics: engine.shards(),
+        bulk: true,
+        window: WINDOW,
+        ..bench.options.workloads[0].clone()
+    };
+    let mut session = Session::open(
+        bench,
+        Target::Engine(engine),
+        std::slice::from_ref(&workload),
+        Vec::new(),
+    )?;
+    let driver = &mut session.drivers[0];
     // The first topic is on shard 0.
-    let mut mover = Mover::new(engine, topics[0].name().to_owned());
-    let mut session = Session::bulk(bench, engine, topics, &shape)?;
-    session.driver.open_windows()?;
+    let mut mover = Mover::new(engine, driver.partition_name(0).to_owned());
+    driver.start()?;
     bench.progress("move: measuring peak throughput");
-    let full_speed = session.saturate(warm_up_ns(FULL_SPEED_NS, seconds))?;
-    let messages_per_s = full_speed.messages_per_s as u64 * LOAD_PERCENT / 100;
+    let start_ns = driver.now_ns();
+    driver.run(
+        &mut workload.schedule(start_ns),
+        start_ns + warm_up_ns(FULL_SPEED_NS, seconds),
+    )?;
+    driver.drain()?;
+    let full_per_s =
+        driver.measurements.messages as f64 * 1e9 / (driver.now_ns() - start_ns) as f64;
+    let messages_per_s = full_per_s as u64 * LOAD_PERCENT / 100;
 
     bench.progress(&format!("move: {MOVES} times at {LOAD_PERCENT} % load"));
     session.begin()?;
-    let start_ns = session.driver.now_ns();
+    let driver = &mut session.drivers[0];
+    let start_ns = driver.now_ns();
     let pace = Pace::Rate {
         messages_per_s: messages_per_s.max(1),
         batch: 1,
     };
     let mut schedule = Schedule::new(pace, start_ns);
     let end_ns = start_ns + (seconds * 1e9) as u64;
-    while session.driver.now_ns() < end_ns
-        && !mover.is_done()
-        && !bench.stopped()
-        && !session.driver.is_stalled()
-    {
+    while driver.now_ns() < end_ns && !mover.is_done() && !bench.stopped() && !driver.is_stalled() {
         mover.step()?;
-        let poll_ns = session.driver.now_ns() + POLL_NS;
-        session.driver.run(&mut schedule, poll_ns)?;
+        let poll_ns = driver.now_ns() + POLL_NS;
+        driver.run(&mut schedule, poll_ns)?;
     }
     mover.finish()?;
-    session.driver.drain()?;
-    let busy_s = (session.driver.now_ns() - start_ns) as f64 / 1e9;
-    let mut part = session.part("move", busy_s)?;
+    driver.drain()?;
+    let busy_s = (driver.now_ns() - start_ns) as f64 / 1e9;
+    let mut part = session.parts(busy_s)?.remove(0);
+    part.name = bench.options.name.into();
     part.offered_per_s = Some(messages_per_s as f64);
     part.title = format!(
-        "a topic of single messages of {} B, {}, moved between {} shards at {LOAD_PERCENT} % load; 1 client thread",
-        shape.message_bytes,
-        durability_name(shape.durability),
+        "a topic of single messages of {}, {}, moved between {} shards at {LOAD_PERCENT} % load; 1 client thread",
+        workload.sizes,
+        durability_name(workload.durability),
         engine.shards()
     );
     part.description = "how long a topic is paused while it moves to another shard";

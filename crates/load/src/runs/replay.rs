@@ -11,7 +11,7 @@ use crate::scenario::Options;
 use crate::units;
 use crate::workload::events::Events;
 use crate::workload::schedule::{Pace, Schedule};
-use crate::workload::wait::STALL_NS;
+use crate::workload::spec::Workload;
 
 /// Reads the input file.
 pub(super) fn read(options: &Options) -> Result<Arc<Events>, LoadError> {
@@ -27,35 +27,37 @@ pub(super) fn run(
     target: Target<'_>,
     events: &Arc<Events>,
 ) -> Result<Part, LoadError> {
-    let mut options = bench.options.clone();
-    options.workload.partitions = match target {
-        Target::Engine(engine) => engine.shards(),
-        Target::Server(_) => 0,
+    let options = bench.options;
+    // An engine has a topic on each shard.
+    let workload = Workload {
+        topics: match target {
+            Target::Engine(engine) => engine.shards(),
+            Target::Server(_) => 1,
+        },
+        ..options.workloads[0].clone()
     };
-    let content = Content::replayed(events, options.workload.all_partitions());
-    let mut session = Session::with_content(bench, target, &options, content)?;
-    session.driver.open_windows()?;
-    let (pace, pace_text) = pace(&options, events);
+    let mut session = Session::new(target);
+    session.attach(
+        bench,
+        0,
+        &workload,
+        Content::replayed(events, workload.topics),
+        None,
+    )?;
+    session.drivers[0].start()?;
+    let (pace, pace_text) = pace(options, events);
     let lines = units::count(events.len() as u64);
     bench.progress(&format!("replay: {lines} lines, {pace_text}"));
     session.begin()?;
-    let start_ns = session.driver.now_ns();
+    let start_ns = bench.clock.now_ns();
     let mut schedule = Schedule::new(pace.clone(), start_ns).at_most(events.len() as u64);
-    let mut is_stuck = false;
-    while let now_ns = session.driver.now_ns()
-        && let Some(due_ns) = schedule.next_ns(now_ns)
-        && !(is_stuck || bench.stopped())
-    {
-        let sent = schedule.sent();
-        session.driver.run(&mut schedule, now_ns + STALL_NS)?;
-        is_stuck = due_ns <= now_ns && schedule.sent() == sent && !bench.stopped();
-    }
-    if is_stuck {
-        session.driver.give_up();
-    }
-    session.driver.measurements.timeline.pause();
-    session.driver.drain()?;
-    let mut part = session.part("replay", (session.driver.now_ns() - start_ns) as f64 / 1e9)?;
+    session.drivers[0].send_all(&mut schedule)?;
+    let is_stuck = session.drivers[0].is_stalled();
+    session.drivers[0].drain()?;
+    let mut part = session
+        .parts((bench.clock.now_ns() - start_ns) as f64 / 1e9)?
+        .remove(0);
+    part.name = options.name.into();
     if is_stuck {
         part.broken.push(format!(
             "{} lines could not be sent for 10 s",
@@ -67,7 +69,7 @@ pub(super) fn run(
             .last()
             .filter(|&&last_ns| last_ns > 0)
             .map(|&last_ns| events.len() as f64 * 1e9 / last_ns as f64),
-        _ => options.rate.map(|rate| rate as f64),
+        _ => part.offered_per_s,
     };
     let keys = match &options.format.key {
         Some(field) => format!("{} keys by {field:?}", events.key_count()),
@@ -75,7 +77,7 @@ pub(super) fn run(
     };
     part.title = format!(
         "{lines} lines, {keys}, {pace_text}{}",
-        session.describe_target()
+        session.describe_target(0)
     );
     part.description =
         "recorded events: every line must arrive once, unchanged, and in order per key";
@@ -87,7 +89,7 @@ pub(super) fn run(
 /// Returns the pace and its description: the given rate, else the file's timestamps, else
 /// saturated.
 fn pace(options: &Options, events: &Events) -> (Pace, String) {
-    if let Some(rate) = options.rate {
+    if let Some(rate) = options.workloads[0].rate {
         return (
             Pace::Rate {
                 messages_per_s: rate,

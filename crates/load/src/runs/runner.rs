@@ -1,14 +1,12 @@
 //! Runs a scenario and assembles its report.
 
-use pelton::{Durability, Engine};
-
 use crate::bench::{Bench, Watch, close};
 use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
 use crate::runs::session::Target;
-use crate::runs::synced::SizeCase;
 use crate::scenario::{Options, Scenario};
+use crate::workload::spec::Workload;
 
 /// Runs the scenario selected by `options` and removes its working directory afterwards.
 ///
@@ -24,132 +22,67 @@ pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
 /// Returns the scenario's parts and the index of the headline part.
 fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
     let options = bench.options;
-    let seconds = options.seconds();
-    // These scenarios open their own engines, if they need one.
-    match options.scenario {
+    let (workloads, seconds) = (&*options.workloads, options.seconds());
+    let run = match options.scenario {
         Scenario::Run => {
-            let part = on_target(bench, |bench, target| {
-                runs::workload::run(bench, target, options, seconds)
-            });
-            return Ok((vec![part?], 0));
+            // The first part of a run with groups stands for all of them.
+            let is_stream = |it: &Workload| it.rate.is_none() && it.in_flight != Some(1);
+            let stream = workloads
+                .iter()
+                .position(is_stream)
+                .filter(|_| options.has_steps);
+            return Ok((runs::workload::run(bench)?, stream.unwrap_or(0)));
         }
         Scenario::Replay => {
             // Validate the input before creating a directory or a topic.
             let events = runs::replay::read(options)?;
-            let part = on_target(bench, |bench, target| {
+            let part = on_target(bench, workloads, "engine", |bench, target| {
                 runs::replay::run(bench, target, &events)
             });
             return Ok((vec![part?], 0));
         }
-        _ if let Some(server) = &options.server => return runs::remote::run(bench, server),
-        // The headline is `throughput`.
-        Scenario::Mix => return Ok((mix(bench, seconds)?, 1)),
-        Scenario::KeyChurn => return Ok((vec![runs::churn::run(bench, seconds)?], 0)),
-        Scenario::AckHoles => return Ok((vec![runs::holes::run(bench, runs::holes::HOLES)?], 0)),
-        Scenario::Consumers => {
-            return Ok((
-                runs::consumers::run(bench, &runs::consumers::CONSUMER_COUNTS)?,
-                0,
-            ));
-        }
-        _ => {}
-    }
-    let engine = bench.engine(options.durability(), "engine")?;
-    let (parts, headline) = match options.scenario {
-        Scenario::Mix
-        | Scenario::KeyChurn
-        | Scenario::AckHoles
-        | Scenario::Consumers
-        | Scenario::Run
-        | Scenario::Replay => {
-            unreachable!("done above")
-        }
-        Scenario::Rtt => (vec![runs::rtt::run(bench, &engine, seconds)?], 0),
-        Scenario::Throughput | Scenario::Batch | Scenario::Shared | Scenario::Fanout => {
-            let stream = runs::stream::stream_of(options, seconds);
-            (vec![runs::stream::run(bench, &engine, &stream)?], 0)
-        }
-        Scenario::Synced => (synced(bench, &engine, seconds)?, 1),
-        Scenario::Backlog => (vec![runs::backlog::run(bench, &engine, seconds)?], 0),
-        Scenario::Control => (vec![runs::control::run(bench, &engine, seconds)?], 0),
-        Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
-        Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
-        Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),
+        Scenario::Control => runs::control::run,
+        Scenario::Balance => runs::balance::run,
+        Scenario::Move => runs::moves::run,
     };
+    let engine = bench.engine(workloads, "engine")?;
+    let part = run(bench, &engine, seconds)?;
     close(bench, &engine)?;
-    Ok((parts, headline))
+    Ok((vec![part], 0))
 }
 
-/// Calls `run` with the server, or else with a new engine.
+/// Calls `run` with the server, or else with an engine for `groups` in the subdirectory `dir`.
 pub(crate) fn on_target<'a, T>(
     bench: &mut Bench<'a>,
+    groups: &[Workload],
+    dir: &str,
     run: impl FnOnce(&mut Bench<'a>, Target<'_>) -> Result<T, LoadError>,
 ) -> Result<T, LoadError> {
     let options = bench.options;
     if let Some(server) = &options.server {
         return run(bench, Target::Server(server));
     }
-    let engine = bench.engine(options.durability(), "engine")?;
+    let engine = bench.engine(groups, dir)?;
     let result = run(bench, Target::Engine(&engine))?;
     close(bench, &engine).map(|()| result)
 }
 
-fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Part>, LoadError> {
-    let third = seconds / 3.0;
-    let mut parts = vec![runs::synced::depth_1(bench, engine, third)?];
-    for size in SizeCase::all(bench.options.message_bytes) {
-        if bench.stopped() {
-            break;
-        }
-        parts.push(runs::synced::saturated(bench, engine, size, third)?);
-    }
-    Ok(parts)
-}
-
-/// The measured fraction of a part of [`mix`]. The rest is warm-up, startup and shutdown.
-const MEASURED_SHARE: f64 = 0.8;
-
-/// Runs five short parts, in `seconds` overall.
-fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<Vec<Part>, LoadError> {
-    let options = bench.options;
-    let part_s = seconds / 5.0 * MEASURED_SHARE;
-    // The first parts need no directory, but a run that cannot have one should fail at once.
-    bench.work()?;
-    let memory = bench.engine(Durability::Memory, "memory")?;
-    let mut parts = vec![runs::rtt::run(bench, &memory, part_s)?];
-    for scenario in [Scenario::Throughput, Scenario::Batch] {
-        if bench.stopped() {
-            break;
-        }
-        let options = Options {
-            scenario,
-            ..options.clone()
-        };
-        let stream = runs::stream::stream_of(&options, part_s);
-        parts.push(runs::stream::run(bench, &memory, &stream)?);
-    }
-    close(bench, &memory)?;
-    if bench.stopped() {
-        return Ok(parts);
-    }
-    let durable = bench.engine(Durability::Synced, "synced")?;
-    parts.push(runs::synced::depth_1(bench, &durable, part_s)?);
-    if !bench.stopped() {
-        let size = SizeCase::SMALL;
-        parts.push(runs::synced::saturated(bench, &durable, size, part_s)?);
-    }
-    close(bench, &durable)?;
-    Ok(parts)
-}
-
 #[cfg(test)]
 mod tests {
+    use pelton::Durability;
+
     use super::*;
 
     fn short(scenario: Scenario) -> Options {
+        let workload = Workload {
+            durability: Durability::Memory,
+            sizes: crate::Sizes::one(64),
+            bulk: true,
+            ..Workload::default()
+        };
         Options {
             seconds: Some(0.05),
-            ..Options::new(scenario)
+            ..Options::new("test", scenario, vec![workload])
         }
     }
 
@@ -175,53 +108,31 @@ mod tests {
     #[test]
     fn in_memory_scenarios_account_for_every_message() {
         for (scenario, subscriptions) in [
-            (Scenario::Rtt, 1),
-            (Scenario::Throughput, 1),
-            (Scenario::Batch, 1),
-            (Scenario::Shared, 1),
-            (Scenario::Fanout, 10),
+            (Scenario::Run, 1),
             (Scenario::Control, 4),
             (Scenario::Move, 1),
             (Scenario::Balance, 1),
         ] {
             let verdict = run_verified(&short(scenario)).verdict();
-            let name = scenario.name();
             assert_eq!(
                 verdict.expected,
                 verdict.published * subscriptions,
-                "{name}"
+                "{scenario:?}"
             );
         }
     }
 
     #[test]
-    fn the_mix_has_five_parts() {
-        let parent = temp_dir("tour-time");
-        let options = Options {
-            seconds: Some(0.5),
-            dir: Some(parent.clone()),
-            ..Options::new(Scenario::Mix)
-        };
-        let report = run_verified(&options);
-        // Programs that read a report find the parts by name or by position.
-        let names = Vec::from_iter(report.parts.iter().map(|part| part.name));
-        assert_eq!(
-            names.join("; "),
-            "rtt; throughput; batch; synced, one in flight; synced, 256 B"
-        );
-        assert_eq!(report.parts[report.headline].name, "throughput");
-        std::fs::remove_dir_all(&parent).unwrap();
-    }
-
-    #[test]
     fn stopped_run_reports_partial_results() {
         let parent = temp_dir("tour-stop");
-        for scenario in [Scenario::Throughput, Scenario::Synced, Scenario::Control] {
-            let options = Options {
+        for scenario in [Scenario::Run, Scenario::Control] {
+            let mut options = Options {
                 seconds: Some(2.0),
                 dir: Some(parent.clone()),
-                ..Options::new(scenario)
+                has_steps: true,
+                ..short(scenario)
             };
+            options.workloads.push(Workload::default());
             let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
             let watch = Watch {
                 stop: std::sync::Arc::clone(&stop),
@@ -236,7 +147,7 @@ mod tests {
             let report = run(&options, &watch).unwrap();
             assert!(report.interrupted);
             assert_eq!(report.violations(), Vec::<String>::new());
-            assert_eq!(report.parts.len(), 1, "{}", scenario.name());
+            assert_eq!(report.parts.len(), 1, "{scenario:?}");
         }
         let left = std::fs::read_dir(&parent).unwrap().count();
         assert_eq!(left, 0, "the directories of the runs are gone");
@@ -247,19 +158,19 @@ mod tests {
     fn run_stopped_before_measuring_is_an_error() {
         let watch = Watch::new(&|_| ());
         watch.stop.store(true, std::sync::atomic::Ordering::Relaxed);
-        let error = run(&short(Scenario::Rtt), &watch).unwrap_err();
+        let error = run(&short(Scenario::Run), &watch).unwrap_err();
         assert!(matches!(error, LoadError::Interrupted), "{error}");
     }
 
     #[test]
     fn a_rate_is_not_exceeded_and_every_receipt_is_timed() {
-        let options = Options {
-            rate: Some(200),
-            batch: Some(4),
+        let mut options = Options {
             shards: 2,
             seconds: Some(2.0),
-            ..Options::new(Scenario::Throughput)
+            ..short(Scenario::Run)
         };
+        let workload = &mut options.workloads[0];
+        (workload.rate, workload.batch, workload.topics) = (Some(200), 4, 2);
         let report = run_verified(&options);
         let part = &report.parts[0];
         // 400 messages in 100 entries. A slow host may run out of time before sending them all.
@@ -277,7 +188,7 @@ mod tests {
     fn busy_threads_run_on_every_cpu_and_are_reported() {
         let options = Options {
             busy: true,
-            ..short(Scenario::Throughput)
+            ..short(Scenario::Run)
         };
         let cpus = core_affinity::get_core_ids().unwrap();
         let pinned = || -> Vec<String> {
@@ -325,7 +236,7 @@ mod tests {
             shards: 2,
             dir: Some(parent.clone()),
             seconds: Some(0.1),
-            ..Options::new(Scenario::Replay)
+            ..Options::new("replay", Scenario::Replay, vec![Workload::default()])
         };
         let report = run_verified(&options);
         assert_eq!(report.verdict().published, 500);

@@ -1,27 +1,25 @@
-//! A [`Driver`] that is attached to its target, and the measurement of what that costs.
+//! A [`Driver`] for each group, attached to the target, and the measurement of what they cost.
 
-use pelton::workers::WorkersBuilder;
-use pelton::{Engine, SubscriptionKind, Topic};
-use pelton_sys::nanos;
+use pelton::threading::Clock;
+use pelton::{Durability, Engine, Topic};
 
-use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
-use crate::driver::Driver;
-use crate::driver::checks::subscription_name;
+use crate::bench::{Bench, Meter};
+use crate::driver::checks::Checks;
 use crate::driver::content::Content;
 use crate::driver::embedded::Embedded;
 use crate::driver::pools::Pools;
 use crate::driver::remote::Remote;
 use crate::driver::transport::Transport;
 use crate::driver::tuning::Tuning;
+use crate::driver::{Driver, together};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::runs::server_cpu::ServerCpu;
-use crate::scenario::{Options, Server, durability_name};
+use crate::runs::topics;
+use crate::scenario::{Server, durability_name};
+use crate::timeline::Totals;
 use crate::units;
-use crate::workload::schedule::{Pace, Schedule};
 use crate::workload::spec::Workload;
-
-const WARM_UP_NS: u64 = 1_000_000_000;
 
 /// A target has not kept up if more than this share of a run's messages is unsent or unacked at
 /// its end.
@@ -34,18 +32,11 @@ pub(crate) enum Target<'e> {
     Server(&'e Server),
 }
 
-/// The duration of a step, and the rate of its deliveries.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Delivered {
-    pub(super) seconds: f64,
-    pub(super) messages_per_s: f64,
-    pub(super) bytes_per_s: f64,
-}
-
 pub(crate) struct Session<'e> {
-    pub(super) driver: Driver<'e>,
-    options: Options,
+    pub(crate) drivers: Vec<Driver<'e>>,
     target: Target<'e>,
+    /// For each group, the seconds and the bytes of memory that opening its topics took.
+    opened: Vec<(f64, u64)>,
     meter: Option<Meter<'e>>,
     /// The CPU counter of a server on this host.
     server_cpu: Option<ServerCpu>,
@@ -54,306 +45,276 @@ pub(crate) struct Session<'e> {
 }
 
 impl<'e> Session<'e> {
-    /// Opens the workload of `options` with generated messages. The consumers have no permits yet.
-    pub(crate) fn open(
-        bench: &Bench<'_>,
-        target: Target<'e>,
-        options: &Options,
-    ) -> Result<Session<'e>, LoadError> {
-        let bytes = options.message_bytes();
-        let batch = options.batch();
-        Session::with_content(bench, target, options, Content::Generated { bytes, batch })
-    }
-
-    pub(super) fn with_content(
-        bench: &Bench<'_>,
-        target: Target<'e>,
-        options: &Options,
-        content: Content,
-    ) -> Result<Session<'e>, LoadError> {
-        bench.progress("attaching producers and consumers");
-        let tuning = Tuning::application(&options.workload, &content);
-        let (transport, server_cpu): (Box<dyn Transport>, _) = match target {
-            Target::Engine(engine) => {
-                let (partitions, builders) = open_topics(engine, options, &content)?;
-                let pools = Pools::new(builders, &options.workload, options.message_bytes());
-                let embedded = Embedded::new(engine, partitions, &options.workload, tuning);
-                (Box::new(embedded.with_pools(pools)), None)
-            }
-            Target::Server(server) => {
-                let remote = Remote::open(server, &options.workload, &content)?;
-                let cpu = remote.peer().and_then(ServerCpu::of);
-                (Box::new(remote), cpu)
-            }
-        };
-        let driver = Driver::open(transport, &options.workload, content, tuning, bench)?;
-        Ok(Session {
-            server_cpu,
-            ..Session::new(driver, options.clone(), target)
-        })
-    }
-
-    /// Attaches to one new topic on each shard as [`Session::bulk`] does.
-    pub(super) fn on_all_shards(
-        bench: &Bench<'_>,
-        engine: &'e Engine,
-        name: &str,
-        shape: &Shape,
-    ) -> Result<Session<'e>, LoadError> {
-        let topics = topics_on_all_shards(engine, name, shape.durability)?;
-        Session::bulk(bench, engine, topics, shape)
-    }
-
-    /// Attaches to `topics` with bulk tuning. The consumers have no permits yet.
-    pub(super) fn bulk(
-        bench: &Bench<'_>,
-        engine: &'e Engine,
-        topics: Vec<Topic>,
-        shape: &Shape,
-    ) -> Result<Session<'e>, LoadError> {
-        let workload = Workload {
-            topics: topics.len(),
-            producers: shape.producers,
-            subscriptions: shape.subscriptions,
-            consumers: shape.consumers,
-            kind: match shape.consumers {
-                _ if shape.keys > 0 => SubscriptionKind::KeyShared,
-                1 => SubscriptionKind::Exclusive,
-                _ => SubscriptionKind::Shared,
-            },
-            keys: shape.keys,
-            window: shape.window,
-            ..Workload::default()
-        };
-        let content = Content::Generated {
-            bytes: shape.message_bytes,
-            batch: shape.batch,
-        };
-        let tuning = Tuning::bulk(&workload, &content, shape.sample, shape.in_flight);
-        let transport = Box::new(Embedded::new(engine, topics, &workload, tuning));
-        let driver = Driver::open(transport, &workload, content, tuning, bench)?;
-        let options = Options {
-            workload,
-            durability: Some(shape.durability),
-            message_bytes: Some(shape.message_bytes),
-            batch: Some(shape.batch),
-            ..bench.options.clone()
-        };
-        Ok(Session::new(driver, options, Target::Engine(engine)))
-    }
-
-    fn new(driver: Driver<'e>, options: Options, target: Target<'e>) -> Session<'e> {
+    /// Creates a session without groups.
+    pub(super) fn new(target: Target<'e>) -> Session<'e> {
         Session {
-            driver,
-            options,
+            drivers: Vec::new(),
             target,
+            opened: Vec::new(),
             meter: None,
             server_cpu: None,
             server_ns: None,
         }
     }
 
-    /// Sends as fast as possible for `for_ns`, and receives all of it.
-    pub(super) fn saturate(&mut self, for_ns: u64) -> Result<Delivered, LoadError> {
-        self.delivered(|driver| {
-            let end_ns = driver.now_ns() + for_ns;
-            driver.run(&mut Schedule::new(Pace::Saturated, 0), end_ns)?;
-            driver.drain()
-        })
+    /// Attaches `groups` with generated messages. `filled` has the checks of their backlogs.
+    pub(crate) fn open(
+        bench: &Bench<'_>,
+        target: Target<'e>,
+        groups: &[Workload],
+        filled: Vec<Option<Checks>>,
+    ) -> Result<Session<'e>, LoadError> {
+        bench.progress("attaching producers and consumers");
+        let (mut session, mut filled) = (Session::new(target), filled.into_iter());
+        for (index, group) in groups.iter().enumerate() {
+            let content = Content::generated(group);
+            session.attach(bench, index, group, content, filled.next().flatten())?;
+        }
+        Ok(session)
     }
 
-    /// Returns what is delivered during `step`.
-    pub(super) fn delivered(
+    /// Opens the topics and the clients of group `index`. The consumers have no permits yet.
+    pub(super) fn attach(
         &mut self,
-        step: impl FnOnce(&mut Driver<'e>) -> Result<(), LoadError>,
-    ) -> Result<Delivered, LoadError> {
-        let messages_before = self.driver.measurements.messages;
-        let bytes_before = self.driver.measurements.bytes;
-        let start_ns = self.driver.now_ns();
-        step(&mut self.driver)?;
-        let seconds = (self.driver.now_ns() - start_ns) as f64 / 1e9;
-        let after = &self.driver.measurements;
-        Ok(Delivered {
-            seconds,
-            messages_per_s: (after.messages - messages_before) as f64 / seconds,
-            bytes_per_s: (after.bytes - bytes_before) as f64 / seconds,
-        })
-    }
-
-    /// Starts the deliveries, and runs at `rate` without measuring.
-    pub(crate) fn warm_up(&mut self, rate: Option<u64>, measured_s: f64) -> Result<(), LoadError> {
-        let workload = &self.options.workload;
-        let for_ns = workload
-            .warm_up
-            .map_or(warm_up_ns(WARM_UP_NS, measured_s), nanos);
-        self.driver.open_windows()?;
-        self.driver.apply_limits()?;
-        let start_ns = self.driver.now_ns();
-        let mut schedule = Schedule::new(workload.pace(rate, self.options.batch()), start_ns);
-        self.driver.run(&mut schedule, start_ns + for_ns)?;
-        self.driver.drain()
-    }
-
-    /// Measures the workload and its faults. Also returns why the target did not keep up with
-    /// `rate`, if so.
-    pub(crate) fn measure(
-        &mut self,
-        rate: Option<u64>,
-        seconds: f64,
-    ) -> Result<(Part, Option<String>), LoadError> {
-        self.driver.apply_limits()?;
-        self.begin()?;
-        let start_ns = self.driver.now_ns();
-        let published = self.driver.totals().published;
-        let pace = self.options.workload.pace(rate, self.options.batch());
-        let mut schedule = Schedule::new(pace, start_ns);
-        self.driver.schedule_faults(start_ns);
-        self.driver.run(
-            &mut schedule,
-            start_ns + self.options.workload.whole_periods_ns(seconds),
-        )?;
-        let now_ns = self.driver.now_ns();
-        let totals = self.driver.totals();
-        let measured = &self.driver.measurements;
-        let took_ns = now_ns - start_ns;
-        let messages = measured.messages;
-        let bytes = measured.bytes;
-        self.driver.drain()?;
-        let mut part = self.part(self.options.scenario.name(), took_ns as f64 / 1e9)?;
-        // The latencies cover the messages that came after the end too, but the rates do not.
-        part.set_rates(messages, bytes, part.seconds);
-        part.offered_per_s = rate.map(|rate| rate as f64);
-        let whole = part.timeline.iter().filter(|point| point.is_whole());
-        part.rate_samples = whole.map(|point| point.received_per_s()).collect();
-        let unsent_ns = now_ns.saturating_sub(schedule.next_ns(now_ns).unwrap_or(now_ns));
-        let workload = &self.options.workload;
-        let expected = (totals.published - published) * workload.subscriptions as u64;
-        let workers = workload.topics * workload.subscriptions * workload.concurrency();
-        let in_work = (workers * self.options.batch()) as u64;
-        let shortfall = match () {
-            () if rate.is_none() => None,
-            () if unsent_ns as f64 > BEHIND_MAX * took_ns as f64 => Some(format!(
-                "{} of the messages were never sent",
-                units::percent(unsent_ns, took_ns)
-            )),
-            () if totals.backlog.saturating_sub(in_work) as f64 > BEHIND_MAX * expected as f64 => {
-                Some(format!(
-                    "{} of the messages were waiting at the end",
-                    units::percent(totals.backlog, expected)
+        bench: &Bench<'_>,
+        index: usize,
+        workload: &Workload,
+        content: Content,
+        filled: Option<Checks>,
+    ) -> Result<(), LoadError> {
+        let prefix = match index {
+            0 => "bench".to_owned(),
+            _ => format!("bench-group{index}"),
+        };
+        let tuning = Tuning::new(workload, &content, bench.options.server.is_some());
+        let transport: Box<dyn Transport> = match self.target {
+            Target::Engine(engine) => {
+                let (start_ns, before) = (bench.clock.now_ns(), pelton_sys::process_rss_bytes());
+                let topics = topics::open(engine, workload, &prefix, filled.is_none())?;
+                let seconds = (bench.clock.now_ns() - start_ns) as f64 / 1e9;
+                self.opened.push((
+                    seconds,
+                    pelton_sys::process_rss_bytes().saturating_sub(before),
+                ));
+                let partitions = Vec::from_iter(topics.iter().flat_map(Topic::partitions).cloned());
+                let entries =
+                    |it: &Checks| (0..partitions.len()).map(|at| it.entries(at)).collect();
+                let backlogs = filled.as_ref().map_or(Vec::new(), entries);
+                let pools = Pools::new(&topics, workload);
+                Box::new(Embedded::new(
+                    engine, partitions, workload, tuning, pools, backlogs,
                 ))
             }
-            () => None,
+            Target::Server(server) => {
+                let remote = Remote::open(server, workload, &content, &prefix)?;
+                self.server_cpu = remote.peer().and_then(ServerCpu::of);
+                Box::new(remote)
+            }
         };
-        Ok((part, shortfall))
+        let driver = Driver::open(transport, workload, content, tuning, filled, bench)?;
+        self.drivers.push(driver);
+        Ok(())
+    }
+
+    /// Runs the groups for `for_ns` without measuring, except those whose backlog must stay cold.
+    pub(crate) fn warm_up(&mut self, for_ns: u64) -> Result<(), LoadError> {
+        for driver in self.drivers.iter_mut().filter(|it| !it.starts_cold()) {
+            driver.start()?;
+            let start_ns = driver.now_ns();
+            driver.run(&mut driver.workload.schedule(start_ns), start_ns + for_ns)?;
+            driver.drain()?;
+        }
+        Ok(())
+    }
+
+    /// Measures the groups for `seconds`, or until those that only drain a backlog have done so.
+    /// Returns a part for each, and why the target did not keep up with its rate, if so.
+    pub(crate) fn measure(
+        &mut self,
+        seconds: f64,
+    ) -> Result<Vec<(Part, Option<String>)>, LoadError> {
+        let mut warm = self.drivers.iter_mut().filter(|it| !it.starts_cold());
+        warm.try_for_each(Driver::start)?;
+        self.begin()?;
+        let clock = Clock::new();
+        let start_ns = clock.now_ns();
+        let (mut schedules, mut before, mut for_ns) = (Vec::new(), Vec::new(), 0);
+        for driver in &mut self.drivers {
+            if driver.starts_cold() {
+                driver.start()?;
+            }
+            driver.schedule_faults(start_ns);
+            schedules.push(driver.workload.schedule(start_ns));
+            before.push(driver.totals());
+            for_ns = for_ns.max(driver.workload.whole_periods_ns(seconds));
+        }
+        let drains = |it: &&Driver<'_>| it.workload.only_drains();
+        let has_drains = self.drivers.iter().any(|it| drains(&it));
+        together::run(
+            &mut self.drivers,
+            &mut schedules,
+            start_ns + for_ns,
+            |drivers, _| {
+                has_drains
+                    && drivers
+                        .iter()
+                        .filter(drains)
+                        .all(|it| it.drained_ns.is_some())
+            },
+        )?;
+        let now_ns = clock.now_ns();
+        let mut ends = Vec::new();
+        for ((driver, schedule), before) in self.drivers.iter().zip(&schedules).zip(before) {
+            let end_ns = driver
+                .drained_ns
+                .filter(|_| drains(&driver))
+                .unwrap_or(now_ns);
+            let unsent_ns = now_ns.saturating_sub(schedule.next_ns(now_ns).unwrap_or(now_ns));
+            let shortfall = shortfall(driver, before, unsent_ns, now_ns - start_ns);
+            let measured = &driver.measurements;
+            ends.push((
+                measured.messages,
+                measured.bytes,
+                end_ns - start_ns,
+                shortfall,
+            ));
+        }
+        // The last messages of a group must not wait for the backlog of another.
+        let mut drivers = Vec::from_iter(&mut self.drivers);
+        drivers.sort_by_key(|it| it.totals().backlog);
+        drivers.into_iter().try_for_each(Driver::drain)?;
+        let parts = self.parts(0.0)?.into_iter().zip(ends);
+        let finish = |(mut part, (messages, bytes, took_ns, shortfall)): (Part, (_, _, u64, _))| {
+            // The latencies cover the messages that came after the end too, but the rates do not.
+            part.set_rates(messages, bytes, took_ns as f64 / 1e9);
+            let whole = part.timeline.iter().filter(|point| point.is_whole());
+            part.rate_samples = whole.map(|point| point.received_per_s()).collect();
+            (part, shortfall)
+        };
+        Ok(parts.map(finish).collect())
     }
 
     /// Starts a new measurement.
     pub(super) fn begin(&mut self) -> Result<(), LoadError> {
         if let Target::Engine(engine) = self.target
-            && !self.driver.is_stalled()
+            && !self.drivers[0].is_stalled()
         {
             self.meter = Some(Meter::start(engine)?);
         }
         self.server_ns = self.used_ns();
-        self.driver.reset();
+        self.drivers.iter_mut().for_each(Driver::reset);
         Ok(())
     }
 
-    /// Ends a measurement that took `seconds`. The driver must be drained.
-    pub(super) fn part(&mut self, name: &'static str, seconds: f64) -> Result<Part, LoadError> {
-        let mut part = Part::new(name, durability_name(self.options.durability()));
-        let used_ns = self.used_since_ns(self.server_ns);
-        let messages = self.driver.measurements.messages;
-        self.driver.flush()?;
+    /// Ends a measurement that took `seconds`. The drivers must be drained. The first part also has
+    /// what all groups together have cost the target.
+    pub(super) fn parts(&mut self, seconds: f64) -> Result<Vec<Part>, LoadError> {
+        let used_ns = self.used_ns().zip(self.server_ns);
+        self.drivers.iter_mut().try_for_each(Driver::flush)?;
+        let new = |it: &Driver<'_>| Part::new("", durability_name(it.workload.durability));
+        let mut parts = Vec::from_iter(self.drivers.iter().map(new));
         if let Some(meter) = self.meter.take()
-            && !self.driver.is_stalled()
+            && !self.drivers[0].is_stalled()
         {
-            self.driver.compare_acks(&meter.read(&mut part)?);
+            let durable =
+                || (self.drivers.iter()).filter(|it| it.workload.durability != Durability::Memory);
+            let sent = durable().map(Driver::sent_bytes).sum();
+            let received = durable().map(|it| it.measurements.bytes).sum();
+            let stats = meter.read(&mut parts[0], [sent, received])?;
+            self.drivers
+                .iter_mut()
+                .for_each(|it| it.compare_acks(&stats));
         }
-        part.cpu.server_ns_per_message = used_ns
-            .filter(|_| messages > 0)
-            .map(|ns| ns as f64 / messages as f64);
-        self.driver.report(&mut part, seconds);
-        part.warnings.extend(self.unmapped_tail());
-        Ok(part)
+        let messages: u64 = self.drivers.iter().map(|it| it.measurements.messages).sum();
+        parts[0].cpu.server_ns_per_message = (used_ns.filter(|_| messages > 0))
+            .map(|(after, before)| after.saturating_sub(before) as f64 / messages as f64);
+        for (index, part) in parts.iter_mut().enumerate() {
+            self.drivers[index].report(part, seconds);
+            self.report_topics(index, part);
+        }
+        Ok(parts)
     }
 
-    /// Returns a warning if the engine has declined to map its tail.
-    fn unmapped_tail(&self) -> Option<String> {
-        let Target::Engine(engine) = self.target else {
-            return None;
+    /// Reports what idle topics cost, and whether the engine has declined to map its tail.
+    fn report_topics(&self, index: usize, part: &mut Part) {
+        let (Target::Engine(engine), workload) = (self.target, &self.drivers[index].workload)
+        else {
+            return;
         };
-        (self.options.workload.mapped_tail && !engine.dir()?.join("shard-0/tail").exists())
-            .then(|| "the tail was not mapped; set --dir to ext4, or XFS without reflinks".into())
+        if workload.mapped_tail
+            && engine
+                .dir()
+                .is_some_and(|it| !it.join("shard-0/tail").exists())
+        {
+            let why = "the tail was not mapped; set --dir to ext4, or XFS without reflinks";
+            part.warnings.push(why.into());
+        }
+        if workload.is_idle() {
+            let (count, (seconds, bytes)) = (workload.topics as f64, self.opened[index]);
+            let (per_s, each) = (count / seconds, bytes as f64 / count);
+            let (rate, memory) = (units::rate(per_s, "topic"), units::bytes(each));
+            part.figures.push((
+                "idle topics",
+                format!("opened at {rate}, {memory} of memory each"),
+            ));
+            part.numbers.push(("opened_topics_per_s".into(), per_s));
+            part.numbers.push(("idle_topic_bytes".into(), each));
+        }
     }
 
-    /// Describes the messages and the target.
-    pub(crate) fn describe(&self) -> String {
-        let options = &self.options;
-        let bytes = self.options.message_bytes();
-        let messages = match options.batch() {
-            1 => format!("messages of {bytes} B"),
-            batch => format!("batches of {batch} messages of {bytes} B"),
+    /// Describes the messages, the target and the clients of a group.
+    pub(crate) fn describe(&self, index: usize) -> String {
+        let Driver {
+            workload, tuning, ..
+        } = &self.drivers[index];
+        let sizes = &workload.sizes;
+        let messages = match workload.batch {
+            1 => format!("messages of {sizes}"),
+            batch => format!("batches of {batch} messages of {sizes}"),
         };
-        format!(
-            "{messages}{}; {}",
-            self.describe_target(),
-            options.workload.describe()
-        )
+        let calls = if tuning.is_bulk { ", bulk calls" } else { "" };
+        let (target, clients) = (self.describe_target(index), workload.describe());
+        format!("{messages}{target}; {clients}{calls}")
     }
 
     /// Returns nothing for a server, whose settings are unknown.
-    pub(super) fn describe_target(&self) -> String {
+    pub(super) fn describe_target(&self, index: usize) -> String {
         let Target::Engine(engine) = self.target else {
             return String::new();
         };
         let shards = units::many(engine.shards() as u64, "shard");
-        format!(", {}, {shards}", durability_name(self.options.durability()))
+        let durability = durability_name(self.drivers[index].workload.durability);
+        format!(", {durability}, {shards}")
     }
 
-    /// Removes the topics. Returns a warning if they remain.
-    pub(crate) fn close(self) -> Option<String> {
-        self.driver.close()
+    /// Removes the topics. Returns a warning for each group whose topics remain.
+    pub(crate) fn close(self) -> Vec<String> {
+        self.drivers.into_iter().filter_map(Driver::close).collect()
     }
 
     fn used_ns(&self) -> Option<u64> {
         self.server_cpu.as_ref()?.ns()
     }
-
-    /// Returns the server's CPU time since an earlier [`Session::used_ns`].
-    fn used_since_ns(&self, before_ns: Option<u64>) -> Option<u64> {
-        Some(self.used_ns()?.saturating_sub(before_ns?))
-    }
 }
 
-/// Returns the partitions of all topics, and a pool's builder for each of their subscriptions. A
-/// replay has one partition on each shard.
-fn open_topics(
-    engine: &Engine,
-    options: &Options,
-    content: &Content,
-) -> Result<(Vec<Topic>, Vec<WorkersBuilder>), LoadError> {
-    if let Content::Replayed { .. } = content {
-        let topics = topics_on_all_shards(engine, "replay", options.durability())?;
-        return Ok((topics, Vec::new()));
+/// Returns why the target has not kept up with the rate of a group, if so. The group started with
+/// the totals `before`, and has not sent the last `unsent_ns` of its schedule.
+fn shortfall(driver: &Driver<'_>, before: Totals, unsent_ns: u64, took_ns: u64) -> Option<String> {
+    let (workload, totals) = (&driver.workload, driver.totals());
+    let expected = (totals.published - before.published) * workload.subscriptions as u64;
+    let in_work = workload.deliveries_of((workload.topics * workload.concurrency()) as u64);
+    let waiting = (totals.backlog).saturating_sub(before.backlog.max(workload.behind()));
+    match () {
+        () if workload.rate.unwrap_or(0) == 0 => None,
+        () if unsent_ns as f64 > BEHIND_MAX * took_ns as f64 => {
+            let share = units::percent(unsent_ns, took_ns);
+            Some(format!("{share} of the messages were never sent"))
+        }
+        () if workload.readers > 0 => None,
+        () if waiting.saturating_sub(in_work) as f64 > BEHIND_MAX * expected as f64 => {
+            let share = units::percent(waiting, expected);
+            Some(format!("{share} of the messages were waiting at the end"))
+        }
+        () => None,
     }
-    let Workload {
-        topics, partitions, ..
-    } = options.workload;
-    let mut all = Vec::new();
-    let mut pools = Vec::new();
-    for index in 0..topics {
-        let builder = engine
-            .topic(format!("bench-{index}"))
-            .durability(options.durability());
-        let names = (0..options.workload.subscriptions).map(subscription_name);
-        let topic = match partitions {
-            0 => builder.open(),
-            _ => builder.open_partitioned(partitions as u32),
-        };
-        let topic = topic.map_err(LoadError::engine)?;
-        pools.extend(names.map(|name| topic.workers(name)));
-        all.extend_from_slice(topic.partitions());
-    }
-    Ok((all, pools))
 }

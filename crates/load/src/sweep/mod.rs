@@ -21,7 +21,7 @@ use report::Step;
 const ROUNDS: usize = 3;
 
 /// Measures the workload of `options` at several rates, for [`Options::seconds`] at each.
-/// [`Options::rate`] is the highest rate to try; it defaults to that of a closed loop.
+/// Its rate is the highest rate to try; it defaults to that of a closed loop.
 ///
 /// # Errors
 /// If the run cannot be carried out or is stopped before it measures a rate.
@@ -31,11 +31,18 @@ pub fn sweep(
     watch: &Watch<'_>,
 ) -> Result<Sweep, LoadError> {
     let round_s = options.seconds() / ROUNDS as f64;
-    let one_round = Options {
-        rate: options.rate.or(Some(1)),
-        seconds: Some(round_s),
-        ..options.clone()
+    let workload = match &*options.workloads {
+        [only] if only.backlog_bytes + only.behind_bytes == 0 && only.rate != Some(0) => only,
+        _ => {
+            return Err(LoadError::Options {
+                why: "a sweep takes no groups, steps, --backlog, --behind or --rate 0".into(),
+                remedy: "omit them, or use `bench run`",
+            });
+        }
     };
+    let mut one_round = options.clone();
+    one_round.seconds = Some(round_s);
+    one_round.workloads[0].rate.get_or_insert(1);
     one_round.check()?;
     let samples = objectives
         .iter()
@@ -43,45 +50,50 @@ pub fn sweep(
         .max()
         .unwrap_or(1);
     // With a margin for random arrivals.
-    let lowest = (1.2 * (samples * options.batch() as u64) as f64 / round_s).ceil() as u64;
+    let lowest = (1.2 * (samples * workload.batch as u64) as f64 / round_s).ceil() as u64;
     let _busy = options.busy.then(BusyThreads::start).transpose()?;
-    let sweep = on_target(&mut Bench::new(options, watch), |bench, target| {
-        let mut session = Session::open(bench, target, options)?;
-        let mut sweep = Sweep::new(options.target(), session.describe(), objectives);
-        bench.progress("warming up");
-        session.warm_up(options.rate, options.seconds())?;
-        let highest = match options.rate {
-            Some(rate) => rate,
-            None => {
-                let (part, _) = session.measure(None, options.seconds())?;
-                let rate = part.achieved_per_s / options.workload.subscriptions as f64;
-                bench.progress(&format!("closed loop: {}", units::rate(rate, "msg")));
-                sweep.check(&part);
-                *sweep.closed_loop_per_s.insert(rate) as u64
+    let sweep = on_target(
+        &mut Bench::new(options, watch),
+        &options.workloads,
+        "engine",
+        |bench, target| {
+            let mut session = Session::open(bench, target, &options.workloads, Vec::new())?;
+            let mut sweep = Sweep::new(options.target(), session.describe(0), objectives);
+            bench.progress("warming up");
+            session.warm_up(options.warm_up_ns(options.seconds()))?;
+            let highest = match workload.rate {
+                Some(rate) => rate,
+                None => {
+                    let (part, _) = session.measure(options.seconds())?.remove(0);
+                    let rate = part.achieved_per_s / workload.subscriptions as f64;
+                    bench.progress(&format!("closed loop: {}", units::rate(rate, "msg")));
+                    sweep.check(&part);
+                    *sweep.closed_loop_per_s.insert(rate) as u64
+                }
+            };
+            if highest < lowest && !bench.stopped() {
+                return Err(LoadError::Options {
+                    why: format!(
+                        "at {highest} msg/s or less, a round has too few messages for the percentile"
+                    ),
+                    remedy: "raise --duration or --rate, or choose a lower percentile",
+                });
             }
-        };
-        if highest < lowest && !bench.stopped() {
-            return Err(LoadError::Options {
-                why: format!(
-                    "at {highest} msg/s or less, a round has too few messages for the percentile"
-                ),
-                remedy: "raise --duration or --rate, or choose a lower percentile",
-            });
-        }
-        search::search((lowest, highest), |rate| {
-            let step = measure(&mut session, &mut sweep, rate, round_s)?;
-            if bench.stopped() || !sweep.violations().is_empty() {
-                return Ok::<_, LoadError>(None);
-            }
-            bench.progress(&sweep.step_line(&step));
-            let holds = step.missed.is_none();
-            sweep.add(step);
-            Ok(Some(holds))
-        })?;
-        sweep.interrupted = bench.is_interrupted();
-        sweep.warnings.extend(session.close());
-        Ok(sweep)
-    })?;
+            search::search((lowest, highest), |rate| {
+                let step = measure(&mut session, &mut sweep, rate, round_s)?;
+                if bench.stopped() || !sweep.violations().is_empty() {
+                    return Ok::<_, LoadError>(None);
+                }
+                bench.progress(&sweep.step_line(&step));
+                let holds = step.missed.is_none();
+                sweep.add(step);
+                Ok(Some(holds))
+            })?;
+            sweep.interrupted = bench.is_interrupted();
+            sweep.warnings.extend(session.close());
+            Ok(sweep)
+        },
+    )?;
     match sweep.interrupted && sweep.steps.is_empty() {
         true => Err(LoadError::Interrupted),
         false => Ok(sweep),
@@ -94,10 +106,11 @@ fn measure(
     rate: u64,
     round_s: f64,
 ) -> Result<Step, LoadError> {
+    session.drivers[0].workload.rate = Some(rate);
     let mut parts = Vec::new();
     let mut shortfalls = Vec::new();
     while parts.len() < ROUNDS && sweep.violations().is_empty() {
-        let (part, shortfall) = session.measure(Some(rate), round_s)?;
+        let (part, shortfall) = session.measure(round_s)?.remove(0);
         sweep.check(&part);
         parts.push(part);
         shortfalls.extend(shortfall);

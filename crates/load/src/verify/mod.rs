@@ -299,15 +299,6 @@ impl Verifier {
         self.published.iter().sum()
     }
 
-    /// Returns the number of messages delivered, including duplicates.
-    #[must_use]
-    pub(crate) fn delivered_total(&self) -> u64 {
-        self.consumers
-            .iter()
-            .map(|consumer| consumer.delivered)
-            .sum()
-    }
-
     /// Compares published and delivered messages. Call when none are in flight.
     #[must_use]
     pub(crate) fn verdict(&self) -> Verdict {

@@ -13,7 +13,7 @@ const DEFAULT_LENGTH: Duration = Duration::from_secs(1);
 /// The effect of a [`Fault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
-    /// A consumer stays attached and processes nothing.
+    /// A consumer or a pool stays attached and processes nothing.
     Stall,
     /// A consumer closes without acking what it holds, and attaches again at the end.
     Drop,
@@ -37,7 +37,7 @@ impl FaultKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub(crate) kind: FaultKind,
-    /// The consumer, or the partition to move.
+    /// The consumer or the pool, or the partition to move.
     pub(crate) index: usize,
     /// The start, counted from the end of the warm-up.
     pub(crate) at_ns: u64,

@@ -1,24 +1,14 @@
-//! The description of a workload, and its limits.
+//! The description of a workload.
 
 use std::time::Duration;
 
-use pelton::SubscriptionKind;
-use pelton::consumers::WINDOW_MESSAGES_MAX;
+use pelton::{Durability, SubscriptionKind};
 use pelton_sys::nanos;
 
-use crate::error::LoadError;
 use crate::units;
 use crate::workload::faults::{Fault, FaultKind};
-use crate::workload::schedule::Pace;
-
-/// Producers or consumers over all partitions. An engine takes 131,072 of each.
-const HANDLES_MAX: usize = 100_000;
-/// Workers over all pools. Each is a thread.
-const WORKERS_MAX: usize = 10_000;
-const KEYS_MAX: usize = 10_000_000;
-
-/// Counters of 8 B for the order of each key, producer and subscription.
-const ORDER_COUNTERS_MAX: usize = 250_000_000;
+use crate::workload::schedule::{Pace, Schedule};
+use crate::workload::sizes::Sizes;
 
 /// How sends are spread over time at a fixed rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +21,35 @@ pub enum Arrivals {
     Burst(Duration),
 }
 
-/// The topics and clients of a run, and how they behave.
-#[derive(Clone, Debug)]
+/// Topics that are alike, their clients, and how those behave.
+#[derive(Clone, Debug, PartialEq)]
 pub struct Workload {
+    /// The name of its group or step. It is empty if the run has neither.
+    pub name: String,
+    /// Durability of the topics.
+    pub durability: Durability,
+    /// The sizes of the messages, at least the 24 bytes of the benchmark header.
+    pub sizes: Sizes,
+    /// Messages in an entry.
+    pub batch: usize,
+    /// Messages per second. Without a rate, the load is a closed loop.
+    pub rate: Option<u64>,
+    /// The entries that each subscription may have outstanding before the producers pause.
+    pub in_flight: Option<u64>,
+    /// Whether to use the library's bulk calls, if the rest of the workload allows that.
+    pub bulk: bool,
+    /// The payload that is on disk when the run starts, over all topics.
+    pub backlog_bytes: u64,
+    /// The payload by which the consumers stay behind the producers, over all topics.
+    pub behind_bytes: u64,
+    /// What each partition keeps, acked or not.
+    pub retention_bytes: u64,
+    /// Readers that seek in the backlog, while the consumers wait for the end of the run.
+    pub readers: usize,
+    /// The share of entries that consumers leave unacked until the end of the run.
+    pub holes: f64,
+    /// The time after which another consumer of each subscription leaves or joins.
+    pub churn: Option<Duration>,
     /// Topics.
     pub topics: usize,
     /// Partitions of each topic; 0 leaves it unpartitioned.
@@ -73,8 +89,6 @@ pub struct Workload {
     pub window: u32,
     /// Connections to each broker of a server.
     pub connections: usize,
-    /// Unmeasured time before the run. Defaults to a fifth of its duration, and at most 1 s.
-    pub warm_up: Option<Duration>,
     /// The faults to inject.
     pub faults: Vec<Fault>,
     /// Seeds the keys, arrivals and nacks.
@@ -84,6 +98,19 @@ pub struct Workload {
 impl Default for Workload {
     fn default() -> Workload {
         Workload {
+            name: String::new(),
+            durability: Durability::Synced,
+            sizes: Sizes::one(256),
+            batch: 1,
+            rate: None,
+            in_flight: None,
+            bulk: false,
+            backlog_bytes: 0,
+            behind_bytes: 0,
+            retention_bytes: 0,
+            readers: 0,
+            holes: 0.0,
+            churn: None,
             topics: 1,
             partitions: 0,
             producers: 1,
@@ -103,7 +130,6 @@ impl Default for Workload {
             nack: 0.0,
             window: 1_000,
             connections: 1,
-            warm_up: None,
             faults: Vec::new(),
             seed: 1,
         }
@@ -136,10 +162,41 @@ impl Workload {
         self.work[subscription % self.work.len()]
     }
 
-    pub(crate) fn moves_topics(&self) -> bool {
-        self.faults
-            .iter()
-            .any(|fault| fault.kind == FaultKind::Move)
+    pub(crate) fn has_fault(&self, kind: FaultKind) -> bool {
+        self.faults.iter().any(|fault| fault.kind == kind)
+    }
+
+    /// Returns whether the topics never have a message, and so need no clients.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.rate == Some(0) && self.backlog_bytes == 0
+    }
+
+    /// Returns whether the consumers have nothing to do once they have received the backlog.
+    pub(crate) fn only_drains(&self) -> bool {
+        self.rate == Some(0) && self.backlog_bytes > 0
+    }
+
+    /// Returns the number of entries that hold `bytes` of payload.
+    pub(crate) fn entries_of(&self, bytes: u64) -> u64 {
+        bytes.div_ceil((self.sizes.mean() * self.batch) as u64)
+    }
+
+    /// Returns the deliveries that `entries` cause, over all subscriptions.
+    pub(crate) fn deliveries_of(&self, entries: u64) -> u64 {
+        entries.saturating_mul((self.batch * self.subscriptions) as u64)
+    }
+
+    /// Returns the deliveries by which the consumers stay behind.
+    pub(crate) fn behind(&self) -> u64 {
+        self.deliveries_of(self.entries_of(self.behind_bytes))
+    }
+
+    /// Returns the retention in the unit of its policy.
+    pub(crate) fn retention(&self) -> Option<pelton::policy::Retention> {
+        (self.retention_bytes > 0).then(|| pelton::policy::Retention {
+            retention_time_in_minutes: -1,
+            retention_size_in_mb: self.retention_bytes.div_ceil(1 << 20).cast_signed(),
+        })
     }
 
     /// Converts a measured time, rounding it up so that a last burst does not inflate the rate.
@@ -151,13 +208,15 @@ impl Workload {
         }
     }
 
-    /// Returns the pace for `rate` messages per second in entries of `batch`.
-    pub(crate) fn pace(&self, rate: Option<u64>, batch: usize) -> Pace {
-        let Some(messages_per_s) = rate else {
-            return Pace::Saturated;
+    /// Returns the send times from `start_ns` on.
+    pub(crate) fn schedule(&self, start_ns: u64) -> Schedule {
+        let messages_per_s = match self.rate {
+            None => return Schedule::new(Pace::Saturated, start_ns),
+            Some(0) => return Schedule::new(Pace::Saturated, start_ns).at_most(0),
+            Some(rate) => rate,
         };
-        let batch = batch as u64;
-        match self.arrivals {
+        let batch = self.batch as u64;
+        let pace = match self.arrivals {
             Arrivals::Uniform => Pace::Rate {
                 messages_per_s,
                 batch,
@@ -171,124 +230,8 @@ impl Workload {
                 batch,
                 period_ns: nanos(period),
             },
-        }
-    }
-
-    pub(crate) fn check(&self, seconds: f64) -> Result<(), LoadError> {
-        self.check_pools()?;
-        let invalid = |why: String, remedy| Err(LoadError::Options { why, remedy });
-        let handles = |each: usize| self.all_partitions().saturating_mul(each);
-        let counters = handles(self.producers)
-            .saturating_mul(self.subscriptions)
-            .saturating_mul(self.keys);
-        let is_key_shared = self.kind == SubscriptionKind::KeyShared;
-        let is_shared = is_key_shared || self.kind == SubscriptionKind::Shared;
-        match () {
-            () if handles(self.producers.max(self.topic_consumers())) > HANDLES_MAX => invalid(
-                "the workload has more than 100,000 producers or consumers over all partitions".into(),
-                "use fewer --topics, --partitions, --producers, --subscriptions or --consumers",
-            ),
-            () if self.kind == SubscriptionKind::Exclusive && self.consumers > 1 => invalid(
-                "an exclusive subscription has one consumer".into(),
-                "use another --type, or omit --consumers",
-            ),
-            () if ![1, self.subscriptions].contains(&self.work.len()) => invalid(
-                format!("--work has {} values, but --subscriptions is {}", self.work.len(), self.subscriptions),
-                "give one value for all subscriptions, or one for each",
-            ),
-            () if self.keys > KEYS_MAX => invalid(
-                format!("{} keys are too many", units::count(self.keys as u64)),
-                "use --keys 10M or less",
-            ),
-            () if is_key_shared && counters > ORDER_COUNTERS_MAX => invalid(
-                "checking the order of every key would take more than 2 GB".into(),
-                "use fewer --keys, --producers or --subscriptions",
-            ),
-            () if self.keys == 0 && (is_key_shared || self.key_skew > 0.0) => invalid(
-                "key-shared subscriptions, limits by key and --key-skew need keys".into(),
-                "use --keys 1 or more",
-            ),
-            () if self.nack > 0.0 && !is_shared => invalid(
-                "a nack rewinds an exclusive or failover subscription, so duplicates could not be checked".into(),
-                "use --type shared or key-shared, or omit --nack",
-            ),
-            () if matches!(self.arrivals, Arrivals::Burst(period) if period.as_secs_f64() > seconds) => invalid(
-                "the time between bursts is longer than a measurement".into(),
-                "raise --duration, or lower --burst-period",
-            ),
-            () if self.nack >= 1.0 => {
-                invalid("no message would ever be acked".into(), "use --nack below 100%")
-            }
-            () if self.window > WINDOW_MESSAGES_MAX => {
-                invalid("the window is too large".into(), "use --window 1M or less")
-            }
-            () => self.faults.iter().try_for_each(|it| self.check_fault(it, seconds)),
-        }
-    }
-
-    fn check_pools(&self) -> Result<(), LoadError> {
-        let pools = self.topics.saturating_mul(self.subscriptions);
-        let is_keyed = self.key_concurrency.is_some();
-        let kind = if is_keyed {
-            SubscriptionKind::KeyShared
-        } else {
-            SubscriptionKind::Shared
         };
-        let (why, remedy) = match self.workers {
-            None if is_keyed || self.key_rate.is_some() => {
-                ("limits by key need a pool", "add --workers N")
-            }
-            Some(_) if self.key_rate.is_some() && !is_keyed => {
-                ("--key-rate needs a keyed pool", "add --key-concurrency N")
-            }
-            Some(_) if self.consumers > 1 || self.window != Workload::default().window => (
-                "a pool takes the place of consumers and their permits",
-                "omit --consumers and --window, or --workers",
-            ),
-            Some(_) if self.kind != kind => (
-                "a pool is shared, or key-shared if it has limits by key",
-                "omit --type",
-            ),
-            Some(workers) if workers.saturating_mul(pools) > WORKERS_MAX => (
-                "the workload has more than 10,000 workers over all pools",
-                "use fewer --topics, --subscriptions or --workers",
-            ),
-            Some(_) if self.faults.iter().any(|it| it.kind != FaultKind::Move) => (
-                "a pool has no consumer to stall or drop",
-                "use --consumers, or only the fault move",
-            ),
-            _ => return Ok(()),
-        };
-        Err(LoadError::Options {
-            why: why.into(),
-            remedy,
-        })
-    }
-
-    fn check_fault(&self, fault: &Fault, seconds: f64) -> Result<(), LoadError> {
-        let count = match fault.kind {
-            FaultKind::Move => self.all_partitions(),
-            _ => self.topics * self.topic_consumers(),
-        };
-        let overlaps = |other: &&Fault| {
-            (other.kind, other.index) == (FaultKind::Drop, fault.index)
-                && (other.at_ns..=other.ends_ns()).contains(&fault.at_ns)
-        };
-        let (why, remedy) = match () {
-            () if fault.index >= count => (format!("there are only {count}"), "count from 0"),
-            () if fault.ends_ns() as f64 >= seconds * 1e9 => (
-                "it does not end before the run does".into(),
-                "raise --duration",
-            ),
-            () if fault.kind == FaultKind::Drop
-                && self.faults.iter().filter(overlaps).count() > 1 =>
-            {
-                ("that consumer is already dropped".into(), "start it later")
-            }
-            () => return Ok(()),
-        };
-        let why = format!("cannot {fault}: {why}");
-        Err(LoadError::Options { why, remedy })
+        Schedule::new(pace, start_ns)
     }
 
     /// Describes everything but the messages and the rate.
@@ -313,6 +256,7 @@ impl Workload {
             if self.topics > 1 { " each" } else { "" },
         ));
         let work = Vec::from_iter(self.work.iter().map(|it| units::duration(nanos(*it))));
+        let bytes = |what: &str, bytes: u64| format!("{what} {}", units::bytes(bytes as f64));
         let optional = [
             (self.keys > 0, many(self.keys, "key")),
             (self.key_skew > 0.0, format!("skew {}", self.key_skew)),
@@ -324,6 +268,20 @@ impl Workload {
                 self.nack > 0.0,
                 format!("{:.3} % nacked", self.nack * 100.0),
             ),
+            (
+                self.holes > 0.0,
+                format!("{:.3} % left unacked", self.holes * 100.0),
+            ),
+            (
+                self.backlog_bytes > 0,
+                bytes("a cold backlog of", self.backlog_bytes),
+            ),
+            (self.behind_bytes > 0, bytes("behind by", self.behind_bytes)),
+            (
+                self.retention_bytes > 0,
+                bytes("a retention of", self.retention_bytes),
+            ),
+            (self.readers > 0, many(self.readers, "reader")),
             (self.ids, "ids".into()),
             (self.mapped_tail, "a mapped tail".into()),
             (self.connections > 1, many(self.connections, "connection")),
@@ -338,6 +296,10 @@ impl Workload {
                 .filter_map(|(is_set, text)| is_set.then_some(text)),
         );
         let limits = [
+            self.in_flight
+                .map(|it| format!("{} in flight", units::entries(it))),
+            self.churn
+                .map(|it| format!("a join or a leave every {}", units::duration(nanos(it)))),
             self.key_concurrency
                 .map(|it| format!("{} of a key at once", many(it, "job"))),
             self.key_rate.map(|it| format!("{it} msg/s for a key")),
@@ -350,32 +312,5 @@ impl Workload {
         }
         parts.extend(self.faults.iter().map(Fault::to_string));
         parts.join(", ")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn impossible_workloads_are_refused_with_a_remedy() {
-        let error = |change: &dyn Fn(&mut Workload)| {
-            let mut workload = Workload::default();
-            change(&mut workload);
-            workload.check(10.0).unwrap_err().to_string()
-        };
-        assert!(error(&|it| it.consumers = 2).contains("--type"));
-        assert!(error(&|it| (it.topics, it.partitions) = (usize::MAX, 2)).contains("100,000"));
-        assert!(error(&|it| it.kind = SubscriptionKind::KeyShared).contains("--keys"));
-        assert!(error(&|it| it.work = vec![Duration::ZERO; 2]).contains("one for each"));
-        assert!(error(&|it| it.nack = 0.1).contains("--type shared"));
-        for (faults, expected) in [
-            ("stall:1@1s", "there are only 1"),
-            ("stall@9s+1s", "raise --duration"),
-            ("drop@1s+2s,drop@2s", "already dropped"),
-        ] {
-            let faults = Vec::from_iter(faults.split(',').map(|it| it.parse().unwrap()));
-            assert!(error(&|it| it.faults = faults.clone()).contains(expected));
-        }
     }
 }

@@ -123,7 +123,39 @@ fn a_server_gets_the_dispatch_rate_but_no_pool() {
         report["rate"]["achieved_per_s"].as_f64() < Some(50.0),
         "{report}"
     );
-    assert!(error(&server, &format!("{run} --workers 2"), b"").contains("in-process engine"));
+    for flag in ["--workers=2", "--backlog=1MiB", "--readers=1", "--holes=5%"] {
+        let (error, name) = (
+            error(&server, &format!("{run} {flag}"), b""),
+            flag.split('=').next().unwrap(),
+        );
+        assert!(
+            error.contains(&format!("{name} needs an in-process engine")),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn groups_have_their_own_topics_on_a_server() {
+    let (server, dir) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let file = dir.path().join("groups.toml");
+    let groups = "[group.a]\nrate = 500\nretention = \"1MiB\"\npartitions = 2\n\
+                  [group.b]\nsize = [64, \"2KiB:10%\"]\nbehind = \"20KiB\"";
+    std::fs::write(&file, groups).unwrap();
+    let line = format!(
+        "bench run {} {} --duration 300ms --json",
+        file.display(),
+        target(&server)
+    );
+    let out = Command::new(binary())
+        .args(line.split(' '))
+        .output()
+        .unwrap();
+    assert!(out.status.success(), "{out:?}");
+    let report: Value = serde_json::from_slice(&out.stdout).unwrap();
+    for group in &report["parts"].as_array().unwrap()[1..] {
+        assert!(group["messages"]["acked"].as_u64() > Some(0), "{report}");
+    }
 }
 
 /// With a timeout for each partition, this would take longer than a test may.

@@ -1,18 +1,21 @@
 //! `pelton bench`: runs a scenario or a workload, prints the table and writes the files.
 
+mod file;
 pub(super) mod progress;
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use pelton_load::{Changes, Options, Scenario, Workload};
+use pelton_load::{Changes, Options, Scenario};
 
-use crate::args::bench::{Compare, Outputs, Run, Sweep};
+use crate::args::bench::{Compare, Outputs, Run, Setup, Sweep};
+use crate::args::workload::WorkloadArgs;
 use crate::args::{Bench, BenchCommand};
 use crate::commands::flow;
-use crate::config;
+use crate::config::load_with;
 use crate::files::{check_output, is_stdout, write};
-use crate::outcome::{CliError, json_line, print, warn};
+use crate::outcome::{CliError, json_line, print, warn, warn_of_ignored};
+use file::WorkloadFile;
 use progress::{Progress, watch};
 
 /// The default time at each rate of a sweep.
@@ -22,38 +25,71 @@ pub(crate) fn run(bench: &Bench) -> Result<(), CliError> {
     match &bench.command {
         Some(BenchCommand::Flow(scenes)) => flow::run(scenes),
         Some(BenchCommand::Compare(args)) => compare(args),
-        Some(BenchCommand::Run(flags)) => workload(&config::load("run", flags.config.as_deref())?),
-        Some(BenchCommand::Sweep(flags)) => sweep(&config::load("sweep", flags.config.as_deref())?),
-        None => {
-            let options = Options {
-                input: bench.replay.input.clone(),
-                format: bench.replay.format(),
-                speed: bench.replay.speed,
-                ..bench.setup.options(bench.scenario)?
-            };
-            let has_pace = options.speed.is_some() || options.seconds.is_some();
-            if bench.scenario == Scenario::Replay && options.rate.is_some() && has_pace {
-                warn(
-                    "with --rate, the whole recording is replayed and --speed and --duration have no effect",
-                );
-            } else if options.speed.is_some() && options.seconds.is_some() {
-                warn("with --speed, the whole recording is replayed and --duration has no effect");
-            }
-            let input = options.input.clone();
-            measure(options, &bench.outputs, input.as_deref())
-        }
+        Some(BenchCommand::Run(flags)) => workload(flags.config.as_deref()),
+        Some(BenchCommand::Sweep(flags)) => sweep(flags.config.as_deref()),
+        None => scenario(bench),
     }
 }
 
-fn workload(run: &Run) -> Result<(), CliError> {
-    let options = Options {
-        workload: Workload {
-            faults: run.fault.clone(),
-            ..run.workload.workload()
-        },
-        ..run.setup.options(Scenario::Run)?
+fn scenario(flags: &Bench) -> Result<(), CliError> {
+    let preset = flags.scenario;
+    let (name, text) = (preset.name, preset.file(flags.setup.has_server()));
+    if flags.print_config {
+        return match preset.scenario {
+            Scenario::Run => print(&format!("# {name}: {}\n{text}", preset.help)),
+            _ => Err(CliError::Usage(format!(
+                "{name} has code of its own, and no workload file; omit --print-config"
+            ))),
+        };
+    }
+    let read = |_: &str, flags| WorkloadFile::<Bench>::read("bench", text, flags, |it| &it.setup);
+    let file = load_with("bench", None, read)?;
+    let takes = |flag: &str| match preset.scenario {
+        Scenario::Run => true,
+        Scenario::Replay => ["--size", "--durability", "--rate"].contains(&flag),
+        _ => ["--size", "--durability"].contains(&flag),
     };
-    measure(options, &run.outputs, run.config.as_deref())
+    if let Some(flag) = file.flags.iter().find(|it| !takes(it)) {
+        return Err(CliError::Usage(format!(
+            "{flag} does not apply to scenario {name}; omit it"
+        )));
+    }
+    let bench = &file.args;
+    let options = Options {
+        input: bench.replay.input.clone(),
+        format: bench.replay.format(),
+        speed: bench.replay.speed,
+        ..bench.setup.apply(file.options(name, preset.scenario))?
+    };
+    if preset.scenario == Scenario::Replay {
+        let has_pace = options.speed.is_some() || options.seconds.is_some();
+        if options.workloads[0].rate.is_some() && has_pace {
+            warn(
+                "with --rate, the whole recording is replayed and --speed and --duration have no effect",
+            );
+        } else if options.speed.is_some() && options.seconds.is_some() {
+            warn("with --speed, the whole recording is replayed and --duration has no effect");
+        }
+        let has_size = !bench.workload.size.is_empty();
+        warn_of_ignored(&[(has_size, "--size", "in the scenario replay")]);
+    }
+    let input = options.input.clone();
+    measure(options, &bench.outputs, input.as_deref())
+}
+
+fn workload(path: Option<&Path>) -> Result<(), CliError> {
+    let read = |text: &str, flags| WorkloadFile::<Run>::read("run", text, flags, |it| &it.setup);
+    let file = load_with("run", path, read)?;
+    let run = &file.args;
+    warn_of_durability(&run.setup, &run.workload);
+    let options = run.setup.apply(file.options("run", Scenario::Run))?;
+    measure(options, &run.outputs, path)
+}
+
+fn warn_of_durability(setup: &Setup, workload: &WorkloadArgs) {
+    if setup.has_server() && workload.durability.is_some() {
+        warn("--durability does not change a server, which keeps its own");
+    }
 }
 
 fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Result<(), CliError> {
@@ -66,21 +102,20 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
         quiet,
     } = outputs;
     check_outputs(json, &[hgrm, hlog, html, trace], input)?;
-    for (flag, path) in [("--hgrm", hgrm), ("--hlog", hlog)] {
-        if let (Some(path), false) = (path, options.scenario.has_latency()) {
-            return Err(no_latency(path, options.scenario.name(), flag));
-        }
-    }
     options.trace = trace.is_some();
-    let progress = match options.scenario {
+    let progress = match options.name {
         _ if *quiet => Progress::Quiet,
-        Scenario::Run | Scenario::Replay => Progress::Seconds,
+        "run" | "replay" => Progress::Seconds,
         _ => Progress::Status,
     };
     let report = watch(progress, hlog.as_deref(), |watch| {
         pelton_load::run(&options, watch)
     })?;
-    print_results(json.as_deref(), &report.table(), &report.json())?;
+    let table = match options.name {
+        "mix" | "consumers" => report.overview(),
+        _ => report.table(),
+    };
+    print_results(json.as_deref(), &table, &report.json())?;
     if let Some(path) = html {
         write(path, &report.html())?;
     }
@@ -90,24 +125,28 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
     if let Some(path) = hgrm {
         match report.main_latency() {
             Some((_, histogram)) => write(path, &pelton_load::hgrm(histogram))?,
-            None => return Err(no_latency(path, report.scenario, "--hgrm")),
+            None => return Err(no_latency(path)),
         }
     }
     pass_if(report.passed())
 }
 
-fn sweep(args: &Sweep) -> Result<(), CliError> {
+fn sweep(path: Option<&Path>) -> Result<(), CliError> {
+    let read =
+        |text: &str, flags| WorkloadFile::<Sweep>::read("sweep", text, flags, |it| &it.setup);
+    let file = load_with("sweep", path, read)?;
+    let args = &file.args;
     if args.slo.is_empty() {
         return Err(CliError::Usage(
             "a sweep needs an objective; give one such as --slo 'p99<1ms'".into(),
         ));
     }
-    check_outputs(&args.json, &[&args.svg, &args.html], args.config.as_deref())?;
-    if !args.fault.is_empty() {
+    check_outputs(&args.json, &[&args.svg, &args.html], path)?;
+    warn_of_durability(&args.setup, &args.workload);
+    let mut options = args.setup.apply(file.options("run", Scenario::Run))?;
+    if !std::mem::take(&mut options.workloads[0].faults).is_empty() {
         warn("a sweep injects no faults");
     }
-    let mut options = args.setup.options(Scenario::Run)?;
-    options.workload = args.workload.workload();
     options.seconds.get_or_insert(SWEEP_STEP_S);
     // The table repeats each step, so lines for them would show twice on its terminal.
     let progress = match io::stdout().is_terminal() && io::stderr().is_terminal() {
@@ -189,9 +228,9 @@ fn pass_if(has_passed: bool) -> Result<(), CliError> {
     has_passed.then_some(()).ok_or(CliError::Reported)
 }
 
-fn no_latency(path: &Path, scenario: &str, flag: &str) -> CliError {
+fn no_latency(path: &Path) -> CliError {
     CliError::Usage(format!(
-        "cannot write {}: scenario {scenario} has no latency; leave {flag} out",
+        "cannot write {}: the run has measured no latency; leave --hgrm out",
         path.display()
     ))
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::thread;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use pelton_load::text::printable;
 use pelton_load::{IntervalLog, LoadError, Watch};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -54,9 +55,14 @@ pub(in crate::commands) fn watch<T>(
         let writer = scope.spawn(|| {
             let mut log = None;
             for interval in intervals {
+                let group = interval
+                    .group
+                    .as_deref()
+                    .map(|it| format!("  {}", printable(it)));
+                let line = interval.point.line() + &group.unwrap_or_default();
                 match progress {
-                    Progress::Seconds if interval.point.is_whole() => print(&interval.point.line()),
-                    Progress::Status => status.set_message(interval.point.line()),
+                    Progress::Seconds if interval.point.is_whole() => print(&line),
+                    Progress::Status => status.set_message(line),
                     _ => {}
                 }
                 // Created only now, so that a run that fails to start leaves an older log alone.

@@ -9,7 +9,7 @@ use pelton_shard::text::{REDACTED, shown_path};
 use toml::{Table, Value};
 
 use crate::args::{Serve, Shards};
-use crate::config::{command, keys, load_with, merge_into};
+use crate::config::{command, keys, load_with, merge_into, parse_toml};
 use crate::outcome::{CliError, warn_of_ignored};
 
 const BACKLOG_KEY: &str = "memory_backlog_bytes";
@@ -46,7 +46,7 @@ pub(super) fn to_toml(serve: &Serve) -> Result<String, CliError> {
 }
 
 fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
-    let (mut serve, matches): (Serve, _) = merge_into("serve", text, flags)?;
+    let (mut serve, matches): (Serve, _) = merge_into("serve", text, &parse_toml(text)?, flags)?;
     let is_given = |key| matches.value_source(key) != Some(ValueSource::DefaultValue);
     serve.is_backlog_given = is_given(BACKLOG_KEY);
     if !is_given("shards") {

@@ -95,7 +95,7 @@ impl WrittenTopic {
 }
 
 /// The topics that have to be synced before one message is acked.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unsynced(Vec<WrittenTopic>);
 
 impl Unsynced {

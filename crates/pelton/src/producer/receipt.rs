@@ -223,7 +223,7 @@ impl Receipt {
         matches!(self.state(), ReceiptState::Stored(_))
     }
 
-    pub(super) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.state() == ReceiptState::Pending
     }
 
@@ -257,15 +257,23 @@ impl Receipt {
     }
 
     /// Returns whether both are of one send, which was not stored at once.
-    pub(super) fn is_same(&self, other: &Receipt) -> bool {
-        let identity = |receipt: &Receipt| match &*receipt.0 {
+    pub(crate) fn is_same(&self, other: &Receipt) -> bool {
+        self.turn().is_some_and(|it| Some(it) == other.turn())
+    }
+
+    /// Returns the address of the queue or ledger through which the entry has gone, and its number there.
+    /// The entries of one address get their outcomes in that order, unless they are refused or duplicates.
+    pub(crate) fn turn(&self) -> Option<(usize, u64)> {
+        match &*self.0 {
             Outcome::Stored(..) => None,
             Outcome::Appended {
                 position, appends, ..
             } => Some((Arc::as_ptr(appends).addr(), position.entry)),
-            Outcome::Paged { page, index, .. } => Some((Arc::as_ptr(page).addr(), (*index).into())),
-        };
-        identity(self).is_some_and(|it| Some(it) == identity(other))
+            Outcome::Paged { page, index, .. } => Some((
+                Arc::as_ptr(&page.producer).addr(),
+                page.first_sequence + u64::from(*index),
+            )),
+        }
     }
 
     /// Returns the entry's topic if that is `Written`.

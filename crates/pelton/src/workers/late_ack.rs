@@ -4,12 +4,19 @@
 //! That is usually the shard's, so the ack does not depend on what the worker runs by then. If a
 //! topic has to be synced after its receipts, the reply to that request settles the job in the same
 //! way.
+//!
+//! Thousands of jobs can wait for one commit, and a waker for each would cost more than their sends. But
+//! the receipts of one producer come in order. So a late ack *follows* the previous one whose first receipt
+//! is of the same producer, and is first polled when that receipt has its outcome. Those that are then
+//! complete share a sync.
 
+use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
 use crossbeam_utils::atomic::AtomicCell;
+use pelton_ordered::OrderedMap;
 
 use super::job::{Job, JobError};
 use super::progress::{Abandon, Outcome, Unfinished};
@@ -17,6 +24,7 @@ use super::replacements::{Awaited, Replacements, sync};
 use super::run::Run;
 use crate::error::ReceiptError;
 use crate::job_sends::Outstanding;
+use crate::port::OnceBox;
 use crate::producer::Collected;
 use crate::shed::push_shedding;
 use crate::unsynced::Unsynced;
@@ -25,8 +33,7 @@ use crate::{Receipt, ReceivedMessage, eager, job_sends};
 impl Job {
     /// Makes the job's ack wait for `receipt`, as it does for [the job's own sends](super::Workers#sends-of-jobs).
     ///
-    /// Use it for a message that another thread or task has sent for the job. The worker waits for such a
-    /// receipt before it starts another job, unless it is that of a [follow-up](Job::send_follow_up).
+    /// Use it for a message that another thread or task has sent for the job.
     ///
     /// A call after the attempt has ended does nothing.
     pub fn ack_after(&self, receipt: Receipt) {
@@ -34,7 +41,7 @@ impl Job {
         if to_sync.is_some() || !receipt.is_stored() {
             self.replacements().add(|it| {
                 to_sync.into_iter().for_each(|topic| it.unsynced.add(topic));
-                it.add(receipt, true, None);
+                it.add(receipt, false, None);
             });
         }
     }
@@ -119,6 +126,9 @@ pub(super) struct LateAck {
     /// Taken by the first thread that finds that all receipts have succeeded.
     unsynced: AtomicCell<Option<Box<Unsynced>>>,
     needs_sync: bool,
+    /// Set once: by the late ack that follows it, or to nothing if it is too late for that.
+    follower: OnceBox<Weak<LateAck>>,
+    has_released_follower: AtomicBool,
     job: Unfinished,
     attempt: u32,
     run: Arc<Run>,
@@ -137,7 +147,51 @@ struct OnOutcome(Weak<LateAck>);
 impl Wake for OnOutcome {
     fn wake(self: Arc<Self>) {
         if let Some(late) = self.0.upgrade() {
-            late.poll(&Waker::from(self));
+            late.poll();
+        }
+    }
+}
+
+thread_local! {
+    static LATEST: RefCell<Latest> = RefCell::default();
+}
+
+/// The late acks that this thread has begun last, by the [address](Receipt::turn) of their first receipt.
+#[derive(Default)]
+struct Latest {
+    by_address: OrderedMap<usize, Weak<LateAck>>,
+    prune_at: usize,
+}
+
+impl Latest {
+    fn replace(&mut self, address: usize, late: Weak<LateAck>) -> Option<Arc<LateAck>> {
+        if self.by_address.len() >= self.prune_at {
+            self.by_address.retain(|_, it| it.strong_count() > 0);
+            self.prune_at = 2 * self.by_address.len() + 16;
+        }
+        self.by_address.insert(address, late)?.upgrade()
+    }
+}
+
+/// Late acks whose receipts have succeeded, by the topics that remain to be synced for them.
+#[derive(Default)]
+struct Syncs(Vec<(Unsynced, Vec<Weak<LateAck>>)>);
+
+impl Syncs {
+    fn add(&mut self, topics: Unsynced, late: Weak<LateAck>) {
+        match self.0.last_mut() {
+            Some((last, all)) if *last == topics => all.push(late),
+            _ => self.0.push((topics, vec![late])),
+        }
+    }
+
+    fn begin(self) {
+        for (topics, all) in self.0 {
+            eager::detach(async move {
+                let result = sync(topics).await.map_err(JobError::from);
+                let all = all.iter().filter_map(Weak::upgrade);
+                all.for_each(|it| it.settle(result.clone(), true));
+            });
         }
     }
 }
@@ -160,6 +214,8 @@ impl LateAck {
             stored: AtomicCell::new(0),
             needs_sync: !unsynced.is_empty(),
             unsynced: AtomicCell::new((!unsynced.is_empty()).then(|| Box::new(unsynced))),
+            follower: OnceBox::default(),
+            has_released_follower: AtomicBool::new(false),
             job,
             attempt,
             run: Arc::clone(run),
@@ -168,13 +224,45 @@ impl LateAck {
         (late.unsettled).store(Some(Box::new(Unsettled { message, _this })));
         let listed: Weak<LateAck> = Arc::downgrade(&late);
         all.add(|all| push_shedding(all, listed, |it| it.strong_count() > 0));
-        Arc::new(OnOutcome(Arc::downgrade(&late))).wake();
+        if !late.follow() {
+            late.poll();
+        }
     }
 
-    /// Returns `None` if a receipt is pending, which then has `waker`.
-    fn outcome(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
-        for (index, receipt) in self.receipts.iter().enumerate().skip(self.stored.load()) {
-            if let Err(error) = receipt.poll(waker)? {
+    fn first_receipt(&self) -> Option<&Receipt> {
+        self.receipts.first().map(Awaited::receipt)
+    }
+
+    /// Returns whether an earlier late ack will poll this one.
+    fn follow(self: &Arc<Self>) -> bool {
+        let first = self.first_receipt().filter(|it| it.is_pending());
+        let Some((address, number)) = first.and_then(Receipt::turn) else {
+            return false;
+        };
+        let this = Arc::downgrade(self);
+        let latest = LATEST.try_with(|it| it.borrow_mut().replace(address, this.clone()));
+        let turn_of = |it: &LateAck| it.first_receipt().and_then(Receipt::turn);
+        latest.ok().flatten().is_some_and(|latest| {
+            turn_of(&latest).is_some_and(|it| it.1 < number)
+                && latest.follower.get_or_init(|| this.clone()).ptr_eq(&this)
+        })
+    }
+
+    /// Returns the follower to one caller, which has to poll it. No other can follow afterwards.
+    fn release_follower(&self) -> Option<Arc<LateAck>> {
+        match self.has_released_follower.swap(true, Ordering::AcqRel) {
+            true => None,
+            false => self.follower.get_or_init(Weak::new).upgrade(),
+        }
+    }
+
+    /// Returns `None` if a receipt is pending, whose outcome then causes another poll.
+    fn outcome(self: &Arc<Self>) -> Option<Result<(), ReceiptError>> {
+        for (index, awaited) in self.receipts.iter().enumerate().skip(self.stored.load()) {
+            let waker = || Waker::from(Arc::new(OnOutcome(Arc::downgrade(self))));
+            if !awaited.receipt().is_stored()
+                && let Err(error) = awaited.poll(&waker())?
+            {
                 return Some(Err(error));
             }
             self.stored.store(index + 1);
@@ -182,25 +270,27 @@ impl LateAck {
         Some(Ok(()))
     }
 
-    fn poll(self: &Arc<Self>, waker: &Waker) {
-        match self.outcome(waker) {
-            Some(Ok(())) if self.needs_sync => self.begin_sync(),
-            Some(result) => {
-                let is_excused = result.as_ref().is_err_and(ReceiptError::is_fault_of_engine);
-                self.settle(result.map_err(JobError::from), is_excused);
+    /// Polls this late ack, and its followers as far as their first receipts have outcomes.
+    fn poll(self: Arc<Self>) {
+        let (mut next, mut syncs) = (Some(self), Syncs::default());
+        while let Some(late) = next {
+            let outcome = late.outcome();
+            let is_past_first = outcome.is_some() || late.stored.load() > 0;
+            next = is_past_first.then(|| late.release_follower()).flatten();
+            match outcome {
+                Some(Ok(())) if late.needs_sync => {
+                    if let Some(topics) = late.unsynced.take() {
+                        syncs.add(*topics, Arc::downgrade(&late));
+                    }
+                }
+                Some(result) => {
+                    let is_excused = result.as_ref().is_err_and(ReceiptError::is_fault_of_engine);
+                    late.settle(result.map_err(JobError::from), is_excused);
+                }
+                None => {}
             }
-            None => {}
         }
-    }
-
-    fn begin_sync(self: &Arc<Self>) {
-        if let Some(topics) = self.unsynced.take() {
-            let late = Arc::downgrade(self);
-            eager::detach(async move {
-                let result = sync(*topics).await.map_err(JobError::from);
-                late.upgrade().inspect(|it| it.settle(result, true));
-            });
-        }
+        syncs.begin();
     }
 
     /// `is_excused` is as in [`Run::fail`].
@@ -228,6 +318,10 @@ impl LateAck {
 
 impl Abandon for LateAck {
     fn abandon(&self) -> Option<Unfinished> {
+        // The follower may belong to other workers, which go on.
+        if let Some(follower) = self.release_follower() {
+            follower.poll();
+        }
         // The job goes back to the subscription when the pool closes.
         if let Some(unsettled) = self.unsettled.take() {
             unsettled.message.forget();

@@ -19,20 +19,23 @@ pub(super) struct Replacements {
 }
 
 impl Replacements {
-    pub(super) fn add(
-        &mut self,
-        receipt: Receipt,
-        is_awaited_by_worker: bool,
-        route: Option<Arc<Route>>,
-    ) {
-        if !receipt.is_stored() {
-            let awaited = Awaited {
-                receipt,
-                seat: OnceBox::default(),
-                is_awaited_by_worker,
-                _route: route,
-            };
-            push_shedding(&mut self.receipts, awaited, |it| !it.receipt.is_stored());
+    pub(super) fn add(&mut self, receipt: Receipt, is_in_memory: bool, route: Option<Arc<Route>>) {
+        match self.receipts.last_mut() {
+            // The job has passed the receipt of its own send to `ack_after`.
+            Some(last) if last.receipt.is_same(&receipt) => {
+                last.is_in_memory |= is_in_memory;
+                last.route = last.route.take().or(route);
+            }
+            _ if receipt.is_stored() => {}
+            _ => {
+                let awaited = Awaited {
+                    receipt,
+                    seat: OnceBox::default(),
+                    is_in_memory,
+                    route,
+                };
+                push_shedding(&mut self.receipts, awaited, |it| !it.receipt.is_stored());
+            }
         }
     }
 
@@ -51,10 +54,9 @@ impl Replacements {
 pub(super) struct Awaited {
     receipt: Receipt,
     seat: OnceBox<WakerSeat>,
-    /// Whether the job has passed it to [`Job::ack_after`](super::Job::ack_after), or it needs only a turn
-    /// of its shard. A late ack would then cost more than the wait.
-    is_awaited_by_worker: bool,
-    _route: Option<Arc<Route>>,
+    /// Whether it is known to need only a turn of its shard. A late ack would then cost more than the wait.
+    is_in_memory: bool,
+    route: Option<Arc<Route>>,
 }
 
 /// A job is not acked unless its sends are stored, so no failure among them is a loss.
@@ -65,6 +67,10 @@ impl Drop for Awaited {
 }
 
 impl Awaited {
+    pub(super) fn receipt(&self) -> &Receipt {
+        &self.receipt
+    }
+
     pub(super) fn poll(&self, waker: &Waker) -> Option<Result<(), ReceiptError>> {
         let register =
             |it: &ProducerSignal| self.seat.get_or_init(|| it.join_flushes()).register(waker);
@@ -94,7 +100,7 @@ impl Awaited {
     /// Waiting for every send would limit a worker to one job for each sync. So it waits for most
     /// only while their topic is holding its senders.
     pub(super) fn holds_worker(&self) -> bool {
-        self.receipt.is_subject_to_quota() && (self.is_awaited_by_worker || self.receipt.is_held())
+        self.receipt.is_subject_to_quota() && (self.is_in_memory || self.receipt.is_held())
     }
 }
 

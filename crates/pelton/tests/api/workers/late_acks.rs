@@ -7,6 +7,7 @@ use std::task::{Context, Waker};
 use pelton::{Engine, Sender};
 
 use super::*;
+use crate::snapshot::Stats;
 
 /// The limit on memory topics. The first job sends twice as much to the topic "out", so the last of
 /// its receipts waits until that is drained.
@@ -229,4 +230,111 @@ fn a_thread_fails_the_job_whose_plain_send_is_refused() {
         OK
     });
     assert_eq!(counts(&report.unwrap()), (1, 1, 0));
+}
+
+/// Forwards each job with `sender`, and passes the receipt to `ack_after` if `is_explicit`.
+async fn forward(job: &Job, sender: &Sender, is_explicit: bool) -> Result<(), JobError> {
+    let receipt = sender.send_async(job.payload()).await?;
+    if is_explicit {
+        job.ack_after(receipt);
+    }
+    OK
+}
+
+#[test]
+fn one_worker_forwards_many_jobs_for_each_sync_and_a_power_cut_loses_none() {
+    for (durability, is_explicit) in [
+        (Synced, true),
+        (Synced, false),
+        (pelton::Durability::Written, true),
+    ] {
+        let mut f = Fixture::new(Synced);
+        let (output, sender) = f.destination("out", durability);
+        let workers = f.workers(|it| it);
+        f.send(&"j".repeat(50));
+        let (starts, stop) = (Cell::new(0), Stop::new());
+        let running = workers.run_async(stop.clone(), async |job| {
+            starts.set(starts.get() + 1);
+            forward(&job, &sender, is_explicit).await
+        });
+        let mut running = Box::pin(running);
+        // The engine takes no turn between these polls, so no send has its receipt.
+        f.run_briefly();
+        for _ in 0..50 {
+            assert!(
+                (running
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop())))
+                .is_pending()
+            );
+        }
+        assert_eq!(starts.get(), 50, "{durability:?} {is_explicit}");
+        stop.stop();
+        assert_eq!(counts(&f.driver.run_until(running).unwrap()), (50, 0, 0));
+
+        let mut f = f.after_power_cut();
+        let stats = f.driver.run_until(f.engine.begin_stats()).unwrap();
+        let backlog = |topic| stats.subscription(topic, "s").unwrap().backlog_entries;
+        assert_eq!([backlog("t"), backlog(output.name())], [0, 50]);
+    }
+}
+
+#[test]
+fn a_quota_holds_back_the_workers_that_forward_to_its_topic() {
+    for is_explicit in [false, true] {
+        let mut f = Fixture::new(Synced);
+        let (output, sender) = f.destination("out", Synced);
+        let quota = output.update_policy_async(|it| it.backlog_quota.limit_size = 1);
+        f.driver.run_until(quota).unwrap();
+        let workers = f.workers(|it| it);
+        f.send(&"j".repeat(20));
+        f.driver.run_until(f.topic.begin_terminate()).unwrap();
+        let (starts, world) = (Cell::new(0), &f.world);
+        let mut running = pin!(workers.run_async(pending::<()>(), async |job| {
+            starts.set(starts.get() + 1);
+            world.sleep(SECOND).await;
+            forward(&job, &sender, is_explicit).await
+        }));
+        let mut minute = pin!(world.sleep(60 * SECOND));
+        f.driver.run_until(poll_fn(|context| {
+            assert!(running.as_mut().poll(context).is_pending());
+            minute.as_mut().poll(context)
+        }));
+        assert!(starts.get() <= 4, "{starts:?}");
+
+        let lifted = output.update_policy_async(|it| it.backlog_quota.limit_size = -1);
+        f.driver.run_until(lifted).unwrap();
+        assert_eq!(counts(&f.driver.run_until(running).unwrap()), (20, 0, 0));
+    }
+}
+
+#[test]
+fn an_ack_does_not_depend_on_other_workers_whose_send_came_before() {
+    let mut f = Fixture::new(Synced);
+    let (_, sender) = f.destination("out", Synced);
+    let other = f
+        .driver
+        .run_until(f.topic.workers("other").begin())
+        .unwrap();
+    let workers = [other, f.workers(|it| it)];
+    f.send("j");
+    f.driver.run_until(f.topic.begin_terminate()).unwrap();
+    f.run_briefly();
+    let starts = Cell::new(0);
+    let [dropped, kept] = workers.map(|it| {
+        let mut running = Box::pin(it.run_async(pending::<()>(), async |job| {
+            starts.set(starts.get() + 1);
+            forward(&job, &sender, false).await
+        }));
+        assert!(
+            (running
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop())))
+            .is_pending()
+        );
+        running
+    });
+    assert_eq!(starts.get(), 2);
+    drop(dropped);
+    assert_eq!(counts(&f.driver.run_until(kept).unwrap()), (1, 0, 0));
 }

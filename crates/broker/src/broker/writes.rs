@@ -97,19 +97,19 @@ fn excuse_consumers(write: &SubmittedWrite, cx: &mut Ctx) {
     }
 }
 
-/// Returns whether a refusal lies in the messages of a write. The others lie in the state of a
-/// destination or of the engine, and would meet any write.
+/// Returns whether a refusal lies in the messages of a write, or in a topic that will never take them. The
+/// others lie in a state of a destination or of the engine that can end, and would meet any write.
 fn is_fault_of_write(why: Refusal) -> bool {
     match why {
         Refusal::Invalid
         | Refusal::Malformed
         | Refusal::DelayTooLong
+        | Refusal::Terminated
         | Refusal::PartlyDuplicate => true,
         Refusal::DiskFull
         | Refusal::NoSegment
         | Refusal::Poisoned
         | Refusal::Closed
-        | Refusal::Terminated
         | Refusal::Fenced
         | Refusal::BacklogQuota
         | Refusal::IdMemoryFull
@@ -360,10 +360,7 @@ impl Broker {
             if is_own {
                 outcome = WriteOutcome::JobRefused(why, producer);
             }
-            // Workers end with their terminated topics, so a follow-up must not keep its job alive.
-            let is_too_late = why == Refusal::Terminated
-                && (write.sends.iter()).any(|it| it.is_follow_up && Some(it.producer) == producer);
-            let retry = match is_own && (is_fault_of_write(why) || is_too_late) {
+            let retry = match is_own && is_fault_of_write(why) {
                 true => Return::Nacked { delay_ns: None },
                 false => Return::Postponed { delay_ns: None },
             };

@@ -115,8 +115,8 @@ impl Job {
     ///
     /// If the write is refused, the job runs again after its
     /// [backoff](super::WorkersBuilder::backoff), and the writer goes on. That uses an attempt only
-    /// if the cause lies in the write's messages, such as a delay that is too long or a follow-up to a
-    /// terminated topic, and not if it lies in a destination or the engine.
+    /// if the cause lies in the write's messages, such as a delay that is too long, or if a destination is
+    /// terminated. Other causes in a destination or the engine use none.
     ///
     /// Like the job's sends, the write's messages can be [follow-ups](super::Workers#sends-of-jobs).
     ///

@@ -153,31 +153,34 @@ fn a_refusal_that_a_job_has_caused_is_one_attempt_of_that_job() {
 }
 
 #[test]
-fn a_destination_that_refuses_every_write_costs_no_attempt() {
-    for is_fenced in [false, true] {
-        let mut rig = Rig::new();
-        let (workers, driver) = (rig.workers(1), &mut rig.f.driver);
-        if is_fenced {
-            let fencing = rig
-                .other
-                .producer()
-                .access(ProducerAccess::ExclusiveWithFencing);
-            driver.run_until(fencing.begin()).unwrap();
-        } else {
-            driver.run_until(rig.other.begin_terminate()).unwrap();
-        }
-        rig.f.send("aobc");
-        let runs = rig.run(workers, SECOND * 9 / 2, wait_for);
-        assert_eq!(pauses(&runs, 'o'), [1; 4]);
-        assert_eq!((&*rig.sorted_results(), rig.warnings()), ("abc", 5));
-        assert_eq!(rig.f.dead_letters(), "");
+fn a_fenced_destination_costs_no_attempt() {
+    let mut rig = Rig::new();
+    let workers = rig.workers(1);
+    let fencing = (rig.other.producer()).access(ProducerAccess::ExclusiveWithFencing);
+    rig.f.driver.run_until(fencing.begin()).unwrap();
+    rig.f.send("aobc");
+    let runs = rig.run(workers, SECOND * 9 / 2, wait_for);
+    assert_eq!(pauses(&runs, 'o'), [1; 4]);
+    assert_eq!((&*rig.sorted_results(), rig.warnings()), ("abc", 5));
+    assert_eq!(rig.f.dead_letters(), "");
 
-        // With a destination that works, the job is still on its first attempt.
-        rig.other = rig.out.clone();
-        let workers = rig.workers(1);
-        assert_eq!(rig.run(workers, 5 * SECOND, wait_for).len(), 1);
-        assert_eq!(rig.sorted_results(), "o");
-    }
+    // With a destination that works, the job is still on its first attempt.
+    rig.other = rig.out.clone();
+    let workers = rig.workers(1);
+    assert_eq!(rig.run(workers, 5 * SECOND, wait_for).len(), 1);
+    assert_eq!(rig.sorted_results(), "o");
+}
+
+#[test]
+fn a_terminated_destination_uses_up_the_attempts() {
+    let mut rig = Rig::new();
+    let workers = rig.workers(3);
+    rig.f.driver.run_until(rig.other.begin_terminate()).unwrap();
+    rig.f.send("aobc");
+    let runs = rig.run(workers, 60 * SECOND, wait_for);
+    assert_eq!(pauses(&runs, 'o'), [1, 2]);
+    assert_eq!((&*rig.sorted_results(), rig.warnings()), ("abc", 3));
+    assert_eq!(rig.f.dead_letters(), "o");
 }
 
 #[test]

@@ -354,6 +354,11 @@ impl Waiter {
     }
 }
 
+/// Returns whether [`WaitPolicy::may_block`] holds for every engine.
+pub(crate) fn may_always_block() -> bool {
+    !on_shard_thread() && DRIVES.try_with(|it| it.borrow().is_empty()).unwrap_or(true)
+}
+
 /// Returns the default for handles: spin only if the shards leave a CPU free.
 pub(crate) fn default_waiting(shards: usize, cpus: usize) -> Idle {
     if cpus > shards {

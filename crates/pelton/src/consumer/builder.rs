@@ -11,6 +11,7 @@ use super::Consumer;
 use super::deliveries::acks::{AckOptions, Acker, OnDrop};
 use super::receive::pacer::Pacer;
 use super::receive::stop_link::StopLink;
+use super::receive::ticket::Ticket;
 use super::receive::window::Window;
 use super::stages::handler::{HandlerDelivery, HandlerGuard, wrap};
 use super::stages::numbering::Numbering;
@@ -506,6 +507,7 @@ impl SubscribeBuilder {
         let handle = queue.attach(id, shards.clone());
         Consumer {
             pacer: Pacer::new(),
+            ticket: Ticket::NONE,
             is_reader: false,
             partitions: None,
             acker: Acker::new(&handle, shards, (&self.topic.name, self.ack_options())),

@@ -25,6 +25,7 @@ use self::receive::round_robin::{IfEmpty, RoundRobin};
 use self::receive::screen::Screen;
 use self::receive::stop_link::StopLink;
 use self::receive::take::{Next, PREFETCH_ENTRIES, count_received};
+use self::receive::ticket::Ticket;
 use self::receive::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
@@ -108,6 +109,8 @@ pub struct Consumer {
     waiter: Waiter,
     pacer: Pacer,
     coop: Coop,
+    /// Set by a [`Select`] that has registered a waker, and cleared by whatever may replace that.
+    ticket: Ticket,
     /// Present if it has a [`SubscribeBuilder::stop_on`], or is a reader or a stage that a new partition would stop.
     stop_link: Option<Arc<StopLink>>,
     topic: Arc<TopicContext>,
@@ -143,7 +146,10 @@ impl Consumer {
     /// position. The slice grows when partitions are added. On a plain topic, it holds this consumer.
     pub fn partitions(&mut self) -> &mut [Consumer] {
         match self.partitions {
-            Some(ref mut all) => all.lend(),
+            Some(ref mut all) => {
+                self.ticket = Ticket::NONE;
+                all.lend()
+            }
             None => std::slice::from_mut(self),
         }
     }
@@ -162,7 +168,10 @@ impl Consumer {
     #[inline]
     fn only(&mut self, call: &str, position: Option<Position>) -> Result<&mut Consumer, Error> {
         match self.partitions {
-            Some(ref mut all) => all.only(call, position),
+            Some(ref mut all) => {
+                self.ticket = Ticket::NONE;
+                all.only(call, position)
+            }
             None => Ok(self),
         }
     }
@@ -667,6 +676,7 @@ impl Consumer {
     #[inline]
     fn find_or_end(&mut self, waker: Option<&Waker>) -> Option<Result<(), RecvError>> {
         if let Some(waker) = waker {
+            self.ticket = Ticket::NONE;
             self.handle.wait_for_delivery(waker);
         }
         // The shard pushes its last entries and then signals the end. Read them in the opposite
@@ -697,6 +707,7 @@ impl Consumer {
         if_empty: impl FnOnce(&mut Consumer) -> Option<Result<Delivery, RecvError>>,
     ) -> Option<Result<Delivery, RecvError>> {
         if let Some(waker) = waker {
+            self.ticket = Ticket::NONE;
             self.handle.wait_for_delivery(waker);
         }
         match self.take() {

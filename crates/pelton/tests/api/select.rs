@@ -1,14 +1,20 @@
 //! Waiting on several consumers.
 
+use std::borrow::{Borrow, BorrowMut};
+use std::cell::Cell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pelton::consumers::Select;
 use pelton::error::ErrorKind;
-use pelton::{Consumer, Engine, RecvError};
+use pelton::{Consumer, Durability, Engine, RecvError, Sender};
 
 use crate::common::{LONG, memory, some_turns, subscribed};
 use crate::failed::Failed;
 use crate::first_message::FirstMessage;
+use crate::fixture::Fixture;
 
 #[test]
 fn consumers_with_a_backlog_take_turns_also_within_a_batch() {
@@ -125,5 +131,98 @@ fn a_biased_select_drains_a_backlog_beyond_the_window_first() {
                 job.ack();
             }
         }
+    }
+}
+
+/// Returns 100 topics of a simulated engine, as their senders and consumers.
+fn long_list(f: &mut Fixture) -> (Vec<Sender>, Vec<Consumer>) {
+    let open = |index| {
+        let (topic, sender) = f.destination(&format!("t{index}"), Durability::Memory);
+        (
+            sender,
+            f.driver.run_until(topic.subscribe("s").begin()).unwrap(),
+        )
+    };
+    (0..100).map(open).unzip()
+}
+
+fn send_to(f: &mut Fixture, senders: &[Sender], indices: &[usize]) {
+    for &index in indices {
+        f.driver
+            .run_until(senders[index].store_async([index as u8]))
+            .unwrap();
+    }
+    f.run_briefly();
+}
+
+fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
+    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+}
+
+/// A consumer that counts how often a `Select` turns to it.
+struct Counted(Consumer, Rc<Cell<usize>>);
+
+impl Borrow<Consumer> for Counted {
+    fn borrow(&self) -> &Consumer {
+        &self.0
+    }
+}
+
+impl BorrowMut<Consumer> for Counted {
+    fn borrow_mut(&mut self) -> &mut Consumer {
+        self.1.set(self.1.get() + 1);
+        &mut self.0
+    }
+}
+
+#[test]
+fn the_ready_consumers_of_a_long_list_take_turns_and_idle_ones_are_skipped() {
+    let mut f = Fixture::new(Durability::Memory);
+    let ((senders, consumers), looks) = (long_list(&mut f), Rc::new(Cell::new(0)));
+    let all = consumers
+        .into_iter()
+        .map(|it| Counted(it, Rc::clone(&looks)));
+    let mut messages = Select::new().messages(all);
+    let mut receive = |expected: usize| {
+        let (index, message) = messages.next().unwrap().unwrap();
+        assert_eq!(
+            (index, message.payload()),
+            (expected, &[expected as u8][..])
+        );
+        message.ack();
+    };
+    // No call has to wait, so the idle consumers go to sleep one by one.
+    for _ in 0..1_000 {
+        send_to(&mut f, &senders, &[50]);
+        receive(50);
+    }
+    looks.set(0);
+    send_to(&mut f, &senders, &[3, 3, 40, 70, 70, 99]);
+    [70, 99, 3, 40, 70, 3].into_iter().for_each(receive);
+    assert!(looks.get() < 50, "{looks:?}");
+}
+
+#[test]
+fn a_long_list_may_change_and_be_used_between_calls() {
+    let mut f = Fixture::new(Durability::Memory);
+    let (senders, mut all) = long_list(&mut f);
+    let mut select = Select::new();
+    let changes: [fn(&mut Vec<Consumer>); 5] = [
+        |_| {},
+        |all| all.swap(60, 90),
+        |all| drop(all.remove(20)),
+        |all| all.iter_mut().for_each(|it| _ = poll_once(it.recv_async())),
+        |all| _ = poll_once(Select::new().recv_async(all)),
+    ];
+    for change in changes {
+        assert!(poll_once(select.recv_message_async(&mut all)).is_pending());
+        change(&mut all);
+        send_to(&mut f, &senders, &[60]);
+        let Poll::Ready(Ok((index, message))) = poll_once(select.recv_message_async(&mut all))
+        else {
+            panic!("the message was not found");
+        };
+        assert_eq!(all[index].topic(), "t60");
+        message.ack();
     }
 }

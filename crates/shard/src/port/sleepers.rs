@@ -9,6 +9,13 @@ use super::UserWaker;
 /// Polling this many handles is cheaper than tracking them, so the first ones never sleep.
 const ALWAYS_AWAKE: usize = 8;
 
+/// While the task is not about to wait, this many handles stay awake.
+const AWAKE_WHILE_BUSY: usize = 32;
+
+/// Of the others, one then goes to sleep after this many looks that found nothing. Waking it costs its
+/// sender as much as several sends, which a stream over all handles must seldom pay.
+const EMPTY_LOOKS_PER_SLEEP: u32 = 128;
+
 /// The handles of a task, by index, that have not woken it since it found them idle.
 #[derive(Debug, Default)]
 pub struct Sleepers {
@@ -16,6 +23,7 @@ pub struct Sleepers {
     words: Vec<Arc<AtomicU64>>,
     wakers: Vec<Waker>,
     task: Arc<UserWaker>,
+    empty_looks: u32,
 }
 
 impl Sleepers {
@@ -52,6 +60,31 @@ impl Sleepers {
         }
         self.words[index / 64].fetch_or(mask(index), Ordering::AcqRel);
         &self.wakers[index]
+    }
+
+    /// Polls a handle that is awake, and leaves it asleep if `poll` was given a waker and has found nothing.
+    ///
+    /// `task` is absent if the caller is not about to wait. A caller that always finds work while it spins would
+    /// then poll every idle handle for ever, so some go to sleep all the same.
+    #[inline]
+    pub fn look<T>(
+        &mut self,
+        index: usize,
+        task: Option<&Waker>,
+        mut poll: impl FnMut(Option<&Waker>) -> Option<T>,
+    ) -> Option<T> {
+        if task.is_none() {
+            let found = poll(None);
+            if found.is_some() || index < AWAKE_WHILE_BUSY {
+                return found;
+            }
+            self.empty_looks = (self.empty_looks + 1) % EMPTY_LOOKS_PER_SLEEP;
+            if self.empty_looks != 0 {
+                return None;
+            }
+        }
+        let own = self.sleep(index, task.unwrap_or(Waker::noop()));
+        poll(Some(own)).inspect(|_| self.wake(index))
     }
 
     /// Includes a handle in the next pass, without waking the task.
@@ -101,5 +134,31 @@ impl Wake for Bit {
     fn wake(self: Arc<Bit>) {
         self.word.fetch_and(!self.mask, Ordering::AcqRel);
         self.task.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_handles_go_to_sleep_although_the_task_never_waits() {
+        let (mut sleepers, mut wakers) = (Sleepers::default(), vec![None; 200]);
+        let mut pass = |wakers: &mut [Option<Waker>]| {
+            let (mut index, mut polled) = (sleepers.next_awake(0), Vec::new());
+            while index < wakers.len() {
+                polled.push(index);
+                sleepers.look(index, None, |waker| {
+                    wakers[index] = waker.cloned();
+                    (index == 70).then_some(())
+                });
+                index = sleepers.next_awake(index + 1);
+            }
+            polled.split_off(AWAKE_WHILE_BUSY)
+        };
+        (0..2_000).for_each(|_| drop(pass(&mut wakers)));
+        assert_eq!(pass(&mut wakers), [70]);
+        wakers[199].take().unwrap().wake();
+        assert_eq!(pass(&mut wakers), [70, 199]);
     }
 }

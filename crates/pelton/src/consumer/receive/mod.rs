@@ -10,4 +10,5 @@ pub(super) mod round_robin;
 pub(super) mod screen;
 pub(super) mod stop_link;
 pub(super) mod take;
+pub(super) mod ticket;
 pub(super) mod window;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use pelton_shard::Sleepers;
 
 use super::follower::Follower;
+use super::ticket::Ticket;
 use crate::consumer::{Consumer, Delivery, Entry, ReceivedMessage};
 use crate::error::{Error, RecvError};
 use crate::partitions::Partitions;
@@ -94,9 +95,14 @@ impl RoundRobin {
         Ok(&mut self.lend()[index])
     }
 
-    /// Polls each partition once, starting after the one that has delivered last. Skips those that were
-    /// empty before an earlier wait and have had no wake-up since.
-    fn poll<T>(&mut self, waker: Option<&Waker>, take: Take<T>) -> Option<Result<T, RecvError>> {
+    /// Polls each partition once, starting after the one that has delivered last. Skips those that
+    /// [sleep](Sleepers::look). Unless the receive `can_wait`, none goes to sleep.
+    fn poll<T>(
+        &mut self,
+        waker: Option<&Waker>,
+        take: Take<T>,
+        can_wait: bool,
+    ) -> Option<Result<T, RecvError>> {
         if let Err(error) = self.follower.collect(&mut self.consumers, waker) {
             return Some(Err(error));
         }
@@ -107,8 +113,12 @@ impl RoundRobin {
         for (from, to) in [(self.last + 1, self.consumers.len()), (0, self.last + 1)] {
             let mut index = self.sleepers.next_awake(from);
             while index < to {
-                let own = waker.map(|task| self.sleepers.sleep(index, task));
-                match take(&mut self.consumers[index], own).inspect(|_| self.sleepers.wake(index)) {
+                let mut poll = |own: Option<&Waker>| take(&mut self.consumers[index], own);
+                let found = match can_wait {
+                    true => self.sleepers.look(index, waker, poll),
+                    false => poll(None),
+                };
+                match found {
                     Some(found) if found.as_ref().err().is_none_or(RecvError::is_passing) => {
                         self.last = index;
                         if let Err(RecvError::Undecodable { position, .. }) = &found {
@@ -129,7 +139,7 @@ impl RoundRobin {
             // have ended too without a wake-up, as after a fork, so poll all of them before
             // deciding.
             self.sleepers.wake_all();
-            return self.poll(waker, take);
+            return self.poll(waker, take, can_wait);
         }
         end.filter(|_| !any_open && !self.is_attaching())
     }
@@ -190,8 +200,11 @@ impl Consumer {
         if_empty: IfEmpty<'_>,
         take: Take<T>,
     ) -> Result<Option<T>, RecvError> {
-        let poll =
-            |this: &mut Self, waker: Option<&Waker>| this.partitions.as_mut()?.poll(waker, take);
+        self.ticket = Ticket::NONE;
+        let can_wait = !matches!(if_empty, IfEmpty::Return);
+        let poll = |this: &mut Self, waker: Option<&Waker>| {
+            this.partitions.as_mut()?.poll(waker, take, can_wait)
+        };
         let found = match if_empty {
             IfEmpty::Return => {
                 // An empty partition is normally skipped until its waker is called. But an entry is

@@ -1,17 +1,20 @@
 //! A wait on several consumers.
 
+mod long_list;
 pub(super) mod ranked;
 pub(super) mod selectable;
 pub(super) mod selected;
 
 use std::future::poll_fn;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use self::long_list::{LongList, SHORT_LIST_MAX};
 use self::selectable::{Selectable, Source, Waiting, take_entry, take_message};
 use super::{Delivery, ReceivedMessage};
 use crate::error::{Error, ErrorKind, RecvError};
-use crate::wait::Waiter;
+use crate::wait::{Waiter, may_always_block};
 
 /// Returns the next item of a consumer or a pool, or the reason there will be none, after registering the waker.
 type TakeFrom<T> = fn(Source<'_>, Option<&Waker>) -> Option<Result<T, RecvError>>;
@@ -26,18 +29,13 @@ fn to_result<T>((index, taken): Polled<T>) -> Result<(usize, T), Error> {
     }
 }
 
-fn check_list<C>(consumers: &[C]) -> Result<(), Error> {
-    let text = "waiting on several consumers failed: the list is empty; pass at least one";
-    match consumers {
-        [] => Err(Error::new(ErrorKind::Invalid, text)),
-        _ => Ok(()),
-    }
-}
-
 /// Receives from whichever of several consumers or pools has something. They may belong to different engines.
 ///
 /// Each call starts after the consumer that was served last, so keep the `Select` between calls and
 /// none is starved. For priorities, use [`Select::biased`].
+///
+/// Unless it is biased, it skips the idle [`Consumer`](crate::Consumer)s of a long list. That is cheapest in
+/// [`Select::messages`], whose list cannot change.
 ///
 /// # Examples
 /// ```
@@ -53,11 +51,25 @@ fn check_list<C>(consumers: &[C]) -> Result<(), Error> {
 /// message.ack();
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Select {
     next: usize,
     is_biased: bool,
+    long_list: Option<Box<LongList>>,
 }
+
+impl Clone for Select {
+    fn clone(&self) -> Select {
+        Select {
+            long_list: None,
+            ..*self
+        }
+    }
+}
+
+/// Its wakers have no state that a panic could leave half changed.
+impl UnwindSafe for Select {}
+impl RefUnwindSafe for Select {}
 
 impl Select {
     /// Creates a `Select` that starts with the first consumer.
@@ -77,8 +89,8 @@ impl Select {
     #[must_use]
     pub fn biased() -> Select {
         Select {
-            next: 0,
             is_biased: true,
+            ..Select::default()
         }
     }
 
@@ -92,7 +104,7 @@ impl Select {
         &mut self,
         consumers: &mut [impl Selectable],
     ) -> Result<(usize, ReceivedMessage), Error> {
-        check_list(consumers)?;
+        self.begin_call(consumers)?;
         let found = self.wait(consumers, None, take_message);
         to_result(found.expect("a wait without a timeout returns a value"))
     }
@@ -106,7 +118,7 @@ impl Select {
         consumers: &mut [impl Selectable],
         timeout: Duration,
     ) -> Result<Option<(usize, ReceivedMessage)>, Error> {
-        check_list(consumers)?;
+        self.begin_call(consumers)?;
         self.wait(consumers, Some(timeout), take_message)
             .map(to_result)
             .transpose()
@@ -117,7 +129,7 @@ impl Select {
     /// # Errors
     /// Same as [`Select::recv_message`].
     pub fn recv(&mut self, consumers: &mut [impl Selectable]) -> Result<(usize, Delivery), Error> {
-        check_list(consumers)?;
+        self.begin_call(consumers)?;
         let found = self.wait(consumers, None, take_entry);
         to_result(found.expect("a wait without a timeout returns a value"))
     }
@@ -131,7 +143,7 @@ impl Select {
         consumers: &mut [impl Selectable],
         timeout: Duration,
     ) -> Result<Option<(usize, Delivery)>, Error> {
-        check_list(consumers)?;
+        self.begin_call(consumers)?;
         self.wait(consumers, Some(timeout), take_entry)
             .map(to_result)
             .transpose()
@@ -146,7 +158,7 @@ impl Select {
         &mut self,
         consumers: &mut [impl Selectable],
     ) -> Result<(usize, ReceivedMessage), Error> {
-        check_list(consumers)?;
+        self.begin_call(consumers)?;
         let waiting = Waiting(consumers);
         to_result(poll_fn(|context| self.poll_in_task(waiting.0, context, take_message)).await)
     }
@@ -159,9 +171,22 @@ impl Select {
         &mut self,
         consumers: &mut [impl Selectable],
     ) -> Result<(usize, Delivery), Error> {
-        check_list(consumers)?;
+        self.begin_call(consumers)?;
         let waiting = Waiting(consumers);
         to_result(poll_fn(|context| self.poll_in_task(waiting.0, context, take_entry)).await)
+    }
+
+    fn begin_call<C>(&mut self, consumers: &[C]) -> Result<(), Error> {
+        self.distrust_list();
+        let text = "waiting on several consumers failed: the list is empty; pass at least one";
+        match consumers {
+            [] => Err(Error::new(ErrorKind::Invalid, text)),
+            _ => Ok(()),
+        }
+    }
+
+    fn distrust_list(&mut self) {
+        self.long_list.iter_mut().for_each(|it| it.distrust());
     }
 
     pub(super) fn poll_in_task<C: Selectable, T>(
@@ -188,9 +213,10 @@ impl Select {
         if let found @ Some(_) = self.poll(consumers, None, take, true) {
             return found;
         }
-        if let Some(index) = consumers
-            .iter_mut()
-            .position(|it| !it.select_source().waiter().may_block())
+        if !may_always_block()
+            && let Some(index) = consumers
+                .iter_mut()
+                .position(|it| !it.select_source().waiter().may_block())
         {
             let found = self.poll(consumers, None, take, false);
             return found
@@ -217,6 +243,18 @@ impl Select {
         can_wait: bool,
     ) -> Option<Polled<T>> {
         let (first, count) = (self.next % consumers.len(), consumers.len());
+        // Wakers pay off only for a `Select` that is kept, which this one is if it has served a consumer. A
+        // biased one never counts as that. The last look of a call is complete, because an entry is queued a
+        // moment before its waker is called.
+        if count > SHORT_LIST_MAX && self.next > 0 && can_wait {
+            let list = self.long_list.get_or_insert_default();
+            let found = list.poll(consumers, first, waker, take);
+            return found.inspect(|it| self.next = it.0 + 1);
+        }
+        if !can_wait {
+            // This look can move the start of the next pass past places that were not checked.
+            self.distrust_list();
+        }
         for index in (first..count).chain(0..first) {
             let consumer = &mut consumers[index];
             let must_be_drained = self.is_biased && can_wait && index + 1 < count;

@@ -16,9 +16,10 @@ impl Select {
     ///
     /// Pass `&mut consumers` to keep them afterwards.
     pub fn messages<C: Selectable>(
-        self,
+        mut self,
         consumers: impl IntoIterator<Item = C>,
     ) -> SelectedMessages<C> {
+        self.distrust_list();
         let (indices, consumers) = consumers.into_iter().enumerate().unzip();
         SelectedMessages {
             select: self,
@@ -54,6 +55,7 @@ impl<C: Selectable> SelectedMessages<C> {
         if is_over {
             self.consumers.remove(at);
             self.indices.remove(at);
+            self.select.distrust_list();
         }
         Some(to_result((index, item?)))
     }

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use pelton_ordered::{OrderedMap, OrderedSet};
+use pelton_ordered::OrderedSet;
 
+use super::key_map::KeyMap;
 use crate::api::KeyUpdate;
 
 /// A message of the topic.
@@ -18,25 +19,22 @@ pub(crate) struct MessageAt {
 /// The table may still list messages that have left the view, for example by expiry.
 #[derive(Debug, Default)]
 pub(super) struct KeyTable {
-    /// Unlike a hash table, it never pauses to rehash, and keys cannot be chosen to collide.
-    last: OrderedMap<Box<[u8]>, MessageAt>,
+    last: KeyMap<MessageAt>,
     superseded: VecDeque<MessageAt>,
     tombstones: OrderedSet<MessageAt>,
     /// Whether an entry may set keys that could not be read. Later tombstones then stay like values.
     has_unknown: bool,
-    /// The key at which pruning continues, and the number of keys that were added since it last ran.
-    prune_from: Box<[u8]>,
+    /// The index at which pruning continues, and the number of keys that were added since it last ran.
+    prune_from: usize,
     added: usize,
 }
 
 impl KeyTable {
     pub(super) fn update(&mut self, update: KeyUpdate<'_>, at: MessageAt) {
-        if let Some(last) = self.last.get_mut(update.key) {
-            let earlier = std::mem::replace(last, at);
+        if let Some(earlier) = self.last.insert(update.key, at) {
             self.tombstones.remove(&earlier);
             self.superseded.push_back(earlier);
         } else {
-            self.last.insert(update.key.into(), at);
             self.added += 1;
         }
         if update.is_tombstone && !self.has_unknown {
@@ -45,7 +43,7 @@ impl KeyTable {
     }
 
     pub(super) fn last(&self, key: &[u8]) -> Option<MessageAt> {
-        self.last.get(key).copied()
+        self.last.get(key)
     }
 
     pub(super) fn keeps_tombstones(&self) -> bool {
@@ -76,16 +74,16 @@ impl KeyTable {
     /// Forgets some keys that have left the view. It examines several for each new one, so that the
     /// table does not grow while keys come and go.
     pub(super) fn prune(&mut self, is_gone: impl Fn(MessageAt) -> bool) {
-        let count = 4 * std::mem::take(&mut self.added);
-        if count == 0 {
-            return;
-        }
-        let mut rest = self.last.range(std::mem::take(&mut self.prune_from)..);
-        let gone = rest.by_ref().take(count).filter(|(_, at)| is_gone(**at));
-        let gone = Vec::from_iter(gone.map(|(key, _)| key.clone()));
-        self.prune_from = rest.next().map(|it| it.0.clone()).unwrap_or_default();
-        for key in gone {
-            self.last.remove(&key);
+        // The newest key takes the index of one that is removed, so a removal takes two looks.
+        for _ in 0..8 * std::mem::take(&mut self.added) {
+            let Some(index) = self.prune_from.checked_rem(self.last.len()) else {
+                return;
+            };
+            self.prune_from = index;
+            match is_gone(self.last.value_at(index)) {
+                true => self.last.swap_remove(index),
+                false => self.prune_from += 1,
+            }
         }
     }
 }

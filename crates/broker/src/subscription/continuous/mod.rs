@@ -4,6 +4,7 @@
 //! its timer, which takes a step and schedules the next pass. So publishing knows nothing of compaction.
 
 mod growth;
+mod key_map;
 mod keys;
 mod sweeps;
 mod thinning;

@@ -12,8 +12,14 @@ use crate::args::messages::Produce;
 /// A line of JSON can be this many times longer than its payload.
 const JSON_EXPANSION: usize = 6;
 
-/// The messages in order. An error names the line or file.
-pub(super) type Records = Box<dyn Iterator<Item = Result<Record, String>> + Send>;
+/// How much of standard input is read at once.
+const READ_BYTES: usize = 64 << 10;
+
+/// Messages that were read together. An error names the line or file.
+pub(super) type Burst = Vec<Result<Record, String>>;
+
+/// The messages in order. None is kept back to wait for later input.
+pub(super) type Records = Box<dyn Iterator<Item = Burst> + Send>;
 
 /// Reads no more than needed to tell that a message exceeds `bytes_max`.
 pub(super) fn records(args: &Produce, bytes_max: usize) -> Records {
@@ -50,33 +56,39 @@ pub(super) fn records(args: &Produce, bytes_max: usize) -> Records {
             .map_err(|error| error.to_string())
             .and_then(|_| record(bytes));
         return Box::new(
-            [record.map_err(|why| format!("cannot send {}: {why}", path.display()))].into_iter(),
+            [vec![record.map_err(|why| {
+                format!("cannot send {}: {why}", path.display())
+            })]]
+            .into_iter(),
         );
     }
     if !args.messages.is_empty() {
         let messages = args.messages.clone().into_iter().zip(1..);
-        return Box::new(messages.map(move |(text, number)| {
+        let records = messages.map(|(text, number)| {
             record(text.as_bytes().into())
                 .map_err(|why| format!("cannot send message {number}: {why}"))
-        }));
+        });
+        return Box::new([records.collect()].into_iter());
     }
     let line_max = bytes_max * if from_json { JSON_EXPANSION } else { 1 };
     // Opened on the first use, because that waits for input.
     let lines = std::iter::once_with(move || Lines::new(io::stdin(), line_max));
-    let lines = lines.flatten().zip(1..);
-    let lines = lines.filter(move |(line, _)| {
-        !(from_json && line.as_ref().is_ok_and(|it| it.trim_ascii().is_empty()))
-    });
-    Box::new(lines.map(move |(line, number)| {
-        let record = line.map_err(|error| error.to_string()).and_then(&record);
-        record.map_err(|why| format!("cannot send line {number}: {why}"))
+    let mut numbers = 1_u64..;
+    Box::new(lines.flatten().map(move |lines| {
+        let lines = lines.into_iter().zip(&mut numbers).filter(|(line, _)| {
+            !(from_json && line.as_ref().is_ok_and(|it| it.trim_ascii().is_empty()))
+        });
+        Vec::from_iter(lines.map(|(line, number)| {
+            let record = line.map_err(|error| error.to_string()).and_then(&record);
+            record.map_err(|why| format!("cannot send line {number}: {why}"))
+        }))
     }))
 }
 
 /// Lines that end with LF, CRLF or CR. A byte order mark selects UTF-8 or UTF-16; without one, the
 /// bytes are unchanged.
 struct Lines {
-    input: Box<dyn BufRead + Send>,
+    input: BufReader<Box<dyn io::Read + Send>>,
     bytes_max: usize,
     is_after_cr: bool,
 }
@@ -88,11 +100,12 @@ impl Lines {
         let may_have_mark = matches!(input.fill_buf(), Ok([0xef | 0xfe | 0xff, ..]));
         let mut decoder = DecodeReaderBytesBuilder::new();
         let decoder = decoder.utf8_passthru(true).strip_bom(true);
+        let input: Box<dyn io::Read + Send> = match may_have_mark {
+            true => Box::new(decoder.build(input)),
+            false => Box::new(input),
+        };
         Lines {
-            input: match may_have_mark {
-                true => Box::new(BufReader::new(decoder.build(input))),
-                false => Box::new(input),
-            },
+            input: BufReader::with_capacity(READ_BYTES, input),
             bytes_max,
             is_after_cr: false,
         }
@@ -106,10 +119,7 @@ impl Lines {
                 return Ok((!line.is_empty()).then_some(line));
             }
             let start = usize::from(std::mem::take(&mut self.is_after_cr) && buffer[0] == b'\n');
-            let end = buffer[start..]
-                .iter()
-                .position(|byte| b"\r\n".contains(byte))
-                .map(|it| start + it);
+            let end = line_end(&buffer[start..]).map(|it| start + it);
             line.extend_from_slice(&buffer[start..end.unwrap_or(buffer.len())]);
             self.is_after_cr = end.is_some_and(|end| buffer[end] == b'\r');
             let used = end.map_or(buffer.len(), |end| end + 1);
@@ -120,13 +130,29 @@ impl Lines {
         }
         Ok(Some(line))
     }
+
+    /// Returns whether the next line is complete without a read.
+    fn has_line(&self) -> bool {
+        let rest = self.input.buffer();
+        let after_lf = rest.strip_prefix(b"\n").filter(|_| self.is_after_cr);
+        line_end(after_lf.unwrap_or(rest)).is_some()
+    }
 }
 
+fn line_end(bytes: &[u8]) -> Option<usize> {
+    memchr::memchr2(b'\r', b'\n', bytes)
+}
+
+/// Each item has one line, and those that have arrived with it.
 impl Iterator for Lines {
-    type Item = io::Result<Vec<u8>>;
+    type Item = Vec<io::Result<Vec<u8>>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read().transpose()
+        let mut lines = vec![self.read().transpose()?];
+        while self.has_line() {
+            lines.extend(self.read().transpose());
+        }
+        Some(lines)
     }
 }
 
@@ -145,21 +171,38 @@ mod tests {
             "é\r\rb\r".into(),
             utf16.collect(),
         ] {
-            let lines = Lines::new(io::Cursor::new(bytes), 100).map(Result::unwrap);
+            let lines = Lines::new(io::Cursor::new(bytes), 100)
+                .flatten()
+                .map(Result::unwrap);
             assert_eq!(Vec::from_iter(lines), ["é", "", "b"].map(Vec::from));
         }
     }
 
     #[test]
-    fn a_short_first_line_does_not_wait_for_more() {
-        let (reader, mut writer) = io::pipe().unwrap();
-        io::Write::write_all(&mut writer, b"a\n").unwrap();
-        assert_eq!(Lines::new(reader, 100).next().unwrap().unwrap(), b"a");
+    fn lines_that_have_arrived_come_together_and_wait_for_no_more() {
+        for (input, expected) in [
+            ("a\n", &["a"][..]),
+            ("a\r\n", &["a"]),
+            ("a\nb\r\nc", &["a", "b"]),
+        ] {
+            let (reader, mut writer) = io::pipe().unwrap();
+            io::Write::write_all(&mut writer, input.as_bytes()).unwrap();
+            let lines = Lines::new(reader, 100).next().unwrap().into_iter();
+            assert!(
+                lines
+                    .map(Result::unwrap)
+                    .eq(expected.iter().map(|it| it.as_bytes()))
+            );
+        }
     }
 
     #[test]
     fn an_endless_line_is_cut_off() {
-        let line = Lines::new(io::repeat(0xff), 100).next().unwrap().unwrap();
+        let line = Lines::new(io::repeat(0xff), 100)
+            .next()
+            .unwrap()
+            .remove(0)
+            .unwrap();
         assert!(line.len() > 100 && line.iter().all(|&byte| byte == 0xff));
     }
 }

@@ -13,13 +13,13 @@ use pelton_load::units;
 use pelton_wire::{KeyValue, MessageMetadata, Values};
 use serde_json::json;
 
-use super::input;
+use super::input::{self, Burst};
 use super::record::Record;
 use crate::args::messages::Produce;
 use crate::outcome::{CliError, json_line, print, warn};
 
 /// Limits on what awaits a receipt.
-const UNCONFIRMED_MAX: u64 = 1_000;
+const UNCONFIRMED_MAX: u64 = 4_000;
 const UNCONFIRMED_BYTES_MAX: usize = 16 << 20;
 
 /// A server may hold receipts back, for example at a backlog quota. Pulsar's clients wait as long.
@@ -46,11 +46,11 @@ pub(crate) fn run(args: &Produce) -> Result<(), CliError> {
     // Input is read on another thread, so that this one answers the server's pings meanwhile.
     let records = input::records(args, client.message_bytes_max());
     let wake = client.waker()?;
-    let (queue, queued) = bounded(16);
+    let (queue, queued) = bounded(8);
     let reader = Builder::new().spawn(move || {
-        for record in records {
-            let is_last = record.is_err();
-            if queue.send(record).is_err() || is_last {
+        for burst in records {
+            let is_last = burst.iter().any(Result::is_err);
+            if queue.send(burst).is_err() || is_last {
                 break;
             }
             wake();
@@ -85,17 +85,20 @@ pub(crate) fn run(args: &Produce) -> Result<(), CliError> {
 
 impl Sender {
     /// After bad input, what came before it is still stored.
-    fn send_all(&mut self, records: &Receiver<Result<Record, String>>) -> Result<(), CliError> {
+    fn send_all(&mut self, bursts: &Receiver<Burst>) -> Result<(), CliError> {
         let clock = Clock::new();
-        let mut end = None;
+        let (mut end, mut records) = (None, Burst::new().into_iter());
         let mut progress_ns = clock.now_ns();
         loop {
             while end.is_none() && self.has_room() {
-                match records.try_recv() {
-                    Ok(Ok(record)) => end = self.send(&record).err().map(Err),
-                    Ok(Err(why)) => end = Some(Err(CliError::Failed(why))),
-                    Err(TryRecvError::Disconnected) => end = Some(Ok(())),
-                    Err(TryRecvError::Empty) => break,
+                match records.next() {
+                    Some(Ok(record)) => end = self.send(&record).err().map(Err),
+                    Some(Err(why)) => end = Some(Err(CliError::Failed(why))),
+                    None => match bursts.try_recv() {
+                        Ok(burst) => records = burst.into_iter(),
+                        Err(TryRecvError::Disconnected) => end = Some(Ok(())),
+                        Err(TryRecvError::Empty) => break,
+                    },
                 }
             }
             if let Some(result) = end.take_if(|_| self.stored == self.sent) {
@@ -163,7 +166,9 @@ impl Sender {
             }
             _ => {}
         });
-        print(&lines)?;
+        if !lines.is_empty() {
+            print(&lines)?;
+        }
         Ok(polled?)
     }
 }

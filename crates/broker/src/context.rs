@@ -61,7 +61,7 @@ impl Ctx {
             has_committing_inputs: false,
             effects: VecDeque::new(),
             consumers: Consumers::default(),
-            dead_letters: DeadLetters::default(),
+            dead_letters: DeadLetters::new(options.letter_kind),
             unread_letters: UnreadLetters::default(),
             unclaimed_bytes_max: options.unclaimed_bytes_max,
             scheduler: Scheduler::default(),

@@ -13,7 +13,7 @@ use pelton_ordered::OrderedMap;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter, MetaOp,
+    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letters, MetaOp,
     NEXT_KEY_PREFIX, OpenProducer, Options, Policy, Request, RequestId, RestoreError, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
@@ -64,7 +64,7 @@ pub(crate) enum Change {
         /// The key and the creation time.
         topic: Option<(TopicKey, u64)>,
         subscription: SubKey,
-        letter: Box<Letter>,
+        letters: Box<Letters>,
     },
 }
 

@@ -424,8 +424,8 @@ pelton_status pelton_ack(pelton_message *message);
 
 // Has the message redelivered, after the consumer's backoff. Fails if it is null or settled.
 //
-// In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
-// those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
+// In a batch, a nack, reject or drop takes effect once all of its messages are settled. Those that are
+// neither acknowledged nor rejected come again together, and among them a nack overrides a drop.
 pelton_status pelton_nack(pelton_message *message);
 
 // Makes the message a dead letter, by default in the topic `TOPIC-SUBSCRIPTION-DLQ`. Fails like

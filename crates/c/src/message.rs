@@ -152,8 +152,8 @@ pub extern "C" fn pelton_ack(message: Option<&mut pelton_message>) -> pelton_sta
 
 /// Has the message redelivered, after the consumer's backoff. Fails if it is null or settled.
 ///
-/// In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
-/// those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
+/// In a batch, a nack, reject or drop takes effect once all of its messages are settled. Those that are
+/// neither acknowledged nor rejected come again together, and among them a nack overrides a drop.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_nack(message: Option<&mut pelton_message>) -> pelton_status {
     pelton_settle(message, PELTON_SETTLE_NACK, None)

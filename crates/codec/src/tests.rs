@@ -246,10 +246,6 @@ fn acked_or_superseded_messages_leave_a_batch_of_any_compression() {
         let like = Owned::pulsar(metadata, b"").body;
         let payload = crate::compression::compress(&batch, &Entry::decode(&like).unwrap());
         let mut letter = pelton_broker::Letter {
-            source: None,
-            topic: String::new(),
-            durability: pelton_broker::storage::Durability::Memory,
-            initial_subscription: String::new(),
             messages: 3,
             key_hash: 0,
             properties: Vec::new(),

@@ -62,7 +62,7 @@ impl<V: Copy> OrdinalMap<V> {
     pub fn get(&self, ordinal: u64) -> Option<V> {
         let (number, offset) = split(ordinal);
         let group = self.groups.get(&number)?;
-        Some(group[group.binary_search_by_key(&offset, |it| it.0).ok()?].1)
+        Some(group[find(group, offset).ok()?].1)
     }
 
     /// Sets the value of `ordinal`.
@@ -71,7 +71,7 @@ impl<V: Copy> OrdinalMap<V> {
         let spare = self.is_empty().then(|| self.groups.pop_first()).flatten();
         let group = (self.groups).entry(number);
         let group = group.or_insert_with(|| spare.map_or_else(Vec::new, |it| it.1));
-        match group.binary_search_by_key(&offset, |it| it.0) {
+        match find(group, offset) {
             Ok(index) => group[index].1 = value,
             Err(index) => {
                 let before = group.capacity();
@@ -135,9 +135,27 @@ impl<V: Copy> OrdinalMap<V> {
     }
 }
 
+/// Like a binary search for `offset`. Most groups have no gaps or grow at their end, and then need none.
+fn find<V>(group: &[(u16, V)], offset: u16) -> Result<usize, usize> {
+    match group {
+        [first, ..] if offset < first.0 => return Err(0),
+        [.., last] if offset <= last.0 => {}
+        _ => return Err(group.len()),
+    }
+    let without_gaps = usize::from(offset - group[0].0);
+    match group.get(without_gaps) {
+        Some(it) if it.0 == offset => Ok(without_gaps),
+        _ => group.binary_search_by_key(&offset, |it| it.0),
+    }
+}
+
 /// Returns the indexes of a group's entries that are among `ordinals`.
 fn places<V>(number: u64, group: &[(u16, V)], ordinals: &Range<u64>) -> Range<usize> {
-    let before = |ordinal| group.partition_point(|it| (number, it.0) < split(ordinal));
+    let before = |ordinal| match split(ordinal) {
+        (other, _) if other < number => 0,
+        (other, _) if other > number => group.len(),
+        (_, offset) => find(group, offset).unwrap_or_else(|gap| gap),
+    };
     let start = before(ordinals.start);
     start..before(ordinals.end).max(start)
 }

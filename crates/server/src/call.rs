@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pelton_shard::broker::flow::DispatchRate;
 use pelton_shard::broker::storage::{Durability, Encoding};
-use pelton_shard::broker::{InitialPosition, Letter, SubscriptionOp};
+use pelton_shard::broker::{InitialPosition, Letter, Letters, SubscriptionOp};
 use pelton_wire::ServerError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -170,7 +170,7 @@ pub(crate) fn decode<T: DeserializeOwned>(answer: Result<Vec<u8>, String>) -> Re
     })
 }
 
-/// A [`Letter`] with its bytes in base64.
+/// The first of some [`Letters`], with its bytes in base64.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RemoteLetter {
     topic: String,
@@ -193,15 +193,16 @@ const DURABILITIES: [Durability; 4] = [
 ];
 const ENCODINGS: [Encoding; 3] = [Encoding::Unknown, Encoding::Native, Encoding::Pulsar];
 
-impl From<Letter> for RemoteLetter {
-    fn from(letter: Letter) -> RemoteLetter {
+impl From<Letters> for RemoteLetter {
+    fn from(mut letters: Letters) -> RemoteLetter {
+        let letter = letters.all.swap_remove(0);
         RemoteLetter {
-            topic: letter.topic,
+            topic: letters.topic,
             durability: DURABILITIES
                 .iter()
-                .take_while(|it| **it != letter.durability)
+                .take_while(|it| **it != letters.durability)
                 .count(),
-            initial_subscription: letter.initial_subscription,
+            initial_subscription: letters.initial_subscription,
             messages: letter.messages,
             key_hash: letter.key_hash,
             properties: STANDARD.encode(letter.properties),
@@ -219,17 +220,20 @@ impl RemoteLetter {
         &self.topic
     }
 
-    pub(crate) fn decode(self) -> Option<Letter> {
-        Some(Letter {
-            source: None,
-            topic: self.topic,
-            durability: *DURABILITIES.get(self.durability)?,
-            initial_subscription: self.initial_subscription,
+    pub(crate) fn decode(self) -> Option<Letters> {
+        let letter = Letter {
             messages: self.messages,
             key_hash: self.key_hash,
             properties: STANDARD.decode(self.properties).ok()?,
             body: STANDARD.decode(self.body).ok()?,
             encoding: *ENCODINGS.get(self.encoding)?,
+        };
+        Some(Letters {
+            topic: self.topic,
+            durability: *DURABILITIES.get(self.durability)?,
+            initial_subscription: self.initial_subscription,
+            all: vec![letter],
+            ..Letters::default()
         })
     }
 }

@@ -6,7 +6,7 @@
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use pelton_shard::broker::Letter;
+use pelton_shard::broker::Letters;
 use pelton_shard::cluster::{Cluster, ShardStatus, logical_shard};
 use pelton_shard::{Done, LetterRoute, Volume, partition, reply};
 use serde::de::DeserializeOwned;
@@ -172,8 +172,11 @@ impl LetterRoute for Member {
         self.is_home(topic) && partition::parse(topic).is_none()
     }
 
-    fn send(&self, letter: Box<Letter>, done: Done<Result<(), String>>) {
-        let (shard, call) = (self.home_of(&letter.topic), Call::Letter((*letter).into()));
+    fn send(&self, letters: Box<Letters>, done: Done<Result<(), String>>) {
+        let (shard, call) = (
+            self.home_of(&letters.topic),
+            Call::Letter((*letters).into()),
+        );
         let done = |answer| done(decode(answer).map_err(|it| it.text));
         self.cluster.call(shard, encode(&call), Box::new(done));
     }

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use pelton_broker::Letter;
+use pelton_broker::Letters;
 use pelton_broker::storage::{DiskDone, DiskError, DiskOp, Repair, SegmentId, SegmentInfo};
 use pelton_sys::KvWrite;
 
@@ -78,8 +78,8 @@ pub trait LetterRoute: Debug + Send + Sync + RefUnwindSafe {
     /// Returns whether the topic belongs to this engine.
     fn is_local(&self, topic: &str) -> bool;
 
-    /// Starts to store a letter in another engine.
-    fn send(&self, letter: Box<Letter>, done: Done<Result<(), String>>);
+    /// Starts to store the first of `letters` in another engine. An engine with a route sends them singly.
+    fn send(&self, letters: Box<Letters>, done: Done<Result<(), String>>);
 }
 
 /// The storage of an engine that is one logical shard of a cluster.

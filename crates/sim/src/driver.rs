@@ -9,7 +9,7 @@ use pelton_broker::storage::{
     Recovered, SubKey, TopicKey,
 };
 use pelton_broker::{
-    Broker, BrokerStats, ConsumerId, Effect, Event, Handled, Letter, LogState, MetaDone, Now,
+    Broker, BrokerStats, ConsumerId, Effect, Event, Handled, Letters, LogState, MetaDone, Now,
     Options, ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, Settlement,
     ShardOp, TOPIC_PREFIX, TopicRecord, Why, producer_number,
 };
@@ -40,7 +40,7 @@ pub(crate) enum Output {
     EndOfTopic(ConsumerId),
     Terminated(ProducerId),
     /// A dead letter to publish, and the id under which to report the outcome.
-    Letter(u64, Box<Letter>),
+    Letter(u64, Box<Letters>),
     /// A Failover consumer became active or inactive.
     Active(ConsumerId, bool),
     Receipts(Receipts),
@@ -198,8 +198,10 @@ impl Driver {
         self.event(Event::Meta(done), now);
     }
 
-    pub(crate) fn dead_lettered(&mut self, token: u64, stored: bool, now: Now) {
-        let stored = stored.then_some(()).ok_or_else(|| "lost".to_owned());
+    pub(crate) fn dead_lettered(&mut self, token: u64, stored: usize, now: Now) {
+        let stored = Some(stored)
+            .filter(|&it| it > 0)
+            .ok_or_else(|| "lost".to_owned());
         self.event(Event::DeadLettered { token, stored }, now);
     }
 
@@ -338,7 +340,7 @@ impl Driver {
                 } => out.push(Output::Reset(consumer, becomes, granter)),
                 Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
-                Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
+                Effect::DeadLetter { token, letters } => out.push(Output::Letter(token, letters)),
                 other @ (Effect::Fenced { .. }
                 | Effect::Dispatched { .. }
                 | Effect::Offered { .. }

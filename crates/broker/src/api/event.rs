@@ -11,7 +11,7 @@ use pelton_flow::Granter;
 use pelton_metrics::{StageTimes, Warning};
 use pelton_storage::{DiskDone, DiskOp, EntryBuf, IdHash, LeaseReader, Position, SharedTail};
 
-use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Settlement, Why};
+use super::{Letters, LimitMessage, Reason, Reply, Request, RequestError, Settlement, Why};
 
 /// The time of a turn, read once and used throughout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,8 +124,8 @@ pub enum Event<'a> {
     DeadLettered {
         /// The token from [`Effect::DeadLetter`].
         token: u64,
-        /// `Ok` if the copy is durable.
-        stored: Result<(), String>,
+        /// How many of the copies are durable, from the first on. The others are sent again.
+        stored: Result<usize, String>,
     },
     /// Another shard's [`Effect::Limit`] arrived.
     Limit {
@@ -390,13 +390,13 @@ pub enum Effect {
     Disk(DiskOp),
     /// Execute this after all earlier ones, and report with [`Event::Meta`].
     Meta(MetaOp),
-    /// Send [`crate::ShardOp::DeadLetter`] to the shard that owns the letter's topic, and report with
-    /// [`Event::DeadLettered`]. The entry stays unacked until then.
+    /// Send [`crate::ShardOp::DeadLetter`] to the shard that owns the letters' topic, and report with
+    /// [`Event::DeadLettered`]. The entries stay unacked until then.
     DeadLetter {
         /// Returned with the result.
         token: u64,
-        /// The copy to append.
-        letter: Box<Letter>,
+        /// The copies to append.
+        letters: Box<Letters>,
     },
     /// Deliver this to another shard as [`Event::Limit`], in order.
     Limit {

@@ -30,6 +30,8 @@ pub struct Options {
     /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
     /// (`maxUnackedMessagesPerBroker`); 0 means unlimited.
     pub max_unacked_messages: u64,
+    /// Dead letters travel together if this returns the same for them. Without it, each travels alone.
+    pub letter_kind: Option<LetterKindFn>,
 }
 
 impl Default for Options {
@@ -46,9 +48,13 @@ impl Default for Options {
             acked_tail_entries: 0,
             format: EntryFormat::default(),
             max_unacked_messages: 0,
+            letter_kind: Some(|_| None),
         }
     }
 }
+
+/// See [`Options::letter_kind`].
+pub type LetterKindFn = fn(&Letter) -> Option<u64>;
 
 /// Reads the producer's publish time from a body, in Unix milliseconds.
 pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;

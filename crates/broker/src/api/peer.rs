@@ -8,16 +8,27 @@ use pelton_storage::{Durability, Encoding};
 
 use super::{AckSet, Properties, push_property};
 
-/// A copy of an entry for a dead-letter topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Letter {
+/// Dead letters of one subscription, which travel to their topic together and share a reply.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Letters {
     /// The dead-letter topic, created if necessary.
     pub topic: String,
     /// The source topic's durability, used if the topic is created.
     pub durability: Durability,
-    /// A subscription created at the earliest position before the append, so that the letter is
+    /// A subscription created at the earliest position before the append, so that the letters are
     /// retained.
     pub initial_subscription: String,
+    /// Absent if they come from another engine.
+    pub source: Option<SourceGate>,
+    /// The letters in their order. There is at least one.
+    pub all: Vec<Letter>,
+    /// How many of them were appended before the others had to wait for the log.
+    pub appended: usize,
+}
+
+/// A copy of an entry for a dead-letter topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Letter {
     /// Messages in `body`, including those that [`ACK_SET_PROPERTY`] shows to be acked.
     pub messages: u32,
     /// Hash of the entry's key, 0 without one.
@@ -28,8 +39,6 @@ pub struct Letter {
     pub body: Vec<u8>,
     /// The format of `body`.
     pub encoding: Encoding,
-    /// Absent if the letter is returned to its source, or comes from another engine.
-    pub source: Option<SourceGate>,
 }
 
 /// Lets the shard of a dead-letter topic make a subscription's topic refuse sends, while too many of its

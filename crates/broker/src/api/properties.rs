@@ -30,16 +30,27 @@ impl<'a> Properties<'a> {
     /// Returns the value of the last property with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&'a str> {
-        let named = self.clone().filter(|(found, _)| *found == name);
-        named.last().map(|(_, value)| value)
+        // Most searches find nothing, so only a value that is found is checked as text.
+        let (mut rest, mut value) = (self.clone(), None);
+        while let Some((found, bytes)) = rest.bytes().zip(rest.bytes()) {
+            if found == name.as_bytes() {
+                value = Some(bytes);
+            }
+        }
+        std::str::from_utf8(value?).ok()
+    }
+
+    #[inline]
+    fn bytes(&mut self) -> Option<&'a [u8]> {
+        let (length, rest) = self.rest.split_first_chunk::<4>()?;
+        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+        let (bytes, rest) = rest.split_at_checked(length)?;
+        self.rest = rest;
+        Some(bytes)
     }
 
     fn text(&mut self) -> Option<&'a str> {
-        let (length, rest) = self.rest.split_first_chunk::<4>()?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (text, rest) = rest.split_at_checked(length)?;
-        self.rest = rest;
-        std::str::from_utf8(text).ok()
+        std::str::from_utf8(self.bytes()?).ok()
     }
 }
 

@@ -110,6 +110,8 @@ pub enum DeliveryOp {
     Release,
     /// See [`Settlement::Reject`].
     Reject,
+    /// Marks the message of a batch that has this index. It becomes a dead letter when the batch returns.
+    RejectMessage(u32),
     /// A worker of a pool has claimed the entry after its deadline or TTL, and has not started it.
     Expired,
     /// Another consumer has skipped the entry because its deadline has passed. That holds for any

@@ -271,7 +271,7 @@ impl Broker {
                 cx.scheduler.timers.insert(Timer::Reply(id), until_ns);
                 return Ok(None);
             }
-            ShardOp::DeadLetter(letter) => return self.receive_letter(id, letter),
+            ShardOp::DeadLetter(letters) => return self.receive_letters(id, letters),
             ShardOp::DeleteRecords(names) => {
                 let write = self.metadata.delete_records(id, &names);
                 cx.effects.push_back(write);

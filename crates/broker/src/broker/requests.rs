@@ -301,25 +301,25 @@ impl Broker {
             Change::DeadLetterTarget {
                 topic,
                 subscription,
-                letter,
+                letters,
             } => {
                 let topic = match topic {
                     Some((key, created_ms)) => {
                         let topic =
-                            topics.create(&letter.topic, key, letter.durability, &mut cx.log);
+                            topics.create(&letters.topic, key, letters.durability, &mut cx.log);
                         topic.set_created(created_ms);
                         &*topic
                     }
                     None => topics
-                        .named(&letter.topic)
+                        .named(&letters.topic)
                         .expect("deletion waits for the write"),
                 };
                 let topic = topic.info().id;
                 self.create_subscription(
                     topic,
-                    &NewSub::earliest(&letter.initial_subscription, subscription),
+                    &NewSub::earliest(&letters.initial_subscription, subscription),
                 );
-                return self.append_letter(id, topic, letter);
+                return self.append_letters(id, topic, letters);
             }
         }
         Ok(Some(Reply::Done))

@@ -42,10 +42,10 @@ impl Broker {
             }
             match self
                 .topics
-                .append_letter(topic, (&letter, &stored), subs, cx)
+                .append_letter(topic, (&letter, None, &stored), subs, cx)
             {
-                Ok(Some(_)) => count += 1,
-                Ok(None) if count == 0 => {
+                Ok(true) => count += 1,
+                Ok(false) if count == 0 => {
                     let name = subs[sub].info().name.to_string();
                     let request =
                         Request::Subscription(topic, name, SubscriptionOp::TakeBack(letters));
@@ -54,14 +54,14 @@ impl Broker {
                     return Ok(None);
                 }
                 Err(error) if count == 0 => return Err(error),
-                Ok(None) | Err(_) => break,
+                Ok(false) | Err(_) => break,
             }
         }
         // No pass runs before these acks.
         for other in others {
             subs[other].pass_by(first..first + count as u64, cx);
         }
-        (self.commits).await_entries(id, self.topics[topic].info(), Reply::Returned(count), cx)
+        (self.commits).await_entries(id, self.topics[topic].info(), Reply::Letters(count), cx)
     }
 
     pub(super) fn ack_returned(

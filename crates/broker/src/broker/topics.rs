@@ -8,7 +8,7 @@ use pelton_storage::{Durability, SubKey, Ticket, TopicKey};
 use super::Broker;
 use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
-    BacklogQuota, ConsumerId, IdWindow, InheritedPolicy, Letter, NamedOp, Needs, OpenProducer,
+    BacklogQuota, ConsumerId, IdWindow, InheritedPolicy, Letters, NamedOp, Needs, OpenProducer,
     Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource, Response, ShardOp,
     SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord, check_name,
 };
@@ -382,22 +382,22 @@ impl Broker {
     }
 
     /// Appends a dead letter, first creating its topic and initial subscription if necessary.
-    pub(super) fn receive_letter(&mut self, id: RequestId, letter: Box<Letter>) -> Response {
+    pub(super) fn receive_letters(&mut self, id: RequestId, letters: Box<Letters>) -> Response {
         let refuse = |why| {
             Err(RequestError::not_possible(
                 Resource::Topic,
-                &letter.topic,
+                &letters.topic,
                 why,
             ))
         };
         if self.producers.is_closed() {
             return refuse("is closed: the engine is shutting down");
         }
-        let initial = &letter.initial_subscription;
-        check_name(Resource::Topic, &letter.topic)?;
+        let initial = &letters.initial_subscription;
+        check_name(Resource::Topic, &letters.topic)?;
         check_name(Resource::Subscription, initial)?;
-        let existing = self.topics.named(&letter.topic);
-        let durability = existing.map_or(letter.durability, |topic| topic.info().durability);
+        let existing = self.topics.named(&letters.topic);
+        let durability = existing.map_or(letters.durability, |topic| topic.info().durability);
         if durability == Durability::NonPersistent {
             return refuse("is non-persistent: it stores nothing");
         }
@@ -406,11 +406,11 @@ impl Broker {
         }
         let (topic, mut record) = match existing {
             Some(topic) if topic.find_sub(initial, &self.subs).is_some() => {
-                return self.append_letter(id, topic.info().id, letter);
+                return self.append_letters(id, topic.info().id, letters);
             }
             Some(topic) => (None, topic.record(self.options.shard, &self.subs)),
             None => {
-                let record = self.new_record(&letter.topic, durability);
+                let record = self.new_record(&letters.topic, durability);
                 (Some((TopicKey(record.key), record.created_ms)), record)
             }
         };
@@ -421,30 +421,40 @@ impl Broker {
         let change = Change::DeadLetterTarget {
             topic,
             subscription,
-            letter,
+            letters,
         };
         self.store(id, &record, change)
     }
 
-    /// Replies once the original of the letter may be acked.
-    pub(super) fn append_letter(
+    /// Replies once the originals of the letters that were appended may be acked.
+    pub(super) fn append_letters(
         &mut self,
         id: RequestId,
         topic: TopicId,
-        letter: Box<Letter>,
+        mut letters: Box<Letters>,
     ) -> Response {
         let cx = &mut self.cx;
-        let ticket = match self.waiting_letters.has_any_for(topic) {
-            true => None,
-            false => (self.topics).append_letter(topic, (&letter, &[]), &mut self.subs, cx)?,
-        };
-        let Some(ticket) = ticket else {
-            let request = Request::Shard(ShardOp::DeadLetter(letter));
-            self.waiting_letters
-                .push(id, self.topics[topic].info(), request);
+        let mut must_wait = self.waiting_letters.has_any_for(topic);
+        while let Some(letter) = letters.all.get(letters.appended).filter(|_| !must_wait) {
+            let letter = (letter, letters.source.as_ref(), &[][..]);
+            match self.topics.append_letter(topic, letter, &mut self.subs, cx) {
+                Ok(true) => letters.appended += 1,
+                Ok(false) => must_wait = true,
+                Err(error) if letters.appended == 0 => return Err(error),
+                Err(_) => break,
+            }
+        }
+        let topic = self.topics[topic].info();
+        if must_wait {
+            let request = Request::Shard(ShardOp::DeadLetter(letters));
+            self.waiting_letters.push(id, topic, request);
             return Ok(None);
+        }
+        let ticket = match topic.durability.is_stored() {
+            true => cx.log.watermarks().last_ticket(topic.slot),
+            false => Ticket::default(),
         };
-        let appended = (self.topics[topic].info(), ticket);
-        (self.commits).await_replacements(id, letter.durability, appended, Reply::Done, cx)
+        let reply = Reply::Letters(letters.appended);
+        (self.commits).await_replacements(id, letters.durability, (topic, ticket), reply, cx)
     }
 }

@@ -37,8 +37,8 @@ impl TopicInfo {
     /// Unlike the shard, this accepts `-partition-01`, since the names of existing dead-letter
     /// topics depend on it.
     pub(crate) fn partition(&self) -> Option<(&str, u32)> {
-        let (parent, number) = self.name.rsplit_once("-partition-")?;
-        Some((parent, number.parse().ok()?))
+        let (rest, number) = self.name.rsplit_once('-')?;
+        Some((rest.strip_suffix("-partition")?, number.parse().ok()?))
     }
 
     pub(crate) fn summary(&self) -> TopicSummary {

@@ -50,6 +50,13 @@ impl PerEntry {
         self.chunks.forget(ordinal);
     }
 
+    /// Forgets the histories of stored dead letters at once, unless their acks still need them.
+    pub(super) fn forget_dead(&mut self, ordinals: Range<u64>) {
+        if self.overtaken.is_none() && !self.history.has_nacked_in(ordinals.clone()) {
+            self.history.forget_all(ordinals);
+        }
+    }
+
     #[inline(never)]
     fn forget_history(&mut self, ordinal: u64) {
         self.history.forget(ordinal);

@@ -163,7 +163,8 @@ proptest! {
 
 /// The properties of the chunks that the world has sent as dead letters.
 fn letters(world: &World) -> Vec<Chunk> {
-    let chunks = world.letters.iter().map(|it| Chunk::read(&it.1.properties));
+    let chunks = world.letters.iter().flat_map(|it| &it.1.all);
+    let chunks = chunks.map(|it| Chunk::read(&it.properties));
     chunks.flatten().collect()
 }
 
@@ -173,7 +174,7 @@ fn confirm_letters(world: &mut World) -> Vec<u32> {
     while let Some(chunk) = letters(world).first() {
         ids.push(chunk.id);
         let (token, _) = world.letters.remove(0);
-        let stored = Ok(());
+        let stored = Ok(1);
         world.send(Event::DeadLettered { token, stored });
         world.run_until_idle();
     }
@@ -200,7 +201,7 @@ fn no_chunk_is_acked_until_all_copies_are_stored() {
     (0..3).for_each(|id| publish(&mut world, 7, id, 3));
     world.flow(c, 10);
     reject(&mut world, 1);
-    for stored in [Ok(()), Ok(()), Err("no room".to_owned())] {
+    for stored in [Ok(1), Ok(1), Err("no room".to_owned())] {
         let (token, _) = world.letters.remove(0);
         world.send(Event::DeadLettered { token, stored });
         world.run_until_idle();

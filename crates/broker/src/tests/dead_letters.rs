@@ -606,6 +606,51 @@ fn a_seek_makes_no_dead_letters() {
 }
 
 #[test]
+fn the_letters_of_a_turn_travel_together_and_a_quota_can_take_some_of_them() {
+    let mut world = world(Durability::Synced, 0, 0);
+    let c = world.attach(0);
+    world.publish(500, 1);
+    world.run_until_idle();
+    world.flow(c, 500);
+    let all = Vec::from_iter(world.got.iter().map(|it| it.1));
+    reject(&mut world, c, all[0]);
+    let own = world.topic;
+    world.topic = world.broker.topics().named(DLQ).unwrap().info().id;
+    world.policy_of(r#"{"backlogQuota":{"limitSize":2000,"policy":"producer_request_hold"}}"#);
+
+    world.dead_letter_mode = DeadLetterMode::Holds;
+    (all[1..].iter()).for_each(|&it| world.send_from(c, Settlement::Reject(it)));
+    world.run_until_idle();
+    assert_eq!(
+        Vec::from_iter(world.letters.iter().map(|it| it.1.all.len())),
+        [499]
+    );
+    world.dead_letter_mode = DeadLetterMode::Works;
+    world.run_until_idle();
+    world.pass_ns(1_000_000);
+    let stored = world.stats().dead_lettered_messages;
+    assert!((2..500).contains(&stored), "{stored}");
+
+    world.policy_of(r#"{"backlogQuota":{"limitSize":-1}}"#);
+    world.topic = own;
+    world.pass_ns(SECOND_NS);
+    assert_eq!(world.stats().backlog_messages, 0);
+    let letters = read(&mut world, DLQ, Durability::Synced);
+    let origin = |it: &(Vec<u8>, _)| {
+        Properties::of(&it.0)
+            .get("ORIGIN_MESSAGE_ID")
+            .unwrap()
+            .to_owned()
+    };
+    assert!(
+        letters
+            .iter()
+            .map(origin)
+            .eq(all.iter().map(|it| format!("{it}:-1")))
+    );
+}
+
+#[test]
 fn a_copy_waits_for_room_in_the_backlog_quota_of_its_topic() {
     for excess in ["producer_request_hold", "producer_exception"] {
         let (mut world, c, held) = holding(SubscriptionKind::Shared);

@@ -4,9 +4,9 @@ use pelton_storage::{Durability, Position};
 
 use super::world::World;
 use crate::{
-    BacklogPolicy, BacklogQuota, ConsumerId, Event, Handled, InitialPosition, Letter, OpenProducer,
-    Options, Outcome, Policy, Publish, Refusal, Reply, Request, RequestError, Retention, SeekTo,
-    ShardOp, SubscriptionKind, SubscriptionOp, TopicOp, TopicStats,
+    BacklogPolicy, BacklogQuota, ConsumerId, Event, Handled, InitialPosition, Letter, Letters,
+    OpenProducer, Options, Outcome, Policy, Publish, Refusal, Reply, Request, RequestError,
+    Retention, SeekTo, ShardOp, SubscriptionKind, SubscriptionOp, TopicOp, TopicStats,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -505,18 +505,21 @@ fn a_dead_letter_counts_towards_the_quota_of_its_topic() {
     world.policy(limits(10, 60, BacklogPolicy::ConsumerBacklogEviction));
     let deliver = |world: &mut World| {
         let letter = Letter {
-            source: None,
-            topic: "t".to_owned(),
-            durability: Durability::Synced,
-            initial_subscription: "s".to_owned(),
             messages: 1,
             key_hash: 0,
             properties: Vec::new(),
             body: vec![1; 10],
             encoding: Default::default(),
         };
-        let stored = world.ask(Request::Shard(ShardOp::DeadLetter(Box::new(letter))));
-        assert!(matches!(stored, Ok(Reply::Done)), "{stored:?}");
+        let letters = Letters {
+            topic: "t".to_owned(),
+            durability: Durability::Synced,
+            initial_subscription: "s".to_owned(),
+            all: vec![letter],
+            ..Letters::default()
+        };
+        let stored = world.ask(Request::Shard(ShardOp::DeadLetter(Box::new(letters))));
+        assert!(matches!(stored, Ok(Reply::Letters(1))), "{stored:?}");
         world.run_until_idle();
         let stats = world.stats();
         (stats.backlog_messages, stats.evicted_messages)

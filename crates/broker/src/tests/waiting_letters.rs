@@ -4,19 +4,15 @@ use pelton_storage::{Durability, Encoding};
 
 use super::world::World;
 use crate::{
-    Event, Handled, Letter, NamedOp, Publish, Reply, Request, ShardOp, SubscriptionOp,
+    Event, Handled, Letter, Letters, NamedOp, Publish, Reply, Request, ShardOp, SubscriptionOp,
     push_property,
 };
 
-/// Returns a letter for the subscription "s" of a topic, whose body has `bytes`.
-fn letter(topic: &str, bytes: usize) -> Letter {
+/// Returns a letter whose body has `bytes`.
+fn letter(bytes: usize) -> Letter {
     let mut properties = Vec::new();
     push_property(&mut properties, "name", "value");
     Letter {
-        source: None,
-        topic: topic.to_owned(),
-        durability: Durability::Synced,
-        initial_subscription: "s".to_owned(),
         messages: 1,
         key_hash: 0,
         properties,
@@ -25,8 +21,19 @@ fn letter(topic: &str, bytes: usize) -> Letter {
     }
 }
 
+/// Returns a request for letters with bodies of these `sizes`.
+fn dead_letters(topic: &str, subscription: &str, sizes: &[usize]) -> Request {
+    Request::Shard(ShardOp::DeadLetter(Box::new(Letters {
+        topic: topic.to_owned(),
+        durability: Durability::Synced,
+        initial_subscription: subscription.to_owned(),
+        all: sizes.iter().map(|&it| letter(it)).collect(),
+        ..Letters::default()
+    })))
+}
+
 fn dead_letter(topic: &str, bytes: usize) -> Request {
-    Request::Shard(ShardOp::DeadLetter(Box::new(letter(topic, bytes))))
+    dead_letters(topic, "s", &[bytes])
 }
 
 /// Holds the disk's syncs, and publishes until the log has no room for another 10,000 bytes.
@@ -53,7 +60,7 @@ fn with_waiting_letters() -> World {
     world.config.capped = true;
     world.attach(0);
     flood(&mut world);
-    let take_back = SubscriptionOp::TakeBack(vec![letter("t", 20_000)]);
+    let take_back = SubscriptionOp::TakeBack(vec![letter(20_000)]);
     world.begin(Request::Subscription(
         world.topic,
         "s".to_owned(),
@@ -101,7 +108,7 @@ fn letters_are_stored_in_order_once_the_log_has_room() {
     world.pass_ns(1_000_000);
     let replies = std::mem::take(&mut world.replies);
     assert!(
-        matches!(replies[..], [Ok(Reply::Returned(1)), Ok(Reply::Done)]),
+        matches!(replies[..], [Ok(Reply::Letters(1)), Ok(Reply::Letters(1))]),
         "{replies:?}"
     );
     assert_eq!(stored_letter_bytes(&mut world), [20_000, 1]);
@@ -152,12 +159,7 @@ fn a_held_letter_is_not_overtaken_during_a_metadata_write() {
     flood(&mut world);
     world.begin(dead_letter("t", 20_000));
     // This one first creates its subscription, and the last one queues behind that write.
-    let second = Letter {
-        source: None,
-        initial_subscription: "other".to_owned(),
-        ..letter("t", 2)
-    };
-    let second = Request::Shard(ShardOp::DeadLetter(Box::new(second)));
+    let second = dead_letters("t", "other", &[2]);
     finish_a_write_late(&mut world, vec![second, dead_letter("t", 1)]);
     let replies = std::mem::take(&mut world.replies);
     assert!(matches!(replies[..], [Ok(_), Ok(_), Ok(_)]), "{replies:?}");
@@ -174,6 +176,29 @@ fn a_topic_does_not_move_away_from_its_held_letters() {
     world.run_until_idle();
     world.pass_ns(1_000);
     let replies = &world.replies;
-    assert!(matches!(replies[..], [Ok(Reply::Done)]), "{replies:?}");
+    assert!(
+        matches!(replies[..], [Ok(Reply::Letters(1))]),
+        "{replies:?}"
+    );
     world.broker.release_topic("dead").unwrap();
+}
+
+#[test]
+fn the_rest_of_a_group_waits_for_the_log_ahead_of_later_letters() {
+    let mut world = World::with(Durability::Synced);
+    world.config.capped = true;
+    world.attach(0);
+    flood(&mut world);
+    world.begin(dead_letters("t", "s", &[1, 20_000, 2]));
+    world.begin(dead_letter("t", 3));
+    world.run_until_idle();
+    assert!(world.replies.is_empty(), "{:?}", world.replies);
+    world.disk.let_go(true);
+    world.pass_ns(1_000_000);
+    let replies = std::mem::take(&mut world.replies);
+    assert!(
+        matches!(replies[..], [Ok(Reply::Letters(3)), Ok(Reply::Letters(1))]),
+        "{replies:?}"
+    );
+    assert_eq!(stored_letter_bytes(&mut world), [1, 20_000, 2, 3]);
 }

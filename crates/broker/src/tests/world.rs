@@ -9,7 +9,7 @@ use pelton_storage::{Durability, Log, Options as LogOptions, Position};
 use super::disk::FakeDisk;
 use crate::{
     Broker, ConsumerId, ConsumerOp, DeliveryId, DeliveryOp, Effect, Event, Handled,
-    InitialPosition, KeyShared, Letter, LimitMessage, Now, OpenProducer, Options, Policy,
+    InitialPosition, KeyShared, Letters, LimitMessage, Now, OpenProducer, Options, Policy,
     ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, Settlement, ShardOp,
     Subscribe, SubscriptionKind, SubscriptionOp, SubscriptionStats, TopicId, TopicOp, Why,
 };
@@ -94,7 +94,7 @@ pub(super) struct World {
     /// Stage times of sampled, acked entries, with their sample weights.
     pub(super) stages: Vec<(StageTimes, u32)>,
     pub(super) dead_letter_mode: DeadLetterMode,
-    pub(super) letters: Vec<(u64, Box<Letter>)>,
+    pub(super) letters: Vec<(u64, Box<Letters>)>,
     /// Properties and bodies of deliveries that have properties, in order.
     pub(super) read: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -287,12 +287,15 @@ impl World {
                 if self.dead_letter_mode == DeadLetterMode::Works {
                     self.send(Event::DeadLettered {
                         token: id.0 - LETTER,
-                        stored: reply.map(drop).map_err(|error| error.to_string()),
+                        stored: reply.map_err(|it| it.to_string()).map(|it| match it {
+                            Reply::Letters(count) => count,
+                            other => panic!("{other:?}"),
+                        }),
                     });
                 }
             }
             Effect::Reply { reply, .. } => self.replies.push(reply),
-            Effect::DeadLetter { token, letter } => self.letters.push((token, letter)),
+            Effect::DeadLetter { token, letters } => self.letters.push((token, letters)),
             Effect::Reset {
                 consumer,
                 becomes,

@@ -103,17 +103,106 @@ fn nacks_and_drops_redeliver_once_after_the_rest_of_the_batch() {
     assert_eq!(letters(&take(&mut fixture, &mut consumer)), "");
     e.ack();
     let again = take(&mut fixture, &mut consumer);
-    assert_eq!(letters(&again), "bcd");
+    assert_eq!((&*letters(&again), &*fixture.dead_letters()), ("bc", "d"));
     assert!(again.iter().all(|it| it.redelivery_count() == 1));
 
-    let [b, c, d] = again.try_into().unwrap();
+    let [b, c] = again.try_into().unwrap();
     b.nack_after(Duration::from_secs(9));
     c.nack_after(Duration::from_secs(1));
-    d.ack();
     fixture.driver.run_for(Duration::from_secs(8));
     assert_eq!(letters(&take(&mut fixture, &mut consumer)), "");
     fixture.driver.run_for(Duration::from_secs(1));
     assert_eq!(letters(&take(&mut fixture, &mut consumer)), "bc");
+}
+
+/// Returns the messages in the dead-letter topic, each with its redelivery count and its reason.
+fn dead_messages(fixture: &mut Fixture) -> Vec<String> {
+    fixture.run_briefly();
+    let topic = (fixture.engine.topic("t-s-DLQ")).durability(fixture.topic.durability());
+    let topic = fixture.driver.run_until(topic.begin()).unwrap();
+    let consumer = topic.subscribe("dlq").begin();
+    let mut consumer = fixture.driver.run_until(consumer).unwrap();
+    Vec::from_iter(take(fixture, &mut consumer).iter().map(|it| {
+        let [count, reason] =
+            ["PELTON_REDELIVERY_COUNT", "PELTON_REASON"].map(|name| it.property(name).unwrap());
+        format!("{} {count} {reason}", char::from(it.payload()[0]))
+    }))
+}
+
+#[test]
+fn a_rejected_message_stays_rejected_while_others_of_its_batch_are_retried() {
+    let at_once: [fn(ReceivedMessage); 2] =
+        [|it| it.nack_after(Duration::ZERO), ReceivedMessage::release];
+    for (kind, retry) in [Shared, KeyShared, Exclusive]
+        .into_iter()
+        .flat_map(|it| at_once.map(|retry| (it, retry)))
+    {
+        let mut fixture = Fixture::new(Durability::Synced);
+        let mut consumer = fixture.join(kind, |it| it);
+        fixture.send_batch("abc");
+        let [a, b, c] = take(&mut fixture, &mut consumer).try_into().unwrap();
+        a.reject();
+        retry(b);
+        c.reject();
+        let again = take(&mut fixture, &mut consumer);
+        assert_eq!(letters(&again), "b", "{kind:?}");
+        assert_eq!(fixture.stats().dead_lettered_messages, 2);
+        fixture
+            .driver
+            .run_until(consumer.begin_flush_acks())
+            .unwrap();
+
+        let mut fixture = fixture.after_power_cut();
+        assert_eq!(fixture.stats().backlog_messages, 1);
+        assert_eq!(
+            dead_messages(&mut fixture),
+            ["a 0 rejected", "c 0 rejected"]
+        );
+    }
+}
+
+#[test]
+fn a_batch_that_is_given_up_has_each_message_in_one_letter() {
+    for attempts in [1, 2] {
+        let (mut fixture, mut consumer) = joined(Durability::Synced);
+        fixture.limit_attempts(attempts, 0);
+        fixture.send_batch("ab");
+        for _ in 0..attempts {
+            for message in take(&mut fixture, &mut consumer) {
+                match message.payload() {
+                    b"a" => message.reject(),
+                    _ => message.nack_after(Duration::ZERO),
+                }
+            }
+        }
+        let dead = dead_messages(&mut fixture);
+        assert_eq!(String::from_iter(dead.iter().map(|it| &it[..1])), "ab");
+        assert_eq!(fixture.stats().backlog_messages, 0);
+    }
+}
+
+#[test]
+fn a_rejected_message_comes_again_with_its_batch_if_its_letter_is_refused() {
+    let (mut fixture, mut consumer) = joined(Durability::Synced);
+    let (dead, _) = fixture.destination("t-s-DLQ", Durability::Synced);
+    fixture.driver.run_until(dead.begin_terminate()).unwrap();
+    fixture.send_batch("ab");
+    let [a, b] = take(&mut fixture, &mut consumer).try_into().unwrap();
+    a.reject();
+    b.release();
+    assert_eq!(letters(&take(&mut fixture, &mut consumer)), "ab");
+}
+
+#[test]
+fn a_subscription_without_letters_drops_the_rejected_message_of_a_batch() {
+    let mut fixture = Fixture::new(Durability::Memory);
+    let mut consumer = fixture.join(Shared, |it| it.non_durable());
+    fixture.send_batch("ab");
+    let [a, b] = take(&mut fixture, &mut consumer).try_into().unwrap();
+    a.reject();
+    b.release();
+    assert_eq!(letters(&take(&mut fixture, &mut consumer)), "b");
+    assert_eq!(fixture.stats().rejected_messages, 1);
 }
 
 #[test]

@@ -177,7 +177,7 @@ fn a_released_message_returns_uncounted_and_an_async_close_stores_the_acks() {
     let mut stream = f
         .join(SubscriptionKind::Shared, |it| it)
         .into_message_stream();
-    f.send_batch("abc");
+    f.send_batch("abcd");
     let mut next = |expected| {
         let message = f.driver.run_until(stream.next()).unwrap().unwrap();
         assert_eq!((letter(&message), message.redelivery_count()), expected);
@@ -185,7 +185,8 @@ fn a_released_message_returns_uncounted_and_an_async_close_stores_the_acks() {
     };
     next(('a', 0)).ack();
     next(('b', 0)).release();
-    next(('c', 0)).reject();
+    next(('c', 0)).release();
+    next(('d', 0)).reject();
     next(('b', 0)).release();
     next(('c', 0)).nack();
     next(('b', 1)).ack();

@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pelton_broker::storage::{DiskDone, DiskOp, Log, SegmentId};
-use pelton_broker::{Letter, MetaDone, MetaOp};
+use pelton_broker::{Letters, MetaDone, MetaOp};
 use pelton_metrics::{Counters, ShardMetrics};
 use pelton_sys::{Clock, Disk, Kv};
 
@@ -130,7 +130,7 @@ impl Backend {
 
     /// Sends a dead letter to the engine that has its topic, or returns it if that is this one.
     #[cold]
-    pub(crate) fn send_letter(&mut self, token: u64, letter: Box<Letter>) -> Option<Box<Letter>> {
+    pub(crate) fn send_letter(&mut self, token: u64, letter: Box<Letters>) -> Option<Box<Letters>> {
         match &mut self.device {
             Device::Replicated(disk) => disk.send_letter(token, letter),
             _ => Some(letter),

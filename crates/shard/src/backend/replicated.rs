@@ -9,7 +9,7 @@ use std::time::Duration;
 use pelton_broker::storage::{
     DiskOp, DiskOpKind, FormatGate, Log, Options as LogOptions, Recovered,
 };
-use pelton_broker::{Letter, MetaDone, MetaOp};
+use pelton_broker::{Letters, MetaDone, MetaOp};
 use pelton_metrics::{Counter, ShardMetrics};
 use pelton_rings::{QueueReceiver, QueueSender, unbounded};
 use pelton_sys::{Flag, KvWrite, Notifier};
@@ -111,7 +111,7 @@ impl ReplicatedDisk {
     }
 
     /// Sends a letter to the engine that has its topic, or returns it if that is this one.
-    pub(super) fn send_letter(&mut self, token: u64, letter: Box<Letter>) -> Option<Box<Letter>> {
+    pub(super) fn send_letter(&mut self, token: u64, letter: Box<Letters>) -> Option<Box<Letters>> {
         let route = self.replica.letters.clone();
         let Some(route) = route.filter(|it| !it.is_local(&letter.topic)) else {
             return Some(letter);

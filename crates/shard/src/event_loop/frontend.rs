@@ -3,7 +3,7 @@
 use std::io;
 
 use pelton_broker::storage::Encoding;
-use pelton_broker::{Letter, Now, Properties};
+use pelton_broker::{Letter, Letters, Now, Properties};
 use pelton_ordered::OrderedMap;
 use pelton_wire::{Entry, MessageMetadata, encode_entry};
 
@@ -16,7 +16,7 @@ pub(crate) struct FrontendHost {
     /// True for the engine of a server, which starts before its frontends and stops after them.
     is_expected: bool,
     /// The dead letters whose schemas it is importing, by token.
-    letters: OrderedMap<u64, Box<Letter>>,
+    letters: OrderedMap<u64, Box<Letters>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -72,16 +72,20 @@ impl FrontendHost {
         self.frontend.as_ref()?.next_deadline_ns()
     }
 
-    /// Keeps a dead letter until its topic has its schema, or returns it if it need not wait.
-    pub(crate) fn hold_letter(&mut self, token: u64, letter: Box<Letter>) -> Option<Box<Letter>> {
+    /// Keeps dead letters until their topic has the schema that they share, or returns them if they need not wait.
+    pub(crate) fn hold_letter(
+        &mut self,
+        token: u64,
+        letters: Box<Letters>,
+    ) -> Option<Box<Letters>> {
         let has_schemas = self.is_expected || self.is_installed();
-        if !has_schemas || schema_version(&letter).is_none() {
-            return Some(letter);
+        if !has_schemas || schema_version(&letters.all[0]).is_none() {
+            return Some(letters);
         }
         if let Some(frontend) = &mut self.frontend {
-            import_schema(frontend.as_mut(), token, &letter);
+            import_schema(frontend.as_mut(), token, &letters);
         }
-        self.letters.insert(token, letter);
+        self.letters.insert(token, letters);
         None
     }
 
@@ -90,18 +94,18 @@ impl FrontendHost {
         !self.letters.is_empty()
     }
 
-    /// Removes a held letter that can be stored now, or whose import has failed.
-    pub(crate) fn next_letter(&mut self) -> Option<(u64, Result<Box<Letter>, String>)> {
+    /// Removes held letters that can be stored now, or whose import has failed.
+    pub(crate) fn next_letter(&mut self) -> Option<(u64, Result<Box<Letters>, String>)> {
         let Some(frontend) = &mut self.frontend else {
             let (token, _) = self.letters.pop_first()?;
             return Some((token, Err("the server has stopped".to_owned())));
         };
         let (token, imported) = frontend.next_imported()?;
-        let mut letter = self.letters.remove(&token)?;
+        let mut letters = self.letters.remove(&token)?;
         if let Ok(Some(version)) = imported {
-            set_schema_version(&mut letter, version);
+            (letters.all.iter_mut()).for_each(|it| set_schema_version(it, version));
         }
-        Some((token, imported.map(|_| letter)))
+        Some((token, imported.map(|_| letters)))
     }
 
     #[inline]
@@ -116,14 +120,15 @@ impl FrontendHost {
     }
 }
 
-fn import_schema(frontend: &mut dyn Frontend, token: u64, letter: &Letter) {
+fn import_schema(frontend: &mut dyn Frontend, token: u64, letters: &Letters) {
+    let letter = &letters.all[0];
     let origin = Properties::of(&letter.properties).get("REAL_TOPIC");
     let version = schema_version(letter).expect("a held letter has a schema");
-    frontend.import_schema(token, origin.unwrap_or_default(), version, &letter.topic);
+    frontend.import_schema(token, origin.unwrap_or_default(), version, &letters.topic);
 }
 
 /// Returns the version of the schema with which a client wrote a letter, on its original topic.
-fn schema_version(letter: &Letter) -> Option<u64> {
+pub(crate) fn schema_version(letter: &Letter) -> Option<u64> {
     let entry =
         (letter.encoding == Encoding::Pulsar).then(|| Entry::decode_trusted(&letter.body))?;
     let version = entry.ok()?.metadata.schema_version?;

@@ -29,6 +29,7 @@ use crate::backend::replicated::{self, ReplicatedDisk};
 use crate::backend::simulated::World;
 use crate::backend::{Backend, Device, high_water, tail_file};
 use crate::error::OpenError;
+use crate::event_loop::frontend::schema_version;
 use crate::event_loop::idle::Parker;
 use crate::health::{FailureKind, FileWatch};
 use crate::lifecycle::options::EngineOptions;
@@ -226,7 +227,7 @@ impl ShardConfig {
         self.pin_thread();
         let poller = self.create_poller()?;
         let log_options = self.options.log.clone();
-        if let Some(replica) = self.options.replica.take() {
+        if let Some(replica) = self.options.replica.clone() {
             let recovered = replicated::recover(&replica, log_options)?;
             self.report(Path::new(""), &recovered.report);
             let mut broker = self.restore_broker(recovered)?;
@@ -390,6 +391,8 @@ impl ShardConfig {
             unclaimed_bytes_max: BrokerOptions::default().unclaimed_bytes_max,
             acked_tail_entries: engine.acked_tail_entries,
             format: engine.format,
+            // A call to another node carries one letter.
+            letter_kind: engine.replica.is_none().then_some(schema_version),
         };
         let mut broker = Broker::new(log, options);
         broker.share_isolation(self.isolation.clone());

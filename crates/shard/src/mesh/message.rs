@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pelton_broker::storage::EntryBuf;
-use pelton_broker::{CopyEnd, CopyHead, CopyId, DetachedTopic, Letter, LimitMessage, TopicId};
+use pelton_broker::{CopyEnd, CopyHead, CopyId, DetachedTopic, Letters, LimitMessage, TopicId};
 
 use crate::endpoint::consumers::ConsumerPort;
 use crate::endpoint::producer_port::ProducerPort;
@@ -14,7 +14,7 @@ pub(crate) enum PeerMessage {
     Redirected(Redirected),
     DeadLetterReply {
         token: u64,
-        stored: Result<(), String>,
+        stored: Result<usize, String>,
     },
     /// An update of a limit that spans shards.
     Limit(LimitMessage),
@@ -30,7 +30,7 @@ pub(crate) enum Redirected {
     DeadLetter {
         origin: u32,
         token: u64,
-        letter: Box<Letter>,
+        letters: Box<Letters>,
         hop: LetterHop,
     },
 }

@@ -96,7 +96,7 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn reply_dead_letter(&mut self, to: u32, token: u64, stored: Result<(), String>) {
+    pub(crate) fn reply_dead_letter(&mut self, to: u32, token: u64, stored: Result<usize, String>) {
         self.send(to, PeerMessage::DeadLetterReply { token, stored });
     }
 

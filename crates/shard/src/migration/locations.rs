@@ -196,7 +196,7 @@ fn address_of_item(item: &Redirected) -> Address<'_> {
     match item {
         Redirected::Data(data) => Address::Consumer(data.consumer),
         Redirected::Control(item) => item.control.address(),
-        Redirected::DeadLetter { letter, .. } => Address::Named(&letter.topic),
+        Redirected::DeadLetter { letters, .. } => Address::Named(&letters.topic),
     }
 }
 

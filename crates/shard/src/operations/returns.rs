@@ -99,15 +99,15 @@ pub async fn return_letters<C: Caller>(
                 let position = run.block.position(slot);
                 if Some(position) <= last && only.as_mut().is_none_or(|it| it.remove(&position)) {
                     match letter_of(&run, slot) {
-                        Ok(letter) => letters.push((position, letter)),
+                        Ok((source, letter)) => letters.push((position, source, letter)),
                         Err(why) => outcome.fail(position, why),
                     }
                 }
             }
         }
         // Partitions share a dead-letter topic. Grouping their letters saves a commit for each.
-        letters.compact_sort_by(|a, b| source_of(&a.1).cmp(&source_of(&b.1)));
-        let groups = Vec::from_iter(letters.chunk_by(|a, b| source_of(&a.1) == source_of(&b.1)));
+        letters.compact_sort_by(|a, b| a.1.cmp(&b.1));
+        let groups = Vec::from_iter(letters.chunk_by(|a, b| a.1 == b.1));
         for group in groups {
             let returned = send_back(caller, group, &mut outcome).await;
             outcome.returned += returned.len() as u64;
@@ -141,18 +141,16 @@ async fn find<C: Caller>(caller: &C, topic: &str) -> Result<Box<FoundTopic>, C::
         .await
 }
 
-/// Returns the topic and the subscription that get a letter from [`letter_of`].
-fn source_of(letter: &Letter) -> (&str, &str) {
-    (&letter.topic, &letter.initial_subscription)
-}
+/// The topic and the subscription that get a letter back.
+type Source = (String, String);
 
 /// Appends letters of one source, and returns the positions of those that it has stored.
 async fn send_back<C: Caller>(
     caller: &C,
-    mut rest: &[(Position, Letter)],
+    mut rest: &[(Position, Source, Letter)],
     outcome: &mut Outcome,
 ) -> Vec<Position> {
-    let (topic, subscription) = source_of(&rest[0].1);
+    let (topic, subscription) = &rest[0].1;
     let describe = |error| {
         // Only the dead-letter outbox retries.
         let why = C::describe(error).replace(": the append will be retried", "");
@@ -167,7 +165,7 @@ async fn send_back<C: Caller>(
     };
     let (mut returned, mut most) = (Vec::new(), LETTERS_MAX);
     while !rest.is_empty() {
-        let letters = Vec::from_iter(rest.iter().take(most).map(|it| it.1.clone()));
+        let letters = Vec::from_iter(rest.iter().take(most).map(|it| it.2.clone()));
         match caller
             .call(topic, ShardCall::take_back(id, subscription, letters))
             .await
@@ -186,7 +184,7 @@ async fn send_back<C: Caller>(
 }
 
 /// Returns the unacked messages of a dead letter as they were in its source, or why it has to stay.
-fn letter_of(run: &Run, slot: u32) -> Result<Letter, &'static str> {
+fn letter_of(run: &Run, slot: u32) -> Result<(Source, Letter), &'static str> {
     let (meta, body) = (run.block.meta(slot), run.block.body(slot));
     let own = Properties::of(run.block.properties(slot));
     let Some((topic, subscription)) = own.get("REAL_TOPIC").zip(own.get("REAL_SUBSCRIPTION"))
@@ -211,15 +209,12 @@ fn letter_of(run: &Run, slot: u32) -> Result<Letter, &'static str> {
     if unacked.left() < meta.messages {
         unacked.push_to(&mut properties);
     }
-    Ok(Letter {
-        source: None,
-        topic: topic.to_owned(),
-        durability: Default::default(),
-        initial_subscription: subscription.to_owned(),
+    let letter = Letter {
         messages: meta.messages,
         key_hash: meta.key_hash,
         properties,
         body: body.to_vec(),
         encoding: meta.encoding,
-    })
+    };
+    Ok(((topic.to_owned(), subscription.to_owned()), letter))
 }

@@ -134,7 +134,7 @@ fn peer_control_overtakes_another_peers_full_ring() {
         unreachable!()
     };
     let mut counters = Counters::new();
-    (0..SENT).for_each(|token| full.reply_dead_letter(0, token, Ok(())));
+    (0..SENT).for_each(|token| full.reply_dead_letter(0, token, Ok(1)));
     full.flush(&mut counters);
     assert_eq!(counters.get(Counter::MeshFullData), SENT - 1_024);
     other.send_control(0, control());
@@ -153,7 +153,7 @@ fn two_shards_with_full_rings_do_not_deadlock() {
     let mut shards = shards(2);
     let mut counters = Counters::new();
     for (own, (_, outbox)) in (0..).zip(&mut shards) {
-        (0..SENT).for_each(|token| outbox.reply_dead_letter(1 - own, token, Ok(())));
+        (0..SENT).for_each(|token| outbox.reply_dead_letter(1 - own, token, Ok(1)));
     }
     let mut taken = [0; 2];
     // One turn per shard: flush what fits without blocking, then take 64 items.

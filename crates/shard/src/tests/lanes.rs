@@ -218,7 +218,7 @@ fn sporadic_data_waits_for_at_most_32_control_items() {
                     "lane" => assert!(fixture.data(0)),
                     "producer" => assert!(fixture.publish(producer, 0)),
                     _ => {
-                        fixture.peer.reply_dead_letter(0, 0, Ok(()));
+                        fixture.peer.reply_dead_letter(0, 0, Ok(1));
                         fixture.peer.flush(&mut pelton_metrics::Counters::new());
                     }
                 }
@@ -266,7 +266,7 @@ fn data_sources_are_served_round_robin_in_order() {
             assert!(fixture.publish(producer, sequence));
         }
         assert!(fixture.data(sequence));
-        fixture.peer.reply_dead_letter(0, sequence, Ok(()));
+        fixture.peer.reply_dead_letter(0, sequence, Ok(1));
     }
     fixture.peer.flush(&mut pelton_metrics::Counters::new());
     let mut next = [0_u64; 4];

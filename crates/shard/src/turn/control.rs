@@ -277,7 +277,10 @@ impl Shard {
                 topic,
             }) => {
                 self.update_name(topic);
-                let stored = result.map(drop).map_err(|error| error.to_string());
+                let stored = result.map_err(|it| it.to_string()).map(|it| match it {
+                    Reply::Letters(count) => count,
+                    other => unreachable!("letters were answered with {other:?}"),
+                });
                 self.outbox.reply_dead_letter(origin, token, stored);
             }
             Some(Pending::Import(peer)) => {

@@ -192,7 +192,7 @@ impl Shard {
                 }
                 self.backend.submit_meta(op, now.mono_ns);
             }
-            Effect::DeadLetter { token, letter } => self.send_letter(token, letter),
+            Effect::DeadLetter { token, letters } => self.send_letter(token, letters),
             Effect::Limit { to, message } => self.outbox.send(to, PeerMessage::Limit(message)),
             Effect::Active { consumer, active } => self.consumers.set_active(consumer, active),
             Effect::Stages { spent_ns, samples } => self.observer.record_stages(&spent_ns, samples),

@@ -82,7 +82,7 @@ impl Shard {
             }
             BackendDone::Meta(done) => Event::Meta(done),
             BackendDone::Letter { token, stored } => {
-                return self.on_letter_reply(token, stored, now);
+                return self.on_letter_reply(token, stored.map(|()| 1), now);
             }
         };
         let _ = self.broker.handle(event, now);
@@ -294,9 +294,9 @@ impl Shard {
             Redirected::DeadLetter {
                 origin,
                 token,
-                letter,
+                letters,
                 hop,
-            } => self.receive_letter(origin, token, letter, hop, now),
+            } => self.receive_letter(origin, token, letters, hop, now),
         }
     }
 }

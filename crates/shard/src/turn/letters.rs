@@ -1,6 +1,8 @@
 //! Prepares dead letters and carries them to their topic.
 
-use pelton_broker::{Event, Letter, Now, Properties, Request, ShardOp};
+use std::fmt;
+
+use pelton_broker::{Event, Letter, Letters, Now, Properties, Request, ShardOp};
 use pelton_metrics::Warning;
 use pelton_sys::log;
 
@@ -14,25 +16,26 @@ use crate::turn::Shard;
 const FIRST_PARTITION: &str = "-partition-0";
 
 impl Shard {
-    /// Starts to store a letter of this shard's broker.
+    /// Starts to store letters of this shard's broker.
     #[cold]
-    pub(super) fn send_letter(&mut self, token: u64, mut letter: Box<Letter>) {
-        self.shared.warnings.count(Warning::DeadLetter);
-        log_letter(&letter);
-        if let Some(remove_acked) = self.broker.entry_format().remove_acked {
-            remove_acked(&mut letter);
+    pub(super) fn send_letter(&mut self, token: u64, mut letters: Box<Letters>) {
+        let remove_acked = self.broker.entry_format().remove_acked;
+        for letter in &mut letters.all {
+            self.shared.warnings.count(Warning::DeadLetter);
+            log_letter(letter, &letters.topic);
+            remove_acked.inspect(|it| it(letter));
         }
-        if let Some(letter) = self.frontend.hold_letter(token, letter) {
-            self.route_letter(token, letter);
+        if let Some(letters) = self.frontend.hold_letter(token, letters) {
+            self.route_letter(token, letters);
         }
     }
 
     /// Sends on the letters that have waited for their schema.
     #[cold]
     pub(super) fn send_held_letters(&mut self, now: Now, work: &mut TurnWork) {
-        while let Some((token, letter)) = self.frontend.next_letter() {
-            match letter {
-                Ok(letter) => self.route_letter(token, letter),
+        while let Some((token, letters)) = self.frontend.next_letter() {
+            match letters {
+                Ok(letters) => self.route_letter(token, letters),
                 Err(error) => self.on_letter_reply(token, Err(error), now),
             }
         }
@@ -40,45 +43,45 @@ impl Shard {
         self.flush_outbox(now, work);
     }
 
-    /// Sends a letter towards the shard of its topic.
+    /// Sends letters towards the shard of their topic.
     ///
     /// The dead-letter topic may be partitioned. Creating a topic with the plain name would then
     /// hide the letter from the subscribers of the partitions. So a letter first visits the shard
     /// of partition 0, and goes on to the plain name only if that partition does not exist. All
     /// letters take the same hops, which keeps their order.
-    fn route_letter(&mut self, token: u64, letter: Box<Letter>) {
-        if let Some(mut letter) = self.backend.send_letter(token, letter) {
-            letter.topic.push_str(FIRST_PARTITION);
-            self.forward_letter(self.shared.index, token, letter, LetterHop::FirstPartition);
+    fn route_letter(&mut self, token: u64, letters: Box<Letters>) {
+        if let Some(mut letters) = self.backend.send_letter(token, letters) {
+            letters.topic.push_str(FIRST_PARTITION);
+            self.forward_letter(self.shared.index, token, letters, LetterHop::FirstPartition);
         }
     }
 
-    fn forward_letter(&mut self, origin: u32, token: u64, letter: Box<Letter>, hop: LetterHop) {
-        let owner = self.routes.shard_of(&letter.topic);
+    fn forward_letter(&mut self, origin: u32, token: u64, letters: Box<Letters>, hop: LetterHop) {
+        let owner = self.routes.shard_of(&letters.topic);
         let item = Redirected::DeadLetter {
             origin,
             token,
-            letter,
+            letters,
             hop,
         };
         self.outbox.send(owner, PeerMessage::Redirected(item));
     }
 
-    /// Handles a letter whose topic would belong to this shard.
+    /// Handles letters whose topic would belong to this shard.
     #[cold]
     pub(super) fn receive_letter(
         &mut self,
         origin: u32,
         token: u64,
-        mut letter: Box<Letter>,
+        mut letters: Box<Letters>,
         hop: LetterHop,
         now: Now,
     ) {
-        if hop == LetterHop::FirstPartition && !self.broker.has_topic(&letter.topic) {
-            (letter.topic).truncate(letter.topic.len() - FIRST_PARTITION.len());
-            return self.forward_letter(origin, token, letter, LetterHop::Named);
+        if hop == LetterHop::FirstPartition && !self.broker.has_topic(&letters.topic) {
+            (letters.topic).truncate(letters.topic.len() - FIRST_PARTITION.len());
+            return self.forward_letter(origin, token, letters, LetterHop::Named);
         }
-        let request = Request::Shard(ShardOp::DeadLetter(letter));
+        let request = Request::Shard(ShardOp::DeadLetter(letters));
         match self.take_name(&request) {
             Ok(topic) => {
                 let pending = Pending::DeadLetter {
@@ -96,7 +99,7 @@ impl Shard {
     }
 
     #[cold]
-    pub(super) fn on_letter_reply(&mut self, token: u64, stored: Result<(), String>, now: Now) {
+    pub(super) fn on_letter_reply(&mut self, token: u64, stored: Result<usize, String>, now: Now) {
         if let Err(error) = &stored {
             self.shared.monitor.report(
                 FailureKind::DeadLetterFailed,
@@ -110,25 +113,35 @@ impl Shard {
 }
 
 /// After a crash or a timeout the program has seen no error, so this line may be its only notice.
-fn log_letter(letter: &Letter) {
-    let property = |name| {
-        Properties::of(&letter.properties)
-            .get(name)
-            .unwrap_or_default()
-    };
-    let (position, _partition) = property("ORIGIN_MESSAGE_ID")
-        .rsplit_once(':')
-        .unwrap_or_default();
-    let line = format_args!(
-        "subscription {:?} of topic {:?} gives up entry {position} ({}), and moves it to {:?}",
-        property("REAL_SUBSCRIPTION"),
-        property("REAL_TOPIC"),
-        property("PELTON_REASON"),
-        letter.topic
-    );
+fn log_letter(letter: &Letter, topic: &str) {
+    let line = GivenUp { letter, topic };
     // A feed that is late misses many deadlines, whose lines would hide those of failed jobs.
-    match property("PELTON_REASON") {
-        "deadline" => log!(once_a_minute WARN, "dead_letter", "{line}"),
+    match Properties::of(&letter.properties).get("PELTON_REASON") {
+        Some("deadline") => log!(once_a_minute WARN, "dead_letter", "{line}"),
         _ => log!(WARN, "dead_letter", "{line}"),
+    }
+}
+
+/// Reads a letter's properties only if its line is within the rate limit of the log.
+struct GivenUp<'a> {
+    letter: &'a Letter,
+    topic: &'a str,
+}
+
+impl fmt::Display for GivenUp<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = Properties::of(&self.letter.properties);
+        let property = |name| all.get(name).unwrap_or_default();
+        let (position, _partition) = property("ORIGIN_MESSAGE_ID")
+            .rsplit_once(':')
+            .unwrap_or_default();
+        write!(
+            f,
+            "subscription {:?} of topic {:?} gives up entry {position} ({}), and moves it to {:?}",
+            property("REAL_SUBSCRIPTION"),
+            property("REAL_TOPIC"),
+            property("PELTON_REASON"),
+            self.topic
+        )
     }
 }

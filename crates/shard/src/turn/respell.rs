@@ -11,7 +11,7 @@ impl Shard {
     pub(super) fn respell_item(&self, item: &mut Redirected) {
         match item {
             Redirected::Control(item) => self.respell_control(&mut item.control),
-            Redirected::DeadLetter { letter, .. } => self.respell(&mut letter.topic),
+            Redirected::DeadLetter { letters, .. } => self.respell(&mut letters.topic),
             Redirected::Data(_) => {}
         }
     }

@@ -117,7 +117,7 @@ impl Request {
     pub fn topic_name(&self) -> Option<&str> {
         match self {
             Request::Named(name, _) => Some(name),
-            Request::Shard(ShardOp::DeadLetter(letter)) => Some(&letter.topic),
+            Request::Shard(ShardOp::DeadLetter(letters)) => Some(&letters.topic),
             _ => None,
         }
     }

@@ -31,8 +31,8 @@ pub enum Reply {
     BacklogCount(Box<BacklogCount>),
     /// Some entries of a backlog or of the compacted view, in order. Damaged ones are left out.
     Entries(Box<Entries>),
-    /// The number of dead letters that were taken back.
-    Returned(usize),
+    /// The number of dead letters that were appended or taken back.
+    Letters(usize),
     /// A size.
     Bytes(u64),
     /// A number of entries, and their bytes.

@@ -3,7 +3,7 @@
 use pelton_flow::DispatchRate;
 
 use super::{Handling, NameChange, Needs};
-use crate::api::{CopyEnd, CopyHead, CopyId, Letter};
+use crate::api::{CopyEnd, CopyHead, CopyId, Letters};
 
 /// The operation of a [`crate::Request::Shard`].
 #[derive(Debug)]
@@ -21,9 +21,10 @@ pub enum ShardOp {
         /// In nanoseconds.
         until_ns: u64,
     },
-    /// Appends a dead letter, creating the topic if necessary. Replies once it is stored, and synced
-    /// if both topics are durable. The sender finds the topic's shard.
-    DeadLetter(Box<Letter>),
+    /// Appends dead letters until one is refused, creating the topic if necessary. Replies with
+    /// [`crate::Reply::Letters`] once they are stored, and synced if both topics are durable, or fails if it
+    /// took none. The sender finds the topic's shard.
+    DeadLetter(Box<Letters>),
     /// Removes the records of these topics in one write, which commits their deletion. They may
     /// belong to any shard, and must be [prepared](crate::NamedOp::PrepareDelete).
     /// Each name comes with its [`amendments`](crate::FoundTopic::amendments).

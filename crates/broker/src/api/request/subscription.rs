@@ -69,7 +69,7 @@ pub enum SubscriptionOp {
         from: Option<Position>,
     },
     /// Appends dead letters for this subscription alone, up to the first that the topic refuses. Replies
-    /// with [`crate::Reply::Returned`] once they are synced or in a memory topic, or fails if it took none.
+    /// with [`crate::Reply::Letters`] once they are synced or in a memory topic, or fails if it took none.
     /// If the log has no room for the first, the request waits for that.
     TakeBack(Vec<Letter>),
     /// Acks dead letters that their source has taken back. Replies once that is as durable as the topic.

@@ -140,7 +140,9 @@ impl Subscription {
         cx: &mut Ctx,
     ) -> Result<(), OfferOutcome> {
         if !self.per_entry.history.is_empty() {
-            if self.members.kind().is_single() && self.per_entry.history.has_delayed_before(ordinal)
+            if (self.members.kind().is_single()
+                && self.per_entry.history.has_delayed_before(ordinal))
+                || self.per_entry.history.has_leaving_part(ordinal)
             {
                 return Err(OfferOutcome::Pending);
             }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use pelton_storage::{EntryBuf, Place};
 
-use super::letters::Letters;
-use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, Effect, TopicId};
+use super::letters::Copier;
+use crate::api::{AckSet, Chunk, ConsumerId, DeliveryId, TopicId};
 use crate::context::Ctx;
-use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
+use crate::dead_letter::{COPIES_PER_TURN, DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::observe::stats::Removal;
@@ -40,37 +40,89 @@ impl Subscriptions {
     #[cold]
     pub(crate) fn send_dead_letters(&mut self, cx: &mut Ctx) {
         cx.dead_letters.requeue_due(cx.now.mono_ns);
-        while let Some((token, entry)) = cx.dead_letters.peek() {
-            let outcome = self[entry.sub].send_letter(token, &entry, cx);
-            if let (SendOutcome::Obsolete, Some(chunk)) = (&outcome, entry.chunk) {
-                self[entry.sub].on_chunk_copied(chunk.message, cx);
+        let mut copies = 0;
+        while let Some(entry) = cx.dead_letters.peek().filter(|_| copies < COPIES_PER_TURN) {
+            let mut outcome = match entry.is_part && !self[entry.sub].keeps_letters() {
+                true => {
+                    self.end_part(&entry, Some(Removal::Rejected), cx);
+                    SendOutcome::Obsolete
+                }
+                false => self[entry.sub].send_letter(&entry, cx),
+            };
+            match (&outcome, entry.chunk) {
+                (SendOutcome::Copied(..), _) => copies += 1,
+                (SendOutcome::Waiting, _) => {}
+                _ if entry.is_part => {
+                    self.end_part(&entry, None, cx);
+                    outcome = SendOutcome::Obsolete;
+                }
+                (SendOutcome::Obsolete, Some(chunk)) => {
+                    self[entry.sub].on_chunk_copied(chunk.message, cx);
+                }
+                _ => {}
             }
-            if !cx.dead_letters.advance(token, outcome, cx.now.mono_ns) {
+            if !(cx.dead_letters).advance(outcome, cx.now.mono_ns, &mut cx.effects) {
                 break;
             }
         }
+        cx.dead_letters.send_open(&mut cx.effects);
     }
 
-    /// Returns the letter's source if that has to refuse sends from now on.
+    /// Returns the letters' source if that has to refuse sends from now on.
     pub(crate) fn on_dead_lettered(
         &mut self,
         token: u64,
-        stored: Result<(), String>,
+        stored: Result<usize, String>,
         cx: &mut Ctx,
     ) -> Option<TopicId> {
-        if let Err(error) = stored {
-            cx.dead_letters.fail(token, error, cx.now.mono_ns);
-        } else if let Some(entry) = cx.dead_letters.complete(token) {
-            cx.metrics.count(counter_of(entry.reason));
-            let (sub, ordinal) = (&mut self[entry.sub], entry.ordinal);
-            if let Some(chunk) = entry.chunk {
-                sub.on_chunk_copied(chunk.message, cx);
-            } else if sub.cursor.state(ordinal) == State::DeadLettering {
-                sub.discard(ordinal..ordinal + 1, Removal::DeadLettered, cx);
+        let entries = match stored {
+            Ok(count) => cx.dead_letters.complete(token, count),
+            Err(error) => {
+                let parts = cx.dead_letters.fail(token, &error, cx.now.mono_ns);
+                parts.iter().for_each(|it| self.end_part(it, None, cx));
+                return None;
             }
-            return (cx.dead_letters.is_gate_closed(entry.sub)).then_some(sub.info.topic.id);
+        };
+        let id = entries.first()?.sub;
+        let is_whole = |it: &DeadEntry| it.chunk.is_none() && !it.is_part;
+        for run in entries.chunk_by(|a, b| is_whole(a) && is_whole(b) && a.ordinal + 1 == b.ordinal)
+        {
+            run.iter()
+                .for_each(|it| cx.metrics.count(counter_of(it.reason)));
+            let (sub, first) = (&mut self[id], &run[0]);
+            if let Some(chunk) = first.chunk {
+                sub.on_chunk_copied(chunk.message, cx);
+            } else if first.is_part {
+                self.end_part(first, Some(Removal::DeadLettered), cx);
+            } else {
+                let ordinals = first.ordinal..first.ordinal + run.len() as u64;
+                let copied = (sub.cursor.window()).runs(ordinals, |it| it == State::DeadLettering);
+                for ordinals in Vec::from_iter(copied) {
+                    sub.per_entry.forget_dead(ordinals.clone());
+                    sub.discard(ordinals, Removal::DeadLettered, cx);
+                }
+            }
         }
-        None
+        // Further copies may have waited for this reply, and need a turn.
+        self[id].schedule(cx);
+        (cx.dead_letters.is_gate_closed(id)).then_some(self[id].info.topic.id)
+    }
+
+    /// Lets a batch be delivered again: without its [rejected messages](super::rejected) if they are
+    /// removed for a `cause`, and else with them.
+    fn end_part(&mut self, entry: &DeadEntry, cause: Option<Removal>, cx: &mut Ctx) {
+        let (sub, ordinal) = (&mut self[entry.sub], entry.ordinal);
+        if let Some((part, cause)) = sub.per_entry.history.end_part(ordinal).zip(cause) {
+            let (set, acked) = part.remove_from(sub.cursor.partial(ordinal));
+            if set.left() == 0 {
+                sub.discard(ordinal..ordinal + 1, cause, cx);
+            } else if acked > 0 {
+                let before = sub.stats.acked();
+                sub.ack_part(ordinal, set, acked, cx);
+                sub.stats.reclassify_acks(before, cause, cx.now.wall_ms);
+            }
+        }
+        sub.schedule(cx);
     }
 }
 
@@ -115,6 +167,7 @@ impl Subscription {
             reason,
             policy: Arc::clone(&self.policy),
             chunk: None,
+            is_part: false,
         };
         match self.per_entry.chunks.message_of(ordinal) {
             Some(message) => self.dead_letter_message(message, &entry, cx),
@@ -123,10 +176,18 @@ impl Subscription {
         self.schedule(cx);
     }
 
-    fn send_letter(&mut self, token: u64, entry: &DeadEntry, cx: &mut Ctx) -> SendOutcome {
+    fn send_letter(&mut self, entry: &DeadEntry, cx: &mut Ctx) -> SendOutcome {
         let ordinal = entry.ordinal;
-        if self.cursor.state(ordinal) != State::DeadLettering {
+        let part = self.per_entry.history.leaving_part(ordinal);
+        if entry.is_part {
+            if part.is_none_or(|it| it.unacked(self.cursor.partial(ordinal)).left() == 0) {
+                return SendOutcome::Obsolete;
+            }
+        } else if self.cursor.state(ordinal) != State::DeadLettering {
             return SendOutcome::Obsolete; // Acked in the meantime.
+        } else if part.is_some() {
+            // The reply to that copy decides which messages are left for this one.
+            return SendOutcome::Waiting;
         }
         let Some((block, at, _)) = cx.log.run(self.slot(), ordinal, 1) else {
             match cx.log.locate(self.slot(), ordinal) {
@@ -157,23 +218,21 @@ impl Subscription {
         }
         // A refused copy is retried after later ones, and clients discard chunks that are out of order.
         if entry.chunk.is_some()
-            && let Some(wait) = cx
-                .dead_letters
-                .wait_for_earlier(token, entry.sub, cx.now.mono_ns)
+            && let Some(wait) = cx.dead_letters.wait_for_earlier(cx.now.mono_ns)
         {
             return wait;
         }
-        let mut letter = self.letters().copy_of(entry, &block, at);
-        letter.source = Some(cx.dead_letters.gate_of(entry.sub));
-        if crate::api::may_be_same_topic(&letter.topic, &self.info.topic.name) {
-            return SendOutcome::Refused(
-                "it is the entry's own topic, which would loop: configure another",
-            );
+        let copy = self.letters().copy_of(entry, &block, at);
+        if cx.dead_letters.can_join(entry, &copy) {
+            return SendOutcome::Copied(copy, None);
         }
-        let bytes = (letter.body.len() + letter.properties.len()) as u64;
-        let letter = Box::new(letter);
-        cx.effects.push_back(Effect::DeadLetter { token, letter });
-        SendOutcome::Sent(bytes)
+        let group = (self.letters()).group_for(entry, cx.dead_letters.gate_of(entry.sub));
+        match crate::api::may_be_same_topic(&group.topic, &self.info.topic.name) {
+            true => SendOutcome::Refused(
+                "it is the entry's own topic, which would loop: configure another",
+            ),
+            false => SendOutcome::Copied(copy, Some(Box::new(group))),
+        }
     }
 
     /// Acks the messages of a dead letter that were acked in its original batch, or the placeholders of a
@@ -203,8 +262,8 @@ impl Subscription {
         true
     }
 
-    pub(in crate::subscription) fn letters(&self) -> Letters<'_> {
-        Letters {
+    pub(in crate::subscription) fn letters(&self) -> Copier<'_> {
+        Copier {
             info: &self.info,
             policy: &self.policy,
             members: &self.members,

@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
+use pelton_ordered::OrderedMap;
 use pelton_storage::{Attempts, Position, Running};
 
 use super::errors::LastErrors;
 use super::records::{Due, Record, Records};
+use super::rejected::RejectedPart;
 use super::timers::Timers;
 use crate::api::{Limits, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
@@ -39,6 +41,8 @@ pub(crate) struct Redeliveries {
     errors: Option<Box<LastErrors>>,
     /// Present once an entry has had a delay.
     timers: Option<Box<Timers>>,
+    /// Present while a batch has one. That batch also has a history.
+    rejected: Option<Box<OrderedMap<u64, RejectedPart>>>,
 }
 
 impl Redeliveries {
@@ -82,14 +86,24 @@ impl Redeliveries {
         attempts.nacks.max(attempts.deliveries)
     }
 
-    /// Returns the failed deliveries of an entry that becomes a dead letter.
-    pub(super) fn final_attempts(&self, ordinal: u64, reason: DeadReason) -> u32 {
+    /// Returns the redelivery count and the failed deliveries of an entry that becomes a dead letter.
+    pub(super) fn final_counts(
+        &self,
+        ordinal: u64,
+        reason: DeadReason,
+        members: &Members,
+    ) -> (u32, u32) {
         let attempts = self.attempts(ordinal);
         // A reject, or a nack beyond the limit, ends an entry before that attempt is counted.
         let is_last_uncounted = reason == DeadReason::Rejected
             || (reason == DeadReason::MaxRedeliveries && attempts.lone_crashes == 0);
-        let counted = self.used_attempts(ordinal);
-        counted.saturating_add(is_last_uncounted.into())
+        let counted = attempts.nacks.max(attempts.deliveries);
+        let count = if members.has_retries() {
+            attempts.nacks
+        } else {
+            0
+        };
+        (count, counted.saturating_add(is_last_uncounted.into()))
     }
 
     /// Returns the stored hash of the key of an entry that has waited for a delay.
@@ -106,10 +120,18 @@ impl Redeliveries {
 
     pub(crate) fn forget(&mut self, ordinal: u64) {
         if self.has_any_in(&(ordinal..ordinal + 1)) {
-            self.errors.iter_mut().for_each(|it| it.remove(ordinal));
             self.disarm(ordinal);
-            self.records.remove(ordinal);
+            self.forget_all(ordinal..ordinal + 1);
         }
+    }
+
+    /// None of the entries may wait for a delay.
+    pub(crate) fn forget_all(&mut self, ordinals: Range<u64>) {
+        for ordinal in ordinals.clone() {
+            self.errors.iter_mut().for_each(|it| it.remove(ordinal));
+            self.take_part(ordinal);
+        }
+        self.records.remove(ordinals);
     }
 
     /// Gives a chunk that does not wait the counts and the delay of the first chunk of its message.
@@ -229,6 +251,56 @@ impl Redeliveries {
     pub(super) fn set_error(&mut self, ordinal: u64, text: &str) {
         self.track(ordinal);
         self.errors.get_or_insert_default().set(ordinal, text);
+    }
+}
+
+/// The [rejected messages](super::rejected) of batches.
+impl Redeliveries {
+    pub(super) fn reject_message(&mut self, ordinal: u64, index: u32, batch_messages: u32) {
+        self.track(ordinal);
+        let part = self.rejected.get_or_insert_default().entry(ordinal);
+        (part.or_insert_with(|| RejectedPart::new(batch_messages))).add(index);
+    }
+
+    /// Must be called when an entry returns, before that attempt is counted. Returns whether it has rejected
+    /// messages that need a dead letter of their own.
+    pub(super) fn begin_part(&mut self, ordinal: u64, is_dead: bool, members: &Members) -> bool {
+        if self.part(ordinal).is_none_or(RejectedPart::is_leaving) {
+            return false;
+        }
+        let counts = self.final_counts(ordinal, DeadReason::Rejected, members);
+        let Some(mut part) = self.take_part(ordinal).filter(|_| !is_dead) else {
+            return false;
+        };
+        part.leave(counts);
+        self.rejected.get_or_insert_default().insert(ordinal, part);
+        true
+    }
+
+    /// Returns the messages of a batch whose dead letter is not stored yet.
+    pub(super) fn leaving_part(&self, ordinal: u64) -> Option<&RejectedPart> {
+        self.part(ordinal).filter(|it| it.is_leaving())
+    }
+
+    #[inline]
+    pub(crate) fn has_leaving_part(&self, ordinal: u64) -> bool {
+        self.rejected.is_some() && self.leaving_part(ordinal).is_some()
+    }
+
+    /// Removes the [`Redeliveries::leaving_part`].
+    pub(super) fn end_part(&mut self, ordinal: u64) -> Option<RejectedPart> {
+        self.leaving_part(ordinal)?;
+        self.take_part(ordinal)
+    }
+
+    fn part(&self, ordinal: u64) -> Option<&RejectedPart> {
+        self.rejected.as_ref()?.get(&ordinal)
+    }
+
+    fn take_part(&mut self, ordinal: u64) -> Option<RejectedPart> {
+        let part = self.rejected.as_mut()?.remove(&ordinal);
+        self.rejected.take_if(|it| it.is_empty());
+        part
     }
 }
 
@@ -362,10 +434,12 @@ impl Redeliveries {
     }
 
     /// Returns whether an entry must not be delivered because of what was stored before a restart: it
-    /// has to wait for the rest of a delay, or to become a dead letter.
+    /// has to wait for the rest of a delay, or to become a dead letter. A batch also waits for the dead letter
+    /// of its rejected messages.
     pub(crate) fn is_withheld(&self, ordinal: u64) -> bool {
         (self.records.get(ordinal))
             .is_some_and(|it| it.has_restored_delay || it.attempts.dead.is_some())
+            || self.has_leaving_part(ordinal)
     }
 
     #[inline]

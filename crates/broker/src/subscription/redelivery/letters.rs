@@ -1,10 +1,12 @@
 //! Builds the copies that go to a dead-letter topic, and explains why one is not stored.
 
+use std::fmt::Write as _;
+
 use pelton_storage::EntryBuf;
 
 use crate::api::{
-    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, Policy, Properties, Reason, Why,
-    push_property,
+    ATTEMPTS_PROPERTY, AckSet, Chunk, ERROR_PROPERTY, Letter, Letters, Policy, Properties, Reason,
+    SourceGate, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::DeadEntry;
@@ -15,8 +17,11 @@ use crate::subscription::dispatch::reads::read_failed;
 use crate::subscription::members::Members;
 use crate::subscription::per_entry::PerEntry;
 
+/// Room for the properties that every copy gets, apart from the names of its origin.
+const PROPERTIES_BYTES: usize = 176;
+
 /// The parts of a subscription that describe its dead letters.
-pub(in crate::subscription) struct Letters<'a> {
+pub(in crate::subscription) struct Copier<'a> {
     pub(super) info: &'a SubInfo,
     pub(super) policy: &'a Policy,
     pub(super) members: &'a Members,
@@ -24,13 +29,27 @@ pub(in crate::subscription) struct Letters<'a> {
     pub(super) per_entry: &'a PerEntry,
 }
 
-impl Letters<'_> {
+impl Copier<'_> {
+    /// Returns an empty group for the topic of an entry's copy.
+    pub(super) fn group_for(&self, entry: &DeadEntry, source: SourceGate) -> Letters {
+        let policy = self.policy.dead_letter_policy(&entry.policy);
+        Letters {
+            topic: self.info.dead_letter_topic(self.policy, &entry.policy),
+            durability: self.info.topic.durability,
+            initial_subscription: policy.initial_subscription,
+            source: Some(source),
+            ..Letters::default()
+        }
+    }
+
     /// Builds the copy, with properties that identify its origin.
     pub(super) fn copy_of(&self, entry: &DeadEntry, block: &EntryBuf, at: u32) -> Letter {
         let (ordinal, reason) = (entry.ordinal, entry.reason);
         let (origin_topic, meta) = (&self.info.topic, block.meta(at));
-        let policy = self.policy.dead_letter_policy(&entry.policy);
-        let mut properties = Vec::new();
+        let (history, unacked) = (&self.per_entry.history, self.cursor.partial(ordinal));
+        let part = history.leaving_part(ordinal).filter(|_| entry.is_part);
+        let names = origin_topic.name.len() + self.info.name.len();
+        let mut properties = Vec::with_capacity(PROPERTIES_BYTES + names);
         if let Some((chunk, copy)) = Chunk::at(block, at).zip(entry.chunk) {
             let message = copy.name;
             properties.extend(Chunk { message, ..chunk }.properties());
@@ -41,24 +60,22 @@ impl Letters<'_> {
         let partition = origin_topic
             .partition()
             .map_or(-1, |(_, number)| i64::from(number));
-        let origin = format!("{}:{partition}", meta.position);
-        add("ORIGIN_MESSAGE_ID", &origin);
+        let mut text = String::with_capacity(48);
+        let _ = write!(text, "{}:{partition}", meta.position);
+        add("ORIGIN_MESSAGE_ID", &text);
         add("PELTON_REASON", reason.name());
-        let count = self.per_entry.history.count(ordinal, self.members);
-        add("PELTON_REDELIVERY_COUNT", &count.to_string());
-        let attempts = self.per_entry.history.final_attempts(ordinal, reason);
+        let (count, attempts) = (part.and_then(|it| it.counts()))
+            .unwrap_or_else(|| history.final_counts(ordinal, reason, self.members));
+        text.clear();
+        let _ = write!(text, "{count}");
+        add("PELTON_REDELIVERY_COUNT", &text);
         if attempts != count.saturating_add(1) {
             add(ATTEMPTS_PROPERTY, &attempts.to_string());
         }
-        if let Some(error) = self
-            .per_entry
-            .history
-            .errors()
-            .and_then(|it| it.get(ordinal))
-        {
+        if let Some(error) = history.errors().and_then(|it| it.get(ordinal)) {
             add(ERROR_PROPERTY, error);
         }
-        if let Some(mut set) = self.cursor.partial(ordinal).cloned() {
+        if let Some(mut set) = part.map(|it| it.unacked(unacked)).or(unacked.cloned()) {
             // The batch may have been thinned since its delivery.
             if let Some(stored) = AckSet::of_letter(meta.messages, block.properties(at)) {
                 set.merge(stored.words());
@@ -75,19 +92,15 @@ impl Letters<'_> {
             }
         }
         Letter {
-            topic: self.info.dead_letter_topic(self.policy, &entry.policy),
-            durability: origin_topic.durability,
-            initial_subscription: policy.initial_subscription,
             messages: meta.messages,
             key_hash: meta.key_hash,
             properties,
             body: block.body(at).to_vec(),
             encoding: meta.encoding,
-            source: None,
         }
     }
 
-    /// Describes the oldest copy that could not be read or appended.
+    /// Describes a copy that could not be read or appended.
     pub(in crate::subscription) fn reason(&self, cx: &Ctx) -> Option<Reason> {
         cx.dead_letters
             .pending(self.info.id)

@@ -16,6 +16,7 @@ pub(super) mod overtaken;
 pub(super) mod probation;
 mod ranges;
 mod records;
+mod rejected;
 pub(super) mod release;
 pub(super) mod replay;
 mod status;
@@ -24,6 +25,8 @@ mod timeout;
 mod timers;
 pub(super) mod timing;
 
+use std::sync::Arc;
+
 use pelton_flow::Received;
 use pelton_metrics::Counter;
 use pelton_storage::Log;
@@ -31,7 +34,7 @@ use pelton_storage::Log;
 use self::timing::Timing;
 
 use crate::context::Ctx;
-use crate::dead_letter::DeadReason;
+use crate::dead_letter::{DeadEntry, DeadReason};
 use crate::ids::Port;
 use crate::keys::Wait;
 use crate::subscription::deliveries::{ALL, Exit};
@@ -141,6 +144,16 @@ impl Subscription {
             _ => (cx.consumers[port].attempt_limits(&self.policy))
                 .and_then(|limits| self.per_entry.history.check_limits(ordinal, why, limits)),
         };
+        if (self.per_entry.history).begin_part(ordinal, dead.is_some(), &self.members) {
+            cx.dead_letters.push(DeadEntry {
+                sub: self.info.id,
+                ordinal,
+                reason: DeadReason::Rejected,
+                policy: Arc::clone(&self.policy),
+                chunk: None,
+                is_part: true,
+            });
+        }
         if let Some(reason) = dead {
             // The entry is acked only once its copy is durable, which a flush of acks does not wait
             // for. This record keeps a crash in between from giving the entry another attempt.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use pelton_ordered::{OrderedMap, OrdinalMap};
-use pelton_storage::Attempts;
+use pelton_storage::{Attempts, DeadReason};
 
 /// When the last delay of an entry ends, or has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +45,10 @@ const HAS_RESTORED_DELAY: u8 = 1 << 6;
 /// Its attempts are in [`Records::unusual`].
 const IS_UNUSUAL: u8 = 1 << 7;
 
+/// The values of [`Packed::releases`] above this one stand for the reasons of a dead letter, which is
+/// not released again.
+const RELEASES_MAX: u8 = u8::MAX - DeadReason::ALL.len() as u8;
+
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(2))]
 struct Packed {
@@ -69,7 +73,10 @@ impl Packed {
             key_hash: record.key_hash.unwrap_or(0),
             nacks: record.attempts.nacks as u8,
             deliveries: record.attempts.deliveries as u8,
-            releases: record.releases,
+            releases: match record.attempts.dead {
+                Some(reason) => RELEASES_MAX + reason as u8,
+                None => record.releases.min(RELEASES_MAX),
+            },
             flags: kind
                 | flag(HAS_KEY_HASH, record.key_hash.is_some())
                 | flag(IS_WAITING, record.is_waiting)
@@ -89,6 +96,8 @@ impl Packed {
         Attempts {
             nacks: self.nacks.into(),
             deliveries: self.deliveries.into(),
+            dead: (DeadReason::ALL.into_iter())
+                .find(|&it| self.releases == RELEASES_MAX + it as u8),
             ..Attempts::default()
         }
     }
@@ -150,7 +159,9 @@ impl Records {
             is_retry: packed.has(IS_RETRY),
             is_stored: packed.has(IS_STORED),
             has_restored_delay: packed.has(HAS_RESTORED_DELAY),
-            releases: packed.releases,
+            releases: Some(packed.releases)
+                .filter(|&it| it <= RELEASES_MAX)
+                .unwrap_or(0),
         }
     }
 
@@ -172,9 +183,9 @@ impl Records {
         result
     }
 
-    pub(super) fn remove(&mut self, ordinal: u64) {
-        self.unusual.remove(&ordinal);
-        self.packed.remove(ordinal..ordinal + 1);
+    pub(super) fn remove(&mut self, ordinals: Range<u64>) {
+        ordinals.clone().for_each(|it| _ = self.unusual.remove(&it));
+        self.packed.remove(ordinals);
     }
 
     pub(super) fn range(&self, ordinals: Range<u64>) -> impl Iterator<Item = (u64, Record)> {
@@ -219,5 +230,13 @@ mod tests {
                 (Some(record), unusual)
             );
         }
+        for reason in DeadReason::ALL {
+            record.attempts.dead = Some(reason);
+            records.set(7, &record);
+            assert_eq!((records.get(7), records.unusual.len()), (Some(record), 0));
+        }
+        (record.attempts.dead, record.releases) = (None, u8::MAX);
+        records.set(7, &record);
+        assert_eq!(records.get(7).unwrap().attempts.dead, None);
     }
 }

@@ -64,6 +64,13 @@ impl Subscription {
                 }
             }
             DeliveryOp::Late => {}
+            DeliveryOp::RejectMessage(index) => {
+                if is_current()
+                    && let Some(all) = cx.log.messages(self.slot(), ordinal)
+                {
+                    self.per_entry.history.reject_message(ordinal, index, all);
+                }
+            }
             // Nothing has kept the entry while the application had it.
             DeliveryOp::Reject
                 if !((self.info.durable && self.info.topic.has_backlog()) || is_current()) =>

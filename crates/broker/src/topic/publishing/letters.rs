@@ -1,29 +1,31 @@
 //! Appends dead letters, and those that are returned to their source.
 
 use pelton_metrics::Warning;
-use pelton_storage::{NewEntry, Refused, SubKey, Ticket};
+use pelton_storage::{NewEntry, Refused, SubKey};
 
 use super::appends::Added;
-use crate::api::{AckSet, Chunk, Letter, RequestError, Resource, SendFallback, TopicId};
+use crate::api::{
+    AckSet, Chunk, Letter, RequestError, Resource, SendFallback, SourceGate, TopicId,
+};
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
-use crate::topic::Topics;
 use crate::topic::shares::{Origin, Verdict};
+use crate::topic::{Topic, Topics};
 
 impl Topics {
-    /// Appends a letter from another topic to the topic `id`. Returns the commit that will contain it, and
-    /// its acks by the subscriptions in `skipping`. Returns `None` if it has to wait until the log reports room.
+    /// Appends a letter from another topic to the topic `id`, with its acks by the subscriptions in `skipping`.
+    /// Returns false if it has to wait until the log reports room.
     pub(crate) fn append_letter(
         &mut self,
         id: TopicId,
-        (letter, skipping): (&Letter, &[SubKey]),
+        (letter, source, skipping): (&Letter, Option<&SourceGate>, &[SubKey]),
         subs: &mut Subscriptions,
         cx: &mut Ctx,
-    ) -> Result<Option<Ticket>, RequestError> {
-        let refuse = |why| {
+    ) -> Result<bool, RequestError> {
+        let refuse = |topic: &Topic, why| {
             Err(RequestError::not_possible(
                 Resource::Topic,
-                &letter.topic,
+                &topic.info.name,
                 why,
             ))
         };
@@ -35,7 +37,7 @@ impl Topics {
         let is_owed = (topic.gate.turns.as_ref()).is_some_and(|it| it.owes_letter(end));
         if chunk.is_none_or(|it| it.id == 0) && topic.check_quota(subs, cx).is_some() && !is_owed {
             (topic.gate.turns.get_or_insert_default()).on_letter(false, end);
-            return refuse("is at its backlog quota: the append will be retried");
+            return refuse(topic, "is at its backlog quota: the append will be retried");
         }
         let mut entry = NewEntry {
             body: &letter.body,
@@ -61,7 +63,10 @@ impl Topics {
         if appended == Err(Refused::NoMemory) && !topic.is_stored() {
             match self.make_room(id, &entry, Origin::Output, subs, cx) {
                 Verdict::ViewFull => {
-                    return refuse("has a full compacted view: the append will be retried");
+                    return refuse(
+                        &self[id],
+                        "has a full compacted view: the append will be retried",
+                    );
                 }
                 Verdict::Waits(_) if !is_owed => {
                     (self[id].gate.turns.get_or_insert_default()).on_letter(false, end);
@@ -81,10 +86,12 @@ impl Topics {
                     error: String::new(),
                 });
             }
-            Err(Refused::TooLarge) => return refuse("cannot hold an entry of that size"),
-            Err(Refused::NoMemory) if self[id].is_stored() => return Ok(None),
+            Err(Refused::TooLarge) => {
+                return refuse(&self[id], "cannot hold an entry of that size");
+            }
+            Err(Refused::NoMemory) if self[id].is_stored() => return Ok(false),
             Err(Refused::NoMemory | Refused::DiskFull | Refused::NoDisk) => {
-                return refuse("has no room now: the append will be retried");
+                return refuse(&self[id], "has no room now: the append will be retried");
             }
         };
         let (topic, entry, has_id) = (&mut self[id], &entry, false);
@@ -99,7 +106,7 @@ impl Topics {
         if let Some(turns) = &mut topic.gate.turns {
             turns.on_letter(true, end);
         }
-        if let Some(source) = letter.source.as_ref().filter(|_| !topic.is_stored()) {
+        if let Some(source) = source.filter(|_| !topic.is_stored()) {
             let (bytes, limit) = (
                 pelton_storage::buffer_bytes(entry.payload_bytes()),
                 cx.log.backlog_max(),
@@ -108,7 +115,7 @@ impl Topics {
                 self.count_unread_letters(subs, cx);
             }
         }
-        Ok(Some(appended.ticket))
+        Ok(true)
     }
 
     /// Counts the dead letters in memory that subscriptions without a consumer keep.

@@ -259,7 +259,7 @@ impl Acker {
     }
 
     pub(in crate::consumer) fn apply(&self, delivery: DeliveryId, op: DeliveryOp) {
-        if !matches!(op, DeliveryOp::Extend(_)) {
+        if !matches!(op, DeliveryOp::Extend(_) | DeliveryOp::RejectMessage(_)) {
             self.end_job(|it| it == delivery.ordinal, JobEnd::Settled);
         }
         self.push(Data::new(self.id, delivery.with(op)));

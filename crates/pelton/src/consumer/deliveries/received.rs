@@ -24,9 +24,9 @@ use crate::port::{AckSet, Data, Delay, DeliveryOp, Settlement};
 ///
 /// # Batches
 /// An ack covers only this message, and takes effect at once. The other outcomes take effect when
-/// every message of the batch is settled, and apply to all of its unacknowledged messages together.
-/// If they differ, the order of precedence is nack, postpone, release, drop and reject, so no message is
-/// discarded because another was rejected. The batch waits for the longest delay that was asked for.
+/// every message of the batch is settled. The rejected messages then become a dead letter, and the others that
+/// are unacknowledged come again together. If their outcomes differ, the order of precedence is nack, postpone,
+/// release and drop. They wait for the longest delay that was asked for.
 ///
 /// On an ordered subscription, the messages that have not been received yet follow the retry. They belong
 /// to its entry, and so become a dead letter with it after the last attempt.
@@ -335,6 +335,11 @@ impl ReceivedMessage {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reject(mut self) {
+        if self.is_in_batch() {
+            // The batch may be retried for another message, and the shard then leaves this one out.
+            let Unsettled { held, index, .. } = self.unsettled();
+            (held.acker()).apply_again_if_moved(held.id(), DeliveryOp::RejectMessage(*index));
+        }
         self.settle(REJECT, Delay(0));
     }
 

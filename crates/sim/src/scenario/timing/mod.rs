@@ -12,7 +12,7 @@ use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::storage::{Durability, Encoding, Options as LogOptions, Position};
 use pelton_broker::{
     Backoff, ConsumerOp, DeadLetter, DeadlineAction, Delay, DeliveryId, DeliveryOp,
-    InitialPosition, KeyShared, Letter, Now, OpenProducer, Outcome, Policy, ProducerId, Publish,
+    InitialPosition, KeyShared, Letters, Now, OpenProducer, Outcome, Policy, ProducerId, Publish,
     Refusal, Reply, Request, RequestError, Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
     update,
 };
@@ -55,7 +55,7 @@ struct World {
     refusals_due: u32,
     consumers: [Option<Consumer>; CONSUMERS],
     /// Dead letters in flight.
-    letters: VecDeque<(u64, Box<Letter>)>,
+    letters: VecDeque<(u64, Box<Letters>)>,
     /// Number of upcoming dead letters to reject.
     refused: u32,
     last_request: u64,
@@ -369,15 +369,18 @@ impl World {
             self.core.disk_done(done, self.now);
         } else if let Some(done) = self.meta.complete(0) {
             self.core.meta_done(done, self.now);
-        } else if let Some((token, letter)) = self.letters.pop_front() {
+        } else if let Some((token, mut letters)) = self.letters.pop_front() {
             if self.refused > 0 {
                 self.refused -= 1;
-                self.core.dead_lettered(token, false, self.now);
+                self.core.dead_lettered(token, 0, self.now);
             } else {
-                let number = rules::number_of(&letter.body);
-                self.ask(Request::Shard(ShardOp::DeadLetter(letter)))?;
-                self.rules.copied(number);
-                self.core.dead_lettered(token, true, self.now);
+                // A topic can refuse the rest of a group.
+                letters.all.truncate(1 + pick % 4);
+                let numbers = letters.all.iter().map(|it| rules::number_of(&it.body));
+                let numbers = Vec::from_iter(numbers);
+                self.ask(Request::Shard(ShardOp::DeadLetter(letters)))?;
+                numbers.iter().for_each(|&it| self.rules.copied(it));
+                self.core.dead_lettered(token, numbers.len(), self.now);
             }
         }
         self.pump()
@@ -455,9 +458,11 @@ impl World {
                     self.rules.stored(u64::from(receipts.count), self.now);
                 }
                 Output::Reply(id, reply) => self.replies.push((id, reply)),
-                Output::Letter(token, letter) => {
-                    self.rules.check_dead_letter(&letter, self.now)?;
-                    self.letters.push_back((token, letter));
+                Output::Letter(token, letters) => {
+                    for letter in &letters.all {
+                        self.rules.check_dead_letter(letter, self.now)?;
+                    }
+                    self.letters.push_back((token, letters));
                 }
                 Output::Write(..) => {}
                 other => return ensure("nobody asked", false, || format!("{other:?}")),

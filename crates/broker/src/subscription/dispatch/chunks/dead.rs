@@ -70,6 +70,7 @@ impl Chunks {
                 reason: *reason,
                 policy: Arc::clone(policy),
                 chunk: Some(ChunkCopy { message: key, name }),
+                is_part: false,
             });
         }
         if let Some(message) = self.messages.get_mut(key) {

@@ -47,10 +47,20 @@ pub enum Fetch {
     Started,
     /// No read buffer is free, or too many reads are in flight. Retry after [`LogEvent::Room`].
     NoBuffer,
+    /// The topic has its share of the reads in flight. [`LogEvent::Fetched`] and [`LogEvent::Room`] follow.
+    TopicBusy,
     /// The entry is being read.
     AlreadyReading,
     /// The entry is in memory, absent, in backoff or damaged.
     NotNeeded,
+}
+
+impl Fetch {
+    /// Returns whether the read has to be asked for again.
+    #[must_use]
+    pub fn is_refused(self) -> bool {
+        matches!(self, Fetch::NoBuffer | Fetch::TopicBusy)
+    }
 }
 
 /// A change in the log that the broker must handle.

@@ -55,6 +55,8 @@ pub struct Options {
     pub read_buffer_bytes: u32,
     /// Bytes in flight at which no further read starts.
     pub reads_in_flight_bytes: u64,
+    /// Whether reads and commits use one device, so that reads have to give way.
+    pub shares_device: bool,
     /// Limit on the bytes of entries that wait for the write or sync that their topic needs. Up to three
     /// times as many bytes of `Written` topics may be unsynced besides. Small segments lower both limits.
     pub gather_bytes_max: u64,
@@ -128,6 +130,7 @@ impl Default for Options {
             read_buffers: 64,
             read_buffer_bytes: 256 << 10,
             reads_in_flight_bytes: 64 << 20,
+            shares_device: true,
             gather_bytes_max: 8 << 20,
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,

@@ -594,6 +594,7 @@ impl Store {
         demand: Demand,
         topics: &mut Topics,
     ) -> Fetch {
+        self.fetcher.give_way(self.writer.waiting_bytes());
         self.fetcher
             .fetch(slot, ordinal, demand, topics, &mut self.io)
     }
@@ -604,9 +605,21 @@ impl Store {
         ordinal: u64,
         bytes: u64,
         topics: &mut Topics,
-    ) {
+    ) -> u64 {
+        self.fetcher.give_way(self.writer.waiting_bytes());
         self.fetcher
-            .read_ahead(slot, ordinal, bytes, topics, &mut self.io);
+            .read_ahead(slot, ordinal, bytes, topics, &mut self.io)
+    }
+
+    pub(crate) fn read_room(
+        &mut self,
+        waiting: usize,
+        is_idle: bool,
+        topics: &mut Topics,
+    ) -> usize {
+        self.fetcher.give_way(self.writer.waiting_bytes());
+        let buffers = (topics.cache_mut()).offer_read_buffers(is_idle, self.io.now_ns);
+        self.fetcher.admit(waiting, buffers)
     }
 
     #[inline]
@@ -671,7 +684,7 @@ impl Store {
         if self.admission.claimed_bytes > 0 {
             self.serve_claim(can_append);
         }
-        let can_read = self.fetcher.poll_room(topics.cache(), self.io.now_ns);
+        let can_read = self.fetcher.poll_room(topics.cache());
         if can_append || can_read {
             events.push_back(LogEvent::Room);
         }

@@ -359,8 +359,8 @@ impl Broker {
                 self.topics.set_disk_short(true, cx);
             }
             LogEvent::Room => {
+                subs.wake_starved(self.scans.is_runnable(), cx);
                 self.scans.wake();
-                subs.wake_starved(cx);
                 while let Some(id) = cx.scheduler.tails.awaiting_room.pop() {
                     if let Some(topic) = self.topics.get_mut(id) {
                         topic.on_log_room(cx);

@@ -1,6 +1,7 @@
 //! Work deferred to the end of the turn or to a timer.
 
 mod due_queue;
+mod read_line;
 mod tails;
 mod timers;
 
@@ -14,6 +15,7 @@ use crate::api::{NS_PER_MS, Now, TopicId};
 use crate::ids::SubId;
 
 pub(crate) use due_queue::DueQueue;
+pub(crate) use read_line::{Place as ReadPlace, ReadLine};
 pub(crate) use tails::{BACKOFF_MAX, next_backoff};
 pub(crate) use timers::{Deadline, Timer, TimerSet, WallTimer};
 
@@ -33,8 +35,7 @@ pub(crate) struct Scheduler {
     /// Rate-limited subscriptions whose read leases have ended, with their last takes. The limits
     /// have yet to take back their tokens.
     pub(crate) ended_leases: Vec<(SubId, Spent)>,
-    /// Subscriptions that wait for a read buffer.
-    pub(crate) starved: Vec<SubId>,
+    pub(crate) read_line: ReadLine,
     /// Subscriptions that need a pass after the next disk operation, which may have stored their attempts.
     pub(crate) awaiting_commit: OrderedSet<SubId>,
     /// Subscriptions with acks to write to the log.
@@ -74,7 +75,7 @@ impl Scheduler {
             run_queue: _,
             claims: _,
             ended_leases: _,
-            starved: _,
+            read_line: _,
             awaiting_commit: _,
             acked: _,
             timers: _,

@@ -10,7 +10,9 @@ pub(crate) struct KeyedPool {
     pub(crate) limits: KeyLimits,
     pub(crate) queues: KeyQueues,
     pub(crate) scan: Scan,
+    /// Pays for the neighbours of a job whose turn has come.
     pub(crate) read_ahead: ReadAhead,
+    pub(crate) sweep: Sweep,
     /// The pool that a pass serves first. Pools take turns at that, since they share its budget.
     pub(crate) first_pool: usize,
 }
@@ -23,6 +25,7 @@ impl KeyedPool {
             queues: KeyQueues::new(owners, limits.concurrency, rate),
             scan: Scan::default(),
             read_ahead: ReadAhead(CREDIT_MAX),
+            sweep: Sweep::default(),
             first_pool: 0,
         }
     }
@@ -31,6 +34,7 @@ impl KeyedPool {
     pub(crate) fn restart(&mut self) {
         self.queues.clear();
         self.scan = Scan::default();
+        self.sweep = Sweep::default();
     }
 
     /// Returns whether a pass has anything to do after a job has ended: offer another, use the
@@ -100,6 +104,8 @@ const CREDIT_PER_JOB: u64 = 3;
 const CREDIT_MAX: u64 = 32_768;
 /// One read may use the credit divided by this.
 const READS_PER_CREDIT: u64 = 16;
+/// The credit from which a [`Sweep`] reads ahead.
+const STREAMING_CREDIT: u64 = 1_024;
 
 /// Decides how many neighbours of a job are read from disk with it.
 ///
@@ -107,7 +113,7 @@ const READS_PER_CREDIT: u64 = 16;
 /// have each sent a burst, the neighbours leave the cache before their turn. So neighbours are paid
 /// for with a credit that only started jobs earn: reads stay long for as long as they are useful,
 /// and otherwise shrink to a few entries.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ReadAhead(u64);
 
 impl ReadAhead {
@@ -123,5 +129,28 @@ impl ReadAhead {
 
     pub(crate) fn on_read(&mut self, entries: u64) {
         self.0 = self.0.saturating_sub(entries - 1);
+    }
+}
+
+/// The reads that go on from the oldest job which waits for the disk.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    /// Earned only by the jobs before `end`, and so not while those reads are in vain.
+    pub(crate) credit: ReadAhead,
+    /// The end of the entries that it has read.
+    pub(crate) end: u64,
+}
+
+impl Sweep {
+    #[inline]
+    pub(crate) fn on_job(&mut self, ordinal: u64) {
+        if ordinal < self.end {
+            self.credit.on_job();
+        }
+    }
+
+    /// Returns the entries to keep in memory or in flight, if nearly all that it reads are used.
+    pub(crate) fn window_entries(&self) -> Option<u64> {
+        (self.credit.0 >= STREAMING_CREDIT).then_some(self.credit.0 / 2)
     }
 }

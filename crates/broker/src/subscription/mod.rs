@@ -468,7 +468,7 @@ impl Subscription {
     fn unschedule(&mut self, cx: &mut Ctx) {
         self.wakeup.cancel(self.info.id, &mut cx.scheduler);
         self.delayed.cancel_timer(self.info.id, &mut cx.scheduler);
-        self.reads.end_buffer_wait();
+        self.reads.end_buffer_wait(None);
         self.tracked.refund(cx);
         cx.dead_letters.cancel(self.info.id);
     }

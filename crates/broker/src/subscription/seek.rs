@@ -269,6 +269,7 @@ impl Subscription {
                 .iter()
                 .for_each(|&it| self.update_key(&cx.log, it, None));
         }
+        self.reads.ahead = Default::default();
         self.release = Release::default();
         self.delayed.clear();
         self.per_entry.overtaken = None;

@@ -349,11 +349,14 @@ impl Subscriptions {
         }
     }
 
-    /// Wakes the subscriptions that were waiting for a read buffer.
-    pub(crate) fn wake_starved(&mut self, cx: &mut Ctx) {
-        for id in std::mem::take(&mut cx.scheduler.starved) {
-            if let Some(sub) = self.get_mut(id) {
-                sub.reads.end_buffer_wait();
+    /// Wakes as many of the subscriptions that wait to start a read as the log has room for.
+    pub(crate) fn wake_starved(&mut self, has_runnable_scans: bool, cx: &mut Ctx) {
+        let is_idle = cx.scheduler.run_queue.is_empty() && !has_runnable_scans;
+        for _ in 0..cx.log.read_room(cx.scheduler.read_line.len(), is_idle) {
+            if let Some((place, id)) = cx.scheduler.read_line.pop()
+                && let Some(sub) = self.get_mut(id)
+            {
+                sub.reads.end_buffer_wait(Some(place));
                 sub.schedule(cx);
             }
         }

@@ -153,6 +153,12 @@ impl FakeDisk {
         }
     }
 
+    /// Completes the held reads, and holds the next ones.
+    pub(super) fn let_go_and_hold(&mut self) {
+        self.let_go(true);
+        self.holds_reads = true;
+    }
+
     pub(super) fn next_done(&mut self) -> Option<Event<'static>> {
         self.done.pop_front()
     }

@@ -1,5 +1,6 @@
 //! Pools with what only Pulsar clients send, and the timers of pools.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -10,8 +11,10 @@ use pelton_storage::{Durability, PoolLease, Position};
 use proptest::prelude::*;
 
 use super::explain::{run_until_durable, whys};
+use super::read_planning::backlog;
 use super::world::{DeadLetterMode, World};
 use crate::SubscriptionKind::{self, KeyShared, Shared};
+use crate::fake::Rng;
 use crate::{
     Cancellation, Chunk, Claim, ConsumerId, DeliveryId, DeliveryOp, Event, Interruption, NewPool,
     Offer, OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SkipTo,
@@ -410,6 +413,51 @@ fn new_jobs_run_while_a_retry_is_read_from_disk() {
     let job = pool.expect(&[0], 1);
     pool.ack(&job);
     pool.expect_end();
+}
+
+/// Runs a backlog on disk whose keys are mixed at random, and whose last job has a key of its own. Up to
+/// `jobs_per_read` run while a read is in flight. Returns the world, and the jobs that started before that last one.
+fn drain_by_key(jobs: u32, keys: usize, window: u32, jobs_per_read: usize) -> (World, usize) {
+    let (mut rng, mut hashes) = (Rng(1), Vec::new());
+    let world = backlog(jobs, 16, |n| {
+        let key = if n + 1 == jobs { keys } else { rng.index(keys) };
+        hashes.push(0x1_0001 + key as u32);
+        hashes[n as usize]
+    });
+    let mut pool = Pool::within(world, KeyShared, window);
+    let (mut last, mut started) = (BTreeMap::new(), Vec::new());
+    for _ in 0..2 * jobs {
+        pool.world.disk.let_go_and_hold();
+        for _ in 0..jobs_per_read {
+            let Some(job) = pool.claim() else { break };
+            let entry = job.entries()[0];
+            assert!(last.insert(hashes[entry as usize], entry) < Some(entry));
+            pool.world.ack(pool.id, job.positions[0]);
+            started.push(entry);
+        }
+        if started.len() == jobs as usize {
+            break;
+        }
+    }
+    pool.expect_end();
+    let before_last = started.iter().position(|&it| it + 1 == u64::from(jobs));
+    (pool.world, before_last.unwrap())
+}
+
+#[test]
+fn fast_workers_get_the_jobs_of_many_keys_from_long_reads() {
+    let (world, _) = drain_by_key(15_000, 3_000, 1_000, usize::MAX);
+    let stats = world.broker.log().stats();
+    println!("{} reads of {} entries", stats.reads, stats.entries_read);
+    assert!(stats.reads < 500 && stats.entries_read < 22_500);
+}
+
+#[test]
+fn slow_workers_get_the_jobs_of_keys_on_disk_in_turn() {
+    let (keys, window) = (300, 100);
+    let (_, before_last) = drain_by_key(5_000, keys, window, 1);
+    println!("{before_last} jobs go first");
+    assert!(before_last <= keys + 2 * window as usize);
 }
 
 /// A worker reads the watch after its claim, and can be preempted in between.

@@ -8,7 +8,7 @@ use super::explain::{kinds, run_until_durable};
 use super::reads_in_flight::{cold, numbers};
 use super::world::World;
 use crate::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
-use crate::{Chunk, ConsumerId, DeadLetter, DeadlineAction, Policy, Publish};
+use crate::{Chunk, ConsumerId, DeadLetter, DeadlineAction, InitialPosition, Policy, Publish};
 
 /// Longer than any gap that a read bridges.
 static LARGE: [u8; 25_000] = [7; 25_000];
@@ -43,6 +43,83 @@ fn position(world: &World, ordinal: u64) -> Position {
 
 fn entries_read(world: &World) -> u64 {
     world.broker.log().stats().entries_read
+}
+
+/// Creates uncached entries of a kilobyte, for a log with this many read buffers.
+pub(super) fn backlog(entries: u32, buffers: u32, mut hash: impl FnMut(u32) -> u32) -> World {
+    let mut world = World::with(Durability::Synced);
+    world.attach(0);
+    for n in 0..entries {
+        let key_hash = hash(n);
+        world.publish_with(|it| (it.body, it.key_hash) = (&LARGE[..1_000], key_hash));
+        if n % 50 == 0 {
+            run_until_durable(&mut world);
+        }
+    }
+    run_until_durable(&mut world);
+    world.disk.read_buffers = Some(buffers);
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    world.config.capped = true;
+    world
+}
+
+/// Returns a consumer of a subscription of its own, which starts at `ordinal`.
+fn reader_at(world: &mut World, number: u32, ordinal: u64) -> ConsumerId {
+    let initial = InitialPosition::At(position(world, ordinal));
+    (world.subscribe(&format!("r{number}"), number, |it| it.initial = initial)).unwrap()
+}
+
+#[test]
+fn reads_start_small_and_grow_with_their_use() {
+    let mut world = backlog(4_000, 64, |_| 0);
+    let (c, slot) = (
+        world.attach(0),
+        world.broker.topics()[world.topic].info().slot,
+    );
+    world.disk.holds_reads = true;
+    world.flow(c, 10_000);
+    assert!(matches!(world.broker.log().reads(slot), (1, 5..=12)));
+    let mut most_in_flight = 0;
+    while world.got.len() < 4_000 {
+        world.disk.let_go_and_hold();
+        assert!(world.run_until_idle() > 0);
+        most_in_flight = most_in_flight.max(world.broker.log().reads(slot).0);
+    }
+    let stats = world.broker.log().stats();
+    assert!(
+        most_in_flight >= 4 && stats.reads < 40,
+        "{most_in_flight} {stats:?}"
+    );
+    assert_eq!(stats.entries_read, 4_000);
+}
+
+#[test]
+fn idle_consumers_hold_up_no_read() {
+    let mut world = backlog(4_000, 2, |_| 0);
+    // Each stops within a buffer, and leaves another that was read ahead. No time passes.
+    for number in 0..3 {
+        let c = reader_at(&mut world, number, u64::from(number) * 1_300);
+        assert_eq!(world.flow(c, 900), 900);
+    }
+}
+
+#[test]
+fn subscriptions_take_turns_at_scarce_buffers() {
+    const READERS: u32 = 10;
+    let mut world = backlog(4_000, 2, |_| 0);
+    world.disk.holds_reads = true;
+    for number in 0..READERS {
+        let c = reader_at(&mut world, number, u64::from(number) * 400);
+        world.flow(c, 400);
+    }
+    for _ in 0..READERS {
+        world.disk.let_go_and_hold();
+        world.run_until_idle();
+    }
+    assert!((0..READERS).all(|slot| world.got.iter().any(|it| it.0.slot == slot)));
+    world.disk.let_go(true);
+    world.run_until_idle();
+    assert_eq!(world.got.len(), 4_000);
 }
 
 #[test]

@@ -169,13 +169,7 @@ fn a_dead_letter_that_waits_for_a_read_buffer_needs_no_other_event() {
     world.close(c);
     world.disk.let_go(true);
     world.run_until_idle();
-    assert!(world.letters.is_empty());
-    while world.letters.is_empty() {
-        let due_ns = world.broker.next_deadline().expect("a timer");
-        assert!(due_ns < 2_000_000_000, "the buffer expires after a second");
-        world.now.mono_ns = world.now.mono_ns.max(due_ns);
-        world.run_until_idle();
-    }
+    assert_eq!(world.letters.len(), 1);
 }
 
 #[test]

@@ -53,6 +53,7 @@ pub(crate) fn recover(replica: &Replica, mut options: LogOptions) -> Result<Reco
     options.first_segment_bytes = options.segment_bytes.next_power_of_two();
     // For the same reason, a new segment is never refused for lack of space, and appends need not wait for it.
     options.overcommits = true;
+    options.shares_device = false;
     // A pack is uploaded in any case.
     options.links_segments = false;
     let volume = Arc::clone(&replica.volume);

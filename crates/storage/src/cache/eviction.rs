@@ -1,8 +1,49 @@
 //! Eviction order of the entry buffers of durable topics.
 
+use std::ops::Range;
+
 use slab::Slab;
 
 use crate::entry::TopicSlot;
+
+/// A buffer that was read this long ago is as good as used up.
+pub(super) const STALE_NS: u64 = 1_000_000_000;
+/// After this long, a read buffer gives way to read-ahead. Its reader is slow, and gains little from it.
+const LINGERING_NS: u64 = 20_000_000;
+/// The turns of a shortage for which an awaited read is kept, so that its reader gets to use it.
+const KEPT_TURNS: u8 = 8;
+
+/// What a read is for, which decides the buffers that it may take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Somebody waits for it.
+    Awaited,
+    /// It extends the entries of a topic that are ready for a reader.
+    Ahead(TopicSlot, Range<u64>),
+}
+
+/// A buffer that was read from disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Read {
+    at_ns: u64,
+    entries: u32,
+    /// The entries less the accesses. It counts as accessed once none is left.
+    unused: u32,
+    kept_turns: u8,
+    is_large: bool,
+}
+
+impl Read {
+    pub(super) fn new(at_ns: u64, entries: u32, is_awaited: bool, is_large: bool) -> Read {
+        Read {
+            at_ns,
+            entries,
+            unused: entries,
+            kept_turns: if is_awaited { KEPT_TURNS } else { 0 },
+            is_large,
+        }
+    }
+}
 
 /// A buffer's handle in an [`EvictionList`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +89,7 @@ pub(crate) struct BufKey {
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     TailCache { charge: u64 },
-    Read { at_ns: u64 },
+    Read(Read),
     Copy { at_ns: u64, charge: u32 },
 }
 
@@ -62,10 +103,27 @@ struct Node {
 }
 
 impl Node {
-    fn was_read_before(&self, before_ns: u64) -> bool {
-        match self.origin {
-            Origin::Read { at_ns } | Origin::Copy { at_ns, .. } => at_ns < before_ns,
-            Origin::TailCache { .. } => false,
+    /// Returns how much it costs to evict a read buffer for `need`, if that is allowed.
+    fn eviction_cost(&self, need: &Need, only_large: bool, now_ns: u64) -> Option<u8> {
+        let read = match self.origin {
+            Origin::Read(read) if read.is_large || !only_large => read,
+            _ => return None,
+        };
+        let (first, age_ns) = (self.key.first, now_ns.saturating_sub(read.at_ns));
+        let is_passed = match need {
+            Need::Ahead(slot, ready) if *slot == self.key.slot && first < ready.end => {
+                // The reader is still in the buffer that ends where these entries begin.
+                if first + u64::from(read.entries) >= ready.start {
+                    return None;
+                }
+                read.unused < read.entries
+            }
+            _ => false,
+        };
+        match need {
+            _ if self.accessed || age_ns > STALE_NS => Some(0),
+            Need::Awaited => (read.kept_turns == 0).then_some(1),
+            Need::Ahead(..) => (is_passed || age_ns > LINGERING_NS).then_some(1),
         }
     }
 }
@@ -77,8 +135,8 @@ impl EvictionList {
         self.link(BufKey { slot, first }, Origin::TailCache { charge })
     }
 
-    pub(super) fn push_read(&mut self, key: BufKey, at_ns: u64) -> NodeId {
-        self.link(key, Origin::Read { at_ns })
+    pub(super) fn push_read(&mut self, key: BufKey, read: Read) -> NodeId {
+        self.link(key, Origin::Read(read))
     }
 
     pub(super) fn push_copy(&mut self, key: BufKey, at_ns: u64, charge: u32) -> NodeId {
@@ -86,14 +144,23 @@ impl EvictionList {
         self.link(key, Origin::Copy { at_ns, charge })
     }
 
+    /// Records an access to up to `entries`.
     #[inline]
-    pub(super) fn touch(&mut self, id: NodeId) {
+    pub(super) fn touch(&mut self, id: NodeId, entries: u32) {
         let node = &mut self.nodes[id.0 as usize];
-        if !std::mem::replace(&mut node.accessed, true)
-            && let Origin::TailCache { charge } = node.origin
-        {
-            self.accessed_tail_bytes += charge;
-            self.followed |= bit_of(node.key.slot);
+        if std::mem::replace(&mut node.accessed, true) {
+            return;
+        }
+        match &mut node.origin {
+            Origin::TailCache { charge } => {
+                self.accessed_tail_bytes += *charge;
+                self.followed |= bit_of(node.key.slot);
+            }
+            Origin::Read(read) => {
+                read.unused = read.unused.saturating_sub(entries);
+                node.accessed = read.unused == 0;
+            }
+            Origin::Copy { .. } => {}
         }
     }
 
@@ -116,7 +183,7 @@ impl EvictionList {
                 }
             }
             Origin::Copy { charge, .. } => self.copy_bytes -= u64::from(charge),
-            Origin::Read { .. } => {}
+            Origin::Read(_) => {}
         }
     }
 
@@ -149,28 +216,41 @@ impl EvictionList {
         })
     }
 
-    /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.
-    pub(super) fn oldest_read(&self, before_ns: u64) -> Option<BufKey> {
-        let accessed = self.iter(&self.read).find(|node| node.accessed);
-        let oldest = self.iter(&self.read).next();
-        let victim = accessed.or(oldest.filter(|node| node.was_read_before(before_ns)));
-        victim.map(|node| node.key)
+    /// Returns the read buffers that may be evicted for `need`, oldest first, each with the cost of that.
+    pub(super) fn read_victims(
+        &self,
+        need: &Need,
+        only_large: bool,
+        now_ns: u64,
+    ) -> impl Iterator<Item = (u8, BufKey)> {
+        let nodes = self.iter(&self.read);
+        nodes.filter_map(move |it| Some((it.eviction_cost(need, only_large, now_ns)?, it.key)))
+    }
+
+    pub(super) fn has_reads(&self, only_large: bool) -> bool {
+        let counts =
+            |it: &Node| matches!(it.origin, Origin::Read(it) if it.is_large || !only_large);
+        self.iter(&self.read).any(counts)
+    }
+
+    /// Counts `turns` towards the time for which awaited reads are kept.
+    pub(super) fn age_reads(&mut self, turns: u8) {
+        let mut next = self.read.head;
+        while let Some(id) = next {
+            let node = self.node(id);
+            if let Origin::Read(read) = &mut node.origin {
+                read.kept_turns = read.kept_turns.saturating_sub(turns);
+            }
+            next = node.next;
+        }
     }
 
     /// Returns the copies that were accessed, or read before `before_ns`.
     pub(super) fn spent_copies(&self, before_ns: u64) -> impl Iterator<Item = BufKey> {
-        let is_spent = move |node: &&Node| node.accessed || node.was_read_before(before_ns);
+        let is_spent = move |node: &&Node| {
+            node.accessed || matches!(node.origin, Origin::Copy { at_ns, .. } if at_ns < before_ns)
+        };
         self.iter(&self.copies).filter(is_spent).map(|it| it.key)
-    }
-
-    /// Treats the read buffers of a topic that start after `ordinal` as accessed.
-    pub(super) fn touch_reads_after(&mut self, slot: TopicSlot, ordinal: u64) {
-        let mut next = self.read.head;
-        while let Some(id) = next {
-            let node = self.node(id);
-            node.accessed |= node.key.slot == slot && node.key.first > ordinal;
-            next = node.next;
-        }
     }
 
     /// Returns the nodes of a list, oldest first.
@@ -205,7 +285,7 @@ impl EvictionList {
     fn ends(&mut self, origin: Origin) -> &mut Ends {
         match origin {
             Origin::TailCache { .. } => &mut self.tail_cache,
-            Origin::Read { .. } => &mut self.read,
+            Origin::Read(_) => &mut self.read,
             Origin::Copy { .. } => &mut self.copies,
         }
     }
@@ -242,9 +322,9 @@ mod tests {
             list.is_oldest_tail_awaited(|key| nodes.get(key.first as usize + 1).copied())
         };
         assert!(!is_awaited(&list));
-        (0..2).for_each(|_| list.touch(nodes[0]));
+        (0..2).for_each(|_| list.touch(nodes[0], 1));
         assert!(is_awaited(&list), "the consumer may be in the middle of it");
-        list.touch(nodes[1]);
+        list.touch(nodes[1], 1);
         assert_eq!((is_awaited(&list), list.accessed_tail_bytes()), (false, 20));
         nodes[..2].iter().for_each(|&it| list.remove(it));
         assert_eq!((is_awaited(&list), list.accessed_tail_bytes()), (true, 0));
@@ -261,22 +341,53 @@ mod tests {
     fn copies_are_counted_and_spent_apart_from_read_buffers() {
         let mut list = EvictionList::default();
         let [old, accessed, _] = [1, 2, 3].map(|first| list.push_copy(key(first), 100 * first, 10));
-        list.touch(accessed);
+        list.touch(accessed, 1);
         let spent = |before_ns| Vec::from_iter(list.spent_copies(before_ns).map(|it| it.first));
         assert_eq!((spent(50), spent(150)), (vec![2], vec![1, 2]));
-        assert!(list.oldest_read(u64::MAX).is_none());
+        assert!(!list.has_reads(false));
         list.remove(old);
         assert_eq!((list.copy_bytes(), list.tail_bytes()), (20, 0));
     }
 
+    fn victims(list: &EvictionList, need: &Need, now_ns: u64) -> Vec<(u8, u64)> {
+        let victims = list.read_victims(need, false, now_ns);
+        victims.map(|(cost, key)| (cost, key.first)).collect()
+    }
+
     #[test]
-    fn accessed_reads_are_evicted_before_older_unused_ones() {
+    fn an_awaited_read_evicts_anything_but_another_that_has_just_ended() {
         let mut list = EvictionList::default();
-        list.push_read(key(1), 100);
-        let second = list.push_read(key(2), 200);
-        assert!(list.oldest_read(50).is_none());
-        assert_eq!(list.oldest_read(150).map(|node| node.first), Some(1));
-        list.touch(second);
-        assert_eq!(list.oldest_read(150).map(|node| node.first), Some(2));
+        let [_, _, last] = [(0, true), (10, false), (20, true)].map(|(first, is_awaited)| {
+            list.push_read(key(first), Read::new(0, 10, is_awaited, false))
+        });
+        list.touch(last, 9);
+        list.age_reads(KEPT_TURNS - 1);
+        assert_eq!(victims(&list, &Need::Awaited, 0), [(1, 10)]);
+        list.touch(last, 1);
+        list.age_reads(1);
+        assert_eq!(
+            victims(&list, &Need::Awaited, 0),
+            [(1, 0), (1, 10), (0, 20)]
+        );
+        assert!(list.read_victims(&Need::Awaited, true, 0).next().is_none());
+    }
+
+    #[test]
+    fn read_ahead_evicts_what_is_passed_or_lingers_but_never_its_own_window() {
+        let mut list = EvictionList::default();
+        let nodes =
+            [0, 10, 20, 30, 40].map(|it| list.push_read(key(it), Read::new(0, 10, false, false)));
+        list.touch(nodes[1], 1);
+        list.touch(nodes[2], 10);
+        let own = Need::Ahead(TopicSlot(0), 30..40);
+        assert_eq!(victims(&list, &own, 0), [(1, 10)]);
+        assert_eq!(
+            victims(&list, &own, LINGERING_NS + 1),
+            [(1, 0), (1, 10), (1, 40)]
+        );
+        assert_eq!(
+            victims(&list, &Need::Ahead(TopicSlot(1), 30..40), 0),
+            [(0, 20)]
+        );
     }
 }

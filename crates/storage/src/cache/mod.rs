@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
-use crate::cache::eviction::{BufKey, EvictionList, NodeId};
+use crate::cache::eviction::{BufKey, EvictionList, Need, NodeId, Read, STALE_NS};
 use crate::cache::keepers::KeeperBudget;
 use crate::cache::limits::{
     BacklogLimit, COPY_DIVISOR, HeldLimit, LOW_DIVISOR, MemoryLimits, MemoryUse, TAIL_MIN_DIVISOR,
@@ -29,13 +29,10 @@ use crate::cache::pool::{
 use crate::cache::record::Origin;
 use crate::cache::reserve::Reserves;
 use crate::cache::tail_limit::TailLimit;
-use crate::entry::{EntryMeta, TopicSlot};
+use crate::entry::EntryMeta;
 use crate::event::{Events, LogEvent, Refused};
 use crate::page::PageBuf;
 use crate::stats::LogStats;
-
-/// Time after which a read buffer that was never accessed may be evicted.
-const UNUSED_READ_NS: u64 = 1_000_000_000;
 
 /// [Copies](Cache::copy_read) may always take this much, however few read buffers there are.
 const COPY_BYTES_MIN: u64 = 1 << 20;
@@ -375,15 +372,18 @@ impl Cache {
         key: BufKey,
         buffer: PageBuf,
         metas: &[EntryMeta],
+        is_awaited: bool,
         now_ns: u64,
     ) -> FrozenBuf {
+        let is_large = self.pool.is_large_read(buffer.capacity());
+        let read = Read::new(now_ns, metas.len() as u32, is_awaited, is_large);
         let mut entries = self.pool.take_shell();
         let inner = unshared(&mut entries);
         inner.install(buffer);
         for &meta in metas {
             inner.push_read(meta);
         }
-        let node = self.eviction.push_read(key, now_ns);
+        let node = self.eviction.push_read(key, read);
         FrozenBuf::new(key.first, entries, BufKind::Read, Some(node))
     }
 
@@ -416,15 +416,14 @@ impl Cache {
 
     /// Returns the copies that may be evicted to make room for others, oldest first.
     pub(crate) fn copy_victims(&self, now_ns: u64) -> impl Iterator<Item = BufKey> {
-        self.eviction
-            .spent_copies(now_ns.saturating_sub(UNUSED_READ_NS))
+        self.eviction.spent_copies(now_ns.saturating_sub(STALE_NS))
     }
 
-    /// Records an access, after which a buffer read from disk may be evicted.
+    /// Records an access to up to `entries`. A read buffer that is used up is the first to be evicted.
     #[inline(always)]
-    pub(crate) fn touch(&mut self, buf: &FrozenBuf) {
+    pub(crate) fn touch(&mut self, buf: &FrozenBuf, entries: u32) {
         if let Some(node) = buf.node {
-            self.eviction.touch(node);
+            self.eviction.touch(node, entries);
         }
     }
 
@@ -497,15 +496,30 @@ impl Cache {
         (self.eviction.oldest_tail()).filter(|_| self.eviction.tail_bytes() > max)
     }
 
-    /// Returns the buffer to evict when a read needs one.
-    pub(crate) fn read_victim(&self, now_ns: u64) -> Option<BufKey> {
-        self.eviction
-            .oldest_read(now_ns.saturating_sub(UNUSED_READ_NS))
+    /// Returns the buffer to evict for a read that the pool has refused.
+    pub(crate) fn read_victim(&self, need: &Need, now_ns: u64) -> Option<BufKey> {
+        let only_large = self.pool.free_reads() > 0;
+        let victims = self.eviction.read_victims(need, only_large, now_ns);
+        Some(victims.min_by_key(|it| it.0)?.1)
     }
 
-    /// Lets the unused read buffers of a topic that start after `ordinal` be evicted at once.
-    pub(crate) fn release_reads_after(&mut self, slot: TopicSlot, ordinal: u64) {
-        self.eviction.touch_reads_after(slot, ordinal);
+    /// Returns whether an awaited read can get a buffer without another read ending first.
+    pub(crate) fn expects_read_buffer(&self) -> bool {
+        self.pool.has_read_buffer() || self.eviction.has_reads(self.pool.free_reads() > 0)
+    }
+
+    /// Counts a turn in which reads have waited, and returns how many can get a buffer now. With `is_idle`,
+    /// everybody has had the chance to use the reads that have ended.
+    pub(crate) fn offer_read_buffers(&mut self, is_idle: bool, now_ns: u64) -> usize {
+        self.eviction.age_reads(if is_idle { u8::MAX } else { 1 });
+        let (free, only_large) = match self.pool.has_read_buffer() {
+            true => (self.pool.free_reads() as usize, false),
+            false => (0, self.pool.free_reads() > 0),
+        };
+        free + (self
+            .eviction
+            .read_victims(&Need::Awaited, only_large, now_ns))
+        .count()
     }
 
     /// Returns true if any topic may add `bytes`. If not, [`Cache::backlog_admits`] decides.

@@ -260,8 +260,8 @@ impl BufPool {
             return self.take_large_read(bytes);
         }
         self.read_out += 1;
-        if bytes <= usual / 8 {
-            // Each delivery of a scattered entry would otherwise hold a whole buffer.
+        if bytes <= usual / 3 {
+            // Each delivery from a short read would otherwise hold a whole buffer.
             return Some(PageBuf::new(bytes));
         }
         let mut buffer = self.read_free.take();
@@ -286,9 +286,13 @@ impl BufPool {
             || self.large_read_bytes + bytes as u64 <= self.large_read_bytes_max
     }
 
+    pub(super) fn is_large_read(&self, capacity: usize) -> bool {
+        capacity > self.read_buffer_bytes as usize
+    }
+
     /// Returns `capacity` if a read buffer of that size is oversized, and otherwise 0.
     fn oversized_bytes(&self, capacity: usize) -> u64 {
-        match capacity > self.read_buffer_bytes as usize {
+        match self.is_large_read(capacity) {
             true => capacity as u64,
             false => 0,
         }
@@ -312,8 +316,7 @@ impl BufPool {
 
     /// Keeps a read buffer unless it has another size or was replaced while it was lent.
     fn keep_read(&mut self, buffer: PageBuf) {
-        let room = self.read_buffers - self.read_out;
-        self.read_free.put(buffer, room as usize);
+        self.read_free.put(buffer, self.free_reads() as usize);
     }
 
     /// Records that an operation did not return its read buffer.
@@ -365,6 +368,11 @@ impl BufPool {
     /// Returns the number of read buffers in flight or cached.
     pub(crate) fn read_out(&self) -> u32 {
         self.read_out
+    }
+
+    /// Returns the number of read buffers that are not in use.
+    pub(super) fn free_reads(&self) -> u32 {
+        self.read_buffers - self.read_out
     }
 
     pub(crate) fn has_read_buffer(&self) -> bool {

@@ -63,7 +63,7 @@ impl Log {
     /// Freezes a topic's open buffer, so that it can be condensed and the next entry needs room of its own.
     pub fn end_buffer(&mut self, slot: TopicSlot) {
         if let Some(last) = self.end(slot).checked_sub(1) {
-            self.topics.share(slot, last);
+            self.topics.share(slot, last, 0);
         }
     }
 

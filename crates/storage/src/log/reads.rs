@@ -30,7 +30,7 @@ impl Log {
         if ordinal >= ready || max_entries == 0 {
             return None;
         }
-        let buf = self.topics.share(slot, ordinal)?;
+        let buf = self.topics.share(slot, ordinal, max_entries)?;
         let count = (buf.end().min(ready) - ordinal).min(u64::from(max_entries)) as u32;
         Some((Arc::clone(buf.entries()), buf.slot_of(ordinal), count))
     }
@@ -58,17 +58,25 @@ impl Log {
     }
 
     /// Keeps up to `bytes` from `ordinal` on in memory or being read. Unlike [`Log::fetch`], it
-    /// continues after the entries that already are, and never waits for a buffer.
-    pub fn read_ahead(&mut self, slot: TopicSlot, ordinal: u64, bytes: u64) {
-        if let Some(store) = &mut self.store {
-            store.read_ahead(slot, ordinal, bytes, &mut self.topics);
+    /// continues after the entries that already are, and never waits for a buffer. Returns the end of
+    /// those entries.
+    pub fn read_ahead(&mut self, slot: TopicSlot, ordinal: u64, bytes: u64) -> u64 {
+        match &mut self.store {
+            Some(store) => store.read_ahead(slot, ordinal, bytes, &mut self.topics),
+            None => ordinal,
         }
     }
 
-    /// Lets other reads take the buffers of the entries after `ordinal`. A buffer that nobody has
-    /// used yet is otherwise kept for a second.
-    pub fn release_reads_after(&mut self, slot: TopicSlot, ordinal: u64) {
-        self.topics.cache_mut().release_reads_after(slot, ordinal);
+    /// Handles [`crate::LogEvent::Room`]: returns how many of `waiting` refused reads can start. If that is
+    /// not all, the event follows again.
+    ///
+    /// A read that somebody has waited for keeps its buffer for a few of these calls, or until one says with
+    /// `is_idle` that all readers have run since their reads have ended.
+    pub fn read_room(&mut self, waiting: usize, is_idle: bool) -> usize {
+        match &mut self.store {
+            Some(store) => store.read_room(waiting, is_idle, &mut self.topics),
+            None => waiting,
+        }
     }
 
     /// Returns whether two entries are so close on disk that one read is cheaper than two.

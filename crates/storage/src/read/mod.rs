@@ -1,4 +1,6 @@
 //! Reads entries from disk and verifies each one before it is served.
+//!
+//! The disk serves commits first, then the reads that somebody waits for, and then read-ahead.
 
 mod pages;
 pub(crate) mod plan;
@@ -7,7 +9,7 @@ mod verify;
 use std::collections::VecDeque;
 
 use crate::cache::Cache;
-use crate::cache::eviction::BufKey;
+use crate::cache::eviction::Need;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, Fetch, LogEvent};
 use crate::op::{DiskDone, DiskError, DiskOpKind, SegmentId};
@@ -23,8 +25,12 @@ use crate::topic::table::{TopicRef, Topics};
 
 /// Reads in flight per log.
 const READS_MAX: usize = 64;
-/// Reads in flight per topic.
+/// A topic's awaited reads in flight. It reads ahead only while it has fewer reads of any kind.
 const TOPIC_READS_MAX: usize = 8;
+/// The most buffers in the window of one reader.
+const WINDOW_BUFFERS_MAX: usize = 256;
+/// The size that is assumed for an awaited read which has yet to be planned.
+const UNPLANNED_BYTES: u64 = 64 << 10;
 /// Attempts at a range that fails or does not verify.
 const ATTEMPTS_MAX: u8 = 3;
 /// Retries after EINTR or EAGAIN.
@@ -35,6 +41,7 @@ const INTERRUPTS_MAX: u8 = 8;
 struct Request {
     topic: TopicRef,
     plan: ReadPlan,
+    is_awaited: bool,
     mismatches: u8,
     /// I/O errors and short reads.
     errors: u8,
@@ -42,10 +49,11 @@ struct Request {
 }
 
 impl Request {
-    fn new(topic: TopicRef, plan: ReadPlan) -> Request {
+    fn new(topic: TopicRef, plan: ReadPlan, is_awaited: bool) -> Request {
         Request {
             topic,
             plan,
+            is_awaited,
             mismatches: 0,
             errors: 0,
             interrupts: 0,
@@ -63,11 +71,16 @@ pub(crate) struct Fetcher {
     pages: PageReader,
     in_flight_bytes_max: u64,
     read_bytes_max: u64,
+    shares_device: bool,
+    /// The bytes in flight that read-ahead leaves a commit to wait for. Awaited reads may take twice as many.
+    beside_commit_bytes: u64,
     /// A fetch returned `NoBuffer` because no buffer was free, and waits for a `Room` event.
     starved: bool,
     /// A fetch returned `NoBuffer` because too many reads are in flight. It counts as starved only
     /// once one of them completes, or it would be retried in every turn until then.
     throttled: bool,
+    /// A fetch returned `TopicBusy`.
+    has_busy_topic: bool,
     /// Damaged entries that have not been polled.
     damage: VecDeque<(TopicSlot, SegmentId, u32)>,
     /// Scratch space for the entries of the read being verified.
@@ -81,6 +94,8 @@ impl Fetcher {
         Fetcher {
             in_flight_bytes_max: options.reads_in_flight_bytes,
             read_bytes_max: options.read_buffer_bytes.into(),
+            shares_device: options.shares_device,
+            beside_commit_bytes: u64::MAX,
             ..Fetcher::default()
         }
     }
@@ -89,14 +104,55 @@ impl Fetcher {
         self.in_flight.len() + self.pages.in_flight()
     }
 
+    /// Sets the limit for the reads that start while `waiting_bytes` of entries wait for their write.
+    ///
+    /// A commit queues behind the reads in flight. A large one takes long anyway, and consumers would never
+    /// catch up with its producers if they got less of the disk.
+    pub(crate) fn give_way(&mut self, waiting_bytes: u64) {
+        self.beside_commit_bytes = match waiting_bytes > 0 && self.shares_device {
+            true => self.read_bytes_max.max(2 * waiting_bytes),
+            false => u64::MAX,
+        };
+    }
+
+    fn in_flight_bytes(&self) -> u64 {
+        self.in_flight
+            .iter()
+            .map(|it| u64::from(it.1.plan.len))
+            .sum()
+    }
+
+    fn awaited_bytes_max(&self) -> u64 {
+        (self.beside_commit_bytes.saturating_mul(2)).min(self.in_flight_bytes_max)
+    }
+
     /// Returns the bytes in flight and their limit, if the limit is reached.
     pub(crate) fn saturation(&self) -> Option<(u64, u64)> {
-        let bytes = self
-            .in_flight
-            .iter()
-            .map(|(_, it)| u64::from(it.plan.len))
-            .sum();
-        (bytes >= self.in_flight_bytes_max).then_some((bytes, self.in_flight_bytes_max))
+        Some((self.in_flight_bytes(), self.awaited_bytes_max())).filter(|(bytes, max)| bytes >= max)
+    }
+
+    /// Estimates how many more awaited reads the limits on those in flight allow.
+    fn free_places(&self) -> usize {
+        let bytes = (self.awaited_bytes_max()).saturating_sub(self.in_flight_bytes());
+        let places = READS_MAX.saturating_sub(self.in_flight.len().max(self.pages.in_flight()));
+        bytes.div_ceil(UNPLANNED_BYTES).min(places as u64) as usize
+    }
+
+    /// Returns how many of `waiting` reads can start with `buffers`, and reports room again for the others.
+    pub(crate) fn admit(&mut self, waiting: usize, buffers: usize) -> usize {
+        let admitted = waiting.min(buffers).min(self.free_places());
+        if admitted < waiting {
+            self.refuse();
+        }
+        admitted
+    }
+
+    fn refuse(&mut self) -> Fetch {
+        match self.free_places() {
+            0 => self.throttled = true,
+            _ => self.starved = true,
+        }
+        Fetch::NoBuffer
     }
 
     pub(crate) fn is_starved(&self) -> bool {
@@ -105,10 +161,8 @@ impl Fetcher {
 
     /// Returns true once when a refused fetch can be retried.
     #[inline]
-    pub(crate) fn poll_room(&mut self, cache: &Cache, now_ns: u64) -> bool {
-        self.starved
-            && (cache.pool().has_read_buffer() || cache.read_victim(now_ns).is_some())
-            && std::mem::take(&mut self.starved)
+    pub(crate) fn poll_room(&mut self, cache: &Cache) -> bool {
+        self.starved && cache.expects_read_buffer() && std::mem::take(&mut self.starved)
     }
 
     pub(crate) fn poll_damage(&mut self) -> Option<(TopicSlot, SegmentId, u32)> {
@@ -135,10 +189,7 @@ impl Fetcher {
                 self.pages.start(slot, ordinal, ahead, topics, io);
                 Fetch::Started
             }
-            _ => {
-                self.throttled = true;
-                Fetch::NoBuffer
-            }
+            _ => self.refuse(),
         }
     }
 
@@ -169,28 +220,33 @@ impl Fetcher {
         if let Some(limit) = topic.reads().fetch_limit() {
             (demand.entries, demand.bytes) = (demand.entries.clamp(1, limit), 0);
         }
-        let mut next = ordinal;
-        while (demand.entries > 0 || demand.bytes > 0)
-            && let Some(plan) = self.start(slot, next, demand, topics, io)
-        {
+        let (mut next, mut need) = (ordinal, Need::Awaited);
+        while let Some(plan) = self.start(slot, next, (demand, &need), topics, io) {
             let index = topics.get_or_default(slot).index();
             next = index.next_live(plan.ordinals().end);
             let passed = u32::try_from(next - plan.first).unwrap_or(u32::MAX);
             demand.entries = demand.entries.saturating_sub(passed);
             demand.bytes = demand.bytes.saturating_sub(plan.len.into());
+            if demand.entries == 0 {
+                // A read ends with a whole entry, so one of the full size leaves a few bytes.
+                if demand.bytes <= u64::from(plan.len / 4) {
+                    break;
+                }
+                need = Need::Ahead(slot, ordinal..next);
+            }
         }
         if next > ordinal {
             return Fetch::Started;
         }
-        match self.may_start(topics.get_or_default(slot)) {
-            true => self.starved = true,
-            false => self.throttled = true,
+        if self.is_busy(slot) {
+            self.has_busy_topic = true;
+            return Fetch::TopicBusy;
         }
-        Fetch::NoBuffer
+        self.refuse()
     }
 
-    /// Starts full-size reads until about `bytes` from `ordinal` on are cached or being read. Does
-    /// nothing while the topic's reads are failing.
+    /// Starts full-size reads until about `bytes` from `ordinal` on are cached or being read, and returns
+    /// the end of those entries. Does nothing while the topic's reads are failing.
     pub(crate) fn read_ahead(
         &mut self,
         slot: TopicSlot,
@@ -198,44 +254,68 @@ impl Fetcher {
         bytes: u64,
         topics: &mut Topics,
         io: &mut Io,
-    ) {
-        let Some(topic) = topics
-            .get(slot)
-            .filter(|it| it.reads().fetch_limit().is_none())
-        else {
-            return;
-        };
-        let (mut next, mut covered) = (ordinal, 0);
+    ) -> u64 {
         let demand = Demand {
             entries: 1,
             bytes: self.read_bytes_max,
         };
-        // Every buffer counts as full. One that is larger holds a single entry.
-        while covered + demand.bytes <= bytes
-            && let Some(end) = topic.fetched_end(next)
-        {
-            let first_bytes = topic.index().get(next).map_or(0, |it| it.bytes);
-            (next, covered) = (end, covered + demand.bytes.max(first_bytes.into()));
-        }
-        while covered + demand.bytes <= bytes
-            && !would_evict_reader(topics, slot, ordinal, io.now_ns)
-            && let Some(plan) = self.start(slot, next, demand, topics, io)
-        {
-            (next, covered) = (
-                plan.ordinals().end,
-                covered + demand.bytes.max(plan.len.into()),
-            );
+        let (mut next, mut covered) = (ordinal, 0);
+        for _ in 0..WINDOW_BUFFERS_MAX {
+            let topic = topics.get(slot);
+            let Some(topic) = topic.filter(|it| it.reads().fetch_limit().is_none()) else {
+                return next;
+            };
+            if covered + demand.bytes > bytes {
+                break;
+            }
+            let (index, need) = (topic.index(), Need::Ahead(slot, ordinal..next));
+            // A buffer counts as full, and one that is larger holds a single entry. But a keyed pool takes
+            // lone jobs from further on, which must not shorten its window.
+            let (end, len) = match topic.fetched_end(next) {
+                Some(end) if end == next + 1 => {
+                    let len = index.get(next).map_or(0, |it| u64::from(it.bytes));
+                    (
+                        end,
+                        if len < demand.bytes / 8 {
+                            len
+                        } else {
+                            len.max(demand.bytes)
+                        },
+                    )
+                }
+                Some(end) => (end, demand.bytes),
+                None => match self.start(slot, next, (demand, &need), topics, io) {
+                    Some(plan) => (plan.ordinals().end, demand.bytes.max(plan.len.into())),
+                    None => break,
+                },
+            };
+            (next, covered) = (end, covered + len);
         }
         if self.pages.has_room() {
             self.load_page(slot, next, true, topics, io);
         }
+        next
+    }
+
+    /// Returns whether a topic has its share of the awaited reads.
+    fn is_busy(&self, slot: TopicSlot) -> bool {
+        let requests = self.in_flight.iter().map(|it| &it.1);
+        (requests.filter(|it| it.is_awaited && it.topic.slot() == slot)).count() >= TOPIC_READS_MAX
     }
 
     /// Returns whether the limits on reads in flight allow another one of `topic`.
-    fn may_start(&self, topic: &TopicState) -> bool {
-        self.in_flight.len() < READS_MAX
-            && self.saturation().is_none()
-            && topic.reads().in_flight() < TOPIC_READS_MAX
+    fn may_start(&self, slot: TopicSlot, topic: &TopicState, need: &Need) -> bool {
+        let has_place = match need {
+            Need::Awaited => self.in_flight.len() < READS_MAX && !self.is_busy(slot),
+            Need::Ahead(..) => {
+                !(self.starved || self.throttled)
+                    && self.in_flight.len() < READS_MAX / 2
+                    && topic.reads().in_flight() < TOPIC_READS_MAX
+                    // The small reads of others must not stop it.
+                    && self.in_flight_bytes() + self.read_bytes_max / 2 < self.beside_commit_bytes
+            }
+        };
+        has_place && self.saturation().is_none()
     }
 
     /// Starts one read from `ordinal` on, if there is anything to read and the limits allow it.
@@ -243,19 +323,22 @@ impl Fetcher {
         &mut self,
         slot: TopicSlot,
         ordinal: u64,
-        demand: Demand,
+        (demand, need): (Demand, &Need),
         topics: &mut Topics,
         io: &mut Io,
     ) -> Option<ReadPlan> {
-        let topic = topics.get(slot).filter(|it| self.may_start(it))?;
+        let topic = topics
+            .get(slot)
+            .filter(|it| self.may_start(slot, it, need))?;
         let unread = ordinal..topic.unread_end(ordinal);
         let plan = ReadPlan::new(topic.index(), unread, demand, self.read_bytes_max)?;
-        let buffer = topics.take_read_buffer(plan.len as usize, io.now_ns)?;
+        let buffer = topics.take_read_buffer(plan.len as usize, need, io.now_ns)?;
         topics
             .get_or_default(slot)
             .reads_mut()
             .begin(plan.ordinals(), plan.entries);
-        self.submit(Request::new(topics.reference(slot), plan), buffer, io);
+        let request = Request::new(topics.reference(slot), plan, *need == Need::Awaited);
+        self.submit(request, buffer, io);
         Some(plan)
     }
 
@@ -267,6 +350,9 @@ impl Fetcher {
         events: &mut Events,
     ) {
         self.starved |= std::mem::take(&mut self.throttled);
+        if std::mem::take(&mut self.has_busy_topic) {
+            events.push_back(LogEvent::Room);
+        }
         if self.pages.awaits(&done) {
             let damage = self.pages.on_done(done, topics, io, events);
             return self.damage.extend(damage);
@@ -332,7 +418,7 @@ impl Fetcher {
             io.stats.reads += 1;
             topic.reads_mut().on_success(plan.first);
             self.account(&request, topic, io, events);
-            self.install(slot, buffer, topics, io.now_ns)
+            self.install(&request, buffer, topics, io.now_ns)
         };
         if let Some(buffer) = unused {
             topics.cache_mut().pool_mut().put_read(buffer);
@@ -382,18 +468,9 @@ impl Fetcher {
             return Some(buffer);
         };
         buffer.set_len(plan.len as usize);
-        let mut half = Request::new(request.topic, plan);
+        let mut half = Request::new(request.topic, plan, request.is_awaited);
         half.errors = request.errors;
         self.retry(half, buffer, topic, io);
         None
     }
-}
-
-/// Returns whether one more read would take the buffer of a reader that needs the entries up to `end`.
-fn would_evict_reader(topics: &Topics, slot: TopicSlot, end: u64, now_ns: u64) -> bool {
-    let (cache, topic) = (topics.cache(), topics.get(slot));
-    let is_needed = |key: BufKey| {
-        key.slot == slot && topic.and_then(|it| it.fetched_end(key.first)) >= Some(end)
-    };
-    !cache.pool().has_read_buffer() && cache.read_victim(now_ns).is_some_and(is_needed)
 }

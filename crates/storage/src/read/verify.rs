@@ -3,7 +3,7 @@
 use super::plan::ReadPlan;
 use super::{Fetcher, Request};
 use crate::cache::eviction::BufKey;
-use crate::entry::{EntryMeta, TopicSlot};
+use crate::entry::EntryMeta;
 use crate::event::{Events, LogEvent};
 use crate::format::entry::StoredEntry;
 use crate::format::run::Decoder;
@@ -58,18 +58,17 @@ impl Fetcher {
     /// Returns the buffer if no entry is intact.
     ///
     /// A read can span entries that nobody wants, between two that are wanted. If a run of those
-    /// kept the buffer, it would stay unused, and other reads could not have it for a second. The
-    /// first run has the entry that was asked for.
+    /// kept the buffer, it would stay unused, and be evicted late. The first run has the entry that was asked for.
     ///
     /// The memory for copies is limited. Runs that find no room are dropped, and read again on demand.
     pub(super) fn install(
         &self,
-        slot: TopicSlot,
+        request: &Request,
         buffer: PageBuf,
         topics: &mut Topics,
         now_ns: u64,
     ) -> Option<PageBuf> {
-        let mut end = 0;
+        let (slot, mut end) = (request.topic.slot(), 0);
         let mut runs = std::iter::from_fn(move || {
             let start = (end..self.metas.len()).find(|&at| !is_bad(&self.metas[at]))?;
             let first = self.ordinals[start];
@@ -97,7 +96,9 @@ impl Fetcher {
                 .copy_read(key, buffer.as_slice(), run, now_ns);
             topics.get_or_default(slot).insert_read(buf);
         }
-        let buf = topics.cache_mut().adopt_read(kept, buffer, metas, now_ns);
+        let buf = topics
+            .cache_mut()
+            .adopt_read(kept, buffer, metas, request.is_awaited, now_ns);
         topics.get_or_default(slot).insert_read(buf);
         None
     }

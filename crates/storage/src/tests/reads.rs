@@ -159,9 +159,9 @@ fn a_reader_without_a_buffer_is_notified_when_one_is_free() {
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
     world.run_until_idle();
     world.events.clear();
-    // Read, but not accessed yet.
-    world.turn();
-    assert!(!world.events.contains(&LogEvent::Room));
+    // It is kept for its reader, who has yet to run.
+    assert_eq!(world.log.read_room(1, false), 0);
+    assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
     assert!(
         world.log.next_deadline().is_some(),
         "dropping a buffer does not wake the log"
@@ -171,6 +171,7 @@ fn a_reader_without_a_buffer_is_notified_when_one_is_free() {
     // Once accessed, the buffer is evicted and replaced even while a delivery holds it.
     world.turn();
     assert!(world.events.contains(&LogEvent::Room));
+    assert_eq!(world.log.read_room(2, false), 1);
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::Started);
     assert_eq!(
         world.log.fetch(slot, 99, 1, 0),
@@ -319,6 +320,36 @@ fn read_ahead_refills_its_window_and_no_more() {
 }
 
 #[test]
+fn reads_give_way_to_commits_as_far_as_those_are_small() {
+    for (appends, shares_device, ahead, awaited) in [
+        (0, true, 8, 8),
+        (1, true, 1, 1),
+        (10, true, 5, 5),
+        (1, false, 8, 8),
+    ] {
+        let mut world = World::new(Options {
+            segment_bytes: 256 << 10,
+            read_buffer_bytes: 4096,
+            read_buffers: 32,
+            tail_bytes: 0,
+            shares_device,
+            ..small()
+        });
+        let slot = world.topic(1);
+        for _ in 0..30 {
+            world.publish(slot, &[7; 3_000]);
+        }
+        for _ in 0..appends {
+            world.append(slot, &[7; 950]).unwrap();
+        }
+        world.log.read_ahead(slot, 0, 1 << 20);
+        assert_eq!(world.log.reads(slot).0, ahead, "{appends}");
+        world.log.fetch(slot, 10, 20, 0);
+        assert_eq!(world.log.reads(slot).0, ahead + awaited, "{appends}");
+    }
+}
+
+#[test]
 fn entries_longer_than_a_read_buffer_are_read_by_themselves() {
     let options = Options {
         read_buffer_bytes: 8 << 10,
@@ -392,7 +423,7 @@ fn a_topic_with_too_many_reads_in_flight_is_notified_only_when_one_completes() {
     for ordinal in (0..80).step_by(10) {
         assert_eq!(world.log.fetch(slot, ordinal, 1, 0), Fetch::Started);
     }
-    assert_eq!(world.log.fetch(slot, 90, 1, 0), Fetch::NoBuffer);
+    assert_eq!(world.log.fetch(slot, 90, 1, 0), Fetch::TopicBusy);
     world.events.clear();
     world.turn();
     assert!(!world.events.contains(&LogEvent::Room));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cache::eviction::BufKey;
+use crate::cache::eviction::{BufKey, Need};
 use crate::cache::pool::{BufPool, Fit, LOOSE_FACTOR, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf};
 use crate::entry::{Durability, NewEntry, SubKey, TopicKey, TopicSlot};
@@ -535,10 +535,15 @@ impl Topics {
     }
 
     /// Returns a read buffer, evicting earlier reads if necessary.
-    pub(crate) fn take_read_buffer(&mut self, len: usize, now_ns: u64) -> Option<PageBuf> {
+    pub(crate) fn take_read_buffer(
+        &mut self,
+        len: usize,
+        need: &Need,
+        now_ns: u64,
+    ) -> Option<PageBuf> {
         loop {
             let buffer = self.cache.pool_mut().take_read(len);
-            if buffer.is_some() || !self.evict(self.cache.read_victim(now_ns)?) {
+            if buffer.is_some() || !self.evict(self.cache.read_victim(need, now_ns)?) {
                 return buffer;
             }
         }
@@ -558,9 +563,14 @@ impl Topics {
     }
 
     /// Returns the buffer that holds `ordinal`, freezing it if necessary. The ordinal must be below
-    /// the topic's end.
+    /// the topic's end. The caller uses up to `entries` of it.
     #[inline(always)]
-    pub(crate) fn share(&mut self, slot: TopicSlot, ordinal: u64) -> Option<&FrozenBuf> {
+    pub(crate) fn share(
+        &mut self,
+        slot: TopicSlot,
+        ordinal: u64,
+        entries: u32,
+    ) -> Option<&FrozenBuf> {
         let row = &mut self.rows[slot.0 as usize];
         let state = row.state.as_deref_mut()?;
         if state.buffers.is_open(ordinal) {
@@ -571,7 +581,7 @@ impl Topics {
         if ordinal < state.first {
             return None;
         }
-        self.cache.touch(buf);
+        self.cache.touch(buf, entries);
         Some(buf)
     }
 
@@ -590,7 +600,7 @@ impl Topics {
         let Some(buf) = state.buffers.get(ordinal) else {
             return state.reads.place(ordinal);
         };
-        self.cache.touch(buf);
+        self.cache.touch(buf, 1);
         Place::Memory(buf.entries(), buf.slot_of(ordinal))
     }
 

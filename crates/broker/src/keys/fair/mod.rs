@@ -14,6 +14,7 @@
 
 mod by_ordinal;
 mod delayed;
+mod log_order;
 mod ordinals;
 mod overruns;
 mod rates;
@@ -31,6 +32,7 @@ use pelton_flow::Limits;
 
 use self::by_ordinal::ByOrdinal;
 use self::delayed::Delayed;
+use self::log_order::LogOrder;
 use self::ordinals::ORDINAL_BYTES;
 use self::overruns::Overruns;
 use self::rates::{KeyRates, RATE_BYTES};
@@ -94,6 +96,8 @@ pub(crate) struct KeyQueues {
     pools: Vec<u32>,
     keys: KeyTable,
     turns: Turns,
+    /// By the number of the pool.
+    log_order: Vec<LogOrder>,
     rates: Option<Box<KeyRates>>,
     /// The active jobs.
     active: ByOrdinal<(KeyId, Phase)>,
@@ -125,6 +129,7 @@ impl KeyQueues {
             pools: Vec::new(),
             keys: KeyTable::new(),
             turns: Turns::default(),
+            log_order: Vec::new(),
             rates: rate.map(|it| Box::new(KeyRates::new(it))),
             active: ByOrdinal::default(),
             ready: Tree::new(),
@@ -253,11 +258,6 @@ impl KeyQueues {
     pub(crate) fn turn(&self, line: Line, skipped: usize) -> Option<Turn> {
         let id = self.turns.iter(line).nth(skipped)?;
         Some(self.front_of(id).expect("a key in a line has a job"))
-    }
-
-    /// Moves a key from its line to the end of another.
-    pub(crate) fn set_aside(&mut self, id: KeyId, line: Line) {
-        self.turns.push(line, id);
     }
 
     /// Passes over the queued job of a key, because the subscription delivers only those that have returned.
@@ -542,6 +542,9 @@ impl KeyQueues {
             self.active.shrink_to(expected);
         }
         self.ready.shrink(expected);
+        if !self.has_turns() {
+            self.log_order = Vec::new();
+        }
         if self.keys.shrink(expected) {
             let end = self.keys.end() as usize;
             self.turns.truncate(end);

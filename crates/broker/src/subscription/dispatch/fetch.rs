@@ -5,7 +5,7 @@
 //! with few permits works through a backlog, and would otherwise wait for a read of each entry.
 
 use pelton_flow::{Allowance, Budget, Stop};
-use pelton_storage::{Fetch, TopicSlot};
+use pelton_storage::{EntryBuf, Log, TopicSlot};
 
 use super::backpressure::Backpressure;
 use super::key_shared::hash_of;
@@ -61,53 +61,58 @@ impl Subscription {
         if plan.used == 1 && self.reads.is_continued_by(slot, next.ordinal, &cx.log) {
             plan.ranges[0].1 = self.planner().extend_read(plan.ranges[0], cx);
         }
-        let ahead_bytes = match plan.is_sequential() {
-            true => self.policy.dispatcher_read_ahead_bytes,
-            false => 0,
-        };
-        let now_ns = cx.now.mono_ns;
-        self.reads.begin_wait(now_ns);
-        let is_replay = next.state == State::Replay;
-        for &(first, last) in &plan.ranges[..plan.used] {
+        if next.state == State::Unread {
+            self.reads.ahead.on_miss(next.ordinal);
+        }
+        let mut ahead_bytes = 0;
+        if plan.is_sequential() {
+            let (ramp, (first, last)) = (&self.reads.ahead, &mut plan.ranges[0]);
+            let span_to = |last| cx.log.stored_span(slot, *first, last);
+            let estimate = || span_to(*first).unwrap_or(0) * (*last - *first + 1);
+            let span = span_to(*last).unwrap_or_else(estimate);
+            if span > ramp.awaited_bytes() {
+                *last = *first + (*last - *first) * ramp.awaited_bytes() / span;
+            }
+            ahead_bytes = ramp.fetched_bytes(self.policy.dispatcher_read_ahead_bytes);
+        }
+        self.reads.begin_wait(cx.now.mono_ns);
+        for (number, &(first, last)) in plan.ranges[..plan.used].iter().enumerate() {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
-            if cx.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
-                if first == next.ordinal {
-                    self.reads.release_if_behind(slot, first, &mut cx.log);
-                    self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
-                }
+            let fetch = |log: &mut Log| log.fetch(slot, first, entries, ahead_bytes);
+            // Only the first range holds dispatch up, so the others do not wait in line.
+            let has_started = match number {
+                0 => self.reads.start_in_turn(self.info.id, cx, fetch),
+                _ => cx.scheduler.read_line.is_empty() && !fetch(&mut cx.log).is_refused(),
+            };
+            if !has_started {
                 return;
             }
-            // Unread entries are taken in order. But an entry can join the replay set between those
-            // whose reads have begun, or can have waited for its page while later ones were read.
-            let reached = if is_replay { first } else { next.ordinal };
-            self.reads.advance_to(reached);
             self.reads.on_started(first..last + 1);
         }
     }
 
-    /// Moves the read-ahead window on when dispatch enters a buffer of `entries` that was read from
+    /// Moves the read-ahead window on when dispatch enters a buffer that was read from
     /// disk, so that the disk works while the consumer does.
     #[cold]
     #[inline(never)]
     pub(in crate::subscription) fn read_ahead(
         &mut self,
         next: Candidate,
-        entries: u32,
+        block: &EntryBuf,
         port: Port,
         allowance: Option<&Allowance>,
         cx: &mut Ctx,
     ) {
         // A keyed pool does not take its jobs in the order of the topic, and plans its own reads.
-        if self.selector.keyed_pool().is_none()
-            && self
-                .planner()
-                .plan_for(next, port, allowance, cx)
-                .is_sequential()
-        {
-            let bytes = self.policy.dispatcher_read_ahead_bytes;
-            cx.log
-                .read_ahead(self.slot(), next.ordinal + u64::from(entries), bytes);
-            self.reads.advance_to(next.ordinal);
+        if self.selector.keyed_pool().is_some() {
+            return;
+        }
+        let window_max = self.policy.dispatcher_read_ahead_bytes;
+        let bytes = (self.reads.ahead).on_entered(block.capacity() as u64, window_max);
+        if (self.planner().plan_for(next, port, allowance, cx)).is_sequential() {
+            let from = next.ordinal + u64::from(block.len());
+            let end = cx.log.read_ahead(self.slot(), from, bytes);
+            self.reads.ahead.on_read_ahead(end);
         }
     }
 

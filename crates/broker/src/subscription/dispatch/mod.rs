@@ -20,6 +20,7 @@ pub(super) mod lease;
 pub(super) mod memory;
 pub(super) mod non_persistent;
 mod offer;
+mod ramp;
 pub(super) mod reads;
 pub(super) mod throttle;
 pub(super) mod tracking;

@@ -197,7 +197,7 @@ impl Subscription {
         let (block, first_slot, count) = cx.log.run(self.slot(), ordinal, most)?;
         // The pass enters a buffer that came from the disk, so start reading the next ones.
         if block.was_read() && first_slot == 0 {
-            self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
+            self.read_ahead(candidate, &block, port, pass.allowance.as_ref(), cx);
         }
         Some(Found {
             block,

@@ -9,12 +9,13 @@ use std::ops::Range;
 use pelton_ordered::OrderedSet;
 use pelton_storage::{Fetch, Log, Place, Position, TopicSlot};
 
+use super::ramp::Ramp;
 use super::{Candidate, OfferOutcome, Pass};
 use crate::api::{Reason, Why};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::keys::Wait;
-use crate::scheduler::Scheduler;
+use crate::scheduler::ReadPlace;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::members::Members;
@@ -30,10 +31,11 @@ const UNREADABLE_MAX: usize = 128;
 pub(crate) struct Reads {
     /// When dispatch began to wait for the next entry to be read.
     waiting_ns: Option<u64>,
-    /// True while waiting for a read buffer.
+    /// True while it is in the line for a read.
     starved: bool,
-    /// The highest ordinal that dispatch has reached with a read, since it last released buffers.
-    farthest: u64,
+    /// Set when it has left that line, until it has started a read.
+    turn: Option<ReadPlace>,
+    pub(crate) ahead: Ramp,
     /// The entries of the last read.
     last: Range<u64>,
     /// Allocated with the first failure, which most subscriptions never have.
@@ -93,10 +95,25 @@ impl Reads {
         }
     }
 
-    /// Has the next freed read buffer schedule a pass.
-    pub(crate) fn wait_for_buffer(&mut self, id: SubId, scheduler: &mut Scheduler) {
-        self.starved = true;
-        scheduler.starved.push(id);
+    /// Has `start` begin a read, unless others have waited longer for one. Returns `false` if there was no room.
+    /// A pass is then scheduled when there is.
+    pub(super) fn start_in_turn(
+        &mut self,
+        id: SubId,
+        cx: &mut Ctx,
+        start: impl FnOnce(&mut Log) -> Fetch,
+    ) -> bool {
+        let (line, turn) = (&mut cx.scheduler.read_line, self.turn.take());
+        if turn.is_some() || line.is_empty() {
+            match start(&mut cx.log) {
+                Fetch::NoBuffer => {}
+                fetch => return fetch != Fetch::TopicBusy,
+            }
+        }
+        if !std::mem::replace(&mut self.starved, true) {
+            line.join(id, turn);
+        }
+        false
     }
 
     /// Limits a candidate to its index page. If that is not loaded, returns `None` and has a later
@@ -124,13 +141,13 @@ impl Reads {
     /// Loads the page of an entry, and with `ahead` some that follow. That schedules a pass.
     pub(crate) fn await_page(&mut self, ordinal: u64, ahead: bool, info: &SubInfo, cx: &mut Ctx) {
         self.begin_wait(cx.now.mono_ns);
-        if cx.log.load_page(info.topic.slot, ordinal, ahead) == Fetch::NoBuffer {
-            self.wait_for_buffer(info.id, &mut cx.scheduler);
+        let slot = info.topic.slot;
+        if !matches!(
+            cx.log.locate(slot, ordinal),
+            Place::Reading | Place::Backoff
+        ) {
+            self.start_in_turn(info.id, cx, |log| log.load_page(slot, ordinal, ahead));
         }
-    }
-
-    pub(super) fn advance_to(&mut self, ordinal: u64) {
-        self.farthest = self.farthest.max(ordinal);
     }
 
     /// Records a read. One that repeats a part of the last does not count: other readers have then taken
@@ -148,22 +165,9 @@ impl Reads {
         end > 0 && (ordinal == end || log.can_merge_reads(slot, end - 1, ordinal))
     }
 
-    /// Releases what was read ahead if dispatch has gone back to `ordinal`, which has no buffer.
-    ///
-    /// A nack, a seek or a delayed entry that comes due can put an earlier entry first. If the entries
-    /// that were read ahead then fill every buffer, they wait for that entry and it waits for their
-    /// buffers. A subscription that only moves forward releases nothing, because the later buffers
-    /// belong to others, and readers that took each other's buffers would read everything repeatedly.
-    pub(super) fn release_if_behind(&mut self, slot: TopicSlot, ordinal: u64, log: &mut Log) {
-        // A read in flight may be the reason for the refusal. It ends with another pass.
-        if ordinal < self.farthest && log.reads(slot).0 == 0 {
-            log.release_reads_after(slot, ordinal);
-            self.farthest = ordinal;
-        }
-    }
-
-    pub(crate) fn end_buffer_wait(&mut self) {
-        self.starved = false;
+    /// Records that it has left the line for a read, with a `turn` unless it leaves the shard.
+    pub(crate) fn end_buffer_wait(&mut self, turn: Option<ReadPlace>) {
+        (self.starved, self.turn) = (false, turn);
     }
 
     /// Sets an entry aside until a retry. Returns `false` if there are too many.

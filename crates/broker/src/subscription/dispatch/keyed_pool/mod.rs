@@ -6,10 +6,11 @@
 //!
 //! A key whose job is on disk keeps its turn while that is [read](reads). Other keys go on
 //! meanwhile, but leave it a permit and a token. Otherwise the keys whose jobs are in memory would
-//! take them all.
+//! take them all. A pool that runs short of jobs meanwhile gets them from a [sweep].
 
 mod reads;
 mod scan;
+mod sweep;
 
 use pelton_flow::{Bytes, Entries, Messages};
 use pelton_metrics::Warning;
@@ -93,26 +94,29 @@ impl KeyedPass<'_> {
         let (ring, reading) = (Line::Ring(number as u32), Line::Reading(number as u32));
         // The keys at the front of `reading` that this pass has found to be still on disk.
         let mut on_disk = 0;
+        let (mut reading_max, mut reserved_max) = (READING_MAX, usize::MAX);
         loop {
-            let queues = &self.pool().queues;
-            let awaited = queues.len_of(reading) as usize;
-            let is_awaited = on_disk < awaited.min(READING_MAX);
+            let awaited = self.pool().queues.len_of(reading) as usize;
+            if awaited > 0 && reserved_max == usize::MAX {
+                (reading_max, reserved_max) = self.shares_of_disk(number, awaited);
+            }
+            let (queues, is_awaited) = (&self.pool().queues, on_disk < awaited.min(reading_max));
             let (turn, reserved) = match is_awaited {
                 true => (queues.turn(reading, on_disk), on_disk),
-                false => (queues.turn(ring, 0), awaited),
+                false => (queues.turn(ring, 0), awaited.min(reserved_max)),
             };
             let Some(turn) = turn else {
-                return true;
+                return awaited == 0 || self.sweep(number, reserved as u64);
             };
             match self.serve(turn, number, reserved as u64) {
                 Served::Done => {}
                 Served::OnDisk => {
-                    if on_disk < READING_MAX {
-                        self.read(turn.ordinal);
+                    if on_disk < reading_max {
+                        self.read_for_turn(turn.ordinal, awaited);
                         on_disk += 1;
                     }
                     if !is_awaited {
-                        self.pool().queues.set_aside(turn.key, reading);
+                        self.pool().queues.await_disk(turn, number);
                         self.pass.examine();
                     }
                 }
@@ -166,6 +170,7 @@ impl KeyedPass<'_> {
                 let keyed = self.pool();
                 keyed.queues.start(turn, offered);
                 keyed.read_ahead.on_job();
+                keyed.sweep.on_job(ordinal);
                 keyed.first_pool = pool + 1;
                 let has_timeout = self.cx.consumers[port].ack_timeout_ns().is_some();
                 self.read_name(turn.key, ordinal, has_timeout);

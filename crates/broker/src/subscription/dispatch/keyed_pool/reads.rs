@@ -1,8 +1,8 @@
 //! Reads the job of a key from disk, with those of its neighbours that are worth it.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
-use pelton_storage::{Fetch, Place};
+use pelton_storage::{Log, Place};
 
 use super::KeyedPass;
 use crate::subscription::cursor::window::State;
@@ -27,35 +27,67 @@ impl KeyedPass<'_> {
         self.reading_since_ns.get_or_insert(since_ns);
     }
 
-    /// Starts to read a job, or its index page. That, or a freed buffer, schedules the next pass.
+    /// Starts to read a job whose turn has come. It is read alone if the sweep will get to its neighbours.
     #[cold]
-    pub(super) fn read(&mut self, ordinal: u64) {
+    pub(super) fn read_for_turn(&mut self, ordinal: u64, awaited: usize) {
+        let allowed = if self.is_swept(awaited) {
+            1
+        } else {
+            self.pool().read_ahead.entries()
+        };
+        if let Some(read) = self.read(ordinal, allowed) {
+            self.pool().read_ahead.on_read(read.end - read.start);
+        }
+    }
+
+    /// Starts to read one of the oldest jobs that are on disk.
+    #[cold]
+    pub(super) fn read_for_sweep(&mut self, ordinal: u64) {
+        let allowed = self.pool().sweep.credit.entries();
+        if let Some(read) = self.read(ordinal, allowed) {
+            self.pool().sweep.credit.on_read(read.end - read.start);
+        }
+    }
+
+    /// Moves the sweep on to `ordinal`, and reads ahead of it as far as its credit allows.
+    pub(super) fn read_ahead(&mut self, ordinal: u64) {
+        let (slot, sweep) = (self.sub.slot(), &self.pool().sweep);
+        let (window, mut end) = (sweep.window_entries(), ordinal + sweep.credit.entries());
+        let log = &mut self.cx.log;
+        let before = log.reads(slot).1;
+        if let Some((entries, bytes)) = window.zip(log.stored_span(slot, ordinal, ordinal)) {
+            let bytes = (entries * bytes).min(self.sub.policy.dispatcher_read_ahead_bytes);
+            end = end.max(log.read_ahead(slot, ordinal, bytes));
+        }
+        let entries = log.reads(slot).1 - before;
+        let sweep = &mut self.pool().sweep;
+        sweep.credit.on_read(entries + 1);
+        sweep.end = end;
+    }
+
+    /// Starts to read a job among up to `allowed` entries, which it returns, or else its index page. That, or
+    /// a freed buffer, schedules the next pass.
+    fn read(&mut self, ordinal: u64, allowed: u64) -> Option<Range<u64>> {
         self.begin_wait();
         if self.is_unloaded(ordinal) {
-            return self
-                .sub
-                .reads
-                .await_page(ordinal, false, &self.sub.info, self.cx);
+            (self.sub.reads).await_page(ordinal, false, &self.sub.info, self.cx);
+            return None;
         }
         if self.is_out_of_buffers || self.is_being_read(ordinal) {
-            return;
+            return None;
         }
-        let (first, last) = self.plan(ordinal).into_inner();
-        let entries = last - first + 1;
-        if self.cx.log.fetch(self.sub.slot(), first, entries as u32, 0) == Fetch::NoBuffer {
-            self.is_out_of_buffers = true;
-            (self.sub.reads).wait_for_buffer(self.sub.info.id, &mut self.cx.scheduler);
-        } else {
-            self.pool().read_ahead.on_read(entries);
-        }
+        let (first, last) = self.plan(ordinal, allowed).into_inner();
+        let (id, slot, entries) = (self.sub.info.id, self.sub.slot(), (last - first + 1) as u32);
+        let fetch = |log: &mut Log| log.fetch(slot, first, entries, 0);
+        self.is_out_of_buffers = !self.sub.reads.start_in_turn(id, self.cx, fetch);
+        (!self.is_out_of_buffers).then_some(first..last + 1)
     }
 
     /// Returns the entries to read for the job `ordinal`. The first and the last are waiting jobs.
     ///
     /// Keys reach a part of the topic in any order. Reads that only went forward would each end where
     /// an earlier one began, and fill the cache with short pieces. So they cover aligned blocks.
-    fn plan(&mut self, ordinal: u64) -> RangeInclusive<u64> {
-        let allowed = self.pool().read_ahead.entries();
+    fn plan(&mut self, ordinal: u64, allowed: u64) -> RangeInclusive<u64> {
         let (slot, cursor, log) = (self.sub.slot(), &self.sub.cursor, &mut self.cx.log);
         let span_max = SPAN_BYTES_MAX.min(self.sub.policy.dispatcher_read_ahead_bytes);
         let (mut first, mut last) = (ordinal, ordinal);

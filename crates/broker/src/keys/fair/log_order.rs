@@ -1,0 +1,59 @@
+//! The keys that wait for the disk, in the order of the log.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::{KeyId, KeyQueues, Line, Turn};
+
+/// The keys of one [`Line::Reading`], by the ordinals of their jobs. Entries are not removed when their keys
+/// leave the line or get another job, but are checked when they come up.
+pub(super) type LogOrder = BinaryHeap<Reverse<u128>>;
+
+/// One number compares without a branch, which a heap could not predict.
+fn entry_of(turn: Turn) -> Reverse<u128> {
+    Reverse(u128::from(turn.ordinal) << 64 | u128::from(turn.key))
+}
+
+impl KeyQueues {
+    /// Moves the key of a turn to the end of its pool's [`Line::Reading`].
+    pub(crate) fn await_disk(&mut self, turn: Turn, pool: usize) {
+        let line = Line::Reading(pool as u32);
+        self.turns.push(line, turn.key);
+        if self.log_order.len() <= pool {
+            self.log_order.resize_with(pool + 1, LogOrder::new);
+        }
+        let waiting = self.len_of(line) as usize;
+        if self.log_order[pool].len() <= waiting + waiting / 2 + 64 {
+            return self.put_back(turn, pool);
+        }
+        let turns = self.turns.iter(line).filter_map(|id| self.front_of(id));
+        self.log_order[pool] = turns.map(entry_of).collect();
+    }
+
+    /// Takes the turn with the oldest job out of the order. Its key stays in the line.
+    #[inline]
+    pub(crate) fn take_oldest(&mut self, pool: usize) -> Option<Turn> {
+        loop {
+            let Reverse(entry) = self.log_order.get_mut(pool)?.pop()?;
+            let (ordinal, id) = ((entry >> 64) as u64, entry as KeyId);
+            if self.awaits_disk(id, pool) {
+                match self.front_of(id).expect("a key in a line has a job") {
+                    turn if turn.ordinal == ordinal => return Some(turn),
+                    turn => self.put_back(turn, pool),
+                }
+            }
+        }
+    }
+
+    /// Undoes [`KeyQueues::take_oldest`].
+    #[inline]
+    pub(crate) fn put_back(&mut self, turn: Turn, pool: usize) {
+        self.log_order[pool].push(entry_of(turn));
+    }
+
+    /// Returns whether a key is still in a pool's [`Line::Reading`].
+    #[inline]
+    pub(crate) fn awaits_disk(&self, id: KeyId, pool: usize) -> bool {
+        self.turns.line_of(id) == Some(Line::Reading(pool as u32))
+    }
+}

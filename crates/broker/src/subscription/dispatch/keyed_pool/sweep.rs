@@ -1,0 +1,84 @@
+//! Offers jobs in the order of the log while the keys whose turn it is wait for the disk.
+//!
+//! The next jobs of many keys lie farther apart than the read buffers reach, so strict turns need a read for
+//! each job. If the workers take jobs faster than that, the pool would run empty. The sweep then reads on from
+//! the oldest job that waits for the disk, and offers what it finds. The keys that have waited longest still get
+//! reads of their own, and permits for them.
+
+use super::{KeyedPass, READING_MAX, Served};
+use crate::ids::Port;
+use crate::keys::Turn;
+
+/// The jobs on disk at which a sweep stops for now. It goes past a few, because those of keys that have
+/// fallen behind would otherwise hold up all others.
+const MISSES_MAX: usize = 4;
+
+/// With fewer keys, their turns follow the log closely enough.
+const SWEPT_KEYS_MIN: usize = 64;
+
+/// The reads for turns while a sweep keeps the pool busy. Each costs as much as dozens of its jobs.
+const READING_BESIDE_SWEEP: usize = 2;
+
+impl KeyedPass<'_> {
+    /// Returns how many of the `awaited` keys get a read for their turn, and the most permits that are kept
+    /// for them. A pool that has used half of its permits keeps all others, so the turns are strict as long as
+    /// the disk is faster than the workers.
+    #[cold]
+    pub(super) fn shares_of_disk(&mut self, pool: usize, awaited: usize) -> (usize, usize) {
+        let port = Port(self.pool().queues.pools()[pool]);
+        let consumer = &self.cx.consumers[port];
+        let (held, permits) = (consumer.unacked(), consumer.account().available());
+        let reading_max = match permits > held.cast_signed() && awaited >= SWEPT_KEYS_MIN {
+            true if self.is_swept(awaited) => READING_BESIDE_SWEEP,
+            // A sweep that gets none of the topic's reads earns no credit.
+            true => MISSES_MAX,
+            false => READING_MAX,
+        };
+        (reading_max, READING_MAX.max(held as usize))
+    }
+
+    /// Returns whether the sweep serves most of the `awaited` keys that wait for the disk.
+    pub(super) fn is_swept(&mut self, awaited: usize) -> bool {
+        awaited >= SWEPT_KEYS_MIN && self.pool().sweep.window_entries().is_some()
+    }
+
+    /// Offers the oldest jobs of the keys that wait for the disk, and reads on. Returns whether the pass goes on.
+    #[inline(never)]
+    pub(super) fn sweep(&mut self, pool: usize, reserved: u64) -> bool {
+        // The search for the cause of a crash has to foresee the next jobs.
+        if self.sub.is_on_probation() {
+            return true;
+        }
+        let mut left: [Option<Turn>; MISSES_MAX] = [None; MISSES_MAX];
+        let (mut misses, mut last, mut goes_on) = (0, None, true);
+        // A pool can hold only so many incomplete messages.
+        while misses < MISSES_MAX
+            && self.sub.per_entry.chunks.is_empty()
+            && let Some(turn) = self.pool().queues.take_oldest(pool)
+        {
+            match self.serve(turn, pool, reserved) {
+                Served::Done => {
+                    if self.pool().queues.awaits_disk(turn.key, pool) {
+                        self.pool().queues.put_back(turn, pool);
+                    }
+                }
+                Served::OnDisk => {
+                    self.read_for_sweep(turn.ordinal);
+                    (left[misses], misses) = (Some(turn), misses + 1);
+                }
+                end @ (Served::PoolFull | Served::EndOfPass) => {
+                    (left[misses], goes_on) = (Some(turn), matches!(end, Served::PoolFull));
+                    break;
+                }
+            }
+            last = Some(turn.ordinal);
+        }
+        for turn in left.into_iter().flatten() {
+            self.pool().queues.put_back(turn, pool);
+        }
+        if let Some(ordinal) = last {
+            self.read_ahead(ordinal);
+        }
+        goes_on
+    }
+}

@@ -11,6 +11,7 @@
 //! files are then without live entries, and are freed like any other. Every step is
 //! short, and at most one disk operation is in flight.
 
+mod buffers;
 pub(crate) mod evict;
 mod gather;
 mod in_place;
@@ -21,6 +22,7 @@ use std::ops::Range;
 
 use pelton_ordered::CompactSort;
 
+use crate::collect::buffers::Buffers;
 use crate::collect::gather::Gather;
 use crate::collect::in_place::Layout;
 use crate::collect::pack::PackWriter;
@@ -28,7 +30,6 @@ use crate::collect::sweep::{AckedExtent, Removal, Sweep};
 use crate::entry::TopicSlot;
 use crate::op::DiskDone;
 use crate::options::{HOLD_AT, HURRY_AT, Options, PublishTime};
-use crate::page::PageBuf;
 use crate::read::Fetcher;
 use crate::segment::Io;
 use crate::segment::table::{INDEX_RECORD_BYTES, LiveSegment, SegmentSlot, Segments};
@@ -115,15 +116,13 @@ pub(crate) struct Collector {
     log_bytes: u64,
     /// The memory for the index pages of a merge, and for extents before short gaps are avoided.
     index_bytes: u64,
-    window_bytes: usize,
     slice_bytes: usize,
     publish_time: Option<PublishTime>,
     links_segments: bool,
     phase: Phase,
     /// The files being copied, each with a reference.
     sources: Vec<SegmentSlot>,
-    /// The buffer for packs, between two of them.
-    window: PageBuf,
+    buffers: Buffers,
     /// When the next step is due, or `u64::MAX`.
     wake_ns: u64,
     /// When the disk operation in flight began.
@@ -150,13 +149,12 @@ impl Collector {
             // The newest sealed segment is never collected.
             log_bytes: options.log_bytes.max(options.segment_bytes),
             index_bytes: options.log_index_bytes / 2,
-            window_bytes: options.collect_bytes as usize,
             slice_bytes: options.collect_write_bytes as usize,
             publish_time: options.publish_time,
             links_segments: options.links_segments,
             phase: Phase::Idle,
             sources: Vec::new(),
-            window: PageBuf::default(),
+            buffers: Buffers::new(options),
             wake_ns: u64::MAX,
             waiting_since_ns: 0,
             is_dirty: segments.packs().listed().next().is_some(),
@@ -181,12 +179,8 @@ impl Collector {
         }
     }
 
-    /// Returns the size of the buffer, or its limit while a pack is being written.
     pub(crate) fn buffer_bytes(&self) -> u64 {
-        match &self.phase {
-            Phase::Pack(pack) if !pack.is_in_place() => self.window_bytes as u64,
-            _ => self.window.capacity() as u64,
-        }
+        self.buffers.bytes()
     }
 
     /// Returns whether the log has outgrown the collector.
@@ -271,10 +265,9 @@ impl Collector {
                 match self.schedule(step, now_ns) {
                     Some(pieces) if pieces.is_empty() => self.end_round(false, parts),
                     Some(pieces) => {
-                        let window = (std::mem::take(&mut self.window), self.window_bytes);
                         let pack = PackWriter::new(
                             (pieces, in_place),
-                            window,
+                            &mut self.buffers,
                             self.publish_time,
                             parts.io,
                         );
@@ -293,7 +286,7 @@ impl Collector {
                 };
                 let step = pack.step(slice_bytes, parts);
                 if let Step::Done(_) = step {
-                    self.window = pack.take_window();
+                    self.buffers.put_back(pack.take_buffers());
                 }
                 if let Some(is_written) = self.schedule(step, now_ns) {
                     if !is_written {

@@ -12,6 +12,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
+use crate::collect::buffers::Buffers;
 use crate::collect::gather::{Piece, Source};
 use crate::collect::{Parts, STEP_WORK, Step};
 use crate::format::ENTRIES_HEADER_BYTES;
@@ -104,18 +105,12 @@ impl PackWriter {
     /// `in_place` is the segment that holds all the pieces, if they stay there.
     pub(super) fn new(
         (pieces, in_place): (Vec<Piece>, Option<SegmentSlot>),
-        (mut window, window_bytes): (PageBuf, usize),
+        buffers: &mut Buffers,
         publish_time: Option<PublishTime>,
         io: &mut Io,
     ) -> PackWriter {
-        let bytes: usize = pieces.iter().map(|it| it.stored_bytes).sum();
-        let capacity = bytes.next_multiple_of(PAGE_BYTES).min(window_bytes);
-        if in_place.is_some() {
-            window = PageBuf::default();
-        } else if window.capacity() < capacity {
-            window = PageBuf::new(capacity);
-        }
-        window.set_len(0);
+        let copied = pieces.iter().filter(|_| in_place.is_none());
+        let (window, transfer) = buffers.lend(copied.map(|it| it.stored_bytes).sum());
         let mut writer = PackWriter {
             id: io.segments.packs_mut().new_id(true),
             is_in_place: in_place.is_some(),
@@ -126,8 +121,8 @@ impl PackWriter {
             done: None,
             stored: 0,
             window,
-            window_bytes,
-            transfer: PageBuf::default(),
+            window_bytes: buffers.window_bytes(),
+            transfer,
             slice_bytes: usize::MAX,
             cursors: Vec::new(),
             order: BinaryHeap::new(),
@@ -145,20 +140,15 @@ impl PackWriter {
         writer
     }
 
-    pub(super) fn is_in_place(&self) -> bool {
-        self.is_in_place
-    }
-
     pub(super) fn includes(&self, topic: TopicRef) -> bool {
         self.pieces.iter().any(|piece| piece.topic == topic)
     }
 
-    /// Returns the buffer for reuse, unless a large extent has made it grow.
-    pub(super) fn take_window(&mut self) -> PageBuf {
-        let window = std::mem::take(&mut self.window);
-        Some(window)
-            .filter(|it| it.capacity() <= self.window_bytes + PAGE_BYTES)
-            .unwrap_or_default()
+    pub(super) fn take_buffers(&mut self) -> (PageBuf, PageBuf) {
+        (
+            std::mem::take(&mut self.window),
+            std::mem::take(&mut self.transfer),
+        )
     }
 
     /// Keeps its own completion for the next step, and returns any other.

@@ -140,7 +140,8 @@ pub enum DiskOpKind {
         /// The data.
         buffer: PageBuf,
     },
-    /// Give files a further name as packs of this log, and sync the directory.
+    /// Give files a further name as packs of this log, and sync the directory. Report how many had to be
+    /// copied instead.
     Link {
         /// The shard of the log that has these packs, or `None` for a sealed segment of this one.
         shard: Option<u32>,

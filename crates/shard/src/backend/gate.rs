@@ -51,7 +51,8 @@ fn change_of(kind: &DiskOpKind) -> Change {
         | DiskOpKind::Create { .. }
         | DiskOpKind::Prewrite { .. } => Change::Extends,
         DiskOpKind::Recycle { .. } | DiskOpKind::Unlink { .. } => Change::Removes,
-        // The rest only read, or write a new file that nothing refers to until a later commit.
+        // The rest only read, or write a pack that nothing refers to until a later commit. One that is
+        // made in place also extends its segment's file, and recovery ignores that part of a segment.
         _ => Change::None,
     }
 }

@@ -88,7 +88,6 @@ pub(crate) fn lock_dir(path: &Path, shards: usize) -> Result<(AnchoredPath, DirL
     }
     disable_copy_on_write(dir);
     mark_format(dir)?;
-    dir.sync_dir().map_err(failed(dir))?;
     Ok((dir.clone(), lock))
 }
 
@@ -117,11 +116,16 @@ fn read_format(dir: &AnchoredPath) -> Option<u32> {
     str::from_utf8(&bytes).ok()?.trim().parse().ok()
 }
 
-/// Marks a directory with the current format. The caller must sync it before it writes anything else.
+/// Marks a directory with the current format and syncs it. This must precede any record of that format.
 ///
 /// An earlier mark is overwritten in place, which needs no space and cannot leave it empty. A crash or a
 /// full disk may leave a new one empty until the next open.
-fn mark_format(dir: &AnchoredPath) -> Result<(), OpenError> {
+pub(crate) fn mark_format(dir: &AnchoredPath) -> Result<(), OpenError> {
+    write_format(dir)?;
+    dir.sync_dir().map_err(failed(dir))
+}
+
+fn write_format(dir: &AnchoredPath) -> Result<(), OpenError> {
     let earlier = read_format(dir);
     if earlier == Some(FORMAT) {
         return Ok(());

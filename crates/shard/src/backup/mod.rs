@@ -226,7 +226,7 @@ impl Snapshot {
         }
         for file in &self.files {
             let (source, extension) = (dir.join(file), file.extension().unwrap_or_default());
-            // Packs never change, so a backup on the same file system can share them.
+            // A pack that the log lists never changes, so a backup on the same file system can share it.
             if extension == "pack" && to.link(&source, file).is_ok() {
                 continue;
             }

@@ -21,7 +21,7 @@ use self::executor::Executor;
 use self::staging::Staging;
 use crate::backend::layout::{
     META_FILE, Records, SERVER_FILE, SERVER_MARK, TAIL_FILE, count_shards, lacks_metadata,
-    open_dir, shard_dir,
+    mark_format, open_dir, shard_dir,
 };
 use crate::backend::recovery::SegmentReader;
 use crate::backend::{high_water, tail_file};
@@ -225,6 +225,7 @@ impl Findings {
             Ok(())
         };
         store().map_err(OpenError::Metadata)?;
+        mark_format(dir)?;
         staging.commit(&report.to_string())?;
         Ok(report)
     }

@@ -223,6 +223,8 @@ impl Collector {
         let Phase::Pack(pack) = &mut self.phase else {
             return Some(done);
         };
+        // Without hard links, a copy of only the live entries costs less.
+        self.links_segments &= !pack.is_refused_link(&done);
         let other = pack.on_done(done);
         if other.is_none() {
             self.measure(segments);

@@ -140,6 +140,13 @@ impl PackWriter {
         writer
     }
 
+    /// Returns whether `done` reports that the segment had to be copied whole.
+    pub(super) fn is_refused_link(&self, done: &DiskDone) -> bool {
+        matches!(self.state, State::Link)
+            && self.in_flight == Some(OpId(done.id))
+            && done.result == Ok(1)
+    }
+
     pub(super) fn includes(&self, topic: TopicRef) -> bool {
         self.pieces.iter().any(|piece| piece.topic == topic)
     }

@@ -68,7 +68,7 @@ impl Segment {
     fn own_bytes(&self) -> u64 {
         match self.state {
             SegmentState::Removing => 0,
-            _ if self.is_shared && self.live.entries == 0 => 0,
+            _ if self.is_shared && self.live.entries == 0 && !self.quarantined => 0,
             _ => self.bytes,
         }
     }
@@ -574,6 +574,16 @@ impl Segments {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_segment_that_has_become_a_pack_takes_space_only_if_it_is_kept_for_its_damage() {
+        let mut segments = Segments::default();
+        let slot = segments.insert(SegmentId(7), 1 << 16, SegmentState::Sealed);
+        segments.share(slot);
+        assert_eq!(segments.usage().files, 0);
+        segments.quarantine(slot);
+        assert_eq!(segments.usage().held, 1 << 16);
+    }
 
     #[test]
     fn a_segment_is_reclaimed_only_when_nothing_needs_it() {

@@ -226,6 +226,18 @@ fn a_segment_is_copied_after_its_link_or_its_index_has_failed() {
 }
 
 #[test]
+fn a_file_system_without_hard_links_is_asked_only_once() {
+    let mut backlog = Backlog::linking();
+    let mut done = backlog.world.disk.complete(0);
+    done.result = Ok(1);
+    backlog.world.log.on_done(done);
+    backlog.fill(3);
+    let stats = backlog.world.log.stats();
+    assert!(stats.packs_in_place == 1 && stats.collected_bytes > 0);
+    backlog.assert_is_whole();
+}
+
+#[test]
 fn a_pack_in_place_knows_the_publish_times_of_the_producers() {
     let options = Options {
         publish_time: Some(|body| Some(u64::from_le_bytes(*body.first_chunk()?))),

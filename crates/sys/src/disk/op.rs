@@ -118,7 +118,7 @@ pub enum FileTask {
         memory: Memory,
     },
     /// Creates hard links, or copies where that is impossible, and syncs their directory. Removes
-    /// them on failure.
+    /// them on failure. Returns the number of copies.
     Link {
         /// Existing files that never change, and their new paths in one directory.
         paths: Vec<(AnchoredPath, AnchoredPath)>,

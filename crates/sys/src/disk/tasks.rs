@@ -153,7 +153,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
                 Some(memory),
             )
         }
-        FileTask::Link { paths } => (link_all(&paths, closing).map(|()| 0), None),
+        FileTask::Link { paths } => (link_all(&paths, closing), None),
         FileTask::Prewrite {
             path,
             offset,
@@ -263,29 +263,33 @@ fn append(
     Ok(bytes.len())
 }
 
-fn link_all(paths: &[(AnchoredPath, AnchoredPath)], closing: &AtomicBool) -> io::Result<()> {
-    let mut linked = 0;
+fn link_all(paths: &[(AnchoredPath, AnchoredPath)], closing: &AtomicBool) -> io::Result<usize> {
+    let (mut linked, mut copied) = (0, 0);
     let mut link_each = || {
         for (from, to) in paths {
-            link(from, to, closing)?;
+            copied += usize::from(!link(from, to, closing)?);
             linked += 1;
         }
         paths
             .first()
             .map_or(Ok(()), |(_, to)| to.parent().sync_dir())
     };
-    link_each().inspect_err(|_| paths[..linked].iter().for_each(|(_, to)| remove_failed(to)))
+    link_each().inspect_err(|_| paths[..linked].iter().for_each(|(_, to)| remove_failed(to)))?;
+    Ok(copied)
 }
 
-fn link(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Result<()> {
+/// Returns false if it had to copy the file.
+fn link(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Result<bool> {
     use libc::{EMLINK, ENOSYS, EOPNOTSUPP, EPERM, EXDEV};
     let result = match from.hard_link(to) {
         Ok(()) => {
             record_effect("link", &to.shown());
-            Ok(())
+            Ok(true)
         }
         Err(error) => match error.raw_os_error() {
-            Some(EXDEV | EPERM | EMLINK | EOPNOTSUPP | ENOSYS) => copy(from, to, closing),
+            Some(EXDEV | EPERM | EMLINK | EOPNOTSUPP | ENOSYS) => {
+                copy(from, to, closing).map(|()| false)
+            }
             _ => Err(error),
         },
     };

@@ -201,7 +201,7 @@ fn link_copies_to_another_file_system() {
                 paths: vec![(at(&from), at(&dir.join(name)))],
             })
         };
-        link("b").expect("copied");
+        assert_eq!(link("b").expect("copied"), 1);
         assert!(fs::read(dir.join("b")).expect("there") == pattern(3 << 20));
         link("c").expect_err("no room");
         assert!(!dir.join("c").exists());

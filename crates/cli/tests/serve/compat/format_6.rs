@@ -156,6 +156,14 @@ fn repair_recovers_runs_and_packs_that_were_made_in_place() {
 }
 
 #[test]
+fn a_repair_keeps_earlier_releases_out_of_what_it_writes() {
+    let data = unpack_from("format-5", "jobs");
+    fs::remove_file(data.path().join("meta.redb")).unwrap();
+    log_command("repair", data.path());
+    assert_eq!(fs::read(data.path().join("FORMAT")).unwrap(), b"7\n");
+}
+
+#[test]
 fn an_older_log_continues_in_format_6_and_its_backup_outlasts_the_packs() {
     let (data, backups) = (
         unpack_from("format-5", "jobs"),

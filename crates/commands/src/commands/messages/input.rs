@@ -15,6 +15,9 @@ const JSON_EXPANSION: usize = 6;
 /// How much of standard input is read at once.
 const READ_BYTES: usize = 64 << 10;
 
+/// The most lines of a burst. A read can hold tens of thousands of short ones, and each becomes a record.
+const BURST_LINES: usize = 1_024;
+
 /// Messages that were read together. An error names the line or file.
 pub(super) type Burst = Vec<Result<Record, String>>;
 
@@ -149,7 +152,7 @@ impl Iterator for Lines {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut lines = vec![self.read().transpose()?];
-        while self.has_line() {
+        while lines.len() < BURST_LINES && self.has_line() {
             lines.extend(self.read().transpose());
         }
         Some(lines)

@@ -381,8 +381,17 @@ impl Broker {
         }
     }
 
-    /// Appends a dead letter, first creating its topic and initial subscription if necessary.
-    pub(super) fn receive_letters(&mut self, id: RequestId, letters: Box<Letters>) -> Response {
+    /// Appends dead letters, first creating their topic and initial subscription if necessary.
+    pub(super) fn receive_letters(&mut self, id: RequestId, mut letters: Box<Letters>) -> Response {
+        // The topic has closed while the rest of a group waited. A refusal would make the source send
+        // the letters again that are here already.
+        if letters.appended > 0
+            && let Some(topic) = self.topics.named(&letters.topic).map(|it| it.info())
+            && (self.producers.is_closed() || self.producers.has_closed(topic.durability))
+        {
+            letters.all.truncate(letters.appended);
+            return self.append_letters(id, topic.id, letters);
+        }
         let refuse = |why| {
             Err(RequestError::not_possible(
                 Resource::Topic,

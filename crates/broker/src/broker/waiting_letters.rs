@@ -27,7 +27,7 @@ impl WaitingLetters {
         self.0.iter().any(|it| it.topic == topic)
     }
 
-    /// Holds a request that has appended nothing to `topic`.
+    /// Holds a request that has letters left to append to `topic`.
     pub(super) fn push(&mut self, id: RequestId, topic: &TopicInfo, request: Request) {
         self.0.push(Held {
             id,

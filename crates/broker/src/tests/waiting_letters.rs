@@ -202,3 +202,22 @@ fn the_rest_of_a_group_waits_for_the_log_ahead_of_later_letters() {
     );
     assert_eq!(stored_letter_bytes(&mut world), [1, 20_000, 2, 3]);
 }
+
+#[test]
+fn a_shutdown_confirms_the_part_of_a_waiting_group_that_is_appended() {
+    let mut world = World::with(Durability::Synced);
+    world.config.capped = true;
+    world.attach(0);
+    flood(&mut world);
+    world.begin(dead_letters("t", "s", &[1, 20_000, 2]));
+    world.run_until_idle();
+    _ = world.broker.close();
+    world.run_until_idle();
+    world.disk.let_go(true);
+    world.pass_ns(1_000_000);
+    assert!(
+        matches!(world.replies[..], [Ok(Reply::Letters(1))]),
+        "{:?}",
+        world.replies
+    );
+}

@@ -109,9 +109,9 @@ impl Subscription {
                         return;
                     }
                 }
-                // The entry waits for a read, for memory, or for its clearance after a crash. The
-                // end of that wait schedules the next pass. `ChunkOf` does not occur, because only
-                // Shared subscriptions route chunks.
+                // The entry waits for a read, for memory, for the dead letter of its rejected messages, or
+                // for its clearance after a crash. The end of that wait schedules the next pass.
+                // `ChunkOf` does not occur, because only Shared subscriptions route chunks.
                 OfferOutcome::Pending | OfferOutcome::ChunkOf(_) => return,
                 // `offer` has set the entry aside, as for a read retry or a redelivery delay, or has
                 // removed it, as for a dead letter. It is no longer a candidate, so go on.

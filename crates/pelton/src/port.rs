@@ -24,7 +24,7 @@ pub(crate) use pelton_shard::port::{
     PoolPort, Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal,
     ProducerState, PublishExtras, PushError, QuotaPass, RECEIPTS_PER_PAGE, ReceiptPage,
     ReceiptPages, ReceiptState, ReplyFrom, RequestOrder, Route, SendOrder, Settlement, ShardCall,
-    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat,
+    ShardHandle, ShardStats, Source, UnattachedConsumer, UnattachedProducer, UserWaker, WakerSeat,
     WorkerSeat, WorkerSet, block_on, on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{

@@ -13,6 +13,8 @@ type Lender = dyn AsMut<[u8]> + Send + Sync;
 pub struct AlignedBytes {
     /// They stay valid, and are accessed only through this pointer, until `owner` is dropped.
     bytes: NonNull<[u8]>,
+    /// The bytes of `owner` that [`AlignedBytes::skip`] has taken from the start of `bytes`.
+    skipped: usize,
     owner: Owner,
 }
 
@@ -39,6 +41,7 @@ impl AlignedBytes {
         let start = heap.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
         AlignedBytes {
             bytes: NonNull::from(&mut heap[start..start + len]),
+            skipped: 0,
             owner: Owner::Heap(heap),
         }
     }
@@ -50,7 +53,31 @@ impl AlignedBytes {
         // SAFETY: the box has just been leaked, and this is the only use of it before its drop.
         let bytes = NonNull::from(unsafe { owner.as_mut() }.as_mut());
         let owner = Owner::Lent(owner);
-        AlignedBytes { bytes, owner }
+        AlignedBytes {
+            bytes,
+            skipped: 0,
+            owner,
+        }
+    }
+
+    /// Hides the first `count` bytes, which should be whole pages, until [`AlignedBytes::rewind`].
+    ///
+    /// # Panics
+    /// If there are fewer.
+    pub fn skip(&mut self, count: usize) {
+        let len = (self.bytes.len().checked_sub(count)).expect("it has that many bytes");
+        // SAFETY: the new start lies within the bytes, or at their end.
+        let start = unsafe { self.bytes.cast::<u8>().add(count) };
+        self.bytes = NonNull::slice_from_raw_parts(start, len);
+        self.skipped += count;
+    }
+
+    /// Shows all skipped bytes again.
+    pub fn rewind(&mut self) {
+        let count = std::mem::take(&mut self.skipped);
+        // SAFETY: `skip` has advanced the pointer by that much, within the same bytes.
+        let start = unsafe { self.bytes.cast::<u8>().sub(count) };
+        self.bytes = NonNull::slice_from_raw_parts(start, self.bytes.len() + count);
     }
 
     /// Returns whether the bytes are [lent](AlignedBytes::lent).
@@ -90,6 +117,7 @@ impl Default for AlignedBytes {
     fn default() -> AlignedBytes {
         AlignedBytes {
             bytes: NonNull::slice_from_raw_parts(NonNull::dangling(), 0),
+            skipped: 0,
             owner: Owner::Heap(Vec::new()),
         }
     }

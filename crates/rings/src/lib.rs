@@ -105,7 +105,7 @@ pub use idle::{IdleSet, Seat};
 pub use loan::{Lender, Loan};
 pub use offers::{Claim, OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, offers};
 pub use once_box::OnceBox;
-pub use positions::Growth;
+pub use positions::{Depot, Growth};
 pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };
@@ -114,7 +114,7 @@ pub use ready::ReadyWords;
 pub use reply::{Replied, ReplyState};
 pub use shared_cursor::{Linked, SharedCursor};
 pub use shelf::Shelf;
-pub use slots::{INITIAL_SLOTS, SlotReceiver, SlotSender, slots, slots_from};
+pub use slots::{INITIAL_SLOTS, SlotBuffer, SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
 pub use stack::Stack;
 pub use sync::{CachePadded, Full, prefetch_for_read, prefetch_for_write};

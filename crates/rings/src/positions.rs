@@ -6,7 +6,7 @@
 //!
 //! A ring may start with a buffer that is smaller than its capacity. A producer that finds it full
 //! links a new one and continues there. The consumer follows once it has emptied the old one, which
-//! frees that.
+//! frees that, or passes it to a [`Depot`].
 
 use crate::sync::{
     Arc, AtomicBool, AtomicUsize, CachePadded, Ordering, UnsafeCell, check_capacity,
@@ -20,7 +20,28 @@ const GROWTH_DIVISOR: usize = 32;
 pub(crate) trait Slots {
     /// Creates `len` slots for the positions from `start` on.
     fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Self;
+
+    /// Prepares slots from a [`Depot`] for the positions from `start` on. Returns `false` unless they are `len`.
+    fn reuse(&mut self, _len: usize, _start: usize) -> bool {
+        false
+    }
+
+    /// Starts loading the first slots from `start` on, which a consumer that is behind is about to read.
+    fn prefetch_from(&self, _start: usize) {}
 }
+
+/// Keeps the buffers that rings have left behind, for the next ring that needs one.
+///
+/// Many rings that each overflow now and then would otherwise allocate for most of their values.
+pub trait Depot<B>: Send + Sync {
+    /// Returns a buffer of `len` slots, if it has one.
+    fn take(&self, len: usize) -> Option<B>;
+
+    /// Takes a buffer whose values have all been popped.
+    fn put(&self, buffer: B);
+}
+
+pub(crate) type SharedDepot<B> = std::sync::Arc<dyn Depot<B>>;
 
 /// The permission for a ring to leave a full buffer behind, and to continue in a new one.
 #[expect(missing_debug_implementations, reason = "the charge is opaque")]
@@ -84,10 +105,15 @@ unsafe impl<S: Send + Sync> Sync for Buffer<S> {}
 unsafe impl<S: Send + Sync> Send for Buffer<S> {}
 
 impl<S: Slots> Buffer<S> {
-    fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Arc<Buffer<S>> {
+    fn new(
+        (len, start): (usize, usize),
+        mut spare: Option<S>,
+        positions: &Arc<Positions>,
+    ) -> Arc<Buffer<S>> {
         check_capacity(len);
+        let reused = spare.take_if(|it| it.reuse(len, start));
         Arc::new(Buffer {
-            slots: S::new(len, start, positions),
+            slots: reused.unwrap_or_else(|| S::new(len, start, positions)),
             len,
             start,
             has_next: AtomicBool::new(false),
@@ -120,7 +146,7 @@ pub(crate) fn sides<S: Slots>(
         head: CachePadded::new(AtomicUsize::new(start)),
         closed: AtomicBool::new(false),
     });
-    let buffer = Buffer::new(initial.min(capacity), start, &positions);
+    let buffer = Buffer::new((initial.min(capacity), start), None, &positions);
     let writer = Writer {
         next: start,
         limit: start.wrapping_add(buffer.len),
@@ -128,6 +154,7 @@ pub(crate) fn sides<S: Slots>(
         outgrown: 0,
         buffer: Arc::clone(&buffer),
         positions: Arc::clone(&positions),
+        depot: None,
     };
     let reader = Reader {
         next: start,
@@ -135,6 +162,7 @@ pub(crate) fn sides<S: Slots>(
         capacity,
         buffer,
         positions,
+        depot: None,
     };
     (writer, reader)
 }
@@ -149,6 +177,7 @@ pub(crate) struct Writer<S> {
     outgrown: usize,
     buffer: Arc<Buffer<S>>,
     positions: Arc<Positions>,
+    depot: Option<SharedDepot<S>>,
 }
 
 impl<S: Slots> Writer<S> {
@@ -199,7 +228,8 @@ impl<S: Slots> Writer<S> {
         } else {
             old_len
         };
-        let new = Buffer::new(len, self.next, &self.positions);
+        let spare = self.depot.as_ref().and_then(|it| it.take(len));
+        let new = Buffer::new((len, self.next), spare, &self.positions);
         let old = std::mem::replace(&mut self.buffer, Arc::clone(&new));
         // SAFETY: nobody reads it before `has_next` is set, and the only writer leaves a buffer once.
         old.next.with_mut(|next| unsafe { *next = Some(new) });
@@ -211,6 +241,10 @@ impl<S: Slots> Writer<S> {
 }
 
 impl<S> Writer<S> {
+    pub(crate) fn set_depot(&mut self, depot: SharedDepot<S>) {
+        self.depot = Some(depot);
+    }
+
     #[inline(always)]
     pub(crate) fn next(&self) -> usize {
         self.next
@@ -261,9 +295,14 @@ pub(crate) struct Reader<S> {
     capacity: usize,
     buffer: Arc<Buffer<S>>,
     positions: Arc<Positions>,
+    depot: Option<SharedDepot<S>>,
 }
 
 impl<S> Reader<S> {
+    pub(crate) fn set_depot(&mut self, depot: SharedDepot<S>) {
+        self.depot = Some(depot);
+    }
+
     #[inline(always)]
     pub(crate) fn next(&self) -> usize {
         self.next
@@ -306,7 +345,10 @@ impl<S> Reader<S> {
     /// It tries the cheapest source first: the cached tail, which needs no shared memory, then the
     /// current buffer, and only then the link to a newer buffer.
     #[inline(always)]
-    pub(crate) fn has_value(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool {
+    pub(crate) fn has_value(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool
+    where
+        S: Slots,
+    {
         self.cached_tail != self.next
             || self.observe(&poll)
             || self.is_behind() && self.follow(poll)
@@ -330,13 +372,24 @@ impl<S> Reader<S> {
     /// that position. If it has not, polling again finds the values, because the producer published
     /// them before it set the link.
     #[cold]
-    fn follow(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool {
+    fn follow(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool
+    where
+        S: Slots,
+    {
         if let Some(next) = self.buffer.next().filter(|it| it.start == self.next) {
-            // The assignment below drops the old buffer, which drops its values from the shared
+            // The old buffer may be dropped below, which drops its values from the shared
             // head on. Advance the head first, or values that were already taken would be dropped
             // again.
             self.release();
-            self.buffer = Arc::clone(next);
+            let next = Arc::clone(next);
+            next.slots.prefetch_from(self.next);
+            let old = std::mem::replace(&mut self.buffer, next);
+            // A producer that has only just left the buffer still holds it, and then frees it.
+            if let Some(depot) = &self.depot
+                && let Ok(old) = Arc::try_unwrap(old)
+            {
+                depot.put(old.slots);
+            }
         }
         self.observe(&poll)
     }

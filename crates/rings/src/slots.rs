@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use crate::positions::{Growth, Positions, Reader, Slots, Writer, sides};
+use crate::positions::{Depot, Growth, Positions, Reader, Slots, Writer, sides};
 use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell};
 use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
@@ -47,20 +47,43 @@ pub(crate) fn starting_at<T: Default>(
 
 const _: () = assert!(usize::BITS >= 64, "see `Slot::tail`");
 
+/// Slots that a receiver prefetches when it enters a buffer. The hardware follows a longer run.
+const ENTERED_SLOTS: usize = 16;
+
+/// One buffer of a ring. Only a [`Depot`] gets to see it.
+///
 /// Slots from head up to the published tail are the consumer's, all others the producer's; all are
 /// initialised.
-struct Ring<T> {
+pub struct SlotBuffer<T> {
     slots: Box<[Slot<T>]>,
 }
 
-impl<T: Default> Slots for Ring<T> {
-    fn new(len: usize, start: usize, _: &Arc<Positions>) -> Ring<T> {
+impl<T> fmt::Debug for SlotBuffer<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SlotBuffer({})", self.slots.len())
+    }
+}
+
+impl<T: Default> Slots for SlotBuffer<T> {
+    fn new(len: usize, start: usize, _: &Arc<Positions>) -> SlotBuffer<T> {
         let slot = |_| Slot {
             value: UnsafeCell::new(T::default()),
             tail: AtomicUsize::new(start),
         };
         let slots = (0..len).map(slot).collect();
-        Ring { slots }
+        SlotBuffer { slots }
+    }
+
+    fn reuse(&mut self, len: usize, start: usize) -> bool {
+        (self.slots.iter_mut()).for_each(|it| it.tail = AtomicUsize::new(start));
+        self.slots.len() == len
+    }
+
+    fn prefetch_from(&self, start: usize) {
+        for after in 0..self.slots.len().min(ENTERED_SLOTS) {
+            let position = start.wrapping_add(after);
+            self.prefetch(position, Self::SLOT_LINES, prefetch_for_read);
+        }
     }
 }
 
@@ -77,11 +100,25 @@ struct Slot<T> {
 
 // SAFETY: a slot is reached by `&mut` from the thread that owns it by position, which T: Send
 // allows; never by reference from both, so no T: Sync is needed.
-unsafe impl<T: Send> Send for Ring<T> {}
+unsafe impl<T: Send> Send for SlotBuffer<T> {}
 // SAFETY: as above; all else in it is atomic.
-unsafe impl<T: Send> Sync for Ring<T> {}
+unsafe impl<T: Send> Sync for SlotBuffer<T> {}
 
-impl<T> Ring<T> {
+impl<T> SlotBuffer<T> {
+    /// Returns the number of slots.
+    #[must_use]
+    pub fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Calls `f` on the value of each slot, as the receiver has left it.
+    pub fn for_each(&mut self, mut f: impl FnMut(&mut T)) {
+        for slot in &mut self.slots {
+            // SAFETY: the borrow is exclusive, so no ring uses the buffer.
+            slot.value.with_mut(|value| f(unsafe { &mut *value }));
+        }
+    }
+
     #[inline(always)]
     fn slot(&self, position: usize) -> &Slot<T> {
         let index = position & self.slots.len().wrapping_sub(1);
@@ -97,14 +134,14 @@ impl<T> Ring<T> {
         (tail.wrapping_sub(position).cast_signed() > 0).then_some(tail)
     }
 
-    /// Like [`Ring::burst_at`], for the position that the receiver waits for.
+    /// Like [`SlotBuffer::burst_at`], for the position that the receiver waits for.
     #[inline(always)]
     fn poll(&self, position: usize) -> Option<usize> {
         let tail = self.burst_at(position);
         if tail.is_none() {
             // A polling thread predicts this branch, so it takes it while the new tail is still on
             // its way. The rest of the slot and the next word to poll then travel with the tail.
-            self.prefetch(position, Ring::<T>::SLOT_LINES - 1, prefetch_for_read);
+            self.prefetch(position, SlotBuffer::<T>::SLOT_LINES - 1, prefetch_for_read);
             prefetch_for_read(&raw const self.slot(position.wrapping_add(1)).tail);
         }
         tail
@@ -132,12 +169,17 @@ impl<T> Ring<T> {
 
 /// The pushing end. Dropping it closes the ring; what was published can still be popped.
 pub struct SlotSender<T> {
-    writer: Writer<Ring<T>>,
+    writer: Writer<SlotBuffer<T>>,
     /// The slots from here up to the writer's position are staged.
     published: usize,
 }
 
 impl<T: Default> SlotSender<T> {
+    /// Makes the ring take its next buffers from `depot`, whose slots are not `T::default()`.
+    pub fn set_depot(&mut self, depot: std::sync::Arc<dyn Depot<SlotBuffer<T>>>) {
+        self.writer.set_depot(depot);
+    }
+
     /// Calls `f` on the next free slot, then publishes it. If `f` panics, nothing is published and
     /// the next push finds the slot as `f` left it.
     ///
@@ -197,7 +239,7 @@ impl<T: Default> SlotSender<T> {
             let position = self.writer.next().wrapping_add(after);
             self.writer
                 .slots()
-                .prefetch(position, Ring::<T>::SLOT_LINES, prefetch_for_write);
+                .prefetch(position, SlotBuffer::<T>::SLOT_LINES, prefetch_for_write);
         }
     }
 
@@ -271,14 +313,22 @@ impl<T> fmt::Debug for SlotSender<T> {
 
 /// The popping end. Dropping it closes the ring.
 pub struct SlotReceiver<T> {
-    reader: Reader<Ring<T>>,
+    reader: Reader<SlotBuffer<T>>,
 }
 
 impl<T> SlotReceiver<T> {
+    /// Makes the ring pass the buffers that it leaves behind to `depot`.
+    pub fn set_depot(&mut self, depot: std::sync::Arc<dyn Depot<SlotBuffer<T>>>) {
+        self.reader.set_depot(depot);
+    }
+
     /// Calls `f` on the oldest slot, then frees it. Returns `None` if the ring is empty. If `f`
     /// panics, the slot is not popped.
     #[inline(always)]
-    pub fn pop_with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Option<R> {
+    pub fn pop_with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Option<R>
+    where
+        T: Default,
+    {
         let result = f(self.front()?);
         self.pop();
         Some(result)
@@ -295,8 +345,11 @@ impl<T> SlotReceiver<T> {
 
     /// Returns the oldest slot without popping it, or `None` if the ring is empty.
     #[inline(always)]
-    pub fn front(&mut self) -> Option<&mut T> {
-        if !self.reader.has_value(Ring::poll) {
+    pub fn front(&mut self) -> Option<&mut T>
+    where
+        T: Default,
+    {
+        if !self.reader.has_value(SlotBuffer::poll) {
             return None;
         }
         Some(
@@ -317,7 +370,7 @@ impl<T> SlotReceiver<T> {
     pub fn prefetch(&self, after: usize) {
         let next = self.reader.next();
         if after < self.reader.known() {
-            let (position, lines) = (next.wrapping_add(after), Ring::<T>::SLOT_LINES);
+            let (position, lines) = (next.wrapping_add(after), SlotBuffer::<T>::SLOT_LINES);
             self.reader
                 .slots()
                 .prefetch(position, lines, prefetch_for_read);
@@ -327,7 +380,7 @@ impl<T> SlotReceiver<T> {
     /// Calls `f` on the slot `after` positions ahead, if it is published and in the current buffer.
     #[inline(always)]
     pub fn peek(&mut self, after: usize, f: impl FnOnce(&T)) {
-        if self.reader.has_value_after(after, Ring::burst_at) {
+        if self.reader.has_value_after(after, SlotBuffer::burst_at) {
             let position = self.reader.next().wrapping_add(after);
             self.reader.slots().slot(position).value.with(|slot| {
                 // SAFETY: the slot lies before a tail of this buffer that was read with Acquire, so it

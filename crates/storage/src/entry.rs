@@ -1,6 +1,7 @@
 //! Entries, their metadata, and the ids of topics, subscriptions and commits.
 
 use crate::position::Position;
+use crate::shared_body::SharedBody;
 
 /// The guarantee that an entry has before it is receipted and delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +60,8 @@ pub enum Encoding {
 pub struct NewEntry<'a> {
     /// The body, as it will be stored.
     pub body: &'a [u8],
+    /// The buffer that `body` lies in, if the log may keep that instead of a copy.
+    pub shared: Option<&'a SharedBody>,
     /// The format of the body.
     pub encoding: Encoding,
     /// Number of messages, at least 1.
@@ -195,6 +198,7 @@ impl EntryMeta {
     pub(crate) fn to_new<'a>(self, properties: &'a [u8], body: &'a [u8]) -> NewEntry<'a> {
         NewEntry {
             body,
+            shared: None,
             encoding: self.encoding,
             messages: self.messages,
             key_hash: self.key_hash,

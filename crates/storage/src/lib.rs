@@ -54,6 +54,7 @@ mod read;
 mod recovery;
 mod salvage;
 mod segment;
+mod shared_body;
 mod shared_tail;
 mod stats;
 mod store;
@@ -96,6 +97,7 @@ pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};
 pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
 pub use segment::table::INDEX_RECORD_BYTES;
+pub use shared_body::{BodyPool, SharedBody};
 pub use shared_tail::{
     Appender, AtCursor, LEASES_MAX, LeaseReader, PoolLease, PoolReader, ReadLease,
     SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,

@@ -99,6 +99,21 @@ impl PageBuf {
         &mut self.bytes.as_mut_slice()[..self.len]
     }
 
+    /// Moves the start of the window forward by whole pages, and gives it `len` bytes from there on.
+    pub(crate) fn advance(&mut self, bytes: usize, len: usize) {
+        self.bytes.skip(bytes);
+        assert!(
+            len <= self.capacity(),
+            "the window must lie within the bytes"
+        );
+        self.len = len;
+    }
+
+    /// Moves the window back to the start.
+    pub(crate) fn rewind(&mut self) {
+        self.bytes.rewind();
+    }
+
     /// Resizes the window, reallocating if necessary.
     pub(crate) fn set_len(&mut self, len: usize) {
         if len > self.capacity() {

@@ -158,6 +158,8 @@ pub enum Handled {
 pub struct Publish<'a> {
     /// The framed messages.
     pub body: &'a [u8],
+    /// See [`pelton_storage::NewEntry::shared`].
+    pub shared: Option<&'a pelton_storage::SharedBody>,
     /// Messages in `body`, 1 to [`MESSAGES_PER_ENTRY_MAX`].
     pub messages: u32,
     /// Hash of the entry's key, 0 without one.

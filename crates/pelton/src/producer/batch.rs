@@ -4,7 +4,7 @@ use super::attributes::EntryAttributes;
 use super::{Producer, Receipt};
 use crate::error::SendError;
 use crate::message::{AsMessage, frame};
-use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX, stored_hash};
+use crate::port::{BODY_KEPT_MAX, Body, MESSAGES_PER_ENTRY_MAX, stored_hash};
 
 /// The blocking mode of a batch send.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,7 +91,7 @@ impl Producer {
         // `take_from` swaps the batch's buffer with the slot's if their capacities are equal, and
         // copies otherwise. So reserve the batch's whole capacity, unless more than half of it is
         // unused or a slot would not keep such a large buffer.
-        let is_worth_swapping = capacity <= BODY_KEPT_MAX.min(2 * len);
+        let is_worth_swapping = capacity <= Body::SMALL_MAX.min(2 * len);
         let bytes = if is_worth_swapping { capacity } else { len };
         match is_admitted {
             true => self.handle.reserve_admitted(bytes),

@@ -326,9 +326,7 @@ impl Port {
         let mut attributes = EntryAttributes::single(None, self.taken_ns);
         (attributes.messages, attributes.key_hash) = (output.messages, output.key_hash);
         attributes.set_output(output, self.needs_sync);
-        producer.push(&attributes, |_, slot| {
-            slot.resize(body.len()).copy_from_slice(body);
-        });
+        producer.push(&attributes, |_, slot| slot.copy_from(body));
         self.has_queued = true;
         Offered::Queued(producer.receipt())
     }

@@ -46,7 +46,7 @@ use crate::message::{
 };
 use crate::ownership::Loss;
 use crate::port::{
-    Body, Exemption, OpenedProducer, ProducerHandle, ProducerId, ProducerState, stored_hash,
+    Body, Exemption, OpenedProducer, ProducerHandle, ProducerId, ProducerState, Source, stored_hash,
 };
 use crate::reply::Mailbox;
 use crate::shards::Shards;
@@ -660,9 +660,12 @@ impl Producer {
                     }
                     _ => {
                         fits_slot = false;
-                        let buffer = slot.body.empty_buffer();
-                        buffer.reserve(message.framed_bytes());
-                        frame(buffer, message);
+                        let (bytes, payload) = (message.framed_bytes(), message.payload);
+                        let source = || Source {
+                            start: (payload.as_ptr_range().end.addr()).wrapping_sub(bytes),
+                            payload_offset: bytes - payload.len(),
+                        };
+                        frame(slot.body.begin(bytes, source), message);
                     }
                 }
                 (slot.messages, slot.key_hash) = (1, message.key.map_or(0, stored_hash));

@@ -56,6 +56,7 @@ mod footprint;
 mod forwarding;
 mod handlers;
 mod held_syncs;
+mod large_messages;
 mod latency;
 mod lease_terms;
 mod lone_messages;

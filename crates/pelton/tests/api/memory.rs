@@ -139,7 +139,7 @@ fn a_caught_up_subscription_reports_the_waiting_sends_first() {
     let (topic, _holds_its_messages) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
     for _ in 0..20 {
-        producer.send([1; 60_000]).unwrap();
+        producer.send([1; 15_000]).unwrap();
     }
     let why = wait_until_full(&engine, "t", MemoryPart::Backlog);
     assert_eq!(engine.explain().unwrap()[0].first().unwrap().why, why);
@@ -156,12 +156,12 @@ fn idle_producers_keep_a_bounded_amount_and_return_it_when_dropped() {
     let mut producers = [(); 10].map(|()| topic.producer().open().unwrap());
     for producer in &mut producers {
         for _ in 0..128 {
-            producer.send([1; 60_000]).unwrap();
-            producer.send_batch([&[1; 20_000][..]; 3]).unwrap();
+            producer.send([1; 15_000]).unwrap();
+            producer.send_batch([&[1; 5_000][..]; 3]).unwrap();
         }
         producer.flush().unwrap();
         // A queue that has just grown has freed the buffers of its old slots.
-        producer.send([1; 60_000]).unwrap();
+        producer.send([1; 15_000]).unwrap();
         producer.flush().unwrap();
     }
     let idle = memory(&engine);

@@ -413,9 +413,9 @@ fn older_messages_are_dropped_before_a_larger_newest_one() {
 fn a_large_message_waits_for_its_own_consumers_and_takes_nothing_from_the_share() {
     let mut f = Driven::new(1 << 20);
     let feeds = f.add_latest_values(4);
-    assert!(f.send(ORDERS, 1, 200_000) && f.send(ORDERS, 1, 40_000));
-    // `orders` has 416 KiB and needs 560 more, but only 896 are outside the reserve.
-    assert!(!f.send(ORDERS, 1, 300_000));
+    assert!(f.send(ORDERS, 1, 380_000) && f.send(ORDERS, 1, 40_000));
+    // `orders` has 425 KiB and needs at least 512 more, but only 896 are outside the reserve.
+    assert!(!f.send(ORDERS, 1, 500_000));
     assert_eq!(f.emptied(&feeds), 0);
 }
 

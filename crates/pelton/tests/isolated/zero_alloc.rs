@@ -182,6 +182,34 @@ fn sent(durability: Durability) -> Counted {
     ALLOCATOR.disarm()
 }
 
+/// Counts allocations for 20 bursts of `burst` messages with `bytes` to each of `topics` non-persistent topics in turn.
+fn queued(topics: usize, burst: usize, bytes: usize) -> Counted {
+    let (clock, _manual_clock) = pelton::threading::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let mut pipes = Vec::from_iter((0..topics).map(|index| {
+        let topic = (engine.topic(format!("t{index}"))).durability(Durability::NonPersistent);
+        let topic = driver.run_until(topic.begin()).unwrap();
+        let consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+        (
+            driver.run_until(topic.producer().begin()).unwrap(),
+            consumer,
+        )
+    }));
+    let payload = vec![0x5a; bytes];
+    let mut transfer = || {
+        for (producer, consumer) in &mut pipes {
+            (0..burst).for_each(|_| drop(producer.send(&payload).unwrap()));
+            while driver.run_once().items > 0 {}
+            (0..burst).for_each(|_| consumer.recv().unwrap().ack());
+        }
+    };
+    // A lone producer has used all its pages of receipts by then.
+    (0..if topics == 1 { 100 } else { 2 }).for_each(|_| transfer());
+    ALLOCATOR.arm();
+    (0..20).for_each(|_| transfer());
+    ALLOCATOR.disarm()
+}
+
 /// Counts allocations of requests, ten in flight, and of their replies.
 fn requests() -> Counted {
     let (clock, _manual_clock) = pelton::threading::Clock::manual();
@@ -308,6 +336,15 @@ fn messages_allocate_nothing() {
         assert_eq!(asynchronous(), Counted::default());
         assert_eq!(requests(), Counted::default());
         assert_eq!(jobs(), Counted::default());
+        for bytes in [17_000, 300_000] {
+            assert_eq!(queued(1, 3, bytes), Counted::default(), "{bytes} bytes");
+        }
+        // Queues that keep overflowing allocate the link to their next slots, but no slots and no bodies.
+        let overflowing = queued(50, 40, 200);
+        assert!(
+            overflowing.allocations < 50 * 40 * 20 / 4,
+            "{overflowing:?}"
+        );
 
         // A table by topic id grows with every topic that ever existed, so it may hold only
         // pointers.

@@ -143,6 +143,37 @@ fn spsc_ends_dropped_at_any_time_drop_each_value_once() {
     });
 }
 
+struct OneBuffer(crate::Stack<crate::SlotBuffer<u32>>);
+
+impl crate::Depot<crate::SlotBuffer<u32>> for OneBuffer {
+    fn take(&self, _len: usize) -> Option<crate::SlotBuffer<u32>> {
+        self.0.pop()
+    }
+
+    fn put(&self, mut buffer: crate::SlotBuffer<u32>) {
+        buffer.for_each(|it| *it = u32::MAX);
+        drop(self.0.push(buffer));
+    }
+}
+
+#[test]
+fn a_buffer_returns_from_the_depot_only_after_both_sides_have_left_it() {
+    check(3, || {
+        let (mut sender, mut receiver) = slots::starting_at::<u32>(1, 4, START);
+        let depot = std::sync::Arc::new(OneBuffer(crate::Stack::new(1)));
+        sender.set_depot(depot.clone());
+        receiver.set_depot(depot);
+        sender.push_with(|it| *it = 0).unwrap();
+        let producer = thread::spawn(move || {
+            (1..4).for_each(|value| sender.push_with(|it| *it = value).unwrap());
+        });
+        let mut popped = Vec::from_iter((0..2).filter_map(|_| receiver.pop_with(|it| *it)));
+        producer.join().unwrap();
+        popped.extend(std::iter::from_fn(|| receiver.pop_with(|it| *it)));
+        assert_eq!(popped, [0, 1, 2, 3]);
+    });
+}
+
 #[test]
 fn slots_are_used_by_one_side_at_a_time() {
     check_fixed_and_growing(|initial| {

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 
 use super::known_failures::wait_for;
 use crate::slots::{slots, starting_at};
 use crate::sync::Full;
+use crate::{Depot, SlotBuffer, Stack};
 
 fn set<T>(value: T) -> impl FnOnce(&mut T) {
     move |slot| *slot = value
@@ -176,4 +178,36 @@ proptest! {
         drop(sender);
         prop_assert_eq!(Rc::strong_count(&token), 1);
     }
+}
+
+/// A depot that ignores the size that is asked for.
+struct AnyBuffer(Stack<SlotBuffer<u8>>);
+
+impl Depot<SlotBuffer<u8>> for AnyBuffer {
+    fn take(&self, _len: usize) -> Option<SlotBuffer<u8>> {
+        self.0.pop()
+    }
+
+    fn put(&self, mut buffer: SlotBuffer<u8>) {
+        buffer.for_each(|it| *it = u8::MAX);
+        assert!(self.0.push(buffer).is_ok());
+    }
+}
+
+#[test]
+fn a_buffer_that_one_ring_has_left_serves_another_of_its_size() {
+    let depot = Arc::new(AnyBuffer(Stack::new(4)));
+    // Overflows a buffer, and returns how many of the used slots have come from the depot.
+    let overflow = |initial: u8, start| {
+        let (mut sender, mut receiver) = starting_at::<u8>(initial.into(), 64, start);
+        sender.set_depot(depot.clone());
+        receiver.set_depot(depot.clone());
+        let push = |value| sender.push_with(|it| std::mem::replace(it, value));
+        let found = Vec::from_iter((0..=initial).map(push));
+        assert!(std::iter::from_fn(|| receiver.pop_with(|it| *it)).eq(0..=initial));
+        found.iter().filter(|it| **it == Ok(u8::MAX)).count()
+    };
+    // The tails that the first ring has left in its buffer lie ahead of the second ring's positions.
+    let reused = [(4, 1_000), (4, 0), (2, 0)].map(|(initial, start)| overflow(initial, start));
+    assert_eq!(reused, [0, 1, 0]);
 }

@@ -9,7 +9,7 @@ use pelton_rings::{SlotReceiver, prefetch_for_read};
 
 use crate::endpoint::receipts::ReceiptPages;
 use crate::endpoint::siblings::Place;
-use crate::port::{ProducerSignal, ProducerState, Publish, SendOrder, Stamped};
+use crate::port::{ProducerSignal, ProducerState, Publish, SendOrder, SpareSlots, Stamped};
 
 /// This many publishes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 4;
@@ -102,10 +102,13 @@ pub(crate) struct ProducerKind {
 
 impl ProducerPort {
     pub(super) fn new(
-        ring: SlotReceiver<Publish>,
+        mut ring: SlotReceiver<Publish>,
         signal: Arc<ProducerSignal>,
         kind: ProducerKind,
     ) -> ProducerPort {
+        if let Some(spares) = signal.spare_slots.get() {
+            ring.set_depot(Arc::<SpareSlots>::clone(spares));
+        }
         ProducerPort {
             id: None,
             place: signal.send_order.get().cloned().map(Place::new),
@@ -289,14 +292,22 @@ impl ProducerPort {
                 let appended = self.signal.appended.load(Ordering::Relaxed);
                 let handled = sink(id, &publish.entry(self.next_sequence, appended));
                 if handled == Handled::Taken {
-                    publish.body.release();
+                    let has_buffer = publish.body.release();
                     self.ring.pop();
+                    if has_buffer {
+                        self.prefetch_heap();
+                    }
                     return self.count_accepted();
                 }
                 return self.pop_any(id, sink, Some(handled));
             }
         }
         self.pop_any(id, sink, None)
+    }
+
+    #[inline(never)]
+    fn prefetch_heap(&mut self) {
+        (self.ring).peek(PREFETCH_AHEAD / 2, |it| it.prefetch_heap(prefetch_for_read));
     }
 
     /// `held` is the broker's answer, if the entry has just been offered.
@@ -321,6 +332,7 @@ impl ProducerPort {
                 // The handle reports no obstacle for this.
                 return self.block(Handled::Taken);
             }
+            publish.share_body();
             let appended = self.signal.appended.load(Ordering::Relaxed);
             let mut entry = publish.entry(sequence, appended);
             // An exemption replaces only a wait. A quota that refuses entries still does so.
@@ -349,7 +361,7 @@ impl ProducerPort {
             self.ticket = 0;
             self.signal.set_handled(Handled::Taken);
         }
-        self.ring.pop_with(|publish| publish.body.release());
+        self.ring.pop_with(Publish::release);
         if refuse {
             self.pages.refuse_closed(sequence);
             self.next_sequence += 1;
@@ -470,7 +482,7 @@ impl Drop for ProducerPort {
         signal.set(ProducerState::Closed, None);
         for sequence in (self.next_sequence..).take(ring.capacity()) {
             let popped = ring.pop_with(|publish| {
-                publish.body.release();
+                publish.release();
                 pages.take_page(publish, sequence);
                 pages.refuse_closed(sequence);
             });

@@ -8,8 +8,8 @@ use pelton_broker::{Broker, Explanation, QueueWait};
 use pelton_ordered::OrderedMap;
 use pelton_rings::QueueReceiver;
 
-use crate::port::Shared;
 use crate::port::memory::{ClientMemory, Lender, WaitQueue, Waiter};
+use crate::port::{Shared, SpareSlots};
 
 /// The accounts of a shard's topics, and the queue of those who wait for a reservation.
 ///
@@ -18,6 +18,7 @@ use crate::port::memory::{ClientMemory, Lender, WaitQueue, Waiter};
 pub(crate) struct Reservations {
     memory: Arc<ClientMemory>,
     lender: Lender,
+    spare_slots: Arc<SpareSlots>,
     /// By topic, and by whether they are for follow-ups.
     queues: OrderedMap<(Box<str>, bool), Weak<WaitQueue>>,
     /// The size of `queues` at which those without producers are removed.
@@ -48,6 +49,7 @@ impl Reservations {
         Reservations {
             memory: Arc::clone(&shared.memory),
             lender,
+            spare_slots: Arc::new(SpareSlots::new(shared.memory.budget())),
             queues: OrderedMap::new(),
             sweep_at: 0,
             arrivals,
@@ -73,6 +75,10 @@ impl Reservations {
         let queue = self.lender.open_queue(topic);
         self.queues.insert(key, Arc::downgrade(&queue));
         queue
+    }
+
+    pub(crate) fn spare_slots(&self) -> &Arc<SpareSlots> {
+        &self.spare_slots
     }
 
     #[inline(always)]
@@ -123,5 +129,6 @@ impl Drop for Reservations {
     /// A receipt can keep the pool alive long after the shard.
     fn drop(&mut self) {
         self.memory.clear_pool();
+        self.spare_slots.clear();
     }
 }

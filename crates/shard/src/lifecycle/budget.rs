@@ -17,6 +17,8 @@ const QUEUES: u64 = 48;
 const SLOTS: u64 = 16;
 const OUTPUT: u64 = 16;
 const FREE: u64 = 16;
+/// The part of `FREE` that is for the slots of rings.
+const SPARE_SLOTS: u64 = 2;
 /// The backlog of memory topics where those are the rule.
 const BACKLOG: u64 = 256;
 /// The most that the tracking of unacked and delayed entries takes from the backlog and deliveries.
@@ -203,6 +205,7 @@ impl Sizing<'_> {
             limit: common + fixed + log.tail_bytes.min(SHARE_MAX) + large_read_bytes + held_bytes,
             queue_bytes: part(QUEUES),
             slot_bytes: part(SLOTS),
+            spare_slot_bytes: part(SPARE_SLOTS),
             output_bytes: part(OUTPUT),
             backlog_bytes: log.memory_backlog_bytes,
             entry_bytes: log.entry_bytes_max,
@@ -210,7 +213,7 @@ impl Sizing<'_> {
                 held_bytes,
                 tail_loan_bytes,
                 large_read_bytes,
-                free_bytes: part(FREE),
+                free_bytes: part(FREE - SPARE_SLOTS),
             },
         };
         (budget, log)

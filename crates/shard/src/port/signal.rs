@@ -12,7 +12,7 @@ use pelton_sys::fork::CloseOnFork;
 
 use super::UserWaker;
 use super::memory::WaitQueue;
-use super::{RequestOrder, SendOrder, WakerSeat, WakerSet};
+use super::{RequestOrder, SendOrder, SpareSlots, WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +77,8 @@ pub struct ProducerSignal {
     pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
+    /// Where its ring gets further buffers, set before it is attached.
+    pub(crate) spare_slots: OnceLock<Arc<SpareSlots>>,
     /// Set before the producer is attached, if it is one of several queues of a handle.
     pub(crate) send_order: OnceLock<Arc<SendOrder>>,
     /// The requests that its entries follow, set before the first send.

@@ -11,6 +11,7 @@ use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::position::Position;
+use crate::shared_body::SharedBody;
 
 /// Entries per buffer. With 64-byte bodies that is 32 KiB of data and 48 KiB of metadata, which
 /// stays in a core's private cache between producer and consumer.
@@ -29,12 +30,41 @@ pub(crate) const PADDING_MAX: usize = PAYLOAD_ALIGN - 1;
 pub struct EntryBuf {
     data: Vec<u8>,
     metas: Vec<EntryMeta>,
-    /// The read buffer, which takes the place of `data`. The box stays when that is recycled.
-    pages: Option<Box<AlignedBytes>>,
+    /// What takes the place of `data`. The box stays when that is recycled.
+    foreign: Option<Box<Foreign>>,
     /// The entries of a block of a shared tail, which has neither `data` nor `metas`.
     shared: Option<Arc<SharedBlock>>,
     /// The block that follows it in the shared tail.
     next: AtomicArc<EntryBuf>,
+}
+
+/// Bytes that were filled elsewhere, and that a buffer has taken over.
+#[derive(Default)]
+enum Foreign {
+    #[default]
+    None,
+    Read(AlignedBytes),
+    Adopted(SharedBody),
+}
+
+impl Foreign {
+    #[inline(always)]
+    fn as_slice(&self) -> &[u8] {
+        match self {
+            Foreign::None => &[],
+            Foreign::Read(pages) => pages.as_slice(),
+            Foreign::Adopted(body) => body.bytes(),
+        }
+    }
+
+    #[inline(always)]
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Foreign::None => 0,
+            Foreign::Read(pages) => pages.memory_bytes(),
+            Foreign::Adopted(body) => body.capacity(),
+        }
+    }
 }
 
 /// The sizes of an entry that dispatch needs.
@@ -100,7 +130,7 @@ impl EntryBuf {
         EntryBuf {
             data: Vec::with_capacity(bytes + PADDING_MAX),
             metas: Vec::with_capacity((bytes / 64).clamp(4, SLOTS_MAX)),
-            pages: None,
+            foreign: None,
             shared: None,
             next: AtomicArc::default(),
         }
@@ -184,24 +214,24 @@ impl EntryBuf {
     #[must_use]
     #[inline]
     pub fn capacity(&self) -> usize {
-        match (&self.shared, &self.pages) {
+        match (&self.shared, &self.foreign) {
             (Some(block), _) => block.capacity(),
-            (None, Some(pages)) => pages.memory_bytes(),
+            (None, Some(foreign)) => foreign.memory_bytes(),
             (None, None) => self.data.capacity().saturating_sub(PADDING_MAX),
         }
     }
 
     /// Returns the [`PageBuf::capacity`] of its read buffer, or 0.
     pub(super) fn read_capacity(&self) -> usize {
-        self.pages.as_ref().map_or(0, |it| it.as_slice().len())
+        self.foreign.as_ref().map_or(0, |it| it.as_slice().len())
     }
 
-    /// Returns a range of `data`, or else of the read buffer. The check of its bounds tells which.
+    /// Returns a range of `data`, or else of what takes its place. The check of its bounds tells which.
     #[inline(always)]
     fn bytes(&self, range: Range<usize>) -> &[u8] {
         match self.data.get(range.clone()) {
             Some(bytes) => bytes,
-            None => &self.pages.as_ref().expect("it was read").as_slice()[range],
+            None => &self.foreign.as_ref().expect("it has bytes").as_slice()[range],
         }
     }
 
@@ -215,7 +245,7 @@ impl EntryBuf {
     /// Returns whether the buffer was read from disk.
     #[must_use]
     pub fn was_read(&self) -> bool {
-        self.pages.is_some()
+        matches!(self.foreign.as_deref(), Some(Foreign::Read(_)))
     }
 
     /// Returns whether the buffer has no entries.
@@ -499,12 +529,15 @@ impl EntryBuf {
     /// Takes ownership of a read buffer. `self` must be empty.
     pub(crate) fn install(&mut self, buffer: PageBuf) {
         self.metas.clear();
-        **self.pages.get_or_insert_default() = buffer.into_parts().0;
+        **self.foreign.get_or_insert_default() = Foreign::Read(buffer.into_parts().0);
     }
 
     /// Adds an entry whose body is at `meta.offset` within the read buffer.
     pub(crate) fn push_read(&mut self, mut meta: EntryMeta) {
-        let data = self.pages.as_mut().expect("it was read").as_mut_slice();
+        let Some(Foreign::Read(pages)) = self.foreign.as_deref_mut() else {
+            unreachable!("it was read");
+        };
+        let data = pages.as_mut_slice();
         let body = meta.offset as usize..meta.offset as usize + meta.bytes as usize;
         let bytes = &data[body.clone()];
         // The stored header has been parsed, so the entry can move into its last bytes.
@@ -527,9 +560,34 @@ impl EntryBuf {
 
     /// Removes and returns the read buffer.
     pub(crate) fn uninstall(&mut self) -> Option<PageBuf> {
-        let pages = std::mem::take(&mut **self.pages.as_mut()?);
+        match self.take_foreign()? {
+            Foreign::Read(pages) => Some(PageBuf::from_parts(pages, 0)),
+            _ => None,
+        }
+    }
+
+    /// Makes an entry without properties the only one, in its own `body`. `self` must have no `data`.
+    pub(super) fn adopt(
+        &mut self,
+        (entry, body): (&NewEntry<'_>, &SharedBody),
+        position: &Position,
+        appended_ns: u64,
+    ) {
+        **self.foreign.get_or_insert_default() = Foreign::Adopted(body.clone());
+        self.metas.reserve_exact(1);
+        self.push_meta(entry, position, 0, appended_ns);
+    }
+
+    /// Removes the entry that it has adopted, and releases its body.
+    pub(super) fn release_adopted(&mut self) {
+        if let Some(Foreign::Adopted(body)) = self.take_foreign() {
+            body.release();
+        }
+    }
+
+    fn take_foreign(&mut self) -> Option<Foreign> {
         self.metas.clear();
-        Some(PageBuf::from_parts(pages, 0))
+        self.foreign.as_deref_mut().map(std::mem::take)
     }
 }
 

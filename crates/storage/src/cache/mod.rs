@@ -1,5 +1,6 @@
 //! Memory for entries: allocation, accounting and eviction order.
 
+mod adopted;
 pub(crate) mod buffer;
 pub(crate) mod eviction;
 pub(crate) mod keepers;
@@ -23,8 +24,8 @@ use crate::cache::limits::{
 };
 use crate::cache::mapped::MappedBlocks;
 use crate::cache::pool::{
-    BufKind, BufPool, Fit, Overhead, class_bytes, class_charge, class_for, condensed_charge,
-    shared_charge,
+    BufKind, BufPool, Fit, Overhead, adopted_charge, class_bytes, class_charge, class_for,
+    condensed_charge, shared_charge,
 };
 use crate::cache::record::Origin;
 use crate::cache::reserve::Reserves;
@@ -147,7 +148,9 @@ impl FrozenBuf {
             BufKind::Shared(class) => shared_charge(class),
             BufKind::Condensed(overhead) => condensed_charge(&self.entries, overhead),
             BufKind::Reserved | BufKind::Continued | BufKind::Mapped(_) => 0,
+            BufKind::Adopted => adopted_charge(self.entries.capacity()),
             BufKind::SharedStored(_) | BufKind::TailCache(_) | BufKind::Read => 0,
+            BufKind::AdoptedStored => 0,
         }
     }
 }

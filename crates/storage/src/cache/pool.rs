@@ -58,6 +58,16 @@ pub(crate) fn shared_charge(class: u8) -> u64 {
     (size_of::<EntryBuf>() + SharedBlock::memory_bytes(class_bytes(class))) as u64
 }
 
+/// What an adopted buffer takes besides itself: the [`EntryBuf`], its metadata, and the owners of the bytes.
+const CARRIER_BYTES: u64 = 384;
+/// Enough for the buffers that a stream of the smallest adopted entries has in flight.
+const CARRIERS_MAX: usize = 2_048;
+
+/// Like [`class_charge`], for an adopted buffer of this `capacity`.
+pub(crate) fn adopted_charge(capacity: usize) -> u64 {
+    capacity as u64 + CARRIER_BYTES
+}
+
 /// Free buffers by size class, and *lent* ones: released by the log but still held by a delivery.
 ///
 /// `free_bytes <= free_bytes_max` and `read_out <= read_buffers`. The caller limits lent memory;
@@ -70,6 +80,8 @@ pub(crate) struct BufPool {
     free_bytes_max: u64,
     /// Empty buffers without storage, used to wrap read buffers.
     shells: Vec<Arc<EntryBuf>>,
+    /// Likewise for adopted bodies. They have room for the metadata of one entry.
+    carriers: Vec<Arc<EntryBuf>>,
     lent: VecDeque<Lent>,
     lent_bytes: u64,
     /// The part of `lent_bytes` that belongs to durable topics.
@@ -121,6 +133,10 @@ pub(crate) enum BufKind {
     TailCache(u8),
     /// A read buffer.
     Read,
+    /// One entry of a memory topic, in its producer's buffer.
+    Adopted,
+    /// Likewise, of a durable topic.
+    AdoptedStored,
 }
 
 impl BufKind {
@@ -128,7 +144,10 @@ impl BufKind {
     fn is_stored(self) -> bool {
         matches!(
             self,
-            BufKind::SharedStored(_) | BufKind::TailCache(_) | BufKind::Read
+            BufKind::SharedStored(_)
+                | BufKind::TailCache(_)
+                | BufKind::Read
+                | BufKind::AdoptedStored
         )
     }
 }
@@ -156,6 +175,7 @@ impl BufPool {
             free_bytes: 0,
             free_bytes_max,
             shells: Vec::new(),
+            carriers: Vec::new(),
             lent: VecDeque::new(),
             lent_bytes: 0,
             lent_stored_bytes: 0,
@@ -324,6 +344,22 @@ impl BufPool {
         self.end_read(0);
     }
 
+    pub(super) fn take_carrier(&mut self) -> Arc<EntryBuf> {
+        self.poll_lent();
+        self.carriers.pop().unwrap_or_default()
+    }
+
+    #[inline(never)]
+    fn recycle_adopted(&mut self, mut buf: Arc<EntryBuf>, kind: BufKind) {
+        if !kind.is_stored() {
+            self.recycled_backlog += charge(&buf, kind);
+        }
+        super::unshared(&mut buf).release_adopted();
+        if self.carriers.len() < CARRIERS_MAX {
+            self.carriers.push(buf);
+        }
+    }
+
     pub(crate) fn take_shell(&mut self) -> Arc<EntryBuf> {
         self.shells.pop().unwrap_or_default()
     }
@@ -349,7 +385,7 @@ impl BufPool {
 
     /// Returns the bytes of empty buffers.
     pub(super) fn free_bytes(&self) -> u64 {
-        self.free_bytes + self.read_free.bytes()
+        self.free_bytes + self.read_free.bytes() + self.carriers.len() as u64 * CARRIER_BYTES
     }
 
     /// Returns the part of [`BufPool::free_bytes`] that was never written.
@@ -463,6 +499,10 @@ impl BufPool {
                 class
             }
             BufKind::TailCache(class) => class,
+            BufKind::Adopted | BufKind::AdoptedStored => {
+                self.recycle_adopted(buf, kind);
+                return Ok(());
+            }
             BufKind::Condensed(_) | BufKind::Continued | BufKind::Reserved | BufKind::Mapped(_) => {
                 self.recycled_backlog += charge(&buf, kind);
                 return Ok(());
@@ -528,6 +568,7 @@ fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
         BufKind::Condensed(overhead) => condensed_charge(buf, overhead),
         BufKind::Continued | BufKind::Reserved | BufKind::Mapped(_) => 0,
         BufKind::Read => buf.capacity() as u64,
+        BufKind::Adopted | BufKind::AdoptedStored => adopted_charge(buf.capacity()),
     }
 }
 

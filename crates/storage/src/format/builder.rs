@@ -3,8 +3,10 @@
 use crc_fast::{CrcAlgorithm, Digest};
 
 use crate::entry::{SubKey, TopicKey};
+use crate::format::crc::concatenate;
 use crate::format::{
-    BLOCK_HEADER_BYTES, BlockHeader, SECTION_HEADER_BYTES, pages, push_section, put_u32, section,
+    BLOCK_HEADER_BYTES, BlockHeader, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES, pages,
+    push_section, put_u32, section,
 };
 use crate::page::PAGE_BYTES;
 use crate::position::Position;
@@ -79,11 +81,16 @@ impl EarlyPages {
     }
 }
 
+/// For a smaller entry, summing its bytes again is about as fast as reusing its checksum.
+const SUMMED_ONCE_BYTES_MIN: usize = 16 << 10;
+
 /// Fills a buffer, which must be large enough, with the sections of a block.
 pub(crate) struct BlockBuilder<'a> {
     bytes: &'a mut [u8],
     len: usize,
     sections: u32,
+    /// Where the last section from [`BlockBuilder::section`] starts.
+    last_section: usize,
 }
 
 impl<'a> BlockBuilder<'a> {
@@ -92,6 +99,7 @@ impl<'a> BlockBuilder<'a> {
             bytes,
             len: BLOCK_HEADER_BYTES,
             sections: 0,
+            last_section: 0,
         }
     }
 
@@ -126,6 +134,7 @@ impl<'a> BlockBuilder<'a> {
         fill(self);
         let payload = self.len - at - SECTION_HEADER_BYTES;
         put_u32(self.bytes, at + 4, payload as u32);
+        self.last_section = at;
         self.sections += 1;
     }
 
@@ -135,6 +144,34 @@ impl<'a> BlockBuilder<'a> {
         (header.used, header.pages) = (self.len as u32, pages as u32);
         header.sections = self.sections;
         header.crc = header.seal(&mut self.bytes[..pages * PAGE_BYTES]);
+    }
+
+    /// Like [`BlockBuilder::finish`], for a block whose entries have just been encoded. If it ends with a lone large
+    /// one, the checksum of that stands in for its bytes.
+    pub(crate) fn finish_encoded(self, header: &mut BlockHeader) {
+        let (at, used) = (self.last_section, self.len);
+        let entry_at = at + SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES;
+        let u32_at = |at: usize| {
+            self.bytes[at..]
+                .first_chunk()
+                .map(|it| u32::from_le_bytes(*it))
+        };
+        let is_lone = used >= entry_at + SUMMED_ONCE_BYTES_MIN
+            && u32_at(at) == Some(section::ENTRIES)
+            && u32_at(at + 4) == Some((used - at - SECTION_HEADER_BYTES) as u32)
+            && u32_at(entry_at - 4) == Some(1);
+        let Some(entry_crc) = is_lone.then(|| u32_at(entry_at)).flatten() else {
+            return self.finish(header);
+        };
+        (header.used, header.pages) = (used as u32, pages(used) as u32);
+        header.sections = self.sections;
+        header.encode(self.bytes);
+        self.bytes[used..pages(used) * PAGE_BYTES].fill(0);
+        let covered_at = entry_at + 4;
+        let head_crc = crc_fast::crc32_iscsi(&self.bytes[8..covered_at]);
+        header.crc = concatenate(head_crc, entry_crc, used - covered_at);
+        debug_assert_eq!(header.crc, crc_fast::crc32_iscsi(&self.bytes[8..used]));
+        put_u32(self.bytes, 4, header.crc);
     }
 
     /// Like [`BlockBuilder::finish`], for a block whose `early` pages were left out of the buffer.

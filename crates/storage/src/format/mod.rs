@@ -94,6 +94,7 @@
 pub(crate) mod ack_set;
 pub(crate) mod attempts;
 pub(crate) mod builder;
+mod crc;
 pub(crate) mod description;
 pub(crate) mod entry;
 pub(crate) mod footer;

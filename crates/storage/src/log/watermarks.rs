@@ -29,6 +29,12 @@ impl Watermarks<'_> {
         self.topics.has_advanced()
     }
 
+    /// Returns whether so many entries in one write make a [stream](crate::LogEvent::Stream).
+    #[must_use]
+    pub fn is_stream(&self, entries: u64) -> bool {
+        entries >= self.topics.stream_entries()
+    }
+
     /// Returns the commit of a durable topic's last entry.
     #[must_use]
     pub fn last_ticket(&self, slot: TopicSlot) -> Ticket {

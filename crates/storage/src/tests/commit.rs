@@ -450,6 +450,38 @@ fn a_large_entry_is_written_in_slices_over_several_turns() {
 }
 
 #[test]
+fn slices_are_written_in_place_from_a_buffer_that_the_next_large_entry_reuses() {
+    let mut world = World::new(Options {
+        segment_bytes: 4 << 20,
+        first_segment_bytes: 4 << 20,
+        ..small()
+    });
+    let slot = world.log.open_topic(TopicKey(1), Durability::Written);
+    world.publish(slot, b"1");
+    // Returns the address of the block's buffer, as each of its slices implies it.
+    let mut write = |bytes: usize| {
+        world.append(slot, &vec![7; bytes]).unwrap();
+        let (mut starts, mut written) = (Vec::new(), 0);
+        while written < bytes {
+            world.log.flush_turn(world.now_ns);
+            while let Some(op) = world.log.poll_op() {
+                if let DiskOpKind::Write { offset, buffer, .. } = &op.kind {
+                    assert!(written == 0 || offset.is_multiple_of(65_536), "{offset}");
+                    starts.push(buffer.as_slice().as_ptr().addr() - written);
+                    written += buffer.len();
+                }
+                let done = world.disk.submit(op);
+                done.into_iter().for_each(|it| world.log.on_done(it));
+            }
+        }
+        starts
+    };
+    let starts = [write(500_000), write(600_000)].concat();
+    assert!(starts.len() >= 18 && starts.iter().all(|&it| it == starts[0]));
+    assert_eq!(world.log.ready_end(slot), 3);
+}
+
+#[test]
 fn acks_commit_with_entries_after_the_delay_or_on_request() {
     let mut world = World::new(small());
     let slot = world.topic(1);

@@ -174,6 +174,19 @@ impl Buffers {
         self.push_frozen(buf, before);
     }
 
+    /// Freezes or discards the open buffer, so that the next entry can be in a buffer of its own.
+    pub(super) fn close_open(&mut self, slot: TopicSlot, durable: bool, cache: &mut Cache) {
+        self.freeze(slot, durable, false, cache);
+        self.discard_open(durable, cache.pool_mut());
+    }
+
+    /// Adds the next entry, which the cache has adopted. There must be no open buffer.
+    pub(super) fn push_adopted(&mut self, buf: FrozenBuf, before: Totals) {
+        assert!(self.tail.is_none(), "the shared tail is open");
+        self.charged = self.charged.wrapping_add(buf.backlog_charge());
+        self.push_frozen(buf, before);
+    }
+
     #[inline(always)]
     fn push_frozen(&mut self, buf: FrozenBuf, before: Totals) {
         // Most topics are idle, and need less than the four places that a first push allocates.

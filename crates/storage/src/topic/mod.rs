@@ -263,6 +263,12 @@ impl TopicState {
         now_ns: u64,
     ) -> (u64, Position) {
         self.buffers.push::<IN_REGISTERS>(entry, &self.next, now_ns);
+        self.count(entry)
+    }
+
+    /// Counts the entry that its buffers have just got, and returns its ordinal and position.
+    #[inline(always)]
+    fn count(&mut self, entry: &NewEntry<'_>) -> (u64, Position) {
         let (ordinal, position) = (self.end, self.next);
         self.totals
             .count(entry.messages, entry.payload_bytes() as u32);

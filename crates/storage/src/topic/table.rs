@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::cache::eviction::{BufKey, Need};
 use crate::cache::pool::{BufPool, Fit, LOOSE_FACTOR, class_charge, class_for};
-use crate::cache::{Cache, FrozenBuf};
+use crate::cache::{Cache, FrozenBuf, Home};
 use crate::entry::{Durability, NewEntry, SubKey, TopicKey, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
 use crate::format::description::Description;
@@ -345,6 +345,13 @@ impl Topics {
         events: &mut Events,
     ) -> Result<(u64, Position), Refused> {
         let bytes = entry.payload_bytes();
+        // The copy lets other entries stay in registers.
+        if entry.shared.is_some()
+            && bytes <= self.memory_entry_bytes_max
+            && let Some(adopted) = self.adopt(slot, Home::Memory, &{ *entry }, now_ns)
+        {
+            return Ok(adopted);
+        }
         let state = match self.get_mut(slot) {
             Some(state) if state.buffers.has_room(bytes) => state,
             _ => self.grow_memory(slot, bytes, events)?,
@@ -369,8 +376,7 @@ impl Topics {
         if !state.has_ledger() || is_mapped && (owner.is_none() || state.ready < state.end) {
             return false;
         }
-        state.buffers.freeze(slot, is_stored, false, cache);
-        state.buffers.discard_open(is_stored, cache.pool_mut());
+        state.buffers.close_open(slot, is_stored, cache);
         let end = (state.end, state.next, state.totals);
         let id_window = opening.credit.id_window;
         if id_window != 0 {
@@ -400,14 +406,51 @@ impl Topics {
         now_ns: u64,
     ) -> (u64, Position, &mut BatchSlot) {
         let bytes = entry.payload_bytes();
-        if !self.get_or_default(slot).buffers.has_room(bytes) {
-            self.grow_tail(slot, bytes);
-        }
-        let state = self.with_ledger(slot);
-        let (ordinal, position) = state.push::<false>(entry, now_ns);
+        let (state, (ordinal, position)) = 'pushed: {
+            if !self.get_or_default(slot).buffers.has_room(bytes) {
+                if entry.shared.is_some()
+                    && let Some(adopted) = self.adopt(slot, Home::Disk, entry, now_ns)
+                {
+                    break 'pushed (self.get_or_default(slot), adopted);
+                }
+                self.grow_tail(slot, bytes);
+            }
+            let state = self.with_ledger(slot);
+            let pushed = state.push::<false>(entry, now_ns);
+            (state, pushed)
+        };
         let location = Location::new(SegmentSlot::PENDING, 0, bytes as u32, entry.messages);
         state.index.push(location, &entry.hints());
         (ordinal, position, &mut state.batch_slot)
+    }
+
+    /// Appends an entry without copying it, if the cache can keep its [buffer](NewEntry::shared).
+    #[cold]
+    #[inline(never)]
+    fn adopt(
+        &mut self,
+        slot: TopicSlot,
+        home: Home,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+    ) -> Option<(u64, Position)> {
+        let body = (entry.shared).filter(|it| self.cache.can_adopt(entry, it, home))?;
+        self.with_ledger(slot);
+        let (state, cache) = self.with_cache(slot);
+        state.buffers.close_open(slot, home == Home::Disk, cache);
+        if home == Home::Disk {
+            self.evict_tail_cache();
+        }
+        let (state, cache) = self.with_cache(slot);
+        let first = state.end;
+        let buf = cache.adopt(
+            (BufKey { slot, first }, home),
+            (entry, body),
+            &state.next,
+            now_ns,
+        );
+        state.buffers.push_adopted(buf, state.totals);
+        Some(state.count(entry))
     }
 
     /// Opens a buffer with room for `bytes` within the backlog limit.
@@ -719,6 +762,10 @@ impl Topics {
     /// Has the next announcement wake the waiters of a topic's watermark, although it has not advanced.
     pub(crate) fn announce_later(&mut self, slot: TopicSlot) {
         self.advanced.push(self.reference(slot));
+    }
+
+    pub(crate) fn stream_entries(&self) -> u64 {
+        self.stream_entries
     }
 
     #[inline(always)]

@@ -3,19 +3,23 @@
 use std::collections::VecDeque;
 
 use crate::op::{DiskDone, DiskError, DiskOpKind, SegmentId};
-use crate::page::{PAGE_BYTES, PageBuf};
+use crate::options::Options;
+use crate::page::{HugeSupply, PAGE_BYTES, PageBuf};
 use crate::queue::OpQueue;
 use crate::segment::Io;
-use crate::write::chain::PendingBlock;
+use crate::write::chain::{Content, PendingBlock};
+use crate::write::oversized::Oversized;
 
 const SPARES_MAX: usize = 4;
 
-/// The write in flight.
+/// The write in flight. It has the buffer of its whole extent, whose window covers only the slice.
 #[derive(Clone, Copy, Debug)]
 struct Slice {
     segment: SegmentId,
     offset: u64,
     len: usize,
+    /// The bytes of the extent that follow it.
+    rest: usize,
     /// Continues a short write.
     is_retry: bool,
 }
@@ -28,21 +32,21 @@ pub(super) struct BufferedWriter {
     block: Option<PendingBlock>,
     /// File offsets and the bytes still to be submitted there.
     extents: VecDeque<(u64, PageBuf)>,
-    /// Bytes of the first extent that have been submitted.
-    submitted: usize,
     /// Whether the block is not cut into slices.
     is_whole: bool,
     in_flight: Option<Slice>,
     spare: Vec<PageBuf>,
     slice_bytes: usize,
-    /// Larger buffers served a single large entry and are not kept.
+    /// Larger buffers served a single large entry or a footer.
     spare_bytes_max: usize,
+    oversized: Oversized,
 }
 
 impl BufferedWriter {
-    pub(super) fn new(slice_bytes: usize, block_bytes: usize) -> BufferedWriter {
+    pub(super) fn new(options: &Options, block_bytes: usize) -> BufferedWriter {
         BufferedWriter {
-            slice_bytes,
+            slice_bytes: options.slice_bytes as usize,
+            oversized: Oversized::new(options.gather_bytes_max, HugeSupply::default()),
             spare_bytes_max: 4 * block_bytes,
             ..BufferedWriter::default()
         }
@@ -70,7 +74,21 @@ impl BufferedWriter {
 
     /// Returns whether the last slice of a block is in flight.
     pub(super) fn is_finishing(&self) -> bool {
-        self.block.is_some() && self.extents.is_empty()
+        self.block.is_some()
+            && self.extents.is_empty()
+            && self.in_flight.is_none_or(|it| it.rest == 0)
+    }
+
+    pub(super) fn oversized_bytes(&self) -> u64 {
+        self.oversized.resident_bytes()
+    }
+
+    /// Returns the buffer for the block of a batch.
+    pub(super) fn take_block_buffer(&mut self, len: usize) -> PageBuf {
+        match len > self.spare_bytes_max {
+            true => self.oversized.take(len),
+            false => self.take_buffer(len),
+        }
     }
 
     pub(super) fn take_buffer(&mut self, len: usize) -> PageBuf {
@@ -105,27 +123,22 @@ impl BufferedWriter {
             return;
         };
         let segment = io.segments.id(block.segment);
-        let Some((start, extent)) = self.extents.pop_front() else {
+        let Some((offset, extent)) = self.extents.pop_front() else {
             return;
         };
-        let from = std::mem::take(&mut self.submitted);
-        let to = match self.is_whole {
+        // The page cache can hold a slice in one folio only if it starts at a multiple of its size.
+        let len = match self.is_whole || extent.len() <= self.slice_bytes {
             true => extent.len(),
-            false => extent.len().min(from + self.slice_bytes),
+            false => self.slice_bytes - (offset % self.slice_bytes as u64) as usize,
         };
-        let buffer = if to - from == extent.len() {
-            extent
-        } else {
-            let buffer = self.copy(&extent.as_slice()[from..to]);
-            if to < extent.len() {
-                self.submitted = to;
-                self.extents.push_front((start, extent));
-            } else {
-                self.recycle(extent);
-            }
-            buffer
+        let slice = Slice {
+            segment,
+            offset,
+            len,
+            rest: extent.len() - len,
+            is_retry: false,
         };
-        self.write(segment, start + from as u64, buffer, false, &mut io.ops);
+        self.write(slice, extent, &mut io.ops);
     }
 
     /// Handles a completion and returns the block if it is now fully written.
@@ -135,22 +148,35 @@ impl BufferedWriter {
         io: &mut Io,
     ) -> Result<Option<PendingBlock>, DiskError> {
         let slice = self.in_flight.take().expect("a write is in flight");
-        let (segment, offset, len, written) =
-            (slice.segment, slice.offset, slice.len, done.result?);
-        if written < len {
-            let Some(buffer) = done.buffer.filter(|it| !slice.is_retry && it.len() == len) else {
-                let text =
-                    format!("write of {len} bytes to {segment} at {offset} ended at {written}");
-                return Err(DiskError { errno: 0, text });
-            };
-            // A short write is continued once, from the page in which it stopped.
-            let from = written / PAGE_BYTES * PAGE_BYTES;
-            let rest = self.copy(&buffer.as_slice()[from..]);
-            self.write(segment, offset + from as u64, rest, true, &mut io.ops);
-            return Ok(None);
+        let (offset, len, written) = (slice.offset, slice.len, done.result?);
+        let is_short = written < len;
+        let buffer =
+            (done.buffer).filter(|it| it.len() == len && it.capacity() >= len + slice.rest);
+        if is_short && slice.is_retry || buffer.is_none() && (is_short || slice.rest > 0) {
+            let segment = slice.segment;
+            let text = format!("write of {len} bytes to {segment} at {offset} ended at {written}");
+            return Err(DiskError { errno: 0, text });
         }
-        if let Some(buffer) = done.buffer {
-            self.recycle(buffer);
+        match buffer {
+            // A short write is continued once, from the page in which it stopped.
+            Some(mut buffer) if is_short => {
+                let from = written / PAGE_BYTES * PAGE_BYTES;
+                buffer.advance(from, len - from);
+                let retry = Slice {
+                    offset: offset + from as u64,
+                    len: len - from,
+                    is_retry: true,
+                    ..slice
+                };
+                self.write(retry, buffer, &mut io.ops);
+                return Ok(None);
+            }
+            Some(mut buffer) if slice.rest > 0 => {
+                buffer.advance(len, slice.rest);
+                self.extents.push_front((offset + len as u64, buffer));
+            }
+            Some(buffer) => self.recycle(buffer),
+            None => {}
         }
         if self.block.as_ref().is_some_and(|it| !it.is_extension) {
             io.stats.bytes_written += len as u64;
@@ -158,23 +184,12 @@ impl BufferedWriter {
         Ok(self.block.take_if(|_| self.extents.is_empty()))
     }
 
-    fn write(
-        &mut self,
-        segment: SegmentId,
-        offset: u64,
-        buffer: PageBuf,
-        is_retry: bool,
-        ops: &mut OpQueue,
-    ) {
-        self.in_flight = Some(Slice {
-            segment,
-            offset,
-            len: buffer.len(),
-            is_retry,
-        });
+    fn write(&mut self, slice: Slice, mut buffer: PageBuf, ops: &mut OpQueue) {
+        buffer.set_len(slice.len);
+        self.in_flight = Some(slice);
         ops.push(DiskOpKind::Write {
-            segment,
-            offset,
+            segment: slice.segment,
+            offset: slice.offset,
             buffer,
         });
     }
@@ -185,8 +200,12 @@ impl BufferedWriter {
         buffer
     }
 
-    fn recycle(&mut self, buffer: PageBuf) {
-        if self.spare.len() < SPARES_MAX && buffer.capacity() <= self.spare_bytes_max {
+    fn recycle(&mut self, mut buffer: PageBuf) {
+        buffer.rewind();
+        let block = self.block.as_ref().expect("it has just been written");
+        if block.bytes > self.spare_bytes_max && matches!(block.content, Content::Batch(_)) {
+            self.oversized.put(buffer, block.bytes);
+        } else if self.spare.len() < SPARES_MAX && buffer.capacity() <= self.spare_bytes_max {
             self.spare.push(buffer);
         }
     }

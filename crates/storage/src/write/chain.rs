@@ -192,7 +192,7 @@ impl Chain {
         }
         let id = io.segments.id(segment);
         let header = self.link(BlockKind::Commit, id, topics.next_ledger(), |it| {
-            out.finish(it)
+            out.finish_encoded(it)
         });
         if !needs_sync && io.uses_page_cache {
             self.last.keep(header, buffer);

@@ -7,6 +7,7 @@ use crate::options::Options;
 use crate::page::{HUGE_PAGE_BYTES, HugeSupply, PageBuf};
 use crate::segment::Io;
 use crate::write::chain::{Content, PendingBlock};
+use crate::write::oversized::Oversized;
 
 /// One buffer fills while another is in flight.
 const SPARES_MAX: usize = 2;
@@ -25,9 +26,12 @@ pub(super) struct DirectWriter {
     spare: Vec<PageBuf>,
     /// Size limit of a commit with more than one block.
     bytes_max: usize,
+    /// Only a large entry, or an atomic write, makes a larger block.
+    block_bytes: usize,
     supply: HugeSupply,
     /// The buffers with huge pages, wherever they are. They are never freed.
     huge_buffers: usize,
+    oversized: Oversized,
 }
 
 impl DirectWriter {
@@ -39,6 +43,8 @@ impl DirectWriter {
             .filter(|_| options.gather_bytes_max >= (SPARES_MAX * bytes_max) as u64);
         DirectWriter {
             bytes_max,
+            block_bytes: options.block_bytes as usize,
+            oversized: Oversized::new(options.gather_bytes_max, HugeSupply::new(source.clone())),
             supply: HugeSupply::new(source),
             ..DirectWriter::default()
         }
@@ -53,9 +59,10 @@ impl DirectWriter {
         }
     }
 
-    /// Returns the size of the buffers with huge pages, which are resident however little a commit uses.
+    /// Returns the size of the buffers that are resident however little a commit uses.
     pub(super) fn huge_bytes(&self) -> u64 {
         (self.huge_buffers * self.bytes_max + self.supply.ordered_bytes()) as u64
+            + self.oversized.resident_bytes()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -83,15 +90,18 @@ impl DirectWriter {
     pub(super) fn stage(&mut self, len: usize, encode: impl FnOnce(&mut [u8]) -> PendingBlock) {
         let from = self.buffer.len();
         if self.staged.is_empty() {
-            let fitting = self.spare.iter().rposition(|it| it.capacity() >= len);
-            let spare = fitting.map(|at| self.spare.remove(at));
-            self.buffer = spare.unwrap_or_else(|| PageBuf::new(len.max(self.bytes_max)));
+            self.buffer = match len > self.bytes_max {
+                true => self.oversized.take(len),
+                false => (self.spare.pop()).unwrap_or_else(|| PageBuf::new(self.bytes_max)),
+            };
         }
         self.buffer.set_len(from + len);
         let space = &mut self.buffer.as_mut_slice()[from..];
         // The device has read these cache lines since their last use. Claiming them in bulk is
-        // faster than letting each entry's checksum wait for its own.
-        space.fill(0);
+        // faster than letting each entry's checksum wait for its own. The copy of a large entry does that itself.
+        if len <= self.block_bytes {
+            space.fill(0);
+        }
         let block = encode(space);
         self.buffer.set_len(from + block.bytes);
         self.staged.push(block);
@@ -120,13 +130,14 @@ impl DirectWriter {
             self.huge_buffers += 1;
             self.keep(huge);
         }
-        // Oversized buffers served a single large entry.
-        if buffer.capacity() < 2 * self.bytes_max {
-            if buffer.len() >= LARGE_BYTES && !buffer.is_huge() && self.huge_buffers < SPARES_MAX {
-                self.supply.order(self.bytes_max, 1);
-            }
-            self.keep(buffer);
+        let len = buffer.len();
+        if buffer.capacity() > self.bytes_max {
+            return self.oversized.put(buffer, len);
         }
+        if len >= LARGE_BYTES && !buffer.is_huge() && self.huge_buffers < SPARES_MAX {
+            self.supply.order(self.bytes_max, 1);
+        }
+        self.keep(buffer);
     }
 
     /// Adds a spare. Those with huge pages are used first, and displace the others.

@@ -20,6 +20,7 @@ mod footer_plan;
 mod handover;
 mod last_block;
 mod linger;
+mod oversized;
 mod roll;
 mod snapshot;
 mod sync;
@@ -148,7 +149,7 @@ impl Writer {
             checkpoint,
             part: Part::default(),
             direct: DirectWriter::new(options),
-            buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
+            buffered: BufferedWriter::new(options, batch_bytes),
             syncs: SyncTracker::new(options),
             linger: Linger::default(),
             handover: Handover::default(),
@@ -197,7 +198,7 @@ impl Writer {
 
     /// Returns the memory that the buffers of commits keep resident.
     pub(crate) fn buffer_bytes(&self) -> u64 {
-        self.direct.huge_bytes()
+        self.direct.huge_bytes() + self.buffered.oversized_bytes()
     }
 
     pub(crate) fn request_barrier(&mut self) {
@@ -836,7 +837,7 @@ impl Writer {
             block
         };
         if uses_page_cache {
-            let mut buffer = self.buffered.take_buffer(len);
+            let mut buffer = self.buffered.take_block_buffer(len);
             let block = encode(buffer.as_mut_slice());
             self.buffered.start(block, buffer, size.entries > 1);
         } else {

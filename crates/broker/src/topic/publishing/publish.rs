@@ -752,6 +752,7 @@ fn is_shareable(entry: &Publish<'_>, topic: &Topic, cx: &Ctx) -> bool {
 pub(super) fn new_entry<'a>(entry: &Publish<'a>, producer: &Producer, now_ms: u64) -> NewEntry<'a> {
     NewEntry {
         body: entry.body,
+        shared: entry.shared,
         encoding: producer.encoding(),
         messages: entry.messages,
         key_hash: entry.key_hash,

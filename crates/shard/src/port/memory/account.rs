@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use pelton_broker::storage::SharedBody;
+
 use super::client::ClientMemory;
 
 /// The reservations of one topic's producers. Topics share the limit as those of the backlog do, so one
@@ -128,11 +130,12 @@ impl Reservation {
     /// Returns an empty buffer of the reservation's size.
     pub(super) fn buffer(&self) -> Vec<u8> {
         let memory = self.account.memory();
-        let room = memory
-            .budget()
-            .queue_bytes
-            .saturating_sub(memory.reserved());
-        memory.pool.take(self.bytes as usize, room)
+        memory.pool.take(self.bytes as usize, memory.pool_room())
+    }
+
+    /// Wraps its buffer, whose body begins at `start`. That returns to the pool with its last holder.
+    pub(crate) fn share(&self, buffer: Vec<u8>, start: usize) -> SharedBody {
+        self.account.memory.share(buffer, start)
     }
 
     /// Ends the reservation, and keeps its buffer for a later one.

@@ -1,13 +1,17 @@
 //! A shard's limits, and the counters that its clients share.
 
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use pelton_broker::storage::{MemoryLimits, SharedMemoryLimit};
-use pelton_rings::CachePadded;
+use pelton_broker::storage::{BodyPool, MemoryLimits, SharedBody, SharedMemoryLimit};
+use pelton_rings::{CachePadded, OnceBox, Stack};
 
-use super::pool::{BufferPool, capacity_for};
+use super::pool::{BUFFERS_PER_CLASS_MAX, BufferPool, capacity_for};
+
+/// The most bytes that precede a large body in its buffer.
+pub(crate) const LARGE_PADDING_MAX: usize = 63;
 
 /// The limits of one shard, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +22,8 @@ pub struct Budget {
     pub queue_bytes: u64,
     /// Buffers that stay in the slots of producers' rings.
     pub slot_bytes: u64,
+    /// Slots that rings have left behind, and that are kept for other rings.
+    pub(crate) spare_slot_bytes: u64,
     /// Output above which connections queue little more.
     pub output_bytes: u64,
     /// The backlog of memory topics.
@@ -35,6 +41,7 @@ impl Budget {
             limit: bytes,
             queue_bytes: bytes,
             slot_bytes: bytes,
+            spare_slot_bytes: bytes,
             output_bytes: bytes,
             backlog_bytes: bytes,
             entry_bytes: 0,
@@ -62,6 +69,8 @@ pub struct ClientMemory {
     /// How often the shard has withheld a delivery.
     withheld: AtomicU64,
     pub(super) pool: BufferPool,
+    /// Empty ones, so that sharing a buffer with the log allocates nothing.
+    bodies: OnceBox<Stack<SharedBody>>,
     /// The number of waiters. The shard reads it in every turn.
     pub(super) waiting: CachePadded<AtomicUsize>,
 }
@@ -70,7 +79,8 @@ impl ClientMemory {
     pub(crate) fn new(budget: Budget) -> Arc<ClientMemory> {
         let reserve = budget.queue_bytes / 4;
         // A blocked topic may hold one entry of any size, which must leave the reserve untouched.
-        let open = (budget.queue_bytes - reserve).max(capacity_for(budget.entry_bytes as usize));
+        let largest = capacity_for(budget.entry_bytes as usize + LARGE_PADDING_MAX);
+        let open = (budget.queue_bytes - reserve).max(largest);
         Arc::new(ClientMemory {
             budget,
             queue_limit: SharedMemoryLimit {
@@ -83,6 +93,7 @@ impl ClientMemory {
             output: AtomicU64::new(0),
             withheld: AtomicU64::new(0),
             pool: BufferPool::new(budget.queue_bytes),
+            bodies: OnceBox::default(),
             waiting: CachePadded::default(),
         })
     }
@@ -138,4 +149,27 @@ impl ClientMemory {
     pub(crate) fn clear_pool(&self) {
         self.pool.trim(0);
     }
+
+    /// Returns what the reservations leave to the buffers that are kept for later ones.
+    pub(super) fn pool_room(&self) -> u64 {
+        self.budget.queue_bytes.saturating_sub(self.reserved())
+    }
+
+    /// Wraps a buffer of the pool, whose body begins at `start`, so that the log can keep it.
+    pub(super) fn share(self: &Arc<Self>, buffer: Vec<u8>, start: usize) -> SharedBody {
+        let spare = self.bodies.get().and_then(Stack::pop);
+        (spare.unwrap_or_default()).fill(buffer, start, Arc::<ClientMemory>::clone(self))
+    }
 }
+
+impl BodyPool for ClientMemory {
+    fn take_back(&self, buffer: Vec<u8>, empty: SharedBody) {
+        // Its reservation has ended long ago, and others may have taken its place in the budget.
+        self.pool.put_within(buffer, self.pool_room());
+        let new = || Stack::new(BUFFERS_PER_CLASS_MAX as usize);
+        let _is_full = self.bodies.get_or_init(new).push(empty);
+    }
+}
+
+// A panic leaves its counters and its stacks consistent.
+impl RefUnwindSafe for ClientMemory {}

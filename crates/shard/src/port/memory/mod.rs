@@ -13,6 +13,8 @@ mod stats;
 pub use account::{Purpose, Reservation};
 pub use borrower::{Borrower, WaitQueue};
 pub(crate) use borrower::{Lender, Waiter};
+pub(crate) use client::LARGE_PADDING_MAX;
 pub use client::{Budget, ClientMemory};
+pub(crate) use pool::{BufferPool, Pooled};
 pub(crate) use slots::{SlotAccount, SlotCharge};
 pub use stats::MemoryStats;

@@ -1,4 +1,4 @@
-//! Buffers that reservations have returned, by size class.
+//! Buffers that are kept for reuse, by size class.
 //!
 //! They are filled on one thread and emptied on another. Freeing them instead would cost an
 //! allocation per message, and leave the memory in the allocator's arena of each producer's thread.
@@ -14,11 +14,30 @@ const BITS_MIN: u32 = 9;
 const STEPS: usize = 4;
 /// Up to 256 MiB. Larger buffers are not kept.
 const CLASSES: usize = 19 * STEPS;
-const BUFFERS_PER_CLASS_MAX: u64 = 4_096;
+pub(super) const BUFFERS_PER_CLASS_MAX: u64 = 4_096;
+
+/// A buffer that a [`BufferPool`] can keep.
+pub(crate) trait Pooled {
+    /// Returns the memory that it counts for.
+    fn bytes(&self) -> usize;
+
+    /// Removes its contents, which the next producer must not see.
+    fn wipe(&mut self);
+}
+
+impl Pooled for Vec<u8> {
+    fn bytes(&self) -> usize {
+        self.capacity()
+    }
+
+    fn wipe(&mut self) {
+        self.clear();
+    }
+}
 
 #[derive(Debug)]
-pub(super) struct BufferPool {
-    classes: [OnceBox<Stack<Vec<u8>>>; CLASSES],
+pub(crate) struct BufferPool<T = Vec<u8>> {
+    classes: [OnceBox<Stack<T>>; CLASSES],
     bytes: AtomicU64,
     bytes_max: u64,
 }
@@ -37,7 +56,14 @@ pub(super) fn capacity_for(bytes: usize) -> u64 {
 }
 
 impl BufferPool {
-    pub(super) fn new(bytes_max: u64) -> BufferPool {
+    /// Returns an empty buffer for `bytes`. Before it allocates, it trims the pool to `room`.
+    pub(super) fn take(&self, bytes: usize, room: u64) -> Vec<u8> {
+        (self.try_take(bytes, room)).unwrap_or_else(|| Vec::with_capacity(class_for(bytes).1))
+    }
+}
+
+impl<T: Pooled> BufferPool<T> {
+    pub(crate) fn new(bytes_max: u64) -> BufferPool<T> {
         BufferPool {
             classes: std::array::from_fn(|_| OnceBox::default()),
             bytes: AtomicU64::new(0),
@@ -45,42 +71,42 @@ impl BufferPool {
         }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 
-    /// Returns an empty buffer for `bytes`. Before it allocates, it trims the pool to `room`.
-    pub(super) fn take(&self, bytes: usize, room: u64) -> Vec<u8> {
-        let (class, size) = class_for(bytes);
-        self.pop(class).unwrap_or_else(|| {
+    /// Returns a buffer for `bytes`, or else trims the pool to `room`.
+    pub(crate) fn try_take(&self, bytes: usize, room: u64) -> Option<T> {
+        let buffer = self.pop(class_for(bytes).0);
+        if buffer.is_none() {
             self.trim(room);
-            Vec::with_capacity(size)
-        })
+        }
+        buffer
     }
 
     /// Keeps a buffer if it has the size of a class and the pool has room.
-    pub(super) fn put(&self, mut buffer: Vec<u8>) {
-        let (class, size) = class_for(buffer.capacity());
-        let Some(class) = self
-            .classes
-            .get(class)
-            .filter(|_| size == buffer.capacity())
-        else {
+    pub(crate) fn put(&self, buffer: T) {
+        self.put_within(buffer, self.bytes_max);
+    }
+
+    /// Like [`BufferPool::put`], unless the pool would then exceed `room`.
+    pub(super) fn put_within(&self, mut buffer: T, room: u64) {
+        let (class, size) = class_for(buffer.bytes());
+        let Some(class) = self.classes.get(class).filter(|_| size == buffer.bytes()) else {
             return;
         };
         let size = size as u64;
         let buffers = (self.bytes_max / size).clamp(1, BUFFERS_PER_CLASS_MAX);
         let free = class.get_or_init(|| Stack::new(buffers as usize));
-        // The next producer must not see this one's bytes.
-        buffer.clear();
+        buffer.wipe();
         let before = self.bytes.fetch_add(size, Relaxed);
-        if before + size > self.bytes_max || free.push(buffer).is_err() {
+        if before + size > room.min(self.bytes_max) || free.push(buffer).is_err() {
             self.bytes.fetch_sub(size, Relaxed);
         }
     }
 
     /// Frees buffers, the largest first, until at most `bytes` remain.
-    pub(super) fn trim(&self, bytes: u64) {
+    pub(crate) fn trim(&self, bytes: u64) {
         let mut classes = (0..CLASSES).rev().peekable();
         while self.bytes() > bytes
             && let Some(&class) = classes.peek()
@@ -91,9 +117,9 @@ impl BufferPool {
         }
     }
 
-    fn pop(&self, class: usize) -> Option<Vec<u8>> {
+    fn pop(&self, class: usize) -> Option<T> {
         let buffer = self.classes.get(class)?.get()?.pop()?;
-        self.bytes.fetch_sub(buffer.capacity() as u64, Relaxed);
+        self.bytes.fetch_sub(buffer.bytes() as u64, Relaxed);
         Some(buffer)
     }
 }
@@ -117,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_buffer_is_reused_empty_or_makes_room_for_another_size() {
-        let pool = BufferPool::new(10_000);
+        let pool: BufferPool = BufferPool::new(10_000);
         let mut buffer = pool.take(4_000, 0);
         buffer.push(7);
         let address = buffer.as_ptr();

@@ -57,7 +57,7 @@ impl MemoryStats {
         shard: u32,
         clients: &ClientMemory,
         broker: &mut Broker,
-        handles: u64,
+        (handles, spare_slots): (u64, u64),
     ) -> Paged<MemoryStats> {
         let log = broker.log_memory();
         let socket_input = clients.input.load(Relaxed);
@@ -77,7 +77,7 @@ impl MemoryStats {
             tracking: 0,
             topics: 0,
             handles,
-            free: log.free + clients.pool.bytes(),
+            free: log.free + clients.pool.bytes() + spare_slots,
         };
         let Paged {
             content: topics,

@@ -12,6 +12,7 @@ use pelton_sys::Clock;
 
 use super::send_order::{SendOrder, Sibling};
 use super::slot_memory::SlotMemory;
+use super::spare_slots::SpareSlots;
 use super::tail_sender::{SentSequences, TailSender};
 use crate::port::memory::Borrower;
 use crate::port::precedence::{Mark, RequestOrder};
@@ -67,7 +68,10 @@ impl UnattachedProducer {
         id: ProducerId,
         route: R,
     ) -> ProducerHandle<R, P> {
-        let UnattachedProducer { ring, signal } = self;
+        let UnattachedProducer { mut ring, signal } = self;
+        if let Some(spares) = signal.spare_slots.get() {
+            ring.set_depot(Arc::<SpareSlots>::clone(spares));
+        }
         let queue = signal
             .wait_queue
             .get()
@@ -414,8 +418,8 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     #[inline(always)]
     fn reserve_with(&mut self, bytes: usize, is_admitted: bool, waker: Option<&Waker>) -> bool {
         bytes <= UNCOUNTED_BYTES_MAX || {
-            let body = &mut self.ring.next_free().expect(RING_IS_FULL).body;
-            body.capacity() >= bytes || self.memory.reserve(body, bytes, is_admitted, waker)
+            let slot = self.ring.next_free().expect(RING_IS_FULL);
+            slot.body.capacity() >= bytes || self.memory.reserve(slot, bytes, is_admitted, waker)
         }
     }
 
@@ -523,17 +527,25 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.shard().shared.published_with(urgency, self.id.slot);
     }
 
-    /// Returns a waker that gives the producer's current shard a turn. Unlike with
+    /// Returns a waker that gives the producer's shard a turn, wherever that is then. Unlike with
     /// [`ShardHandle::wake`], a shard that is just about to park does not miss it.
-    pub fn shard_waker(&self) -> Waker {
-        struct Notify(ShardHandle, u32);
-        impl Wake for Notify {
+    pub fn shard_waker(&self) -> Waker
+    where
+        R: Clone + Send + Sync + 'static,
+    {
+        struct Notify<R>(R, Arc<ProducerSignal>, u32);
+        impl<R: Route> Wake for Notify<R> {
             fn wake(self: Arc<Self>) {
+                self.wake_by_ref();
+            }
+
+            fn wake_by_ref(self: &Arc<Self>) {
                 // Not the bit of a publish, which stays set while the shard polls the ring.
-                self.0.appended(self.1);
+                self.0.shard(|| self.1.home()).appended(self.2);
             }
         }
-        Waker::from(Arc::new(Notify(self.shard().clone(), self.id.slot)))
+        let notify = Notify(self.route.clone(), Arc::clone(&self.signal), self.id.slot);
+        Waker::from(Arc::new(notify))
     }
 
     /// Returns the request that detaches this producer.

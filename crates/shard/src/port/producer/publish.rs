@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use pelton_broker::storage::IdHash;
+use pelton_broker::storage::{IdHash, SHARED_BODY_BYTES_MAX, SharedBody, payload_offset};
 use pelton_broker::{Chunk, Exemption, Numbered, OutputId, Publish as Entry};
 
 use crate::port::ReceiptPage;
-use crate::port::memory::{Reservation, SlotAccount, SlotCharge};
+use crate::port::memory::{LARGE_PADDING_MAX, Reservation, SlotAccount, SlotCharge};
 use crate::port::precedence::Mark;
 
-/// The largest buffer that a slot retains.
+/// The largest buffer that a handle retains for encoding bodies.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;
 
 /// The largest body that is stored in its slot.
@@ -46,6 +46,8 @@ struct Rare {
     exemption: Exemption,
     /// See [`Sibling::issue`](super::send_order::Sibling::issue).
     serial: Option<u64>,
+    /// The buffer of a large body, from when the shard first offers the entry.
+    shared: Option<SharedBody>,
 }
 
 impl Publish {
@@ -136,7 +138,52 @@ impl Publish {
         false
     }
 
-    /// Returns `true` if the entry has no attributes, page or mark.
+    /// Uses a reserved buffer until [`Publish::release`].
+    pub(super) fn lend(&mut self, buffer: Vec<u8>, reservation: Reservation) {
+        // The shard's path for plain entries has no code to share a body.
+        if buffer.capacity() > Body::SMALL_MAX {
+            self.rare.get_or_insert_default();
+        }
+        let own = std::mem::replace(self.body.buffer(), buffer);
+        if let Storage::Heap(_, _, loan, _) = &mut self.body.0 {
+            *loan = Some(Loan { reservation, own });
+        }
+    }
+
+    /// Lets the log keep the buffer of a large body, instead of copying it.
+    #[inline]
+    pub(crate) fn share_body(&mut self) {
+        if let Storage::Heap(padding, buffer, Some(loan), _) = &mut self.body.0
+            && buffer.len() > Body::SMALL_MAX
+        {
+            let (buffer, start) = (std::mem::take(buffer), std::mem::take(padding));
+            let shared = loan.reservation.share(buffer, start.into());
+            self.rare.get_or_insert_default().shared = Some(shared);
+        }
+    }
+
+    /// Like [`Body::release`], for a body that may be [shared](Publish::share_body).
+    #[inline]
+    pub(crate) fn release(&mut self) {
+        self.body.release();
+        if let Some(shared) = (self.rare.as_mut()).and_then(|it| it.shared.take_if(|_| true)) {
+            shared.release();
+        }
+    }
+
+    /// Prepares a used slot for another producer. It keeps only a buffer that no account counts.
+    pub(super) fn wipe(&mut self) {
+        self.rare = None;
+        match &mut self.body.0 {
+            Storage::Heap(padding, buffer, None, None) => {
+                *padding = 0;
+                buffer.clear();
+            }
+            _ => self.body = Body::default(),
+        }
+    }
+
+    /// Returns `true` if the entry has no attributes, page, mark or large body.
     #[inline(always)]
     pub(crate) fn is_plain(&self) -> bool {
         self.rare.is_none()
@@ -146,8 +193,10 @@ impl Publish {
     #[inline(always)]
     pub(crate) fn entry(&self, sequence: u64, appended: u64) -> Entry<'_> {
         let extras = self.rare.as_ref().map_or(&NO_EXTRAS, |it| &it.extras);
+        let shared = self.rare.as_ref().and_then(|it| it.shared.as_ref());
         Entry {
-            body: self.body.as_slice(),
+            body: shared.map_or_else(|| self.body.as_slice(), SharedBody::bytes),
+            shared,
             messages: self.messages,
             key_hash: self.key_hash,
             sequence,
@@ -189,6 +238,15 @@ struct Loan {
     own: Vec<u8>,
 }
 
+/// Where a body is copied from.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    /// The address at which the body would start, if all of it lay before its first payload.
+    pub start: usize,
+    /// The distance of that payload from the start, of which the last three bits suffice.
+    pub payload_offset: usize,
+}
+
 impl Default for Body {
     fn default() -> Body {
         let bytes = [0; INLINE_BYTES];
@@ -199,6 +257,10 @@ impl Default for Body {
 impl Body {
     /// The most bytes that [`Body::resize_aligned`] needs beyond the body's length.
     pub const PADDING_MAX: usize = 7;
+
+    /// The largest buffer that a slot retains. A larger body is *large*: it fits no shared tail, and gets a
+    /// reserved buffer, which the log keeps.
+    pub const SMALL_MAX: usize = SHARED_BODY_BYTES_MAX;
 
     /// Sets the length and returns the bytes to overwrite, if the body can be inline.
     #[inline(always)]
@@ -232,6 +294,51 @@ impl Body {
         let buffer = self.buffer();
         buffer.clear();
         buffer
+    }
+
+    /// Returns the buffer to which a body of `len` bytes has to be appended.
+    #[inline(always)]
+    pub fn begin(&mut self, len: usize, source: impl FnOnce() -> Source) -> &mut Vec<u8> {
+        if len > Body::SMALL_MAX {
+            return self.begin_large(len, source());
+        }
+        let buffer = self.empty_buffer();
+        buffer.reserve(len);
+        buffer
+    }
+
+    /// Pads a large body, so that its payload is aligned as consumers get it.
+    ///
+    /// On AMD processors, `memcpy` takes ten times as long if its destination lies less than 32 bytes after its
+    /// source within a page. That is usual for two large allocations, so the body starts 32 to 39 bytes after.
+    #[inline(never)]
+    fn begin_large(&mut self, len: usize, source: Source) -> &mut Vec<u8> {
+        self.empty_buffer();
+        let Storage::Heap(padding, buffer, ..) = &mut self.0 else {
+            unreachable!("it has a buffer");
+        };
+        let payload = source.start.wrapping_add(source.payload_offset + 39) & !7;
+        let start = payload.wrapping_sub(source.payload_offset);
+        let bytes = start.wrapping_sub(buffer.as_ptr().addr()) % (LARGE_PADDING_MAX + 1);
+        // A buffer that was reserved for an earlier message may have no room for that.
+        if bytes + len <= buffer.capacity() {
+            *padding = bytes as u8;
+            buffer.resize(bytes, 0);
+        }
+        buffer
+    }
+
+    /// Sets the body to a copy of encoded messages.
+    #[inline]
+    pub fn copy_from(&mut self, body: &[u8]) {
+        if let Some(inline) = self.inline(body.len()) {
+            return inline.copy_from_slice(body);
+        }
+        let source = || Source {
+            start: body.as_ptr().addr(),
+            payload_offset: payload_offset(body),
+        };
+        self.begin(body.len(), source).extend_from_slice(body);
     }
 
     /// Sets the length and returns the bytes to overwrite.
@@ -292,15 +399,7 @@ impl Body {
         let buffer = self.empty_buffer();
         match buffer.capacity() == other.capacity() {
             true => std::mem::swap(buffer, other),
-            false => buffer.extend_from_slice(other),
-        }
-    }
-
-    /// Uses a reserved buffer until [`Body::release`].
-    pub(super) fn lend(&mut self, buffer: Vec<u8>, reservation: Reservation) {
-        let own = std::mem::replace(self.buffer(), buffer);
-        if let Storage::Heap(_, _, loan, _) = &mut self.0 {
-            *loan = Some(Loan { reservation, own });
+            false => self.copy_from(other),
         }
     }
 
@@ -336,14 +435,16 @@ impl Body {
         }
     }
 
-    /// Gives up a buffer that is reserved, or larger than [`BODY_KEPT_MAX`].
+    /// Gives up a buffer that is reserved, or larger than [`Body::SMALL_MAX`]. Returns `false` if the body is inline.
     #[inline(always)]
-    pub(crate) fn release(&mut self) {
-        if let Storage::Heap(_, buffer, loan, _) = &self.0
-            && (loan.is_some() || buffer.capacity() > BODY_KEPT_MAX)
-        {
+    pub(crate) fn release(&mut self) -> bool {
+        let Storage::Heap(_, buffer, loan, _) = &self.0 else {
+            return false;
+        };
+        if loan.is_some() || buffer.capacity() > Body::SMALL_MAX {
             self.release_buffer();
         }
+        true
     }
 
     #[inline(never)]
@@ -409,8 +510,36 @@ mod tests {
         body.release();
         assert_eq!(body.inline(1), None);
         assert_eq!(body.resize(2), [2; 2]);
-        body.resize(BODY_KEPT_MAX + 1);
+        body.resize(Body::SMALL_MAX + 1);
         body.release();
         assert!(body.inline(1).is_some());
+    }
+
+    #[test]
+    fn a_large_body_has_an_aligned_payload_and_keeps_its_distance_from_its_source() {
+        let len = Body::SMALL_MAX + 1;
+        for (start, payload_offset) in (0..70).map(|it| (it * 3, it)) {
+            let mut body = Body::default();
+            body.buffer().reserve(len + LARGE_PADDING_MAX);
+            let source = Source {
+                start,
+                payload_offset,
+            };
+            body.begin(len, || source).extend(vec![7; len]);
+            let at = body.as_slice().as_ptr().addr();
+            assert_eq!((body.as_slice().len(), (at + payload_offset) % 8), (len, 0));
+            assert!((32..40).contains(&((at - start) % 64)), "{source:?}");
+        }
+    }
+
+    #[test]
+    fn a_wiped_slot_is_plain_and_shows_no_earlier_bytes() {
+        for len in [INLINE_BYTES, 200] {
+            let mut slot = Publish::default();
+            slot.body.resize(len).fill(7);
+            slot.set_serial(1);
+            slot.wipe();
+            assert!(slot.is_plain() && slot.body.resize(len).iter().all(|&it| it == 0));
+        }
     }
 }

@@ -5,18 +5,18 @@ use std::task::Waker;
 
 use pelton_rings::Growth;
 
-use super::publish::{BODY_KEPT_MAX, Body};
-use crate::port::memory::{Borrower, Purpose, SlotAccount, SlotCharge};
+use super::publish::{Body, Publish};
+use crate::port::memory::{Borrower, LARGE_PADDING_MAX, Purpose, SlotAccount, SlotCharge};
 
 /// What a slot of a ring can take without a charge of its own: itself, a small body, the attributes of its
 /// entry, and the allocator's headers.
-const SLOT_BYTES: u64 = 512;
+pub(super) const SLOT_BYTES: u64 = 512;
 
 /// A ring whose newest buffer has at most this many slots counts as part of its producer.
 const UNCOUNTED_SLOTS_MAX: usize = 16;
 
 /// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
-/// Otherwise the entry reserves one, and the shard returns it.
+/// Otherwise, or if it is [large](Body::SMALL_MAX), the entry reserves one, and the shard returns it.
 #[derive(Debug)]
 pub(super) struct SlotMemory {
     borrower: Borrower,
@@ -72,21 +72,25 @@ impl SlotMemory {
         &mut self.borrower
     }
 
-    /// Gives `body` a buffer for `bytes`, or returns `false` if it has to wait. With `is_admitted`
+    /// Gives `slot` a buffer for `bytes`, or returns `false` if it has to wait. With `is_admitted`
     /// it never has to.
     #[inline(never)]
     pub(super) fn reserve(
         &mut self,
-        body: &mut Body,
-        bytes: usize,
+        slot: &mut Publish,
+        mut bytes: usize,
         is_admitted: bool,
         waker: Option<&Waker>,
     ) -> bool {
+        let body = &mut slot.body;
         body.release();
         let is_admitted = std::mem::take(&mut self.is_promised) || is_admitted;
-        let capacity = bytes.max(2 * body.capacity()).min(BODY_KEPT_MAX);
+        let capacity = bytes.max(2 * body.capacity()).min(Body::SMALL_MAX);
         if bytes <= capacity && body.try_keep(capacity, &self.kept) {
             return true;
+        }
+        if bytes > Body::SMALL_MAX {
+            bytes += LARGE_PADDING_MAX;
         }
         self.reserved_bytes = bytes;
         let reserved = match is_admitted {
@@ -94,7 +98,7 @@ impl SlotMemory {
             false => self.borrower.poll_buffer(bytes, Purpose::Queue, waker),
         };
         reserved
-            .map(|(buffer, reservation)| body.lend(buffer, reservation))
+            .map(|(buffer, reservation)| slot.lend(buffer, reservation))
             .is_some()
     }
 

@@ -88,6 +88,7 @@ impl Broker {
     pub fn enable_lingering(&mut self) {
         self.cx.log.enable_lingering();
         self.deferred_acks.enable();
+        self.cx.scheduler.tails.may_linger = true;
     }
 
     /// Announces that the next turn follows at once with more input, so that its entries can share a
@@ -246,6 +247,7 @@ impl Broker {
             Timer::RetryWrites => self.writes.on_timer(cx),
             Timer::DeferredAcks => self.deferred_acks.collect(&mut self.topics, subs, cx),
             Timer::SweepTails => self.sweep_tails(),
+            Timer::EndBurst(id) => self.reconcile_topic(id),
             Timer::ShrinkTail(id) => self.topics.get_mut(id)?.set_tail_awake(cx),
             Timer::Sweep(id) => self.topics.on_sweep_timer(id, subs, cx),
             Timer::Watchdog(id, _) => {

@@ -48,6 +48,8 @@ pub(crate) struct Tails {
     /// Topics whose next append the shard finds by itself, if it never sleeps.
     pub(crate) polled: Vec<TopicId>,
     pub(crate) may_poll: bool,
+    /// Whether the clock advances by itself, so that entries may wait for a timer.
+    pub(crate) may_linger: bool,
     is_disabled: bool,
 }
 

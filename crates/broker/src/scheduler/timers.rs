@@ -25,6 +25,8 @@ pub(crate) enum Timer {
     RetryWrites,
     /// The check whether a dormant shared tail still needs its spare blocks.
     ShrinkTail(TopicId),
+    /// The look at a shared tail whose producer has not ended its burst with a flush.
+    EndBurst(TopicId),
     /// The next step in freeing the acked entries that lie behind an unacked one of a memory topic.
     Sweep(TopicId),
     /// The flight recorder's look for the slow entries of a subscription.

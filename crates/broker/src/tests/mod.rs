@@ -13,6 +13,7 @@ use crate::{
 mod admin;
 mod atomic;
 mod bottleneck;
+mod bursts;
 mod chunks;
 mod counted_acks;
 mod dead_letters;

@@ -81,6 +81,8 @@ pub(super) struct World {
     deliveries: BTreeMap<(ConsumerId, Position), DeliveryId>,
     /// The number of messages that each consumer has been given.
     delivered: BTreeMap<ConsumerId, u32>,
+    /// The shared tails that producers have been given.
+    pub(super) lent: Vec<Effect>,
     pub(super) receipts: Vec<Receipts>,
     pub(super) replies: Vec<Result<Reply, RequestError>>,
     /// Old and new ids of the consumers reset by a seek.
@@ -163,6 +165,7 @@ impl World {
             got: Vec::new(),
             deliveries: BTreeMap::new(),
             delivered: BTreeMap::new(),
+            lent: Vec::new(),
             receipts: Vec::new(),
             replies: Vec::new(),
             resets: Vec::new(),
@@ -315,9 +318,9 @@ impl World {
             | Effect::Answered { .. } => {}
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
+            Effect::Tail { .. } => self.lent.push(effect),
             Effect::Terminated { .. }
             | Effect::Credit { .. }
-            | Effect::Tail { .. }
             | Effect::Deduplicates { .. }
             | Effect::LogState(_) => {}
             other => self.disk.carry_out(other),

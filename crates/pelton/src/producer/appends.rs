@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 
 use crate::error::{FORKED, ReceiptError};
-use crate::port::{Passage, WakerSeat, Watermark};
+use crate::port::{Passage, SharedTail, WakerSeat, Watermark};
 use crate::unsynced::WrittenTopic;
 use crate::wait::WaitPolicy;
 
@@ -25,6 +25,16 @@ pub(super) struct Appends {
     flushed: AtomicU64,
     /// The same, for flushes on the producer's own thread, which must learn of a failure even if another has.
     flushed_by_owner: AtomicU64,
+    /// The end of the entries that the shard knows to be awaited, and the way to tell it if the topic is `Written`.
+    awaited: AtomicU64,
+    notice: Option<Arc<WaitNotice>>,
+}
+
+/// Tells the shard that somebody waits for an append. In the middle of a burst, it does not watch the tail.
+pub(super) struct WaitNotice {
+    pub(super) tail: Arc<SharedTail>,
+    /// Gives the shard that has the topic now a turn.
+    pub(super) shard: Waker,
 }
 
 impl Appends {
@@ -32,6 +42,7 @@ impl Appends {
         watermark: Arc<Watermark>,
         wait: WaitPolicy,
         written_topic: WrittenTopic,
+        notice: Option<Arc<WaitNotice>>,
     ) -> Appends {
         Appends {
             watermark,
@@ -40,6 +51,8 @@ impl Appends {
             end: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
             flushed_by_owner: AtomicU64::new(0),
+            awaited: AtomicU64::new(0),
+            notice,
         }
     }
 
@@ -66,6 +79,16 @@ impl Appends {
         register: Option<impl FnOnce(&Watermark)>,
     ) -> Option<Result<(), ReceiptError>> {
         let mut passage = self.watermark.passage(entry);
+        if let (Passage::Pending, Some(notice)) = (passage, &self.notice)
+            && self.awaited.load(Ordering::Relaxed) <= entry
+            && !self.wait.is_forked()
+        {
+            // One notice covers the receipts of all entries so far.
+            let end = self.end.load(Ordering::Acquire);
+            self.awaited.store(end, Ordering::Relaxed);
+            notice.tail.note_wait(end);
+            notice.shard.wake_by_ref();
+        }
         if let (Passage::Pending, Some(register)) = (passage, register) {
             register(&self.watermark);
             passage = self.watermark.passage(entry);

@@ -3,7 +3,6 @@
 //! A producer uses its queue while the tail is closed or has no block. It returns to the tail once
 //! the shard has emptied the queue, so that no entry overtakes another.
 
-use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -31,12 +30,13 @@ impl Producer {
     #[cold]
     pub(super) fn use_tail(&mut self) {
         let tail = self.handle.use_tail(&self.name, &self.clock);
-        self.watermarked = tail.filter(|it| it.has_watermark()).map(|tail| {
+        self.watermarked = tail.filter(|it| it.has_watermark()).cloned().map(|tail| {
             let receipts = (self.receipt_wait, self.written_topic);
             Box::new(Watermarked::new(
-                Arc::clone(tail),
+                tail,
                 receipts,
                 self.outcomes.clone(),
+                self.handle.shard_waker(),
             ))
         });
         self.inline_bytes_max = match self.watermarked {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use super::appends::Appends;
+use super::appends::{Appends, WaitNotice};
 use super::sender::Outcomes;
 use crate::Position;
 use crate::error::ReceiptError;
@@ -17,6 +17,7 @@ pub(super) struct Watermarked {
     appends: Option<Arc<Appends>>,
     wait: WaitPolicy,
     written_topic: WrittenTopic,
+    notice: Option<Arc<WaitNotice>>,
     /// Where other threads find `appends`, if the producer belongs to a [`Sender`](crate::Sender).
     outcomes: Option<Arc<Outcomes>>,
     flush_seat: Option<WakerSeat>,
@@ -29,8 +30,14 @@ impl Watermarked {
         tail: Arc<SharedTail>,
         (wait, written_topic): (WaitPolicy, WrittenTopic),
         outcomes: Option<Arc<Outcomes>>,
+        shard: Waker,
     ) -> Watermarked {
+        let notice = written_topic.is_some().then(|| {
+            let tail = Arc::clone(&tail);
+            Arc::new(WaitNotice { tail, shard })
+        });
         Watermarked {
+            notice,
             tail,
             appends: None,
             wait,
@@ -57,7 +64,12 @@ impl Watermarked {
     #[cold]
     fn enter_ledger(&mut self, ledger: u64) -> Option<&Arc<Appends>> {
         let watermark = self.tail.watermark().filter(|it| it.ledger() == ledger)?;
-        let appends = Arc::new(Appends::new(watermark, self.wait, self.written_topic));
+        let appends = Arc::new(Appends::new(
+            watermark,
+            self.wait,
+            self.written_topic,
+            self.notice.clone(),
+        ));
         if let Some(outcomes) = &self.outcomes {
             outcomes.set_appends(&appends);
         }

@@ -57,6 +57,8 @@ pub struct SharedTail {
     /// Whether entries count as stored only below a watermark, and the watermark of the last opening.
     has_watermark: bool,
     watermark: AtomicArc<Watermark>,
+    /// See [`SharedTail::note_wait`].
+    awaited: AtomicU64,
 }
 
 impl SharedTail {
@@ -84,6 +86,18 @@ impl SharedTail {
     #[must_use]
     pub fn watermark(&self) -> Option<Arc<Watermark>> {
         self.watermark.load()
+    }
+
+    /// Records that a producer waits for the watermark to reach `end`. It is only a hint for the shard, which the
+    /// caller has to notify.
+    pub fn note_wait(&self, end: u64) {
+        self.awaited.store(end, Ordering::Relaxed);
+    }
+
+    /// Returns the `end` of the last [`SharedTail::note_wait`].
+    #[must_use]
+    pub fn awaited(&self) -> u64 {
+        self.awaited.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_watermark(&self, watermark: &Arc<Watermark>) {

@@ -1,5 +1,6 @@
 //! The shard's side of the fast path, on which producers and consumers meet in a topic's shared tail.
 
+mod burst;
 mod credit;
 mod fast_path;
 mod reserve;

@@ -447,6 +447,7 @@ impl Topic {
             (tail.renewal_queued, tail.is_listed, tail.awaits_room) = (false, false, false);
             // The topic is stored whole, and has other ordinals in the next log.
             tail.unstored = None;
+            (tail.bursts.iter_mut()).for_each(|it| it.cancel(self.info.id, cx));
             (cx.scheduler.timers).cancel(Timer::ShrinkTail(self.info.id), &mut tail.shrink_at);
         }
     }
@@ -648,7 +649,10 @@ impl Topic {
         let is_dormant = self.tail.as_ref().is_some_and(|it| it.state.is_dormant());
         let end = cx.log.ready_end(self.info.slot);
         // The completion of a write reconciles the tail. Until then, no append or ack can be stored.
-        let is_writing = end < cx.log.end(self.info.slot);
+        // The same holds for the flush or the timer that ends a burst.
+        let is_writing = end < cx.log.end(self.info.slot)
+            || self.tail.has_watermark()
+                && (self.tail.as_mut()).is_some_and(|it| it.is_in_burst(&self.info, cx));
         // A dormant tail has no sweeps, so nothing else would ever find its next append. On a tail with
         // a watermark, that append and the next ack need a write, which must not wait for a sweep.
         let needs_notice = is_dormant || (self.tail.has_watermark() && !is_writing);

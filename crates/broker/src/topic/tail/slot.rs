@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pelton_storage::{Appender, Log, SharedTail, Ticket, TopicSlot};
 
+use super::burst::Bursts;
 use super::state::{Opened, TailState};
 use crate::api::Effect;
 use crate::context::Ctx;
@@ -29,6 +30,8 @@ pub(in crate::topic) struct Tail {
     pub(super) awaits_room: bool,
     /// Only a tail with a watermark has any.
     pub(super) unstored: Option<Box<Unstored>>,
+    /// Present once a producer has waited for the watermark.
+    pub(super) bursts: Option<Box<Bursts>>,
 }
 
 impl Tail {
@@ -41,7 +44,17 @@ impl Tail {
             shrink_at: Deadline::default(),
             awaits_room: false,
             unstored: None,
+            bursts: None,
         })
+    }
+
+    /// See [`Bursts::is_under_way`].
+    #[inline(never)]
+    pub(super) fn is_in_burst(&mut self, topic: &TopicInfo, cx: &mut Ctx) -> bool {
+        let (shared, tails) = (self.appender.tail(), &cx.scheduler.tails);
+        // A shard that never sleeps takes nobody's CPU.
+        (tails.may_linger && !tails.may_poll && shared.awaited() > 0)
+            && (self.bursts.get_or_insert_default()).is_under_way(shared, topic.id, cx)
     }
 
     /// Wakes the lessees that wait for the entries which the shard has appended.

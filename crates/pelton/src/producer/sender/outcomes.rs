@@ -143,7 +143,9 @@ impl Unflushed {
     /// Returns whether all have an outcome. If not, the next progress of this queue wakes `waker`.
     pub(super) fn is_complete(&mut self, waker: Option<&Waker>) -> bool {
         let (outcomes, end) = (&self.outcomes, self.end);
-        let check = || outcomes.pages().open.iter().all(|it| is_complete(it, end));
+        // During a stream to a shared tail, all queued entries were flushed long ago.
+        let is_flushed = self.start >= end;
+        let check = || is_flushed || outcomes.pages().open.iter().all(|it| is_complete(it, end));
         let is_complete = check()
             || waker.is_some_and(|waker| {
                 let join = || outcomes.signal.join_flushes();

@@ -12,7 +12,7 @@ use crate::ids::Port;
 use crate::keys::{AssignError, KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
 
 pub(crate) use election::Step;
-pub(crate) use keyed_pool::KeyedPool;
+pub(crate) use keyed_pool::{KeyedPool, Sweep};
 
 /// Entries per turn for a consumer that has no competitors.
 const ENTRIES_ALONE: u64 = 100;

@@ -238,7 +238,7 @@ impl Fetcher {
         if next > ordinal {
             return Fetch::Started;
         }
-        if self.is_busy(slot) {
+        if self.is_busy(topics.reference(slot)) {
             self.has_busy_topic = true;
             return Fetch::TopicBusy;
         }
@@ -298,15 +298,15 @@ impl Fetcher {
     }
 
     /// Returns whether a topic has its share of the awaited reads.
-    fn is_busy(&self, slot: TopicSlot) -> bool {
+    fn is_busy(&self, topic: TopicRef) -> bool {
         let requests = self.in_flight.iter().map(|it| &it.1);
-        (requests.filter(|it| it.is_awaited && it.topic.slot() == slot)).count() >= TOPIC_READS_MAX
+        (requests.filter(|it| it.is_awaited && it.topic == topic)).count() >= TOPIC_READS_MAX
     }
 
     /// Returns whether the limits on reads in flight allow another one of `topic`.
-    fn may_start(&self, slot: TopicSlot, topic: &TopicState, need: &Need) -> bool {
+    fn may_start(&self, reference: TopicRef, topic: &TopicState, need: &Need) -> bool {
         let has_place = match need {
-            Need::Awaited => self.in_flight.len() < READS_MAX && !self.is_busy(slot),
+            Need::Awaited => self.in_flight.len() < READS_MAX && !self.is_busy(reference),
             Need::Ahead(..) => {
                 !(self.starved || self.throttled)
                     && self.in_flight.len() < READS_MAX / 2
@@ -329,7 +329,7 @@ impl Fetcher {
     ) -> Option<ReadPlan> {
         let topic = topics
             .get(slot)
-            .filter(|it| self.may_start(slot, it, need))?;
+            .filter(|it| self.may_start(topics.reference(slot), it, need))?;
         let unread = ordinal..topic.unread_end(ordinal);
         let plan = ReadPlan::new(topic.index(), unread, demand, self.read_bytes_max)?;
         let buffer = topics.take_read_buffer(plan.len as usize, need, io.now_ns)?;
@@ -350,17 +350,17 @@ impl Fetcher {
         events: &mut Events,
     ) {
         self.starved |= std::mem::take(&mut self.throttled);
-        if std::mem::take(&mut self.has_busy_topic) {
-            events.push_back(LogEvent::Room);
-        }
         if self.pages.awaits(&done) {
             let damage = self.pages.on_done(done, topics, io, events);
-            return self.damage.extend(damage);
-        }
-        if let Some(request) = take_op(&mut self.in_flight, OpId(done.id)) {
+            self.damage.extend(damage);
+        } else if let Some(request) = take_op(&mut self.in_flight, OpId(done.id)) {
             self.complete(request, done, topics, io, events);
             // Only now, because a retry must not reference a pack that was consumed meanwhile.
             io.segments.end_read(request.plan.segment);
+        }
+        // After `Fetched`, or a reader from the line could take the new buffer before it is used.
+        if std::mem::take(&mut self.has_busy_topic) {
+            events.push_back(LogEvent::Room);
         }
     }
 

@@ -429,8 +429,25 @@ fn a_topic_with_too_many_reads_in_flight_is_notified_only_when_one_completes() {
     assert!(!world.events.contains(&LogEvent::Room));
     world.complete(0);
     world.turn();
-    assert!(world.events.contains(&LogEvent::Room));
+    assert_eq!(world.events, [LogEvent::Fetched(slot), LogEvent::Room]);
     assert_eq!(world.log.fetch(slot, 90, 1, 0), Fetch::Started);
+
+    // The reads of a removed topic report nothing, so the next one in its slot must not wait for them.
+    world.log.drop_topic(slot);
+    assert_eq!(world.topic(2), slot);
+    for number in 0..2 {
+        world.append(slot, &body(number)).unwrap();
+    }
+    while world.log.ready_end(slot) < 2 {
+        world.turn();
+        let is_read = |it: &crate::DiskOpKind| matches!(it, crate::DiskOpKind::Read { .. });
+        if let Some(index) = world.find_in_flight(|it| !is_read(it)) {
+            world.complete(index);
+        }
+    }
+    world.log.evict_below(slot, 2);
+    assert_eq!(world.log.stats().reads_in_flight, 8);
+    assert_eq!(world.log.fetch(slot, 0, 1, 0), Fetch::Started);
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod sweep;
 use pelton_flow::{Bytes, Entries, Messages};
 use pelton_metrics::Warning;
 
+use self::reads::Purpose;
 use super::{Candidate, OfferOutcome, Pass};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -97,8 +98,12 @@ impl KeyedPass<'_> {
         let (mut reading_max, mut reserved_max) = (READING_MAX, usize::MAX);
         loop {
             let awaited = self.pool().queues.len_of(reading) as usize;
-            if awaited > 0 && reserved_max == usize::MAX {
-                (reading_max, reserved_max) = self.shares_of_disk(number, awaited);
+            if awaited > 0
+                && reserved_max == usize::MAX
+                && let Some(keyed) = self.sub.selector.keyed_pool()
+            {
+                let consumer = &self.cx.consumers[Port(keyed.queues.pools()[number])];
+                (reading_max, reserved_max) = keyed.sweep.shares_of_disk(consumer, awaited);
             }
             let (queues, is_awaited) = (&self.pool().queues, on_disk < awaited.min(reading_max));
             let (turn, reserved) = match is_awaited {
@@ -112,7 +117,7 @@ impl KeyedPass<'_> {
                 Served::Done => {}
                 Served::OnDisk => {
                     if on_disk < reading_max {
-                        self.read_for_turn(turn.ordinal, awaited);
+                        self.read(turn.ordinal, Purpose::Turn { awaited });
                         on_disk += 1;
                     }
                     if !is_awaited {

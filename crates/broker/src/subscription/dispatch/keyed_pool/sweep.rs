@@ -5,9 +5,13 @@
 //! the oldest job that waits for the disk, and offers what it finds. The keys that have waited longest still get
 //! reads of their own, and permits for them.
 
+use pelton_storage::{Log, TopicSlot};
+
+use super::reads::Purpose;
 use super::{KeyedPass, READING_MAX, Served};
-use crate::ids::Port;
+use crate::consumer::Consumer;
 use crate::keys::Turn;
+use crate::selector::Sweep;
 
 /// The jobs on disk at which a sweep stops for now. It goes past a few, because those of keys that have
 /// fallen behind would otherwise hold up all others.
@@ -19,17 +23,15 @@ const SWEPT_KEYS_MIN: usize = 64;
 /// The reads for turns while a sweep keeps the pool busy. Each costs as much as dozens of its jobs.
 const READING_BESIDE_SWEEP: usize = 2;
 
-impl KeyedPass<'_> {
+impl Sweep {
     /// Returns how many of the `awaited` keys get a read for their turn, and the most permits that are kept
     /// for them. A pool that has used half of its permits keeps all others, so the turns are strict as long as
     /// the disk is faster than the workers.
     #[cold]
-    pub(super) fn shares_of_disk(&mut self, pool: usize, awaited: usize) -> (usize, usize) {
-        let port = Port(self.pool().queues.pools()[pool]);
-        let consumer = &self.cx.consumers[port];
+    pub(super) fn shares_of_disk(&self, consumer: &Consumer, awaited: usize) -> (usize, usize) {
         let (held, permits) = (consumer.unacked(), consumer.account().available());
         let reading_max = match permits > held.cast_signed() && awaited >= SWEPT_KEYS_MIN {
-            true if self.is_swept(awaited) => READING_BESIDE_SWEEP,
+            true if self.serves_most(awaited) => READING_BESIDE_SWEEP,
             // A sweep that gets none of the topic's reads earns no credit.
             true => MISSES_MAX,
             false => READING_MAX,
@@ -38,10 +40,23 @@ impl KeyedPass<'_> {
     }
 
     /// Returns whether the sweep serves most of the `awaited` keys that wait for the disk.
-    pub(super) fn is_swept(&mut self, awaited: usize) -> bool {
-        awaited >= SWEPT_KEYS_MIN && self.pool().sweep.window_entries().is_some()
+    pub(super) fn serves_most(&self, awaited: usize) -> bool {
+        awaited >= SWEPT_KEYS_MIN && self.window_entries().is_some()
     }
 
+    /// Moves on to `ordinal`, and reads ahead of it as far as the credit and `bytes_max` allow.
+    fn read_ahead(&mut self, slot: TopicSlot, ordinal: u64, bytes_max: u64, log: &mut Log) {
+        let (window, before) = (self.window_entries(), log.reads(slot).1);
+        self.end = ordinal + self.credit.entries();
+        if let Some((entries, bytes)) = window.zip(log.stored_span(slot, ordinal, ordinal)) {
+            let end = log.read_ahead(slot, ordinal, (entries * bytes).min(bytes_max));
+            self.end = self.end.max(end);
+        }
+        self.credit.on_read(log.reads(slot).1 - before + 1);
+    }
+}
+
+impl KeyedPass<'_> {
     /// Offers the oldest jobs of the keys that wait for the disk, and reads on. Returns whether the pass goes on.
     #[inline(never)]
     pub(super) fn sweep(&mut self, pool: usize, reserved: u64) -> bool {
@@ -63,7 +78,7 @@ impl KeyedPass<'_> {
                     }
                 }
                 Served::OnDisk => {
-                    self.read_for_sweep(turn.ordinal);
+                    self.read(turn.ordinal, Purpose::Sweep);
                     (left[misses], misses) = (Some(turn), misses + 1);
                 }
                 end @ (Served::PoolFull | Served::EndOfPass) => {
@@ -76,8 +91,9 @@ impl KeyedPass<'_> {
         for turn in left.into_iter().flatten() {
             self.pool().queues.put_back(turn, pool);
         }
-        if let Some(ordinal) = last {
-            self.read_ahead(ordinal);
+        let (slot, bytes_max) = (self.sub.slot(), self.sub.policy.dispatcher_read_ahead_bytes);
+        if let Some((ordinal, keyed)) = last.zip(self.sub.selector.keyed_pool_mut()) {
+            (keyed.sweep).read_ahead(slot, ordinal, bytes_max, &mut self.cx.log);
         }
         goes_on
     }

@@ -79,7 +79,7 @@ pub fn share(text: &str) -> Result<f64, String> {
         None => text.parse(),
     };
     let share = share.ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| "expected a share such as 5% or 0.05".into())
+    share.ok_or_else(|| "expected a share from 0 to 100%, such as 5% or 0.05".into())
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use crate::error::LoadError;
 use crate::render::Table;
+use crate::report::Part;
 use crate::syntax::json_cause;
 use crate::text::printable;
 use crate::units;
@@ -38,6 +39,11 @@ const RETIRED_PARTS: &str = "channel";
 
 /// No noise excuses a change by more than this factor. Otherwise one wild run could hide any.
 const EXCUSED_FACTOR_MAX: f64 = 3.0;
+
+const UNKNOWN_NOISE: &str = "\
+note: where the noise is unknown, the threshold alone decides, and a p99 is not judged
+      within a factor of 3. Give each side three reports, or run for 3 s or more.
+";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -173,6 +179,10 @@ impl Changes {
                 ));
             }
             for (path, label) in figures(before.parts(name).chain(after.parts(name))) {
+                // Their percentiles move with the groups' shares, and each group has its own.
+                if name == Part::ALL_GROUPS && path.starts_with("latency") {
+                    continue;
+                }
                 let what = format!("the {label} of {name}");
                 match [before, after].map(|side| side.figure(name, &path)) {
                     [None, None] => {}
@@ -245,10 +255,15 @@ impl Changes {
             .for_each(|it| _ = writeln!(out, "BROKEN: {}", printable(it)));
         let count = units::many(self.regressions() as u64, "regression");
         let percent = self.threshold * 100.0;
-        let _ = writeln!(
-            out,
-            "{count} beyond the noise and a threshold of {percent:.0} %"
-        );
+        let mut noise = "the noise and ";
+        if self.changes.iter().any(|it| it.noise.is_none()) {
+            out.push_str(UNKNOWN_NOISE);
+            noise = match self.changes.iter().any(|it| it.noise.is_some()) {
+                true => "the noise, where it is known, and ",
+                false => "",
+            };
+        }
+        let _ = writeln!(out, "{count} beyond {noise}a threshold of {percent:.0} %");
         out
     }
 }
@@ -457,6 +472,17 @@ mod tests {
             against(run(80.0, 120, quiet), None),
             [Regression, Regression, Unknown]
         );
+    }
+
+    #[test]
+    fn the_conclusion_claims_no_noise_that_is_unknown() {
+        let table = |noise| {
+            let [before, after] = [100.0, 50.0].map(|rate| Runs(vec![run(rate, 100, noise)]));
+            Changes::of(&before, &after, 0.1).unwrap().table()
+        };
+        assert!(table(Some(0.01)).ends_with("beyond the noise and a threshold of 10 %\n"));
+        let expected = format!("{UNKNOWN_NOISE}1 regression beyond a threshold of 10 %\n");
+        assert!(table(None).ends_with(&expected));
     }
 
     #[test]

@@ -41,7 +41,7 @@ fn every_scenario_runs_and_so_does_the_file_that_it_prints() {
         ("shared", ""),
         ("fanout", ""),
         ("idle-topics", "--topics 20"),
-        ("key-churn", "--in-flight 2k"),
+        ("key-churn", "--in-flight 2k --backlog 100KiB"),
         ("ack-holes", "--backlog 100KiB"),
         ("consumers", "--consumers 200 --keys 1k"),
     ] {
@@ -128,6 +128,11 @@ fn each_group_has_its_own_figures_in_every_report() {
     assert!((1.0..=60.0).contains(&number(urgent, "latency_ns.end_to_end.count")));
     let published = number(urgent, "messages.published") + number(bulk, "messages.published");
     assert!((number(&report, "messages.published") - published).abs() < 0.5);
+    let count = |it| number(it, "latency_ns.end_to_end.count");
+    assert!((count(all) - count(urgent) - count(bulk)).abs() < 0.5);
+    for key in ["messages", "rate", "latency_ns"] {
+        assert_eq!(report[key], all[key]);
+    }
     assert!(number(all, "disk.written_per_byte") >= 1.0);
     for page in [text(&out.stdout), read("a.html")] {
         for expected in ["urgent", "bulk", "written for each byte sent"] {
@@ -151,6 +156,8 @@ fn a_backlog_is_read_from_disk_and_ends_the_run() {
         let report = report(&dir, &format!("{run} {receivers}"));
         assert_eq!(report["messages"]["acked"], 2_048);
         assert!(number(&report, "disk.read_per_byte") >= 0.9, "{report}");
+        // Nothing is published, so only the backlog can be the divisor.
+        assert!(number(&report, "cpu.shard_busy_ns_per_message") > 0.0);
     }
 }
 
@@ -160,6 +167,11 @@ fn consumers_stay_behind_until_the_end() {
     let run = "run --size 1KiB --behind 300KiB --duration 0.2 --warm-up 0";
     let ahead = report(&dir, &format!("{run} --rate 1k --durability memory"));
     assert_eq!(ahead["rate"]["achieved_per_s"], 0.0);
+    let warnings = ahead["warnings"].to_string();
+    assert!(
+        warnings.contains("never reached") && warnings.contains("--backlog"),
+        "{warnings}"
+    );
     assert!(number(&ahead, "messages.acked") > 0.0);
     let drained = report(
         &dir,
@@ -176,6 +188,51 @@ fn readers_find_what_they_seek_and_the_backlog_is_still_checked() {
     let report = report(&dir, &format!("{run} --duration 0.3"));
     assert_eq!(report["messages"]["acked"], 8_192);
     assert!(number(&report, "latency_ns.end_to_end.count") > 0.0);
+}
+
+#[test]
+fn the_reads_of_readers_leave_out_the_check_of_the_backlog() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = "run --backlog 32MiB --size 64KiB --readers 1 --window 1 --rate 0 --duration 10ms";
+    // The check reads all of it. On a busy host, a run can have no seek, or very many.
+    let reads_a_part = |_| {
+        let report = report(&dir, run);
+        report["disk"]["read_per_byte"]
+            .as_f64()
+            .is_some_and(|it| it * number(&report, "latency_ns.end_to_end.count") < 512.0)
+    };
+    assert!((0..10).any(reads_a_part));
+}
+
+#[test]
+fn a_drained_backlog_does_not_end_a_run_before_its_faults() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = "duration = 1.6\nwarm_up = 0\nfault = [\"stall@1s+500ms\"]\n\
+                [group.bulk]\nbacklog = 256\nrate = 0\n[group.pool]\nworkers = 2\nrate = 500";
+    fs::write(dir.path().join("early.toml"), file).unwrap();
+    let report = report(&dir, "run early.toml");
+    let [all, bulk, pool] = [0, 1, 2].map(|it| &report["parts"][it]);
+    assert!(number(pool, "seconds") >= 1.6, "{report}");
+    assert!(pool["workload"].to_string().contains("stall pool 0"));
+    assert_eq!(all["rate"]["offered_per_s"], 500.0);
+    let is_warned = report["warnings"]
+        .to_string()
+        .contains("bulk: the backlog was received");
+    assert_eq!(is_warned, number(bulk, "seconds") <= 1.0, "{report}");
+}
+
+#[test]
+fn a_lone_group_can_be_compared_with_itself_beside_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let alone = "durability = \"memory\"\nduration = 0.2\n[group.urgent]\nrate = 500\n";
+    for (name, more) in [("alone", ""), ("both", "[group.bulk]\nrate = 500")] {
+        fs::write(dir.path().join("a.toml"), format!("{alone}{more}")).unwrap();
+        let report = report(&dir, "run a.toml");
+        assert!(number(&report, "seconds") > 0.0 && number(&report, "messages.acked") > 0.0);
+        fs::write(dir.path().join(name), report.to_string()).unwrap();
+    }
+    let table = text(&bench(&dir, "compare alone both").stdout);
+    assert!(table.starts_with("urgent"), "{table}");
 }
 
 #[test]

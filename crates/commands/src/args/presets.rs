@@ -60,7 +60,7 @@ pub(crate) static PRESETS: [Preset; 16] = [
     Preset::new("shared", "one Shared subscription with 100 consumers", preset!("shared")).on_server(preset!("server/shared")),
     Preset::new("fanout", "ten subscriptions on one topic", preset!("fanout")).on_server(preset!("server/fanout")),
     Preset::new("idle-topics", "100,000 idle topics: memory and open time of each", preset!("idle-topics")),
-    Preset::new("key-churn", "ordering of 10,000 keys while 16 consumers join and leave", preset!("key-churn")),
+    Preset::new("key-churn", "ordering of 10,000 keys while 16 consumers join and leave", preset!("key-churn")).on_server(preset!("server/key-churn")),
     Preset::new("ack-holes", "drain a backlog and leave 250,000 ack holes", preset!("ack-holes")),
     Preset::new("consumers", "the rate with 10 to 10,000 Shared or KeyShared consumers", preset!("consumers")),
     Preset::new("control", "control request latency while data queues are full", IN_MEMORY).driven_by(Scenario::Control),

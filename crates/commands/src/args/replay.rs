@@ -23,8 +23,9 @@ pub(crate) struct Replay {
     #[arg(long, value_name = "FIELD")]
     time_field: Option<String>,
 
-    /// strptime pattern of times that are spelled in another way, e.g. '%d/%b/%Y:%T %z' for an access
-    /// log, or '%F %T%.f %z' or '%Y/%m/%d %T%.f' for a Go program. Words after the time are ignored
+    /// strptime pattern of times that are spelled in another way, e.g. '%F %T%.f %z'. Words after
+    /// the time are ignored. A raw Go log needs '%Y/%m/%d %T%.f' with --header 0 --time-field 1, and
+    /// a raw access log '%d/%b/%Y:%T %z]' with --delimiter '[' --header 0 --time-field 2
     #[arg(long, value_name = "PATTERN", conflicts_with = "time_unit")]
     time_format: Option<String>,
 

@@ -244,21 +244,23 @@ impl<'e> Meter<'e> {
 
     /// Adds stage latencies, CPU usage and disk traffic to `part`, and returns the engine's
     /// statistics. `payload` has the bytes that were sent to and received from topics on disk.
+    /// `stored` counts the messages that were received but published before the interval.
     pub(crate) fn read(
         self,
         part: &mut Part,
         payload: [u64; 2],
+        stored: u64,
     ) -> Result<EngineMetrics, LoadError> {
         // The sum can decrease if another engine's shard threads have exited.
         let switches = shard_switches().saturating_sub(self.switches);
         let stats = self.engine.metrics().map_err(LoadError::engine)?;
         let measured = stats.merged().since(&self.earlier);
         let counters = &measured.counters;
-        let published = counters.get(Counter::MessagesIn);
+        let messages = counters.get(Counter::MessagesIn) + stored;
         part.stages.merge(&measured.stages);
         part.cpu = Cpu {
-            shard_busy_ns_per_message: (published > 0)
-                .then(|| counters.get(Counter::BusyNs) as f64 / published as f64),
+            shard_busy_ns_per_message: (messages > 0)
+                .then(|| counters.get(Counter::BusyNs) as f64 / messages as f64),
             voluntary_switches: Some(switches),
             wakeups: Some(counters.get(Counter::Wakes)),
             server_ns_per_message: None,

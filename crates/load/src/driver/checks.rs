@@ -3,8 +3,8 @@
 //!
 //! Order is checked per producer. A KeyShared subscription promises it per key, and a Shared one
 //! only at each consumer. A nacked message may come late. When the protocol lets a server deliver
-//! messages again, only those sent before that moment are excused. A pool promises order only with
-//! one job of a key at a time, but then also across retries.
+//! messages again, only those that it can have delivered by then are excused. A pool promises order
+//! only with one job of a key at a time, but then also across retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -43,6 +43,8 @@ pub(crate) struct Checks {
     places: Vec<Place>,
     /// By subscription, numbered over all partitions, and producer.
     excused: BTreeMap<(usize, usize), Excused>,
+    /// The sequence after the highest that has arrived, by subscription and then by producer.
+    arrived: Vec<u64>,
     /// The subscription, producer and sequence of each entry that awaits redelivery after a nack.
     nacked: BTreeSet<(usize, u32, u64)>,
     totals: Totals,
@@ -92,6 +94,10 @@ impl Checks {
             is_pelton,
             verifiers: partitions.map(new_verifier).collect(),
             excused: BTreeMap::new(),
+            arrived: vec![
+                0;
+                workload.all_partitions() * workload.subscriptions * workload.producers
+            ],
             nacked: BTreeSet::new(),
             totals: Totals {
                 published: 0,
@@ -171,6 +177,15 @@ impl Checks {
     pub(super) fn arrived(&mut self, consumer: usize, entry: &Received) {
         let (verifier, index) = self.verifier(consumer);
         verifier.delivered_entry(index, entry.messages.into());
+        let producers = self.workload.producers;
+        if let Some(first) = entry.first.filter(|it| (it.producer as usize) < producers) {
+            let subscription = consumer / self.workload.consumers;
+            let end = &mut self.arrived[subscription * producers + first.producer as usize];
+            *end = first
+                .sequence
+                .saturating_add(entry.messages.into())
+                .max(*end);
+        }
     }
 
     pub(super) fn nacked(&mut self, consumer: usize, entry: &Received) {
@@ -271,15 +286,22 @@ impl Checks {
 
     fn excuse(&mut self, subscription: usize, repeat: bool) {
         let verifier = &self.verifiers[subscription / self.workload.subscriptions];
+        // Each consumer can have its permits on their way, and less than an entry more.
+        let each = u64::from(self.workload.window) + self.workload.batch as u64 - 1;
+        let under_way = each * self.workload.consumers as u64;
         for producer in 0..self.workload.producers {
             let excused = self.excused.entry((subscription, producer)).or_default();
-            let sent = 0..verifier.next_sequence(producer);
+            let arrived = self.arrived[subscription * self.workload.producers + producer];
+            let end = arrived
+                .saturating_add(under_way)
+                .min(verifier.next_sequence(producer));
             if repeat {
-                excused.repeat = sent.clone();
+                // A resend may have excused later ones.
+                excused.repeat = 0..end.max(excused.repeat.end);
             }
             // The other types keep the order of first deliveries, whatever happens.
             if self.workload.kind == SubscriptionKind::Shared {
-                excused.reorder = sent;
+                excused.reorder = 0..end;
             }
         }
     }
@@ -419,6 +441,26 @@ mod tests {
                 [0, 0, reordered + 1]
             );
         }
+    }
+
+    #[test]
+    fn a_change_of_consumers_does_not_excuse_the_backlog() {
+        use SubscriptionKind::{Failover, Shared};
+        let changed = |kind| {
+            let mut run = Run::new(kind);
+            run.send(&[0; 3_000]);
+            run.checks.granted(0, 1);
+            run.checks.arrived(0, &run.sent[99]);
+            run.checks.consumer_changed(0);
+            run
+        };
+        // Two windows of 1,000 follow the 100 messages that have arrived.
+        let mut run = changed(Shared);
+        assert_eq!(run.ack(&[(1, 2_999), (1, 2_099)])[2], 0);
+        assert_eq!(run.ack(&[(1, 2_100)])[2], 1);
+        let mut run = changed(Failover);
+        assert_eq!(run.ack(&[(0, 2_099), (1, 2_099)])[1], 0);
+        assert_eq!(run.ack(&[(1, 2_100), (1, 2_100)])[1], 1);
     }
 
     #[test]

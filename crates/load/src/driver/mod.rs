@@ -344,16 +344,26 @@ impl<'e> Driver<'e> {
     /// Receives and acks everything that is outstanding, without work times, rate limits, nacks or
     /// faults. At the [`Deadline`], the rest counts as lost.
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
-        self.step(self.now_ns(), |it| {
-            it.cancel_faults()?;
-            match std::mem::take(&mut it.is_limited) {
-                true => it.transport.set_limited(false),
-                false => Ok(()),
-            }
-        })?;
+        self.step(self.now_ns(), Driver::lift_limits)?;
         self.consumers.stop_work(self.now_ns());
         self.step(self.now_ns(), Driver::open_windows)?;
         self.receive_while(|it| it.checks.totals().backlog + it.producers.unconfirmed() as u64)
+    }
+
+    /// Waits for the reads and the sends that are under way, and leaves the backlog to a drain.
+    pub(crate) fn stop_readers(&mut self) -> Result<(), LoadError> {
+        self.step(self.now_ns(), Driver::lift_limits)?;
+        self.step(self.now_ns(), |it| it.receive().map(drop))?;
+        self.receive_while(|it| it.producers.unconfirmed() as u64)
+    }
+
+    /// Ends the faults, the rate limits and the readers.
+    fn lift_limits(&mut self) -> Result<(), LoadError> {
+        self.cancel_faults()?;
+        match std::mem::take(&mut self.is_limited) {
+            true => self.transport.set_limited(false),
+            false => Ok(()),
+        }
     }
 
     /// Receives until `outstanding` is 0. Each change of it is progress.

@@ -18,20 +18,16 @@ use pelton_measure::compare::noise_of;
 impl Report {
     /// Renders the report as a newline-terminated JSON object.
     ///
-    /// With several parts, the top level has the summed message counts, the first available
-    /// latencies and the headline part's rate. `parts` holds an object of the same shape for each.
+    /// With groups, the top level is that of all groups. With steps, it has the summed message
+    /// counts, the first available latencies and the headline part's rate. `parts` holds an object
+    /// of the same shape for each.
     #[must_use]
     pub fn json(&self) -> String {
         let headline = &self.parts[self.headline];
         let mut object = self.object(headline, self.scenario);
         let verdict = self.verdict();
         object.messages = Messages::of(&verdict);
-        object.seconds = self
-            .parts
-            .iter()
-            .filter(|it| !it.is_group)
-            .map(|part| part.seconds)
-            .sum();
+        object.seconds = self.summands().map(|part| part.seconds).sum();
         object.ratio = self.parts.iter().flat_map(ratios).collect();
         object.range = self.parts.iter().flat_map(ranges).collect();
         object.host = Some(&self.host);
@@ -42,9 +38,11 @@ impl Report {
         object.latency_ns.end_to_end = first(|part| &part.end_to_end);
         object.latency_ns.publish_receipt = first(|part| &part.publish_receipt);
         object.latency_ns.control = first(|part| &part.control);
-        if self.parts.len() > 1 {
+        if self.parts.len() > 1 || headline.is_group {
             let parts = self.parts.iter().map(|part| self.object(part, &part.name));
             object.parts = parts.collect();
+        }
+        if self.parts.len() > 1 {
             // These describe one part, and the top level mixes several.
             (object.workload, object.noise, object.timeline) = Default::default();
         }

@@ -24,7 +24,7 @@ use pelton_measure::compare::Comparison;
 pub struct Part {
     /// Name in reports.
     pub name: String,
-    /// Whether it ran at the same time as the part before it.
+    /// Whether it is a named group. Several of them follow a part that has their sum.
     pub is_group: bool,
     /// A one-line description of the workload.
     pub title: String,
@@ -81,6 +81,7 @@ pub struct Part {
 }
 
 impl Part {
+    pub(crate) const ALL_GROUPS: &str = "all groups";
     pub(crate) const CLOSED_LOOP: &str =
         "closed loop: latencies include time in full queues; use --rate to measure at a fixed rate";
 
@@ -120,14 +121,13 @@ impl Part {
         }
     }
 
-    /// Returns the sum of `groups`. It takes over what the first has about the whole target, and
-    /// leaves the checks to them.
+    /// Returns the sum of `groups`. It takes over what the first has about the whole target.
     pub(crate) fn of_groups(groups: &mut [Part]) -> Part {
         let is_alike = groups
             .iter()
             .all(|it| it.durability == groups[0].durability);
         let mut all = Part::new(
-            "all groups",
+            Part::ALL_GROUPS,
             if is_alike {
                 groups[0].durability
             } else {
@@ -141,14 +141,17 @@ impl Part {
             mem::take(&mut groups[0].disk),
         );
         all.seconds = groups.iter().map(|it| it.seconds).fold(0.0, f64::max);
-        // A backlog is received as fast as possible, whatever is sent meanwhile.
-        let offered = |it: &Part| {
-            it.offered_per_s
-                .filter(|&rate| rate > 0.0 || it.verdict.published == 0)
-        };
-        all.offered_per_s = groups.iter().map(offered).sum();
+        all.offered_per_s = groups.iter().map(|it| it.offered_per_s).sum();
         for group in groups {
             group.is_group = true;
+            all.verdict.merge(&group.verdict);
+            all.end_to_end.merge(&group.end_to_end);
+            all.publish_receipt.merge(&group.publish_receipt);
+            let samples = all.rate_samples.len().max(group.rate_samples.len());
+            all.rate_samples.resize(samples, 0.0);
+            for (sum, rate) in all.rate_samples.iter_mut().zip(&group.rate_samples) {
+                *sum += rate;
+            }
             let share = group.seconds / all.seconds.max(f64::MIN_POSITIVE);
             all.achieved_per_s += group.achieved_per_s * share;
             all.bytes_per_s += group.bytes_per_s * share;
@@ -230,7 +233,7 @@ pub struct Moves {
 /// CPU usage of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cpu {
-    /// Shard busy time per published message.
+    /// Shard busy time per message that was published or taken from a backlog.
     pub shard_busy_ns_per_message: Option<f64>,
     /// Voluntary context switches of the shard threads.
     pub voluntary_switches: Option<u64>,
@@ -308,8 +311,13 @@ impl Report {
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let mut all = Verdict::default();
-        self.parts.iter().for_each(|part| all.merge(&part.verdict));
+        self.summands().for_each(|part| all.merge(&part.verdict));
         all
+    }
+
+    /// Iterates over the parts, without the groups if a part has their sum.
+    fn summands(&self) -> impl Iterator<Item = &Part> {
+        (self.parts.iter()).filter(|it| !it.is_group || self.parts[0].is_group)
     }
 
     /// Describes the busy threads, if there were any.

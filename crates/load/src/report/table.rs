@@ -257,7 +257,9 @@ pub(crate) fn checked_text(verdict: &Verdict) -> Option<String> {
         return None;
     }
     let subscriptions = match verdict.expected.checked_div(verdict.published) {
-        Some(n) if n > 1 => format!(" for each of {n} subscriptions"),
+        Some(n) if n > 1 && n * verdict.published == verdict.expected => {
+            format!(" for each of {n} subscriptions")
+        }
         _ => String::new(),
     };
     let passed = verdict.violations().is_empty();

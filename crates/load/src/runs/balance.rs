@@ -58,7 +58,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     workload.drain();
 
     let mut part = Part::new("balance", durability_name(durability));
-    let stats = meter.read(&mut part, [0; 2])?;
+    let stats = meter.read(&mut part, [0; 2], 0)?;
     for topic in &topics {
         if let Some(found) = stats.subscription(topic.name(), SUBSCRIPTION) {
             workload

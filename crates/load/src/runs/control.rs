@@ -82,7 +82,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         results.round(bench, &mut target, slice_ns)
     })?;
     let mut part = Part::new("control", durability_name(durability));
-    let stats_read = meter.read(&mut part, [0; 2])?;
+    let stats_read = meter.read(&mut part, [0; 2], 0)?;
     part.verdict = target.flood.verdict(&stats_read);
     part.title = format!(
         "topic and producer requests while {PRODUCERS} producers keep their queues full of {} B {} messages for four handlers; 1 client thread",

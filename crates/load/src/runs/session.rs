@@ -135,27 +135,31 @@ impl<'e> Session<'e> {
     ) -> Result<Vec<(Part, Option<String>)>, LoadError> {
         let mut warm = self.drivers.iter_mut().filter(|it| !it.starts_cold());
         warm.try_for_each(Driver::start)?;
-        self.begin()?;
+        // The first reads of a backlog are a cost, but opening pools and readers is no latency.
+        self.start_meter()?;
+        let mut cold = self.drivers.iter_mut().filter(|it| it.starts_cold());
+        cold.try_for_each(Driver::start)?;
+        self.drivers.iter_mut().for_each(Driver::reset);
         let clock = Clock::new();
         let start_ns = clock.now_ns();
         let (mut schedules, mut before, mut for_ns) = (Vec::new(), Vec::new(), 0);
         for driver in &mut self.drivers {
-            if driver.starts_cold() {
-                driver.start()?;
-            }
             driver.schedule_faults(start_ns);
             schedules.push(driver.workload.schedule(start_ns));
             before.push(driver.totals());
             for_ns = for_ns.max(driver.workload.whole_periods_ns(seconds));
         }
         let drains = |it: &&Driver<'_>| it.workload.only_drains();
-        let has_drains = self.drivers.iter().any(|it| drains(&it));
+        // A group that sends needs the whole time for its faults, and to recover from them.
+        let needs_time = |it: &Driver<'_>| !drains(&it) && !it.workload.faults.is_empty();
+        let may_end_early =
+            self.drivers.iter().any(|it| drains(&it)) && !self.drivers.iter().any(needs_time);
         together::run(
             &mut self.drivers,
             &mut schedules,
             start_ns + for_ns,
             |drivers, _| {
-                has_drains
+                may_end_early
                     && drivers
                         .iter()
                         .filter(drains)
@@ -177,14 +181,22 @@ impl<'e> Session<'e> {
                 measured.bytes,
                 end_ns - start_ns,
                 shortfall,
+                unmet(driver, end_ns - start_ns),
             ));
         }
         // The last messages of a group must not wait for the backlog of another.
         let mut drivers = Vec::from_iter(&mut self.drivers);
         drivers.sort_by_key(|it| it.totals().backlog);
-        drivers.into_iter().try_for_each(Driver::drain)?;
+        for driver in drivers {
+            match driver.workload.readers {
+                0 => driver.drain()?,
+                _ => driver.stop_readers()?,
+            }
+        }
         let parts = self.parts(0.0)?.into_iter().zip(ends);
-        let finish = |(mut part, (messages, bytes, took_ns, shortfall)): (Part, (_, _, u64, _))| {
+        let finish = |(mut part, end): (Part, (_, _, u64, _, Vec<String>))| {
+            let (messages, bytes, took_ns, shortfall, unmet) = end;
+            part.warnings.extend(unmet);
             // The latencies cover the messages that came after the end too, but the rates do not.
             part.set_rates(messages, bytes, took_ns as f64 / 1e9);
             let whole = part.timeline.iter().filter(|point| point.is_whole());
@@ -196,21 +208,28 @@ impl<'e> Session<'e> {
 
     /// Starts a new measurement.
     pub(super) fn begin(&mut self) -> Result<(), LoadError> {
+        self.start_meter()?;
+        self.drivers.iter_mut().for_each(Driver::reset);
+        Ok(())
+    }
+
+    fn start_meter(&mut self) -> Result<(), LoadError> {
         if let Target::Engine(engine) = self.target
             && !self.drivers[0].is_stalled()
         {
             self.meter = Some(Meter::start(engine)?);
         }
         self.server_ns = self.used_ns();
-        self.drivers.iter_mut().for_each(Driver::reset);
         Ok(())
     }
 
-    /// Ends a measurement that took `seconds`. The drivers must be drained. The first part also has
-    /// what all groups together have cost the target.
+    /// Ends a measurement that took `seconds`. The drivers must be drained, except those with
+    /// readers. The first part also has what all groups together have cost the target.
     pub(super) fn parts(&mut self, seconds: f64) -> Result<Vec<Part>, LoadError> {
         let used_ns = self.used_ns().zip(self.server_ns);
-        self.drivers.iter_mut().try_for_each(Driver::flush)?;
+        let mut drained = (self.drivers.iter_mut()).filter(|it| it.workload.readers == 0);
+        drained.try_for_each(Driver::flush)?;
+        let mut stats = None;
         let new = |it: &Driver<'_>| Part::new("", durability_name(it.workload.durability));
         let mut parts = Vec::from_iter(self.drivers.iter().map(new));
         if let Some(meter) = self.meter.take()
@@ -220,7 +239,22 @@ impl<'e> Session<'e> {
                 || (self.drivers.iter()).filter(|it| it.workload.durability != Durability::Memory);
             let sent = durable().map(Driver::sent_bytes).sum();
             let received = durable().map(|it| it.measurements.bytes).sum();
-            let stats = meter.read(&mut parts[0], [sent, received])?;
+            let stored = self.drivers.iter().map(stored_messages).sum();
+            stats = Some(meter.read(&mut parts[0], [sent, received], stored)?);
+        }
+        // The backlog of readers is received only to check it, so that is no part of the cost.
+        let mut has_readers = false;
+        for driver in self.drivers.iter_mut().filter(|it| it.workload.readers > 0) {
+            driver.drain()?;
+            driver.flush()?;
+            has_readers = true;
+        }
+        if let (Some(mut stats), Target::Engine(engine)) = (stats, self.target)
+            && !self.drivers[0].is_stalled()
+        {
+            if has_readers {
+                stats = engine.metrics().map_err(LoadError::engine)?;
+            }
             self.drivers
                 .iter_mut()
                 .for_each(|it| it.compare_acks(&stats));
@@ -295,6 +329,36 @@ impl<'e> Session<'e> {
     fn used_ns(&self) -> Option<u64> {
         self.server_cpu.as_ref()?.ns()
     }
+}
+
+/// Returns the messages that a group has taken from its backlog during the measurement.
+fn stored_messages(driver: &Driver<'_>) -> u64 {
+    let workload = &driver.workload;
+    match workload.readers {
+        0 => workload.entries_of(workload.backlog_bytes) * workload.batch as u64,
+        _ => driver.measurements.messages,
+    }
+}
+
+/// Describes what the workload asks for, but the group has not met in the `took_ns` that it ran.
+fn unmet(driver: &Driver<'_>, took_ns: u64) -> Vec<String> {
+    let workload = &driver.workload;
+    let mut unmet = Vec::new();
+    if driver.measurements.messages == 0 && driver.totals().backlog < workload.behind() {
+        let lag = units::bytes(workload.behind_bytes as f64);
+        unmet.push(format!(
+            "the lag of {lag} was never reached, so the consumers took nothing; \
+             start with a --backlog of the same size as --behind"
+        ));
+    }
+    if workload.only_drains() && driver.drained_ns.is_some() {
+        let late = workload.faults.iter().filter(|it| it.at_ns >= took_ns);
+        unmet.extend(late.map(|it| {
+            let fault = it.describe(workload.workers.is_some());
+            format!("the backlog was received before the fault \"{fault}\"; raise --backlog")
+        }));
+    }
+    unmet
 }
 
 /// Returns why the target has not kept up with the rate of a group, if so. The group started with

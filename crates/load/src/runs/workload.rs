@@ -50,6 +50,7 @@ fn step(bench: &mut Bench<'_>, groups: &[Workload], dir: &str) -> Result<Vec<Par
         for (index, (mut part, shortfall)) in session.measure(seconds)?.into_iter().enumerate() {
             let group = &groups[index];
             part.name = options.name_of(group).into();
+            part.is_group = !options.has_steps && !group.name.is_empty();
             part.title = session.describe(index);
             part.description = match group.readers {
                 0 => "each message published, delivered, checked and acked by one client thread",

@@ -7,13 +7,13 @@
 //!
 //! - Each subscription receives each message with its header, length and last byte, and has no
 //!   backlog at the end.
-//! - No message arrives twice, except those that a producer had to resend, and those sent before
-//!   the server closed a consumer or before a Failover subscription changed its consumers. They are
-//!   counted as `delivered again`.
+//! - No message arrives twice, except those that a producer had to resend, and those that had
+//!   arrived or were within the consumers' windows when the server closed a consumer or a Failover
+//!   subscription changed its consumers. They are counted as `delivered again`.
 //! - Order holds per producer, per key for `Key_Shared`, and at each consumer for Shared. Nacked
-//!   messages are exempt. On Shared, so are the messages sent before a consumer was dropped, or was
-//!   closed by the server. On servers other than Pelton, the order of Shared is not checked,
-//!   because Pulsar promises none.
+//!   messages are exempt. On Shared, so are those that had arrived or were within the windows when
+//!   a consumer was dropped, or was closed by the server. On servers other than Pelton, the order
+//!   of Shared is not checked, because Pulsar promises none.
 //! - A keyed pool runs at most `--key-concurrency` jobs of a key at once. With 1 they are in order,
 //!   also across retries. The order of other pools is not checked.
 //! - A consumer gets less than one entry beyond its permits. On another server, this is a warning.

@@ -1,6 +1,5 @@
 //! Faults that a run injects on a schedule.
 
-use std::fmt;
 use std::time::Duration;
 
 use pelton_sys::nanos;
@@ -49,6 +48,17 @@ impl Fault {
     pub(crate) fn ends_ns(&self) -> u64 {
         self.at_ns.saturating_add(self.for_ns)
     }
+
+    /// Describes it for a workload that has pools, or else consumers.
+    pub(crate) fn describe(&self, has_pools: bool) -> String {
+        let (name, index) = (self.kind.name(), self.index);
+        let [at, length] = [self.at_ns, self.for_ns].map(units::duration);
+        match self.kind {
+            FaultKind::Move => format!("{name} topic or partition {index} at {at}"),
+            _ if has_pools => format!("{name} pool {index} at {at} for {length}"),
+            _ => format!("{name} consumer {index} at {at} for {length}"),
+        }
+    }
 }
 
 impl std::str::FromStr for Fault {
@@ -80,22 +90,6 @@ impl std::str::FromStr for Fault {
     }
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.kind.name();
-        let index = self.index;
-        let at = units::duration(self.at_ns);
-        match self.kind {
-            FaultKind::Move => write!(f, "{name} topic or partition {index} at {at}"),
-            _ => write!(
-                f,
-                "{name} consumer {index} at {at} for {}",
-                units::duration(self.for_ns)
-            ),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,7 +101,7 @@ mod tests {
             ("drop:3@1.5", "drop consumer 3 at 1.50 s for 1.00 s"),
             ("move:1@4s", "move topic or partition 1 at 4.00 s"),
         ] {
-            assert_eq!(text.parse::<Fault>().unwrap().to_string(), shown);
+            assert_eq!(text.parse::<Fault>().unwrap().describe(false), shown);
         }
         for text in [
             "",

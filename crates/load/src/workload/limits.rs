@@ -46,7 +46,10 @@ impl Workload {
         }
         let mut faults = self.faults.iter();
         match faults.find_map(|it| Some((it, self.check_fault(it, seconds)?))) {
-            Some((fault, (why, remedy))) => invalid(format!("cannot {fault}: {why}"), remedy),
+            Some((fault, (why, remedy))) => {
+                let fault = fault.describe(self.workers.is_some());
+                invalid(format!("cannot {fault}: {why}"), remedy)
+            }
             None => Ok(()),
         }
     }

@@ -310,7 +310,11 @@ impl Workload {
         if let Arrivals::Burst(period) = self.arrivals {
             parts.push(format!("a burst every {}", units::duration(nanos(period))));
         }
-        parts.extend(self.faults.iter().map(Fault::to_string));
+        parts.extend(
+            self.faults
+                .iter()
+                .map(|it| it.describe(self.workers.is_some())),
+        );
         parts.join(", ")
     }
 }

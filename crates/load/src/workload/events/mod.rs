@@ -30,6 +30,10 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The maximum line length, derived from the engine's 5 MiB entry limit.
 const LINE_BYTES_MAX: usize = 5 << 20;
 
+const NUMBER_THE_COLUMN: &str = "add --header 0 --time-field 1 if each line starts with its time; \
+    for a raw access log, use --delimiter '[' --header 0 --time-field 2 \
+    --time-format '%d/%b/%Y:%T %z]'";
+
 /// The lines of a file in the order of their times, with their keys.
 #[derive(Debug)]
 pub struct Events {
@@ -126,6 +130,14 @@ impl Events {
                 }
                 // The sort is stable, so lines with equal times keep their order.
                 lines.sort_by_key(|line| line.offset_ns);
+            }
+            None if format.time_format.is_some()
+                && format.time_field.is_none()
+                && !is_json
+                && fields.is_empty() =>
+            {
+                let why = "it has no header that names the column of the times".into();
+                return Err((why, NUMBER_THE_COLUMN));
             }
             None if format.time_field.is_some() || format.time_format.is_some() => {
                 let why = lacking(format.time_field());

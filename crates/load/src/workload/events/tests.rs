@@ -365,3 +365,27 @@ fn a_lack_of_memory_is_not_blamed_on_the_input() {
     let (why, _) = read_limited(b"a,b\n".chain(Exhausted), damaged).unwrap_err();
     assert_eq!(why, "memory ran out after 4 bytes of it");
 }
+
+#[test]
+fn a_raw_log_is_read_with_the_flags_that_its_error_names() {
+    let go = "2024/01/02 15:04:05 placed, paid\n2024/01/02 15:04:06 a\n2024/01/02 15:04:07 b\n";
+    let access = "10.0.0.1 - - [02/Jan/2024:15:04:05 +0000] \"GET /\" 200 \"a, b\"\n\
+                  10.0.0.2 - - [02/Jan/2024:15:04:07 +0000] \"GET /\" 200 \"a, b\"\n";
+    for (text, pattern, delimiter, column) in [
+        (go, "%Y/%m/%d %T%.f", None, "1"),
+        (access, "%d/%b/%Y:%T %z]", Some(b'['), "2"),
+    ] {
+        let mut format = InputFormat {
+            time_format: Some(pattern.into()),
+            ..InputFormat::default()
+        };
+        let (_, remedy) = Events::parse(text.into(), &format).unwrap_err();
+        assert!(
+            remedy.contains(&format!("--header 0 --time-field {column}")),
+            "{remedy}"
+        );
+        (format.header, format.delimiter) = (Some(0), delimiter);
+        format.time_field = Some(column.into());
+        assert_eq!(parse_as(text, &format).unwrap().span_ns(), 2_000_000_000);
+    }
+}

@@ -11,7 +11,8 @@ use jiff::tz::Offset;
 use super::record::{FIX_LINE, InputError, InputFormat, TimeUnit};
 
 const GIVE_PATTERN: &str = "give its strptime pattern with --time-format, such as '%d/%b/%Y:%T %z' \
-    for an access log, '%F %T%.f %z' or '%Y/%m/%d %T%.f' for a Go program, or '%m/%d/%Y %H:%M'";
+    for the time of an access log, '%F %T%.f %z' or '%Y/%m/%d %T%.f' for a Go program, \
+    or '%m/%d/%Y %H:%M'";
 
 /// Unix seconds from 1973 to 2286. A number that is in this range in one unit is in no other.
 const PLAUSIBLE_S: Range<i128> = 100_000_000..10_000_000_000;

@@ -33,8 +33,9 @@ impl MappedWords {
         // SAFETY: `before` is less than the surplus, so this lies within the mapping.
         let address = unsafe { first.byte_add(before) };
         if surplus > 0 {
+            let end = address.as_ptr().wrapping_byte_add(bytes);
             // SAFETY: this is the end of our mapping, which nothing refers to.
-            unsafe { libc::munmap(address.byte_add(bytes).as_ptr(), surplus - before) };
+            unsafe { libc::munmap(end, surplus - before) };
         }
         if before > 0 {
             // SAFETY: and this is its start.

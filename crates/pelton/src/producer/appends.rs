@@ -3,8 +3,8 @@
 //! The shard writes no receipt for such an entry. It is stored once the watermark has passed its position, and its
 //! outcome is unknown if the watermark is frozen before that.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use crate::error::{FORKED, ReceiptError};
@@ -27,7 +27,8 @@ pub(super) struct Appends {
     flushed_by_owner: AtomicU64,
     /// The end of the entries that the shard knows to be awaited, and the way to tell it if the topic is `Written`.
     awaited: AtomicU64,
-    notice: Option<Arc<WaitNotice>>,
+    /// It is weak because a program may keep a receipt for ever, which must not keep the shards' state.
+    notice: Option<Weak<WaitNotice>>,
 }
 
 /// Tells the shard that somebody waits for an append. In the middle of a burst, it does not watch the tail.
@@ -42,7 +43,7 @@ impl Appends {
         watermark: Arc<Watermark>,
         wait: WaitPolicy,
         written_topic: WrittenTopic,
-        notice: Option<Arc<WaitNotice>>,
+        notice: Option<Weak<WaitNotice>>,
     ) -> Appends {
         Appends {
             watermark,
@@ -82,6 +83,7 @@ impl Appends {
         if let (Passage::Pending, Some(notice)) = (passage, &self.notice)
             && self.awaited.load(Ordering::Relaxed) <= entry
             && !self.wait.is_forked()
+            && let Some(notice) = notice.upgrade()
         {
             // One notice covers the receipts of all entries so far.
             let end = self.end.load(Ordering::Acquire);

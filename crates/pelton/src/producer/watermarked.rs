@@ -68,7 +68,7 @@ impl Watermarked {
             watermark,
             self.wait,
             self.written_topic,
-            self.notice.clone(),
+            self.notice.as_ref().map(Arc::downgrade),
         ));
         if let Some(outcomes) = &self.outcomes {
             outcomes.set_appends(&appends);

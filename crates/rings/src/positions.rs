@@ -8,6 +8,8 @@
 //! links a new one and continues there. The consumer follows once it has emptied the old one, which
 //! frees that, or passes it to a [`Depot`].
 
+use std::sync::OnceLock;
+
 use crate::sync::{
     Arc, AtomicBool, AtomicUsize, CachePadded, Ordering, UnsafeCell, check_capacity,
 };
@@ -17,9 +19,9 @@ use crate::sync::{
 const GROWTH_DIVISOR: usize = 32;
 
 /// The slots of a buffer, with the means to publish them.
-pub(crate) trait Slots {
+pub(crate) trait Slots: Sized {
     /// Creates `len` slots for the positions from `start` on.
-    fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Self;
+    fn new(len: usize, start: usize, positions: &Arc<Positions<Self>>) -> Self;
 
     /// Prepares slots from a [`Depot`] for the positions from `start` on. Returns `false` unless they are `len`.
     fn reuse(&mut self, _len: usize, _start: usize) -> bool {
@@ -62,14 +64,16 @@ impl Growth {
 }
 
 /// The shared part. Each field is written by one side (`closed` by either, once).
-pub(crate) struct Positions {
+pub(crate) struct Positions<S> {
     /// Next position to pop. Written by the consumer; Release pairs with `Writer::refresh`.
     head: CachePadded<AtomicUsize>,
     /// Set when either end is dropped.
     closed: AtomicBool,
+    /// Set by the consumer. It lies in the padding, so a ring without one pays nothing for it.
+    depot: OnceLock<SharedDepot<S>>,
 }
 
-impl Positions {
+impl<S> Positions<S> {
     pub(crate) fn close(&self) {
         // Release: a thread that sees the close also sees all earlier writes.
         self.closed.store(true, Ordering::Release);
@@ -108,7 +112,7 @@ impl<S: Slots> Buffer<S> {
     fn new(
         (len, start): (usize, usize),
         mut spare: Option<S>,
-        positions: &Arc<Positions>,
+        positions: &Arc<Positions<S>>,
     ) -> Arc<Buffer<S>> {
         check_capacity(len);
         let reused = spare.take_if(|it| it.reuse(len, start));
@@ -145,6 +149,7 @@ pub(crate) fn sides<S: Slots>(
     let positions = Arc::new(Positions {
         head: CachePadded::new(AtomicUsize::new(start)),
         closed: AtomicBool::new(false),
+        depot: OnceLock::new(),
     });
     let buffer = Buffer::new((initial.min(capacity), start), None, &positions);
     let writer = Writer {
@@ -154,7 +159,6 @@ pub(crate) fn sides<S: Slots>(
         outgrown: 0,
         buffer: Arc::clone(&buffer),
         positions: Arc::clone(&positions),
-        depot: None,
     };
     let reader = Reader {
         next: start,
@@ -162,7 +166,6 @@ pub(crate) fn sides<S: Slots>(
         capacity,
         buffer,
         positions,
-        depot: None,
     };
     (writer, reader)
 }
@@ -176,8 +179,7 @@ pub(crate) struct Writer<S> {
     /// The slots of all earlier buffers.
     outgrown: usize,
     buffer: Arc<Buffer<S>>,
-    positions: Arc<Positions>,
-    depot: Option<SharedDepot<S>>,
+    positions: Arc<Positions<S>>,
 }
 
 impl<S: Slots> Writer<S> {
@@ -228,7 +230,7 @@ impl<S: Slots> Writer<S> {
         } else {
             old_len
         };
-        let spare = self.depot.as_ref().and_then(|it| it.take(len));
+        let spare = self.positions.depot.get().and_then(|it| it.take(len));
         let new = Buffer::new((len, self.next), spare, &self.positions);
         let old = std::mem::replace(&mut self.buffer, Arc::clone(&new));
         // SAFETY: nobody reads it before `has_next` is set, and the only writer leaves a buffer once.
@@ -241,10 +243,6 @@ impl<S: Slots> Writer<S> {
 }
 
 impl<S> Writer<S> {
-    pub(crate) fn set_depot(&mut self, depot: SharedDepot<S>) {
-        self.depot = Some(depot);
-    }
-
     #[inline(always)]
     pub(crate) fn next(&self) -> usize {
         self.next
@@ -256,7 +254,7 @@ impl<S> Writer<S> {
     }
 
     #[inline(always)]
-    pub(crate) fn positions(&self) -> &Positions {
+    pub(crate) fn positions(&self) -> &Positions<S> {
         &self.positions
     }
 
@@ -294,13 +292,12 @@ pub(crate) struct Reader<S> {
     cached_tail: usize,
     capacity: usize,
     buffer: Arc<Buffer<S>>,
-    positions: Arc<Positions>,
-    depot: Option<SharedDepot<S>>,
+    positions: Arc<Positions<S>>,
 }
 
 impl<S> Reader<S> {
-    pub(crate) fn set_depot(&mut self, depot: SharedDepot<S>) {
-        self.depot = Some(depot);
+    pub(crate) fn set_depot(&self, depot: SharedDepot<S>) {
+        self.positions.depot.get_or_init(|| depot);
     }
 
     #[inline(always)]
@@ -314,7 +311,7 @@ impl<S> Reader<S> {
     }
 
     #[inline(always)]
-    pub(crate) fn positions(&self) -> &Positions {
+    pub(crate) fn positions(&self) -> &Positions<S> {
         &self.positions
     }
 
@@ -385,7 +382,7 @@ impl<S> Reader<S> {
             next.slots.prefetch_from(self.next);
             let old = std::mem::replace(&mut self.buffer, next);
             // A producer that has only just left the buffer still holds it, and then frees it.
-            if let Some(depot) = &self.depot
+            if let Some(depot) = self.positions.depot.get()
                 && let Ok(old) = Arc::try_unwrap(old)
             {
                 depot.put(old.slots);

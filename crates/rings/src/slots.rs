@@ -65,7 +65,7 @@ impl<T> fmt::Debug for SlotBuffer<T> {
 }
 
 impl<T: Default> Slots for SlotBuffer<T> {
-    fn new(len: usize, start: usize, _: &Arc<Positions>) -> SlotBuffer<T> {
+    fn new(len: usize, start: usize, _: &Arc<Positions<Self>>) -> SlotBuffer<T> {
         let slot = |_| Slot {
             value: UnsafeCell::new(T::default()),
             tail: AtomicUsize::new(start),
@@ -175,11 +175,6 @@ pub struct SlotSender<T> {
 }
 
 impl<T: Default> SlotSender<T> {
-    /// Makes the ring take its next buffers from `depot`, whose slots are not `T::default()`.
-    pub fn set_depot(&mut self, depot: std::sync::Arc<dyn Depot<SlotBuffer<T>>>) {
-        self.writer.set_depot(depot);
-    }
-
     /// Calls `f` on the next free slot, then publishes it. If `f` panics, nothing is published and
     /// the next push finds the slot as `f` left it.
     ///
@@ -317,8 +312,9 @@ pub struct SlotReceiver<T> {
 }
 
 impl<T> SlotReceiver<T> {
-    /// Makes the ring pass the buffers that it leaves behind to `depot`.
-    pub fn set_depot(&mut self, depot: std::sync::Arc<dyn Depot<SlotBuffer<T>>>) {
+    /// Makes the ring pass the buffers that it leaves behind to `depot`, and take its next ones from there. Their
+    /// slots are not `T::default()`. A ring keeps its first depot.
+    pub fn set_depot(&self, depot: std::sync::Arc<dyn Depot<SlotBuffer<T>>>) {
         self.reader.set_depot(depot);
     }
 

@@ -49,11 +49,11 @@ struct Ring<T> {
     slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
     start: usize,
     tail: CachePadded<AtomicUsize>,
-    positions: Arc<Positions>,
+    positions: Arc<Positions<Ring<T>>>,
 }
 
 impl<T> Slots for Ring<T> {
-    fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Ring<T> {
+    fn new(len: usize, start: usize, positions: &Arc<Positions<Self>>) -> Ring<T> {
         let slot = |_| UnsafeCell::new(MaybeUninit::uninit());
         Ring {
             slots: (0..len).map(slot).collect(),

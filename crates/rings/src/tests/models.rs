@@ -161,7 +161,6 @@ fn a_buffer_returns_from_the_depot_only_after_both_sides_have_left_it() {
     check(3, || {
         let (mut sender, mut receiver) = slots::starting_at::<u32>(1, 4, START);
         let depot = std::sync::Arc::new(OneBuffer(crate::Stack::new(1)));
-        sender.set_depot(depot.clone());
         receiver.set_depot(depot);
         sender.push_with(|it| *it = 0).unwrap();
         let producer = thread::spawn(move || {

@@ -200,7 +200,6 @@ fn a_buffer_that_one_ring_has_left_serves_another_of_its_size() {
     // Overflows a buffer, and returns how many of the used slots have come from the depot.
     let overflow = |initial: u8, start| {
         let (mut sender, mut receiver) = starting_at::<u8>(initial.into(), 64, start);
-        sender.set_depot(depot.clone());
         receiver.set_depot(depot.clone());
         let push = |value| sender.push_with(|it| std::mem::replace(it, value));
         let found = Vec::from_iter((0..=initial).map(push));

@@ -9,7 +9,7 @@ use pelton_rings::{SlotReceiver, prefetch_for_read};
 
 use crate::endpoint::receipts::ReceiptPages;
 use crate::endpoint::siblings::Place;
-use crate::port::{ProducerSignal, ProducerState, Publish, SendOrder, SpareSlots, Stamped};
+use crate::port::{ProducerSignal, ProducerState, Publish, SendOrder, Stamped};
 
 /// This many publishes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 4;
@@ -102,13 +102,10 @@ pub(crate) struct ProducerKind {
 
 impl ProducerPort {
     pub(super) fn new(
-        mut ring: SlotReceiver<Publish>,
+        ring: SlotReceiver<Publish>,
         signal: Arc<ProducerSignal>,
         kind: ProducerKind,
     ) -> ProducerPort {
-        if let Some(spares) = signal.spare_slots.get() {
-            ring.set_depot(Arc::<SpareSlots>::clone(spares));
-        }
         ProducerPort {
             id: None,
             place: signal.send_order.get().cloned().map(Place::new),

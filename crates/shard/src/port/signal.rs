@@ -7,12 +7,12 @@ use std::task::{Wake, Waker};
 use pelton_broker::flow::WakeRequest;
 use pelton_broker::storage::{Position, SharedTail};
 use pelton_broker::{ConsumerId, Handled, Obstacle, Stall, TopicId, UnseenFailures};
-use pelton_rings::AtomicArc;
+use pelton_rings::{AtomicArc, OnceBox};
 use pelton_sys::fork::CloseOnFork;
 
 use super::UserWaker;
 use super::memory::WaitQueue;
-use super::{RequestOrder, SendOrder, SpareSlots, WakerSeat, WakerSet};
+use super::{RequestOrder, SendOrder, WakerSeat, WakerSet};
 
 /// The state of a producer, set by its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +77,6 @@ pub struct ProducerSignal {
     pub written_topic: OnceLock<TopicId>,
     /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
-    /// Where its ring gets further buffers, set before it is attached.
-    pub(crate) spare_slots: OnceLock<Arc<SpareSlots>>,
     /// Set before the producer is attached, if it is one of several queues of a handle.
     pub(crate) send_order: OnceLock<Arc<SendOrder>>,
     /// The requests that its entries follow, set before the first send.
@@ -93,7 +91,7 @@ pub struct ProducerSignal {
     pub(crate) receipt_bytes: AtomicUsize,
     /// The broker's answer to the first entry of the ring, as a [`Handled`].
     handled: AtomicU8,
-    reason: OnceLock<String>,
+    reason: OnceBox<String>,
     space: Bell,
     progress: Bell,
     /// The flushes of other handles that wait for its receipts.
@@ -221,7 +219,7 @@ impl ProducerSignal {
     pub(crate) fn set(&self, state: ProducerState, reason: Option<&str>) {
         if let Some(text) = reason {
             // Only the first reason is kept: later failures follow from it.
-            let _ = self.reason.set(text.to_owned());
+            self.reason.get_or_init(|| text.to_owned());
         }
         let now = self.state();
         let ends = now as u8 >= ProducerState::Terminated as u8;

@@ -177,8 +177,7 @@ impl Shard {
                         signal
                             .wait_queue
                             .get_or_init(|| self.reservations.queue(topic, args.passes_quota));
-                        (signal.spare_slots)
-                            .get_or_init(|| self.reservations.spare_slots().clone());
+                        ring.set_depot(self.reservations.spare_slots().clone());
                         (signal.passes_quota).store(args.passes_quota, Ordering::Relaxed);
                         // A client is sent each failure, and a forwarder's input stays unacked.
                         if args.encoding == Encoding::Native && !kind.is_forwarder {

@@ -12,7 +12,6 @@ use pelton_sys::Clock;
 
 use super::send_order::{SendOrder, Sibling};
 use super::slot_memory::SlotMemory;
-use super::spare_slots::SpareSlots;
 use super::tail_sender::{SentSequences, TailSender};
 use crate::port::memory::Borrower;
 use crate::port::precedence::{Mark, RequestOrder};
@@ -68,10 +67,7 @@ impl UnattachedProducer {
         id: ProducerId,
         route: R,
     ) -> ProducerHandle<R, P> {
-        let UnattachedProducer { mut ring, signal } = self;
-        if let Some(spares) = signal.spare_slots.get() {
-            ring.set_depot(Arc::<SpareSlots>::clone(spares));
-        }
+        let UnattachedProducer { ring, signal } = self;
         let queue = signal
             .wait_queue
             .get()

@@ -35,7 +35,7 @@ fn zero_pass_limit_is_rejected() {
 #[test]
 fn policy_limits_read_ahead() {
     for (json, reads) in [
-        ("{}", 2),
+        ("{}", 1),
         (r#"{"dispatcherReadAheadBytes":0}"#, 3),
         (
             r#"{"dispatcherReadAheadBytes":0,"dispatcherMaxReadBatchSize":50}"#,

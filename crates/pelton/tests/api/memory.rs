@@ -139,7 +139,7 @@ fn a_caught_up_subscription_reports_the_waiting_sends_first() {
     let (topic, _holds_its_messages) = subscribed(&engine, "t", "s");
     let mut producer = topic.producer().open().unwrap();
     for _ in 0..20 {
-        producer.send([1; 15_000]).unwrap();
+        producer.send([1; 60_000]).unwrap();
     }
     let why = wait_until_full(&engine, "t", MemoryPart::Backlog);
     assert_eq!(engine.explain().unwrap()[0].first().unwrap().why, why);

@@ -63,7 +63,8 @@ pub struct DiskOp {
 #[derive(Debug)]
 pub enum DiskOpKind {
     /// Write `buffer` to the page cache on the calling thread. It has at most `slice_bytes`, unless it is a block of
-    /// a stream. Report the bytes written and return the buffer. Do not continue a short write.
+    /// a stream. Report the bytes written and return this very buffer, which also holds the rest of its
+    /// block. Do not continue a short write.
     Write {
         /// Segment written to.
         segment: SegmentId,

@@ -77,11 +77,13 @@ pub(super) fn whole_seconds(text: &str) -> Result<u64, String> {
 }
 
 /// Parses any integer that fits, or a size with a unit.
+#[cfg(feature = "server")]
 pub(super) fn size<T: TryFrom<u64>>(text: &str) -> Option<T> {
     let bytes = text.parse().or_else(|_| parse::bytes(text));
     bytes.ok()?.try_into().ok()
 }
 
+#[cfg(feature = "server")]
 pub(super) fn positive_bytes(text: &str) -> Result<u64, String> {
     size(text).filter(|&bytes| bytes > 0).ok_or_else(|| {
         "expected an integer of at least 1, in bytes or with KiB, MiB, GiB or TiB".into()

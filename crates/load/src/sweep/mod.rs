@@ -20,7 +20,7 @@ use report::Step;
 /// The rounds at each rate. Their median decides, so one stall of the host does not.
 const ROUNDS: usize = 3;
 
-/// Measures the workload of `options` at several rates, for [`Options::seconds`] at each.
+/// Measures the workload of `options` at several rates, for its duration at each.
 /// Its rate is the highest rate to try; it defaults to that of a closed loop.
 ///
 /// # Errors

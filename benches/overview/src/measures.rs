@@ -274,7 +274,7 @@ impl Measure {
         // The end markers need room too.
         let room = |wait, messages| Like::topic(wait).with_slots(messages as usize + CAPACITY);
         match self {
-            Measure::Stream(Length::Ns(_)) => Like::topic(Wait::Briefly),
+            Measure::Stream(Length::Ns(_)) => Like::topic(Wait::Pausing),
             Measure::Stream(Length::Messages(all)) => room(Wait::Briefly, setup.scaled(all)),
             Measure::Paced {
                 arrivals,
@@ -290,7 +290,10 @@ impl Measure {
                 };
                 room(wait, pace.messages())
             }
-            Measure::Unpaced { length, .. } => Measure::Stream(length).like(setup),
+            Measure::Unpaced { length, .. } => Like {
+                wait: Wait::Briefly,
+                ..Measure::Stream(length).like(setup)
+            },
         }
     }
 

@@ -25,7 +25,10 @@ const COMMIT_BYTES: usize = 4 << 20;
 /// How long a blocking call of the library spins by default.
 const SPIN_NS: u64 = 20_000;
 
-/// For how much of that it keeps its CPU if as many threads wait as there are CPUs.
+/// How long a topic's receiver leaves a stream alone once it has caught up.
+const PAUSE_NS: u64 = 4_000;
+
+/// For how much of its spin a call keeps its CPU if as many threads wait as there are CPUs.
 const CROWDED_SPIN_NS: u64 = 2_000;
 
 /// How a receiver waits for a message.
@@ -37,6 +40,9 @@ pub enum Wait {
     Recv,
     /// It polls for as long as a topic's receiver does by default, and then parks.
     Briefly,
+    /// Like `Briefly`, but it pauses between polls, as a topic's receiver does in a stream. Otherwise it would stay
+    /// right behind the sender, and take the cache lines that this is about to write.
+    Pausing,
     /// It never parks.
     Spin,
 }
@@ -129,9 +135,12 @@ impl<const BYTES: usize> Output<BYTES> {
             }
             let now_ns = self.clock.now_ns();
             match now_ns.saturating_sub(*start_ns.get_or_insert(now_ns)) {
-                SPIN_NS.. if self.wait == Wait::Briefly => return Ok(self.from.recv()?),
+                SPIN_NS.. if self.wait != Wait::Spin => return Ok(self.from.recv()?),
                 CROWDED_SPIN_NS.. if self.is_crowded => thread::yield_now(),
                 _ => spin_loop(),
+            }
+            while self.wait == Wait::Pausing && self.clock.now_ns() < now_ns + PAUSE_NS {
+                spin_loop();
             }
         }
     }

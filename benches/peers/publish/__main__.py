@@ -78,7 +78,7 @@ RUNS = {
     "systems": ["--out", str(RESULTS)],
     "arrivals": ["--scenes", *ARRIVALS],
     "recipe": ["--scenes", *RECIPE],
-    "streams": ["--scenes", *STREAMS],
+    "streams": ["--scenes", *STREAMS, "--rounds", "3"],
     "tail": ["--seconds", "5", "--tail", *TAIL],
 }
 

@@ -12,9 +12,10 @@ pub fn run(trial: &Trial<'_>) -> Result<Round> {
     let is_paced = matches!(load.measure, Measure::Paced { .. });
     let waits_for_syncs = load.stores && durability == Durability::Synced;
     // A brief spin saves wake-ups in a stream. Between jobs or during a sync, it only costs CPU time.
-    let like = Like::topic(match is_paced || waits_for_syncs {
-        true => Wait::Recv,
-        false => Wait::Briefly,
+    let like = Like::topic(match load.measure {
+        _ if is_paced || waits_for_syncs => Wait::Recv,
+        Measure::Stream(_) => Wait::Pausing,
+        _ => Wait::Briefly,
     });
     if durability == Durability::Memory {
         return trial.run_on(peers::channel::<BYTES>(like, 1, 1));

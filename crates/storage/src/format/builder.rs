@@ -138,12 +138,19 @@ impl<'a> BlockBuilder<'a> {
         self.sections += 1;
     }
 
+    /// Sets the lengths and the section count in the `header` of a block of `used` bytes. Returns its padded size.
+    #[inline(always)]
+    fn set_counts(&self, used: usize, header: &mut BlockHeader) -> usize {
+        let pages = pages(used);
+        (header.used, header.pages) = (used as u32, pages as u32);
+        header.sections = self.sections;
+        pages * PAGE_BYTES
+    }
+
     /// Sets the lengths, section count and checksum of `header`, and writes it.
     pub(crate) fn finish(self, header: &mut BlockHeader) {
-        let pages = pages(self.len);
-        (header.used, header.pages) = (self.len as u32, pages as u32);
-        header.sections = self.sections;
-        header.crc = header.seal(&mut self.bytes[..pages * PAGE_BYTES]);
+        let padded = self.set_counts(self.len, header);
+        header.crc = header.seal(&mut self.bytes[..padded]);
     }
 
     /// Like [`BlockBuilder::finish`], for a block whose entries have just been encoded. If it ends with a lone large
@@ -163,15 +170,13 @@ impl<'a> BlockBuilder<'a> {
         let Some(entry_crc) = is_lone.then(|| u32_at(entry_at)).flatten() else {
             return self.finish(header);
         };
-        (header.used, header.pages) = (used as u32, pages(used) as u32);
-        header.sections = self.sections;
-        header.encode(self.bytes);
-        self.bytes[used..pages(used) * PAGE_BYTES].fill(0);
-        let covered_at = entry_at + 4;
-        let head_crc = crc_fast::crc32_iscsi(&self.bytes[8..covered_at]);
-        header.crc = concatenate(head_crc, entry_crc, used - covered_at);
-        debug_assert_eq!(header.crc, crc_fast::crc32_iscsi(&self.bytes[8..used]));
-        put_u32(self.bytes, 4, header.crc);
+        let (padded, entry_bytes) = (self.set_counts(used, header), used - (entry_at + 4));
+        header.crc = header.seal_with(&mut self.bytes[..padded], |covered| {
+            let head_crc = crc_fast::crc32_iscsi(&covered[..covered.len() - entry_bytes]);
+            let crc = concatenate(head_crc, entry_crc, entry_bytes);
+            debug_assert_eq!(crc, crc_fast::crc32_iscsi(covered));
+            crc
+        });
     }
 
     /// Like [`BlockBuilder::finish`], for a block whose `early` pages were left out of the buffer.
@@ -179,9 +184,7 @@ impl<'a> BlockBuilder<'a> {
         if early.count() == 0 {
             return self.finish(header);
         }
-        let used = self.len + early.count() * PAGE_BYTES;
-        (header.used, header.pages) = (used as u32, pages(used) as u32);
-        header.sections = self.sections;
+        self.set_counts(self.len + early.count() * PAGE_BYTES, header);
         header.encode(self.bytes);
         self.bytes[self.len..].fill(0);
         let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);

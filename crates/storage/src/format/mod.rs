@@ -183,10 +183,16 @@ pub(crate) struct BlockHeader {
 impl BlockHeader {
     /// Writes the header of a block whose sections are in place, and returns the checksum.
     pub(crate) fn seal(&self, block: &mut [u8]) -> u32 {
+        self.seal_with(block, crc_fast::crc32_iscsi)
+    }
+
+    /// Like [`BlockHeader::seal`], with another way to compute the checksum of the bytes that it covers.
+    #[inline(always)]
+    fn seal_with(&self, block: &mut [u8], checksum: impl FnOnce(&[u8]) -> u32) -> u32 {
         let used = self.used as usize;
         block[used..].fill(0);
         self.encode(block);
-        let crc = crc_fast::crc32_iscsi(&block[8..used]);
+        let crc = checksum(&block[8..used]);
         put_u32(block, 4, crc);
         crc
     }

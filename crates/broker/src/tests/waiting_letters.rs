@@ -54,12 +54,18 @@ pub(super) fn flood(world: &mut World) {
     }
 }
 
-/// Returns a world in which a returned letter and a dead letter wait for the log.
-fn with_waiting_letters() -> World {
+/// Returns a world whose topic has a consumer, and whose log is at its limit.
+fn flooded() -> World {
     let mut world = World::with(Durability::Synced);
     world.config.capped = true;
     world.attach(0);
     flood(&mut world);
+    world
+}
+
+/// Returns a world in which a returned letter and a dead letter wait for the log.
+fn with_waiting_letters() -> World {
+    let mut world = flooded();
     let take_back = SubscriptionOp::TakeBack(vec![letter(20_000)]);
     world.begin(Request::Subscription(
         world.topic,
@@ -153,10 +159,7 @@ fn a_held_letter_does_not_create_a_topic_that_is_being_deleted() {
 
 #[test]
 fn a_held_letter_is_not_overtaken_during_a_metadata_write() {
-    let mut world = World::with(Durability::Synced);
-    world.config.capped = true;
-    world.attach(0);
-    flood(&mut world);
+    let mut world = flooded();
     world.begin(dead_letter("t", 20_000));
     // This one first creates its subscription, and the last one queues behind that write.
     let second = dead_letters("t", "other", &[2]);
@@ -185,10 +188,7 @@ fn a_topic_does_not_move_away_from_its_held_letters() {
 
 #[test]
 fn the_rest_of_a_group_waits_for_the_log_ahead_of_later_letters() {
-    let mut world = World::with(Durability::Synced);
-    world.config.capped = true;
-    world.attach(0);
-    flood(&mut world);
+    let mut world = flooded();
     world.begin(dead_letters("t", "s", &[1, 20_000, 2]));
     world.begin(dead_letter("t", 3));
     world.run_until_idle();
@@ -205,10 +205,7 @@ fn the_rest_of_a_group_waits_for_the_log_ahead_of_later_letters() {
 
 #[test]
 fn a_shutdown_confirms_the_part_of_a_waiting_group_that_is_appended() {
-    let mut world = World::with(Durability::Synced);
-    world.config.capped = true;
-    world.attach(0);
-    flood(&mut world);
+    let mut world = flooded();
     world.begin(dead_letters("t", "s", &[1, 20_000, 2]));
     world.run_until_idle();
     _ = world.broker.close();

@@ -1,5 +1,5 @@
-//! What the load generator and the comparisons in `benches` share: a run's directory and its
-//! neighbours on the host, the statistics of rounds, and tables and units.
+//! Utilities shared by the load generator and the comparisons in `benches`: work directories, the CPU
+//! use of other processes, the statistics of rounds, and tables and units.
 //!
 //! The README's first command compiles this crate, so it stays small and has no large dependency.
 #![forbid(unsafe_code)]

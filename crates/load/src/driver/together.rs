@@ -9,7 +9,7 @@ use crate::error::LoadError;
 use crate::workload::schedule::Schedule;
 use crate::workload::wait::Waiter;
 
-/// What a driver has done in a turn.
+/// The outcome of one turn of a driver.
 pub(super) struct Turn {
     pub(super) has_sent: bool,
     pub(super) has_received: bool,

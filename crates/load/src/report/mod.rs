@@ -76,7 +76,7 @@ pub struct Part {
     pub broken: Vec<String>,
     /// CPU usage.
     pub cpu: Cpu,
-    /// What the engine has written and read.
+    /// The engine's disk writes and reads.
     pub disk: DiskTraffic,
 }
 

@@ -42,7 +42,7 @@ pub struct Workload {
     pub backlog_bytes: u64,
     /// The payload by which the consumers stay behind the producers, over all topics.
     pub behind_bytes: u64,
-    /// What each partition keeps, acked or not.
+    /// The retention size of each partition, which includes unacked messages.
     pub retention_bytes: u64,
     /// Readers that seek in the backlog, while the consumers wait for the end of the run.
     pub readers: usize,

@@ -31,7 +31,7 @@ pub(super) struct Appends {
     notice: Option<Weak<WaitNotice>>,
 }
 
-/// Tells the shard that somebody waits for an append. In the middle of a burst, it does not watch the tail.
+/// Notifies the shard that a caller waits for a receipt. During a burst, appends do not wake the shard.
 pub(super) struct WaitNotice {
     pub(super) tail: Arc<SharedTail>,
     /// Gives the shard that has the topic now a turn.

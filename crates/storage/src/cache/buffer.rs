@@ -30,7 +30,7 @@ pub(crate) const PADDING_MAX: usize = PAYLOAD_ALIGN - 1;
 pub struct EntryBuf {
     data: Vec<u8>,
     metas: Vec<EntryMeta>,
-    /// What takes the place of `data`. The box stays when that is recycled.
+    /// A read buffer or an adopted body, which replaces `data`. The box is kept when those bytes are recycled.
     foreign: Option<Box<Foreign>>,
     /// The entries of a block of a shared tail, which has neither `data` nor `metas`.
     shared: Option<Arc<SharedBlock>>,

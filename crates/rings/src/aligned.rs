@@ -4,8 +4,12 @@ use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::ptr::NonNull;
 
-/// The alignment of allocated bytes.
-const PAGE_BYTES: usize = 4096;
+/// The size of a page: the alignment of allocated bytes, and the unit of every offset and length on disk.
+/// It suffices for O_DIRECT on any file.
+pub const PAGE_BYTES: usize = 4096;
+
+/// The size and the alignment of a huge page.
+pub const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 type Lender = dyn AsMut<[u8]> + Send + Sync;
 

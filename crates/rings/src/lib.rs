@@ -66,6 +66,7 @@ mod block_memory;
 mod cell;
 mod loan;
 mod once_box;
+mod page_buf;
 mod positions;
 mod queue;
 mod reply;
@@ -93,7 +94,7 @@ mod work_bits;
 #[cfg(test)]
 mod tests;
 
-pub use aligned::AlignedBytes;
+pub use aligned::{AlignedBytes, HUGE_PAGE_BYTES, PAGE_BYTES};
 pub use atomic_arc::AtomicArc;
 pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Bodies, Filled, Found, OVERDUE};
 pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredRecord, lent_words};
@@ -105,6 +106,7 @@ pub use idle::{IdleSet, Seat};
 pub use loan::{Lender, Loan};
 pub use offers::{Claim, OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, offers};
 pub use once_box::OnceBox;
+pub use page_buf::PageBuf;
 pub use positions::{Depot, Growth};
 pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,

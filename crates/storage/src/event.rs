@@ -88,7 +88,7 @@ pub enum LogEvent {
     /// The disk became full (`true`) or has space again (`false`).
     DiskFull(bool),
     /// Appends began (`true`) or ceased (`false`) to be refused unless the margin is
-    /// [lent](crate::Log::with_margin). [`LogEvent::DiskFull`] overrides this, so it may be repeated after one.
+    /// [lent](crate::Log::lend_margin). [`LogEvent::DiskFull`] overrides this, so it may be repeated after one.
     AtMargin(bool),
     /// A call refused with `NoMemory` or `NoBuffer` can be retried.
     Room,

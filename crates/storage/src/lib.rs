@@ -89,13 +89,14 @@ pub use log::tail_replay::Replayed;
 pub use log::watermarks::Watermarks;
 pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Execute, Fill, SegmentId};
-pub use options::{Options, PublishTime};
+pub use options::{Options, PublishTime, READ_BUFFER_BYTES};
 pub use page::{HugePages, PAGE_BYTES, PageBuf};
 pub use pelton_rings::{Bodies, LentMemory, Watermark};
 pub use position::{ParsePositionError, Position};
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};
 pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
+pub use segment::margin::MarginLoan;
 pub use segment::table::INDEX_RECORD_BYTES;
 pub use shared_body::{BodyPool, SharedBody};
 pub use shared_tail::{

@@ -7,6 +7,9 @@ use crate::cache::pool::{CLASSES, class_bytes, class_charge};
 use crate::format::gate::FormatGate;
 use crate::page::{HugePages, PAGE_BYTES};
 
+/// The default of [`Options::read_buffer_bytes`].
+pub const READ_BUFFER_BYTES: u32 = 256 << 10;
+
 /// Smallest [`Options::memory_backlog_bytes`].
 const MEMORY_BACKLOG_BYTES_MIN: u64 = 64 << 10;
 
@@ -128,7 +131,7 @@ impl Default for Options {
             format_gate: FormatGate::default(),
             tail_bytes: 32 << 20,
             read_buffers: 64,
-            read_buffer_bytes: 256 << 10,
+            read_buffer_bytes: READ_BUFFER_BYTES,
             reads_in_flight_bytes: 64 << 20,
             shares_device: true,
             gather_bytes_max: 8 << 20,

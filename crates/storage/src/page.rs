@@ -1,129 +1,17 @@
-//! Page-aligned buffers, and the supply of those with huge pages.
+//! Pages, and the supply of buffers with huge pages.
 
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
 use pelton_rings::AlignedBytes;
-
-/// Bytes of a page: unit of every offset and length on disk.
-pub const PAGE_BYTES: usize = 4096;
-
-/// The size and the alignment of a huge page.
-pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(crate) use pelton_rings::HUGE_PAGE_BYTES;
+pub use pelton_rings::{PAGE_BYTES, PageBuf};
 
 /// Returns the byte offset of a page in its file.
 #[inline]
 pub(crate) fn offset_of(page: usize) -> u64 {
     page as u64 * PAGE_BYTES as u64
-}
-
-/// A buffer aligned to 4 KiB, as O_DIRECT requires.
-///
-/// It is a window at the start of its bytes, and converts to and from its parts without copying.
-#[derive(Debug, Default)]
-pub struct PageBuf {
-    bytes: AlignedBytes,
-    len: usize,
-}
-
-impl PageBuf {
-    /// Creates a zeroed buffer of `len` bytes.
-    #[must_use]
-    pub fn new(len: usize) -> PageBuf {
-        let bytes = AlignedBytes::zeroed(len);
-        PageBuf { bytes, len }
-    }
-
-    /// Returns whether it comes from a [`HugeSupply`].
-    pub(crate) fn is_huge(&self) -> bool {
-        self.bytes.is_lent()
-    }
-
-    /// Creates a buffer with unspecified contents, whose first use takes no page faults.
-    pub(crate) fn touched(len: usize) -> PageBuf {
-        let mut buffer = PageBuf::new(len);
-        // The compiler would drop a store of zeros to a new allocation.
-        buffer.as_mut_slice().fill(1);
-        buffer
-    }
-
-    /// Reassembles a buffer from parts like those of [`PageBuf::into_parts`].
-    ///
-    /// # Panics
-    /// If `len` exceeds the length of `bytes`.
-    #[must_use]
-    pub fn from_parts(bytes: AlignedBytes, len: usize) -> PageBuf {
-        assert!(
-            len <= bytes.as_slice().len(),
-            "the window must lie within the bytes"
-        );
-        PageBuf { bytes, len }
-    }
-
-    /// Returns the bytes, and the length of the window.
-    #[must_use]
-    pub fn into_parts(self) -> (AlignedBytes, usize) {
-        (self.bytes, self.len)
-    }
-
-    /// Returns the length of the window.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
-    /// Returns whether the window is empty.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
-    /// Returns the largest possible window without reallocation.
-    #[must_use]
-    pub fn capacity(&self) -> usize {
-        self.bytes.as_slice().len()
-    }
-
-    /// Returns the window.
-    #[must_use]
-    #[inline]
-    pub fn as_slice(&self) -> &[u8] {
-        &self.bytes.as_slice()[..self.len]
-    }
-
-    /// Returns the window for writing.
-    #[must_use]
-    #[inline]
-    pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        &mut self.bytes.as_mut_slice()[..self.len]
-    }
-
-    /// Moves the start of the window forward by whole pages, and gives it `len` bytes from there on.
-    pub(crate) fn advance(&mut self, bytes: usize, len: usize) {
-        self.bytes.skip(bytes);
-        assert!(
-            len <= self.capacity(),
-            "the window must lie within the bytes"
-        );
-        self.len = len;
-    }
-
-    /// Moves the window back to the start.
-    pub(crate) fn rewind(&mut self) {
-        self.bytes.rewind();
-    }
-
-    /// Resizes the window, reallocating if necessary.
-    pub(crate) fn set_len(&mut self, len: usize) {
-        if len > self.capacity() {
-            let mut longer = PageBuf::new(len.next_power_of_two());
-            longer.len = self.len;
-            longer.as_mut_slice().copy_from_slice(self.as_slice());
-            *self = longer;
-        }
-        self.len = len;
-    }
 }
 
 /// The caller's source of memory with huge pages. The disk gets one request for such a buffer instead of
@@ -194,7 +82,7 @@ impl HugeSupply {
 
 fn whole(bytes: AlignedBytes) -> PageBuf {
     let len = bytes.as_slice().len();
-    PageBuf { bytes, len }
+    PageBuf::from_parts(bytes, len)
 }
 
 #[cfg(test)]
@@ -239,23 +127,6 @@ pub(crate) mod tests {
         fn run(&self, call: Box<dyn FnOnce() + Send>) {
             assert!(self.0.push(call).is_ok());
         }
-    }
-
-    #[test]
-    fn alignment_survives_growth_and_reassembly() {
-        let mut buffer = PageBuf::new(PAGE_BYTES);
-        buffer.as_mut_slice().fill(7);
-        buffer.set_len(5 * PAGE_BYTES);
-        assert_eq!(buffer.as_slice().as_ptr().align_offset(PAGE_BYTES), 0);
-        assert!(
-            buffer.as_slice()[..PAGE_BYTES]
-                .iter()
-                .all(|&byte| byte == 7)
-        );
-        let (bytes, len) = buffer.into_parts();
-        let again = PageBuf::from_parts(bytes, len);
-        assert_eq!(again.as_slice().as_ptr().align_offset(PAGE_BYTES), 0);
-        assert_eq!(again.len(), 5 * PAGE_BYTES);
     }
 
     #[test]

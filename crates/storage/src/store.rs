@@ -15,7 +15,7 @@ use crate::read::Fetcher;
 use crate::read::plan::Demand;
 use crate::segment::Io;
 use crate::segment::allocator::Allocator;
-use crate::segment::margin::{Allowance, Margin};
+use crate::segment::margin::{Allowance, Margin, MarginLoan};
 use crate::segment::size::block_bytes_max;
 use crate::segment::table::Segments;
 use crate::stats::LogStats;
@@ -350,10 +350,9 @@ impl Store {
         self.fit_admission();
     }
 
-    /// Sets whether appends may grow the files into the disk's margin. Returns whether that is a change.
-    pub(crate) fn lend_margin(&mut self, is_lent: bool) -> bool {
-        let margin = self.margin.as_mut().filter(|it| it.is_lent() != is_lent);
-        margin.map(|it| it.lend(is_lent)).is_some()
+    /// See [`Log::lend_margin`](crate::Log::lend_margin).
+    pub(crate) fn lend_margin(&self) -> Option<MarginLoan> {
+        self.margin.as_ref()?.lend()
     }
 
     /// Refuses a block of `bytes`, or `with_tails` including what tails have reserved, if it would take

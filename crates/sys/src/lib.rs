@@ -72,7 +72,6 @@ pub use fs::lock::{DirLock, LOCK_FILE, LockError};
 pub use fs::mapped::MappedWords;
 pub use fs::mapped::huge::map_huge_buffers;
 pub use fs::margin::room_bytes;
-pub use fs::memory::{MEMORY_ALIGN, Memory};
 pub use fs::overwrite::own_blocks;
 pub use fs::reserve::{Reserve, disable_copy_on_write, is_on_btrfs, take_space};
 pub use host::limits::{Switches, process_rss_bytes, thread_cpu_ns, thread_switches};

@@ -9,14 +9,12 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_broker::storage::{
-    DiskDone, DiskError, DiskOp, DiskOpKind, Fill as LogFill, PageBuf, SegmentId,
-};
+use pelton_broker::storage::{DiskDone, DiskError, DiskOp, DiskOpKind, Fill as LogFill, SegmentId};
 use pelton_broker::{MetaOp, probe};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
     Access, AnchoredPath, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill,
-    IoFault, Kv, KvBatch, Memory, Op, is_on_btrfs,
+    IoFault, Kv, KvBatch, Op, is_on_btrfs,
 };
 use slab::Slab;
 
@@ -171,7 +169,7 @@ impl LocalDisk {
             } if self.write_router.uses_pool(now_ns) => {
                 counters.increment(Counter::DiskWrites);
                 self.active = segment;
-                let (file, memory) = (FileId(segment.0), memory_of(buffer));
+                let (file, memory) = (FileId(segment.0), buffer);
                 (
                     Kind::Write(segment),
                     task(FileTask::Write {
@@ -207,7 +205,7 @@ impl LocalDisk {
                 counters.increment(Counter::DiskWrites);
                 counters.increment(Counter::DiskSyncs);
                 self.active = segment;
-                let (file, memory) = (FileId(segment.0), memory_of(buffer));
+                let (file, memory) = (FileId(segment.0), buffer);
                 let route = self.router.next(memory.len());
                 (
                     Kind::Commit(segment, route),
@@ -236,7 +234,7 @@ impl LocalDisk {
             } => {
                 counters.increment(Counter::DiskReads);
                 let len = buffer.len() as u32;
-                let (file, memory) = (FileId(segment.0), memory_of(buffer));
+                let (file, memory) = (FileId(segment.0), buffer);
                 (
                     Kind::Read(segment),
                     Op::Read {
@@ -254,7 +252,7 @@ impl LocalDisk {
                 header,
                 fill,
             } => {
-                let (path, header) = (path(segment), memory_of(header));
+                let path = path(segment);
                 let fill = match fill {
                     LogFill::Zeros => Fill::Zeros,
                     LogFill::Allocate => Fill::Allocate,
@@ -271,7 +269,6 @@ impl LocalDisk {
             }
             DiskOpKind::Recycle { from, to, header } => {
                 let (from_path, to_path) = (path(from), path(to));
-                let header = memory_of(header);
                 self.driver.close_file(FileId(from.0));
                 (
                     Kind::Create(to),
@@ -300,7 +297,7 @@ impl LocalDisk {
                 offset,
                 buffer,
             } => {
-                let (path, memory) = (path(segment), memory_of(buffer));
+                let (path, memory) = (path(segment), buffer);
                 (
                     Kind::Store,
                     task(FileTask::Append {
@@ -584,8 +581,11 @@ impl LocalDisk {
                 _ => None,
             };
         }
-        let buffer = memory.map(buffer_of);
-        BackendDone::Disk(DiskDone { id, result, buffer })
+        BackendDone::Disk(DiskDone {
+            id,
+            result,
+            buffer: memory,
+        })
     }
 }
 
@@ -593,35 +593,16 @@ fn task(task: FileTask) -> Op {
     Op::Task(Box::new(task))
 }
 
-fn memory_of(buffer: PageBuf) -> Memory {
-    let (bytes, len) = buffer.into_parts();
-    Memory::from_parts(bytes, len)
-}
-
-fn buffer_of(memory: Memory) -> PageBuf {
-    let (bytes, len) = memory.into_parts();
-    PageBuf::from_parts(bytes, len)
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+
+    use pelton_rings::PageBuf;
 
     use crate::backend::layout::{create_shard_dirs, shard_dir};
     use crate::backend::{Backend, Device};
 
     use super::*;
-
-    #[test]
-    fn buffer_conversion_does_not_copy() {
-        let mut buffer = PageBuf::new(8_192);
-        buffer.as_mut_slice().fill(7);
-        let address = buffer.as_slice().as_ptr();
-        let memory = memory_of(buffer);
-        assert_eq!(memory.as_slice().as_ptr(), address);
-        let buffer = buffer_of(memory);
-        assert_eq!((buffer.as_slice().as_ptr(), buffer.len()), (address, 8_192));
-    }
 
     #[test]
     fn full_disk_is_recognised_without_an_errno() {

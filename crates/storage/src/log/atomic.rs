@@ -40,19 +40,13 @@ impl Log {
                 + id.map_or(0, |_| SentId::LONE_BYTES);
             footer_bytes += FOOTER_BYTES_MAX;
         }
-        let admit = |log: &mut Log, _| {
-            let store = log.store.as_mut().ok_or(Refused::NoDisk)?;
-            match entries.clone().next() {
-                Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut log.events),
-                None => store.admit_acks(bytes, now_ns, &mut log.events),
-            }
-        };
-        match acks {
-            [] => admit(self, false)?,
-            // A write with acks drains a backlog, so it may use the margin.
-            _ => Log::with_margin(self, |it| it, admit)?,
-        }
         let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
+        // A write with acks drains a backlog, so it may use the margin.
+        let _loan = acks.first().and_then(|_| store.lend_margin());
+        match entries.clone().next() {
+            Some(_) => store.admit(bytes + footer_bytes, now_ns, &mut self.events)?,
+            None => store.admit_acks(bytes, now_ns, &mut self.events)?,
+        }
         Ok(store.writer_mut().append_all(
             &mut self.topics,
             (entries, acks),
@@ -79,7 +73,8 @@ impl Log {
     ) -> Result<Appended, Refused> {
         let is_stored = self.topics.durability(slot).is_stored();
         let result = if subs.is_empty() || !is_stored {
-            Log::with_margin(self, |it| it, |log, _| log.append(slot, entry, now_ns))
+            let _loan = self.lend_margin();
+            self.append(slot, entry, now_ns)
         } else {
             let (ordinal, mut appended) = (self.end(slot), None);
             let acks = Vec::from_iter(subs.iter().map(|&sub| AtomicAck { slot, sub, ordinal }));

@@ -235,7 +235,8 @@ impl Log {
         self.topics.continue_at(slot, meta.position);
         let entry = meta.to_new(buf.properties(at), buf.body(at));
         // The original is removed afterwards, so the files do not grow for long.
-        Log::with_margin(self, |it| it, |log, _| log.append(slot, &entry, now_ns))
+        let _loan = self.lend_margin();
+        self.append(slot, &entry, now_ns)
     }
 
     /// Completes a copy. The topic may be used once the returned ticket is synced.

@@ -11,6 +11,7 @@ use crate::collect::sweep::Removal;
 use crate::entry::TopicSlot;
 use crate::event::Fetch;
 use crate::log::Log;
+use crate::segment::margin::MarginLoan;
 
 impl Log {
     /// Returns whether [`Log::maintain`] has work. [`Log::next_deadline`] covers it.
@@ -26,22 +27,10 @@ impl Log {
         (self.store.as_mut()?).maintain(now_ns, &mut self.topics, readers)
     }
 
-    /// Calls `work`, and meanwhile lets the appends to the log of `owner` grow the files into the disk's
-    /// margin. Its second argument is false if they could already.
-    pub fn with_margin<O, T>(
-        owner: &mut O,
-        log_of: impl Fn(&mut O) -> &mut Self,
-        work: impl FnOnce(&mut O, bool) -> T,
-    ) -> T {
-        let lend = |owner: &mut O, is_lent| {
-            (log_of(owner).store.as_mut()).is_some_and(|store| store.lend_margin(is_lent))
-        };
-        let is_new = lend(owner, true);
-        let result = work(owner, is_new);
-        if is_new {
-            lend(owner, false);
-        }
-        result
+    /// Lets appends grow the files into the disk's margin while the result lives. Returns `None` if they can already.
+    #[must_use]
+    pub fn lend_margin(&self) -> Option<MarginLoan> {
+        self.store.as_ref()?.lend_margin()
     }
 
     /// Turns entries of a durable topic into holes.

@@ -9,6 +9,8 @@
 //! log without room does what it would on a full disk: it replaces no spare that sends have used, and
 //! collects a segment only if that frees space.
 
+use std::sync::Arc;
+
 use crate::op::{DiskDone, DiskOpKind};
 use crate::options::Options;
 use crate::segment::Io;
@@ -28,6 +30,12 @@ pub(crate) enum Allowance {
     Overdrawn,
 }
 
+/// Lets appends grow the files into the disk's margin until it is dropped.
+#[derive(Debug)]
+pub struct MarginLoan {
+    _held: Arc<()>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Margin {
     /// The bytes by which the log could grow at the last measurement.
@@ -42,7 +50,8 @@ pub(crate) struct Margin {
     is_measuring: bool,
     /// A send has been refused, and the allowance has not been ample since.
     is_refusing: bool,
-    is_lent: bool,
+    /// A [`MarginLoan`] has the other reference.
+    loan: Arc<()>,
 }
 
 impl Margin {
@@ -57,7 +66,7 @@ impl Margin {
             measure_ns: 0,
             is_measuring: false,
             is_refusing: false,
-            is_lent: false,
+            loan: Arc::default(),
         };
         margin.set_room(options.room_bytes?, segment_bytes, io.segments.usage());
         Some(margin)
@@ -82,11 +91,14 @@ impl Margin {
     }
 
     pub(crate) fn is_lent(&self) -> bool {
-        self.is_lent
+        Arc::strong_count(&self.loan) > 1
     }
 
-    pub(crate) fn lend(&mut self, is_lent: bool) {
-        self.is_lent = is_lent;
+    /// Returns `None` if it is lent already.
+    pub(crate) fn lend(&self) -> Option<MarginLoan> {
+        (!self.is_lent()).then(|| MarginLoan {
+            _held: Arc::clone(&self.loan),
+        })
     }
 
     /// Notes that a send did not fit the allowance.

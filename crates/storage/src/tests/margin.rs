@@ -2,7 +2,7 @@
 
 use super::{World, seeds};
 use crate::fake::{Disk, Rng};
-use crate::{AckDelta, Log, LogEvent, Options, Refused, SubKey, TopicSlot};
+use crate::{AckDelta, LogEvent, Options, Refused, SubKey, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
 const SEGMENT: u64 = 256 << 10;
@@ -63,11 +63,8 @@ impl Run {
     }
 
     fn send_outputs(&mut self, count: u64) -> bool {
-        Log::with_margin(
-            self,
-            |it| &mut it.world.log,
-            |it, is_new| is_new && it.send(count),
-        )
+        let loan = self.world.log.lend_margin();
+        loan.is_some() && self.send(count)
     }
 
     /// Sends until a rest brings no more room.

@@ -23,6 +23,7 @@ use std::sync::atomic::{Ordering, fence};
 
 use pelton_ordered::OrderedMap;
 
+use pelton_rings::PageBuf;
 pub use shutdown::Shutdown;
 
 use crate::disk::committer::Committer;
@@ -34,7 +35,6 @@ use crate::disk::tasks::{Reserves, TaskWork};
 use crate::event::notify::Notifier;
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::SegmentFile;
-use crate::fs::memory::Memory;
 use crate::uring::{CQ_ENTRIES, Uring};
 
 /// Equal to the size of the completion queue, which therefore cannot overflow.
@@ -281,8 +281,8 @@ impl Disk {
         &mut self,
         user: u64,
         file: FileId,
-        memory: Memory,
-        kind: impl FnOnce(&SegmentFile, &Memory) -> Kind,
+        memory: PageBuf,
+        kind: impl FnOnce(&SegmentFile, &PageBuf) -> Kind,
     ) -> Option<u32> {
         let Some(file) = self.files.get(&file).cloned() else {
             self.reject(user, Some(memory));
@@ -431,7 +431,7 @@ impl Disk {
         stats
     }
 
-    fn reject(&mut self, user: u64, memory: Option<Memory>) {
+    fn reject(&mut self, user: u64, memory: Option<PageBuf>) {
         let result = Err(io::Error::from_raw_os_error(libc::EBADF));
         self.rejected.push_back(Completion {
             user,

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use pelton_rings::PageBuf;
+
 use crate::fs::anchored::AnchoredPath;
 use crate::fs::kv::{Kv, KvWrite};
-use crate::fs::memory::Memory;
 
 /// A caller-assigned file id. An id must not be reused for another file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,7 +24,7 @@ pub enum Op {
         /// The number of bytes, at most the length of `memory`.
         len: u32,
         /// The destination. Returned in the completion, even on error.
-        memory: Memory,
+        memory: PageBuf,
         /// Whether to use O_DIRECT if the file and alignment allow it.
         direct: bool,
     },
@@ -36,7 +37,7 @@ pub enum Op {
         /// The byte offset in the file.
         offset: u64,
         /// The data. Returned in the completion, even on error.
-        memory: Memory,
+        memory: PageBuf,
         /// The executor of the write.
         route: CommitRoute,
     },
@@ -70,7 +71,7 @@ pub enum FileTask {
         /// The length in bytes.
         bytes: u64,
         /// Written at offset 0 after the fill, so that an unfinished file has no valid header.
-        header: Memory,
+        header: PageBuf,
         /// How to allocate the space.
         fill: Fill,
     },
@@ -82,7 +83,7 @@ pub enum FileTask {
         /// The new path, which must not exist.
         to_path: AnchoredPath,
         /// The new header.
-        header: Memory,
+        header: PageBuf,
         /// Whether to remove the file and fail instead, if the [`Reserves`](crate::Reserves) need
         /// its space. That is always done if a new file would reserve space and this one does not.
         is_optional: bool,
@@ -105,7 +106,7 @@ pub enum FileTask {
         /// Its length so far. With 0, the file is created and the directory is synced.
         offset: u64,
         /// The data.
-        memory: Memory,
+        memory: PageBuf,
     },
     /// Writes to the page cache like [`Disk::write_at`](crate::Disk::write_at), for a write that may block.
     /// Returns `memory`.
@@ -115,7 +116,7 @@ pub enum FileTask {
         /// The byte offset.
         offset: u64,
         /// The data.
-        memory: Memory,
+        memory: PageBuf,
     },
     /// Creates hard links, or copies where that is impossible, and syncs their directory. Removes
     /// them on failure. Returns the number of copies.
@@ -183,7 +184,7 @@ pub struct Completion {
     /// wraps an [`IoFault`].
     pub result: io::Result<usize>,
     /// The operation's buffer.
-    pub memory: Option<Memory>,
+    pub memory: Option<PageBuf>,
 }
 
 /// A read failure that has no OS error code.
@@ -226,5 +227,5 @@ pub(crate) struct RawCompletion {
     pub(crate) user_data: u64,
     pub(crate) result: io::Result<usize>,
     /// The buffer, if it was sent to a thread. With io_uring it stays in the table.
-    pub(crate) memory: Option<Memory>,
+    pub(crate) memory: Option<PageBuf>,
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, never, select};
+use pelton_rings::PageBuf;
 use pelton_rings::Stack;
 
 use crate::cpu::priority::Priority;
@@ -18,7 +19,6 @@ use crate::disk::plan::{DiskChoice, kernel_release};
 use crate::disk::tasks::{self, TaskWork};
 use crate::event::notify::Notifier;
 use crate::fs::file::{IoMode, SegmentFile};
-use crate::fs::memory::Memory;
 use crate::uring::seccomp::try_priorities;
 
 /// Queued reads of all shards. Excess operations wait in their shard's table, which bounds memory
@@ -79,14 +79,14 @@ pub(crate) enum Work {
         mode: IoMode,
         offset: u64,
         range: (usize, usize),
-        memory: Memory,
+        memory: PageBuf,
     },
     Commit {
         file: Arc<SegmentFile>,
         mode: IoMode,
         offset: u64,
         from: usize,
-        memory: Memory,
+        memory: PageBuf,
     },
     Sync {
         file: Arc<SegmentFile>,

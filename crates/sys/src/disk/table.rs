@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use pelton_rings::{PAGE_BYTES, PageBuf};
+
 use crate::disk::op::{Completion, IoFault};
 use crate::disk::tasks::TaskWork;
 use crate::fs::file::{IoMode, SegmentFile};
-use crate::fs::memory::{MEMORY_ALIGN, Memory};
 
 /// Maximum consecutive retries after EINTR or EAGAIN.
 const RETRIES_MAX: u8 = 8;
@@ -39,7 +40,7 @@ struct Slot {
 pub(crate) struct Operation {
     pub(crate) user: u64,
     pub(crate) file: Option<Arc<SegmentFile>>,
-    pub(crate) memory: Option<Memory>,
+    pub(crate) memory: Option<PageBuf>,
     pub(crate) kind: Kind,
 }
 
@@ -279,8 +280,8 @@ impl CommitProgress {
                 Next::Done(Ok(self.len))
             }
             // Resume a short write once, from an offset aligned for O_DIRECT.
-            Ok(got) if self.done == 0 && got >= MEMORY_ALIGN => {
-                self.done = got - got % MEMORY_ALIGN;
+            Ok(got) if self.done == 0 && got >= PAGE_BYTES => {
+                self.done = got - got % PAGE_BYTES;
                 self.retries = 0;
                 Next::Again
             }

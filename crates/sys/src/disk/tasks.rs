@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
+use pelton_rings::PageBuf;
+
 use crate::disk::op::{FileTask, Fill};
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::SegmentFile;
 use crate::fs::margin::room_bytes;
-use crate::fs::memory::Memory;
 use crate::fs::overwrite::own_blocks;
 use crate::fs::reserve::{Reserve, is_left_copied_on_write, take_space};
 use crate::syscall::{record_effect, with_path};
@@ -21,7 +22,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// each sync of new blocks commits the file system's journal.
 const SYNC_BYTES: usize = 2 << 20;
 
-static ZEROS: LazyLock<Memory> = LazyLock::new(|| Memory::new(CHUNK_BYTES as usize));
+static ZEROS: LazyLock<PageBuf> = LazyLock::new(|| PageBuf::new(CHUNK_BYTES as usize));
 
 /// The reserves of a disk. They are restored before a file is created or recycled, and after one is
 /// removed.
@@ -104,7 +105,7 @@ impl TaskWork {
 }
 
 /// Runs a task and returns its result and buffer. `closing` cancels one that writes much.
-pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<Memory>) {
+pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<PageBuf>) {
     let reserves = work.reserves.as_deref();
     let restore = || reserves.map_or((), Reserves::restore);
     match work.task {
@@ -185,7 +186,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
 fn create(
     path: &AnchoredPath,
     bytes: u64,
-    header: &Memory,
+    header: &PageBuf,
     fill: Fill,
     closing: &AtomicBool,
 ) -> io::Result<usize> {
@@ -211,7 +212,7 @@ fn create(
         })
 }
 
-fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &Memory) -> io::Result<usize> {
+fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &PageBuf) -> io::Result<usize> {
     from.rename_new(to)
         .map_err(|error| with_path("rename to", &to.shown(), &error))?;
     record_effect("rename to", &to.shown());
@@ -299,7 +300,7 @@ fn link(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Res
 fn copy(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Result<()> {
     let source = SegmentFile::open(from, Access::Read, false)?;
     let target = SegmentFile::open(to, Access::CreateNew, true)?;
-    let (mut chunk, mut offset) = (Memory::new(SYNC_BYTES), 0);
+    let (mut chunk, mut offset) = (PageBuf::new(SYNC_BYTES), 0);
     let mut copy_chunks = || loop {
         match source.read_at(offset, chunk.as_mut_slice())? {
             0 => return Ok(()),
@@ -335,7 +336,7 @@ fn discard(path: &AnchoredPath) -> io::Result<usize> {
     Ok(0)
 }
 
-fn write_header(file: &SegmentFile, header: &Memory) -> io::Result<()> {
+fn write_header(file: &SegmentFile, header: &PageBuf) -> io::Result<()> {
     file.write_all_at(0, header.as_slice())?;
     file.sync_data()
 }

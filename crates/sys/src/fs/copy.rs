@@ -2,9 +2,10 @@
 
 use std::io;
 
+use pelton_rings::PageBuf;
+
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::{IoMode, SegmentFile, is_direct_unsupported};
-use crate::fs::memory::Memory;
 use crate::syscall::{retry, with_path};
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -24,7 +25,7 @@ pub fn copy_file(
     let source = SegmentFile::open(from, Access::Read, true)?;
     let target = SegmentFile::open(to, Access::CreateNew, true)?;
     let (from, to) = (source.path(), target.path());
-    let (mut chunk, mut offset) = (Memory::new(CHUNK_BYTES), 0);
+    let (mut chunk, mut offset) = (PageBuf::new(CHUNK_BYTES), 0);
     loop {
         if is_cancelled() {
             return Err(with_path("copy", from, &io::ErrorKind::Interrupted.into()));
@@ -43,7 +44,7 @@ pub fn copy_file(
     Ok(offset)
 }
 
-fn read(file: &SegmentFile, offset: u64, into: &mut Memory) -> io::Result<usize> {
+fn read(file: &SegmentFile, offset: u64, into: &mut PageBuf) -> io::Result<usize> {
     let mut mode = file.select_mode(true, into, offset, into.len());
     loop {
         match retry(|| file.read_once(mode, offset, into.as_mut_slice())) {

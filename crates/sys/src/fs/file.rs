@@ -9,12 +9,12 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
+use pelton_rings::{PAGE_BYTES, PageBuf};
 use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
 use rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev2};
 
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::descriptors::HeldDescriptors;
-use crate::fs::memory::{MEMORY_ALIGN, Memory};
 use crate::syscall::{check, record_effect, retry, with_path};
 
 /// Returns options that create a file accessible to its owner only.
@@ -210,7 +210,7 @@ impl SegmentFile {
     pub(crate) fn select_mode(
         &self,
         wanted: bool,
-        memory: &Memory,
+        memory: &PageBuf,
         offset: u64,
         len: usize,
     ) -> IoMode {
@@ -368,14 +368,14 @@ pub(crate) fn is_direct_unsupported(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
 }
 
-/// Returns the file's O_DIRECT alignment: a power of two up to [`MEMORY_ALIGN`].
+/// Returns the file's O_DIRECT alignment: a power of two up to [`PAGE_BYTES`].
 fn alignment(file: &File) -> usize {
     let mask = StatxFlags::DIOALIGN;
     let stat = statx(file, c"", AtFlags::EMPTY_PATH, mask).ok();
     stat.filter(|it| it.stx_mask & mask.bits() != 0)
         .map(|it| it.stx_dio_mem_align.max(it.stx_dio_offset_align) as usize)
         .filter(|align| align.is_power_of_two())
-        .map_or(MEMORY_ALIGN, |align| align.min(MEMORY_ALIGN))
+        .map_or(PAGE_BYTES, |align| align.min(PAGE_BYTES))
 }
 
 /// Syncs a directory, which makes a create, rename or unlink in it durable.

@@ -1,4 +1,4 @@
-//! Blocking file access, aligned buffers, the metadata store and the directory lock.
+//! Blocking file access, the metadata store and the directory lock.
 
 pub(crate) mod anchored;
 pub(crate) mod copy;
@@ -10,6 +10,5 @@ pub(crate) mod kv;
 pub(crate) mod lock;
 pub(crate) mod mapped;
 pub(crate) mod margin;
-pub(crate) mod memory;
 pub(crate) mod overwrite;
 pub(crate) mod reserve;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use pelton_ordered::CompactSort;
+use pelton_rings::PageBuf;
 
 use crate::clock::nanos;
 use crate::cpu::cgroup::quota;
@@ -16,7 +17,6 @@ use crate::disk::plan::{
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::descriptors::descriptors_needed;
 use crate::fs::file::{IoMode, SegmentFile};
-use crate::fs::memory::Memory;
 use crate::host::Fact;
 use crate::host::limits::raw_fdatasync_ns;
 use crate::syscall::{Resource, check, rlimit};
@@ -312,7 +312,7 @@ fn durable_ns(dir: &Path, time: Duration) -> std::io::Result<u64> {
 fn read_ns(dir: &Path, time: Duration) -> std::io::Result<u64> {
     const PAGES: u64 = 1024;
     with_scratch(dir, PAGES, |file| {
-        let mut memory = Memory::new(4096);
+        let mut memory = PageBuf::new(4096);
         let (start, mut took) = (Instant::now(), Vec::new());
         while took.len() < 3 || (start.elapsed() < time && took.len() < 10_000) {
             // Stride through the file to defeat readahead.

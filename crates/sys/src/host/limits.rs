@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use pelton_ordered::CompactSort;
+use pelton_rings::PAGE_BYTES;
 
 use crate::syscall::with_path;
 
-const PAGE_BYTES: usize = 4096;
 const WRITE_BYTES: usize = 256 << 10;
 /// Size of the prewritten region that measured commits cycle through.
 const COMMIT_REGION_BYTES: u64 = 4 << 20;

@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use pelton_rings::PageBuf;
+
 use super::{at, create, on_every_driver, pattern, read, task};
-use crate::{CommitRoute, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite, Memory, Op};
+use crate::{CommitRoute, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite, Op};
 
 #[test]
 fn read_returns_data_and_buffer() {
@@ -76,7 +78,7 @@ fn commits_are_written_on_either_route() {
         for route in [CommitRoute::Ring, CommitRoute::Thread] {
             // More than the commit thread's queue holds.
             for page in 0..40 {
-                let mut memory = Memory::new(4096);
+                let mut memory = PageBuf::new(4096);
                 memory.as_mut_slice().fill(page as u8 + route as u8);
                 expected[page * 4096..][..4096].copy_from_slice(memory.as_slice());
                 let (file, offset) = (FileId(1), page as u64 * 4096);
@@ -219,7 +221,7 @@ fn failed_create_or_recycle_has_no_side_effects() {
         assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
         let from_path = fixture.dir.path().join("from");
         fs::write(&from_path, "consumed").expect("a file");
-        let (header, to_path) = (Memory::new(4096), at(&taken));
+        let (header, to_path) = (PageBuf::new(4096), at(&taken));
         let recycle = FileTask::Recycle {
             from_path: at(&from_path),
             to_path,

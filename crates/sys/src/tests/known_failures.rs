@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use pelton_rings::PageBuf;
+
 use super::{Fixture, on_every_driver, pattern, read, ring_plan, task};
 use crate::disk::fault::{Fault, Faults, Random};
 use crate::hooks::{script_enters, script_writes};
-use crate::{
-    Access, FileId, FileTask, IoFault, IoMode, Memory, Op, Poller, SegmentFile, zero_range,
-};
+use crate::{Access, FileId, FileTask, IoFault, IoMode, Op, Poller, SegmentFile, zero_range};
 
 const LEN: usize = 64 << 10;
 
@@ -280,12 +280,12 @@ fn uring_submit_error_uaf_the_table_keeps_the_memory_until_the_end() {
     fixture.file(1, &bytes, true);
     for errno in [libc::EAGAIN, libc::EBUSY, libc::EINTR, libc::ENOMEM] {
         script_enters([errno, errno]);
-        let mut other = Memory::new(LEN);
+        let mut other = PageBuf::new(LEN);
         other.as_mut_slice().fill(0xEE);
         fixture.submit(77, read(1, 0, LEN, true));
         fixture.disk.enter();
         // If the read's buffer had been freed, this allocation would reuse it.
-        let mut again = Memory::new(LEN);
+        let mut again = PageBuf::new(LEN);
         again.as_mut_slice().fill(0xEE);
         let done = fixture.finish(1).pop().expect("one");
         assert_eq!(done.result.expect("a read"), LEN, "errno {errno}");

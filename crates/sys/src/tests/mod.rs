@@ -14,9 +14,11 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use self::skip::skip;
+use pelton_rings::PageBuf;
+
 use crate::{
     Access, AnchoredPath, Completion, Disk, DiskChoice, DiskPlan, FileId, FileTask, Fill, IoPool,
-    Memory, Op, Poller,
+    Op, Poller,
 };
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,7 +138,7 @@ impl Fixture {
 }
 
 pub(super) fn read(file: u64, offset: u64, len: usize, direct: bool) -> Op {
-    let memory = Memory::new(len);
+    let memory = PageBuf::new(len);
     let len = u32::try_from(len).expect("small");
     Op::Read {
         file: FileId(file),
@@ -161,7 +163,7 @@ pub(super) fn pattern(len: usize) -> Vec<u8> {
 }
 
 pub(super) fn create(path: &Path, bytes: u64, fill: Fill) -> FileTask {
-    let mut header = Memory::new(4096);
+    let mut header = PageBuf::new(4096);
     header.as_mut_slice().fill(9);
     FileTask::Create {
         path: at(path),

@@ -4,11 +4,13 @@
 
 use std::process::Command;
 
+use pelton_rings::PageBuf;
+
 use super::{Fixture, pattern, read};
 use crate::syscall::check;
 use crate::{
-    Backend, CommitRoute, DiskChoice, DiskPlan, FileId, Memory, Op, Priority, ThreadPolicy,
-    Verdict, host_report, thread_policy,
+    Backend, CommitRoute, DiskChoice, DiskPlan, FileId, Op, Priority, ThreadPolicy, Verdict,
+    host_report, thread_policy,
 };
 
 const ROLE: &str = "PELTON_TEST_CHILD";
@@ -165,7 +167,7 @@ fn a_filter_that_follows_the_first_probe_is_detected() {
 }
 
 fn commit(offset: u64) -> Op {
-    let mut memory = Memory::new(4096);
+    let mut memory = PageBuf::new(4096);
     memory.as_mut_slice().fill(7);
     let (file, route) = (FileId(1), CommitRoute::Ring);
     Op::Commit {

@@ -6,10 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use pelton_rings::PageBuf;
+
 use super::{at, create, pattern};
 use crate::disk::tasks::{TaskWork, run};
 use crate::hooks::{recorded, script_writes};
-use crate::{AnchoredPath, FileTask, Fill, Kv, KvWrite, Memory, Reserve, Reserves, sync_dir};
+use crate::{AnchoredPath, FileTask, Fill, Kv, KvWrite, Reserve, Reserves, sync_dir};
 
 /// Runs a task on this thread, so that the thread-local hooks apply.
 fn run_inline(file_task: FileTask) -> std::io::Result<usize> {
@@ -52,7 +54,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
     ];
     assert_eq!(effects, expected);
     let effects = recorded(|| {
-        let (from_path, to_path, header) = (at(&a), at(&b), Memory::new(4096));
+        let (from_path, to_path, header) = (at(&a), at(&b), PageBuf::new(4096));
         run_inline(FileTask::Recycle {
             from_path,
             to_path,
@@ -88,7 +90,7 @@ fn partial_create_or_recycle_leaves_no_file() {
     assert!(!a.exists());
     fs::write(&a, pattern(64 << 10)).expect("a file");
     script_writes([Err(libc::EIO)]);
-    let (from_path, to_path, header) = (at(&a), at(&b), Memory::new(4096));
+    let (from_path, to_path, header) = (at(&a), at(&b), PageBuf::new(4096));
     run_inline(FileTask::Recycle {
         from_path,
         to_path,
@@ -141,7 +143,7 @@ fn failed_create_frees_its_space() {
 }
 
 fn append(path: &Path, offset: u64, bytes: usize) -> FileTask {
-    let (path, mut memory) = (at(path), Memory::new(bytes));
+    let (path, mut memory) = (at(path), PageBuf::new(bytes));
     memory.as_mut_slice().copy_from_slice(&pattern(bytes));
     FileTask::Append {
         path,
@@ -243,7 +245,7 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
         let recycle = |from: &Path, to: &Path, is_optional| FileTask::Recycle {
             from_path: at(from),
             to_path: at(to),
-            header: Memory::new(4096),
+            header: PageBuf::new(4096),
             is_optional,
         };
         run(recycle(&old, &new, false)).expect("the log needs it");

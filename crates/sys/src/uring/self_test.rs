@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use io_uring::types::Fd;
 use io_uring::{IoUring, Probe, opcode};
+use pelton_rings::PAGE_BYTES;
 
 use crate::event::poller::Poller;
 use crate::syscall::memory_file;
 
-const PAGE: usize = 4096;
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Exercises the features that a disk needs. The error names the failed step.
@@ -49,13 +49,14 @@ fn run(mut ring: IoUring, poller: &mut Poller) -> Result<(), (&'static str, io::
     submit_and_wait(&mut ring, poller, &nop, 0).map_err(|error| ("NOP", error))?;
 
     let file = memory_file().map_err(|error| ("memory file", error))?;
-    file.write_all_at(&[7; PAGE], 0)
+    file.write_all_at(&[7; PAGE_BYTES], 0)
         .map_err(|error| ("memory file", error))?;
     // Leaked if the read does not complete, because the kernel may still write to it.
-    let mut memory = std::mem::ManuallyDrop::new(vec![0_u8; PAGE]);
-    let read = opcode::Read::new(Fd(file.as_raw_fd()), memory.as_mut_ptr(), PAGE as u32);
+    let mut memory = std::mem::ManuallyDrop::new(vec![0_u8; PAGE_BYTES]);
+    let read = opcode::Read::new(Fd(file.as_raw_fd()), memory.as_mut_ptr(), PAGE_BYTES as u32);
     let read = read.build().user_data(2);
-    submit_and_wait(&mut ring, poller, &read, PAGE as i32).map_err(|error| ("read", error))?;
+    submit_and_wait(&mut ring, poller, &read, PAGE_BYTES as i32)
+        .map_err(|error| ("read", error))?;
     let memory = std::mem::ManuallyDrop::into_inner(memory);
     if memory.iter().any(|byte| *byte != 7) {
         return Err(("read", io::Error::other("data mismatch")));

@@ -2,8 +2,8 @@
 
 /// The size of the first read. A reader that seeks may want only one entry.
 const FIRST_BYTES: u64 = 8 << 10;
-/// The size of a read buffer, by default. A smaller window would not be read ahead.
-const BUFFER_BYTES: u64 = 256 << 10;
+/// A window that is smaller than a read buffer would not be read ahead.
+const BUFFER_BYTES: u64 = pelton_storage::READ_BUFFER_BYTES as u64;
 
 /// Lets reads grow with what the subscription has used, so that at most about half as much is wasted
 /// when it stops, seeks, or is so slow that other reads take its buffers.

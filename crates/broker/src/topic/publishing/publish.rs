@@ -13,7 +13,7 @@
 //! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
 use pelton_metrics::Counter;
-use pelton_storage::{Durability, Encoding, IdHash, Log, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, Encoding, IdHash, NewEntry, Refused, Ticket};
 
 use super::appends::Added;
 use super::receipts::{Append, ReceiptQueue};
@@ -468,13 +468,9 @@ impl Producers {
             && (producer.is_forwarder()
                 || producer.passes_quota(entry)
                 || entry.exemption == Exemption::Output)
+            && let Some(_loan) = cx.log.lend_margin()
         {
-            let retry = |cx: &mut Ctx, is_new: bool| {
-                is_new.then(|| self.publish_checked(id, entry, topics, subs, cx))
-            };
-            if let Some(handled) = Log::with_margin(cx, |cx| &mut cx.log, retry) {
-                return handled;
-            }
+            return self.publish_checked(id, entry, topics, subs, cx);
         }
         let producer = &mut self.by_port[id];
         let topic = &mut topics[producer.topic()];

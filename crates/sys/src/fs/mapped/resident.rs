@@ -4,10 +4,9 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::{MappedWords, Mapping, READ_WRITE};
-use crate::fs::memory::MEMORY_ALIGN;
+use pelton_rings::{HUGE_PAGE_BYTES, PAGE_BYTES};
 
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+use super::{MappedWords, Mapping, READ_WRITE};
 
 impl MappedWords {
     /// Maps `count` zeroed words that belong to no file, and touches each of their pages.
@@ -47,7 +46,7 @@ impl MappedWords {
         let words = NonNull::slice_from_raw_parts(address.cast(), count);
         let mapping = Arc::new(Mapping(words));
         let mut words = MappedWords { words, mapping };
-        for word in words.as_mut().iter_mut().step_by(MEMORY_ALIGN / 8) {
+        for word in words.as_mut().iter_mut().step_by(PAGE_BYTES / 8) {
             *word = std::hint::black_box(0);
         }
         Ok(words)

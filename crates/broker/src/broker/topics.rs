@@ -14,7 +14,7 @@ use crate::api::{
 };
 use crate::ids::Port;
 use crate::metadata::Change;
-use crate::topic::{Admit, Topic};
+use crate::topic::{Admit, Producers, Topic};
 
 impl Broker {
     /// Returns whether a topic of exactly this name exists or is being created.
@@ -383,40 +383,23 @@ impl Broker {
 
     /// Appends dead letters, first creating their topic and initial subscription if necessary.
     pub(super) fn receive_letters(&mut self, id: RequestId, mut letters: Box<Letters>) -> Response {
-        // The topic has closed while the rest of a group waited. A refusal would make the source send
-        // the letters again that are here already.
-        if letters.appended > 0
-            && let Some(topic) = self.topics.named(&letters.topic).map(|it| it.info())
-            && (self.producers.is_closed() || self.producers.has_closed(topic.durability))
-        {
-            letters.all.truncate(letters.appended);
-            return self.append_letters(id, topic.id, letters);
-        }
-        let refuse = |why| {
-            Err(RequestError::not_possible(
-                Resource::Topic,
-                &letters.topic,
-                why,
-            ))
-        };
-        if self.producers.is_closed() {
-            return refuse("is closed: the engine is shutting down");
-        }
-        let initial = &letters.initial_subscription;
-        check_name(Resource::Topic, &letters.topic)?;
-        check_name(Resource::Subscription, initial)?;
         let existing = self.topics.named(&letters.topic);
         let durability = existing.map_or(letters.durability, |topic| topic.info().durability);
-        if durability == Durability::NonPersistent {
-            return refuse("is non-persistent: it stores nothing");
-        }
-        if self.producers.has_closed(durability) {
-            return refuse("is closed: its shard is being handed over");
-        }
-        let (topic, mut record) = match existing {
-            Some(topic) if topic.find_sub(initial, &self.subs).is_some() => {
+        let checked = check_letters(&letters, durability, &self.producers);
+        let initial = &letters.initial_subscription;
+        if let Some(topic) = existing {
+            let is_ready = checked.is_ok() && topic.find_sub(initial, &self.subs).is_some();
+            // The rest of a group has waited, and is now refused or needs a metadata write, which can fail. An
+            // error would make the source send the letters again that are here already.
+            if !is_ready && letters.appended > 0 {
+                letters.all.truncate(letters.appended);
+            }
+            if is_ready || letters.appended > 0 {
                 return self.append_letters(id, topic.info().id, letters);
             }
+        }
+        checked?;
+        let (topic, mut record) = match existing {
             Some(topic) => (None, topic.record(self.options.shard, &self.subs)),
             None => {
                 let record = self.new_record(&letters.topic, durability);
@@ -443,7 +426,8 @@ impl Broker {
         mut letters: Box<Letters>,
     ) -> Response {
         let cx = &mut self.cx;
-        let mut must_wait = self.waiting_letters.has_any_for(topic);
+        let mut must_wait =
+            letters.appended < letters.all.len() && self.waiting_letters.has_any_for(topic);
         while let Some(letter) = letters.all.get(letters.appended).filter(|_| !must_wait) {
             let letter = (letter, letters.source.as_ref(), &[][..]);
             match self.topics.append_letter(topic, letter, &mut self.subs, cx) {
@@ -466,4 +450,31 @@ impl Broker {
         let reply = Reply::Letters(letters.appended);
         (self.commits).await_replacements(id, letters.durability, (topic, ticket), reply, cx)
     }
+}
+
+/// Checks that a topic with this durability can take the letters.
+fn check_letters(
+    letters: &Letters,
+    durability: Durability,
+    producers: &Producers,
+) -> Result<(), RequestError> {
+    let refuse = |why| {
+        Err(RequestError::not_possible(
+            Resource::Topic,
+            &letters.topic,
+            why,
+        ))
+    };
+    if producers.is_closed() {
+        return refuse("is closed: the engine is shutting down");
+    }
+    check_name(Resource::Topic, &letters.topic)?;
+    check_name(Resource::Subscription, &letters.initial_subscription)?;
+    if durability == Durability::NonPersistent {
+        return refuse("is non-persistent: it stores nothing");
+    }
+    if producers.has_closed(durability) {
+        return refuse("is closed: its shard is being handed over");
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@ use pelton_storage::{Durability, Encoding};
 use super::world::World;
 use crate::{
     Event, Handled, Letter, Letters, NamedOp, Publish, Reply, Request, ShardOp, SubscriptionOp,
-    push_property,
+    TopicId, TopicOp, push_property,
 };
 
 /// Returns a letter whose body has `bytes`.
@@ -217,4 +217,31 @@ fn a_shutdown_confirms_the_part_of_a_waiting_group_that_is_appended() {
         "{:?}",
         world.replies
     );
+}
+
+#[test]
+fn a_group_whose_topic_changes_while_it_waits_confirms_its_appended_part() {
+    let changes: [fn(TopicId) -> Request; 2] = [
+        |it| Request::Topic(it, TopicOp::Terminate),
+        |it| Request::Subscription(it, "other".to_owned(), SubscriptionOp::Delete),
+    ];
+    for change in changes {
+        let mut world = World::with(Durability::Synced);
+        world.config.capped = true;
+        world.attach(0);
+        world.ask(dead_letters("t", "other", &[1])).unwrap();
+        flood(&mut world);
+        world.begin(dead_letters("t", "other", &[1, 20_000, 2]));
+        world.begin(change(world.topic));
+        world.run_until_idle();
+        world.disk.let_go(true);
+        world.run_until_idle();
+        world.pass_ns(1_000_000);
+        let is_confirmed = |it: &_| matches!(it, Ok(Reply::Letters(1)));
+        let replies = &world.replies;
+        assert!(
+            replies.len() == 2 && replies.iter().any(is_confirmed),
+            "{replies:?}"
+        );
+    }
 }

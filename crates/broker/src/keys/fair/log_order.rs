@@ -51,6 +51,15 @@ impl KeyQueues {
         self.log_order[pool].push(entry_of(turn));
     }
 
+    /// Returns the memory of the orders in which a key waits. The others have only outdated entries, which no
+    /// read would remove, so they must not keep new jobs from being queued.
+    #[inline]
+    pub(super) fn log_order_bytes(&self) -> u64 {
+        let orders = (0..).zip(&self.log_order);
+        let used = orders.filter(|&(pool, _)| self.len_of(Line::Reading(pool)) > 0);
+        used.map(|(_, it)| size_of_val(it.as_slice()) as u64).sum()
+    }
+
     /// Returns whether a key is still in a pool's [`Line::Reading`].
     #[inline]
     pub(crate) fn awaits_disk(&self, id: KeyId, pool: usize) -> bool {

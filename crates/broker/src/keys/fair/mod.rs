@@ -516,6 +516,7 @@ impl KeyQueues {
             (self.keys.len()).saturating_sub(self.active.len() as u64 + self.keys_backing_off);
         self.queued * ORDINAL_BYTES
             + keys * self.key_bytes()
+            + self.log_order_bytes()
             + self.rates.as_ref().map_or(0, |it| it.resting().bytes())
     }
 

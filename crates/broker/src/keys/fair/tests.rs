@@ -149,6 +149,18 @@ proptest! {
 }
 
 #[test]
+fn the_order_of_the_log_counts_while_a_key_waits_for_the_disk() {
+    let mut queues = open(1, None);
+    queues.push(0, 7);
+    let (bytes, turn) = (queues.bytes(), queues.turn(RING, 0).unwrap());
+    queues.await_disk(turn, 0);
+    assert_eq!(queues.bytes(), bytes + 16);
+    queues.start(turn, OFFERED);
+    queues.release(0, 1);
+    assert_eq!(queues.bytes(), 0);
+}
+
+#[test]
 fn a_key_is_kept_until_its_bucket_is_full() {
     let mut queues = open(5, Some(DispatchRate::messages_per_second(2)));
     for ordinal in 0..2 {

@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
-use pelton_ordered::OrderedMap;
 use pelton_storage::{Attempts, Position, Running};
 
 use super::errors::LastErrors;
 use super::records::{Due, Record, Records};
-use super::rejected::RejectedPart;
+use super::rejected::{RejectedPart, RejectedParts};
 use super::timers::Timers;
 use crate::api::{Limits, Now, Reason, Why};
 use crate::dead_letter::DeadReason;
@@ -42,7 +41,7 @@ pub(crate) struct Redeliveries {
     /// Present once an entry has had a delay.
     timers: Option<Box<Timers>>,
     /// Present while a batch has one. That batch also has a history.
-    rejected: Option<Box<OrderedMap<u64, RejectedPart>>>,
+    rejected: Option<Box<RejectedParts>>,
 }
 
 impl Redeliveries {
@@ -62,9 +61,11 @@ impl Redeliveries {
         self.records.len()
     }
 
-    /// Returns the memory of the histories and their timers, without the errors.
+    /// Returns the memory of the histories, their timers and their rejected messages, without the errors.
     pub(crate) fn bytes(&self) -> u64 {
-        self.records.bytes() + self.timers.as_ref().map_or(0, |it| it.bytes())
+        self.records.bytes()
+            + self.timers.as_ref().map_or(0, |it| it.bytes())
+            + self.rejected.as_ref().map_or(0, |it| it.bytes())
     }
 
     pub(super) fn attempts(&self, ordinal: u64) -> Attempts {
@@ -258,8 +259,10 @@ impl Redeliveries {
 impl Redeliveries {
     pub(super) fn reject_message(&mut self, ordinal: u64, index: u32, batch_messages: u32) {
         self.track(ordinal);
-        let part = self.rejected.get_or_insert_default().entry(ordinal);
-        (part.or_insert_with(|| RejectedPart::new(batch_messages))).add(index);
+        let parts = self.rejected.get_or_insert_default();
+        let mut part = (parts.remove(ordinal)).unwrap_or_else(|| RejectedPart::new(batch_messages));
+        part.add(index);
+        parts.insert(ordinal, part);
     }
 
     /// Must be called when an entry returns, before that attempt is counted. Returns whether it has rejected
@@ -294,11 +297,11 @@ impl Redeliveries {
     }
 
     fn part(&self, ordinal: u64) -> Option<&RejectedPart> {
-        self.rejected.as_ref()?.get(&ordinal)
+        self.rejected.as_ref()?.get(ordinal)
     }
 
     fn take_part(&mut self, ordinal: u64) -> Option<RejectedPart> {
-        let part = self.rejected.as_mut()?.remove(&ordinal);
+        let part = self.rejected.as_mut()?.remove(ordinal);
         self.rejected.take_if(|it| it.is_empty());
         part
     }
@@ -533,6 +536,17 @@ mod tests {
             (state.attempts(7).nacks, state.next_due_ns()),
             (2, Some(2_000_005))
         );
+    }
+
+    #[test]
+    fn rejected_messages_count_until_their_batch_is_forgotten() {
+        let mut state = Redeliveries::default();
+        state.reject_message(7, 0, 8_000);
+        let bytes = state.bytes();
+        state.reject_message(7, 1, 8_000);
+        assert!(bytes > 1_000 && state.bytes() == bytes, "{bytes}");
+        state.forget(7);
+        assert_eq!(state.bytes(), state.records.bytes());
     }
 
     #[test]

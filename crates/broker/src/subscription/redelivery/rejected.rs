@@ -5,7 +5,42 @@
 //! stored and they are acked. A copy that fails is not repeated, because a full dead-letter topic would then
 //! stop the subscription. In that case, as after a restart, the messages come again with the others.
 
+use pelton_ordered::OrderedMap;
+
 use crate::api::AckSet;
+
+/// The parts of a subscription, by the ordinals of their batches.
+#[derive(Debug, Default)]
+pub(super) struct RejectedParts {
+    by_ordinal: OrderedMap<u64, RejectedPart>,
+    bytes: u64,
+}
+
+impl RejectedParts {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_ordinal.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn get(&self, ordinal: u64) -> Option<&RejectedPart> {
+        self.by_ordinal.get(&ordinal)
+    }
+
+    /// The batch must not have a part.
+    pub(super) fn insert(&mut self, ordinal: u64, part: RejectedPart) {
+        self.bytes += part.bytes();
+        self.by_ordinal.insert(ordinal, part);
+    }
+
+    pub(super) fn remove(&mut self, ordinal: u64) -> Option<RejectedPart> {
+        let part = self.by_ordinal.remove(&ordinal)?;
+        self.bytes -= part.bytes();
+        Some(part)
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct RejectedPart {
@@ -23,6 +58,11 @@ impl RejectedPart {
             others: AckSet::full(batch_messages),
             counts: None,
         }
+    }
+
+    /// Estimates its memory in a map whose nodes are half full.
+    fn bytes(&self) -> u64 {
+        2 * size_of::<(u64, RejectedPart)>() as u64 + u64::from(self.batch_messages / 8)
     }
 
     /// Adds a message, unless it is too late for the letter.

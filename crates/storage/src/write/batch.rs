@@ -9,7 +9,9 @@ use crate::format::builder::{
     ACKED_SECTION_BYTES, BlockBuilder, CursorKey, push_acked_section, push_cursor_section,
     push_sequences_section, push_trimmed_section,
 };
+use crate::format::entry::ENTRY_HEADER_BYTES;
 use crate::format::ids::SentId;
+use crate::format::run::FOLLOWER_HEADER_BYTES;
 use crate::format::{
     BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES, put_u32, section,
 };
@@ -157,6 +159,16 @@ impl Batch {
 
     pub(super) fn is_empty(&self) -> bool {
         !self.has_entries() && !self.has_records()
+    }
+
+    /// Returns the most of [`Batch::encoded_bytes`] that shared headers can save.
+    #[inline]
+    pub(super) fn shared_bytes_max(&self) -> usize {
+        let followers = self
+            .groups
+            .iter()
+            .map(|it| it.count.saturating_sub(1) as usize);
+        followers.sum::<usize>() * (ENTRY_HEADER_BYTES - FOLLOWER_HEADER_BYTES)
     }
 
     /// Returns the size of the block without padding or a checkpoint part.

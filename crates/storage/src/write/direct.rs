@@ -86,8 +86,13 @@ impl DirectWriter {
         })
     }
 
-    /// Adds the block that `encode` writes into a buffer of `len` bytes.
-    pub(super) fn stage(&mut self, len: usize, encode: impl FnOnce(&mut [u8]) -> PendingBlock) {
+    /// Adds the block that `encode` writes into a buffer of `len` bytes. It takes at least `least` of them.
+    pub(super) fn stage(
+        &mut self,
+        len: usize,
+        least: usize,
+        encode: impl FnOnce(&mut [u8]) -> PendingBlock,
+    ) {
         let from = self.buffer.len();
         if self.staged.is_empty() {
             self.buffer = match len > self.bytes_max {
@@ -100,7 +105,7 @@ impl DirectWriter {
         // The device has read these cache lines since their last use. Claiming them in bulk is
         // faster than letting each entry's checksum wait for its own. The copy of a large entry does that itself.
         if len <= self.block_bytes {
-            space.fill(0);
+            space[..least].fill(0);
         }
         let block = encode(space);
         self.buffer.set_len(from + block.bytes);
@@ -126,9 +131,11 @@ impl DirectWriter {
     }
 
     pub(super) fn recycle(&mut self, buffer: PageBuf) {
-        for huge in self.supply.poll() {
-            self.huge_buffers += 1;
-            self.keep(huge);
+        if self.supply.ordered_bytes() > 0 {
+            for huge in self.supply.poll() {
+                self.huge_buffers += 1;
+                self.keep(huge);
+            }
         }
         let len = buffer.len();
         if buffer.capacity() > self.bytes_max {
@@ -142,10 +149,14 @@ impl DirectWriter {
 
     /// Adds a spare. Those with huge pages are used first, and displace the others.
     fn keep(&mut self, buffer: PageBuf) {
-        self.spare.push(buffer);
-        self.spare.sort_by_key(PageBuf::is_huge);
         let small = self.spare.partition_point(|it| !it.is_huge());
-        (self.spare).drain(..small.saturating_sub(SPARES_MAX - self.huge_buffers));
+        let small_max = SPARES_MAX - self.huge_buffers;
+        if buffer.is_huge() {
+            self.spare.drain(..small.saturating_sub(small_max));
+            self.spare.push(buffer);
+        } else if small < small_max {
+            self.spare.insert(small, buffer);
+        }
     }
 }
 

@@ -826,6 +826,7 @@ impl Writer {
             self.chain.last_block().close();
         }
         let len = pages(bytes + self.part.len()) * PAGE_BYTES;
+        let least = pages(bytes - batch.shared_bytes_max()) * PAGE_BYTES;
         let uses_page_cache = io.uses_page_cache;
         let encode = |buffer: &mut [u8]| {
             let mut block = (self.chain).append(buffer, batch, &self.part, acks_due_ns, topics, io);
@@ -841,7 +842,7 @@ impl Writer {
             let block = encode(buffer.as_mut_slice());
             self.buffered.start(block, buffer, size.entries > 1);
         } else {
-            self.direct.stage(len, encode);
+            self.direct.stage(len, least, encode);
         }
     }
 

@@ -66,7 +66,7 @@ impl Writer {
                 let buffer = self.buffered.copy(piece);
                 self.buffered.start(block, buffer, false);
             } else {
-                self.direct.stage(piece.len(), |buffer| {
+                self.direct.stage(piece.len(), 0, |buffer| {
                     buffer.copy_from_slice(piece);
                     block
                 });

@@ -5,7 +5,7 @@
 //! | Method | For |
 //! |---|---|
 //! | `publish` | A plain entry, on a topic without conditions or a shared tail |
-//! | `publish_shared` | A plain entry, on a topic with a shared tail |
+//! | `publish_shared` | A plain entry, on a topic with a shared tail or with a body that the log may keep |
 //! | `publish_checked` | All others |
 //!
 //! Each ends in one of two results. The entry is *taken*, and gets a receipt that says whether it
@@ -151,17 +151,21 @@ impl Producers {
         if !has_valid_count(entry) || topic.gate.needs_checks || is_special {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
-        if topic.tail.is_some() {
+        if topic.tail.is_some() || entry.shared.is_some() {
             return self.publish_shared(id, entry, topics, subs, cx);
         }
-        let new = new_entry(entry, producer, cx.now.wall_ms);
+        // The constant leaves the adoption of a body out of the inlined append.
+        let new = NewEntry {
+            shared: None,
+            ..new_entry(entry, producer, cx.now.wall_ms)
+        };
         match self.append(id, entry.sequence, (&new, None), topic, subs, cx) {
             Ok(()) => Handled::Taken,
             Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
         }
     }
 
-    /// Publishes a plain entry to a topic that has a shared tail, open or not.
+    /// Publishes a plain entry to a topic that has a shared tail, open or not, or one with a [shared](Publish::shared) body.
     #[inline(never)]
     fn publish_shared(
         &mut self,

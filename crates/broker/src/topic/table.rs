@@ -4,7 +4,7 @@ use std::ops::{Bound, Index, IndexMut};
 use std::sync::Arc;
 
 use pelton_ordered::OrderedMap;
-use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
+use pelton_storage::{Durability, Log, TailSize, TopicKey, TopicSlot};
 
 use super::Topic;
 use super::backlog::retention::Trimmer;
@@ -218,10 +218,19 @@ impl Topics {
         self.trimmer.trim(&mut self.by_id[id], subs, cx);
     }
 
-    /// Closes the shared tails, which frees their spare blocks. One that lives within its reserve stays open.
-    pub(super) fn close_tails(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    /// Closes the shared tails, which frees their spare blocks. One that lives within its reserve stays open, and
+    /// so does one with a stream whose topic holds less than `stream_bytes`.
+    pub(super) fn close_tails(
+        &mut self,
+        stream_bytes: u64,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         for id in Vec::from_iter(cx.scheduler.tails.open.iter().copied()) {
-            if !self[id].is_within_reserve(subs, &cx.log) {
+            let slot = self[id].info.slot;
+            let keeps_up = cx.log.memory_bytes_of(slot) < stream_bytes
+                && cx.log.tail_size(slot, cx.now.mono_ns) == TailSize::Grown;
+            if !keeps_up && !self[id].is_within_reserve(subs, &cx.log) {
                 self[id].close_tail_for(SendFallback::Memory, subs, cx);
             }
         }

@@ -8,7 +8,7 @@ use pelton::diagnostics::ReceiveFallback::{Expiry, KeyedPool, Limit};
 use pelton::diagnostics::{ReceiveFallback, SendFallback};
 use pelton::policy::DispatchRate;
 use pelton::stats::EngineMetrics;
-use pelton::{Consumer, Delivery, Message, Policy, SeekTo, SharedConsumer};
+use pelton::{Consumer, Delivery, Engine, Message, Policy, SeekTo, SharedConsumer, Verdict};
 
 use crate::fixture::{Fixture, letters};
 use crate::shared_tail::{append, open_tail, take_leased};
@@ -65,6 +65,40 @@ fn a_topic_is_reported_as_fast_while_its_messages_need_no_turn() {
     assert!(page.contains("\npelton_topic_fast_path{topic=\"t\",fallback=\"none\"} 1\n"));
     let labels = "topic=\"t\",subscription=\"s\",fallback=\"none\"";
     assert!(page.contains(&format!("\npelton_subscription_fast_path{{{labels}}} 1\n")));
+}
+
+#[test]
+fn a_stream_stays_fast_beside_a_topic_that_waits_for_memory() {
+    let mut fixture = Fixture::open(Engine::simulated(1).memory_backlog_bytes(64 << 20), Memory);
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    let (full, _) = fixture.destination("full", Memory);
+    let mut waiting = fixture.driver.run_until(full.producer().begin()).unwrap();
+    let step = Duration::from_micros(100);
+    let last = loop {
+        let receipt = waiting.try_send(&[0; 60_000][..]).unwrap();
+        fixture.driver.run_for(step);
+        if receipt.try_get().is_none() {
+            break receipt;
+        }
+    };
+    // Returns how many of 100 sends have needed no turn.
+    let mut burst = || {
+        let mut send = |_: &u32| {
+            fixture
+                .producer
+                .try_send(&[0; 64][..])
+                .unwrap()
+                .try_get()
+                .is_some()
+        };
+        let direct = (0..100).filter(&mut send).count();
+        fixture.driver.run_for(step);
+        assert_eq!(consumer.try_for_each(100, |_| Verdict::Ack).unwrap(), 100);
+        direct
+    };
+    let direct = Vec::from_iter((0..100).map(|_| burst()));
+    assert_eq!(direct[50..], [100; 50], "{direct:?}");
+    assert!(last.try_get().is_none());
 }
 
 #[test]

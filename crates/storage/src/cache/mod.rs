@@ -316,12 +316,14 @@ impl Cache {
     }
 
     /// Returns a block for a shared tail, unless memory is short. It counts in the backlog at once,
-    /// because an append to it cannot be refused.
-    pub(crate) fn take_spare(&mut self, class: u8, origin: Origin) -> Option<Spare> {
+    /// because an append to it cannot be refused. Its topic has `held` of that, including its other spares.
+    pub(crate) fn take_spare(&mut self, class: u8, origin: Origin, held: u64) -> Option<Spare> {
         let bytes = shared_charge(class);
         let lent = self.pool.lent_memory_bytes();
         let is_in_share = self.spare_bytes + lent + bytes <= self.backlog_max.spares();
-        (is_in_share && self.backlog_has_room(bytes)).then(|| {
+        // Only an entry may exceed the limit, which a topic that holds nothing could.
+        let has_room = self.backlog_has_room(bytes) || self.backlog_admits(held.max(1), bytes);
+        (is_in_share && has_room).then(|| {
             self.backlog_bytes += bytes;
             self.spare_bytes += bytes;
             let entries = self.pool.take_shared(class, origin);

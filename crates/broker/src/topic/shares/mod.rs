@@ -151,12 +151,23 @@ impl Topics {
             self.shares.lossy_credit = left;
             return Verdict::Passes;
         }
-        self.close_tails(subs, cx);
+        let needs_census =
+            |cx: &Ctx| !cx.scheduler.share_holders.is_empty() || origin.is_follow_up();
+        // A topic with a long backlog waits for its own acks. The spare blocks of the streams beside it would gain
+        // it little, and one of those may be the stage that drains it.
+        let reserve = cx.log.backlog_max().reserve();
+        let is_long = cx.log.memory_bytes_of(self[id].info.slot) > reserve;
+        let stream_bytes = if is_long && !needs_census(cx) {
+            reserve / 4
+        } else {
+            0
+        };
+        self.close_tails(stream_bytes, subs, cx);
         self.reclaim_memory(subs, cx);
         self.request_sweeps(id, subs, cx);
         let has_share = |topic: &Topic| topic.has_share(subs);
         (cx.scheduler.share_holders).retain(|&id| self.get(id).is_some_and(has_share));
-        if cx.scheduler.share_holders.is_empty() && !origin.is_follow_up() {
+        if !needs_census(cx) {
             return Verdict::Waits(Room::Memory);
         }
 

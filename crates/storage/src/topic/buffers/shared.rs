@@ -11,7 +11,7 @@ use pelton_rings::{Found, Mark};
 use super::Buffers;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::mapped;
-use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
+use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for, shared_charge};
 use crate::cache::record::{Credit, Origin, id_of, label_of, set_first};
 use crate::cache::{Cache, FrozenBuf, Spare};
 use crate::entry::TopicSlot;
@@ -250,7 +250,8 @@ impl OpenTail {
         }
     }
 
-    fn new_block(&self, cache: &mut Cache) -> Option<Spare> {
+    /// `charged` is what the entries of the topic take of the backlog.
+    fn new_block(&self, charged: u64, cache: &mut Cache) -> Option<Spare> {
         let mut origin = Origin {
             keeper_budget: (self.owner.is_none()).then(|| Arc::clone(cache.keeper_budget())),
             ..self.next_origin()
@@ -263,7 +264,10 @@ impl OpenTail {
                 cache.take_mapped(self.class, origin, owner)
             }
             None if self.shared.has_watermark() => Some(cache.take_pinned(self.class, origin)),
-            None => cache.take_spare(self.class, origin),
+            None => {
+                let spares = self.spares.len() as u64 * shared_charge(self.class);
+                cache.take_spare(self.class, origin, charged + spares)
+            }
         }
     }
 
@@ -341,7 +345,10 @@ impl Buffers {
             slot,
         };
         tail.grow_into_reserve(opening.room_bytes, cache);
-        let Some(block) = tail.reserved_block(cache).or_else(|| tail.new_block(cache)) else {
+        let Some(block) = tail
+            .reserved_block(cache)
+            .or_else(|| tail.new_block(self.charged, cache))
+        else {
             return false;
         };
         cache.count_tails(1, shared.has_watermark());
@@ -479,7 +486,7 @@ impl Buffers {
         }
         let most = tail.spares_max(cache);
         tail.add_spares(current, &mut room_bytes, |it| {
-            (it.spares.len() < most).then(|| it.new_block(cache))?
+            (it.spares.len() < most).then(|| it.new_block(self.charged, cache))?
         });
         tail.has_skipped = false;
         !tail.spares.is_empty()

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 use pelton_rings::{OnceBox, Queue};
 
-use crate::sync::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 /// The number of unread notices of removals at which the consumer is made to read them. Until then it needs
 /// them only after a rewind or when it closes.
@@ -17,10 +17,14 @@ pub(crate) const UNREAD_MAX: usize = 256;
 /// The value of `awaited` from a consumer's demand until the shard has heard of it.
 const DEMANDED: u64 = u64::MAX;
 
+const NOTICE: u8 = 1;
+const DEADLINES: u8 = 2;
+
 /// The notices of one attachment. A seek replaces them.
 #[derive(Debug, Default)]
 pub struct Notices {
-    attention: AtomicBool,
+    /// The reasons for attention: [`NOTICE`] and [`DEADLINES`].
+    attention: AtomicU8,
     /// One more than the messages that the consumer must receive before it asks for more, or 0, or
     /// [`DEMANDED`].
     awaited: AtomicU64,
@@ -121,18 +125,34 @@ impl Notices {
     #[inline(always)]
     #[must_use]
     pub fn needs_attention(&self) -> bool {
-        self.attention.load(Ordering::Acquire)
+        self.attention.load(Ordering::Acquire) != 0
+    }
+
+    /// Like [`Notices::needs_attention`], apart from [deadlines](Notices::set_checks_deadlines).
+    #[inline(always)]
+    #[must_use]
+    pub fn has_notice(&self) -> bool {
+        self.attention.load(Ordering::Acquire) & NOTICE != 0
+    }
+
+    /// Sets whether the consumer needs attention for deadlines, whatever else raises or clears the flag. Only the
+    /// consumer may call it.
+    #[inline]
+    pub fn set_checks_deadlines(&self, checks: bool) {
+        if (self.attention.load(Ordering::Relaxed) & DEADLINES != 0) != checks {
+            self.attention.fetch_xor(DEADLINES, Ordering::AcqRel);
+        }
     }
 
     /// Sets the attention flag. It must follow the change that it announces.
     pub fn raise_attention(&self) {
-        self.attention.swap(true, Ordering::AcqRel);
+        self.attention.fetch_or(NOTICE, Ordering::AcqRel);
     }
 
     /// Clears the attention flag. The consumer reads its notices afterwards, so it either sees a
     /// concurrent change or finds the flag set again.
     pub fn clear_attention(&self) {
-        self.attention.swap(false, Ordering::AcqRel);
+        self.attention.fetch_and(!NOTICE, Ordering::AcqRel);
     }
 
     /// Requests a notification once the consumer has received `delivered` messages and wants another.

@@ -31,4 +31,6 @@ pub(crate) use pelton_shard::rings::{
     Announced, AtomicArc, Lender, Loan, OnceBox, Passage, Place, Queue, Replied, ReplyState,
     WaitEntry, WaitHost, WaitList, Watermark,
 };
-pub(crate) use pelton_shard::{Flag, Owners, PerThread, delete_topics, nanos, partition};
+pub(crate) use pelton_shard::{
+    Flag, Owners, PerThread, WallClock, delete_topics, nanos, partition,
+};

@@ -87,6 +87,7 @@ pub use stats::{
 pub use trace::{StallTraces, Trace};
 pub use turn::Work;
 pub use volume::{Done, LetterRoute, Replica, Table, Volume, wait_for};
+pub use wall_clock::WallClock;
 
 // Re-exported so that the library and the server need not depend on these crates directly.
 pub use pelton_balance as balance;

@@ -1,4 +1,4 @@
-//! Wall-clock time without a second clock read per turn or send.
+//! Wall-clock time without a second clock read per turn, send or receive.
 
 use pelton_broker::Now;
 use pelton_broker::storage::ClockStep;
@@ -10,14 +10,16 @@ const SETTLE_NS: u64 = 5 * REFRESH_INTERVAL_NS;
 
 /// The last reading of the wall clock, extrapolated with the monotonic clock.
 #[derive(Debug)]
-pub(crate) struct WallClock {
+pub struct WallClock {
     /// The monotonic time at which the millisecond `wall_ms` began, so that estimates do not lag.
     read_at_ns: u64,
     wall_ms: u64,
 }
 
 impl WallClock {
-    pub(crate) fn new(clock: &Clock) -> WallClock {
+    /// Takes the first reading.
+    #[must_use]
+    pub fn new(clock: &Clock) -> WallClock {
         WallClock::read(clock.now_ns(), clock)
     }
 
@@ -31,7 +33,7 @@ impl WallClock {
 
     /// Returns the Unix time in milliseconds at the monotonic time `mono_ns`, which is now.
     #[inline(always)]
-    pub(crate) fn now_ms(&mut self, mono_ns: u64, clock: &Clock) -> u64 {
+    pub fn now_ms(&mut self, mono_ns: u64, clock: &Clock) -> u64 {
         (self.estimate_ms(mono_ns)).unwrap_or_else(|| self.refresh(mono_ns, clock))
     }
 

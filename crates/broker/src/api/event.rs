@@ -468,6 +468,7 @@ impl Run {
     /// Returns the Unix millisecond from which an entry is late on a topic with this maximum delivery
     /// lag, or `u64::MAX`.
     #[must_use]
+    #[inline(always)]
     pub fn deadline_ms(entry: &pelton_storage::EntryMeta, max_lag_ms: u64) -> u64 {
         let due_ms = entry.publish_ms.max(entry.deliver_at_ms);
         pelton_flow::expires_ms(due_ms, max_lag_ms, entry.deadline_ms)

@@ -2,6 +2,7 @@
 
 pub(super) mod by_message;
 pub(super) mod convert;
+mod deadlines;
 mod each;
 pub(super) mod follower;
 pub(super) mod key_check;

@@ -5,6 +5,7 @@
 //! while memory is short, and holds back all entries after a stop. A receive comes here only while the
 //! attention flag of the consumer's notices is set, so none of this costs other consumers anything.
 
+use super::deadlines::Deadlines;
 use crate::Durability;
 use crate::consumer::deliveries::held::Held;
 use crate::consumer::{Consumer, Delivery, Next};
@@ -40,10 +41,8 @@ pub(in crate::consumer) struct Screen {
     /// The number of messages that had been received at the last [`Settlement::AskIfDrained`]. It
     /// keeps a consumer that polls from asking the same question again.
     asked_at: Option<u64>,
-    /// Deadlines are checked until this many messages have been received.
-    deadlines_end: u64,
-    /// The topic's maximum delivery lag for those, or 0.
-    max_lag_ms: u64,
+    /// Present once a run has had a deadline.
+    pub(super) deadlines: Option<Box<Deadlines>>,
 }
 
 impl Screen {
@@ -89,43 +88,23 @@ impl Screen {
 }
 
 impl Consumer {
-    /// Sends the receives of the current run, which is new, to the slow path if an entry has a deadline.
-    /// Returns whether it does.
-    #[inline(always)]
-    pub(super) fn watch_deadlines(&mut self) -> bool {
-        let max_lag_ms = self.current.as_ref().and_then(|it| it.max_lag_ms);
-        max_lag_ms.is_some_and(|it| self.find_deadline(it))
-    }
-
-    #[cold]
+    /// Finds the next entry while the attention flag is set. If that is only for
+    /// [deadlines](super::deadlines), most entries need no screening.
     #[inline(never)]
-    fn find_deadline(&mut self, max_lag_ms: u64) -> bool {
-        let has_one = |run: &&Run| run.before_deadline(max_lag_ms) < run.count;
-        let Some(run) = self.current.as_ref().filter(has_one) else {
-            return false;
-        };
-        let end = self.handle.granter().received_total() + u64::from(run.messages);
-        (self.screen.deadlines_end, self.screen.max_lag_ms) = (end, max_lag_ms);
-        self.handle.notices().raise_attention();
-        true
-    }
-
-    /// Returns whether the entry that is `next` is past its deadline.
-    fn is_late(&self, next: Next) -> bool {
-        if self.handle.granter().received_total() >= self.screen.deadlines_end {
-            return false;
+    pub(super) fn next_attended(&mut self) -> Option<Next> {
+        if !self.handle.notices().has_notice() {
+            let next = self.next_queued::<false>();
+            // Popping a run or a reset can bring a notice.
+            if !self.handle.notices().has_notice()
+                && next.is_none_or(|it| it == Next::Run && self.is_well_in_time())
+            {
+                return next;
+            }
         }
-        let meta = match (next, &self.current) {
-            (Next::Run, Some(run)) => Some(run.block.meta(run.first_slot + self.taken)),
-            _ => self.converter.next_meta(),
-        };
-        meta.is_some_and(|it| {
-            Run::deadline_ms(&it, self.screen.max_lag_ms) <= self.topic.engine.clock.wall_ms()
-        })
+        self.next_screened()
     }
 
-    /// Finds the next entry while the attention flag is set, and discards those that the
-    /// application must not receive.
+    /// Finds the next entry, and discards those that the application must not receive.
     ///
     /// The consumer's queue holds entries that were dispatched some time ago. Since then, a rewind
     /// may have made them stale, a cancellation may have removed one, or a lossy subscription may
@@ -137,7 +116,7 @@ impl Consumer {
     /// has to come here too.
     #[cold]
     #[inline(never)]
-    pub(super) fn next_screened(&mut self) -> Option<Next> {
+    fn next_screened(&mut self) -> Option<Next> {
         let timer = self.handle.granter().timings().job_timer();
         if timer.is_some() {
             self.acker.end_job(|_| true, JobEnd::NextReceive);
@@ -201,7 +180,7 @@ impl Consumer {
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
         // missed messages are yet to be reported, an exemption is being counted down, entries are
-        // to be copied, a cancelled entry or one with a deadline may be queued, or jobs are timed.
+        // to be copied, a cancelled entry may be queued, or jobs are timed.
         let (screen, notices) = (&mut self.screen, self.handle.notices());
         let timer = self.handle.granter().timings().job_timer();
         let is_needed = awaits_rewind
@@ -209,8 +188,7 @@ impl Consumer {
             || notices.awaits_demand()
             || screen.unreported > 0
             || screen.spared > 0
-            || self.handle.granter().received_total() < screen.deadlines_end
-            || (!notices.needs_attention() && timer.is_some_and(JobTimer::is_armed))
+            || (!notices.has_notice() && timer.is_some_and(JobTimer::is_armed))
             || notices.wants_copy(self.handle.granter().received_total())
             || (screen.removals()).has_cancelled_from(self.handle.granter().received_total());
         if is_needed {

@@ -125,7 +125,8 @@ impl Consumer {
         let Some(run) = self.current.as_ref().filter(is_single) else {
             return false;
         };
-        if self.converter.is_idle() {
+        // With deadlines every receive comes here, and the run is counted only once.
+        if self.converter.is_idle() && self.singles_end <= self.taken {
             let slots = run.first_slot + self.taken..run.first_slot + run.count;
             self.singles_end = self.taken + run.block.count_native(slots);
         }
@@ -181,7 +182,10 @@ impl Consumer {
     #[inline(always)]
     pub(in crate::consumer) fn next(&mut self) -> Option<Next> {
         match self.handle.notices().needs_attention() {
-            true => self.next_screened(),
+            true => {
+                std::hint::cold_path();
+                self.next_attended()
+            }
             false => self.next_queued::<true>(),
         }
     }
@@ -208,7 +212,7 @@ impl Consumer {
             } else if self.take_leased() {
                 // The run was finished, and the shared tail had more. Those entries come before
                 // anything in the ring.
-                if !self.watch_deadlines() {
+                if !self.watch_deadlines() || !MAY_SCREEN {
                     return Some(Next::Run);
                 }
             } else if self.handle.is_empty() {
@@ -224,7 +228,10 @@ impl Consumer {
         // Popping can set the attention flag: a run may have deadlines or missed messages, and a reset brings
         // new notices. The entry that was just found must then be screened too.
         match MAY_SCREEN && self.handle.notices().needs_attention() {
-            true => self.next_screened(),
+            true => {
+                std::hint::cold_path();
+                self.next_attended()
+            }
             false => next,
         }
     }

@@ -7,7 +7,7 @@ use pelton::Durability::{Memory, Synced};
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::diagnostics::Why;
 use pelton::error::ErrorKind;
-use pelton::{InitialPosition, Message, Policy, Verdict};
+use pelton::{Consumer, InitialPosition, Message, Policy, Verdict};
 use pelton_shard::broker::update;
 
 use super::retries::letter;
@@ -177,6 +177,59 @@ fn a_prefetched_message_is_not_received_after_its_deadline() {
                 (stats.deadline_dropped_messages, stats.backlog_messages),
                 (100, 0)
             );
+        }
+    }
+}
+
+#[test]
+fn every_way_to_receive_skips_what_has_become_late_during_the_last_message() {
+    type Receive = fn(&mut Consumer, &mut dyn FnMut(&[u8]));
+    let ways: [Receive; 3] = [
+        |from, handle| {
+            while let Some(message) = from.try_recv_message().unwrap() {
+                handle(message.payload());
+                message.ack();
+            }
+        },
+        |from, handle| {
+            while let Some(delivery) = from.try_recv().unwrap() {
+                delivery.messages().for_each(|it| handle(it.payload));
+                delivery.ack();
+            }
+        },
+        |from, handle| {
+            let handled = from.try_for_each(100, |entry| {
+                entry.messages().for_each(|it| handle(it.payload));
+                Verdict::Ack
+            });
+            handled.unwrap();
+        },
+    ];
+    let step = Duration::from_millis(10);
+    for (receive, durability) in ways.into_iter().flat_map(|it| [(it, Memory), (it, Synced)]) {
+        let mut f = Fixture::new(durability);
+        let mut consumer = f.consumer(Exclusive);
+        // A run without deadlines lies between two that have some.
+        for (steps, expected) in [
+            ([1, 1, 2, 2], "ac"),
+            ([0; 4], "abcd"),
+            ([9, 0, 2, 3], "abd"),
+        ] {
+            let (now_ms, mut received) = (f.engine.clock().wall_ms() + 1_000, Vec::new());
+            for (letter, steps) in ["a", "b", "c", "d"].into_iter().zip(steps) {
+                let deadline_ms = if steps == 0 { 0 } else { now_ms + 10 * steps };
+                let receipt = f
+                    .producer
+                    .send_message(Message::from(letter).deadline_ms(deadline_ms));
+                f.driver.run_until(receipt.unwrap()).unwrap();
+            }
+            let left_ms = now_ms - f.engine.clock().wall_ms();
+            f.driver.run_for(Duration::from_millis(left_ms));
+            receive(&mut consumer, &mut |payload| {
+                received.extend_from_slice(payload);
+                f.driver.run_for(step);
+            });
+            assert_eq!(received, expected.as_bytes(), "{durability:?}");
         }
     }
 }

@@ -148,9 +148,8 @@ fallbacks! {
         Sends = "sends"
             "the topic's sends go through the shard",
         Consumer = "consumer"
-            "the subscription has no consumer, more than 8, a handler, a reader or a Pulsar client, a \
-             pool beside other consumers or a pool on a durable topic without a mapped tail, or 32 other \
-             consumers of the topic are on the fast path",
+            "the subscription has no consumer, more than 8, a handler, a reader or a Pulsar client, or a \
+             pool beside other consumers, or 32 other consumers of the topic are on the fast path",
         Order = "order"
             "something else comes first: a backlog, a redelivery, a seek, a change of the active \
              consumer, or a key that drains or has no owner",

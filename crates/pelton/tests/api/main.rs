@@ -79,6 +79,7 @@ mod partitions_operated;
 mod permits;
 mod policies;
 mod pool_refunds;
+mod pool_watermark;
 mod pools;
 mod positions;
 mod precedence;

@@ -2,6 +2,8 @@
 //!
 //! They run the [`SharedCursor`] of the engine on real blocks. Only the order in which a worker, a producer
 //! and the shard call it is written here, and each fault is a change of that order.
+//!
+//! In the second model, the chain has a watermark.
 
 use std::sync::Arc as StdArc;
 
@@ -11,10 +13,10 @@ use super::idle_models::wake;
 use super::loom_mutants::check_each;
 use super::models::check;
 use super::offer_models::{First, publish, take};
-use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering, fence};
 use crate::{
     AtomicArc, Block, BlockWriter, Found, IdleSet, Linked, OfferReader, RevocableCursor, Seat,
-    Shape, SharedCursor, offers,
+    Shape, SharedCursor, Watermark, offers,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,14 @@ enum Fault {
     LostClaimKept,
     /// The shard reads the cursor before it revokes the lease.
     ReadBeforeRevocation,
+    /// The cursor does not know the watermark.
+    WatermarkIgnored,
+    /// Workers are woken before the watermark rises.
+    WokenBeforeRise,
+    /// No fence follows the rise.
+    RiseWithoutFence,
+    /// A rise wakes one worker, however many entries it has passed.
+    OneWokenForAll,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +123,7 @@ impl Pool {
         match self.fault {
             _ if (sleepers | filled.sleepers) & LEASE_BIT == 0 => {}
             Some(Fault::WakerDoesNotArm) => self.idle.wake(1, wake),
-            _ => _ = self.cursor.on_append(&self.taken, &self.idle, wake),
+            _ => _ = self.cursor.on_ready(&self.taken, &self.idle, wake),
         }
     }
 
@@ -155,7 +165,7 @@ fn run(scenario: Scenario, fault: Option<Fault>) {
     let first = Link::new(Some(Arc::clone(&second)));
     let pool = StdArc::new(Pool {
         taken: RevocableCursor::new(0),
-        cursor: SharedCursor::new(Arc::clone(&first), LEASE_BIT),
+        cursor: SharedCursor::new(Arc::clone(&first), LEASE_BIT, None),
         offers,
         idle: IdleSet::default(),
         fault,
@@ -228,6 +238,145 @@ fn each_entry_is_claimed_once_and_no_worker_sleeps_beside_one() {
                 Scenario::NextBlock | Scenario::Revoked => 1,
             };
             check(preemptions, move || run(scenario, fault.map(|it| it.0)));
+        },
+    );
+}
+
+/// How a watermark passes the two entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rise {
+    /// At once, while one worker is asleep already.
+    Together,
+    /// One by one, and two threads wake the workers at the same time.
+    Overlapping,
+    /// One by one, and the second entry is in another block.
+    NextBlock,
+    /// It freezes after the first, and the only worker races with it.
+    Frozen,
+}
+
+/// The watermark's count at ordinal 0.
+const ZERO: u64 = 7;
+
+const UNSTORED: &str = "an entry is claimed before it is stored";
+const NEEDLESS: &str = "a worker is woken without an entry";
+
+const RISES: [(Rise, Option<(Fault, &str)>); 8] = [
+    (Rise::Together, None),
+    (Rise::Overlapping, None),
+    (Rise::NextBlock, None),
+    (Rise::Frozen, None),
+    (Rise::Frozen, Some((Fault::WatermarkIgnored, UNSTORED))),
+    (Rise::Frozen, Some((Fault::WokenBeforeRise, SLEEPS))),
+    (Rise::Frozen, Some((Fault::RiseWithoutFence, SLEEPS))),
+    (Rise::Together, Some((Fault::OneWokenForAll, SLEEPS))),
+];
+
+impl Pool {
+    /// What follows a rise of the watermark.
+    fn announce(&self) {
+        if self.fault != Some(Fault::RiseWithoutFence) {
+            fence(Ordering::SeqCst);
+        }
+        match self.fault {
+            Some(Fault::OneWokenForAll) if self.cursor.has_record(&self.taken) => {
+                self.idle.wake(1, wake)
+            }
+            _ => _ = self.cursor.on_ready(&self.taken, &self.idle, wake),
+        }
+    }
+}
+
+fn run_with_watermark(rise: Rise, fault: Option<Fault>) {
+    let watermark = StdArc::new(Watermark::new(1, ZERO));
+    let known = (fault != Some(Fault::WatermarkIgnored)).then(|| (watermark.clone(), ZERO));
+    let second = Link::new(None);
+    let first = Link::new(Some(Arc::clone(&second)));
+    let pool = StdArc::new(Pool {
+        taken: RevocableCursor::new(0),
+        cursor: SharedCursor::new(Arc::clone(&first), LEASE_BIT, known),
+        offers: offers(2).1,
+        idle: IdleSet::default(),
+        fault,
+    });
+    let [one, other] = [(); 2].map(|()| {
+        let (pool, seat, mut block) = (pool.clone(), pool.idle.join(), Arc::clone(&first));
+        let watermark = watermark.clone();
+        move || {
+            let entry = pool.poll(&seat, &mut block);
+            let is_stored = entry.is_none_or(|it| ZERO + u64::from(it) < watermark.end());
+            assert!(is_stored, "{UNSTORED}");
+            (entry, seat)
+        }
+    });
+    let mut polled = Vec::from_iter((rise != Rise::Frozen).then(other));
+    let mut writer = BlockWriter::new(StdArc::clone(&first.block));
+    pool.append(&mut writer, 0);
+    if rise == Rise::NextBlock {
+        let _no_sleepers = first.block.seal(1);
+        writer = BlockWriter::new(StdArc::clone(&second.block));
+    }
+    pool.append(&mut writer, 0);
+    // The waker of a lease is also called when nothing has been stored.
+    pool.announce();
+    let is_quiet = polled.iter().all(|it| !it.1.load(Ordering::Relaxed));
+    assert!(is_quiet, "{NEEDLESS}");
+
+    let racing = thread::spawn(one);
+    let raise = |entries| {
+        if fault == Some(Fault::WokenBeforeRise) {
+            pool.announce();
+            watermark.advance(ZERO + entries);
+        } else {
+            watermark.advance(ZERO + entries);
+            pool.announce();
+        }
+    };
+    match rise {
+        Rise::Together => raise(2),
+        Rise::Overlapping => {
+            watermark.advance(ZERO + 1);
+            let pool = pool.clone();
+            let earlier = thread::spawn(move || pool.announce());
+            raise(2);
+            earlier.join().unwrap();
+        }
+        Rise::NextBlock => (1..=2).for_each(raise),
+        Rise::Frozen => {
+            raise(1);
+            watermark.freeze("failed");
+            watermark.advance(ZERO + 2);
+        }
+    }
+
+    polled.push(racing.join().unwrap());
+    let (mut claimed, mut block) = (Vec::new(), first);
+    for (entry, is_woken) in polled {
+        assert!(
+            entry.is_some() || is_woken.load(Ordering::Relaxed),
+            "{SLEEPS}"
+        );
+        claimed.extend(entry);
+    }
+    claimed.extend(std::iter::from_fn(|| pool.claim(&mut block)));
+    claimed.sort_unstable();
+    let stored = (watermark.end() - ZERO) as u32;
+    assert!(claimed.iter().all(|&it| it < stored), "{UNSTORED}");
+    assert_eq!(claimed, Vec::from_iter(0..stored), "{NOT_ONCE}");
+    assert!(!pool.cursor.has_record(&pool.taken), "{NEEDLESS}");
+}
+
+#[test]
+fn workers_claim_only_stored_entries_and_are_woken_for_each() {
+    check_each(
+        "tests::pool_lease_models::workers_claim_only_stored_entries_and_are_woken_for_each",
+        &RISES,
+        |(_, fault)| fault.map(|it| it.1),
+        |(rise, fault)| {
+            let preemptions = if rise == Rise::Overlapping { 2 } else { 3 };
+            check(preemptions, move || {
+                run_with_watermark(rise, fault.map(|it| it.0))
+            });
         },
     );
 }

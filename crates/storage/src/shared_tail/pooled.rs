@@ -36,7 +36,7 @@ pub enum AtCursor {
         /// Its slot in the block.
         slot: u32,
     },
-    /// Every entry has been taken.
+    /// Every stored entry has been taken.
     Nothing,
     /// The lease does not cover the next entry. The caller must notify the shard.
     NeedsPass,
@@ -48,9 +48,9 @@ impl PoolLease {
     /// Converts a new lease, for a pool that has been given `delivered` messages so far.
     #[must_use]
     pub fn new(reader: LeaseReader, delivered: u64) -> PoolLease {
-        let (lease, block, bit) = reader.into_parts();
+        let (lease, cursor) = reader.into_shared();
         PoolLease {
-            cursor: SharedCursor::new(block, bit),
+            cursor,
             number_offset: (delivered + 1).wrapping_sub(lease.taken()),
             watched: AtomicU64::new(u64::MAX),
             lease,
@@ -100,9 +100,9 @@ impl PoolLease {
         self.cursor.arm(self.lease.cursor(), idle, wake);
     }
 
-    /// See [`SharedCursor::on_append`]. The lease's waker must call this.
-    pub fn on_append<T>(&self, idle: &IdleSet<T>, wake: impl FnMut(&T)) -> u32 {
-        self.cursor.on_append(self.lease.cursor(), idle, wake)
+    /// See [`SharedCursor::on_ready`]. The lease's waker must call this.
+    pub fn on_ready<T>(&self, idle: &IdleSet<T>, wake: impl FnMut(&T)) -> u32 {
+        self.cursor.on_ready(self.lease.cursor(), idle, wake)
     }
 
     /// See [`SharedCursor::awaiting_workers`].

@@ -6,7 +6,7 @@ use std::sync::atomic::{Ordering, fence};
 use pelton_flow::{
     Amounts, Filter, Granter, Halt, Judge, Judgement, LeaseTerms, Need, PermitsLeft,
 };
-use pelton_rings::{Found, Watermark};
+use pelton_rings::{Found, SharedCursor, Watermark};
 
 use super::ReadLease;
 use crate::cache::buffer::EntryBuf;
@@ -124,8 +124,13 @@ impl LeaseReader {
         }
     }
 
-    pub(super) fn into_parts(self) -> (Arc<ReadLease>, Arc<EntryBuf>, u64) {
-        (self.lease, self.block, self.bit)
+    /// Converts a new reader into the cursor of a pool.
+    pub(super) fn into_shared(self) -> (Arc<ReadLease>, SharedCursor<EntryBuf>) {
+        let watermark = self.usage.and_then(|it| it.watermark);
+        (
+            self.lease,
+            SharedCursor::new(self.block, self.bit, watermark),
+        )
     }
 
     /// Returns the shared state.

@@ -81,6 +81,10 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("out: pool's lease", |it| {
         it.sub.is_pool() && it.stats.delivered_messages > 0 && it.has_lease
     }),
+    ("out: pool's lease with a watermark", |it| {
+        let is_synced = it.topic.durability == Synced;
+        it.sub.is_pool() && it.stats.delivered_messages > 0 && it.has_lease && is_synced
+    }),
     ("ack: ranges", |it| {
         it.has_acked(Style::Consumers) && it.sub.kind == Exclusive
     }),

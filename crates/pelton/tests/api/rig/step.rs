@@ -44,7 +44,8 @@ pub(super) enum Step {
     ToggleNeighbour,
     /// Replaces the consumers by an Exclusive one for a moment, which acks cumulatively.
     AckCumulatively,
-    /// Catches up, and sends until a job reaches a sleeping worker without a turn of the shard.
+    /// Catches up, and sends until a job reaches a sleeping worker without a turn of the shard. On a durable
+    /// topic, it sends a few jobs one at a time instead.
     ReachLease,
 
     /// Commits an atomic write with any number of sends and acks.

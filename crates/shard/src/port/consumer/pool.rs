@@ -452,24 +452,28 @@ impl PoolPort {
 /// looks at it, and passes offer many jobs at a time.
 const BURST_WORKERS: u32 = 6;
 
-/// The waker of a pool's lease, which producers call. The lease owns it.
-struct OnAppend {
+/// The waker of a pool's lease, which owns it. Producers call it, and so does whoever raises the tail's watermark.
+struct OnReady {
     lease: Weak<PoolLease>,
     partition: usize,
     workers: Arc<WorkerSet>,
     shard: Arc<ShardNotifier>,
 }
 
-impl Wake for OnAppend {
+impl Wake for OnReady {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
         self.workers.partitions.announce(self.partition);
-        if let Some(lease) = self.lease.upgrade() {
-            let waiting = lease.on_append(&self.workers.idle, Worker::wake);
-            if waiting > 1 {
+        // Each rise of a watermark comes here, even while all workers are busy.
+        if self.workers.idle.waiting() > 0
+            && let Some(lease) = self.lease.upgrade()
+        {
+            let waiting = lease.on_ready(&self.workers.idle, Worker::wake);
+            // A call need not bring a new entry, and the shard then has no claim to check.
+            if waiting > 1 && lease.awaiting_workers() > 0 {
                 self.shard.request_check(&self.workers);
             }
             if waiting >= BURST_WORKERS && lease.awaiting_workers() >= BURST_WORKERS.into() {
@@ -494,21 +498,21 @@ impl PoolWorkers for PoolPort {
             // The shard has forgotten that workers are waiting, and one of them has to ask again.
             return self.wake(1);
         };
-        let on_append = OnAppend {
+        let on_ready = OnReady {
             lease: Arc::downgrade(&lease),
             partition: self.partition as usize,
             workers: Arc::clone(&self.workers),
             shard: Arc::clone(&self.shard),
         };
-        lease.lease().set_waker(Arc::new(on_append).into());
+        lease.lease().set_waker(Arc::new(on_ready).into());
         self.lease.store(Some(Arc::new(LeasedPool {
-            entries: lease,
+            entries: Arc::clone(&lease),
             serial: self.serial(),
         })));
         self.wake(0);
         // A request for an earlier lease may have been lost in a move.
         self.begin_check();
-        self.arm();
+        lease.on_ready(&self.workers.idle, Worker::wake);
         if self.has_entry() {
             self.shard.request_check(&self.workers);
         }

@@ -138,10 +138,8 @@ impl Subscription {
         let pools = &self.pools;
         let can_expire =
             || tail.credit.takes_deadlines || self.policy.restrictions().max_age_ms != 0;
-        // The workers of a pool sleep on cells, and check neither a watermark nor rates nor times.
-        if !pools.is_empty() && tail.has_watermark {
-            Err(ReceiveFallback::Consumer)
-        } else if !pools.is_empty() && pools.has_rate() {
+        // The workers of a pool check neither rates nor times.
+        if !pools.is_empty() && pools.has_rate() {
             Err(ReceiveFallback::Limit)
         } else if !pools.is_empty() && can_expire() {
             Err(ReceiveFallback::Expiry)

@@ -301,8 +301,9 @@ fn feeds(plan: &Plan, from: usize, to: usize) -> bool {
 
 #[test]
 fn every_promise_holds_with_all_features() {
-    // These plans interrupt a stream too often for that mark. `streams_random` has to reach it.
+    // These plans interrupt a stream too often for those marks. `streams_random` and `pools_random` have to
+    // reach them.
     let mut required = Marks::all();
-    required.retain(|&it| it != "out: lease with a watermark");
+    required.retain(|&it| !it.ends_with("lease with a watermark"));
     campaign(|world, _| draw(world), 5, &required);
 }

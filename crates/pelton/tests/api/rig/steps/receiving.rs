@@ -1,5 +1,6 @@
 //! Receiving and settling.
 
+use pelton::Durability::Memory;
 use pelton::RecvError;
 use pelton::consumers::OnDrop;
 
@@ -362,18 +363,21 @@ impl Run<'_, '_> {
         if self.groups[sub].neighbour.is_some() {
             self.toggle_neighbour(sub);
         }
-        let kept = self.held.len();
+        let (kept, topic) = (self.held.len(), self.plan.subs[sub].topic);
+        // A job of a durable topic needs a turn for its write, so nothing here shows that it has used a lease.
+        let mut jobs_left = (self.plan.topics[topic].durability != Memory).then_some(8);
         // A seek can have brought back every entry, and a window of one passes one in each round.
         for _ in 0..2_000 + self.judge.history.entries.len() {
             self.run_for(ms(5));
             self.groups[sub].members.iter_mut().for_each(|it| it.wait());
             (0..self.groups[sub].members.len()).for_each(|it| _ = self.poll(sub, it));
-            if self.held.len() == kept
-                && self.send(self.plan.subs[sub].topic, Form::Plain, true)?
-                && self.poll_all()
-            {
-                self.sample();
-                return Some(());
+            if self.held.len() == kept {
+                let is_at_once = self.send(topic, Form::Plain, true)?;
+                jobs_left = jobs_left.map(|it| it - 1);
+                if jobs_left == Some(0) || is_at_once && self.poll_all() {
+                    self.sample();
+                    return Some(());
+                }
             }
             for held in self.held.split_off(kept) {
                 self.settle(held, Settle::Ack);

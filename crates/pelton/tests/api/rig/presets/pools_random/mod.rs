@@ -18,13 +18,15 @@ use crate::rig::step::{Ending, Fate, Form, Settle, Step};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// With `has_leases`, the run keeps returning to a state in which the pool has a read lease.
-fn draw(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>, has_leases: bool) -> Plan {
-    let durability: Durability = if has_leases {
-        Memory
-    } else {
-        world.pick(&[Memory, Written, Synced, Synced])
-    };
+/// With `leased`, the topic has that durability, and the run keeps returning to a state in which the pool has a
+/// read lease.
+fn draw(
+    world: &Simulation,
+    checkers: &mut Vec<Box<dyn Checker>>,
+    leased: Option<Durability>,
+) -> Plan {
+    let has_leases = leased.is_some();
+    let durability = leased.unwrap_or_else(|| world.pick(&[Memory, Written, Synced, Synced]));
     let has_crashes = durability != Memory && world.one_in(2);
     let (has_moves, has_neighbour) = (world.one_in(2), world.one_in(3));
     let jobs = TopicPlan {
@@ -145,15 +147,30 @@ fn every_receive_follows_the_model_and_no_worker_sleeps_beside_a_job() {
         "conflict",
         "move",
     ];
-    campaign(|world, checkers| draw(world, checkers, false), 3, &required);
+    campaign(|world, checkers| draw(world, checkers, None), 3, &required);
 }
 
 #[test]
 fn every_receive_follows_the_model_while_leases_come_and_go() {
     campaign(
-        |world, checkers| draw(world, checkers, true),
+        |world, checkers| draw(world, checkers, Some(Memory)),
         1,
         &["out: pool's lease"],
+    );
+}
+
+#[test]
+fn every_receive_follows_the_model_under_leases_with_a_watermark() {
+    campaign(
+        |world, checkers| {
+            draw(
+                world,
+                checkers,
+                Some(world.pick(&[Synced, Synced, Written])),
+            )
+        },
+        2,
+        &["out: pool's lease with a watermark"],
     );
 }
 
@@ -214,7 +231,7 @@ fn workers_serve_a_later_topic_only_while_the_first_has_no_job() {
 
 /// A keyed pool whose keys have limits, backlogs and delayed jobs.
 fn draw_fair(world: &Simulation, checkers: &mut Vec<Box<dyn Checker>>) -> Plan {
-    let mut plan = draw(world, checkers, false);
+    let mut plan = draw(world, checkers, None);
     let pool = &mut plan.subs[0];
     (pool.kind, pool.key_concurrency) = (KeyShared, world.pick(&[1, 1, 2, 3]));
     pool.key_rate = world.one_in(2).then_some(Rate {

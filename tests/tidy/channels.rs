@@ -20,10 +20,7 @@ const ALLOWED: [(&str, &str); 16] = [
     ("server/src/member.rs", "the cluster's own runtime"),
     ("sys/src/disk/committer.rs", "the commit thread"),
     ("sys/src/disk/pool.rs", "the I/O threads"),
-    (
-        "shard/src/backend/simulated/tail.rs",
-        "the one thread of a simulation",
-    ),
+    ("storage/src/fake/tail.rs", "the one thread of a simulation"),
     (
         "shard/src/lifecycle/spawn.rs",
         "a shard's thread before its first turn",

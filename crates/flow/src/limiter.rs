@@ -177,6 +177,13 @@ impl Step {
 }
 
 impl Allowance {
+    /// Returns the tokens for messages that it has been charged.
+    #[inline]
+    #[must_use]
+    pub fn spent_messages(&self) -> u64 {
+        self.spent_messages
+    }
+
     /// No limit at all.
     pub const UNLIMITED: Self = Self {
         messages: i64::MAX,

@@ -132,11 +132,14 @@ impl Shard {
     pub(crate) fn new(
         links: Links,
         clock: Clock,
-        broker: Broker,
+        mut broker: Broker,
         backend: Backend,
         parker: Parker,
         observer: Observer,
     ) -> Shard {
+        if backend.world().is_some_and(World::lingers) {
+            broker.enable_lingering();
+        }
         Shard {
             wall_clock: WallClock::new(&clock),
             clock_steps: ClockSteps::new(&clock),

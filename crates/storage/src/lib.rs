@@ -91,7 +91,7 @@ pub use log::{Log, Recovered};
 pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Execute, Fill, SegmentId};
 pub use options::{Options, PublishTime, READ_BUFFER_BYTES};
 pub use page::{HugePages, PAGE_BYTES, PageBuf};
-pub use pelton_rings::{Bodies, LentMemory, Watermark};
+pub use pelton_rings::{Bodies, LentMemory, WakerSeat, Watermark};
 pub use position::{ParsePositionError, Position};
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo, Truncated, Unwritten};

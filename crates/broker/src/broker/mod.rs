@@ -3,6 +3,8 @@
 mod commits;
 mod compaction;
 mod execute;
+#[cfg(debug_assertions)]
+mod invariants;
 mod memory;
 mod migration;
 mod observe;
@@ -60,6 +62,8 @@ pub struct Broker {
     watchdog: Watchdog,
     deferred_acks: DeferredAcks,
     shrinker: Shrinker,
+    #[cfg(debug_assertions)]
+    rotation: invariants::Rotation,
 }
 
 impl Broker {
@@ -83,6 +87,8 @@ impl Broker {
             deferred_acks: DeferredAcks::default(),
             watchdog: Watchdog::default(),
             shrinker: Shrinker::default(),
+            #[cfg(debug_assertions)]
+            rotation: invariants::Rotation::default(),
         };
         if let Some(rate) = options.dispatch_rate {
             broker.set_engine_rate(rate);
@@ -231,6 +237,8 @@ impl Broker {
         if self.cx.effects.is_empty() {
             return self.cx.log.poll_op().map(Effect::Disk);
         }
+        #[cfg(debug_assertions)]
+        self.assert_receipts();
         self.cx.effects.pop_front()
     }
 

@@ -128,6 +128,8 @@ impl Broker {
         }
         self.cx.log.flush_turn(self.cx.now.mono_ns);
         self.drain_log();
+        #[cfg(debug_assertions)]
+        self.assert_invariants();
         self.producers.receipts_mut().take_ready()
     }
 
@@ -189,7 +191,11 @@ impl Broker {
         let topic = &self.topics[topic_id];
         let mut pass = Pass::new(topic.policy());
         pass.allowance = self.rate_limits.open(id, topic, subs, cx);
+        #[cfg(debug_assertions)]
+        let (entries, messages, _) = subs[id].counters().delivered();
         subs[id].dispatch(&mut pass, cx);
+        #[cfg(debug_assertions)]
+        subs[id].assert_charged(&pass, (entries, messages));
         if pass.refused.is_some()
             && let Some(allowance) = pass.allowance.as_ref().filter(|it| it.is_spent())
         {

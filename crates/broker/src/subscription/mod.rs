@@ -27,6 +27,8 @@ mod deliveries;
 mod dispatch;
 mod gaps;
 mod info;
+#[cfg(debug_assertions)]
+mod invariants;
 mod lossy;
 mod members;
 mod membership;

@@ -100,6 +100,12 @@ impl Subscriptions {
         last.map_or(0, |(_, sub)| sub.info.id.index + 1)
     }
 
+    /// Like [`Subscriptions::id_bound`], but it may be higher, and takes constant time.
+    #[cfg(debug_assertions)]
+    pub(crate) fn capacity(&self) -> u32 {
+        self.slab.capacity() as u32
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Subscription> {
         self.slab.iter().map(|(_, sub)| sub)
     }

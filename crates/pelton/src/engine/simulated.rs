@@ -126,6 +126,14 @@ impl Simulation {
         self
     }
 
+    /// Lets writes and the acks of busy pools wait a moment for others, as they do on a shard's own thread.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lingering(self, lingers: bool) -> Simulation {
+        self.world.set_lingering(lingers);
+        self
+    }
+
     /// Lets the files of a shard take `bytes` before they reach the margin of its disk. The first call
     /// must precede the open.
     #[doc(hidden)]

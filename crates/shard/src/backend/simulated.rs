@@ -4,8 +4,6 @@
 //! The event loop, broker and log are the real ones, run by a [`crate::Driver`]. The world outlives
 //! the engine, so after a crash the next engine recovers what is left.
 
-mod tail;
-
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,12 +11,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use pelton_broker::fake::{Disk, Fault, Meta, Rng};
+use pelton_broker::fake::{Disk, Fault, Meta, Rng, SimulatedTail};
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
 use pelton_sys::{Clock, Kv, ManualClock};
 
-use self::tail::SimulatedTail;
 use crate::SHARDS_MAX;
 use crate::backend::BackendDone;
 use crate::backend::alarms::Alarms;
@@ -65,6 +62,7 @@ struct Inner {
     meta: Meta,
     epoch: u64,
     maps_tails: bool,
+    lingers: bool,
 }
 
 #[derive(Default)]
@@ -94,6 +92,7 @@ impl World {
             meta: Meta::new(SHARDS_MAX),
             epoch: 0,
             maps_tails: false,
+            lingers: false,
         };
         inner.advance(0);
         World {
@@ -128,6 +127,15 @@ impl World {
     /// Sets whether the engines that are opened from now on have a mapped tail.
     pub fn map_tails(&self, is_mapped: bool) {
         self.inner.borrow_mut().maps_tails = is_mapped;
+    }
+
+    /// Sets whether the engines that are opened from now on time their writes and acks as a shard thread does.
+    pub fn set_lingering(&self, lingers: bool) {
+        self.inner.borrow_mut().lingers = lingers;
+    }
+
+    pub(crate) fn lingers(&self) -> bool {
+        self.inner.borrow().lingers
     }
 
     /// Sets the bytes that the files of a shard can take before they reach the margin of its disk. Only an
@@ -260,8 +268,11 @@ impl World {
         let inner = &mut *self.inner.borrow_mut();
         let ShardDevice { disk, tail, .. } = &mut inner.devices[self.shard];
         let mut recovered = recover_log(disk, &options)?;
-        if let Some(tail) = tail.take()
-            && recovered.log.load_tail(&tail.read(&mut inner.rng)?).entries > 0
+        let mapped =
+            "the last engine's tail is still mapped: drop its handles and deliveries first";
+        if let Some(file) = tail.take().map(|it| it.read(&mut inner.rng))
+            && let file = file.ok_or_else(|| OpenError::Options(mapped.to_owned()))?
+            && recovered.log.load_tail(&file).entries > 0
         {
             // A real engine would keep the file and start, but a simulated one has no file to keep.
             let cause = match recovered.log.replay_tail(&mut |op| disk.execute(op)) {

@@ -6,7 +6,9 @@
 mod disk;
 mod file;
 mod rng;
+mod tail;
 
 pub use disk::{Disk, Fault};
 pub use file::{File, SECTOR};
 pub use rng::Rng;
+pub use tail::SimulatedTail;

@@ -4,6 +4,7 @@ mod atomic;
 mod cursors;
 mod holes;
 mod ids;
+mod invariants;
 mod lookup;
 mod mapped_tail;
 mod memory;

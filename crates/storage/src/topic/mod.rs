@@ -8,6 +8,7 @@ pub(crate) mod dedup;
 pub(crate) mod id_marks;
 pub(crate) mod ids;
 pub(crate) mod index;
+mod invariants;
 pub(crate) mod ledgers;
 pub(crate) mod missing;
 pub(crate) mod positions;

@@ -265,6 +265,10 @@ impl Writer {
         }
     }
 
+    pub(crate) fn is_epoch_synced(&self) -> bool {
+        self.syncs.is_epoch_synced()
+    }
+
     pub(crate) fn synced_seq(&self) -> u64 {
         self.chain.synced_seq()
     }

@@ -223,6 +223,12 @@ impl Stats {
         }
     }
 
+    /// Returns the permits that were debited to the attachments which have ended.
+    #[cfg(debug_assertions)]
+    pub(crate) fn debited(&self) -> u64 {
+        self.history.debited
+    }
+
     /// Adds the totals of an attachment that ends, and returns whether its permits add up: its debt
     /// is less than one entry, and all attachments together were debited what was delivered.
     pub(crate) fn end_attachment(&mut self, consumer: &Consumer, is_last: bool) -> bool {

@@ -82,7 +82,9 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
         .memory_backlog_bytes(plan.memory_bytes as u64)
         .tracking_bytes(plan.tracking_bytes as u64)
         .prepare(plan.is_prepared)
-        .mapped_tail(plan.is_mapped);
+        .mapped_tail(plan.is_mapped)
+        // An engine with threads lingers, and a driven one does not.
+        .lingering(!seed.is_multiple_of(3));
     // Few plans send a real stream. With these seeds, every write of a durable topic opens its tail.
     if seed % 2 == 1 {
         world = world.stream_entries(1);

@@ -542,6 +542,23 @@ impl Buffers {
         buffer.shared_block().find(end) != Found::Empty
     }
 
+    /// Counts the entries that were appended since the last reconciliation, until it has found `enough`.
+    #[inline]
+    pub(crate) fn count_unreconciled(&self, enough: u64) -> u64 {
+        let Some(tail) = self.tail.as_ref().filter(|_| enough > 0) else {
+            return 0;
+        };
+        let spares = tail.spares.iter().map(|it| (it.entries(), 0));
+        let mut count = 0;
+        for (buffer, start) in std::iter::once(self.current()).chain(spares) {
+            count += u64::from(buffer.shared_block().count_records(start));
+            if count >= enough {
+                break;
+            }
+        }
+        count
+    }
+
     /// Returns whether the tail has more than the least memory, and whether it should give it up.
     pub(crate) fn tail_size(&self, now_ns: u64) -> TailSize {
         match &self.tail {

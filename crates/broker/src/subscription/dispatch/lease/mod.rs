@@ -173,6 +173,12 @@ impl LeaseState {
         self.open.as_ref().map_or(&[], |it| &it.each)
     }
 
+    /// Returns each lessee with its lease, and that lease's cursor as of the last reconciliation.
+    #[cfg(debug_assertions)]
+    pub(crate) fn cursors(&self) -> impl Iterator<Item = (Port, &ReadLease, u64)> {
+        (self.each().iter()).map(|it| (it.port, &*it.lease, it.reconciled))
+    }
+
     /// Returns whether a request has ended the leases in this turn, and no new ones are open.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.is_interrupted && self.open.is_none()

@@ -4,13 +4,12 @@
 //! gone. So each block hands its words back when it is dropped, and the next open puts the file
 //! together.
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
-use pelton_broker::fake::Rng;
-use pelton_broker::storage::{Log, TailFile};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 
-use crate::error::OpenError;
-
-const SECTOR_BYTES: usize = 512;
+use super::file::SECTOR;
+use super::rng::Rng;
+use crate::format::tail::TailFile;
+use crate::log::Log;
 
 /// Some words of the file, with their offset in bytes.
 type Words = (usize, Vec<u64>);
@@ -30,15 +29,17 @@ impl Drop for Part {
     }
 }
 
-pub(super) struct SimulatedTail {
+/// The file in which a log keeps its mapped tails.
+#[derive(Debug)]
+pub struct SimulatedTail {
     parts: Receiver<Words>,
     has_lost_power: bool,
 }
 
 impl SimulatedTail {
     /// Creates an empty file, and gives its blocks to `log`.
-    pub(super) fn map(log: &mut Log) -> SimulatedTail {
-        let ((sender, parts), mut end) = (unbounded(), 0);
+    pub fn map(log: &mut Log) -> SimulatedTail {
+        let ((sender, parts), mut end) = (channel(), 0);
         log.map_tails(|count| {
             end += count * 8;
             Box::new(Part((end - count * 8, vec![0; count]), sender.clone()))
@@ -49,13 +50,14 @@ impl SimulatedTail {
         }
     }
 
-    pub(super) fn cut_power(&mut self) {
+    /// Makes [`SimulatedTail::read`] lose some sectors.
+    pub fn cut_power(&mut self) {
         self.has_lost_power = true;
     }
 
     /// Returns what the last engine has left. After a power cut, some sectors were never written
-    /// back.
-    pub(super) fn read(self, rng: &mut Rng) -> Result<TailFile, OpenError> {
+    /// back. Returns `None` if a handle or a delivery still has one of its blocks.
+    pub fn read(self, rng: &mut Rng) -> Option<TailFile> {
         let (mut file, misses) = (TailFile::empty().as_bytes().to_vec(), 1 << rng.below(5));
         // The second word of a block names its topic, once it has been used.
         for (offset, words) in self.parts.try_iter().filter(|it| it.1[1] != 0) {
@@ -64,17 +66,11 @@ impl SimulatedTail {
                 bytes.copy_from_slice(&word.to_le_bytes());
             }
             if self.has_lost_power {
-                let lost = block
-                    .chunks_mut(SECTOR_BYTES)
-                    .filter(|_| rng.one_in(misses));
+                let lost = block.chunks_mut(SECTOR).filter(|_| rng.one_in(misses));
                 lost.for_each(|sector| sector.fill(0));
             }
         }
-        if self.parts.try_recv() != Err(TryRecvError::Disconnected) {
-            let text =
-                "the last engine's tail is still mapped: drop its handles and deliveries first";
-            return Err(OpenError::Options(text.to_owned()));
-        }
-        Ok(TailFile::parse(file).expect("it has the size of a tail file"))
+        let is_unmapped = self.parts.try_recv() == Err(TryRecvError::Disconnected);
+        TailFile::parse(file).filter(|_| is_unmapped)
     }
 }

@@ -81,16 +81,28 @@ impl<T> IdleSet<T> {
     }
 
     /// Calls `wake` for up to `count` waiting workers. They no longer count as waiting.
-    pub fn wake(&self, mut count: u32, mut wake: impl FnMut(&T)) {
+    pub fn wake(&self, count: u32, wake: impl FnMut(&T)) {
         // Pairs with the fence in `begin_wait`. Either we see the worker's bit, or it sees our items.
         fence(Ordering::SeqCst);
+        self.wake_where(count, |_| true, wake);
+    }
+
+    /// Like [`IdleSet::wake`], for the workers whose values are due. It must follow a `fence(SeqCst)`.
+    pub(crate) fn wake_where(
+        &self,
+        mut count: u32,
+        is_due: impl Fn(&T) -> bool,
+        mut wake: impl FnMut(&T),
+    ) {
         for group in self.groups() {
-            let mut waiting = group.waiting.load(Ordering::Relaxed);
+            // Acquire: a worker sets its value before it begins to wait.
+            let mut waiting = group.waiting.load(Ordering::Acquire);
             while waiting != 0 && count > 0 {
                 let index = waiting.trailing_zeros();
-                waiting &= !(1 << index);
-                if group.waiting.fetch_and(!(1 << index), Ordering::AcqRel) & (1 << index) != 0 {
-                    wake(&group.values[index as usize]);
+                let (bit, value) = (1 << index, &group.values[index as usize]);
+                waiting &= !bit;
+                if is_due(value) && group.waiting.fetch_and(!bit, Ordering::AcqRel) & bit != 0 {
+                    wake(value);
                     count -= 1;
                 }
             }

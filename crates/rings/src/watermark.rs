@@ -1,4 +1,4 @@
-//! A rising count that one thread publishes, and that any number of others can wait for.
+//! A rising count that any number of threads can raise and wait for.
 
 use std::sync::OnceLock;
 
@@ -7,11 +7,15 @@ use crate::waker_set::{WakerSeat, WakerSet};
 
 /// Shares the word of the count, so that one load tells whether an entry can still pass.
 const FROZEN: u64 = 1 << 63;
+/// Set while only the owner may advance it. Like [`FROZEN`], it puts the word above every count.
+const CLOSED: u64 = 1 << 62;
+const COUNT: u64 = CLOSED - 1;
 
 /// The number of a ledger's entries that are as durable as their topic promises.
 ///
-/// Only its owner may advance or freeze it. A waiter [registers](WakerSeat::register) and then checks,
-/// and the owner changes it and then [wakes](Watermark::wake), so no wake-up is lost.
+/// Its owner advances and freezes it. While it is [open](Watermark::set_open), other threads can
+/// [advance](Watermark::advance_if_open) it too. A waiter [registers](WakerSeat::register_for) and then checks,
+/// and whoever changes the watermark then [wakes](Watermark::wake), so no wake-up is lost.
 #[derive(Debug)]
 pub struct Watermark {
     end: CachePadded<AtomicU64>,
@@ -32,11 +36,11 @@ pub enum Passage {
 }
 
 impl Watermark {
-    /// Creates a watermark that has passed the entries below `end`, which must stay below 2^63.
+    /// Creates a closed watermark that has passed the entries below `end`, which must stay below 2^62.
     #[must_use]
     pub fn new(ledger: u64, end: u64) -> Watermark {
         Watermark {
-            end: CachePadded::new(AtomicU64::new(end)),
+            end: CachePadded::new(AtomicU64::new(end | CLOSED)),
             ledger,
             cause: OnceLock::new(),
             waiters: WakerSet::default(),
@@ -54,7 +58,7 @@ impl Watermark {
     #[inline]
     #[must_use]
     pub fn end(&self) -> u64 {
-        self.end.load(Ordering::Acquire) & !FROZEN
+        self.end.load(Ordering::Acquire) & COUNT
     }
 
     /// Returns whether it has passed an entry, or still may.
@@ -62,7 +66,7 @@ impl Watermark {
     #[must_use]
     pub fn passage(&self, entry: u64) -> Passage {
         match self.end.load(Ordering::Acquire) {
-            word if entry < word & !FROZEN => Passage::Passed,
+            word if entry < word & COUNT => Passage::Passed,
             FROZEN.. => Passage::Never,
             _ => Passage::Pending,
         }
@@ -74,12 +78,28 @@ impl Watermark {
         self.cause.get().map(String::as_str)
     }
 
-    /// Passes the entries below `end`, unless it is frozen. [`Watermark::wake`] must follow.
+    /// Passes the entries below `end`, unless it is frozen. Only its owner may call this, and
+    /// [`Watermark::wake`] must follow.
     pub fn advance(&self, end: u64) {
-        // A frozen word is above every count.
-        if self.end.load(Ordering::Relaxed) < end {
-            self.end.store(end, Ordering::Release);
+        let word = self.end.load(Ordering::Relaxed);
+        if word & COUNT < end {
+            self.end.fetch_max(end | word & CLOSED, Ordering::AcqRel);
         }
+    }
+
+    /// Like [`Watermark::advance`], for any thread. It does nothing unless the watermark is open.
+    #[inline]
+    pub fn advance_if_open(&self, end: u64) {
+        self.end.fetch_max(end, Ordering::AcqRel);
+    }
+
+    /// Sets whether other threads may advance it. Once the owner has closed it, [`Watermark::end`] includes all
+    /// that they will ever pass.
+    pub fn set_open(&self, is_open: bool) {
+        match is_open {
+            true => self.end.fetch_and(!CLOSED, Ordering::AcqRel),
+            false => self.end.fetch_or(CLOSED, Ordering::AcqRel),
+        };
     }
 
     /// Stops it for good, and wakes all waiters. Only the first `cause` is kept.
@@ -95,16 +115,67 @@ impl Watermark {
         self.waiters.join()
     }
 
-    /// Wakes all waiters. It includes a `SeqCst` fence, so others that wait for it can be woken afterwards.
+    /// Wakes the waiters whose entries have an outcome, and those that wait for no entry. It includes a `SeqCst`
+    /// fence, so others that wait for it can be woken afterwards.
+    #[inline]
     pub fn wake(&self) {
         fence(Ordering::SeqCst);
-        self.waiters.wake_all();
+        // A frozen word is above every count.
+        (self.waiters).wake_through(self.end.load(Ordering::Relaxed) & !CLOSED);
     }
 }
 
 #[cfg(all(test, not(loom)))]
 mod tests {
+    use std::sync::Arc;
+    use std::task::{Wake, Waker};
+
     use super::*;
+
+    #[derive(Default)]
+    struct Wakes(AtomicU64);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn only_the_waiters_with_an_outcome_are_woken() {
+        let watermark = Watermark::new(7, 0);
+        let waiters = [0, 1, 2, 3].map(|end| {
+            let (seat, wakes) = (watermark.join(), Arc::new(Wakes::default()));
+            seat.register_for(&Waker::from(Arc::clone(&wakes)), end);
+            (seat, wakes)
+        });
+        let wakes = || waiters.each_ref().map(|it| it.1.0.load(Ordering::Relaxed));
+        watermark.wake();
+        assert_eq!(wakes(), [1, 0, 0, 0]);
+        watermark.advance(2);
+        watermark.wake();
+        assert_eq!(wakes(), [1, 1, 1, 0]);
+        watermark.freeze("failed");
+        assert_eq!(wakes(), [1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn others_advance_it_only_while_it_is_open() {
+        let watermark = Watermark::new(7, 0);
+        let advance = |end| {
+            watermark.advance_if_open(end);
+            watermark.end()
+        };
+        assert_eq!(advance(1), 0);
+        watermark.set_open(true);
+        assert_eq!((advance(2), advance(1)), (2, 2));
+        watermark.set_open(false);
+        watermark.advance(3);
+        assert_eq!(advance(4), 3);
+        watermark.freeze("failed");
+        watermark.set_open(true);
+        assert_eq!(advance(5), 3);
+    }
 
     #[test]
     fn an_outcome_never_changes() {

@@ -53,6 +53,8 @@ pub(crate) struct Ctx {
 
 impl Ctx {
     pub(crate) fn new(log: Log, options: &Options) -> Self {
+        let mut scheduler = Scheduler::default();
+        scheduler.tails.opening_entries = options.tail_entries;
         Self {
             tracking: Tracking::new(log.tracking_limit()),
             log,
@@ -64,7 +66,7 @@ impl Ctx {
             dead_letters: DeadLetters::new(options.letter_kind),
             unread_letters: UnreadLetters::default(),
             unclaimed_bytes_max: options.unclaimed_bytes_max,
-            scheduler: Scheduler::default(),
+            scheduler,
             metrics: Metrics::default(),
             sampler: Sampler::default(),
             ack_ranges: Vec::new(),

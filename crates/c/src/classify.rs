@@ -59,6 +59,18 @@ classify! {
     }
 }
 
+impl From<pelton::error::StoreError> for Failure {
+    #[cold]
+    fn from(error: pelton::error::StoreError) -> Failure {
+        use pelton::error::StoreError::*;
+        match error {
+            Send(error) => error.into(),
+            Receipt(error) => error.into(),
+            other => Failure::new(PELTON_REFUSED, other),
+        }
+    }
+}
+
 impl From<pelton::Error> for Failure {
     #[cold]
     #[inline(never)]

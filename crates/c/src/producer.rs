@@ -8,7 +8,7 @@ use std::time::Duration;
 use pelton::Producer;
 use pelton::producers::Claim;
 
-use crate::arguments::{Pairs, required};
+use crate::arguments::{FOREVER, Pairs, required};
 use crate::attributes::Staging;
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
 use crate::misuse::{Call, Calls};
@@ -210,7 +210,10 @@ pub extern "C" fn pelton_flush(
 ) -> pelton_status {
     call(error, || {
         let producer = &mut Inner::of(producer)?.producer;
-        let is_flushed = producer.flush_timeout(Duration::from_nanos(timeout_ns))?;
+        let is_flushed = match timeout_ns {
+            FOREVER => producer.flush().map(|()| true)?,
+            _ => producer.flush_timeout(Duration::from_nanos(timeout_ns))?,
+        };
         is_flushed.then_some(()).ok_or(Failure::again())
     })
 }

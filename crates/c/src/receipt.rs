@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pelton::{Position, Receipt};
 
-use crate::arguments::required;
+use crate::arguments::{FOREVER, required};
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
 use crate::notifier::pelton_notifier;
 use crate::position::pelton_position;
@@ -70,6 +70,7 @@ pub extern "C" fn pelton_receipt_wait(
     call(error, || {
         let stored = match timeout_ns {
             0 => held(receipt)?.try_get().transpose()?,
+            FOREVER => Some(held(receipt)?.wait()?),
             _ => held(receipt)?.wait_timeout(Duration::from_nanos(timeout_ns))?,
         };
         give(position, stored.ok_or(Failure::again())?);

@@ -28,39 +28,14 @@ impl pelton_sender {
     /// The pointers of `item` and of its attributes must be null, or valid for their sizes.
     #[inline(always)]
     unsafe fn send(&self, item: pelton_batch_item, timeout_ns: u64) -> Outcome<Receipt> {
-        if !item.attributes.is_null() {
-            // SAFETY: the requirements are the same.
-            return unsafe { self.send_with_attributes(item, timeout_ns) };
+        // SAFETY: the requirements are the same.
+        unsafe {
+            with_message(
+                item,
+                #[inline(always)]
+                |message| self.send_within(message, timeout_ns),
+            )
         }
-        // SAFETY: the caller passes `size` bytes, which are used only during the call.
-        let payload = unsafe { bytes(item.data, item.size, "data") }?;
-        self.send_within(Message::new(payload), timeout_ns)
-    }
-
-    /// # Safety
-    /// Same as [`pelton_sender::send`].
-    #[inline(never)]
-    unsafe fn send_with_attributes(
-        &self,
-        item: pelton_batch_item,
-        timeout_ns: u64,
-    ) -> Outcome<Receipt> {
-        // Threads share the handle, so it has no buffer for properties as a producer does.
-        let (mut few, mut many, mut count) = ([("", ""); PROPERTIES_ON_STACK], Vec::new(), 0);
-        let add = |property| {
-            match few.get_mut(count) {
-                Some(free) => *free = property,
-                None => many.push(property),
-            }
-            count += 1;
-        };
-        // SAFETY: the caller's pointers are valid during the call, which the message does not outlive.
-        let message = unsafe { item.read(add) }?;
-        let properties = few.get(..count).unwrap_or_else(|| {
-            many.splice(..0, few);
-            &many
-        });
-        self.send_within(message.properties(properties), timeout_ns)
     }
 
     #[inline(always)]
@@ -72,6 +47,49 @@ impl pelton_sender {
                 .send_timeout(message, Duration::from_nanos(timeout_ns))?,
         })
     }
+}
+
+/// Passes the message of `item` to `send`.
+///
+/// # Safety
+/// Same as [`pelton_sender::send`].
+#[inline(always)]
+unsafe fn with_message<T>(
+    item: pelton_batch_item,
+    send: impl FnOnce(Message) -> Outcome<T>,
+) -> Outcome<T> {
+    if !item.attributes.is_null() {
+        // SAFETY: the requirements are the same.
+        return unsafe { with_attributes(item, send) };
+    }
+    // SAFETY: the caller passes `size` bytes, which are used only during the call.
+    let payload = unsafe { bytes(item.data, item.size, "data") }?;
+    send(Message::new(payload))
+}
+
+/// # Safety
+/// Same as [`pelton_sender::send`].
+#[inline(never)]
+unsafe fn with_attributes<T>(
+    item: pelton_batch_item,
+    send: impl FnOnce(Message) -> Outcome<T>,
+) -> Outcome<T> {
+    // Threads share the handle, so it has no buffer for properties as a producer does.
+    let (mut few, mut many, mut count) = ([("", ""); PROPERTIES_ON_STACK], Vec::new(), 0);
+    let add = |property| {
+        match few.get_mut(count) {
+            Some(free) => *free = property,
+            None => many.push(property),
+        }
+        count += 1;
+    };
+    // SAFETY: the caller's pointers are valid during the call, which the message does not outlive.
+    let message = unsafe { item.read(add) }?;
+    let properties = few.get(..count).unwrap_or_else(|| {
+        many.splice(..0, few);
+        &many
+    });
+    send(message.properties(properties))
 }
 
 fn open_sender(
@@ -185,8 +203,8 @@ pub unsafe extern "C" fn pelton_sender_store(
             },
         );
         // SAFETY: the requirements are the same.
-        let receipt = unsafe { sender.send(item, FOREVER) }?;
-        give(position, receipt.wait()?);
+        let stored = unsafe { with_message(item, |message| Ok(sender.0.store(message)?)) }?;
+        give(position, stored);
         Ok(())
     })
 }
@@ -200,9 +218,11 @@ pub extern "C" fn pelton_sender_flush(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let is_flushed = required(sender, "sender")?
-            .0
-            .flush_timeout(Duration::from_nanos(timeout_ns))?;
+        let sender = &required(sender, "sender")?.0;
+        let is_flushed = match timeout_ns {
+            FOREVER => sender.flush().map(|()| true)?,
+            _ => sender.flush_timeout(Duration::from_nanos(timeout_ns))?,
+        };
         is_flushed.then_some(()).ok_or(Failure::again())
     })
 }

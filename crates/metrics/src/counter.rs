@@ -111,6 +111,7 @@ counters! {
     MoveSettleNs = "pelton_move_phase_seconds_total", Nanos, Some(("phase", "settle")), "Time spent in completed moves, by phase.";
 
     // The disk.
+    EntriesSpooled = "pelton_entries_spooled_total", Count, None, "Entries that their senders wrote to a spool, without waiting for the shard.";
     Commits = "pelton_commits_total", Count, None, "Commit blocks written, seals and marks included.";
     BytesWritten = "pelton_disk_written_bytes_total", Count, None, "Bytes written to segments, headers and padding included.";
     BytesRead = "pelton_disk_read_bytes_total", Count, None, "Bytes read from segments.";

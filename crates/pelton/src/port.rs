@@ -6,7 +6,7 @@ pub(crate) use pelton_shard::broker::flow::{
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32, narrow_hash, stored_hash};
 pub(crate) use pelton_shard::broker::storage::{
     AtCursor, Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, PoolReader,
-    SHARED_BODY_BYTES_MAX, SharedTail, payload_offset,
+    SHARED_BODY_BYTES_MAX, SharedTail, Spooler, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, AttemptLimit, COMPACTION_SUBSCRIPTION, Claim, ConsumerId,

@@ -507,7 +507,7 @@ impl Shard {
             && leaked_operations == 0;
         if clean {
             self.store_mark();
-            self.backend.remove_tail_file();
+            self.backend.remove_leftovers();
         }
         let shutdown = self.shutdown.as_ref();
         let abandoned = self.inbox.producers().abandoned();

@@ -68,10 +68,7 @@ impl Fetch {
 pub enum LogEvent {
     /// `ready_end` of a durable topic advanced. Memory topics advance without an event.
     Ready(TopicSlot),
-    /// So many entries of a topic have become ready at once that a tail with a watermark would pay. See
-    /// [`crate::Options::stream_entries`].
-    Stream(TopicSlot),
-    /// Entries of a mapped tail, which were ready already, are now written to the log.
+    /// Entries of a mapped tail or of spools, which were ready already, are now written to the log.
     Written(TopicSlot),
     /// The disk has no room for another segment. The tails of durable topics have to close, while the log still
     /// has the space that their entries need.

@@ -19,6 +19,7 @@
 //! | `topic` | each topic's index, ledgers, cursors and deduplication state |
 //! | `segment` | the life cycle of segments and packs; the full-disk state |
 //! | `shared_tail` | what producers and leased consumers share with the log |
+//! | `spool` | the files to which waiting senders write their own entries |
 //! | `cache` | entry buffers, eviction and memory limits |
 //! | `format` | byte layouts |
 //!
@@ -56,6 +57,7 @@ mod salvage;
 mod segment;
 mod shared_body;
 mod shared_tail;
+mod spool;
 mod stats;
 mod store;
 mod topic;
@@ -80,10 +82,12 @@ pub use cache::pool::{Overhead, buffer_bytes, condensed_bytes};
 pub use cache::reserve::{RESERVE_STEP_BYTES, ReserveBlocks};
 pub use format::gate::FormatGate;
 pub use format::pack::{has_pack_directory, pack_directory_offset};
+pub use format::spool::{SPOOL_BYTES, SpoolContents};
 pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::salvaged::FoundTopic;
+pub use log::spools::Spooling;
 pub use log::stored_tails::StoredTails;
 pub use log::tail_replay::Replayed;
 pub use log::watermarks::Watermarks;
@@ -103,6 +107,7 @@ pub use shared_tail::{
     Appender, AtCursor, LEASES_MAX, LeaseReader, PoolLease, PoolReader, ReadLease,
     SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
 };
+pub use spool::{Frame, SpoolFile, SpoolOrder, SpoolSource, Spooler};
 pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};

@@ -69,9 +69,6 @@ pub struct Options {
     pub commit_bytes: u32,
     /// The source of huge pages, which large commits and long runs of reads then use.
     pub huge_pages: Option<Arc<dyn HugePages>>,
-    /// A write with at least this many entries of a topic is reported as [`crate::LogEvent::Stream`], unless the
-    /// topic has an open tail.
-    pub stream_entries: u64,
     /// Maximum buffered write per turn. With `Written` topics it also limits the block size.
     pub slice_bytes: u32,
     /// Whether small batches of `Written` topics share a block, which is written again for each.
@@ -138,7 +135,6 @@ impl Default for Options {
             block_bytes: 256 << 10,
             commit_bytes: 2 << 20,
             huge_pages: None,
-            stream_entries: u64::MAX,
             slice_bytes: 64 << 10,
             extends_blocks: true,
             spares_min: 3,

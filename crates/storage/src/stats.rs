@@ -9,6 +9,8 @@ pub struct LogStats {
     pub bytes_written: u64,
     /// Successful syncs and commits.
     pub syncs: u64,
+    /// Entries that their senders have stored before the log did.
+    pub entries_spooled: u64,
     /// Segments sealed.
     pub segments_sealed: u64,
     /// Segments created.

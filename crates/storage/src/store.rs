@@ -18,6 +18,7 @@ use crate::segment::allocator::Allocator;
 use crate::segment::margin::{Allowance, Margin, MarginLoan};
 use crate::segment::size::block_bytes_max;
 use crate::segment::table::Segments;
+use crate::spool::{Folds, SpoolSource};
 use crate::stats::LogStats;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
@@ -145,6 +146,7 @@ pub(crate) struct Store {
     evictor: Evictor,
     links: Links,
     missing: MissingEntries,
+    folds: Option<Box<Folds>>,
     /// The segments sealed, and whether the disk was full, when the collector was last told.
     observed: (u64, bool),
 }
@@ -175,6 +177,7 @@ impl Store {
             evictor: Evictor::new(options.index_bytes),
             links: Links::default(),
             missing: MissingEntries::default(),
+            folds: None,
             observed: (0, false),
             io,
             margin,
@@ -225,7 +228,41 @@ impl Store {
         &mut self.writer
     }
 
-    /// Returns the entries of a tail file that have yet to be appended.
+    pub(crate) fn log_id(&self) -> u128 {
+        self.allocator.log_id()
+    }
+
+    pub(crate) fn use_spools(&mut self, source: Box<dyn SpoolSource>) {
+        self.folds = Some(Box::new(Folds::new(source, self.log_id())));
+    }
+
+    pub(crate) fn folds_mut(&mut self) -> Option<&mut Folds> {
+        self.folds.as_deref_mut()
+    }
+
+    /// Notes that the entries of a topic whose senders may write to spools are in the commits up to `ticket`, and that
+    /// they have written this many since the last call.
+    pub(crate) fn on_spooled(&mut self, durability: Durability, ticket: Ticket, entries: u64) {
+        self.io.stats.entries_spooled += entries;
+        if let Some(folds) = &mut self.folds {
+            folds.on_reconciled(durability, ticket, self.io.now_ns);
+        }
+    }
+
+    /// See [`crate::Spooling::fold`].
+    pub(crate) fn fold(&mut self) {
+        self.writer.fold();
+        self.folds.iter_mut().for_each(|it| it.end_rounds());
+        self.settle_folds();
+    }
+
+    fn settle_folds(&mut self) {
+        if let Some(folds) = &mut self.folds {
+            folds.settle(|durability| self.writer.done_through(durability));
+        }
+    }
+
+    /// Returns the entries of a replay that have yet to be appended.
     pub(crate) fn missing_mut(&mut self) -> &mut MissingEntries {
         &mut self.missing
     }
@@ -478,6 +515,10 @@ impl Store {
         is_coming
     }
 
+    pub(crate) fn do_tails_take_half_their_room(&self) -> bool {
+        self.admission.tail_bytes >= self.admission.tail_bytes_max(&self.allocator) / 2
+    }
+
     pub(crate) fn has_open_tails(&self) -> bool {
         self.admission.tail_bytes > 0
     }
@@ -593,7 +634,7 @@ impl Store {
         demand: Demand,
         topics: &mut Topics,
     ) -> Fetch {
-        self.fetcher.give_way(self.writer.waiting_bytes());
+        self.fetcher.give_way(self.writer.competing_bytes());
         self.fetcher
             .fetch(slot, ordinal, demand, topics, &mut self.io)
     }
@@ -605,7 +646,7 @@ impl Store {
         bytes: u64,
         topics: &mut Topics,
     ) -> u64 {
-        self.fetcher.give_way(self.writer.waiting_bytes());
+        self.fetcher.give_way(self.writer.competing_bytes());
         self.fetcher
             .read_ahead(slot, ordinal, bytes, topics, &mut self.io)
     }
@@ -616,7 +657,7 @@ impl Store {
         is_idle: bool,
         topics: &mut Topics,
     ) -> usize {
-        self.fetcher.give_way(self.writer.waiting_bytes());
+        self.fetcher.give_way(self.writer.competing_bytes());
         let buffers = (topics.cache_mut()).offer_read_buffers(is_idle, self.io.now_ns);
         self.fetcher.admit(waiting, buffers)
     }
@@ -645,6 +686,9 @@ impl Store {
         let (io, allocator, writer) = (&mut self.io, &mut self.allocator, &mut self.writer);
         if !io.ops.is_poisoned() {
             allocator.replenish(io);
+            if self.admission.starved {
+                writer.fold();
+            }
             // Nothing else may sync the `Written` entries that a refused append waits for.
             writer.set_sync_bytes(match self.admission.starved {
                 true => 0,
@@ -749,6 +793,7 @@ impl Store {
         if let Err(error) = self.route(class, done, topics, events) {
             self.io.ops.poison(error, events);
         }
+        self.settle_folds();
     }
 
     /// Passes a completion to its handler. An error poisons the log.

@@ -71,9 +71,10 @@ const fn store(threads: usize) -> Load {
     }
 }
 
-const LOADS: [(&str, Load); 4] = [
+const LOADS: [(&str, Load); 5] = [
     ("paced", PACED),
     ("stream", STREAM),
+    ("paced_store", Load { stores: true, ..PACED }),
     ("store_1", store(1)),
     ("store_16", store(16)),
 ];
@@ -101,7 +102,7 @@ pub fn scenes() -> Vec<Scene> {
         let (prefix, loads) = match durability {
             Synced => ("synced_", &LOADS[..]),
             // The floor's file has only one writer.
-            Written if group == "floor" => ("written_", &LOADS[..3]),
+            Written if group == "floor" => ("written_", &LOADS[..4]),
             Written => ("written_", &LOADS[..]),
             // A channel has no call that waits until a job is stored.
             _ => ("", &LOADS[..2]),

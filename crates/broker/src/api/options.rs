@@ -25,6 +25,9 @@ pub struct Options {
     /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
     /// the log's newest segments.
     pub acked_tail_entries: u64,
+    /// The entries without a pause after which a durable topic gets a shared tail, or `None` for never. As many in one
+    /// write are a stream.
+    pub tail_entries: Option<u8>,
     /// The functions by which the core looks into entry bodies.
     pub format: EntryFormat,
     /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
@@ -46,6 +49,7 @@ impl Default for Options {
             reread_ms: 0,
             unclaimed_bytes_max: 1 << 30,
             acked_tail_entries: 0,
+            tail_entries: None,
             format: EntryFormat::default(),
             max_unacked_messages: 0,
             letter_kind: Some(|_| None),

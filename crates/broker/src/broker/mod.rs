@@ -3,6 +3,7 @@
 mod commits;
 mod compaction;
 mod execute;
+mod folds;
 #[cfg(debug_assertions)]
 mod invariants;
 mod memory;
@@ -158,6 +159,7 @@ impl Broker {
                 if let Some(id) = self.producers.topic_at(slot) {
                     self.reconcile_topic(id);
                 }
+                self.fold_if_requested();
             }
             Event::Settle { consumer, how } => self.settle(consumer, how),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),

@@ -444,7 +444,7 @@ impl Broker {
             return Ok(None);
         }
         let ticket = match topic.durability.is_stored() {
-            true => cx.log.watermarks().last_ticket(topic.slot),
+            true => cx.log.stored_tails().await_last(topic.slot),
             false => Ticket::default(),
         };
         let reply = Reply::Letters(letters.appended);

@@ -253,6 +253,7 @@ impl Broker {
             Timer::RetryWrites => self.writes.on_timer(cx),
             Timer::DeferredAcks => self.deferred_acks.collect(&mut self.topics, subs, cx),
             Timer::SweepTails => self.sweep_tails(),
+            Timer::Fold => self.fold_periodically(),
             Timer::EndBurst(id) => self.reconcile_topic(id),
             Timer::ShrinkTail(id) => self.topics.get_mut(id)?.set_tail_awake(cx),
             Timer::Sweep(id) => self.topics.on_sweep_timer(id, subs, cx),
@@ -324,19 +325,15 @@ impl Broker {
     fn on_log_event(&mut self, event: LogEvent) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         match event {
-            LogEvent::Ready(slot) | LogEvent::Fetched(slot) => {
+            LogEvent::Ready(slot) => {
                 if let Some(topic) = self.topics.at_slot(slot) {
-                    if matches!(event, LogEvent::Fetched(_)) {
-                        topic.correct_estimates(subs, &cx.log);
-                    } else {
-                        topic.sample_commit(subs, cx);
-                    }
-                    topic.on_entries_ready(subs, cx);
+                    topic.on_committed(subs, cx);
                 }
             }
-            LogEvent::Stream(slot) => {
+            LogEvent::Fetched(slot) => {
                 if let Some(topic) = self.topics.at_slot(slot) {
-                    topic.on_stream(subs, cx);
+                    topic.correct_estimates(subs, &cx.log);
+                    topic.on_entries_ready(subs, cx);
                 }
             }
             LogEvent::Written(slot) => {
@@ -388,7 +385,7 @@ impl Broker {
     #[cold]
     fn on_log_poisoned(&mut self, error: String) {
         self.release_receipts();
-        // The entries of mapped tails stay in the tail file, for the next open.
+        // The entries in the tail file and in spools stay there, for the next open.
         self.for_each_stored_tail(CLOSE_FOR_ROOM);
         self.cx.log.stored_tails().freeze_watermarks(&error);
         let (subs, cx) = (&mut self.subs, &mut self.cx);

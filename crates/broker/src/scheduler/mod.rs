@@ -10,13 +10,13 @@ use std::collections::VecDeque;
 use pelton_flow::Spent;
 use pelton_ordered::OrderedSet;
 
-use self::tails::{SWEEP_NS, Tails};
+use self::tails::SWEEP_NS;
 use crate::api::{NS_PER_MS, Now, TopicId};
 use crate::ids::SubId;
 
 pub(crate) use due_queue::DueQueue;
 pub(crate) use read_line::{Place as ReadPlace, ReadLine};
-pub(crate) use tails::{BACKOFF_MAX, next_backoff};
+pub(crate) use tails::{BACKOFF_MAX, Tails, next_backoff};
 pub(crate) use timers::{Deadline, Timer, TimerSet, WallTimer};
 
 /// The longest sleep while something waits for a wall-clock time, since a clock step causes no wake-up.
@@ -102,6 +102,13 @@ impl Scheduler {
     pub(crate) fn list_tail(&mut self, id: TopicId, now_ns: u64) {
         if self.tails.list(id) {
             self.timers.insert(Timer::SweepTails, now_ns + SWEEP_NS);
+        }
+    }
+
+    /// Makes sure of a fold within the ack delay, and no later than a sweep would come.
+    pub(crate) fn plan_fold(&mut self, now_ns: u64, ack_delay_ns: u64) {
+        if !std::mem::replace(&mut self.tails.is_fold_due, true) {
+            (self.timers).insert(Timer::Fold, now_ns + ack_delay_ns.min(SWEEP_NS));
         }
     }
 

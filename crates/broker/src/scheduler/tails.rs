@@ -36,6 +36,12 @@ pub(crate) fn next_backoff(previous: u16, entries: u64, lasted_ns: u64) -> u16 {
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
     pub(crate) open: OrderedSet<TopicId>,
+    /// Those of them that have a watermark.
+    pub(crate) watermarked: OrderedSet<TopicId>,
+    /// See [`Options::tail_entries`](crate::Options::tail_entries).
+    pub(crate) opening_entries: Option<u8>,
+    /// Whether the timer for the next periodic fold is set.
+    pub(crate) is_fold_due: bool,
     /// Topics that were reconciled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
     /// Topics that are renewed when the log has room for more blocks.
@@ -79,6 +85,7 @@ impl Tails {
     /// See [`super::Scheduler::forget_topic`].
     pub(super) fn forget(&mut self, id: TopicId) {
         self.open.remove(&id);
+        self.watermarked.remove(&id);
         self.to_renew.remove(id);
         self.awaiting_room.remove(id);
         if let Some(index) = self.listed.iter().position(|&it| it == id) {

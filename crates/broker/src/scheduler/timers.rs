@@ -21,6 +21,8 @@ pub(crate) enum Timer {
     DeferredAcks,
     /// The periodic reconciliation of shared tails.
     SweepTails,
+    /// The periodic commit of the entries that senders have written to spools, and of their acks.
+    Fold,
     /// Another attempt at the atomic writes that wait for room.
     RetryWrites,
     /// The check whether a dormant shared tail still needs its spare blocks.

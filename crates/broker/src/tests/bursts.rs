@@ -16,7 +16,7 @@ struct Sender {
 impl Sender {
     fn new() -> Sender {
         let mut disk = FakeDisk::default();
-        disk.stream_entries = Some(4);
+        disk.tail_entries = Some(4);
         let mut world = World::reopen(disk, Durability::Written);
         world.broker.enable_lingering();
         assert!(world.broker.share_tail(world.topic).is_none());

@@ -27,8 +27,8 @@ pub(super) struct FakeDisk {
     pub(super) packs_early: bool,
     /// The limit on tracking for the next log opened on this disk.
     pub(super) tracking_bytes: Option<u64>,
-    /// The entries that make a stream, for the next log opened on this disk.
-    pub(super) stream_entries: Option<u64>,
+    /// [`Options::tail_entries`](crate::Options::tail_entries) of the next broker opened on this disk.
+    pub(super) tail_entries: Option<u8>,
     /// The next log opened on this disk finds that its last blocks are lost, and accepts that.
     pub(super) is_cut: bool,
     /// The next metadata operation fails and changes nothing.
@@ -49,7 +49,7 @@ impl FakeDisk {
             read_buffers: self.read_buffers,
             tracking_bytes: self.tracking_bytes,
             packs_early: self.packs_early,
-            stream_entries: self.stream_entries,
+            tail_entries: self.tail_entries,
             is_cut: self.is_cut,
             ..FakeDisk::default()
         }
@@ -70,7 +70,6 @@ impl FakeDisk {
         if std::mem::take(&mut self.is_cut) {
             (options.reached, options.accept_loss) = (u64::MAX, true);
         }
-        options.stream_entries = self.stream_entries.unwrap_or(options.stream_entries);
         if self.packs_early {
             (options.log_bytes, options.index_bytes) = (0, 0);
             options.publish_time = Some(|body| body.try_into().ok().map(u64::from_le_bytes));

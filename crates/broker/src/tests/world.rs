@@ -139,6 +139,7 @@ impl World {
         let recovered = disk.recover();
         let options = Options {
             durable: true,
+            tail_entries: disk.tail_entries,
             ..options
         };
         let mut broker = Broker::new(recovered.log, options);

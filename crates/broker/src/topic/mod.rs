@@ -75,6 +75,8 @@ pub(crate) struct Topic {
     entries: Appends,
     /// Whether a producer of the library has been opened in this run.
     has_library_producer: bool,
+    /// The entries that a durable topic has had since its last pause, up to the largest number.
+    busy_entries: u8,
     tail: Option<Box<Tail>>,
     gate: Gate,
     access: Access,
@@ -132,6 +134,7 @@ impl Topic {
             holder: 0,
             entries: Appends::default(),
             has_library_producer: false,
+            busy_entries: 0,
             tail: None,
             gate: Gate::default(),
             access: Access::default(),
@@ -444,6 +447,14 @@ impl Topic {
             self.mark_active(cx);
             self.schedule_trim(cx);
         }
+    }
+
+    /// Handles entries that a commit has made durable.
+    pub(crate) fn on_committed(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let last_ms = self.write_stats.written_ms();
+        let entries = self.sample_commit(None, subs, cx);
+        self.on_entries_ready(subs, cx);
+        self.count_towards_tail((entries, last_ms), subs, cx);
     }
 
     /// Handles entries that became durable or were read.

@@ -22,6 +22,15 @@
 //! the messages that a consumer has prefetched, which only a
 //! [stop](SubscribeBuilder::stop_on) holds back.
 //!
+//! ## Threads that write
+//!
+//! On a busy durable topic, a thread in [`Sender::store`], [`Receipt::wait`] or `flush` writes its own
+//! small messages to the disk instead of waking the shard for that. `send`, `try_send`, calls with a
+//! timeout and async calls never do, so only the blocking ones can wait in the kernel for a stalled disk.
+//!
+//! A thread that is preempted or stuck in that write delays no other thread's messages. The shard
+//! stores the thread's own earlier sends in its place, within 0.1 s.
+//!
 //! ## Preempted threads
 //!
 //! Sends, flushes, receives, acks and nacks are lock-free. A thread that is preempted within one

@@ -47,7 +47,7 @@ pub struct Simulation {
     max_unacked_messages: u64,
     is_prepared: bool,
     has_recorder: bool,
-    stream_entries: Option<u64>,
+    tail_entries: Option<u8>,
 }
 
 impl Engine {
@@ -61,7 +61,7 @@ impl Engine {
             max_unacked_messages: 0,
             is_prepared: false,
             has_recorder: false,
-            stream_entries: None,
+            tail_entries: None,
         }
     }
 }
@@ -109,11 +109,11 @@ impl Simulation {
         self
     }
 
-    /// Sets how many entries in one write give a durable topic a shared tail, so that a small test can reach it.
+    /// Sets how many entries without a pause give a durable topic a shared tail, so that a small test can reach it.
     #[doc(hidden)]
     #[must_use]
-    pub fn stream_entries(mut self, entries: u64) -> Simulation {
-        self.stream_entries = Some(entries);
+    pub fn tail_entries(mut self, entries: u8) -> Simulation {
+        self.tail_entries = Some(entries);
         self
     }
 
@@ -169,8 +169,8 @@ impl Simulation {
         if let Some(bytes) = self.tracking_bytes {
             builder = builder.tracking_bytes(bytes);
         }
-        if let Some(entries) = self.stream_entries {
-            builder.options.log.stream_entries = entries;
+        if let Some(entries) = self.tail_entries {
+            builder.options.tail_entries = Some(entries);
         }
         builder.shards(shards).open_simulated(&self.world)
     }

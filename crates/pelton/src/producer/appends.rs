@@ -1,14 +1,16 @@
 //! The outcomes of the entries that a producer has appended to a tail with a [`Watermark`].
 //!
 //! The shard writes no receipt for such an entry. It is stored once the watermark has passed its position, and its
-//! outcome is unknown if the watermark is frozen before that.
+//! outcome is unknown if the watermark is frozen before that. A thread that would block for that writes the entry itself, if
+//! its [`Spooler`] lets it.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use crate::error::{FORKED, ReceiptError};
-use crate::port::{Passage, SharedTail, WakerSeat, Watermark};
+use crate::port::{Passage, SharedTail, Spooler, WakerSeat, Watermark};
 use crate::unsynced::WrittenTopic;
 use crate::wait::WaitPolicy;
 
@@ -18,20 +20,24 @@ use crate::wait::WaitPolicy;
 /// topic would contend for.
 pub(super) struct Appends {
     watermark: Arc<Watermark>,
+    spooler: Option<Arc<Spooler>>,
     pub(super) wait: WaitPolicy,
     pub(super) written_topic: WrittenTopic,
+    /// The first of the consecutive entries that they end with.
+    run_start: AtomicU64,
     /// The entry number after the last of them, and after the last that a flush has covered.
     end: AtomicU64,
     flushed: AtomicU64,
     /// The same, for flushes on the producer's own thread, which must learn of a failure even if another has.
     flushed_by_owner: AtomicU64,
-    /// The end of the entries that the shard knows to be awaited, and the way to tell it if the topic is `Written`.
+    /// The end of the entries that the shard knows to be awaited, and the way to tell it.
     awaited: AtomicU64,
     /// It is weak because a program may keep a receipt for ever, which must not keep the shards' state.
-    notice: Option<Weak<WaitNotice>>,
+    notice: Weak<WaitNotice>,
 }
 
-/// Notifies the shard that a caller waits for a receipt. During a burst, appends do not wake the shard.
+/// Notifies the shard that a caller waits for a receipt. The shard does not hurry for the entries of a burst, or for
+/// those that a thread has claimed.
 pub(super) struct WaitNotice {
     pub(super) tail: Arc<SharedTail>,
     /// Gives the shard that has the topic now a turn.
@@ -43,17 +49,19 @@ impl Appends {
         watermark: Arc<Watermark>,
         wait: WaitPolicy,
         written_topic: WrittenTopic,
-        notice: Option<Weak<WaitNotice>>,
+        notice: &Arc<WaitNotice>,
     ) -> Appends {
         Appends {
+            spooler: (notice.tail.spooler()).filter(|it| it.ledger() == watermark.ledger()),
             watermark,
             wait,
             written_topic,
+            run_start: AtomicU64::new(0),
             end: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
             flushed_by_owner: AtomicU64::new(0),
             awaited: AtomicU64::new(0),
-            notice,
+            notice: Arc::downgrade(notice),
         }
     }
 
@@ -65,7 +73,40 @@ impl Appends {
     /// Records the producer's latest append.
     #[inline(always)]
     pub(super) fn add(&self, entry: u64) {
+        if self.end.load(Ordering::Relaxed) != entry {
+            self.run_start.store(entry, Ordering::Relaxed);
+        }
         self.end.store(entry.wrapping_add(1), Ordering::Release);
+    }
+
+    /// Returns the spooler, and the consecutive entries that the producer has appended last.
+    #[inline]
+    pub(super) fn last_run(&self) -> Option<(&Spooler, Range<u64>)> {
+        let end = self.end.load(Ordering::Acquire);
+        // On another thread than the producer's, the start can be that of a later run.
+        let start = (self.run_start.load(Ordering::Relaxed)).min(end.checked_sub(1)?);
+        Some((self.spooler.as_deref()?, start..end))
+    }
+
+    /// Writes all entries so far to a spool, unless the shard has to write them. It is for a caller that would
+    /// otherwise block until then, for however long.
+    pub(super) fn write(&self) {
+        let Some((spooler, own)) = self.last_run() else {
+            return;
+        };
+        if self.passage(own.end - 1) == Passage::Pending
+            && self.wait.may_block()
+            && !self.wait.is_forked()
+            && spooler.may_write(own.clone())
+            && let Some(notice) = self.notice.upgrade()
+        {
+            // Their appends have notified the shard if it was watching, so it writes them if this fails.
+            spooler.claim(own.clone());
+            notice.tail.note_wait(own.end);
+            if spooler.write(own.end, &notice.tail, None) {
+                notice.shard.wake_by_ref();
+            }
+        }
     }
 
     pub(super) fn passage(&self, entry: u64) -> Passage {
@@ -80,16 +121,8 @@ impl Appends {
         register: Option<impl FnOnce(&Watermark)>,
     ) -> Option<Result<(), ReceiptError>> {
         let mut passage = self.watermark.passage(entry);
-        if let (Passage::Pending, Some(notice)) = (passage, &self.notice)
-            && self.awaited.load(Ordering::Relaxed) <= entry
-            && !self.wait.is_forked()
-            && let Some(notice) = notice.upgrade()
-        {
-            // One notice covers the receipts of all entries so far.
-            let end = self.end.load(Ordering::Acquire);
-            self.awaited.store(end, Ordering::Relaxed);
-            notice.tail.note_wait(end);
-            notice.shard.wake_by_ref();
+        if passage == Passage::Pending && self.awaited.load(Ordering::Relaxed) <= entry {
+            self.tell_shard_of_wait(entry);
         }
         if let (Passage::Pending, Some(register)) = (passage, register) {
             register(&self.watermark);
@@ -104,6 +137,22 @@ impl Appends {
                 let error = self.wait.forked_or(FORKED, cause).to_owned();
                 Some(Err(ReceiptError::Unknown { error }.noted()))
             }
+        }
+    }
+
+    fn tell_shard_of_wait(&self, entry: u64) {
+        let claimed_by = self.spooler.as_ref().filter(|it| it.is_claimed(entry));
+        if (self.written_topic.is_some() || claimed_by.is_some())
+            && !self.wait.is_forked()
+            && let Some(notice) = self.notice.upgrade()
+        {
+            // One notice covers the receipts of all entries so far.
+            let end = self.end.load(Ordering::Acquire);
+            self.awaited.store(end, Ordering::Relaxed);
+            // The thread that has claimed the entry may be stuck.
+            claimed_by.inspect(|it| it.withdraw(end));
+            notice.tail.note_wait(end);
+            notice.shard.wake_by_ref();
         }
     }
 
@@ -123,8 +172,9 @@ impl Appends {
         seat: &mut Option<WakerSeat>,
         waker: Option<&Waker>,
     ) -> bool {
-        let register = waker
-            .map(|waker| |it: &Watermark| seat.get_or_insert_with(|| it.join()).register(waker));
+        let register = waker.map(|waker| {
+            |it: &Watermark| (seat.get_or_insert_with(|| it.join())).register_for(waker, end)
+        });
         let is_complete = self.outcome(end - 1, register).is_some();
         seat.take_if(|_| is_complete);
         is_complete

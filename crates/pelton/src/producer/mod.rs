@@ -69,7 +69,7 @@ pub use sender::{Sender, SenderBuilder};
 ///
 /// A send copies the message into a bounded queue and returns a [`Receipt`] without waiting for
 /// storage. On a memory topic it usually appends the message itself, and the receipt is complete. It also
-/// does that during a stream to a durable topic, whose receipts still wait for the disk.
+/// does that on a busy durable topic, whose receipts still wait for the disk.
 /// In steady state, sending a plain message does not allocate, and makes a system call only to wake
 /// a parked thread. To publish from several threads or tasks, use a [`Sender`].
 ///
@@ -363,7 +363,8 @@ impl Producer {
         }
     }
 
-    /// Blocks until the receipts of all sent entries are complete.
+    /// Blocks until the receipts of all sent entries are complete. The calling thread
+    /// [may write them](crate::threading#threads-that-write).
     ///
     /// # Errors
     /// Returns the first failure since the previous flush. Other entries may still have been
@@ -384,6 +385,7 @@ impl Producer {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
+        self.write_appended();
         if let Some(flushed) = self.try_flush(None) {
             return flushed;
         }

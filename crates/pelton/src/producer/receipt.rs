@@ -93,6 +93,12 @@ impl Receipt {
         })
     }
 
+    /// Returns whether a watermark decides its outcome.
+    #[inline]
+    pub(super) fn is_appended(&self) -> bool {
+        matches!(*self.0, Outcome::Appended { .. })
+    }
+
     /// Returns the page of an entry that was queued, and the entry's index there.
     #[inline(always)]
     pub(super) fn place(&self) -> Option<(&Arc<ReceiptPage>, u8)> {
@@ -123,7 +129,8 @@ impl Receipt {
         self.poll_result(None)
     }
 
-    /// Blocks until the entry has reached the topic's durability, and returns its position.
+    /// Blocks until the entry has reached the topic's durability, and returns its position. The calling thread
+    /// [may write it](crate::threading#threads-that-write).
     ///
     /// For a duplicate [id](crate::Message::id), it is that of the original. It is [`Position::NOWHERE`] for a
     /// duplicate [sequence](crate::Message::sequence) or a non-persistent topic.
@@ -144,6 +151,13 @@ impl Receipt {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn wait(&self) -> Result<Position, ReceiptError> {
+        if let Outcome::Appended {
+            position, appends, ..
+        } = &*self.0
+            && appends.passage(position.entry) == Passage::Pending
+        {
+            appends.write();
+        }
         self.wait_at_most(None)
             .map(|position| position.expect("a wait without a timeout returns a value"))
     }
@@ -325,8 +339,10 @@ impl Receipt {
                 appends,
                 seat,
             } => {
-                let register = waker
-                    .map(|waker| |it: &Watermark| seat.get_or_init(|| it.join()).register(waker));
+                let end = position.entry + 1;
+                let register = waker.map(|waker| {
+                    move |it: &Watermark| seat.get_or_init(|| it.join()).register_for(waker, end)
+                });
                 let outcome = appends.outcome(position.entry, register)?;
                 let outcome = outcome.inspect_err(|_| job_outputs::forget(self));
                 return Some(outcome.map(|()| *position));

@@ -6,6 +6,7 @@
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use super::appends::Appends;
 use super::attributes::EntryAttributes;
 use super::watermarked::Watermarked;
 use super::{Producer, Receipt, job_outputs};
@@ -117,6 +118,26 @@ impl Producer {
                 Some(receipt)
             }
         }
+    }
+
+    /// Like [`Producer::append`], for a caller that will block until the receipt is complete. Beside a watermark it
+    /// writes the entry too if it can, and then does not wake the shard.
+    #[inline(never)]
+    pub(super) fn append_and_write(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        if self.watermarked.is_none() {
+            return self.append_out_of_line(message);
+        }
+        self.handle.hold_wake();
+        let receipt = self.append_out_of_line(message);
+        let appends = self.watermarked.as_ref().and_then(|it| it.appends());
+        let appends = appends.filter(|_| receipt.as_ref().is_some_and(Receipt::is_appended));
+        self.handle.write_held(appends.and_then(Appends::last_run));
+        receipt
+    }
+
+    /// Writes the appended entries that a flush would wait for, if it can.
+    pub(super) fn write_appended(&self) {
+        (self.watermarked.as_ref().and_then(|it| it.appends())).inspect(|it| it.write());
     }
 
     /// Like [`Producer::append`], for a producer whose tail has no watermark.

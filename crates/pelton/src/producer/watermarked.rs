@@ -13,11 +13,10 @@ use crate::wait::WaitPolicy;
 
 /// A producer's state for a tail that has a watermark.
 pub(super) struct Watermarked {
-    tail: Arc<SharedTail>,
     appends: Option<Arc<Appends>>,
     wait: WaitPolicy,
     written_topic: WrittenTopic,
-    notice: Option<Arc<WaitNotice>>,
+    notice: Arc<WaitNotice>,
     /// Where other threads find `appends`, if the producer belongs to a [`Sender`](crate::Sender).
     outcomes: Option<Arc<Outcomes>>,
     flush_seat: Option<WakerSeat>,
@@ -32,13 +31,8 @@ impl Watermarked {
         outcomes: Option<Arc<Outcomes>>,
         shard: Waker,
     ) -> Watermarked {
-        let notice = written_topic.is_some().then(|| {
-            let tail = Arc::clone(&tail);
-            Arc::new(WaitNotice { tail, shard })
-        });
         Watermarked {
-            notice,
-            tail,
+            notice: Arc::new(WaitNotice { tail, shard }),
             appends: None,
             wait,
             written_topic,
@@ -63,18 +57,28 @@ impl Watermarked {
     /// stored. So no flush has to wait for those of an earlier ledger.
     #[cold]
     fn enter_ledger(&mut self, ledger: u64) -> Option<&Arc<Appends>> {
-        let watermark = self.tail.watermark().filter(|it| it.ledger() == ledger)?;
+        let watermark = self
+            .notice
+            .tail
+            .watermark()
+            .filter(|it| it.ledger() == ledger)?;
         let appends = Arc::new(Appends::new(
             watermark,
             self.wait,
             self.written_topic,
-            self.notice.as_ref().map(Arc::downgrade),
+            &self.notice,
         ));
         if let Some(outcomes) = &self.outcomes {
             outcomes.set_appends(&appends);
         }
         self.flush_seat = None;
         Some(self.appends.insert(appends))
+    }
+
+    /// Returns the appends to the present ledger.
+    #[inline]
+    pub(super) fn appends(&self) -> Option<&Appends> {
+        self.appends.as_deref()
     }
 
     /// Returns the failure among the appends since the last flush, once all have their outcomes.
@@ -90,7 +94,7 @@ impl Watermarked {
 
     /// Makes the next block, or the close of the tail, wake `waker`. The caller must try its append afterwards.
     pub(super) fn wait_for_block(&mut self, waker: &Waker) {
-        if let Some(watermark) = self.tail.watermark() {
+        if let Some(watermark) = self.notice.tail.watermark() {
             self.block_seat.take_if(|it| it.1 != watermark.ledger());
             let join = || (watermark.join(), watermark.ledger());
             self.block_seat.get_or_insert_with(join).0.register(waker);
@@ -99,6 +103,7 @@ impl Watermarked {
 
     /// Returns whether the tail is in another ledger than at the last [`Watermarked::wait_for_block`].
     pub(super) fn has_moved(&self) -> bool {
-        self.block_seat.as_ref().map(|it| it.1) != self.tail.watermark().map(|it| it.ledger())
+        self.block_seat.as_ref().map(|it| it.1)
+            != self.notice.tail.watermark().map(|it| it.ledger())
     }
 }

@@ -105,6 +105,7 @@ mod shutdown;
 mod silent_losses;
 mod simulated;
 mod slow_jobs;
+mod spools;
 mod stages;
 mod stages_memory;
 mod stalled_consumers;

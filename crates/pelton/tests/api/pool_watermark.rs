@@ -26,7 +26,7 @@ fn is_on_fast_path(f: &mut Fixture) -> bool {
 
 /// Returns a pool that holds a read lease, and has no backlog.
 fn leased(durability: Durability) -> (Fixture, SharedConsumer) {
-    let mut f = Fixture::open(Engine::simulated(1).stream_entries(1), durability);
+    let mut f = Fixture::open(Engine::simulated(1).tail_entries(1), durability);
     let builder = f.topic.subscribe("s").on_drop(OnDrop::Keep);
     let opened = builder.ack_timeout(TIMEOUT).begin_shared();
     let mut pool = f.driver.run_until(opened).unwrap();

@@ -203,10 +203,10 @@ fn an_ack_under_a_lease_is_stored_within_the_delay() {
     }
 }
 
-/// The delay after which acks are stored counts from the shard's last commit. An ack that missed a
-/// commit would therefore be stored too late.
+/// The delay after which the log stores acks counts from its last commit. An ack that has missed a
+/// commit must not be stored later for that.
 #[test]
-fn an_ack_under_a_lease_is_stored_with_the_next_commit_of_another_topic() {
+fn an_ack_under_a_lease_is_stored_within_the_delay_beside_a_commit_of_another_topic() {
     for durability in [Synced, Written] {
         let mut it = Stream::new(durability);
         let other = it.driver.run_until(it.engine.topic("u").begin()).unwrap();
@@ -218,14 +218,21 @@ fn an_ack_under_a_lease_is_stored_with_the_next_commit_of_another_topic() {
         it.driver.run_until(it.consumer.recv_async()).unwrap().ack();
         it.driver.run_for(30 * MS);
         it.driver.run_until(other.send("b").unwrap()).unwrap();
+        it.driver.run_for(74 * MS);
         assert_eq!(it.backlog_after_power_cut(), 0);
     }
 }
 
 #[test]
-fn a_topic_uses_the_tail_only_during_a_stream() {
+fn a_topic_uses_the_tail_until_it_pauses_for_a_second() {
     let mut it = Stream::new(Synced);
-    it.driver.run_for(300 * MS);
+    for _ in 0..3 {
+        it.driver.run_for(800 * MS);
+        let lone = it.producer.send("a").unwrap();
+        let position = it.driver.run_until(lone).unwrap();
+        assert_eq!((it.received(), it.fallbacks()), (vec![position], (None, None)));
+    }
+    it.driver.run_for(1_300 * MS);
     let idle = (Some(SendFallback::Durability), Some(ReceiveFallback::Sends));
     assert_eq!(it.fallbacks(), idle);
     let lone = it.producer.send("a").unwrap();

@@ -70,7 +70,7 @@ impl FileGuard {
         }
     }
 
-    pub(super) fn watch(&self) -> &FileWatch {
+    pub(super) fn watch(&self) -> &Arc<FileWatch> {
         &self.watch
     }
 

@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use pelton_broker::storage::{SegmentId, SegmentInfo};
+use pelton_broker::storage::{Durability, SegmentId, SegmentInfo};
 use pelton_ordered::CompactSort;
 use pelton_sys::{AnchoredPath, DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write};
 
@@ -24,11 +24,13 @@ pub(crate) const META_FILE: &str = "meta.redb";
 /// do for any that they do not know.
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
 /// The newest format of anything in the directory. Format 5 adds the [`TAIL_FILE`], 6 adds log format 5,
-/// and 7 adds log format 6.
+/// and 7 adds log format 6 and the [spools](spool_name).
 const FORMAT: u32 = 7;
 
 /// The file in a shard's folder that holds the mapped tails of its `Written` topics.
 pub(crate) const TAIL_FILE: &str = "tail";
+
+const SPOOL_PREFIXES: [&str; 2] = ["spool-written-", "spool-synced-"];
 
 /// The server's own store in the data directory, e.g. for schemas. The engine ignores it.
 pub const SERVER_FILE: &str = "server.redb";
@@ -46,6 +48,18 @@ pub(crate) type Records = Vec<(String, Vec<u8>)>;
 /// Returns the name of a shard's folder.
 pub(crate) fn shard_name(shard: u32) -> String {
     format!("shard-{shard}")
+}
+
+/// Returns the name of a spool in a shard's folder.
+pub(crate) fn spool_name(durability: Durability, index: usize) -> String {
+    let prefix = SPOOL_PREFIXES[usize::from(durability == Durability::Synced)];
+    format!("{prefix}{index}")
+}
+
+/// Returns whether a file in a shard's folder is its tail file or a spool.
+pub(crate) fn is_leftover(name: &str) -> bool {
+    let mut indexes = SPOOL_PREFIXES.iter().filter_map(|it| name.strip_prefix(it));
+    name == TAIL_FILE || indexes.any(|it| it.parse::<u8>().is_ok())
 }
 
 /// Returns the folder of a shard's segments.
@@ -206,7 +220,7 @@ pub(crate) fn list_segments(dir: &AnchoredPath) -> Result<Vec<SegmentInfo>, Open
     for name in dir.list().map_err(failed(dir))? {
         let entry = dir.join(&name);
         let name = name.to_string_lossy();
-        if is_ignored(&name) || name == TAIL_FILE {
+        if is_ignored(&name) || is_leftover(&name) {
             continue;
         }
         let Some(id) = SegmentId::parse(&name) else {

@@ -24,7 +24,7 @@ use crate::backend::file_guard::FileGuard;
 use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
 use crate::backend::write_route::WriteRouter;
-use crate::backend::{BackendDone, tail_file};
+use crate::backend::{BackendDone, leftovers};
 use crate::health::{FailureKind, FileWatch, Monitor};
 
 /// Approximate limit on the completions reaped per turn.
@@ -119,7 +119,7 @@ impl LocalDisk {
         &mut self.driver
     }
 
-    pub(crate) fn files(&self) -> &FileWatch {
+    pub(crate) fn files(&self) -> &Arc<FileWatch> {
         self.guard.watch()
     }
 
@@ -135,10 +135,11 @@ impl LocalDisk {
         self.guard.has_all_files()
     }
 
-    pub(super) fn remove_tail_file(&self) {
-        if self.files().forget_tail() {
+    pub(super) fn remove_leftovers(&self) {
+        let paths = self.files().take_leftovers();
+        if !paths.is_empty() {
             // The next open finds nothing to replay in a file that is left.
-            let _ = tail_file::remove(&self.dir);
+            let _ = leftovers::remove(&self.dir, paths);
         }
     }
 

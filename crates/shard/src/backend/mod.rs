@@ -8,6 +8,7 @@ mod gate;
 pub(crate) mod high_water;
 pub(crate) mod huge_pages;
 pub(crate) mod layout;
+pub(crate) mod leftovers;
 pub(crate) mod local;
 mod meta_queue;
 mod open_packs;
@@ -15,6 +16,7 @@ pub(crate) mod prepare;
 pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod simulated;
+pub(crate) mod spools;
 pub(crate) mod tail_file;
 mod write_route;
 
@@ -303,10 +305,10 @@ impl Backend {
         self.local().is_none_or(LocalDisk::has_all_files)
     }
 
-    /// Removes the tail file, if there is one. Its entries must be synced in the log.
-    pub(crate) fn remove_tail_file(&self) {
+    /// Removes the tail file and the spools. Their entries must be synced in the log.
+    pub(crate) fn remove_leftovers(&self) {
         if let Some(disk) = self.local() {
-            disk.remove_tail_file();
+            disk.remove_leftovers();
         }
     }
 

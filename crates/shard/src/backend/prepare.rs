@@ -5,7 +5,7 @@ use pelton_metrics::ShardMetrics;
 use pelton_sys::{AnchoredPath, log};
 
 use crate::backend::Backend;
-use crate::backend::tail_file::execute;
+use crate::backend::leftovers::execute;
 
 /// Prepares the files of a newly recovered `log`.
 ///

@@ -13,7 +13,7 @@ use pelton_sys::{
 };
 
 use crate::backend::disk_error::to_disk_error;
-use crate::backend::layout::{TAIL_FILE, failed, list_segments};
+use crate::backend::layout::{failed, list_segments};
 use crate::error::OpenError;
 use crate::health::{FailureKind, FileWatch, Monitor};
 
@@ -240,19 +240,6 @@ pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverRep
         monitor.report(
             FailureKind::DataLost,
             format_args!("the log ends at block {end} but had reached block {reached}"),
-        );
-    }
-}
-
-/// Counts and logs the entries of a tail file that could not be replayed.
-pub(crate) fn report_replay(monitor: &Monitor, dir: &Path, discarded: u64) {
-    if discarded > 0 {
-        monitor.report(
-            FailureKind::TailCut,
-            format_args!(
-                "recovery discarded {discarded} entries of {}, because earlier ones were lost",
-                dir.join(TAIL_FILE).display()
-            ),
         );
     }
 }

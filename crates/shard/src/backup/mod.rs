@@ -14,6 +14,7 @@ mod destination;
 mod error;
 mod hold;
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +26,7 @@ use pelton_sys::{
 
 use self::destination::Destination;
 use self::hold::Hold;
-use crate::backend::layout::{META_FILE, Records, SERVER_FILE, TAIL_FILE, shard_name};
+use crate::backend::layout::{META_FILE, Records, SERVER_FILE, is_leftover, shard_name};
 use crate::port::{ReplyFrom, ShardHandle, reply};
 
 pub use error::BackupError;
@@ -206,7 +207,13 @@ impl Snapshot {
         files.retain(|file| *file != *LOCK_FILE && stores.iter().all(|(name, _)| *file != **name));
         for folder in &folders {
             let all = list(dir, folder)?.1.into_iter();
-            files.extend(all.filter(|file| !file.ends_with(TAIL_FILE)));
+            // The frozen log has their entries.
+            let is_needless = |file: &PathBuf| {
+                file.file_name()
+                    .and_then(OsStr::to_str)
+                    .is_some_and(is_leftover)
+            };
+            files.extend(all.filter(|file| !is_needless(file)));
         }
         Ok(Snapshot {
             folders,

@@ -45,7 +45,9 @@ pub(crate) struct FileWatch {
 struct Expected {
     /// The key-value stores, each for as long as it is open.
     stores: Vec<(Weak<Kv>, AnchoredPath, Inode)>,
-    tail: Option<(AnchoredPath, Option<Inode>)>,
+    /// The tail file and the spools, until the shutdown has taken them.
+    leftovers: Vec<(AnchoredPath, Option<Inode>)>,
+    are_leftovers_taken: bool,
     /// Packs have no inode here. They are not kept open, and some file systems then renumber them.
     files: OrderedMap<SegmentId, Option<Inode>>,
     /// Where the next partial check continues.
@@ -84,15 +86,21 @@ impl FileWatch {
         stores.push(entry);
     }
 
-    /// Expects the mapped tail file to stay until [`FileWatch::forget_tail`] is called.
-    pub(crate) fn add_tail(&self, path: AnchoredPath) {
+    /// Expects the tail file or a spool to stay until [`FileWatch::take_leftovers`] is called. Returns `false` if it
+    /// has been.
+    pub(crate) fn add_leftover(&self, path: AnchoredPath) -> bool {
         let inode = path.status().ok().map(|it| it.inode);
-        self.expected().tail = Some((path, inode));
+        let mut expected = self.expected();
+        let is_added = !expected.are_leftovers_taken;
+        expected.leftovers.extend(is_added.then_some((path, inode)));
+        is_added
     }
 
-    /// Returns whether a tail file was expected.
-    pub(crate) fn forget_tail(&self) -> bool {
-        self.expected().tail.take().is_some()
+    /// Returns those files, which the caller removes.
+    pub(crate) fn take_leftovers(&self) -> Vec<AnchoredPath> {
+        let mut expected = self.expected();
+        expected.are_leftovers_taken = true;
+        expected.leftovers.drain(..).map(|it| it.0).collect()
     }
 
     /// Expects a file that exists to stay until [`FileWatch::remove`] is called.
@@ -194,12 +202,13 @@ impl FileWatch {
                 return self.report(&path, loss);
             }
         }
-        let tail = self.expected().tail.clone();
-        if let Some((path, inode)) = tail
-            && let Some(loss) = path.find_loss(inode)
-            && self.expected().tail.is_some()
-        {
-            return self.report(&path, loss);
+        let leftovers = self.expected().leftovers.clone();
+        for (path, inode) in leftovers {
+            if let Some(loss) = path.find_loss(inode)
+                && !self.expected().are_leftovers_taken
+            {
+                return self.report(&path, loss);
+            }
         }
         files.into_iter().for_each(|file| self.check_file(file));
         self.check_moved();

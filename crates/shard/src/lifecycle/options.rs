@@ -17,10 +17,8 @@ use crate::port::memory::Budget;
 use crate::trace::StallTraces;
 use crate::volume::Replica;
 
-/// Writes with at least this many entries of a durable topic open its shared tail.
-///
-/// The tail closes about 0.1 s after the stream has slowed down.
-const STREAM_ENTRIES: u64 = 32;
+/// A durable topic gets a shared tail after this many entries without a pause.
+const TAIL_ENTRIES: u8 = 32;
 
 /// Options for opening an engine. The default is one shard in memory.
 #[derive(Clone, Debug)]
@@ -55,6 +53,8 @@ pub struct EngineOptions {
     pub read_retention: Retention,
     /// Acked entries that a durable topic without retention keeps for seeks; by default none.
     pub acked_tail_entries: u64,
+    /// See [`pelton_broker::Options::tail_entries`].
+    pub tail_entries: Option<u8>,
     /// How entry bodies are encoded.
     pub format: EntryFormat,
     /// Limit on unacked messages across all Shared and KeyShared subscriptions; 0 is unlimited.
@@ -82,7 +82,6 @@ impl Default for EngineOptions {
             helper_cpus: None,
             clock: Clock::new(),
             log: LogOptions {
-                stream_entries: STREAM_ENTRIES,
                 ..LogOptions::default()
             },
             mapped_tail: false,
@@ -90,6 +89,7 @@ impl Default for EngineOptions {
             dispatch_rate: None,
             read_retention: Retention::default(),
             acked_tail_entries: 0,
+            tail_entries: Some(TAIL_ENTRIES),
             format: EntryFormat::default(),
             max_unacked_messages: 0,
             control_slots: CONTROL_LANE_SLOTS,

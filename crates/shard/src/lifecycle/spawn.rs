@@ -142,7 +142,7 @@ fn drive(
     }
     if world.is_none() {
         // The thread that sends usually drives the shard too, so it could not wait for a block.
-        options.log.stream_entries = u64::MAX;
+        options.tail_entries = None;
     }
     let has_disk = options.is_durable() || world.is_some();
     let mut plan = Plan::new(options, world)?;

@@ -15,9 +15,10 @@ use pelton_sys::{Access, AnchoredPath, DirLock, Kv, KvWrite, create_private_dir}
 use crate::SHARDS_MAX;
 use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, SERVER_FILE, SERVER_MARK, TAIL_FILE, count_shards, failed, list_segments,
-    open_dir, shard_dir, shard_name,
+    META_FILE, Records, SERVER_FILE, SERVER_MARK, count_shards, failed, list_segments, open_dir,
+    shard_dir, shard_name,
 };
+use crate::backend::leftovers;
 use crate::backend::recovery::SegmentReader;
 use crate::cluster::logical_shard;
 use crate::error::OpenError;
@@ -208,8 +209,8 @@ fn copy_dir(source: &AnchoredPath, target: &AnchoredPath, shards: usize) -> Resu
                 .iter()
                 .map(|it| (folder.join(it.id.to_string()), it.id.is_pack())),
         );
-        let tail = folder.join(TAIL_FILE);
-        files.extend(source.join(&tail).exists().then_some((tail, false)));
+        let leftovers = leftovers::list(&source.join(&folder))?;
+        files.extend(leftovers.iter().map(|it| (folder.join(it), false)));
         let path = target.join(folder);
         path.create_dir().map_err(failed(&path))?;
     }

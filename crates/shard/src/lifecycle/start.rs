@@ -19,14 +19,16 @@ use pelton_sys::{
 
 use crate::backend::huge_pages::PoolPages;
 use crate::backend::layout::{
-    META_FILE, Records, TAIL_FILE, count_shards, create_shard_dirs, failed, lacks_metadata,
-    lock_dir, shard_dir,
+    META_FILE, Records, count_shards, create_shard_dirs, failed, lacks_metadata, lock_dir,
+    shard_dir,
 };
+use crate::backend::leftovers::{self, Leftovers};
 use crate::backend::local::LocalDisk;
 use crate::backend::prepare::prepare_files;
-use crate::backend::recovery::{open_segments, recover, report_recovery, report_replay};
+use crate::backend::recovery::{open_segments, recover, report_recovery};
 use crate::backend::replicated::{self, ReplicatedDisk};
 use crate::backend::simulated::World;
+use crate::backend::spools::SpoolMaker;
 use crate::backend::{Backend, Device, high_water, tail_file};
 use crate::error::OpenError;
 use crate::event_loop::frontend::schema_version;
@@ -251,7 +253,7 @@ impl ShardConfig {
             room_bytes: pelton_sys::room_bytes(dir, data.folders.len()).ok(),
             ..log_options
         };
-        let (mut recovered, keeps_tail) = self.recover_with_tail(data, &poller, log_options)?;
+        let (mut recovered, kept) = self.recover_with_leftovers(data, &poller, log_options)?;
         let (end, mark) = (recovered.report.end, self.options.log.reached);
         if self.options.log.prepare {
             let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, &poller)?)));
@@ -259,15 +261,9 @@ impl ShardConfig {
         }
         let mut disk = self.open_disk(data, &poller)?;
         (self.notes).push(format!("shard {shard}: {}", disk.driver().report()));
-        if keeps_tail {
-            disk.files().add_tail(dir.join(TAIL_FILE));
-        } else if self.options.mapped_tail {
-            tail_file::map(
-                dir,
-                &mut recovered.log,
-                disk.files(),
-                self.options.log.lock_memory,
-            )?;
+        match kept {
+            Some(kept) => (kept.paths()).for_each(|it| _ = disk.files().add_leftover(it)),
+            None => self.add_files_for_senders(data, &mut recovered.log, disk.files())?,
         }
         let broker = self.restore_broker(recovered)?;
         let keeps_mark = end < mark && high_water::awaits_erasure(broker.log());
@@ -280,44 +276,65 @@ impl ShardConfig {
         Ok(shard.with_stale_mark(keeps_mark))
     }
 
-    /// Recovers the shard's log, with the entries that a crash has left in its tail file. Also returns
-    /// whether that file is still needed.
-    fn recover_with_tail(
+    /// Lets senders store entries themselves: in spools, and in the tail file if that is asked for.
+    fn add_files_for_senders(
+        &self,
+        data: &DataDir,
+        log: &mut Log,
+        watch: &Arc<FileWatch>,
+    ) -> Result<(), OpenError> {
+        let folder = &data.folders[self.links.shared.index as usize];
+        log.spooling().enable(Box::new(SpoolMaker {
+            folder: folder.clone(),
+            shards: data.folders.len(),
+            watch: Arc::clone(watch),
+            monitor: Arc::clone(&self.links.shared.monitor),
+            pool: data.pool.calls(),
+            clock: self.options.clock.clone(),
+        }));
+        match self.options.mapped_tail {
+            true => tail_file::map(folder, log, watch, self.options.log.lock_memory),
+            false => Ok(()),
+        }
+    }
+
+    /// Recovers the shard's log, with the entries that a crash has left in its tail file and its spools. Also returns
+    /// those files if they are still needed.
+    fn recover_with_leftovers(
         &mut self,
         data: &DataDir,
         poller: &Poller,
         options: LogOptions,
-    ) -> Result<(Recovered, bool), OpenError> {
-        let dir = &data.folders[self.links.shared.index as usize];
-        let monitor = Arc::clone(&self.links.shared.monitor);
+    ) -> Result<(Recovered, Option<Leftovers>), OpenError> {
+        let (index, monitor) = (
+            self.links.shared.index,
+            Arc::clone(&self.links.shared.monitor),
+        );
+        let dir = &data.folders[index as usize];
         let mut recovered = recover((&data.path, dir), options.clone(), &monitor)?;
         self.report(&dir.shown(), &recovered.report);
-        let Some(file) = tail_file::read(dir)? else {
-            return Ok((recovered, false));
+        let Some(files) = Leftovers::read(dir)? else {
+            return Ok((recovered, None));
         };
-        tail_file::check_length(dir, &monitor);
-        // The file continues the end of the log. If the loss of that is accepted, so is the file's.
+        // The files continue the end of the log. If the loss of that is accepted, so is theirs.
         if recovered.report.reached.is_none() {
-            let loaded = recovered.log.load_tail(&file);
-            let index = self.links.shared.index;
-            report_replay(&monitor, &dir.shown(), loaded.discarded);
+            let loaded = files.load(&mut recovered.log);
+            files.report(&loaded, &monitor);
             if loaded.entries > 0 {
                 let disk = Device::Local(Box::new(self.open_disk(data, poller)?));
-                let is_stored = tail_file::replay(&mut recovered.log, Backend::new(disk), dir)?;
+                let is_stored = files.replay(&mut recovered.log, Backend::new(disk))?;
                 drop(recovered);
                 recovered = recover((&data.path, dir), options, &monitor)?;
                 if !is_stored {
-                    tail_file::keep(&file, &mut recovered.log, dir)?;
-                    let note = format!("the tail file of shard {index} waits for disk space");
-                    self.notes.push(note);
-                    return Ok((recovered, true));
+                    files.keep(&mut recovered.log)?;
+                    (self.notes).push(format!("the replay of shard {index} waits for disk space"));
+                    return Ok((recovered, Some(files)));
                 }
             }
-            let note = format!("shard {index} replayed {} mapped entries", loaded.entries);
-            self.notes.push(note);
+            (self.notes).push(format!("shard {index} replayed {} entries", loaded.entries));
         }
-        tail_file::remove(dir)?;
-        Ok((recovered, false))
+        leftovers::remove(dir, files.paths())?;
+        Ok((recovered, None))
     }
 
     /// Opens the files of the shard's recovered log.
@@ -390,6 +407,7 @@ impl ShardConfig {
             reread_ms: 10 * 60_000,
             unclaimed_bytes_max: BrokerOptions::default().unclaimed_bytes_max,
             acked_tail_entries: engine.acked_tail_entries,
+            tail_entries: engine.tail_entries,
             format: engine.format,
             // A call to another node carries one letter.
             letter_kind: engine.replica.is_none().then_some(schema_version),

@@ -235,8 +235,9 @@ impl Observer {
 
     fn collect_log(&mut self, totals: LogStats) {
         type Get = fn(&LogStats) -> u64;
-        const COUNTED: [(Counter, Get); 10] = [
+        const COUNTED: [(Counter, Get); 11] = [
             (Counter::Commits, |log| log.blocks_written),
+            (Counter::EntriesSpooled, |log| log.entries_spooled),
             (Counter::SegmentsRecycled, |log| log.segments_recycled),
             (Counter::SegmentsMade, |log| log.segments_created),
             (Counter::ReadsOfOpenSegment, |log| log.reads_active_segment),

@@ -19,12 +19,13 @@ use pelton_sys::{AnchoredPath, DirLock, Kv, KvWrite};
 
 use self::executor::Executor;
 use self::staging::Staging;
+use crate::backend::high_water;
 use crate::backend::layout::{
     META_FILE, Records, SERVER_FILE, SERVER_MARK, TAIL_FILE, count_shards, lacks_metadata,
     mark_format, open_dir, shard_dir,
 };
+use crate::backend::leftovers::Leftovers;
 use crate::backend::recovery::SegmentReader;
-use crate::backend::{high_water, tail_file};
 use crate::error::OpenError;
 use crate::inspect::{DumpedEntry, Metadata, ShardLog, inspect_shard, list_files, read_store};
 use crate::lifecycle::plan::random_id;
@@ -261,7 +262,7 @@ impl Findings {
             let copied = copied.map_err(|error| failed(io::Error::other(error)))?;
             if let (Some(executor), Some(new)) = (&executor, new) {
                 // The next open replays its entries, also if the copy has lost some before them.
-                if let Some(mut tail) = tail_file::read(&old)? {
+                if let Some(mut tail) = Leftovers::read(&old)?.and_then(|it| it.tail) {
                     tail.accept_gaps();
                     (executor.write_file(TAIL_FILE, tail.as_bytes())).map_err(failed)?;
                 }

@@ -1,7 +1,7 @@
 //! Takes the steps of a backup.
 //!
-//! A backup omits the tail file, so the log must have every entry with a receipt when it is frozen.
-//! The mapped tails stay closed until all shards are frozen. Otherwise a stage on another shard could
+//! A backup omits the tail file and the spools, so the log must have every entry with a receipt when it is frozen.
+//! The tails of durable topics stay closed until all shards are frozen. Otherwise a stage on another shard could
 //! store the ack of an input whose output is not in the backup.
 
 use pelton_broker::Now;

@@ -187,6 +187,8 @@ pub(crate) struct Cache {
     /// The [pinned](pinned) blocks of durable topics, and the open tails that take such blocks.
     pinned_bytes: u64,
     pinning_tails: u64,
+    /// Those of them that have grown.
+    streams: u64,
     /// Its blocks are the kernel's memory, and count towards no limit here.
     mapped: Option<Box<MappedBlocks>>,
     reserves: Reserves,
@@ -222,6 +224,7 @@ impl Cache {
             open_tails: 0,
             pinned_bytes: 0,
             pinning_tails: 0,
+            streams: 0,
             mapped: None,
             reserves: Reserves::default(),
             keeper_budget: Arc::new(KeeperBudget::new(backlog_max.spares())),

@@ -86,6 +86,15 @@ impl Cache {
         self.pinning_tails
     }
 
+    /// Returns how many of those have grown. They share the spare blocks.
+    pub(crate) fn streams(&self) -> u64 {
+        self.streams
+    }
+
+    pub(crate) fn count_streams(&mut self, change: i64) {
+        self.streams = self.streams.strict_add_signed(change);
+    }
+
     /// Returns whether pinned blocks leave too little of the tail cache to other topics, which is
     /// less than a quarter. A lessee that lags then loses its lease.
     pub(crate) fn has_too_many_pinned(&self) -> bool {

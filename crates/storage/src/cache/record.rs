@@ -10,7 +10,7 @@
 //! time, no deadline, no sequence id and no id. The padding aligns the first payload, and is shorter than
 //! a field, so the length of the head tells which fields it has. The number of messages is the cell's tag, and the cell's index gives the position.
 //!
-//! The tail file holds such records too, so this is a stored format. Its records have no ids.
+//! The tail file and the spools hold such records too, so this is a stored format. Those of the tail file have no ids.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -259,11 +259,17 @@ pub(crate) fn meta_of(block: &SharedBlock, slot: u32) -> EntryMeta {
 /// Returns the id of the record in `slot` and its mark, if it has one.
 #[inline(always)]
 pub(crate) fn id_of(block: &SharedBlock, slot: u32) -> Option<(SentId, Mark)> {
-    let head: &[u8; ID_START + ID_BYTES] = block.record(slot).0.first_chunk()?;
+    parse_id(block.record(slot).0, block.header().position(slot))
+}
+
+/// Like [`id_of`], for the `head` of a record.
+#[inline(always)]
+pub(crate) fn parse_id(head: &[u8], position: Position) -> Option<(SentId, Mark)> {
+    let head: &[u8; ID_START + ID_BYTES] = head.first_chunk()?;
     let word = |at: usize| u64::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
     let sent = SentId {
         id: IdHash([word(ID_START), word(ID_START + 8)]),
-        position: block.header().position(slot),
+        position,
         publish_ms: word(26) >> 16,
     };
     Some((sent, Mark(word(ID_START + 16) as u32)))

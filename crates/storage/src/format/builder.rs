@@ -42,11 +42,15 @@ pub(crate) fn push_acked_section(
     push_section(out, section::ACKED, &words);
 }
 
-/// Size of a section written by [`push_trimmed_section`].
+/// Size of a section written by [`push_trimmed_section`] or [`push_logged_section`].
 pub(crate) const TRIMMED_SECTION_BYTES: usize = SECTION_HEADER_BYTES + 24;
 
 pub(crate) fn push_trimmed_section(out: &mut Vec<u8>, topic: TopicKey, last: Position) {
     push_section(out, section::TRIMMED, &[topic.0, last.ledger, last.entry]);
+}
+
+pub(crate) fn push_logged_section(out: &mut Vec<u8>, topic: TopicKey, last: Position) {
+    push_section(out, section::LOGGED, &[topic.0, last.ledger, last.entry]);
 }
 
 /// Appends a `sequences` section of `(producer, sequence)` pairs.

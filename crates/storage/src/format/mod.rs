@@ -8,7 +8,7 @@
 //! block with a new section for an incomplete write, so the format of the directory or of the cluster
 //! keeps them out.
 //!
-//! Format 6 adds section 19 with its [runs](run), the footer groups of such sections, and packs that are
+//! Format 6 adds section 19 with its [runs](run), the footer groups of such sections, section 20, and packs that are
 //! made [in place](pack). It keeps earlier releases out in the same way.
 //!
 //! A segment file is a sequence of 4 KiB pages; all numbers are little endian.
@@ -82,6 +82,7 @@
 //!                 may be running, 2 if alone. The last record of an entry applies.
 //! 18 ids          u64 topic, n x (u128 hash of the id, u64 ledger, u64 entry, u64 publish time)
 //! 19 runs         like 1, but an entry may be a follower (`run.rs`)
+//! 20 logged       u64 topic, u64 ledger, u64 entry: the log has had the entries up to here (`spool.rs`)
 //! ```
 //!
 //! Trailer (last page of a sealed segment, 64 bytes used):
@@ -103,6 +104,7 @@ pub(crate) mod ids;
 pub(crate) mod pack;
 pub(crate) mod places;
 pub(crate) mod run;
+pub(crate) mod spool;
 pub(crate) mod tail;
 
 use crate::format::run::Walk;
@@ -145,6 +147,7 @@ pub(crate) mod section {
     pub(crate) const ATTEMPTS: u32 = 17;
     pub(crate) const IDS: u32 = 18;
     pub(crate) const RUNS: u32 = 19;
+    pub(crate) const LOGGED: u32 = 20;
 }
 
 /// Returns the number of pages needed for `bytes`.

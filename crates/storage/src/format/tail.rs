@@ -82,12 +82,12 @@ impl TailFile {
         self.0[FLAGS_AT] |= ACCEPTS_GAPS;
     }
 
-    pub(crate) fn accepts_gaps(&self) -> bool {
-        self.0[FLAGS_AT] & ACCEPTS_GAPS != 0
-    }
-
     /// Returns the blocks that are in use and have an intact record, which also verifies their labels.
     pub(crate) fn runs(&self) -> impl Iterator<Item = StoredRun<'_>> {
+        let gap = match self.0[FLAGS_AT] & ACCEPTS_GAPS {
+            0 => Gap::PowerCut,
+            _ => Gap::Known,
+        };
         let mut offset = HEADER_WORDS * 8;
         let blocks = block_capacities().map_while(move |bytes| {
             let start = offset;
@@ -95,7 +95,7 @@ impl TailFile {
             Some((start, StoredBlock::new(&self.0[start..], bytes)?))
         });
         (blocks.filter(|(_, block)| block.label[SERIAL] != 0))
-            .map(|(offset, block)| StoredRun::of(offset, block))
+            .map(move |(offset, block)| StoredRun::of(offset, block, gap))
             .filter(|run| !run.records.is_empty())
     }
 }
@@ -109,16 +109,29 @@ pub(crate) fn block_capacities() -> impl Iterator<Item = usize> {
 /// either value.
 pub(crate) type LabelUpdate = (u64, [u8; 8]);
 
-/// The intact records of a block of a [`TailFile`].
+/// What it means if the entry before a run is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gap {
+    /// It was not synced, and the topic now ends before it.
+    PowerCut,
+    /// It was synced, so the disk has damaged it. The later entries are kept.
+    Damage,
+    /// A repair has reported that already.
+    Known,
+}
+
+/// The intact records of a block of a [`TailFile`], or those of a frame of a [spool](super::spool).
 #[derive(Debug)]
 pub(crate) struct StoredRun<'a> {
-    /// The offset of the block in the file.
-    offset: usize,
+    /// The offset of the block or the frame in its file.
+    pub(super) offset: usize,
     pub(crate) topic: TopicKey,
     pub(crate) ledger: u64,
     /// The entry number of the record in the first cell.
     pub(crate) first: u64,
+    /// The entries of the ledger before this number are known to be synced.
     pub(crate) synced_end: u64,
+    pub(crate) gap: Gap,
     /// The tag of each is its number of messages.
     pub(crate) records: Vec<StoredRecord<'a>>,
 }
@@ -129,13 +142,14 @@ impl StoredRun<'_> {
         ((self.offset + SYNCED_END * 8) as u64, entry.to_le_bytes())
     }
 
-    fn of(offset: usize, block: StoredBlock<'_>) -> StoredRun<'_> {
+    fn of(offset: usize, block: StoredBlock<'_>, gap: Gap) -> StoredRun<'_> {
         StoredRun {
             offset,
             topic: TopicKey(block.label[TOPIC]),
             ledger: block.label[LEDGER],
             first: block.label[FIRST],
             synced_end: block.label[SYNCED_END],
+            gap,
             records: block.records(stamper(|at| block.label[at])).collect(),
         }
     }

@@ -1,6 +1,6 @@
 //! Assertions about a topic's entries, for debug builds. They are inlined so that other builds have no code for them.
 
-use crate::entry::{Durability, TopicSlot};
+use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::position::Position;
 
@@ -17,8 +17,9 @@ impl Log {
         };
         let durability = self.topics.durability(slot);
         topic.assert_order(taken, durability);
-        // A mapped tail also counts the entries that it has skipped.
-        if durability.is_stored() && topic.owner().is_none() && topic.written() == topic.end() {
+        // Skipped entries count as written before the record of their skip is.
+        let logged = (topic.stored_tail()).map_or(topic.written(), |it| it.logged);
+        if durability.is_stored() && topic.owner().is_none() && logged == topic.end() {
             let (last, done) = (topic.batch_slot().ticket(), self.done_through(durability));
             assert!(
                 last <= done,
@@ -33,14 +34,7 @@ impl Log {
     /// If the engine has a fault.
     #[inline]
     pub fn assert_stored(&self, slot: TopicSlot, position: Position) {
-        let is_ready_by_now = match self.topics.durability(slot) {
-            // Until the first sync of an epoch, an entry is written but not ready.
-            Durability::Written => {
-                (self.store.as_ref()).is_some_and(|it| it.writer().is_epoch_synced())
-            }
-            other => other.is_stored(),
-        };
-        let topic = self.topics.get(slot).filter(|_| is_ready_by_now);
+        let topic = (self.topics.get(slot)).filter(|_| self.topics.durability(slot).is_stored());
         if let Some((topic, ordinal)) = topic.zip(self.ordinal(slot, position)) {
             assert!(
                 ordinal < topic.durable_end(),

@@ -45,7 +45,7 @@ impl Log {
         }
     }
 
-    /// Sets whether a backup is about to fix the end of the log. Meanwhile no mapped block is offered,
+    /// Sets whether a backup is about to fix the end of the log. Meanwhile no durable topic is offered a block,
     /// and no block is extended, since the backup omits every page that is written after that point.
     /// The caller has to close the open tails.
     pub fn set_freezing(&mut self, is_freezing: bool) {
@@ -54,9 +54,9 @@ impl Log {
         }
     }
 
-    /// Returns whether reconciled entries are in the tail file only.
+    /// Returns whether reconciled entries may be only in the tail file or in spools.
     #[must_use]
     pub fn has_unwritten_appends(&self) -> bool {
-        (self.store.as_ref()).is_some_and(|it| self.last_mapped > it.writer().entries_written())
+        (self.store.as_ref()).is_some_and(|it| self.last_outside > it.writer().entries_written())
     }
 }

@@ -15,6 +15,7 @@ mod reserves;
 pub(crate) mod salvaged;
 mod sequences;
 mod shared_tail;
+pub(crate) mod spools;
 pub(crate) mod stored_tails;
 pub(crate) mod tail_replay;
 mod upkeep;
@@ -48,8 +49,8 @@ pub struct Log {
     /// `None` in a log without a disk.
     store: Option<Box<Store>>,
     last_erasure: Ticket,
-    /// The commit of the last entry that was reconciled or replayed from the tail file.
-    last_mapped: Ticket,
+    /// The commit of the last entry that can have its receipt from the tail file or a spool.
+    last_outside: Ticket,
     /// It was opened without its last blocks; see [`Options::accept_loss`].
     is_cut: bool,
     /// Whether the previous run has ended without a clean shutdown.
@@ -136,7 +137,7 @@ impl Log {
             events: Events::new(),
             store,
             last_erasure: Ticket(0),
-            last_mapped: Ticket(0),
+            last_outside: Ticket(0),
             is_cut: false,
             has_crashed: false,
         }
@@ -156,6 +157,12 @@ impl Log {
     #[must_use]
     pub fn disk_wait(&self) -> Option<(u64, u64)> {
         self.store.as_ref()?.disk_wait()
+    }
+
+    /// Returns [`Options::ack_delay_ns`].
+    #[must_use]
+    pub fn ack_delay_ns(&self) -> u64 {
+        self.options.ack_delay_ns
     }
 
     /// Returns the id that the next ledger will get.
@@ -248,7 +255,7 @@ impl Log {
         let has_replayed = self.has_unwritten_appends();
         if let Some(store) = &mut self.store {
             self.topics.discard_unopened(store.segments_mut());
-            // A deleted topic can have entries in the tail file. The replay of the other topics has
+            // A deleted topic can have entries to replay. The replay of the other topics has
             // waited for those to be appended, and ends here instead.
             let has_deleted = std::mem::take(store.missing_mut()).first_topic().is_some();
             if has_deleted && has_replayed {

@@ -25,7 +25,9 @@ impl Log {
             if !self.stored_tails().allow_for_tails(true) {
                 return false;
             }
-            self.topics.get_or_default(slot).share_watermark(tail);
+            let topic = (self.topics.key(slot), self.topics.durability(slot));
+            let folds = self.store.as_mut().and_then(|it| it.folds_mut());
+            (self.topics.get_or_default(slot)).share_watermark(tail, topic, folds);
         }
         let opening = Opening {
             room_bytes: opening.room_bytes.min(self.stored_tails().tail_room(slot)),
@@ -51,10 +53,10 @@ impl Log {
     #[inline(always)]
     fn reconcile(&mut self, slot: TopicSlot, closes: bool) -> Reconciled {
         let (state, cache) = self.topics.with_cache(slot);
-        let reconciled = state.reconcile_tail(closes, cache);
+        let mut reconciled = state.reconcile_tail(closes, cache);
         if state.stored_tail().is_some() {
-            let mapped = (self.stored_tails()).commit_reconciled(slot, &reconciled);
-            self.last_mapped = self.last_mapped.max(mapped);
+            let outside = (self.stored_tails()).commit_reconciled(slot, &mut reconciled);
+            self.last_outside = self.last_outside.max(outside);
         }
         reconciled
     }
@@ -62,6 +64,8 @@ impl Log {
     /// Ends appends to a tail without waiting for any producer, and reconciles it. Its read leases
     /// must be revoked.
     pub fn close_tail(&mut self, slot: TopicSlot) -> Reconciled {
+        // The shard would not learn of a later receipt, and so could answer a request as if there had been none.
+        (self.topics.get(slot).and_then(|it| it.watermarked())).inspect(|it| it.set_open(false));
         let reconciled = self.reconcile(slot, true);
         self.stored_tails().allow_for_tails(false);
         self.topics.cache_mut().credit_recycled(&mut self.events);

@@ -1,7 +1,7 @@
 //! The shared tails of durable topics: the log space that their blocks reserve, the commits of their entries,
 //! and their watermarks.
 
-use crate::entry::{Ticket, TopicSlot};
+use crate::entry::{Durability, Ticket, TopicSlot};
 use crate::log::Log;
 use crate::options::Options;
 use crate::store::Store;
@@ -72,12 +72,12 @@ impl StoredTails<'_> {
         }
     }
 
-    /// [Trims](Log::trim) a topic with an open mapped tail at once, and leaves the entries before `end` out of the
+    /// [Trims](Log::trim) a topic with an open tail at once, and leaves the entries before `end`, which must be ready, out of the
     /// log as far as they are not written. Does nothing if all of them are, or if the log needs them.
     pub fn skip(&mut self, slot: TopicSlot, end: u64) {
         let topic = self.topics.get(slot);
         let can_skip =
-            topic.is_some_and(|it| it.can_skip() && (it.written() + 1..=it.end()).contains(&end));
+            topic.is_some_and(|it| it.can_skip() && (it.written() + 1..=it.ready()).contains(&end));
         if let Some(store) = self
             .store
             .as_mut()
@@ -93,6 +93,21 @@ impl StoredTails<'_> {
     #[must_use]
     pub fn any_is_open(&self) -> bool {
         self.store.as_ref().is_some_and(|it| it.has_open_tails())
+    }
+
+    /// Returns whether the open tails have reserved half of the log space that they may have.
+    #[must_use]
+    pub fn take_half_their_room(&self) -> bool {
+        (self.store.as_ref()).is_some_and(|it| it.do_tails_take_half_their_room())
+    }
+
+    /// Returns the commit of a topic's last reconciled entry, which then does not wait for a fold.
+    pub fn await_last(&mut self, slot: TopicSlot) -> Ticket {
+        let ticket = (self.topics.get(slot)).map_or(Ticket(0), |it| it.batch_slot().ticket());
+        if let Some(store) = &mut self.store {
+            store.writer_mut().await_entries(ticket);
+        }
+        ticket
     }
 
     /// Wakes those that wait for the watermarks which have advanced since the last call, or for the blocks that were
@@ -127,19 +142,72 @@ impl StoredTails<'_> {
             .is_none_or(|it| it.writer_mut().allow_for_tails(has_tails, self.options))
     }
 
-    /// Adds the last entries of a topic, which reconciling has found, to the next commits. If they are in the
-    /// tail file, it returns the last of those commits, and otherwise 0.
+    /// Adds the last entries of a topic, which reconciling has found, to the next commits. If they can have receipts
+    /// before those, it returns the last of the commits, and otherwise 0.
     #[inline(never)]
-    pub(super) fn commit_reconciled(&mut self, slot: TopicSlot, new: &Reconciled) -> Ticket {
+    pub(super) fn commit_reconciled(&mut self, slot: TopicSlot, new: &mut Reconciled) -> Ticket {
         let (end, store) = (self.topics.get_or_default(slot).end(), self.store.as_mut());
         let writer = store.expect("it is durable").writer_mut();
         writer.append_reconciled(self.topics, slot, end - new.entries..end, new.has_ids);
         self.reserve_for_blocks(slot);
-        let topic = self.topics.get_or_default(slot);
-        if topic.owner().is_none() || new.entries == 0 {
+        if self.topics.get_or_default(slot).owner().is_none() {
+            return self.follow_senders(slot, new);
+        }
+        if new.entries == 0 {
             return Ticket(0);
         }
-        topic.set_all_ready();
-        topic.batch_slot().ticket()
+        self.topics.get_or_default(slot).set_all_ready();
+        self.await_last(slot)
+    }
+
+    /// The part of [`StoredTails::commit_reconciled`] for a tail with a watermark. Its entries are committed at once,
+    /// unless their senders write them to spools.
+    fn follow_senders(&mut self, slot: TopicSlot, new: &mut Reconciled) -> Ticket {
+        self.allow_spooler(slot);
+        let (durability, topic) = (
+            self.topics.durability(slot),
+            self.topics.get_or_default(slot),
+        );
+        let (adopted, ticket) = (topic.adopt_watermark(), topic.batch_slot().ticket());
+        let (tail, is_pending) = (topic.watermarked(), topic.ready() < topic.end());
+        let tail = tail.expect("it is not mapped");
+        let store = self.store.as_mut().expect("it is durable");
+        new.has_spooled = adopted > 0 || is_pending && tail.is_left_to_senders;
+        if !tail.is_left_to_senders {
+            store.writer_mut().await_entries(ticket);
+            if let Some(folds) = store.folds_mut()
+                && is_pending
+                && durability == Durability::Synced
+            {
+                folds.on_awaited(ticket);
+            }
+        }
+        if !tail.is_spooling {
+            return Ticket(0);
+        }
+        store.on_spooled(durability, ticket, adopted);
+        ticket
+    }
+
+    /// Begins to let the senders of a topic write to spools, if one has wanted to.
+    ///
+    /// A power cut could leave a frame and lose the log's only trace of its ledger, whose id would then be given out
+    /// again. So the first frame has to wait until the topic's logged position is synced.
+    fn allow_spooler(&mut self, slot: TopicSlot) {
+        let (key, topic) = (self.topics.key(slot), self.topics.get_or_default(slot));
+        if let Some(tail) = topic.watermarked().filter(|it| !it.is_spooling)
+            && let Some(spooler) = tail.spooler.as_ref().filter(|it| it.is_wanted())
+            && let Some(last) = (topic.last_encoded()).filter(|it| it.ledger == spooler.ledger())
+            && let Some(store) = self.store.as_mut().filter(|it| it.is_writable())
+        {
+            let ticket = store.writer_mut().record_logged(key, last);
+            let folds = store.folds_mut().expect("it has made the spooler");
+            folds.allow_after(ticket, spooler);
+            topic
+                .watermarked_mut()
+                .expect("it was just read")
+                .is_spooling = true;
+            self.topics.track_logged(key, None);
+        }
     }
 }

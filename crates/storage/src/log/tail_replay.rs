@@ -1,16 +1,19 @@
-//! Moves the entries that a crash has left in the tail file to the log.
+//! Moves the entries that a crash has left in the tail file or in spools to the log.
 //!
 //! The entries that the log lacks are loaded first, and each topic gets its own after it is opened. An
 //! engine normally syncs them before it starts. On a full disk it starts with them in memory instead,
 //! which is the state that it had before the crash: consumers can receive them, and they are written
 //! once acks have freed some space.
 
-use crate::entry::{Durability, TopicSlot};
+use crate::entry::{AtomicEntry, Durability, TopicSlot};
+use crate::format::ids::SentId;
+use crate::format::spool::SpoolContents;
 use crate::format::tail::TailFile;
 use crate::log::Log;
 use crate::op::{DiskError, Execute};
-use crate::topic::missing::MissingEntries;
+use crate::position::Position;
 pub use crate::topic::missing::Replayed;
+use crate::write::GROUP_OVERHEAD_BYTES;
 
 /// The log's time advances by this much in a turn, so that its retries become due.
 const TURN_NS: u64 = 1_000_000;
@@ -21,12 +24,33 @@ impl Log {
     ///
     /// The file has to stay until they are synced.
     pub fn load_tail(&mut self, file: &TailFile) -> Replayed {
-        let (missing, loaded) = MissingEntries::find(file, self.topics.unopened());
-        *self.store.as_mut().expect("it was recovered").missing_mut() = missing;
+        let (store, mut updates) = (self.store.as_mut().expect("it was recovered"), Vec::new());
+        let loaded = (store.missing_mut()).find(
+            &mut file.runs(),
+            self.topics.unopened(),
+            &mut |run, first| updates.push(run.with_synced_end(first.entry)),
+        );
+        Replayed { updates, ..loaded }
+    }
+
+    /// Like [`Log::load_tail`], for all spools of the log.
+    pub fn load_spools(&mut self, spools: &[SpoolContents]) -> Replayed {
+        let (store, mut firsts) = (self.store.as_mut().expect("it was recovered"), Vec::new());
+        let log_id = store.log_id();
+        let loaded = (store.missing_mut()).find(
+            &mut spools.iter().flat_map(|it| it.runs(log_id)),
+            self.topics.unopened(),
+            &mut |run, first| firsts.push((run.topic, first)),
+        );
+        // A crash before the spools are removed leads to another replay.
+        for (topic, Position { ledger, entry }) in firsts {
+            let last = entry.checked_sub(1).map(|entry| Position { ledger, entry });
+            self.topics.track_logged(topic, last);
+        }
         loaded
     }
 
-    /// Appends the entries from [`Log::load_tail`], and waits until they are synced. Returns false if the
+    /// Appends the entries that were loaded, and waits until they are synced. Returns false if the
     /// disk has no room for all of them. A later replay continues where this one has ended.
     ///
     /// This opens their topics, so the log has to be recovered again if there were any.
@@ -41,18 +65,24 @@ impl Log {
         self.commit_replayed(execute)
     }
 
-    /// Gives a topic that was just opened its entries from [`Log::load_tail`], if there are any, under
+    /// Gives a topic that was just opened its entries that were loaded, if there are any, under
     /// their own positions. They have had their receipts, so they cannot be refused, and are ready at once.
     pub fn append_missing(&mut self, slot: TopicSlot) {
         let Some(store) = &mut self.store else { return };
         let Some(missing) = store.missing_mut().take(self.topics.key(slot)) else {
             return;
         };
-        for (meta, body) in missing.entries {
+        for (meta, body, id) in missing.entries {
             self.topics.continue_at(slot, meta.position);
             let entry = meta.to_published(&body);
-            let appended = store.writer_mut().append(&mut self.topics, slot, &entry, 0);
-            self.last_mapped = appended.ticket;
+            let id_bytes = id.map_or(0, |_| SentId::LONE_BYTES);
+            self.last_outside = store.writer_mut().append_all(
+                &mut self.topics,
+                (std::iter::once(AtomicEntry { slot, entry, id }), &[]),
+                GROUP_OVERHEAD_BYTES + entry.stored_bytes() + id_bytes,
+                0,
+                drop,
+            );
         }
         if store.missing_mut().first_topic().is_none() {
             store.writer_mut().set_replayed();

@@ -1,6 +1,6 @@
 //! Read-only queries about the topics whose tails have a [watermark](crate::Watermark).
 
-use crate::entry::{Ticket, TopicSlot};
+use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::topic::table::Topics;
 
@@ -29,22 +29,31 @@ impl Watermarks<'_> {
         self.topics.has_advanced()
     }
 
-    /// Returns whether so many entries in one write make a [stream](crate::LogEvent::Stream).
+    /// Returns whether the log is writing entries of a topic that have no receipts. [`crate::LogEvent::Ready`] then follows,
+    /// unless the tail is reconciled before that.
     #[must_use]
-    pub fn is_stream(&self, entries: u64) -> bool {
-        entries >= self.topics.stream_entries()
+    pub fn is_writing(&self, slot: TopicSlot) -> bool {
+        self.topics.get(slot).is_some_and(|it| {
+            it.ready() < it.end() && it.watermarked().is_none_or(|it| !it.is_left_to_senders)
+        })
     }
 
-    /// Returns the commit of a durable topic's last entry.
+    /// Returns how long the last write of a topic's entries to a spool took.
     #[must_use]
-    pub fn last_ticket(&self, slot: TopicSlot) -> Ticket {
-        (self.topics.get(slot)).map_or(Ticket(0), |it| it.batch_slot().ticket())
+    pub fn spool_write_ns(&self, slot: TopicSlot) -> Option<u64> {
+        Some(
+            self.topics
+                .get(slot)?
+                .watermarked()?
+                .used_spooler()?
+                .took_ns(),
+        )
     }
 
-    /// Returns when the watermark passed an entry that a lessee has taken.
+    /// Returns when the watermark passed an entry that a lessee has taken, and that was appended at `appended_ns`.
     #[must_use]
-    pub fn ready_ns(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
-        self.topics.get(slot)?.watermarked()?.ready_ns(ordinal)
+    pub fn ready_ns(&self, slot: TopicSlot, ordinal: u64, appended_ns: u64) -> Option<u64> {
+        (self.topics.get(slot)?.watermarked()?).ready_ns(ordinal, appended_ns)
     }
 
     /// Returns whether a topic's leases have to end, so that its blocks can be unpinned.

@@ -98,6 +98,10 @@ pub(crate) fn apply(record: &Record, topics: &mut RecoveredTopics) -> Option<()>
             let topic = topics.entry(TopicKey(r.u64()?)).or_default();
             topic.trim_through(r.position()?);
         }
+        section::LOGGED => {
+            let topic = topics.entry(TopicKey(r.u64()?)).or_default();
+            topic.note_logged(r.position()?);
+        }
         section::DESCRIPTION => {
             let part = DescriptionPart::decode(&record.payload)?;
             topics.entry(part.topic).or_default().describe(&part);

@@ -520,7 +520,7 @@ fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
         section::PACKS => words(PackRef::PAYLOAD_BYTES / 8),
         section::ATTEMPTS => (payload.len() == Attempts::PAYLOAD_BYTES).then_some(()),
         section::IDS => (payload.len() % SentId::BYTES == 8).then_some(()),
-        section::TRIMMED => (payload.len() == 24).then_some(()),
+        section::TRIMMED | section::LOGGED => (payload.len() == 24).then_some(()),
         section::DESCRIPTION => DescriptionPart::decode(payload).map(drop),
         section::PARTIAL => decode_fragment(payload).map(|_| ()),
         section::SEQUENCES => (payload.len() % 16 == 8).then_some(()),

@@ -70,6 +70,10 @@ impl Allocator {
         self.enabled = true;
     }
 
+    pub(crate) fn log_id(&self) -> u128 {
+        self.log_id
+    }
+
     pub(crate) fn size(&self) -> &SegmentSize {
         &self.size
     }

@@ -1,5 +1,6 @@
 //! A producer's access to a shared tail.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -7,13 +8,19 @@ use pelton_rings::{BlockWriter, Filled, Mark, OVERDUE};
 
 use super::guests::{Place, Role};
 use super::{SHARD, SHARED_BODY_BYTES_MAX, SharedTail};
+use crate::cache::buffer::EntryBuf;
 use crate::cache::record::{PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
 use crate::entry::IdHash;
 use crate::position::Position;
+use crate::spool::Spooler;
 
 /// The bit of [`Appender::sleepers`] that makes a [guest](super::guests) shelve its place after an append. An
 /// append checks those bits anyway, so other appenders pay nothing for this.
 const SHELVE: u64 = SHARD << 1;
+/// The bit that asks the shard for more blocks. Unlike [`SHARD`], it is no duty to get an entry written.
+const REFILL: u64 = SHARD << 2;
+/// The bit that makes [`Appender::wake`] leave the others as they are.
+const HOLD: u64 = SHARD << 3;
 
 /// Appends to a [`SharedTail`] from one thread. No call blocks.
 #[derive(Debug)]
@@ -22,7 +29,7 @@ pub struct Appender {
     place: Option<Place>,
     /// The bits of the readers that [`Appender::wake`] has to wake. A reader that slept on the cell
     /// which became a seal is woken only after the entry is in the next block, so that it finds
-    /// something to take. It can also have [`SHELVE`].
+    /// something to take. It can also have [`SHELVE`], [`REFILL`] and [`HOLD`].
     sleepers: u64,
     role: Role,
 }
@@ -125,8 +132,11 @@ impl Appender {
 
     #[inline(never)]
     fn wake_sleepers(&mut self) -> bool {
+        if self.sleepers & HOLD != 0 {
+            return false;
+        }
         let sleepers = std::mem::take(&mut self.sleepers);
-        self.tail.wake(sleepers & !SHELVE);
+        self.tail.wake(sleepers & (SHARD - 1));
         if let Some(place) = self.place.take_if(|_| sleepers & SHELVE != 0) {
             self.role.shelve(place, &self.tail.guests);
             // The log may have looked at the shelves for the last time during the append.
@@ -134,7 +144,38 @@ impl Appender {
                 self.leave();
             }
         }
-        sleepers & SHARD != 0
+        sleepers & (SHARD | REFILL) != 0
+    }
+
+    /// Sets whether [`Appender::wake`] does nothing. A sender that will write its entry holds the wake-ups of its append
+    /// until it has done so, and must call `wake` afterwards.
+    #[inline]
+    pub fn hold_wake(&mut self, holds: bool) {
+        self.sleepers = self.sleepers & !HOLD | if holds { HOLD } else { 0 };
+    }
+
+    /// [Claims](Spooler::claim) the sender's `own` entries, the last of which it has just appended with its wake-ups
+    /// held. Returns whether the shard has to be notified before they are written.
+    ///
+    /// Whoever takes the shard's bit from a cell has to get the entry written. With a claim that is done, and the bit
+    /// moves on to the next cell. So a sender that is stuck in its write delays no later entry.
+    #[inline]
+    #[must_use]
+    pub fn claim(&mut self, spooler: &Spooler, own: Range<u64>) -> bool {
+        let (last, is_claimed) = (own.end - 1, spooler.claim(own));
+        let has_duty = self.sleepers & SHARD != 0;
+        self.sleepers &= !SHARD;
+        let pass_on = |buffer: &EntryBuf| {
+            let block = buffer.shared_block();
+            block.pass_over((last - block.header().position(0).entry) as u32, SHARD)
+        };
+        has_duty && !(is_claimed && self.block().is_some_and(pass_on))
+    }
+
+    /// Returns the block of its last append, unless it has let go of that.
+    #[inline]
+    pub(crate) fn block(&self) -> Option<&EntryBuf> {
+        self.place.as_ref().map(|it| &*it.buffer)
     }
 
     /// Returns whether an append has failed since the last call because the spare blocks had run out.
@@ -205,7 +246,7 @@ impl Appender {
                 let origin = next.shared_block().header();
                 // Some spares are marked, so that the shard is asked for more when about half are
                 // used.
-                self.sleepers |= if origin.is_refill_due { SHARD } else { 0 };
+                self.sleepers |= if origin.is_refill_due { REFILL } else { 0 };
                 next
             }
             // The spares have run out, or the block is open but does not take this entry.

@@ -20,6 +20,7 @@ use self::guests::Guests;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::record::Credit;
 use crate::entry::IdHash;
+use crate::spool::Spooler;
 
 pub use appender::Appender;
 pub(crate) use appender::body_bytes_max;
@@ -57,6 +58,7 @@ pub struct SharedTail {
     /// Whether entries count as stored only below a watermark, and the watermark of the last opening.
     has_watermark: bool,
     watermark: AtomicArc<Watermark>,
+    spooler: AtomicArc<Spooler>,
     /// See [`SharedTail::note_wait`].
     awaited: AtomicU64,
 }
@@ -88,6 +90,12 @@ impl SharedTail {
         self.watermark.load()
     }
 
+    /// Returns the spooler for the ledger of that watermark, if the log has spools.
+    #[must_use]
+    pub fn spooler(&self) -> Option<Arc<Spooler>> {
+        self.spooler.load()
+    }
+
     /// Records that a producer waits for the watermark to reach `end`. It is only a hint for the shard, which the
     /// caller has to notify.
     pub fn note_wait(&self, end: u64) {
@@ -100,7 +108,8 @@ impl SharedTail {
         self.awaited.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_watermark(&self, watermark: &Arc<Watermark>) {
+    pub(crate) fn set_watermark(&self, watermark: &Arc<Watermark>, spooler: Option<&Arc<Spooler>>) {
+        self.spooler.store(spooler.cloned());
         self.watermark.store(Some(Arc::clone(watermark)));
     }
 
@@ -157,6 +166,10 @@ impl SharedTail {
         }
         let number = block.map(|it| it.shared_block().header().number);
         self.guests.take_back(number.unwrap_or(u64::MAX));
+    }
+
+    pub(crate) fn current_block(&self) -> Option<Arc<EntryBuf>> {
+        self.current.load()
     }
 
     pub(crate) fn next_number(&self) -> u64 {

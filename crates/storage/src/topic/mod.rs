@@ -71,7 +71,7 @@ pub(crate) struct TopicState {
     first: u64,
     /// End of the entries that have reached the topic's durability in the log, or are skipped.
     written: u64,
-    /// Likewise, but including those that are in the tail file only.
+    /// Likewise, but including those that are only in the tail file or in spools.
     ready: u64,
     end: u64,
     /// Position of the next entry. Its ledger is 0 while none is open.

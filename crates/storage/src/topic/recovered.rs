@@ -30,6 +30,8 @@ pub(crate) struct RecoveredTopic {
     /// Checkpoints repeat ids, and their parts lie between the records of newer ones.
     ids: OrderedMap<Position, SentId>,
     trimmed: Option<Position>,
+    /// See [`Topics::logged`](crate::topic::table::Topics::logged).
+    logged: Option<Position>,
     description: Option<Description>,
     /// Descriptions of which only a part has been replayed.
     assembling: Vec<PartialText>,
@@ -58,6 +60,14 @@ impl RecoveredTopic {
 
     pub(crate) fn trim_through(&mut self, last: Position) {
         self.trimmed = self.trimmed.max(Some(last));
+    }
+
+    pub(crate) fn logged(&self) -> Option<Position> {
+        self.logged
+    }
+
+    pub(crate) fn note_logged(&mut self, last: Position) {
+        self.logged = self.logged.max(Some(last));
     }
 
     pub(crate) fn description(&self) -> Option<&Description> {
@@ -148,7 +158,7 @@ impl RecoveredTopic {
 }
 
 impl TopicState {
-    /// Completes a newly opened topic to which the entries of a tail file have been appended. `cursors`
+    /// Completes a newly opened topic to which the entries of a tail file or of spools have been appended. `cursors`
     /// are those that it was opened with.
     pub(crate) fn finish_replay(&mut self, cursors: &OrderedMap<SubKey, RecoveredCursor>) {
         // The positions that follow may have been given to entries that a power cut has lost.

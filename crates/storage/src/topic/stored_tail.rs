@@ -5,19 +5,21 @@
 //!
 //! | Kind | Blocks | An entry is ready | A block that is unpinned |
 //! |---|---|---|---|
-//! | Watermarked | In ordinary memory | When it is as durable as its topic | Joins the tail cache |
+//! | Watermarked | In ordinary memory | When it is as durable as its topic, in the log or in a spool | Joins the tail cache |
 //! | Mapped | In the tail file | At once, since it survives the process | Returns to the file, and is copied to the tail cache if a subscription lags |
 
 use std::ops::Range;
 
 use crate::cache::Cache;
-use crate::entry::{TopicKey, TopicSlot};
+use crate::entry::{Durability, TopicKey, TopicSlot};
 use crate::format::tail::Owner;
+use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::shared_tail::SharedTail;
+use crate::spool::Folds;
 use crate::topic::TopicState;
 use crate::topic::index::Location;
-use crate::topic::watermarked::WatermarkedTail;
+use crate::topic::watermarked::{Ready, WatermarkedTail};
 
 /// It outlives each opening of the tail, whose entries may still be unwritten.
 #[derive(Debug)]
@@ -27,7 +29,7 @@ pub(crate) struct StoredTail {
     pinned_from: u64,
     /// The end of the entries whose commits are complete. The topic counts [skipped](TopicState::skip) entries as
     /// written before that.
-    pub(super) logged: u64,
+    pub(crate) logged: u64,
     /// The first ordinal that a lessee still needs, or `u64::MAX`.
     pub(crate) leased_from: u64,
     /// The first ordinal that a subscription has not acked, or `u64::MAX`.
@@ -59,13 +61,57 @@ impl TopicState {
 
     /// Gives `tail` the topic's watermark. The topic must have a ledger, which then stays for as long as it is
     /// in this log.
-    pub(crate) fn share_watermark(&mut self, tail: &SharedTail) {
+    pub(crate) fn share_watermark(
+        &mut self,
+        tail: &SharedTail,
+        topic: (TopicKey, Durability),
+        folds: Option<&mut Folds>,
+    ) {
         self.ensure_stored_tail(|it| {
-            Kind::Watermarked(WatermarkedTail::new(it.ready, it.end, it.next))
+            let mut new = WatermarkedTail::new(it.ready, it.end, it.next);
+            new.spooler = folds.map(|it| it.spooler(topic, &new.watermark));
+            Kind::Watermarked(new)
         });
-        let watermark = &self.watermarked().expect("it is not mapped").watermark;
-        assert_eq!(watermark.ledger(), self.next.ledger);
-        tail.set_watermark(watermark);
+        let own = self.watermarked().expect("it is not mapped");
+        assert_eq!(own.watermark.ledger(), self.next.ledger);
+        tail.set_watermark(&own.watermark, own.spooler.as_ref());
+    }
+
+    /// Makes the reconciled entries ready that their senders have written, and returns their number. It also decides
+    /// whether the others are left to their senders, which they never are if the tail is closed.
+    pub(crate) fn adopt_watermark(&mut self) -> u64 {
+        let Some(tail) = &mut self.stored_tail else {
+            return 0;
+        };
+        let Kind::Watermarked(own) = &mut tail.kind else {
+            return 0;
+        };
+        own.is_left_to_senders =
+            self.buffers.tail_view().is_some() && own.needs_no_commit(self.end);
+        let Some(spooler) = own.used_spooler() else {
+            return 0;
+        };
+        let adopted = own.passed().min(self.end).saturating_sub(self.ready);
+        if adopted > 0 {
+            self.ready += adopted;
+            let ready = Ready::After(spooler.took_ns());
+            own.note_ready(self.ready, ready, tail.pinned_from.max(self.first));
+        }
+        adopted
+    }
+
+    /// Returns the position of the last entry that is in a block of the log, or is skipped.
+    pub(crate) fn last_encoded(&self) -> Option<Position> {
+        let is_encoded = |it: Location| it.segment != SegmentSlot::PENDING;
+        let (mut low, mut high) = (self.written, self.end);
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.index.get(middle).is_some_and(is_encoded) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        self.ledgers.before(low)
     }
 
     /// Starts to track what a mapped tail needs to know.
@@ -95,6 +141,13 @@ impl TopicState {
         }
     }
 
+    pub(crate) fn watermarked_mut(&mut self) -> Option<&mut WatermarkedTail> {
+        match &mut self.stored_tail_mut()?.kind {
+            Kind::Watermarked(tail) => Some(tail),
+            Kind::Mapped(_) => None,
+        }
+    }
+
     /// Returns what the labels of its blocks say, if its tail is mapped.
     #[inline]
     pub(crate) fn owner(&self) -> Option<Owner> {
@@ -104,7 +157,7 @@ impl TopicState {
         }
     }
 
-    /// Makes the entries from the tail file ready, although they are not written.
+    /// Makes the entries from the tail file or a replay ready, although they are not written.
     pub(crate) fn set_all_ready(&mut self) {
         self.ready = self.end;
     }
@@ -118,7 +171,8 @@ impl TopicState {
             self.buffers.wake_lessees();
             match self.buffers.tail_view() {
                 Some(_) => {
-                    watermarked.note_ready(self.ready, now_ns, tail.pinned_from.max(self.first))
+                    let needed_from = tail.pinned_from.max(self.first);
+                    watermarked.note_ready(self.ready, Ready::At(now_ns), needed_from);
                 }
                 None => watermarked.forget_ready_times(),
             }
@@ -168,10 +222,12 @@ impl TopicState {
         })
     }
 
-    /// Returns whether entries can be left out of the log. Those of producers that deduplicate cannot, because
-    /// the log keeps their sequences with them.
+    /// Returns whether ready entries can be left out of the log. Those with sequences or ids cannot, because the log
+    /// keeps these with them.
     pub(crate) fn can_skip(&self) -> bool {
-        self.owner().is_some() && self.buffers.tail_view().is_some() && self.sequences.is_empty()
+        self.buffers.tail_view().is_some()
+            && self.sequences.is_empty()
+            && (self.owner().is_some() || self.ids.is_none())
     }
 
     /// Trims the entries before `end`, although some are not written.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use pelton_ordered::OrderedMap;
+
 use crate::cache::eviction::{BufKey, Need};
 use crate::cache::pool::{BufPool, Fit, LOOSE_FACTOR, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf, Home};
@@ -80,8 +82,8 @@ pub(crate) struct Topics {
     /// probably be the next to need one.
     emptied: Option<TopicSlot>,
     id_seed: IdSeed,
-    /// See [`Options::stream_entries`].
-    stream_entries: u64,
+    /// The topics that may have frames in spools, each with a lower bound of [`Topics::logged`].
+    spooled: OrderedMap<TopicKey, Option<Position>>,
     /// The topics whose watermarks have advanced, or whose tails have got a block, since their waiters were woken.
     advanced: Vec<TopicRef>,
 }
@@ -115,7 +117,7 @@ impl Topics {
             memory_entry_bytes_max: options.memory_entry_bytes_max(),
             emptied: None,
             id_seed: IdSeed::new(options.log_id),
-            stream_entries: options.stream_entries,
+            spooled: OrderedMap::new(),
             advanced: Vec::new(),
         }
     }
@@ -167,7 +169,8 @@ impl Topics {
         segments: Option<&mut Segments>,
         events: &mut Events,
     ) {
-        let durable = self.durability(slot).is_stored();
+        let (durable, key) = (self.durability(slot).is_stored(), self.key(slot));
+        self.spooled.remove(&key);
         if let Some(mut state) = self.vacate(slot) {
             // Like the receipts of queued entries, these do not fail because their topic is deleted.
             (state.watermarked()).inspect(|it| it.advance(state.end));
@@ -294,6 +297,20 @@ impl Topics {
         state.ledgers.trimmed(state.first)
     }
 
+    /// Returns the last position that the log has had of a topic with frames in spools.
+    ///
+    /// A replay needs it to tell old frames from new ones, and a gap from entries that are acked and freed. The log may
+    /// have no other trace of those, so each checkpoint records it.
+    pub(crate) fn logged(&self, slot: TopicSlot) -> Option<Position> {
+        let least = *self.spooled.get(&self.key(slot))?;
+        least.max(self.get(slot).and_then(TopicState::last_encoded))
+    }
+
+    /// Makes a topic have a [logged](Topics::logged) position, which is `least` or a later one.
+    pub(crate) fn track_logged(&mut self, topic: TopicKey, least: Option<Position>) {
+        self.spooled.insert(topic, least);
+    }
+
     pub(crate) fn description(&self, slot: TopicSlot) -> Option<&Description> {
         self.row(slot).description.as_deref()
     }
@@ -383,10 +400,15 @@ impl Topics {
             assert!(!is_mapped, "the tail file has no place for ids");
             tail.set_id_marks(state.ids_mut(seed).share_marks(id_window));
         }
+        // Senders can append and write from the next call on.
+        state.watermarked().inspect(|it| it.set_open(true));
         let is_open = (state.buffers).open_tail(tail, (opening, slot, owner), end, now_ns, cache);
         if id_window != 0 && !is_open {
             tail.set_id_marks(None);
             state.ids_mut(seed).unshare_marks();
+        }
+        if !is_open {
+            state.watermarked().inspect(|it| it.set_open(false));
         }
         is_open
     }
@@ -725,7 +747,7 @@ impl Topics {
         }
         state.written = state.written.max(end);
         if state.ready < end {
-            let entries = end - std::mem::replace(&mut state.ready, end);
+            state.ready = end;
             if !std::mem::replace(&mut state.ready_queued, true) {
                 events.push_back(LogEvent::Ready(topic.slot));
             }
@@ -735,10 +757,7 @@ impl Topics {
                     self.advanced.push(topic);
                 }
             }
-            if entries >= self.stream_entries && state.buffers.tail_view().is_none() {
-                events.push_back(LogEvent::Stream(topic.slot));
-            }
-        } else if state.owner().is_some() {
+        } else if state.stored_tail.is_some() {
             // `Ready` would have the shard reconcile the tail and write again, without end.
             events.push_back(LogEvent::Written(topic.slot));
         }
@@ -762,10 +781,6 @@ impl Topics {
     /// Has the next announcement wake the waiters of a topic's watermark, although it has not advanced.
     pub(crate) fn announce_later(&mut self, slot: TopicSlot) {
         self.advanced.push(self.reference(slot));
-    }
-
-    pub(crate) fn stream_entries(&self) -> u64 {
-        self.stream_entries
     }
 
     #[inline(always)]

@@ -21,7 +21,7 @@ use crate::topic::BatchSlot;
 use crate::topic::table::{TopicRef, Topics};
 
 /// Bytes that a group adds to a block besides its entries.
-pub(super) const GROUP_OVERHEAD_BYTES: usize = SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES;
+pub(crate) const GROUP_OVERHEAD_BYTES: usize = SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES;
 
 /// Consecutive entries of one topic and ledger, which are stored as one section. It is empty if they
 /// are all skipped, and then only advances the topic to its end.
@@ -70,7 +70,7 @@ pub(super) struct Batch {
     /// Its block is synced at once. That is so for everything but the entries and acks of `Written`
     /// topics.
     needs_sync: bool,
-    /// Its entries come from a tail file, so no receipt waits for its ticket.
+    /// Its entries come from a replay, so no receipt waits for its ticket.
     is_replayed: bool,
 }
 
@@ -259,10 +259,10 @@ impl Batch {
         bytes
     }
 
-    /// Removes the entries of a `Written` topic before the ordinal `end`. Returns their size, which `bytes_of` tells.
+    /// Removes the entries of a topic before the ordinal `end`. Returns their size, which `bytes_of` tells.
     pub(super) fn skip_entries(
         &mut self,
-        topic: TopicRef,
+        (topic, durability): (TopicRef, Durability),
         end: u64,
         bytes_of: impl Fn(Range<u64>) -> usize,
     ) -> usize {
@@ -275,7 +275,9 @@ impl Batch {
             }
         }
         self.entry_bytes -= bytes;
-        self.written_bytes -= bytes;
+        if durability == Durability::Written {
+            self.written_bytes -= bytes;
+        }
         bytes
     }
 

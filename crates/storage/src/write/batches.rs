@@ -8,7 +8,9 @@ use crate::event::Appended;
 use crate::format::SECTION_HEADER_BYTES;
 use crate::format::ack_set::PARTIAL_HEAD_BYTES;
 use crate::format::attempts::Attempts;
-use crate::format::builder::{ACKED_SECTION_BYTES, CursorKey, TRIMMED_SECTION_BYTES};
+use crate::format::builder::{
+    ACKED_SECTION_BYTES, CursorKey, TRIMMED_SECTION_BYTES, push_logged_section,
+};
 use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::topic::TopicState;
@@ -38,6 +40,8 @@ pub(super) struct Batches {
     waiting_bytes: u64,
     /// The open batch is committed without waiting for entries or the ack delay.
     urgent: bool,
+    /// Whether somebody waits for an entry of the open batch. Otherwise its entries are in spools, and wait for a fold.
+    is_awaited: bool,
     /// Kept between calls for its memory. It takes the ids of at most one block of a shared tail.
     ids: Vec<SentId>,
 }
@@ -54,6 +58,7 @@ impl Batches {
             stream_bytes_max: bytes_max,
             waiting_bytes: 0,
             urgent: false,
+            is_awaited: false,
             ids: Vec::new(),
         }
     }
@@ -105,14 +110,24 @@ impl Batches {
         self.urgent |= !self.open.is_empty();
     }
 
+    /// Returns whether the open batch has entries that somebody waits for.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// Notes that somebody waits for the entries of `ticket`.
+    pub(super) fn await_entries(&mut self, ticket: Ticket) {
+        self.is_awaited |= ticket == self.open.ticket() && self.open.has_entries();
+    }
+
     /// Has the open batch committed and synced, which syncs all earlier ones too. Returns its ticket.
     pub(super) fn sync_soon(&mut self, topic: TopicKey) -> Ticket {
         if self.open.is_empty() {
             self.push_sequences(topic, &[]);
         }
         self.open.require_sync();
-        // A batch with entries is due anyway, and may still gather more of them.
-        self.urgent |= !self.open.has_entries();
+        // A batch with awaited entries is due anyway, and may still gather more of them.
+        self.urgent |= !self.is_awaited;
         self.open.ticket()
     }
 
@@ -121,10 +136,10 @@ impl Batches {
         next.assign(Ticket(self.open.ticket().0 + 1), false);
         self.closed
             .push_back(std::mem::replace(&mut self.open, next));
-        self.urgent = false;
+        (self.urgent, self.is_awaited) = (false, false);
     }
 
-    /// Notes that all waiting entries come from a tail file.
+    /// Notes that all waiting entries come from a replay.
     pub(super) fn set_replayed(&mut self) {
         self.close();
         self.closed.iter_mut().for_each(Batch::set_replayed);
@@ -176,6 +191,7 @@ impl Batches {
         let (ordinal, position, group) = topics.append_stored(slot, entry, now_ns);
         let bytes = batch.push_entries(topic, group, (ordinal, 1), bytes, durability);
         self.waiting_bytes += bytes as u64;
+        self.is_awaited = true;
         Appended {
             ordinal,
             position,
@@ -183,7 +199,8 @@ impl Batches {
         }
     }
 
-    /// Adds entries that are in the blocks of a topic's tail already, and with each its id.
+    /// Adds entries that are in the blocks of a topic's tail already, and with each its id. They are not
+    /// [awaited](Batches::await_entries) yet.
     pub(super) fn append_reconciled(
         &mut self,
         topics: &mut Topics,
@@ -222,10 +239,10 @@ impl Batches {
     /// Takes a topic's entries before the ordinal `end` out of the batches.
     ///
     /// The first batch that loses any records that they are trimmed. Recovery would otherwise take the entries
-    /// after them in the tail file for those after a gap.
+    /// after them in the tail file or in spools for those after a gap.
     pub(super) fn skip(&mut self, topics: &Topics, slot: TopicSlot, end: u64) {
         let (topic, state) = (
-            topics.reference(slot),
+            (topics.reference(slot), topics.durability(slot)),
             topics.get(slot).expect("it has entries"),
         );
         let mut trimmed = state.ledgers().position(end - 1);
@@ -270,6 +287,7 @@ impl Batches {
             self.open
                 .push_bound_ack(topics.reference(slot), (topics.key(slot), sub), ordinal, at);
             self.waiting_bytes += ACKED_SECTION_BYTES as u64;
+            self.is_awaited = true;
         }
         self.open.ticket()
     }
@@ -357,6 +375,24 @@ impl Batches {
     pub(super) fn push_trimmed(&mut self, topic: TopicKey, last: Position) {
         self.reserve(TRIMMED_SECTION_BYTES)
             .push_trimmed(topic, last);
+    }
+
+    /// Records how far the log has had a topic's entries, and has that synced at once. Returns its ticket.
+    pub(super) fn push_logged(&mut self, topic: TopicKey, last: Position) -> Ticket {
+        push_logged_section(
+            self.reserve(TRIMMED_SECTION_BYTES).begin_record(),
+            topic,
+            last,
+        );
+        self.sync_soon(topic)
+    }
+
+    /// Has the records of the open batch committed and synced at once.
+    pub(super) fn sync_records(&mut self) {
+        if self.open.has_records() {
+            self.open.require_sync();
+            self.urgent = true;
+        }
     }
 
     /// Records producer sequences. Even an empty list is recorded, so that the ticket is always

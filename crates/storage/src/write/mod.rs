@@ -46,6 +46,7 @@ use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::table::Topics;
 use crate::write::batch::Batch;
+pub(crate) use crate::write::batch::GROUP_OVERHEAD_BYTES;
 use crate::write::batches::Batches;
 use crate::write::buffered::BufferedWriter;
 use crate::write::chain::{BlockSize, Chain, Content, reserve_pages};
@@ -213,12 +214,32 @@ impl Writer {
         self.batches.expedite();
     }
 
+    /// See [`Batches::await_entries`].
+    pub(crate) fn await_entries(&mut self, ticket: Ticket) {
+        self.batches.await_entries(ticket);
+    }
+
+    /// Has the entries committed that nobody waits for.
+    pub(crate) fn fold(&mut self) {
+        self.await_entries(self.next_ticket());
+    }
+
+    /// See [`crate::Spooling::sync_acks`].
+    pub(crate) fn sync_acks(&mut self) {
+        self.batches.sync_records();
+        self.syncs.expedite();
+    }
+
+    pub(crate) fn record_logged(&mut self, topic: TopicKey, last: crate::Position) -> Ticket {
+        self.batches.push_logged(topic, last)
+    }
+
     pub(crate) fn sync_soon(&mut self, topic: TopicKey) -> Ticket {
         self.batches.sync_soon(topic)
     }
 
     /// Lets the tickets of later records complete before the waiting entries, which must all come from a
-    /// tail file.
+    /// replay.
     pub(crate) fn set_replayed(&mut self) {
         self.batches.set_replayed();
     }
@@ -265,10 +286,6 @@ impl Writer {
         }
     }
 
-    pub(crate) fn is_epoch_synced(&self) -> bool {
-        self.syncs.is_epoch_synced()
-    }
-
     pub(crate) fn synced_seq(&self) -> u64 {
         self.chain.synced_seq()
     }
@@ -281,6 +298,16 @@ impl Writer {
     /// Returns the bytes of the entries that count against [`Options::gather_bytes_max`].
     pub(crate) fn waiting_bytes(&self) -> u64 {
         self.batches.waiting_bytes()
+    }
+
+    /// Like [`Writer::waiting_bytes`], without `Written` entries that are in spools. Neither their senders nor the log
+    /// are about to use the disk.
+    pub(crate) fn competing_bytes(&self) -> u64 {
+        let spooled = match self.batches.is_awaited() {
+            true => 0,
+            false => self.batches.open().written_bytes(),
+        };
+        self.waiting_bytes() - spooled as u64
     }
 
     /// Returns the ticket of the open batch.
@@ -577,7 +604,8 @@ impl Writer {
         }
 
         let open = self.batches.open();
-        let acks_ns = (open.has_records() && !open.has_entries()).then(|| schedule.acks_due_ns());
+        let acks_ns =
+            (open.has_records() && !self.batches.is_awaited()).then(|| schedule.acks_due_ns());
         let part_ns = self.lone_part_ns().filter(|&ns| ns > io.now_ns);
         acks_ns.into_iter().chain(part_ns).min()
     }
@@ -684,13 +712,13 @@ impl Writer {
     }
 
     /// Returns whether the open batch should be closed before the ack delay elapses. Entries
-    /// accumulate while a sync is in flight, and records alone wait for entries.
+    /// accumulate while a sync is in flight. Records, and entries that are in spools, wait for other entries.
     fn is_batch_due(&self) -> bool {
         let open = self.batches.open();
-        if open.has_entries() {
+        if self.batches.is_awaited() {
             return !self.syncs.is_in_flight() || open.has_written();
         }
-        open.has_records() && (self.batches.is_urgent() || !self.is_open())
+        !open.is_empty() && (self.batches.is_urgent() || !self.is_open())
     }
 
     /// Returns whether the open batch waits for more entries although it is due.

@@ -6,7 +6,8 @@ use crate::format::ack_set::{PARTIAL_HEAD_BYTES, push_fragment};
 use crate::format::attempts::Attempts;
 use crate::format::builder::{
     ACKED_SECTION_BYTES, BlockBuilder, CURSOR_SECTION_BYTES, CursorKey, TRIMMED_SECTION_BYTES,
-    push_acked_section, push_cursor_section, push_sequences_section, push_trimmed_section,
+    push_acked_section, push_cursor_section, push_logged_section, push_sequences_section,
+    push_trimmed_section,
 };
 use crate::format::description::{self, Description};
 use crate::format::footer::FooterBuilder;
@@ -150,21 +151,27 @@ impl Part {
         }
     }
 
-    /// Writes a topic's trimmed position and description. If suspended, `resume` holds the
+    /// Writes a topic's description, and its trimmed and logged positions. If suspended, `resume` holds the
     /// description's checksum and where to continue in it.
     fn put_topic(
         &mut self,
-        (key, trimmed, description): (TopicKey, Option<Position>, Option<&Description>),
+        (key, description): (TopicKey, Option<&Description>),
+        (trimmed, logged): (Option<Position>, Option<Position>),
         resume: &mut Option<(u32, usize)>,
     ) -> Result<(), Suspended> {
+        // The positions follow without a suspension, which would start the topic again.
+        let position_bytes = TRIMMED_SECTION_BYTES * (1 + usize::from(logged.is_some()));
         if let Some(description) = description {
             let resumed = resume.filter(|&(crc, _)| crc == description.crc());
             let mut next = Some(resumed.map_or(0, |(_, from)| from));
             while let Some(from) = next {
                 *resume = Some((description.crc(), from));
-                let out = self.section(description::SECTION_BYTES_MAX + TRIMMED_SECTION_BYTES)?;
+                let out = self.section(description::SECTION_BYTES_MAX + position_bytes)?;
                 next = description.push_section(out, key, from);
             }
+        }
+        if let Some(last) = logged {
+            push_logged_section(self.section(position_bytes)?, key, last);
         }
         if let Some(last) = trimmed {
             push_trimmed_section(self.section(TRIMMED_SECTION_BYTES)?, key, last);
@@ -293,8 +300,12 @@ impl Snapshot {
                 Phase::UnopenedTopics(from) => {
                     for (&key, topic) in topics.unopened().range(*from..) {
                         *from = key;
-                        let topic = (key, topic.trimmed(), topic.description());
-                        part.put_topic(topic, &mut self.description)?;
+                        let positions = (topic.trimmed(), topic.logged());
+                        part.put_topic(
+                            (key, topic.description()),
+                            positions,
+                            &mut self.description,
+                        )?;
                     }
                     Phase::UnopenedCursors(None)
                 }
@@ -347,8 +358,9 @@ impl Snapshot {
                 Phase::OpenTopics(from) => {
                     for (slot, key) in topics.keys_from(*from) {
                         *from = slot;
-                        let topic = (key, topics.trimmed(slot), topics.description(slot));
-                        part.put_topic(topic, &mut self.description)?;
+                        let topic = (key, topics.description(slot));
+                        let positions = (topics.trimmed(slot), topics.logged(slot));
+                        part.put_topic(topic, positions, &mut self.description)?;
                     }
                     Phase::OpenIds(TopicSlot(0), Position::default())
                 }

@@ -111,8 +111,13 @@ impl SyncTracker {
         fits
     }
 
+    /// Returns the last ticket whose `Written` entries are ready.
     pub(super) fn written(&self) -> Ticket {
-        self.written
+        if self.epoch_synced {
+            self.written
+        } else {
+            Ticket(0)
+        }
     }
 
     pub(super) fn entries_written(&self) -> Ticket {
@@ -139,6 +144,13 @@ impl SyncTracker {
     /// Returns when the next sync has to be submitted, unless one is in flight.
     pub(super) fn due_ns(&self) -> Option<u64> {
         self.sync_by_ns.filter(|_| self.in_flight.is_none())
+    }
+
+    /// Makes the sync that a written block needs due at once.
+    pub(super) fn expedite(&mut self) {
+        let unsynced = self.spans.iter_mut().filter(|it| it.sync_by_ns != NO_SYNC);
+        unsynced.for_each(|it| it.sync_by_ns = 0);
+        self.sync_by_ns = self.sync_by_ns.map(|_| 0);
     }
 
     fn add_deadline(&mut self, sync_by_ns: u64) {

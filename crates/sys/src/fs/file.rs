@@ -163,6 +163,28 @@ impl SegmentFile {
         Ok(())
     }
 
+    /// Writes all of `bytes` durably, past the page cache if that is possible. Their address, their length and `offset`
+    /// must be multiples of [`PAGE_BYTES`].
+    ///
+    /// # Errors
+    /// After an error, any part of the bytes may be stored.
+    pub fn commit_all_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        #[cfg(feature = "test-syncs")]
+        crate::fs::held_syncs::wait(&self.path, false);
+        let (mut done, mut mode) = (0, self.io_mode());
+        while done < bytes.len() {
+            match retry(|| self.commit_once(mode, offset + done as u64, &bytes[done..])) {
+                Err(error) if mode == IoMode::Direct && is_direct_unsupported(&error) => {
+                    mode = self.downgrade(mode);
+                }
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                written => done += written?,
+            }
+        }
+        self.committed();
+        Ok(())
+    }
+
     /// Performs one `pwrite` that bypasses the page cache. Returns the bytes written, which is 0 if
     /// the file or the alignment does not allow that.
     pub(crate) fn write_direct_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {

@@ -168,10 +168,10 @@ impl Samples {
                 true => Stage::PermitWait,
                 false => Stage::HandedOver,
             };
-            let ready_ns = cx
-                .log
-                .watermarks()
-                .ready_ns(info.topic.slot, timing.ordinal);
+            let ready_ns =
+                cx.log
+                    .watermarks()
+                    .ready_ns(info.topic.slot, timing.ordinal, timing.appended_ns);
             if ready_ns.is_some() {
                 sample.enter(Stage::Durable, timing.appended_ns);
             }

@@ -77,7 +77,7 @@ impl Retained {
     }
 }
 
-/// Lets the log skip the entries of a mapped tail that are acked but not written yet, if all subscriptions keep up.
+/// Lets the log skip the entries of a mapped tail or of spools that are acked but not written yet, if all subscriptions keep up.
 #[inline(never)]
 fn skip_acked(slot: TopicSlot, ids: &[SubId], subs: &Subscriptions, log: &mut Log) {
     // A subscription that seeks or keeps a compacted view has no lease.
@@ -183,7 +183,7 @@ impl Trimmer {
         cx: &mut Ctx,
     ) {
         topic.retained.trim_queued = false;
-        if topic.info.durability == Durability::Written && topic.has_open_tail() {
+        if topic.is_stored() && topic.has_open_tail() {
             let is_kept = self.keeps_tails()
                 || topic.policy.retention.keeps()
                 || (topic.retained.pinned, topic.exported_to()) != (None, u64::MAX);

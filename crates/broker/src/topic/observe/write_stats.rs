@@ -44,28 +44,34 @@ impl Topic {
         self.write_stats.created_ms = unix_ms;
     }
 
-    /// Samples the entries that have just become durable.
-    pub(crate) fn sample_commit(&mut self, subs: &mut Subscriptions, cx: &Ctx) {
+    /// Samples the entries that have become durable since the last call, and returns their number. `spool_ns` is the
+    /// duration of a write, if their senders have written them.
+    pub(in crate::topic) fn sample_commit(
+        &mut self,
+        spool_ns: Option<u64>,
+        subs: &mut Subscriptions,
+        cx: &Ctx,
+    ) -> u64 {
         let (slot, now) = (self.info.slot, cx.now);
         let ready = cx.log.ready_end(slot);
         let written = (self.load.entries_in()).saturating_sub(cx.log.end(slot) - ready);
         let counts = self.write_stats.counts.get_or_insert_default();
         let new = written.saturating_sub(counts.entries).min(ready);
         if new == 0 {
-            return;
+            return 0;
         }
         self.write_stats.written_ms = now.wall_ms;
         // The first entry of a commit has waited longest, so a fixed choice would be biased.
         let meta = |back: u64| cx.log.meta(slot, ready - 1 - back);
         let chosen = meta(now.mono_ns % SCRAMBLING_PRIME % new).or_else(|| meta(0));
         if let Some(entry) = chosen.filter(|it| it.appended_ns > 0) {
-            let latency_ns = now.mono_ns.saturating_sub(entry.appended_ns);
+            let latency_ns = spool_ns.unwrap_or(now.mono_ns.saturating_sub(entry.appended_ns));
             counts.raise_to(written, entry.payload_bytes(), latency_ns);
         }
         // A subscription gets no pass, and so plans no look, while its only entries are not durable.
         if cx.sampler.slowest.is_some()
             && let Some(first) = meta(new - 1).filter(|it| it.appended_ns > 0)
-            && now.mono_ns.saturating_sub(first.appended_ns) >= LOOK_INTERVAL_NS
+            && spool_ns.unwrap_or(now.mono_ns.saturating_sub(first.appended_ns)) >= LOOK_INTERVAL_NS
         {
             for &id in &self.subs {
                 if subs[id].floor() == ready - new && !subs[id].is_leased() {
@@ -73,6 +79,7 @@ impl Topic {
                 }
             }
         }
+        new
     }
 
     /// Samples a new entry if the topic is in memory or has an open mapped tail, where a write takes no time.

@@ -224,7 +224,7 @@ impl Producers {
             producer,
             sequence,
             position,
-            ticket: topic.tail.ticket_of_appends(topic.info.slot, &cx.log),
+            ticket: topic.tail.ticket_of_appends(topic.info.slot, &mut cx.log),
         };
         (self.receipts).push(durability, append, &mut cx.effects);
         Ok(true)
@@ -310,7 +310,7 @@ impl Producers {
                 let original = match durability == topic.info.durability {
                     true => (
                         durability,
-                        topic.tail.ticket_of_appends(topic.info.slot, &cx.log),
+                        topic.tail.ticket_of_appends(topic.info.slot, &mut cx.log),
                     ),
                     false => (durability, Ticket(0)),
                 };

@@ -42,16 +42,19 @@ impl Bursts {
     pub(super) fn is_under_way(&mut self, tail: &SharedTail, topic: TopicId, cx: &mut Ctx) -> bool {
         let (awaited, now_ns) = (tail.awaited(), cx.now.mono_ns);
         if let State::UnderWay(until_ns) = self.state {
-            if now_ns >= until_ns {
+            // A flush that writes its own entries does not notify the shard, which then finds it with the timer.
+            if awaited != self.awaited {
+                self.backoff = 0;
+            } else if now_ns >= until_ns {
                 self.backoff = (2 * self.backoff).clamp(1, BACKOFF_MAX);
                 (self.state, self.skipped_flushes) = (State::Unexpected, self.backoff);
-            } else if awaited != self.awaited {
-                self.backoff = 0;
             }
         }
         if awaited != self.awaited {
             let entries = awaited.saturating_sub(std::mem::replace(&mut self.awaited, awaited));
-            self.state = match cx.log.watermarks().is_stream(entries) && self.skipped_flushes == 0 {
+            let is_stream =
+                (cx.scheduler.tails.opening_entries).is_some_and(|it| entries >= it.into());
+            self.state = match is_stream && self.skipped_flushes == 0 {
                 true => State::Expected,
                 false => State::Unexpected,
             };

@@ -53,6 +53,7 @@ impl Topic {
             counts: _,
             holder: _,
             has_library_producer: _,
+            busy_entries: _,
             tail: _,
         } = self;
         let Gate {

@@ -7,4 +7,4 @@ mod reserve;
 mod shared_tail;
 pub(super) mod slot;
 mod state;
-mod stream;
+mod watermarked;

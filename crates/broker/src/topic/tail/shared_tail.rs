@@ -5,8 +5,8 @@
 //! and counts it, after which the topic is as publishes and passes would have left it. Whatever the
 //! tail cannot express closes it first.
 //!
-//! A topic gets a [`Tail`] when the first producer of the library attaches or, if that needs a watermark, with
-//! its first [stream](super::stream). It starts closed. A move,
+//! A topic gets a [`Tail`] when the first producer of the library attaches or, if that needs a
+//! [watermark](super::watermarked), when it is first busy. It starts closed. A move,
 //! a policy change, the close of its last producer, a refusal, a lack of memory or an entry that the tail
 //! cannot take closes it. [`TailState`] decides when it opens and goes dormant, and this file carries that
 //! out on the log and the subscriptions.
@@ -331,6 +331,9 @@ impl Topic {
         }
         tail.state.open(cx.log.end(slot), cx.now.mono_ns);
         cx.scheduler.tails.open.insert(self.info.id);
+        if tail.shared().has_watermark() {
+            cx.scheduler.tails.watermarked.insert(self.info.id);
+        }
         self.set_tail_awake(cx);
         self.queue_renewal(cx);
     }
@@ -437,6 +440,7 @@ impl Topic {
         (tail.state).close(cx.log.end(self.info.slot), cx.now.mono_ns, cause);
         tail.appender.leave();
         cx.scheduler.tails.open.remove(&self.info.id);
+        cx.scheduler.tails.watermarked.remove(&self.info.id);
         cx.scheduler.tails.polled.retain(|&id| id != self.info.id);
         self.schedule_trim(cx);
     }
@@ -499,13 +503,30 @@ impl Topic {
         }
         if has_moved {
             self.mark_active(cx);
+            if self.tail.has_watermark() {
+                self.expect_fold(cx);
+            }
         }
         self.on_reconciled(first, reconciled, subs, cx);
         self.queue_renewal(cx);
     }
 
-    /// Accounts for the `new` entries, which start at the ordinal `first`.
+    /// Accounts for what the log has found in the tail. The `new` entries start at the ordinal `first`.
+    #[inline(always)]
     fn on_reconciled(
+        &mut self,
+        first: u64,
+        new: Reconciled,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        self.count_appends(first, new, subs, cx);
+        if new.has_spooled {
+            self.on_spooled(subs, cx);
+        }
+    }
+
+    fn count_appends(
         &mut self,
         first: u64,
         new: Reconciled,
@@ -516,6 +537,7 @@ impl Topic {
         let Some(open) = self.tail.opened_mut().filter(|_| new.entries > 0) else {
             return;
         };
+        open.appended_ns = cx.now.mono_ns;
         // A tail with a watermark is reconciled after each entry from a ring, and a row of those counts once.
         let continues_row = has_watermark
             && std::mem::replace(&mut open.is_in_row, new.entries <= open.own.entries);
@@ -647,15 +669,18 @@ impl Topic {
         cx: &mut Ctx,
     ) -> bool {
         let is_dormant = self.tail.as_ref().is_some_and(|it| it.state.is_dormant());
-        let end = cx.log.ready_end(self.info.slot);
+        let (slot, has_watermark) = (self.info.slot, self.tail.has_watermark());
+        let end = cx.log.ready_end(slot);
         // The completion of a write reconciles the tail. Until then, no append or ack can be stored.
         // The same holds for the flush or the timer that ends a burst.
-        let is_writing = end < cx.log.end(self.info.slot)
-            || self.tail.has_watermark()
-                && (self.tail.as_mut()).is_some_and(|it| it.is_in_burst(&self.info, cx));
+        let is_writing = has_watermark
+            && (cx.log.watermarks().is_writing(slot)
+                || (self.tail.as_mut()).is_some_and(|it| it.is_in_burst(&self.info, cx)));
         // A dormant tail has no sweeps, so nothing else would ever find its next append. On a tail with
         // a watermark, that append and the next ack need a write, which must not wait for a sweep.
-        let needs_notice = is_dormant || (self.tail.has_watermark() && !is_writing);
+        // A fold comes soon enough for the acks, and for the entries that senders write themselves.
+        let needs_notice = (is_dormant || (has_watermark && !is_writing))
+            && !self.tail.opened().is_some_and(|it| it.expects_fold);
         let (mut must_watch, mut is_reconciled) = (needs_notice, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
@@ -698,11 +723,18 @@ impl Topic {
         // Polling is preferred, because it costs producers nothing. Otherwise `watch_tail` sets the
         // shard's bit in the first empty cell. That fails if a producer has filled the cell since
         // the last reconciliation, and then that entry has to be counted first.
+        let mut is_polled = || !is_dormant && tails.poll(self.info.id);
+        if !has_watermark {
+            return is_reconciled && (!must_watch || is_polled() || cx.log.watch_tail(slot));
+        }
         is_reconciled
-            && (!must_watch
-                || is_writing
-                || (!is_dormant && tails.poll(self.info.id))
-                || cx.log.watch_tail(self.info.slot))
+            && cx.log.spooling().set_needs_notice(slot, must_watch)
+            && (is_writing
+                || is_polled()
+                || match must_watch {
+                    true => cx.log.watch_tail(slot),
+                    false => cx.log.spooling().watch_unclaimed(slot),
+                })
     }
 
     /// The periodic check of a tail that is not dormant. Returns whether it needs another.
@@ -721,10 +753,11 @@ impl Topic {
             self.reconcile_tail(subs, cx);
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
-        // The blocks of an opening never shrink, so a tail that has slowed down is opened anew.
-        if self.tail.has_watermark() && size != TailSize::Grown {
+        let mut look_ns = self.closing_ns(size, cx);
+        if look_ns <= cx.now.mono_ns {
             self.close_tail_for(SendFallback::Pending, subs, cx);
         } else if size == TailSize::Oversized {
+            // The blocks of an opening never shrink, so a tail that has slowed down is opened anew.
             self.open_tail(Needs::least(slot, &cx.log), subs, cx);
         }
         let may_stall = self
@@ -736,9 +769,12 @@ impl Topic {
         let Some(tail) = &mut self.tail else {
             return false;
         };
-        if let (TailSize::Resting(until_ns), Some(_)) = (size, tail.state.opened()) {
+        if let TailSize::Resting(until_ns) = size {
+            look_ns = look_ns.min(until_ns);
+        }
+        if look_ns != u64::MAX && tail.state.opened().is_some() {
             let timer = Timer::ShrinkTail(self.info.id);
-            (cx.scheduler.timers).set(timer, &mut tail.shrink_at, until_ns);
+            (cx.scheduler.timers).set(timer, &mut tail.shrink_at, look_ns);
         }
         tail.state.set_dormant(!is_busy);
         tail.is_listed = is_busy && tail.state.opened().is_some();

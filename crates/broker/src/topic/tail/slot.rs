@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pelton_storage::{Appender, Log, SharedTail, Ticket, TopicSlot};
+use pelton_storage::{Appender, Durability, Log, SharedTail, Ticket, TopicSlot};
 
 use super::burst::Bursts;
 use super::state::{Opened, TailState};
@@ -24,7 +24,7 @@ pub(in crate::topic) struct Tail {
     pub(super) renewal_queued: bool,
     /// Whether the topic is in the scheduler's list of those that are reconciled periodically.
     pub(super) is_listed: bool,
-    /// When a dormant tail gives up its spare blocks.
+    /// When a dormant tail gives up its spare blocks, or closes.
     pub(super) shrink_at: Deadline,
     /// Whether the topic is in the scheduler's list of those that wait for room in the log.
     pub(super) awaits_room: bool,
@@ -53,7 +53,8 @@ impl Tail {
     pub(super) fn is_in_burst(&mut self, topic: &TopicInfo, cx: &mut Ctx) -> bool {
         let (shared, tails) = (self.appender.tail(), &cx.scheduler.tails);
         // A shard that never sleeps takes nobody's CPU.
-        (tails.may_linger && !tails.may_poll && shared.awaited() > 0)
+        (tails.may_linger && !tails.may_poll)
+            && (topic.durability == Durability::Written && shared.awaited() > 0)
             && (self.bursts.get_or_insert_default()).is_under_way(shared, topic.id, cx)
     }
 
@@ -108,7 +109,7 @@ pub(in crate::topic) trait TailSlot {
 
     /// Returns the commit that a receipt has to wait for if it stands for a reconciled entry. It is 0 if such an
     /// entry is stored by its append.
-    fn ticket_of_appends(&self, slot: TopicSlot, log: &Log) -> Ticket;
+    fn ticket_of_appends(&self, slot: TopicSlot, log: &mut Log) -> Ticket;
 }
 
 impl TailSlot for Option<Box<Tail>> {
@@ -149,9 +150,9 @@ impl TailSlot for Option<Box<Tail>> {
     }
 
     #[inline(always)]
-    fn ticket_of_appends(&self, slot: TopicSlot, log: &Log) -> Ticket {
+    fn ticket_of_appends(&self, slot: TopicSlot, log: &mut Log) -> Ticket {
         match self.has_watermark() {
-            true => log.watermarks().last_ticket(slot),
+            true => log.stored_tails().await_last(slot),
             false => Ticket(0),
         }
     }

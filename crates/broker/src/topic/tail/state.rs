@@ -87,6 +87,10 @@ pub(in crate::topic) struct Opened {
     pub(super) detour: Option<SendFallback>,
     /// With a watermark: whether the last reconciliation found only entries from producer rings.
     pub(super) is_in_row: bool,
+    /// With a watermark: the time of its opening, or of the last reconciliation that found entries.
+    pub(super) appended_ns: u64,
+    /// Whether the next periodic fold reconciles the tail.
+    pub(super) expects_fold: bool,
 }
 
 /// How soon to try again after a tail could not open.
@@ -206,6 +210,7 @@ impl TailState {
     pub(in crate::topic) fn open(&mut self, first: u64, now_ns: u64) {
         self.phase = Phase::Awake(Opened {
             opened_ns: now_ns,
+            appended_ns: now_ns,
             first,
             ..Opened::default()
         });

@@ -60,7 +60,7 @@ fn the_entries_of_a_tail_file_are_replayed() {
     let data = unpack_from("format-5", "mapped");
     let engine = Engine::builder(data.path()).open().unwrap();
     let notes = engine.stats().unwrap().shards[0].notes.join("\n");
-    assert!(notes.contains("replayed 12 mapped entries"), "{notes}");
+    assert!(notes.contains("replayed 12 entries"), "{notes}");
     let mut consumer = open(&engine, "written").subscribe("s").open().unwrap();
     for _ in 0..LOGGED {
         let delivery = consumer.recv().unwrap();

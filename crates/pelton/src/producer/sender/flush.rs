@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use super::Sender;
 use super::outcomes::Unflushed;
+use super::queue::Queue;
 use crate::error::ReceiptError;
 use crate::producer::receipt::blame_fork;
 use crate::producer::timeout::flush_within;
 use crate::wait::Waiter;
 
 impl Sender {
-    /// Blocks until every send that has returned so far, on any thread or clone, has its outcome.
+    /// Blocks until every send that has returned so far, on any thread or clone, has its outcome. The calling thread
+    /// [may write its own](crate::threading#threads-that-write).
     ///
     /// # Errors
     /// Returns a failure of this thread's sends since its previous flush, or one of another thread that no
@@ -24,6 +26,11 @@ impl Sender {
     /// [`Sender::store_async`] or their receipts. On a thread that runs a shard, returns `WouldBlock` instead
     /// of waiting.
     pub fn flush(&self) -> Result<(), ReceiptError> {
+        // A nested call fails here, and then only waits.
+        let _ = self.for_caller().with_local(|local| {
+            local.queues.iter().for_each(Queue::write_appended);
+            Ok(())
+        });
         self.flush_timeout(Duration::MAX).map(drop)
     }
 

@@ -163,6 +163,9 @@ impl Sender {
     /// Sends a message, and blocks until it has reached the topic's durability. Returns its position, as
     /// [`Receipt::wait`] does.
     ///
+    /// This is faster than a `send` and a wait, because the calling thread
+    /// [usually writes the message](crate::threading#threads-that-write) without waking the shard.
+    ///
     /// # Errors
     /// Fails like [`Sender::send`] and [`Receipt::wait`]. On a thread that runs a shard, it sends nothing.
     pub fn store(&self, message: impl AsMessage) -> Result<Position, StoreError> {
@@ -171,7 +174,9 @@ impl Sender {
                 topic: self.0.topic.clone(),
             });
         }
-        Ok(self.send(message)?.wait()?)
+        Ok(self
+            .send_with(message.as_message(), Queue::append_and_write)?
+            .wait()?)
     }
 
     /// Like [`Sender::store`], but waits asynchronously, on any executor.
@@ -199,13 +204,27 @@ impl Sender {
     /// queued. Later failures are reported by the [`Receipt`] and by [`Sender::flush`].
     #[inline(always)]
     pub fn send(&self, message: impl AsMessage) -> Result<Receipt, SendError> {
-        let (message, this) = (message.as_message(), self.for_caller());
+        self.send_with(
+            message.as_message(),
+            #[inline(always)]
+            |queue, message| queue.append(message),
+        )
+    }
+
+    /// Tries `append`, and then the queue.
+    #[inline(always)]
+    fn send_with(
+        &self,
+        message: Message<'_>,
+        append: impl FnOnce(&mut Queue, &Message<'_>) -> Option<Receipt>,
+    ) -> Result<Receipt, SendError> {
+        let this = self.for_caller();
         this.with_local(
             #[inline(always)]
             |local| {
                 let index = local.route(&message);
                 let queue = &mut local.queues[index];
-                if let Some(receipt) = queue.append(&message) {
+                if let Some(receipt) = append(queue, &message) {
                     return Ok(receipt);
                 }
                 // Not a tail call, for the same reason as in `Producer::send`.

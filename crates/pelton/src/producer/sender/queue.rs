@@ -108,6 +108,21 @@ impl Queue {
         producer.append(message)
     }
 
+    /// Like [`Queue::append`]; see [`Producer::append_and_write`].
+    #[inline]
+    pub(super) fn append_and_write(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        let producer = &mut self.open.as_mut()?.producer;
+        producer.check_message(message).ok()?;
+        producer.append_and_write(message)
+    }
+
+    /// See [`Producer::write_appended`].
+    pub(super) fn write_appended(&self) {
+        self.open
+            .as_ref()
+            .inspect(|it| it.producer.write_appended());
+    }
+
     /// Sends a message that [`Queue::append`] has not taken.
     #[inline(never)]
     pub(super) fn send(

@@ -87,7 +87,7 @@ fn run(seed: u64, preset: Preset, marks: &mut Marks) {
         .lingering(!seed.is_multiple_of(3));
     // Few plans send a real stream. With these seeds, every write of a durable topic opens its tail.
     if seed % 2 == 1 {
-        world = world.stream_entries(1);
+        world = world.tail_entries(1);
     }
     let mut judge = Judge::new(&plan, checkers);
     if judge.is_verbose {

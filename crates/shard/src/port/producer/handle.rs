@@ -1,11 +1,12 @@
 //! The client side of a producer's ring. No call blocks.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Wake, Waker};
 
-use pelton_broker::storage::{IdHash, Position, SharedTail};
+use pelton_broker::storage::{IdHash, Position, SharedTail, Spooler};
 use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, Urgency, prefetch_for_write, slots};
 use pelton_sys::Clock;
@@ -333,6 +334,39 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     pub fn wake_readers(&mut self) {
         if self.tail.as_mut().is_some_and(TailSender::wake) {
             self.shard().appended(self.id.slot);
+        }
+    }
+
+    /// Holds back the wake-ups of the next append, until [`ProducerHandle::write_held`] is called.
+    #[inline]
+    pub fn hold_wake(&mut self) {
+        if let Some(tail) = &mut self.tail {
+            tail.appender().hold_wake(true);
+        }
+    }
+
+    /// Ends [`ProducerHandle::hold_wake`]. If the append has succeeded, `own` can have the spooler of its ledger, and the
+    /// consecutive entries of this handle that end with it. It then writes those if it can, which blocks.
+    #[inline]
+    pub fn write_held(&mut self, own: Option<(&Spooler, Range<u64>)>) {
+        let Some(appender) = self.tail.as_mut().map(TailSender::appender) else {
+            return;
+        };
+        let notify = || {
+            self.route
+                .shard(|| self.signal.home())
+                .appended(self.id.slot)
+        };
+        let mut needs_notice = false;
+        if let Some((spooler, own)) = own.filter(|(it, own)| it.may_write(own.clone())) {
+            if appender.claim(spooler, own.clone()) {
+                notify();
+            }
+            needs_notice = spooler.write(own.end, appender.tail(), Some(appender));
+        }
+        appender.hold_wake(false);
+        if appender.wake() || needs_notice {
+            notify();
         }
     }
 

@@ -69,6 +69,8 @@ pub(super) struct OpenTail {
     is_awaited: bool,
     /// Whether the log has skipped most of its entries since the last refill.
     has_skipped: bool,
+    /// Whether it has a watermark, and has grown.
+    is_stream: bool,
     /// Whether the topic in `slot` has a reserve.
     has_reserve: bool,
     slot: TopicSlot,
@@ -96,8 +98,6 @@ pub struct TailView {
     pub first: u64,
     /// The ordinal of the first entry of the current block.
     pub block_first: u64,
-    /// See [`SharedTail::has_watermark`].
-    pub has_watermark: bool,
 }
 
 /// The entries that one call has counted into the log.
@@ -113,6 +113,9 @@ pub struct Reconciled {
     pub deadline_ms: Option<u64>,
     /// Whether any of them may have an id.
     pub has_ids: bool,
+    /// Whether senders have written entries to spools since the last call, or are doing so. Those can be earlier ones,
+    /// and are committed only with a [fold](crate::Spooling::fold) or with other entries.
+    pub has_spooled: bool,
 }
 
 /// Consecutive entries of one block.
@@ -273,7 +276,10 @@ impl OpenTail {
 
     /// Doubles the spares, or quadruples them if producers have used them all. One of many tails has
     /// started smaller and waits longer for its refills, so it then grows eightfold.
-    fn grow(&mut self, cache: &Cache) {
+    fn grow(&mut self, cache: &mut Cache) {
+        if self.shared.has_watermark() && !std::mem::replace(&mut self.is_stream, true) {
+            cache.count_streams(1);
+        }
         let factor = match cache.open_tails() {
             _ if !self.spares.is_empty() => 2,
             ..=CROWD_TAILS => 4,
@@ -282,7 +288,7 @@ impl OpenTail {
         let most = match self.owner {
             // The blocks of durable topics take log space, which has to suffice for new tails too.
             Some(_) => SPARE_BYTES_MAX / cache.open_tails() as usize,
-            None if self.shared.has_watermark() => SPARE_BYTES_MAX / cache.pinning_tails() as usize,
+            None if self.shared.has_watermark() => SPARE_BYTES_MAX / cache.streams() as usize,
             None => SPARE_BYTES_MAX.min(cache.spare_share()),
         };
         self.spare_bytes = (factor * self.spare_bytes).min(most).max(BYTES_MIN);
@@ -341,6 +347,7 @@ impl Buffers {
             has_demand: true,
             is_awaited: false,
             has_skipped: false,
+            is_stream: false,
             has_reserve: cache.reserves().bytes_of(slot) > 0,
             slot,
         };
@@ -530,10 +537,23 @@ impl Buffers {
     /// Makes the next append tell the shard. Returns `false` if there is something to reconcile.
     pub(crate) fn watch_tail(&self) -> bool {
         let (buffer, end) = self.current();
+        self.watch_cell(buffer, end)
+    }
+
+    fn watch_cell(&self, buffer: &EntryBuf, slot: u32) -> bool {
         // Nothing can be appended to a full block without a spare, so there is nothing to miss.
         let has_no_spare = self.tail.as_ref().is_some_and(|it| it.spares.is_empty());
-        buffer.shared_block().sleep(end, SHARD)
-            || (has_no_spare && buffer.shared_block().find(end) == Found::Seal)
+        buffer.shared_block().sleep(slot, SHARD)
+            || (has_no_spare && buffer.shared_block().find(slot) == Found::Seal)
+    }
+
+    /// Like [`Buffers::watch_tail`], for the first append after those that the current block has. Returns the ordinal of
+    /// that, or `None` if there is a later block to reconcile or an append came in between.
+    pub(crate) fn watch_after_appends(&self) -> Option<u64> {
+        let (buffer, end) = self.current();
+        let end = end + buffer.shared_block().count_records(end);
+        let first = self.frozen.back()?.buf.first();
+        self.watch_cell(buffer, end).then(|| first + u64::from(end))
     }
 
     #[inline]
@@ -582,7 +602,6 @@ impl Buffers {
             credit: tail.credit,
             first: (tail.opened_at.max(self.holes_end)).max(self.frozen[0].buf.first()),
             block_first: current.buf.first(),
-            has_watermark: tail.shared.has_watermark(),
         })
     }
 
@@ -650,6 +669,7 @@ impl Buffers {
             return Reconciled::default();
         };
         tail.shared.set_current(None);
+        cache.count_streams(-i64::from(tail.is_stream));
         let sleepers = self.seal_blocks();
         // A sleeping consumer keeps its block alive. Once woken, it finds its lease revoked and
         // lets go of the block.

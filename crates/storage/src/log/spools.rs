@@ -1,0 +1,75 @@
+//! Lets the senders of a log write to [spools](crate::spool), and folds their entries into it.
+
+use crate::entry::TopicSlot;
+use crate::log::Log;
+use crate::spool::SpoolSource;
+use crate::store::Store;
+use crate::topic::table::Topics;
+
+/// The parts of a log that its spools change.
+#[derive(Debug)]
+pub struct Spooling<'a> {
+    topics: &'a Topics,
+    store: Option<&'a mut Store>,
+}
+
+impl Log {
+    /// Returns its side of the spools.
+    #[inline(always)]
+    pub fn spooling(&mut self) -> Spooling<'_> {
+        Spooling {
+            topics: &self.topics,
+            store: self.store.as_mut().map(|it| -> &mut Store { it }),
+        }
+    }
+}
+
+impl Spooling<'_> {
+    /// Gives each later tail with a watermark a [spooler](crate::SharedTail::spooler). No spool of an earlier run may be
+    /// left.
+    pub fn enable(&mut self, source: Box<dyn SpoolSource>) {
+        if let Some(store) = &mut self.store {
+            store.use_spools(source);
+        }
+    }
+
+    /// Returns whether a sender has filled half of a spool since the last call. The caller then has to reconcile all
+    /// tails with a watermark, and call [`Spooling::fold`].
+    pub fn take_fold_request(&mut self) -> bool {
+        let folds = self.store.as_mut().and_then(|it| it.folds_mut());
+        folds.is_some_and(|it| it.begin_rounds())
+    }
+
+    /// Has the reconciled entries committed that were left to their senders.
+    pub fn fold(&mut self) {
+        if let Some(store) = &mut self.store {
+            store.fold();
+        }
+    }
+
+    /// Has the acks so far synced without waiting for the ack delay.
+    pub fn sync_acks(&mut self) {
+        if let Some(store) = &mut self.store {
+            store.writer_mut().sync_acks();
+        }
+    }
+
+    /// Sets whether a sender that has written to a spool notifies the shard. Returns `false` if it should have, so that
+    /// the tail has to be reconciled.
+    #[must_use]
+    pub fn set_needs_notice(&mut self, slot: TopicSlot, needs_notice: bool) -> bool {
+        let tail = (self.topics.get(slot)).and_then(|it| Some((it.ready(), it.watermarked()?)));
+        tail.is_none_or(|(ready, it)| it.set_needs_notice(needs_notice, ready))
+    }
+
+    /// Makes the next append that its sender does not claim [tell the shard](crate::Appender::wake). Returns `false` if
+    /// the tail has to be reconciled first.
+    #[must_use]
+    pub fn watch_unclaimed(&mut self, slot: TopicSlot) -> bool {
+        self.topics.get(slot).is_some_and(|topic| {
+            let end = topic.buffers().watch_after_appends();
+            let tail = topic.watermarked();
+            (end.zip(tail)).is_some_and(|(end, it)| end == topic.end() || it.is_claimed_below(end))
+        })
+    }
+}

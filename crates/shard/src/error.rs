@@ -171,14 +171,14 @@ pub enum OpenError {
         /// The underlying error, which names the limit.
         source: io::Error,
     },
-    /// The entries that a crash has left in a tail file cannot be moved to the log. They are kept.
+    /// The entries that a crash has left in a tail file or in spools cannot be moved to the log. They are kept.
     #[error(
-        "replay {}: {source}; keep that file, which holds receipted entries, and make sure that the \
-         disk is healthy",
+        "replay {}: {source}; keep the shard's tail file and spools, which hold receipted entries, and make \
+         sure that the disk is healthy",
         path.display()
     )]
     ReplayTail {
-        /// The tail file.
+        /// The file that cannot be read or removed, or else the shard's folder.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,

@@ -2,7 +2,8 @@
 //!
 //! Each log is recovered as at startup, but repairs are only reported. Every live entry is then
 //! read from its segment or pack and its checksum verified. Entries and index pages are released as
-//! they are passed. Stop the engine first: a commit in progress looks like a torn write.
+//! they are passed. Those that a crash has left only in a tail file or in spools follow their topic's others.
+//! Stop the engine first: a commit in progress looks like a torn write.
 
 use std::fs;
 use std::io;
@@ -12,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_broker::storage::{
-    CursorState, DiskDone, DiskOpKind, Durability, EntryBuf, EntryMeta, Fetch, FoundTopic, Log,
-    Options, Place, Position, RecoverError, RecoverReport, Recovered, Repair, SegmentInfo,
-    TopicKey, TopicSlot, flipped_tail,
+    CursorState, DiskDone, DiskOpKind, Durability, EntryMeta, Fetch, FoundTopic, Log, Options,
+    Place, Position, RecoverError, RecoverReport, Recovered, Repair, SegmentInfo, TopicKey,
+    TopicSlot, flipped_tail,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
-use pelton_ordered::OrderedMap;
+use pelton_ordered::{OrderedMap, OrderedSet};
 use pelton_sys::{AnchoredPath, DirLock, Kv, LockError, private_file};
 
 use crate::SHARDS_MAX;
@@ -25,6 +26,7 @@ use crate::backend::high_water;
 use crate::backend::layout::{
     META_FILE, Records, count_shards, lacks_metadata, list_segments, open_dir, shard_dir,
 };
+use crate::backend::leftovers::Leftovers;
 use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
 
@@ -60,8 +62,22 @@ pub struct ShardLog {
     pub found: RecoverReport,
     /// Repairs that opening would make, such as cutting a torn commit that was never receipted.
     pub repairs: Vec<Repair>,
+    /// What a crash has left in the tail file and in spools.
+    pub leftovers: LeftoverLog,
     /// Topics with entries or cursors, by key.
     pub topics: Vec<TopicLog>,
+}
+
+/// The entries of a shard that have had their receipts, and are not in its log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeftoverLog {
+    /// Those that the next open moves to the log. Their topics count them too.
+    pub entries: u64,
+    /// Those of `Written` topics that it discards, because a power cut has lost earlier ones.
+    pub discarded: u64,
+    /// Describes the damage to a spool, by which confirmed entries are or may be lost.
+    pub damage: Option<String>,
 }
 
 /// The entries of one topic.
@@ -177,6 +193,7 @@ impl ShardLog {
         error
             .or(missing.map(|file| format!("{file} is missing")))
             .or(self.found.reached.map(short))
+            .or(self.leftovers.damage.clone())
             .or((bad > 0).then(|| format!("{bad} of its entries cannot be read")))
     }
 }
@@ -394,20 +411,25 @@ pub(crate) fn inspect_shard(
     (report.found, report.repairs) = (found, repairs);
     let described = log.found_topics().collect();
     let mut flow = ControlFlow::Continue(());
-    for key in topics {
+    // Like an open, this ignores the leftovers of a log that has lost its end.
+    if report.found.reached.is_none() {
+        report.leftovers = load_leftovers(&dir, &mut log)?;
+    }
+    let mut outside = OrderedMap::from_iter(std::iter::from_fn(|| log.spooling().take_loaded()));
+    for key in OrderedSet::from_iter(topics.into_iter().chain(outside.keys().copied())) {
         let record = metadata.topics.get(&(shard, key.0));
         let slot = log.open_topic(key, Durability::Synced);
         let mut topic = topic_log(key, record, &cursors);
         let name = record.map_or("", |record| record.name.as_str());
-        flow = read_topic(&mut log, slot, &mut files, &mut |entry| match entry {
-            Found::Entry(block, at) => {
-                topic.count(&block.meta(at));
+        let mut visit = |entry: Found<'_>| match entry {
+            Found::Entry(meta, properties, body) => {
+                topic.count(meta);
                 each(DumpedEntry {
                     shard,
                     topic: name,
-                    meta: &block.meta(at),
-                    properties: block.properties(at),
-                    body: block.body(at),
+                    meta,
+                    properties,
+                    body,
                 })
             }
             Found::Unreadable(log, ordinal) => {
@@ -426,13 +448,33 @@ pub(crate) fn inspect_shard(
                 );
                 ControlFlow::Continue(())
             }
-        });
+        };
+        flow = read_topic(&mut log, slot, &mut files, &mut visit);
+        if flow.is_continue() {
+            let mut entries = outside.remove(&key).into_iter().flatten();
+            flow = entries.try_for_each(|(meta, body)| visit(Found::Entry(&meta, &[], &body)));
+        }
         report.topics.push(topic);
         if flow.is_break() {
             break;
         }
     }
     Ok((report, described, flow))
+}
+
+/// Gives `log` the entries of the tail file and the spools in a shard's `folder`, in memory only.
+fn load_leftovers(folder: &AnchoredPath, log: &mut Log) -> Result<LeftoverLog, OpenError> {
+    let Some(files) = Leftovers::read(folder)? else {
+        return Ok(LeftoverLog::default());
+    };
+    let (loaded, cut) = (files.load(log), files.truncated_spools().next());
+    let lost = |count| format!("a spool is damaged or missing, with {count} synced entries");
+    Ok(LeftoverLog {
+        entries: loaded.entries,
+        discarded: loaded.discarded,
+        damage: (cut.map(|(name, bytes)| format!("{name} has been cut to {bytes} bytes")))
+            .or((loaded.damaged > 0).then(|| lost(loaded.damaged))),
+    })
 }
 
 fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState]) -> TopicLog {
@@ -462,8 +504,8 @@ fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState
 
 /// The result of reading a live entry.
 enum Found<'a> {
-    /// A buffer and the entry's slot in it.
-    Entry(&'a EntryBuf, u32),
+    /// Its metadata, its properties and its body.
+    Entry(&'a EntryMeta, &'a [u8], &'a [u8]),
     /// The log and the entry's ordinal.
     Unreadable(&'a Log, u64),
 }
@@ -488,7 +530,11 @@ fn read_topic(
         loop {
             match log.locate(slot, ordinal) {
                 Place::Memory(block, at) => {
-                    each(Found::Entry(block, at))?;
+                    each(Found::Entry(
+                        &block.meta(at),
+                        block.properties(at),
+                        block.body(at),
+                    ))?;
                     break;
                 }
                 Place::OnDisk | Place::Reading => {

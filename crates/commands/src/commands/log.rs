@@ -8,7 +8,7 @@ use std::{
 };
 
 use pelton::consumers::Messages;
-use pelton::inspect::{self, BadEntry, DirReport, DumpedEntry, ShardLog, TopicLog};
+use pelton::inspect::{self, BadEntry, DirReport, DumpedEntry, LeftoverLog, ShardLog, TopicLog};
 use pelton::repair;
 use pelton_load::render::style::{BOLD, BOLD_RED, GREEN, PLAIN, YELLOW};
 use pelton_load::units;
@@ -67,6 +67,15 @@ pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), CliError> {
         check_stopped(dir)?;
         return Err(CliError::Failed(format!(
             "reading {} stopped: {error}; see pelton log verify {}",
+            shard.dir.display(),
+            dir.display()
+        )));
+    }
+    let mut shards = report.shards.iter();
+    if let Some((shard, damage)) = shards.find_map(|it| Some((it, it.leftovers.damage.as_ref()?))) {
+        check_stopped(dir)?;
+        return Err(CliError::Failed(format!(
+            "entries of {} may be missing: {damage}; see pelton log verify {}",
             shard.dir.display(),
             dir.display()
         )));
@@ -190,11 +199,33 @@ fn shard_lines(out: &mut String, shard: &ShardLog, damage: &[BadEntry]) {
             "  {BOLD_RED}MISSING{PLAIN}: {segment} held entries that are not acked"
         );
     }
+    leftover_lines(out, &shard.leftovers);
     for topic in &shard.topics {
         let key = (shard.shard, topic.key);
         let from = damage.partition_point(|it| (it.shard, it.topic) < key);
         let to = damage.partition_point(|it| (it.shard, it.topic) <= key);
         topic_lines(out, topic, &damage[from..to]);
+    }
+}
+
+fn leftover_lines(out: &mut String, leftovers: &LeftoverLog) {
+    if leftovers.entries > 0 {
+        let _ = writeln!(
+            out,
+            "  the next open will move {} from the tail file or the spools to the log",
+            units::entries(leftovers.entries)
+        );
+    }
+    if leftovers.discarded > 0 {
+        let _ = writeln!(
+            out,
+            "  {YELLOW}torn end{PLAIN}: the next open will discard {} of the tail file or the spools, \
+             because earlier ones were lost before they were synced",
+            units::entries(leftovers.discarded)
+        );
+    }
+    if let Some(damage) = &leftovers.damage {
+        let _ = writeln!(out, "  {BOLD_RED}DAMAGED{PLAIN}: {damage}");
     }
 }
 

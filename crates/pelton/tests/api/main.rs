@@ -105,7 +105,11 @@ mod shutdown;
 mod silent_losses;
 mod simulated;
 mod slow_jobs;
+#[path = "../../../../tests/spooling.rs"]
+mod spooling;
 mod spools;
+mod spools_offline;
+mod spools_operated;
 mod stages;
 mod stages_memory;
 mod stalled_consumers;

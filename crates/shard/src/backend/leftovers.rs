@@ -26,13 +26,16 @@ const POLL: Duration = Duration::from_micros(100);
 pub(crate) struct Leftovers {
     folder: AnchoredPath,
     pub(crate) tail: Option<TailFile>,
-    pub(crate) spool_names: Vec<String>,
+    spool_names: Vec<String>,
     /// In the order of their names.
     pub(crate) spools: Vec<SpoolContents>,
 }
 
-/// Returns the names of those files in a shard's `folder`.
+/// Returns the names of those files in a shard's `folder`, which may be lost.
 pub(crate) fn list(folder: &AnchoredPath) -> Result<Vec<String>, OpenError> {
+    if !folder.exists() {
+        return Ok(Vec::new());
+    }
     let names = folder.list().map_err(|error| replay_error(folder, error))?;
     let names = names.into_iter().filter_map(|it| it.into_string().ok());
     Ok(names.filter(|it| is_leftover(it)).collect())
@@ -79,12 +82,22 @@ impl Leftovers {
         }
     }
 
+    /// Returns the name and the length of each spool that has been cut short.
+    pub(crate) fn truncated_spools(&self) -> impl Iterator<Item = (&str, u64)> {
+        let spools = self.spool_names.iter().zip(&self.spools);
+        (spools.filter(|(_, it)| it.is_truncated()))
+            .map(|(name, it)| (name.as_str(), it.as_bytes().len() as u64))
+    }
+
     /// Counts and logs the entries that cannot be replayed.
     pub(crate) fn report(&self, loaded: &Replayed, monitor: &Monitor) {
         let (tail, folder) = (self.folder.join(TAIL_FILE), self.folder.display());
         // A crash can leave a new file empty.
         if let Ok(bytes @ 1..TailFile::BYTES) = tail.status().map(|it| it.bytes) {
             report_truncated(monitor, &tail, bytes);
+        }
+        for (name, bytes) in self.truncated_spools() {
+            report_truncated(monitor, &self.folder.join(name), bytes);
         }
         if let count @ 1.. = loaded.discarded {
             monitor.report(
@@ -128,8 +141,8 @@ impl Leftovers {
             WARN,
             "tail_not_mapped",
             "the disk has no room for {} entries of the tail file or the spools in {}: they are delivered, and \
-             stored once there is space; keep those files; the shard writes every entry itself until the \
-             engine is opened again",
+             stored once there is space; keep those files; until the engine is opened again, no topic of this \
+             shard has a mapped tail or a spool",
             loaded.entries,
             self.folder.display()
         );

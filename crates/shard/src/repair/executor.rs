@@ -77,11 +77,6 @@ impl Executor {
         DiskDone { id, result, buffer }
     }
 
-    /// Adds a file that is not a part of the log.
-    pub(super) fn write_file(&self, name: &str, contents: &[u8]) -> io::Result<()> {
-        (self.dir.join(name).open_or_create()?).write_all_at(contents, 0)
-    }
-
     pub(super) fn sync(&self) -> io::Result<()> {
         for name in self.dir.list()? {
             self.dir

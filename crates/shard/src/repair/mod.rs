@@ -1,7 +1,7 @@
 //! Repair of a damaged data directory, used by `pelton log repair`.
 //!
 //! The log of each damaged shard is copied to a new one with every intact entry at its position, and
-//! with its cursors and producer sequences. Lost metadata is rebuilt from the logs. The files that
+//! with its cursors and producer sequences. That includes the entries of its tail file and its spools. Lost metadata is rebuilt from the logs. The files that
 //! are replaced move to a folder `damaged-N` in the directory, and are never deleted.
 
 mod executor;
@@ -21,8 +21,8 @@ use self::executor::Executor;
 use self::staging::Staging;
 use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, SERVER_FILE, SERVER_MARK, TAIL_FILE, count_shards, lacks_metadata,
-    mark_format, open_dir, shard_dir,
+    META_FILE, Records, SERVER_FILE, SERVER_MARK, count_shards, lacks_metadata, mark_format,
+    open_dir, shard_dir,
 };
 use crate::backend::leftovers::Leftovers;
 use crate::backend::recovery::SegmentReader;
@@ -261,11 +261,6 @@ impl Findings {
             let copied = salvage.copy(&kept, &mut |id, at, into| files.read(id, at, into), target);
             let copied = copied.map_err(|error| failed(io::Error::other(error)))?;
             if let (Some(executor), Some(new)) = (&executor, new) {
-                // The next open replays its entries, also if the copy has lost some before them.
-                if let Some(mut tail) = Leftovers::read(&old)?.and_then(|it| it.tail) {
-                    tail.accept_gaps();
-                    (executor.write_file(TAIL_FILE, tail.as_bytes())).map_err(failed)?;
-                }
                 executor.sync().map_err(failed)?;
                 // The originals stay in place unless the copy reads back.
                 let (log, _) = check(shard, new, &Metadata::default())?;
@@ -305,10 +300,14 @@ fn survey(shard: u32, dir: AnchoredPath, known: &Metadata) -> Result<Salvage, Op
     let mut read = |id, offset, into: &mut [u8]| reader.read(id, offset, into);
     let reached = known.reached(shard, &dir, &files);
     let salvage = Salvage::survey(&files, reached, &keys, &mut read);
-    salvage.map_err(|source| OpenError::Recover {
+    let mut salvage = salvage.map_err(|source| OpenError::Recover {
         dir: dir.shown(),
         source,
-    })
+    })?;
+    if let Some(files) = Leftovers::read(&dir)? {
+        salvage.add_leftovers(files.tail.as_ref(), &files.spools);
+    }
+    Ok(salvage)
 }
 
 #[cfg(test)]

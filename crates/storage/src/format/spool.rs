@@ -8,7 +8,6 @@
 //! record:  u16 length of the body | u16 length of the head | u32 messages | head | body
 //!
 //! flags:   1 all earlier entries of the ledger were synced when it was written
-//!          2 a repair has taken it over, and may have lost earlier entries
 //! ```
 //!
 //! Heads and bodies are those of `cache/record.rs`. A spool is overwritten again and again, so it has old frames
@@ -32,7 +31,6 @@ const MARK_AT: usize = 8;
 const OFFSET_AT: usize = 16;
 const FLAGS_AT: usize = 20;
 const FOLLOWS_SYNCED: u32 = 1;
-const IS_REPAIRED: u32 = 2;
 
 /// Returns what a log's frames have of its identity.
 pub(crate) fn mark_of(log_id: u128) -> u64 {
@@ -112,26 +110,36 @@ impl SpoolContents {
         &self.0
     }
 
-    /// Hands the frames of a log over to the copy that a repair has made of it. They are then all replayed, also
-    /// those that do not continue the copy.
-    pub fn hand_over(&mut self, from_log_id: u128, to_log_id: u128) {
-        let frames = self.frames(from_log_id).map(|(at, it)| (at, it.len()));
-        for (at, len) in Vec::from_iter(frames) {
-            let frame = &mut self.0[at..at + len];
-            frame[MARK_AT..][..8].copy_from_slice(&mark_of(to_log_id).to_le_bytes());
-            put_u32(frame, FLAGS_AT, IS_REPAIRED);
-            seal(frame, at);
-        }
+    /// Returns whether its end has been cut off. A spool has its whole length before it gets a frame.
+    #[must_use]
+    pub fn is_truncated(&self) -> bool {
+        self.0.len() < SPOOL_BYTES && self.0.iter().any(|&it| it != 0)
     }
 
     /// Returns the records of each intact frame of a log, in no particular order.
     pub(crate) fn runs(&self, log_id: u128) -> impl Iterator<Item = StoredRun<'_>> {
-        (self.frames(log_id)).filter_map(|(offset, frame)| decode(offset, frame))
+        self.salvaged_runs(Some(log_id))
     }
 
-    /// Returns the intact frames of a log, each after its offset.
-    fn frames(&self, log_id: u128) -> impl Iterator<Item = (usize, &[u8])> {
-        let mark = mark_of(log_id).to_le_bytes();
+    /// Like [`SpoolContents::runs`], for a log whose identity may be lost. The first frame then gives the mark, since no
+    /// payload can be at the start of the file.
+    pub(crate) fn salvaged_runs(
+        &self,
+        log_id: Option<u128>,
+    ) -> impl Iterator<Item = StoredRun<'_>> {
+        let own = || {
+            Reader::new(self.0.get(MARK_AT..)?)
+                .u64()
+                .filter(|&it| it != 0)
+        };
+        let mark = log_id.map(mark_of).or_else(own);
+        let frames = mark.into_iter().flat_map(|it| self.frames(it));
+        frames.filter_map(|(offset, frame)| decode(offset, frame))
+    }
+
+    /// Returns the intact frames with a mark, each after its offset.
+    fn frames(&self, mark: u64) -> impl Iterator<Item = (usize, &[u8])> {
+        let mark = mark.to_le_bytes();
         let (words, _) = self.0.as_chunks::<FRAME_ALIGN>();
         let marked = (0..).step_by(FRAME_ALIGN).zip(words.iter().skip(1));
         (marked.filter(move |(_, word)| **word == mark)).filter_map(|(at, _)| {
@@ -166,7 +174,6 @@ fn decode(offset: usize, frame: &[u8]) -> Option<StoredRun<'_>> {
         first: first.entry,
         synced_end: 0,
         gap: match flags {
-            IS_REPAIRED => Gap::Known,
             FOLLOWS_SYNCED => Gap::Damage,
             _ => Gap::PowerCut,
         },
@@ -228,14 +235,12 @@ mod tests {
     }
 
     #[test]
-    fn frames_belong_to_one_log_until_a_repair_hands_them_over() {
+    fn frames_belong_to_one_log_which_the_first_of_them_tells() {
         let mut file = vec![0; 512];
-        write(&mut file, 16, 10, &[b"one"]);
-        let mut contents = SpoolContents(file);
+        write(&mut file, 0, 10, &[b"one"]);
+        write(&mut file, 256, 11, &[b"two"]);
+        let contents = SpoolContents(file);
         assert_eq!(bodies(&contents, 1), []);
-        contents.hand_over(LOG_ID, 1);
-        assert_eq!(bodies(&contents, LOG_ID), []);
-        assert_eq!(bodies(&contents, 1), [(10, b"one".to_vec())]);
-        assert!(contents.runs(1).all(|it| it.gap == Gap::Known));
+        assert_eq!(contents.salvaged_runs(None).count(), 2);
     }
 }

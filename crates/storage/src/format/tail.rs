@@ -3,7 +3,7 @@
 //! ```text
 //! header (64 bytes) | 768 blocks of 4 KiB | 178 blocks of 64 KiB | zeros up to 16 MiB
 //!
-//! header:  0 u32 magic "PTL1"    4 u32 flags: 1 if entries after a gap are replayed too
+//! header:  0 u32 magic "PTL1"    4 u32 flags: 1 if entries after a gap are replayed too, which repairs up to 0.7.0 have set
 //! ```
 //!
 //! A block is a label, cells and stamped records; see [`pelton_rings::StoredBlock`] and, for the
@@ -74,12 +74,6 @@ impl TailFile {
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
-    }
-
-    /// Has all intact entries replayed, also those that do not continue the log. A repair asks for
-    /// that, since it may have lost the entries before them.
-    pub fn accept_gaps(&mut self) {
-        self.0[FLAGS_AT] |= ACCEPTS_GAPS;
     }
 
     /// Returns the blocks that are in use and have an intact record, which also verifies their labels.

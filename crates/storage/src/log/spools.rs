@@ -1,10 +1,12 @@
 //! Lets the senders of a log write to [spools](crate::spool), and folds their entries into it.
 
-use crate::entry::TopicSlot;
+use crate::entry::{EntryMeta, TopicKey, TopicSlot};
 use crate::log::Log;
 use crate::spool::SpoolSource;
 use crate::store::Store;
 use crate::topic::table::Topics;
+
+type LoadedEntry = (EntryMeta, Box<[u8]>);
 
 /// The parts of a log that its spools change.
 #[derive(Debug)]
@@ -31,6 +33,14 @@ impl Spooling<'_> {
         if let Some(store) = &mut self.store {
             store.use_spools(source);
         }
+    }
+
+    /// Takes a topic's entries that were [loaded](Log::load_spools), each with its body, instead of replaying them.
+    pub fn take_loaded(&mut self) -> Option<(TopicKey, Vec<LoadedEntry>)> {
+        let missing = self.store.as_mut()?.missing_mut();
+        let key = missing.first_topic()?;
+        let entries = missing.take(key)?.entries.into_iter();
+        Some((key, entries.map(|(meta, body, _)| (meta, body)).collect()))
     }
 
     /// Returns whether a sender has filled half of a spool since the last call. The caller then has to reconcile all

@@ -321,6 +321,11 @@ impl History {
         &self.outline.owners
     }
 
+    /// Returns the identity of the log, unless all its blocks are lost.
+    pub(super) fn log_id(&self) -> Option<u128> {
+        self.outline.log_id
+    }
+
     pub(super) fn next_ledger(&self) -> u64 {
         self.outline.next_ledger
     }

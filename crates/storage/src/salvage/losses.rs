@@ -1,5 +1,7 @@
 //! Works out which entries of a topic are lost, as the intact ones pass by in order.
 
+use std::ops::Range;
+
 use crate::position::Position;
 use crate::topic::cursor::RecoveredCursor;
 
@@ -51,9 +53,20 @@ impl Losses {
         true
     }
 
+    /// Returns whether an entry that has not passed was stored in a damaged place.
+    pub(super) fn is_suspect(&self, at: Position) -> bool {
+        let later = self.suspects.partition_point(|(first, _)| *first > at);
+        (self.suspects.get(later)).is_some_and(|&(first, count)| at < first.nth(count))
+    }
+
     /// Notes that the entries of its ledger before `end` existed.
     pub(super) fn note_gap_before(&mut self, end: Position) {
-        let from = self.next.max(Position { entry: 0, ..end });
+        self.note_gap(self.next..end);
+    }
+
+    /// Notes that entries existed, as far as they are in the ledger of the end and have not passed.
+    pub(super) fn note_gap(&mut self, Range { start, end }: Range<Position>) {
+        let from = start.max(self.next).max(Position { entry: 0, ..end });
         if from < end {
             self.gaps.push((from, end.entry - from.entry));
         }

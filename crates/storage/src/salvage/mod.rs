@@ -7,11 +7,12 @@
 //! ```
 //!
 //! One file is in memory at a time. Beyond that, salvage keeps what an open log does: cursors, and a
-//! few words for each extent.
+//! few words for each extent. It also keeps the entries of the tail file and the spools.
 
 mod carve;
 mod contents;
 mod history;
+mod leftovers;
 mod losses;
 mod mend;
 mod pack;
@@ -22,6 +23,8 @@ use pelton_ordered::{CompactSort, OrderedMap, OrderedSet};
 
 use crate::entry::{EntryMeta, SubKey, TopicKey, TopicSlot};
 use crate::format::run::Walked;
+use crate::format::spool::SpoolContents;
+use crate::format::tail::TailFile;
 use crate::log::salvaged::FoundTopic;
 use crate::op::{DiskError, Execute, SegmentId};
 use crate::options::Options;
@@ -31,6 +34,7 @@ use crate::recovery::scan::ReadAt;
 use crate::recovery::{RecoverError, SegmentInfo};
 use crate::salvage::contents::{Contents, Run, changed, load};
 use crate::salvage::history::History;
+use crate::salvage::leftovers::Leftovers;
 use crate::salvage::losses::Losses;
 use crate::salvage::rewrite::Rewriter;
 use crate::topic::dedup::Sequences;
@@ -111,6 +115,7 @@ struct Stored {
     is_stray: bool,
     /// The sequences of the entries that follow all lost records.
     sequences_after_loss: Sequences,
+    leftovers: Leftovers,
 }
 
 /// A damaged log that has been surveyed.
@@ -219,6 +224,22 @@ impl Salvage {
         }
     }
 
+    /// Adds the entries of the log's tail file and spools, so that the copy needs neither.
+    pub fn add_leftovers(&mut self, tail: Option<&TailFile>, spools: &[SpoolContents]) {
+        self.has_unknown[0] |= spools.iter().any(SpoolContents::is_truncated);
+        let log_id = self.history.log_id();
+        let frames = spools.iter().flat_map(|it| it.salvaged_runs(log_id));
+        let mut runs = Vec::from_iter(frames.chain(tail.into_iter().flat_map(TailFile::runs)));
+        runs.compact_sort_by_key(|run| (run.topic, run.ledger));
+        // The history gets no topic from them, because old frames outlive a topic that was deleted or moved.
+        for runs in runs.chunk_by(|a, b| a.topic == b.topic) {
+            let stored = self.stored.entry(runs[0].topic).or_default();
+            let state = self.history.topics().get(&runs[0].topic);
+            let recorded = state.and_then(|it| it.trimmed().max(it.logged()));
+            stored.leftovers = Leftovers::new(runs, stored.last.max(recorded));
+        }
+    }
+
     /// Returns every topic of which something was found, including deleted ones.
     pub fn topics(&self) -> impl Iterator<Item = FoundTopic> {
         self.history.topics().iter().map(|(&key, topic)| {
@@ -246,18 +267,19 @@ impl Salvage {
         let next_ledger = self.next_ledger() + if is_exact { 0 } else { LEDGER_MARGIN };
         let log =
             target.map(|(options, execute)| Rewriter::new(self.fit(options), next_ledger, execute));
-        let (mut log, empty) = (log.transpose()?, RecoveredTopic::default());
-        let mut copies = OrderedMap::new();
+        let (mut log, mut copies) = (log.transpose()?, OrderedMap::new());
         for topic in kept {
-            if topic.forgets_sequences && self.history.has_lost_records() {
-                let stored = self.stored.entry(topic.key).or_default();
-                let sequences = std::mem::take(&mut stored.sequences_after_loss);
-                self.history.topic_mut(topic.key).set_sequences(sequences);
+            let may_have_erased = topic.forgets_sequences && self.history.has_lost_records();
+            let stored = self.stored.entry(topic.key).or_default();
+            let state = self.history.topic_mut(topic.key);
+            if may_have_erased {
+                state.set_sequences(std::mem::take(&mut stored.sequences_after_loss));
             }
+            stored.leftovers.restore(state, !may_have_erased);
         }
         for topic in kept {
             let stored = self.stored.remove(&topic.key).unwrap_or_default();
-            let state = self.history.topics().get(&topic.key).unwrap_or(&empty);
+            let state = self.history.topics().get(&topic.key).expect("it was added");
             let slot = log.as_mut().map(|log| log.open(topic, state));
             let copy = TopicCopy::new((topic, state), stored, slot, self.has_unknown[1]);
             copies.insert(topic.key, copy);
@@ -330,6 +352,7 @@ struct TopicCopy<'a> {
     corrected: Vec<(SegmentId, usize, u8)>,
     /// Whether a gap before a packed run is a loss. Otherwise it is a hole.
     has_lost_packs: bool,
+    leftovers: Leftovers,
     partly_acked: OrderedSet<Position>,
     losses: Losses,
     entries: u64,
@@ -352,6 +375,7 @@ impl<'a> TopicCopy<'a> {
             packed: stored.packed,
             corrected: stored.corrected,
             has_lost_packs,
+            leftovers: stored.leftovers,
             partly_acked: cursors.flat_map(|it| it.partly_acked()).collect(),
             losses: Losses::new(state.trimmed(), &stored.suspects),
             entries: 0,
@@ -386,7 +410,35 @@ impl<'a> TopicCopy<'a> {
         Ok(())
     }
 
+    /// Copies an entry of the log, after the leftovers before it.
     fn push(
+        &mut self,
+        entry: (&[u8], &EntryMeta),
+        gap_is_loss: bool,
+        log: &mut Option<Rewriter<'_, '_>>,
+    ) -> Result<(), DiskError> {
+        self.push_leftovers(entry.1.position, gap_is_loss, log)?;
+        self.append(entry, gap_is_loss, log)
+    }
+
+    /// Copies the leftovers before `end` that are new, or that would otherwise count as lost.
+    fn push_leftovers(
+        &mut self,
+        end: Position,
+        gap_is_loss: bool,
+        log: &mut Option<Rewriter<'_, '_>>,
+    ) -> Result<(), DiskError> {
+        while let Some((meta, body)) = self.leftovers.pop_before(end) {
+            let (at, first_new) = (meta.position, self.leftovers.first_new);
+            self.losses.note_gap(first_new..at);
+            if at >= first_new || gap_is_loss || self.losses.is_suspect(at) {
+                self.append((&body, &meta), gap_is_loss, log)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn append(
         &mut self,
         (stored, meta): (&[u8], &EntryMeta),
         gap_is_loss: bool,
@@ -413,6 +465,7 @@ impl<'a> TopicCopy<'a> {
         log: &mut Option<Rewriter<'_, '_>>,
     ) -> Result<SalvagedTopic, DiskError> {
         self.push_packed(Position::NOWHERE, read, log)?;
+        self.push_leftovers(Position::NOWHERE, gap_is_loss, log)?;
         if let Some(log) = log {
             log.complete(self.slot, self.state);
         }

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Usage: PELTON=target/debug/pelton tests/full_disk.sh [FILE_SYSTEM...]
 # Runs the library (crash/full.rs) and the server on small ext4, btrfs and tmpfs file systems that
-# are full, and a mapped tail and a copied directory also on XFS with and without reflinks. Without arguments,
-# it also runs crash/failed_writes.rs. Mounting them needs root.
+# are full, and a mapped tail, spools and a copied directory also on XFS with and without reflinks. Without arguments,
+# it also runs crash/failed_writes.rs, and the kills and power cuts of crash/spools.rs. Mounting them needs root.
 set -euo pipefail
 PELTON=$(realpath "${PELTON:?name the binary: PELTON=target/debug/pelton}")
 cd "$(dirname "$0")/clients"
@@ -69,6 +69,8 @@ if (($# == 0)); then
   private=(unshare --mount)
   "${private[@]}" true 2>/dev/null || private=()
   timeout 10m "${private[@]}" cargo test -q --workspace --locked --test crash failed_writes:: -- --ignored --nocapture
+  echo "--- crashes with spools"
+  timeout 10m "${private[@]}" cargo test -q --workspace --locked --test crash spools::ext4_and_xfs -- --ignored
   set -- ext4 btrfs tmpfs xfs xfs_in_place
 fi
 for file_system; do
@@ -77,8 +79,8 @@ for file_system; do
     continue
   fi
   echo "--- $file_system"
-  tests=(full::)
-  [[ $file_system != xfs* ]] || tests=(full::a_mapped_tail full::a_copy)
+  tests=(full:: spools::full_disk)
+  [[ $file_system != xfs* ]] || tests=(full::a_mapped_tail full::a_copy spools::full_disk)
   PELTON_SMALL_DISK=$disk timeout 15m cargo test -q --workspace --locked --test crash -- --ignored --test-threads=1 "${tests[@]}"
   [[ $file_system == xfs* ]] || check_server
   umount -l "$disk"

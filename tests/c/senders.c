@@ -77,11 +77,27 @@ static void properties_arrive(queue q, size_t count) {
     OK(pelton_ack(&message));
 }
 
+static bool has_spooled(queue q) {
+    char *text;
+    OK(pelton_engine_metrics(q.engine, &text, &error));
+    CHECK(strstr(text, "\npelton_entries_spooled_total{shard=\"0\"} ") != NULL);
+    return !contained(text, "\npelton_entries_spooled_total{shard=\"0\"} 0\n");
+}
+
+static void a_store_on_a_busy_topic_writes_its_message(queue q) {
+    for (int i = 0; !has_spooled(q); i++) {
+        CHECK(i < 100000);
+        OK(pelton_sender_store(sender, "busy", 4, NULL, NULL, &error));
+        consume(q, "busy");
+    }
+}
+
 int main(void) {
     const queue q = open_queue("data", NULL);
     INVALID("unknown option",
             pelton_sender_open(q.topic, PAIRS("access", "exclusive"), &sender, &error));
     OK(pelton_sender_open(q.topic, PAIRS("name", "shop", "queue", "8"), &sender, &error));
+    a_store_on_a_busy_topic_writes_its_message(q);
     for (size_t count = 0; count < 20; count++) {
         properties_arrive(q, count);
     }

@@ -41,10 +41,16 @@ pub(crate) enum Workload {
     Mapped,
     /// The same, during continuous migrations and backups.
     MappedMoving,
+    /// See [`crate::storing`].
+    Storing,
+    /// The same, on a `Written` topic.
+    StoringWritten,
 }
 
 impl Workload {
-    const ALL: [Workload; 9] = [
+    pub(crate) const STORING: [Workload; 2] = [Self::Storing, Self::StoringWritten];
+
+    const ALL: [Workload; 11] = [
         Self::Plain,
         Self::Moving,
         Self::Collecting,
@@ -54,13 +60,32 @@ impl Workload {
         Self::Repairing,
         Self::Mapped,
         Self::MappedMoving,
+        Self::Storing,
+        Self::StoringWritten,
     ];
 
     fn collects(self) -> bool {
-        !matches!(self, Self::Plain | Self::Moving) && !self.is_mapped()
+        !matches!(self, Self::Plain | Self::Moving) && !self.replays()
     }
 
-    pub(crate) fn is_mapped(self) -> bool {
+    /// Returns whether a crash usually leaves entries outside the log.
+    pub(crate) fn replays(self) -> bool {
+        self.is_mapped() || Self::STORING.contains(&self)
+    }
+
+    pub(crate) fn is_written(self) -> bool {
+        self.is_mapped() || self == Self::StoringWritten
+    }
+
+    /// Returns the number of threads that send. Only the numbers with the same remainder by that have an order.
+    pub(crate) fn threads(self) -> u64 {
+        match Self::STORING.contains(&self) {
+            true => crate::storing::THREADS,
+            false => 1,
+        }
+    }
+
+    fn is_mapped(self) -> bool {
         matches!(self, Self::Mapped | Self::MappedMoving)
     }
 
@@ -117,6 +142,7 @@ impl Workload {
             Self::MovingPacks => &["m", "l"],
             Self::Mapped => &["d"],
             Self::MappedMoving => &["d", "m", "b"],
+            Self::Storing | Self::StoringWritten => &["s"],
         }
     }
 
@@ -133,11 +159,12 @@ impl Workload {
         };
         let shards = match self {
             Self::Plain | Self::Collecting | Self::Shrinking | Self::Repairing | Self::Mapped => 1,
+            Self::Storing | Self::StoringWritten => 1,
             Self::Moving | Self::MovingPacks | Self::Upgrading | Self::MappedMoving => 2,
         };
         let engine = builder.shards(shards).mapped_tail(self.is_mapped()).open();
         let engine = engine.unwrap_or_else(|error| panic!("open failed: {error}"));
-        if self.is_mapped() {
+        if self.is_written() {
             let topic = engine.topic(TOPIC).durability(Durability::Written);
             topic.open().expect("the topic opens");
         }
@@ -217,6 +244,9 @@ pub(crate) fn run_if_child() -> bool {
     let engine = workload.open(Path::new(&dir));
     if workload.collects() {
         crate::collecting::run(&engine, first);
+    }
+    if Workload::STORING.contains(&workload) {
+        crate::storing::run(&engine, first);
     }
     let mut consumer = subscribe(&engine);
     let topic = engine.topic(TOPIC).open().expect("the topic opens");

@@ -315,27 +315,34 @@ fn check_refused(topic: &pelton::Topic) {
     assert!(refused, "{receipt:?}");
 }
 
-/// Environment variable with the directory for the child of [`a_write_that_fails_poisons_the_log`].
+/// Environment variable with the directory for the child of [`limited_dir`].
 const LIMITED: &str = "PELTON_LIMITED_DIR";
 
 #[test]
 fn a_write_that_fails_poisons_the_log() {
-    if let Some(dir) = std::env::var_os(LIMITED) {
-        for durability in [Durability::Synced, Durability::Written] {
-            let dir = Path::new(&dir).join(format!("{durability:?}"));
-            with_deadline("a failing write", move || write_fails(&dir, durability));
-        }
-        if let Some(root) = crate::mappable::mappable_dir() {
-            with_deadline("a failing write", move || mapped_write_fails(root.path()));
-        }
+    let Some(dir) = limited_dir("faults::a_write_that_fails_poisons_the_log") else {
         return;
+    };
+    for durability in [Durability::Synced, Durability::Written] {
+        let dir = dir.join(format!("{durability:?}"));
+        with_deadline("a failing write", move || write_fails(&dir, durability));
+    }
+    if let Some(root) = crate::mappable::mappable_dir() {
+        with_deadline("a failing write", move || mapped_write_fails(root.path()));
+    }
+}
+
+/// Runs `test` in a child that survives a write beyond its file size limit. Only in that child, it returns a directory.
+pub(crate) fn limited_dir(test: &str) -> Option<PathBuf> {
+    if let Some(dir) = std::env::var_os(LIMITED) {
+        return Some(dir.into());
     }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     // Ignore SIGXFSZ in a shell, so that the child inherits the disposition.
     let mut child = Command::new("sh");
     child.args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\""]);
     child.arg(std::env::current_exe().expect("a test binary"));
-    child.args(["--exact", "faults::a_write_that_fails_poisons_the_log"]);
+    child.args(["--exact", test]);
     child.args(["--nocapture", "--test-threads=1"]);
     child.env(LIMITED, dir.path());
     // Capture the output in a pipe, to which the file size limit does not apply.
@@ -343,6 +350,7 @@ fn a_write_that_fails_poisons_the_log() {
     println!("{}", String::from_utf8_lossy(&output.stdout));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}");
+    None
 }
 
 /// Lowers the file size limit so that writes past the first pages fail with EFBIG.

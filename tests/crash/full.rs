@@ -15,7 +15,7 @@ use crate::first_message::FirstMessage;
 use crate::snapshot::Stats;
 
 /// Returns an empty folder on the file system, which is removed with the result.
-fn folder() -> tempfile::TempDir {
+pub(crate) fn folder() -> tempfile::TempDir {
     let root = std::env::var_os("PELTON_SMALL_DISK").expect("run tests/full_disk.sh");
     tempfile::tempdir_in(root).expect("a directory")
 }
@@ -44,7 +44,7 @@ fn space(root: &Path) -> (u64, u64) {
 }
 
 /// Leaves `room_bytes` outside the margin.
-fn fill_except(root: &Path, room_bytes: u64) {
+pub(crate) fn fill_except(root: &Path, room_bytes: u64) {
     // btrfs counts the space of deleted files only after a sync.
     let synced = Command::new("sync").arg("-f").arg(root).status();
     assert!(synced.expect("it runs").success());

@@ -32,6 +32,27 @@ fn disk() -> Option<Tmpfs> {
     disk.map_err(|why| crate::skip::skip("mount", why)).ok()
 }
 
+/// Copies a data directory, except for its spare segments.
+pub(crate) fn copy_without_spares(from: &Path, to: &Path) {
+    fs::create_dir_all(to.join("shard-0")).expect("a directory");
+    let mut files = Vec::new();
+    for folder in ["", "shard-0"] {
+        let entries = fs::read_dir(from.join(folder)).expect("a directory");
+        files.extend((entries.flatten()).map(|it| Path::new(folder).join(it.file_name())));
+    }
+    for name in files {
+        // Folders cannot be read.
+        let Ok(bytes) = fs::read(from.join(&name)) else {
+            continue;
+        };
+        let is_segment = name.extension().is_some_and(|it| it == "log");
+        let is_spare = is_segment && bytes.iter().skip(4_096).take(4_096).all(|&it| it == 0);
+        if !is_spare {
+            fs::write(to.join(name), bytes).expect("a copy");
+        }
+    }
+}
+
 /// An engine whose shard runs only while the test drives it, so that entries stay in its tail file.
 struct Victim {
     producer: Producer,
@@ -87,23 +108,7 @@ impl Victim {
     fn kill(&self) -> (Tmpfs, PathBuf) {
         let disk = disk().expect("the first was mounted");
         let data = disk.path().join("data");
-        fs::create_dir_all(data.join("shard-0")).expect("a directory");
-        let mut files = Vec::new();
-        for folder in ["", "shard-0"] {
-            let entries = fs::read_dir(self.disk.path().join(folder)).expect("a directory");
-            files.extend((entries.flatten()).map(|it| Path::new(folder).join(it.file_name())));
-        }
-        for name in files {
-            // Folders cannot be read.
-            let Ok(bytes) = fs::read(self.disk.path().join(&name)) else {
-                continue;
-            };
-            let is_segment = name.extension().is_some_and(|it| it == "log");
-            let is_spare = is_segment && bytes.iter().skip(4_096).take(4_096).all(|&it| it == 0);
-            if !is_spare {
-                fs::write(data.join(name), bytes).expect("a copy");
-            }
-        }
+        copy_without_spares(self.disk.path(), &data);
         fill(disk.path());
         (disk, data)
     }

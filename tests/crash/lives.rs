@@ -81,12 +81,16 @@ impl CrashLoop {
         }
         let first = self.next;
         self.end_one(self.workload.works_at_open() && self.runs % 3 != 2 && self.runs > 1);
-        let is_killed = matches!(self.home, Storage::Directory(_));
-        if self.workload.is_mapped() && is_killed && self.runs.is_multiple_of(2) {
-            // The next child has the tail file to replay.
+        if self.workload.replays() && !self.may_lose_newest() && self.runs.is_multiple_of(2) {
+            // The next child has the tail file or the spools to replay.
             self.end_one(true);
         }
         self.check(first);
+    }
+
+    /// A power cut may take the newest entries and acks of a `Written` topic, but no entry before one that is left.
+    fn may_lose_newest(&self) -> bool {
+        self.workload.is_written() && matches!(self.home, Storage::Disk(_))
     }
 
     fn end_one(&mut self, is_during_open: bool) {
@@ -100,7 +104,7 @@ impl CrashLoop {
         } else {
             let clock = pelton::threading::Clock::new();
             let started_ns = clock.now_ns();
-            let times_open = works_at_open || self.workload.is_mapped();
+            let times_open = works_at_open || self.workload.replays();
             highest = highest.max(self.listen(&mut child, times_open.into()));
             self.child_open_us = (clock.now_ns() - started_ns) / 1_000;
             let confirmations = self.rng.u64(..if works_at_open { 1_000 } else { 3_000 });
@@ -169,7 +173,7 @@ impl CrashLoop {
                     "r" => self.receipts += u64::from(self.receipted.insert(number)),
                     "a" => assert!(self.acked.insert(number), "{number} was acked twice"),
                     "i" => _ = self.undecided.insert(number),
-                    "o" | "m" | "f" | "l" | "d" | "b" => {
+                    "o" | "m" | "f" | "l" | "d" | "b" | "s" => {
                         *self.events.entry(told.0.into()).or_default() += 1
                     }
                     _ => heard -= 1,
@@ -196,9 +200,7 @@ impl CrashLoop {
         if notes.any(|it| it.contains("replayed") && !it.contains("replayed 0 ")) {
             *self.events.entry("replays".into()).or_default() += 1;
         }
-        // A power cut may take the newest entries and acks of a `Written` topic, but no entry before
-        // one that is left.
-        let may_lose_newest = self.workload.is_mapped() && matches!(self.home, Storage::Disk(_));
+        let may_lose_newest = self.may_lose_newest();
         if may_lose_newest {
             self.undecided.append(&mut self.acked);
         }
@@ -206,11 +208,15 @@ impl CrashLoop {
         for topic in self.workload.topics() {
             self.read_backlog(&engine, topic, &mut seen);
         }
-        let newest = seen.last().copied().max(first.checked_sub(1));
+        let threads = self.workload.threads();
+        let newest = |like: u64| {
+            let of_thread = seen.iter().rfind(|&it| it % threads == like % threads);
+            of_thread.copied().max(first.checked_sub(1))
+        };
         for lost in self.receipted.difference(&seen) {
             let gone = self.acked.contains(lost)
                 || self.undecided.contains(lost)
-                || may_lose_newest && Some(*lost) > newest;
+                || may_lose_newest && Some(*lost) > newest(*lost);
             assert!(gone, "{lost} was receipted and is lost ({self:?})");
         }
         // Recovery has resolved the unconfirmed acks.
@@ -231,7 +237,7 @@ impl CrashLoop {
             .subscription(topic, SUBSCRIPTION)
             .expect("it exists")
             .backlog_entries;
-        let mut last = None;
+        let mut lasts = BTreeMap::new();
         for _ in 0..backlog {
             let delivery = consumer
                 .recv_timeout(Duration::from_secs(60))
@@ -239,11 +245,11 @@ impl CrashLoop {
                 .expect("the backlog arrives");
             let found = number(delivery.payload());
             let number = found.unwrap_or_else(|| panic!("unknown payload ({self:?})"));
+            let last = lasts.insert(number % self.workload.threads(), number);
             assert!(
                 last < Some(number),
                 "{number} came after {last:?} ({self:?})"
             );
-            last = Some(number);
             assert!(
                 !self.acked.contains(&number),
                 "{number} was redelivered after its ack ({self:?})"

@@ -37,8 +37,13 @@ mod ptrace;
 mod skip;
 #[path = "../snapshot.rs"]
 mod snapshot;
+#[path = "../spooling.rs"]
+mod spooling;
+#[cfg(test)]
+mod spools;
 #[cfg(test)]
 mod steps;
+mod storing;
 mod upgrade;
 
 #[cfg(test)]
@@ -54,7 +59,7 @@ mod tests {
             .unwrap_or(default)
     }
 
-    fn lives(home: Storage, workload: Workload, runs: u64) {
+    pub(crate) fn lives(home: Storage, workload: Workload, runs: u64) {
         // The first two runs only fill the directory and time the open.
         let runs = match workload {
             Workload::Shrinking | Workload::Repairing => 3 + runs / 4,
@@ -124,6 +129,16 @@ mod tests {
                 lives(Storage::Directory(dir), workload, number("CRASH_RUNS", 10));
             }
         }
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed_while_threads_store() {
+        Workload::STORING.into_iter().for_each(kill);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_power_is_cut_while_threads_store() {
+        cut_power(&Workload::STORING);
     }
 
     #[test]

@@ -55,6 +55,7 @@ pub(crate) struct LoopDisk {
     mount: PathBuf,
     /// Whether the backing file is in its own tmpfs.
     thin: bool,
+    is_xfs: bool,
 }
 
 impl LoopDisk {
@@ -75,7 +76,12 @@ impl LoopDisk {
 
     /// Creates and mounts a fully provisioned disk.
     pub(crate) fn new() -> Result<Self, String> {
-        Self::make(None, "ext4")
+        Self::with("ext4")
+    }
+
+    /// Like [`LoopDisk::new`], with `ext4` or `xfs`.
+    pub(crate) fn with(file_system: &str) -> Result<Self, String> {
+        Self::make(None, file_system)
     }
 
     /// Creates a disk that reports [`DISK_BYTES`] but can store only `bytes`.
@@ -106,6 +112,7 @@ impl LoopDisk {
             mount: work.path().join("mount"),
             work,
             thin: thin_bytes.is_some(),
+            is_xfs: file_system == "xfs",
         };
         std::fs::create_dir(&disk.mount).map_err(|e| e.to_string())?;
         let image = std::fs::OpenOptions::new()
@@ -142,13 +149,15 @@ impl LoopDisk {
         self.work.path().join("disk.img")
     }
 
-    fn copy(&self) -> PathBuf {
-        self.work.path().join("cut.img")
+    fn copy(&self, number: usize) -> PathBuf {
+        self.work.path().join(format!("cut-{number}.img"))
     }
 
     fn mount_image(&self) -> Result<(), String> {
+        // XFS refuses a copy of a disk whose lazy unmount has not ended.
+        let options = if self.is_xfs { "loop,nouuid" } else { "loop" };
         run(Command::new("mount")
-            .args(["-o", "loop"])
+            .args(["-o", options])
             .arg(self.image())
             .arg(&self.mount))
     }
@@ -230,13 +239,18 @@ impl LoopDisk {
     /// Stops the process and snapshots the disk.
     pub(crate) fn cut(&self, child: &Child) {
         run(Command::new("kill").args(["-STOP", &child.id().to_string()])).expect("it stops");
+        self.save(0);
+    }
+
+    /// Keeps what a power cut would leave now, under a number.
+    pub(crate) fn save(&self, number: usize) {
         // Retry if a write during the copy made it inconsistent.
         loop {
             let before = self.writes();
             // Copy sparsely, or the first sync after the cut would wait for the whole file.
             run(Command::new("cp")
                 .arg("--sparse=always")
-                .args([self.image(), self.copy()]))
+                .args([self.image(), self.copy(number)]))
             .expect("the disk is copied");
             if self.writes() == before {
                 return;
@@ -269,9 +283,14 @@ impl LoopDisk {
 
     /// Replaces the disk with the snapshot. The process must have exited.
     pub(crate) fn swap(&self) {
+        self.restore(0);
+    }
+
+    /// Replaces the disk with one that was [saved](LoopDisk::save).
+    pub(crate) fn restore(&self, number: usize) {
         // Unmount lazily, because the kernel may still be cancelling the process's I/O.
         run(Command::new("umount").arg("-l").arg(&self.mount)).expect("it is mounted");
-        std::fs::rename(self.copy(), self.image()).expect("the copy is there");
+        std::fs::rename(self.copy(number), self.image()).expect("the copy is there");
         self.mount_image().expect("the journal replays");
     }
 }

@@ -75,7 +75,7 @@ fn work(root: &Path, is_mapped: bool) {
 }
 
 /// Returns the file or directory below `root` in which the call at `stop` changes something.
-fn changed_by(stop: Stop, root: &Path) -> Option<PathBuf> {
+pub(crate) fn changed_by(stop: Stop, root: &Path) -> Option<PathBuf> {
     let changes = match stop.number {
         libc::SYS_openat => stop.arguments[2] & (libc::O_CREAT | libc::O_TRUNC) as u64 != 0,
         libc::SYS_write | libc::SYS_pwrite64 | libc::SYS_pwritev2 => true,
@@ -99,11 +99,11 @@ fn changed_by(stop: Stop, root: &Path) -> Option<PathBuf> {
 
 /// The folders and files below a root, the latter with their contents.
 #[derive(Default)]
-struct Snapshot(BTreeMap<PathBuf, Option<Rc<[u8]>>>);
+pub(crate) struct Snapshot(BTreeMap<PathBuf, Option<Rc<[u8]>>>);
 
 impl Snapshot {
     /// Adds what is in `folder`. A file that has not changed shares its memory with `earlier`.
-    fn read(&mut self, root: &Path, folder: &Path, earlier: Option<&Snapshot>) {
+    pub(crate) fn read(&mut self, root: &Path, folder: &Path, earlier: Option<&Snapshot>) {
         for entry in fs::read_dir(root.join(folder)).expect("a directory") {
             let name = folder.join(entry.expect("a name").file_name());
             if root.join(&name).is_dir() {
@@ -120,7 +120,7 @@ impl Snapshot {
         }
     }
 
-    fn write(&self, root: &Path) {
+    pub(crate) fn write(&self, root: &Path) {
         for (name, bytes) in &self.0 {
             let written = match bytes {
                 Some(bytes) => fs::write(root.join(name), bytes),

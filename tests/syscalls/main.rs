@@ -9,6 +9,10 @@ mod calls;
 mod ptrace;
 #[path = "../skip.rs"]
 mod skip;
+#[path = "../snapshot.rs"]
+mod snapshot;
+#[path = "../spooling.rs"]
+mod spooling;
 mod trace;
 mod workloads;
 
@@ -16,10 +20,11 @@ use std::time::Duration;
 
 use nix::libc;
 use pelton::threading::{Clock, Idle};
-use pelton::{Engine, Verdict};
+use pelton::{Durability, Engine, InitialPosition, Verdict};
 
 use crate::calls::{Calls, EPOLL_WAIT};
-use crate::trace::traced;
+use crate::spooling::{spooled, until_spooled};
+use crate::trace::{mark, traced, traced_thread};
 use crate::workloads::{
     BURST, FIRST_BYTES, SEGMENT_BYTES, attach, bursts, measure, memory, receive, spares_ready,
 };
@@ -57,6 +62,49 @@ fn a_lone_message_rings_twice_and_parks_once() {
     let late = calls.overtaken.min(MESSAGES);
     assert!(calls.of(libc::SYS_futex) <= twice + late, "{calls}");
     assert!(calls.total() <= 3 * twice + late, "{calls}");
+}
+
+/// Checks the calls of a thread that stores one message after another on a busy topic.
+fn check_lone_stores(test: &str, durability: Durability) {
+    const STORES: u64 = 100;
+    let calls = traced_thread(test, || {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+        let engine = Engine::builder(dir.path()).idle(Idle::Park).open().unwrap();
+        let topic = engine.topic("t").durability(durability).open().unwrap();
+        (topic.create_subscription("s", InitialPosition::Earliest)).unwrap();
+        let sender = topic.sender().open().unwrap();
+        let store = || _ = sender.store([7; 64]).unwrap();
+        until_spooled(&engine, store);
+        // If the shard is late with a block, it gets the entry. Only the last round counts.
+        assert!((0..100).any(|_| {
+            let before = spooled(&engine);
+            mark();
+            (0..STORES).for_each(|_| store());
+            mark();
+            spooled(&engine) == before + STORES
+        }));
+    });
+    let Some(calls) = calls else { return };
+    let writes = calls.of(libc::SYS_pwrite64) + calls.of(libc::SYS_pwritev2);
+    assert_eq!(writes, STORES, "{calls}");
+    // The shard is woken for further blocks, and by the first store after a pause.
+    assert!(calls.total() - writes <= STORES / 10, "{calls}");
+}
+
+#[test]
+fn a_lone_written_store_writes_once_and_wakes_no_shard() {
+    check_lone_stores(
+        "a_lone_written_store_writes_once_and_wakes_no_shard",
+        Durability::Written,
+    );
+}
+
+#[test]
+fn a_lone_synced_store_writes_once_and_wakes_no_shard() {
+    check_lone_stores(
+        "a_lone_synced_store_writes_once_and_wakes_no_shard",
+        Durability::Synced,
+    );
 }
 
 const COMMITS: u64 = 200;

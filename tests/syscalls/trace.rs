@@ -15,6 +15,16 @@ pub(crate) fn mark() {
 /// In the child, runs `work` under the tracer and returns `None`. In the parent, returns the calls
 /// between the two marks, or `None` if tracing is not permitted.
 pub(crate) fn traced(test: &str, work: impl FnOnce()) -> Option<Calls> {
+    count(test, work, true)
+}
+
+/// Like [`traced`], for the calls of the thread that sets the marks.
+#[allow(dead_code, reason = "the benchmark does not use it")]
+pub(crate) fn traced_thread(test: &str, work: impl FnOnce()) -> Option<Calls> {
+    count(test, work, false)
+}
+
+fn count(test: &str, work: impl FnOnce(), has_all_threads: bool) -> Option<Calls> {
     if is_child(test) {
         work();
         return None;
@@ -22,15 +32,19 @@ pub(crate) fn traced(test: &str, work: impl FnOnce()) -> Option<Calls> {
     // Pools may grow in any round. Heap padding keeps that from causing system calls;
     // `zero_alloc` checks separately that messages do not allocate.
     let padding = (4 << 20).to_string();
-    let (mut round, mut counting) = (None::<Calls>, false);
+    let (mut round, mut counting) = (None::<Calls>, None);
     let is_traced = trace(test, ("MALLOC_TOP_PAD_", &padding), |stop| {
         match (
             stop.number,
             stop.result,
-            round.as_mut().filter(|_| counting),
+            round
+                .as_mut()
+                .filter(|_| counting.is_some_and(|it| has_all_threads || it == stop.thread)),
         ) {
-            (libc::SYS_getppid, BEFORE, Some(_)) => counting = false,
-            (libc::SYS_getppid, BEFORE, None) => (round, counting) = (Some(Calls::default()), true),
+            (libc::SYS_getppid, BEFORE, Some(_)) => counting = None,
+            (libc::SYS_getppid, BEFORE, None) => {
+                (round, counting) = (Some(Calls::default()), Some(stop.thread))
+            }
             (libc::SYS_futex, AGAIN, Some(calls)) => calls.overtaken += 1,
             (number, BEFORE, Some(calls)) => calls.note(number),
             _ => {}

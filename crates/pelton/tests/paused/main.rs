@@ -10,6 +10,10 @@
     reason = "the threads of a test share a lock"
 )]
 
+#[path = "../../../../tests/snapshot.rs"]
+mod snapshot;
+#[path = "../../../../tests/spooling.rs"]
+mod spooling;
 #[path = "../../../../tests/volume.rs"]
 mod volume;
 mod world;
@@ -23,7 +27,7 @@ use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
-use pelton::Durability::{Memory, Synced};
+use pelton::Durability::{self, Memory, Synced, Written};
 use pelton::consumers::Select;
 use pelton::{InitialPosition, Message, SubscriptionKind};
 use pelton_sys::pause::{Pause, Place, Tour, Unpaused};
@@ -49,7 +53,18 @@ type Paused<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
 
 /// Repeats `round` on the handles that `open` returns, until its call has no further place to pause at.
 fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_>)) {
-    for durability in [Memory, Synced] {
+    let sample = SAMPLE.into_iter().step_by(volume::volume(2, 1));
+    check_at([Memory, Synced], sample, open, round);
+}
+
+/// Like [`check`], at these `places` among those after atomic operations and system calls.
+fn check_at<H>(
+    durabilities: [Durability; 2],
+    places: impl Iterator<Item = u64> + Clone,
+    open: impl Fn(&World) -> H,
+    round: impl Fn(&World, &mut H, Paused<'_>),
+) {
+    for durability in durabilities {
         let world = World::open(durability);
         let mut handles = open(&world);
         // The first call of a thread may open a queue, which takes locks as every open does.
@@ -83,10 +98,7 @@ fn check<H>(open: impl Fn(&World) -> H, round: impl Fn(&World, &mut H, Paused<'_
             }
             println!("{durability:?}: {tour}");
         } else {
-            let pauses = SAMPLE
-                .iter()
-                .step_by(volume::volume(2, 1))
-                .take_while(|&&it| pause_at(Place::Synchronizing(it)));
+            let pauses = (places.clone()).take_while(|&it| pause_at(Place::Synchronizing(it)));
             println!("{durability:?}: {} pauses", pauses.count());
         }
         world.close();
@@ -191,6 +203,21 @@ fn sender_send_of_a_large_message() {
 #[test]
 fn sender_store() {
     check_call(|world| _ = world.sender.store("job").unwrap());
+}
+
+#[test]
+fn sender_store_that_writes_to_a_spool() {
+    let round = |world: &World, (): &mut (), paused: Paused<'_>| {
+        let mut store = || _ = world.sender.store("job").unwrap();
+        spooling::until_spooled(&world.engine, store);
+        paused(&mut store);
+    };
+    check_at(
+        [Written, Synced],
+        (0..=SAMPLE[SAMPLE.len() - 1]).step_by(volume::volume(3, 1)),
+        |_| (),
+        round,
+    );
 }
 
 #[test]

@@ -190,7 +190,7 @@ impl World {
                 && (self.durability != Durability::Memory || sleepers.receive_fallback.is_none())
         };
         if self.durability != Durability::Memory {
-            // Only a stream opens the tail of a durable topic.
+            // Only a busy durable topic has a tail.
             let mut producer = self.topic.producer().open().unwrap();
             while !is_fast() {
                 let mut jobs = std::iter::repeat_n("job", WORTHWHILE_JOBS / 4);

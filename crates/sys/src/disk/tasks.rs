@@ -12,6 +12,7 @@ use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::file::SegmentFile;
 use crate::fs::margin::room_bytes;
 use crate::fs::overwrite::own_blocks;
+use crate::fs::release::Leaving;
 use crate::fs::reserve::{Reserve, is_left_copied_on_write, take_space};
 use crate::syscall::{record_effect, with_path};
 
@@ -108,6 +109,14 @@ impl TaskWork {
 pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<PageBuf>) {
     let reserves = work.reserves.as_deref();
     let restore = || reserves.map_or((), Reserves::restore);
+    let remove_in_steps = |path: &AnchoredPath, remove: fn(&AnchoredPath) -> io::Result<usize>| {
+        let leaving = Leaving::open(path);
+        remove(path)?;
+        // After an error, the rest is freed at once.
+        let _ = leaving.map(|it| it.shorten(closing));
+        restore();
+        Ok(0)
+    };
     match work.task {
         FileTask::Create {
             path,
@@ -163,8 +172,8 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             let range = offset..offset.saturating_add(bytes);
             (prewrite(&path, range, closing), None)
         }
-        FileTask::Unlink { path } => (unlink(&path).inspect(|_| restore()), None),
-        FileTask::Discard { path } => (discard(&path).inspect(|_| restore()), None),
+        FileTask::Unlink { path } => (remove_in_steps(&path, unlink), None),
+        FileTask::Discard { path } => (remove_in_steps(&path, discard), None),
         FileTask::DropCache { bytes, .. } => (
             work.file
                 .map_or(Ok(()), |file| file.forget_front(bytes))

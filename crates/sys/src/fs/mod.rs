@@ -11,4 +11,5 @@ pub(crate) mod lock;
 pub(crate) mod mapped;
 pub(crate) mod margin;
 pub(crate) mod overwrite;
+pub(crate) mod release;
 pub(crate) mod reserve;

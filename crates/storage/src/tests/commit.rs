@@ -98,6 +98,25 @@ fn a_full_slice_does_not_wait_for_the_sync_in_flight() {
 }
 
 #[test]
+fn the_entries_of_one_turn_share_a_commit_although_they_close_a_batch() {
+    for (count, bytes) in [(1, 70_000), (30, 3_000)] {
+        let mut world = World::new(Options {
+            segment_bytes: 4 << 20,
+            block_bytes: 64 << 10,
+            ..small()
+        });
+        let slot = world.topic(1);
+        world.log.open_sub(slot, SubKey(1), None);
+        let first = AckDelta::MarkDelete(world.publish(slot, b"1"));
+        world.log.ack_record(slot, SubKey(1), first);
+        (0..count).for_each(|_| _ = world.append(slot, &vec![7; bytes]).unwrap());
+        world.turn();
+        world.complete_sync();
+        assert_eq!(world.log.ready_end(slot), 1 + count);
+    }
+}
+
+#[test]
 fn blocks_staged_during_a_commit_complete_with_the_next_one() {
     let mut world = World::new(Options {
         segment_bytes: 4 << 20,

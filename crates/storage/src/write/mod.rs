@@ -506,8 +506,8 @@ impl Writer {
                         self.plan_footer(allocator, io);
                     }
                     self.buffered.is_idle()
-                        && self.batches.has_closed()
                         && self.direct.staged_bytes() < limit
+                        && (self.batches.has_closed() || self.close_to_share_commit())
                 }
                 // The segment was full, and its footer is now with the buffered writer. The batch
                 // follows in the next segment once that is written.
@@ -727,6 +727,16 @@ impl Writer {
         self.is_open()
             && !self.batches.is_urgent()
             && self.linger.holds(open.ticket(), open.entry_bytes())
+    }
+
+    /// Closes the open batch if its entries can still join the commit that starts in this turn. A batch that was
+    /// closed for its size, or to make way for a large entry, would otherwise delay them by a whole commit.
+    fn close_to_share_commit(&mut self) -> bool {
+        let joins = self.batches.open().has_entries() && !self.syncs.is_in_flight();
+        if joins {
+            self.batches.close();
+        }
+        joins
     }
 
     fn close_if_due(&mut self, io: &Io) {

@@ -49,20 +49,18 @@ impl ReadPlan {
         let offset = u64::from(location.start()) / page * page;
         let (mut stop, mut next) = (index.stored_end(first, &location), first + 1);
         let (mut entries, mut holes) = (1, 0);
-        loop {
-            let live = index.next_live(next);
+        for (live, indexed) in index.live_in(next..ordinals.end) {
             holes += u32::from(live > next);
             let len_max = match holes {
                 0 => len_max,
                 _ => len_max.min(HOLED_BYTES_MAX),
             };
-            if live < ordinals.end
-                && holes <= HOLES_MAX
+            if holes <= HOLES_MAX
                 && live - first < u64::from(u32::MAX)
                 && (live - first < u64::from(demand.entries) || stop - offset < demand.bytes)
-                && let Some(location) = index.get(live)
-                && is_near(segment, stop, &location)
-                && let end = index.stored_end(live, &location)
+                && let Some(indexed) = indexed
+                && is_near(segment, stop, &indexed.location)
+                && let end = indexed.stored_end()
                 && end.next_multiple_of(page) - offset <= len_max
             {
                 (stop, next, entries) = (end, live + 1, entries + 1);
@@ -86,6 +84,7 @@ impl ReadPlan {
 }
 
 /// Returns whether a read that ends at `end` in `segment` should be extended to the entry `next`.
+#[inline]
 pub(crate) fn is_near(segment: SegmentSlot, end: u64, next: &Location) -> bool {
     let gap = u64::from(next.offset).checked_sub(end);
     next.segment == segment && gap.is_some_and(|gap| gap <= GAP_BYTES_MAX)

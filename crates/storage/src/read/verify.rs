@@ -10,6 +10,7 @@ use crate::format::run::Decoder;
 use crate::page::PageBuf;
 use crate::segment::Io;
 use crate::topic::TopicState;
+use crate::topic::index::Indexed;
 use crate::topic::table::Topics;
 
 impl Fetcher {
@@ -19,9 +20,10 @@ impl Fetcher {
         self.metas.clear();
         self.ordinals.clear();
         let (mut intact, mut decoder) = (true, Decoder::new(bytes));
-        for ordinal in live_ordinals(topic, plan) {
+        for (ordinal, indexed) in live_entries(topic, plan) {
             self.ordinals.push(ordinal);
-            let meta = verify_entry(topic, plan, ordinal, &mut decoder);
+            let meta =
+                indexed.and_then(|it| verify_entry(topic, plan, (ordinal, it), &mut decoder));
             intact &= meta.is_some();
             self.metas.push(meta.unwrap_or_default());
         }
@@ -105,7 +107,10 @@ impl Fetcher {
 }
 
 /// Returns the entries of a read that have not been trimmed or removed.
-fn live_ordinals(topic: &TopicState, plan: &ReadPlan) -> impl Iterator<Item = u64> {
+fn live_entries<'a>(
+    topic: &'a TopicState,
+    plan: &ReadPlan,
+) -> impl Iterator<Item = (u64, Option<Indexed<'a>>)> + use<'a> {
     let ordinals = plan.first.max(topic.first())..plan.ordinals().end;
     topic.index().live_in(ordinals)
 }
@@ -113,8 +118,8 @@ fn live_ordinals(topic: &TopicState, plan: &ReadPlan) -> impl Iterator<Item = u6
 /// Returns whether the index still has the live entries of a read where it looked for them. They
 /// may have been packed, or their page evicted.
 pub(super) fn is_current(topic: &TopicState, plan: &ReadPlan) -> bool {
-    let mut ordinals = live_ordinals(topic, plan);
-    ordinals.all(|at| (topic.index().get(at)).is_some_and(|it| it.segment == plan.segment))
+    let mut entries = live_entries(topic, plan);
+    entries.all(|(_, indexed)| indexed.is_some_and(|it| it.location.segment == plan.segment))
 }
 
 /// Returns whether `meta` is the placeholder for an entry that failed verification.
@@ -123,19 +128,20 @@ fn is_bad(meta: &EntryMeta) -> bool {
 }
 
 /// Decodes an entry and checks that it is the one that the index describes.
+#[inline(always)]
 fn verify_entry(
     topic: &TopicState,
     plan: &ReadPlan,
-    ordinal: u64,
+    (ordinal, indexed): (u64, Indexed<'_>),
     decoder: &mut Decoder<'_>,
 ) -> Option<EntryMeta> {
-    let location = topic.index().get(ordinal)?;
+    let location = indexed.location;
     let span = topic.ledgers().span_of(ordinal)?;
     let at = usize::try_from(u64::from(location.offset).checked_sub(plan.offset)?).ok()?;
     let StoredEntry { meta, epoch } = decoder.decode(at, location.shape)?;
     let matches = location.segment == plan.segment
         && (meta.position, epoch) == (span.position(ordinal), span.epoch)
         && meta.payload_bytes() == location.bytes
-        && Some(meta.hints()) == topic.index().hints(ordinal);
+        && Some(meta.hints()) == indexed.hints();
     matches.then_some(meta)
 }

@@ -287,6 +287,7 @@ impl Dense {
     }
 
     /// Returns the offset at which a stored entry ends.
+    #[inline]
     pub(crate) fn stored_end(&self, ordinal: u64, location: &Location) -> u64 {
         let header = location.shape.header_bytes(self.times(ordinal).is_some());
         u64::from(location.offset) + header as u64 + u64::from(location.bytes)

@@ -42,6 +42,27 @@ pub(crate) struct Index {
     extent_entries: u64,
 }
 
+/// The record of an entry, as [`Index::live_in`] finds it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Indexed<'a> {
+    pub(crate) location: Location,
+    records: &'a Dense,
+    number: u64,
+}
+
+impl Indexed<'_> {
+    /// Returns the offset at which the entry ends.
+    #[inline]
+    pub(crate) fn stored_end(&self) -> u64 {
+        self.records.stored_end(self.number, &self.location)
+    }
+
+    #[inline]
+    pub(crate) fn hints(&self) -> Option<Hints> {
+        self.records.hints(self.number)
+    }
+}
+
 /// Lookups. Those of a single entry return `None` for a hole and for a page that is not loaded.
 impl Index {
     /// Creates an empty index whose tail starts at ordinal `first`.
@@ -184,10 +205,33 @@ impl Index {
         }
     }
 
-    /// Returns the ordinals of a range that are not holes.
-    pub(crate) fn live_in(&self, Range { start, end }: Range<u64>) -> impl Iterator<Item = u64> {
-        let next = |at: &u64| Some(self.next_live(at + 1));
-        std::iter::successors(Some(self.next_live(start)), next).take_while(move |&at| at < end)
+    /// Returns the ordinals of a range that are not holes, each with its record unless that is not loaded.
+    /// It searches only once for each run.
+    #[inline]
+    pub(crate) fn live_in(
+        &self,
+        Range { start, end }: Range<u64>,
+    ) -> impl Iterator<Item = (u64, Option<Indexed<'_>>)> {
+        let (mut run, mut next, mut file) = (start..start, None, None);
+        std::iter::from_fn(move || {
+            if run.is_empty() {
+                run = self.run_from(run.end);
+                next = self.record(run.start);
+                file = self.extent_from(run.start).map(Extent::file);
+            }
+            let ordinal = run.next().filter(|&it| it < end)?;
+            let indexed = next.as_mut().and_then(|(records, number)| {
+                let (records, number) = (*records, std::mem::replace(number, *number + 1));
+                let mut location = records.get(number)?;
+                location.segment = file.unwrap_or(location.segment);
+                Some(Indexed {
+                    location,
+                    records,
+                    number,
+                })
+            });
+            Some((ordinal, indexed))
+        })
     }
 
     /// Returns the last entry of an extent before `ordinal`.

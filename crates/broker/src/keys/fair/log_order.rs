@@ -36,7 +36,12 @@ impl KeyQueues {
         loop {
             let Reverse(entry) = self.log_order.get_mut(pool)?.pop()?;
             let (ordinal, id) = ((entry >> 64) as u64, entry as KeyId);
+            // With thousands of keys, none is in the CPU's cache when its job comes up.
+            if let Some(&Reverse(next)) = self.log_order[pool].peek() {
+                self.keys.prefetch(next as KeyId);
+            }
             if self.awaits_disk(id, pool) {
+                self.keys[id].queue.prefetch();
                 match self.front_of(id).expect("a key in a line has a job") {
                     turn if turn.ordinal == ordinal => return Some(turn),
                     turn => self.put_back(turn, pool),

@@ -47,6 +47,14 @@ impl OrdinalQueue {
         }
     }
 
+    /// Starts loading what [`OrdinalQueue::pop`] reads.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        self.gaps
+            .front()
+            .inspect(|&it| pelton_rings::prefetch_for_read(it));
+    }
+
     /// Removes the first ordinal, which must exist.
     #[inline]
     pub(super) fn pop(&mut self) {

@@ -119,6 +119,14 @@ impl KeyTable {
         self.keys.get(id as usize)
     }
 
+    /// Starts loading a key, which may have been removed.
+    #[inline]
+    pub(super) fn prefetch(&self, id: KeyId) {
+        if let Some(key) = self.get(id) {
+            pelton_rings::prefetch_for_read(&raw const key.running);
+        }
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (KeyId, &Key)> {
         self.keys.iter().map(|(id, key)| (id as KeyId, key))
     }

@@ -64,6 +64,7 @@ impl Log {
     ///
     /// # Errors
     /// Same as [`Log::append`].
+    #[inline]
     pub fn append_except(
         &mut self,
         slot: TopicSlot,

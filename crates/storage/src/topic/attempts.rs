@@ -4,12 +4,14 @@ use std::ops::Range;
 
 use pelton_ordered::{OrderedMap, OrdinalMap};
 
-use crate::format::attempts::Attempts;
+use crate::format::attempts::{Attempts, DeadReason};
 
-const COUNT_BITS: u32 = 10;
+const COUNT_BITS: u32 = 9;
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
+const REASON_BITS: u32 = 3;
+const REASON_MAX: u64 = (1 << REASON_BITS) - 1;
 
-/// A time and two small counts in one word, which is all that most entries have.
+/// A time, the reason of a dead letter and two small counts in one word, which is all that most entries have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C, packed(2))]
 struct Packed(u64);
@@ -20,7 +22,8 @@ impl Packed {
 
     fn new(attempts: Attempts) -> Packed {
         let counts = u64::from(attempts.nacks) << COUNT_BITS | u64::from(attempts.deliveries);
-        let packed = Packed(attempts.due_ms << (2 * COUNT_BITS) | counts);
+        let above = attempts.due_ms << REASON_BITS | attempts.dead.map_or(0, |it| it as u64);
+        let packed = Packed(above << (2 * COUNT_BITS) | counts);
         match packed.unpack() == attempts {
             true => packed,
             false => Packed::OTHER,
@@ -28,8 +31,10 @@ impl Packed {
     }
 
     fn unpack(self) -> Attempts {
+        let above = self.0 >> (2 * COUNT_BITS);
         Attempts {
-            due_ms: self.0 >> (2 * COUNT_BITS),
+            due_ms: above >> REASON_BITS,
+            dead: (DeadReason::ALL.into_iter()).find(|&it| it as u64 == above & REASON_MAX),
             nacks: (self.0 >> COUNT_BITS & COUNT_MAX) as u32,
             deliveries: (self.0 & COUNT_MAX) as u32,
             ..Attempts::default()
@@ -89,11 +94,14 @@ mod tests {
             ..Attempts::default()
         };
         let all = [
-            with(3, 4, 1_800_000_000_000),
-            with(1_024, 0, 1),
-            with(0, 1_024, 1),
-            with(0, 0, 1 << 44),
-            with(1_023, 1_023, (1 << 44) - 1),
+            Attempts {
+                dead: Some(DeadReason::Deadline),
+                ..with(3, 4, 1_800_000_000_000)
+            },
+            with(512, 0, 1),
+            with(0, 512, 1),
+            with(0, 0, 1 << 43),
+            with(511, 511, (1 << 43) - 1),
             Attempts {
                 running: Running::Alone,
                 ..Attempts::default()
@@ -102,7 +110,7 @@ mod tests {
         let mut map = AttemptsMap::default();
         (0..).zip(all).for_each(|(at, it)| map.insert(at, it));
         assert!(map.iter_from(0).eq((0..).zip(all)));
-        assert_eq!(map.others.len(), all.len() - 1);
+        assert_eq!(map.others.len(), all.len() - 2);
         map.insert(1, all[0]);
         map.remove(2..6);
         assert!(map.iter_from(0).eq([(0, all[0]), (1, all[0])]) && map.others.is_empty());

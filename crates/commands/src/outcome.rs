@@ -67,8 +67,14 @@ impl From<LoadError> for CliError {
 
 /// Returns a line of JSON that is safe on a terminal. JSON itself escapes only ASCII's controls.
 pub(crate) fn json_line(json: impl fmt::Display) -> String {
+    let mut text = json.to_string();
+    text.truncate(text.trim_end().len());
+    // Without an early exit, many bytes are checked at once.
+    if (text.bytes()).fold(true, |all, it| all & matches!(it, b' '..=b'~')) {
+        return text + "\n";
+    }
     let mut line = String::new();
-    for c in json.to_string().trim_end().chars() {
+    for c in text.chars() {
         match is_unprintable(c) && !c.is_ascii_whitespace() {
             true => {
                 for unit in c.encode_utf16(&mut [0; 2]) {
@@ -162,5 +168,6 @@ mod tests {
         let line = json_line(&name);
         assert_eq!(line, "\"a\\u202e\\u200b\\udb40\\udc41\"\n");
         assert_eq!(line.parse::<serde_json::Value>().unwrap(), name);
+        assert_eq!(json_line("\"a\u{7f}\" "), "\"a\\u007f\"\n");
     }
 }

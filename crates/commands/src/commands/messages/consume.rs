@@ -18,7 +18,7 @@ use pelton_wire::commands::{InitialPosition, Message, SubType};
 use pelton_wire::{Entry, MessageId, Values};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::record::Record;
+use super::record::Printed;
 use crate::args::messages::{Consume, Start};
 use crate::args::workload::SubscriptionType;
 use crate::outcome::{CliError, check_stdout, json_line, warn};
@@ -238,17 +238,15 @@ impl Printer {
                 *word &= !bit;
                 self.left -= 1;
                 if self.as_json {
-                    let mut object = record(&frame).to_json();
-                    let suffix = if parsed.metadata.is_batch() {
-                        format!(":{index}")
-                    } else {
-                        String::new()
+                    let id = match parsed.metadata.is_batch() {
+                        true => format!("{position}:{index}"),
+                        false => position.to_string(),
                     };
-                    object["id"] = format!("{position}{suffix}").into();
-                    object["topic"] = partition.name.clone().into();
-                    object["publish_time_ms"] = meta.publish_ms.into();
-                    object["redeliveries"] = message.redelivery_count().into();
-                    self.output.extend(json_line(object).bytes());
+                    let mut printed = Printed::of(&frame);
+                    (printed.id, printed.topic) = (&id, &partition.name);
+                    printed.publish_time_ms = meta.publish_ms;
+                    printed.redeliveries = message.redelivery_count();
+                    (self.output).extend_from_slice(json_line(printed.to_json()).as_bytes());
                 } else {
                     match self.is_terminal {
                         true => self
@@ -288,18 +286,5 @@ impl Printer {
                 client.grant(ConsumerId(index), std::mem::take(&mut partition.used));
             }
         }
-    }
-}
-
-fn record(frame: &Frame<'_>) -> Record {
-    Record {
-        key: frame.key.map(Into::into),
-        payload: frame.payload.into(),
-        properties: frame
-            .properties
-            .iter()
-            .map(|(name, value)| (name.into(), value.into()))
-            .collect(),
-        event_time_ms: Some(frame.event_time_ms).filter(|&ms| ms > 0),
     }
 }

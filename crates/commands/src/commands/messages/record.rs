@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pelton_codec::native::Frame;
 use pelton_load::syntax::{json_object, json_type};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 /// The fields of a message that its producer sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,25 +35,52 @@ const FIELDS: [&str; 6] = [
 /// The fields that `consume` adds, and `produce` ignores.
 const ASSIGNED: [&str; 4] = ["topic", "id", "publish_time_ms", "redeliveries"];
 
-impl Record {
+/// A message as `consume` prints it. The fields are in alphabetical order.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Printed<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_time_ms: Option<u64>,
+    pub(super) id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+    properties: BTreeMap<&'a str, &'a str>,
+    pub(super) publish_time_ms: u64,
+    pub(super) redeliveries: u32,
+    pub(super) topic: &'a str,
+}
+
+impl<'a> Printed<'a> {
     /// Bytes that are not UTF-8 go to `key_base64` or `payload_base64`.
-    pub(super) fn to_json(&self) -> Value {
-        let mut object = json!({ "properties": self.properties });
-        for (name, bytes) in [("key", self.key.as_ref()), ("payload", Some(&self.payload))] {
-            match bytes.map(|bytes| (bytes, str::from_utf8(bytes))) {
-                Some((_, Ok(text))) => object[name] = text.into(),
-                Some((bytes, Err(_))) => {
-                    object[format!("{name}_base64")] = STANDARD.encode(bytes).into()
-                }
-                None => {}
-            }
+    pub(super) fn of(frame: &Frame<'a>) -> Printed<'a> {
+        let text_or_base64 = |bytes: &'a [u8]| match str::from_utf8(bytes) {
+            Ok(text) => (Some(text), None),
+            Err(_) => (None, Some(STANDARD.encode(bytes))),
+        };
+        let (key, key_base64) = frame.key.map(text_or_base64).unwrap_or_default();
+        let (payload, payload_base64) = text_or_base64(frame.payload);
+        Printed {
+            event_time_ms: Some(frame.event_time_ms).filter(|&ms| ms > 0),
+            key,
+            key_base64,
+            payload,
+            payload_base64,
+            properties: frame.properties.iter().collect(),
+            ..Printed::default()
         }
-        if let Some(ms) = self.event_time_ms {
-            object["event_time_ms"] = ms.into();
-        }
-        object
     }
 
+    pub(super) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("strings and numbers serialize to JSON")
+    }
+}
+
+impl Record {
     /// Parses an object. What it lacks is taken from `defaults`.
     pub(super) fn from_json(line: &[u8], defaults: &Record) -> Result<Record, String> {
         let line = str::from_utf8(line).map_err(|error| {
@@ -141,7 +170,14 @@ mod tests {
             event_time_ms: Some(5),
         };
         let parse = |line: &str| Record::from_json(line.as_bytes(), &Record::default());
-        assert_eq!(parse(&record.to_json().to_string()), Ok(record));
+        let mut printed = Printed::of(&Frame {
+            key: record.key.as_deref(),
+            payload: &record.payload,
+            event_time_ms: 5,
+            ..Frame::default()
+        });
+        printed.properties.insert("a", "b");
+        assert_eq!(parse(&printed.to_json()), Ok(record));
         assert!(
             parse(r#"{"payload":1.10}"#)
                 .unwrap_err()

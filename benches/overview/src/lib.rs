@@ -11,6 +11,7 @@
 //! screen below the lines of `mechanisms`. `benches/peers` builds further rows from the public items.
 #![forbid(unsafe_code)]
 
+mod backlog;
 mod callback;
 mod checks;
 mod durable;
@@ -35,6 +36,7 @@ mod scene;
 mod screen;
 mod sending;
 mod setup;
+mod sizes;
 mod summary;
 mod table;
 mod topics;

@@ -9,7 +9,7 @@ use crate::queue::{Queue, Receivers, Sender, in_turn};
 use crate::scene::Scene;
 use crate::setup::Setup;
 use crate::topics::{Feature, QUOTA_BYTES};
-use crate::{Result, durable, features, headline, keyed, peers, pools, topics};
+use crate::{Result, backlog, durable, features, headline, keyed, peers, pools, sizes, topics};
 
 /// The message size in the scenes of features.
 const BYTES: usize = 128;
@@ -59,6 +59,8 @@ fn others() -> Vec<Scene> {
     scenes.extend(pools::scenes());
     scenes.extend(keyed::scenes());
     scenes.extend(durable::scenes());
+    scenes.extend(backlog::scenes());
+    scenes.extend(sizes::scenes());
     scenes
 }
 

@@ -20,7 +20,7 @@ use crate::raw_log::{RawLog, failed};
 pub const BACKLOG_BYTES: usize = 256 << 20;
 
 /// The most that a shard writes in one commit by default.
-const COMMIT_BYTES: usize = 4 << 20;
+pub(crate) const COMMIT_BYTES: usize = 4 << 20;
 
 /// How long a blocking call of the library spins by default.
 const SPIN_NS: u64 = 20_000;

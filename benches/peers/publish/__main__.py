@@ -58,6 +58,16 @@ STREAMS = {
     "keyed.keys_1000": "A keyed pool, 1,000 keys, jobs of 5 us",
     "keyed.keys_4": "The same with 4 keys",
 }
+BACKLOGS = {
+    "backlog.drain": ("One consumer drains it", "A plain read"),
+    "backlog.keyed": ("A keyed pool of four drains it, with 10,000 keys", "A read, and a channel for each worker"),
+    "backlog.beside": ("10,000 msg/s to a synced topic beside a replay", "A group commit beside a read"),
+}
+SIZES = {
+    f"sizes.{name}_{kib}k": f"{kib} KiB, {label}"
+    for name, label in (("memory", "in memory"), ("synced", "`Synced`"))
+    for kib in (1, 16, 256)
+}
 TAIL = {
     "ring": "A bare ring",
     "memory": "Pelton, memory",
@@ -79,6 +89,8 @@ RUNS = {
     "arrivals": ["--scenes", *ARRIVALS],
     "recipe": ["--scenes", *RECIPE],
     "streams": ["--scenes", *STREAMS, "--rounds", "3"],
+    "backlogs": ["--scenes", *BACKLOGS, "--rounds", "3"],
+    "sizes": ["--scenes", *SIZES, "--rounds", "3"],
     "tail": ["--seconds", "5", "--tail", *TAIL],
 }
 
@@ -96,6 +108,8 @@ def render(outputs: dict[str, str]) -> dict[str, str]:
         "arrivals": layout.pairs(ARRIVALS, waits, outputs["arrivals"]),
         "recipe": layout.pairs(RECIPE, waits | {"Jobs a second": "rate"}, outputs["recipe"]),
         "streams": layout.streams(STREAMS, outputs["streams"]),
+        "backlogs": layout.pairs(BACKLOGS, {"Messages a second": "rate", "p50 wait": "p50", "p99 wait": "p99"}, outputs["backlogs"]),
+        "sizes": layout.streams(SIZES, outputs["sizes"]),
         "tail": layout.tail(TAIL, outputs["tail"]),
     }
 

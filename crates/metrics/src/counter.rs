@@ -75,6 +75,7 @@ counters! {
     LateByMessage = "pelton_deadline_dropped_total", Count, Some(("cause", "message")), "Entries dropped at their deadline, by the deadline's source.";
     LateByPolicy = "pelton_deadline_dropped_total", Count, Some(("cause", "policy")), "Entries dropped at their deadline, by the deadline's source.";
     PlanReturned = "pelton_plan_returned_entries_total", Count, None, "Entries deferred for the consumer that owns their key or chunks.";
+    JobsSwept = "pelton_keyed_jobs_swept_total", Count, None, "Jobs that keyed pools got in the order of the log, while the keys whose turn it was waited for the disk.";
     PermitViolations = "pelton_permit_conservation_violations_total", Count, None, "Permit accounting mismatches found when a consumer closed; must stay 0.";
     WatchdogRescues = "pelton_dispatch_watchdog_rescue_total", Count, None, "Stalled subscriptions woken by the watchdog; must stay 0.";
 
@@ -140,6 +141,7 @@ counters! {
     AckTimeouts = "pelton_ack_timeouts_total", Count, None, "Deliveries that were nacked because their ack timeout had passed.";
     Writes = "pelton_atomic_writes_total", Count, None, "Atomic writes that were stored.";
     WriteConflicts = "pelton_atomic_write_conflicts_total", Count, None, "Atomic writes that failed because an input was stale or gone.";
+    BurstsAwaited = "pelton_bursts_awaited_total", Count, None, "Times that the entries of a Written topic waited for their producer's next flush.";
     SendFallbackBlocks = "pelton_send_fallbacks_total", Count, Some(("cause", "blocks")), "Times that sends left the fast path, by cause.";
     SendFallbackEntry = "pelton_send_fallbacks_total", Count, Some(("cause", "entry")), "Times that sends left the fast path, by cause.";
     SendFallbackRequest = "pelton_send_fallbacks_total", Count, Some(("cause", "request")), "Times that sends left the fast path, by cause.";

@@ -8,6 +8,7 @@
 //!
 //! If neither comes in a moment, a timer finds the entries. Ever more flushes then have to pass before the next try.
 
+use pelton_metrics::Counter;
 use pelton_storage::SharedTail;
 
 use crate::api::TopicId;
@@ -62,6 +63,7 @@ impl Bursts {
         }
         if self.state == State::Expected && tail.watermark().is_some_and(|it| it.end() > awaited) {
             self.state = State::UnderWay(now_ns + FLUSH_WAIT_NS);
+            cx.metrics.count(Counter::BurstsAwaited);
         }
         let until_ns = match self.state {
             State::UnderWay(until_ns) => until_ns,

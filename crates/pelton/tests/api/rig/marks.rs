@@ -99,6 +99,7 @@ const SAMPLED: &[(&str, Evidence)] = &[
         it.has_acked(Style::Workers) && !it.sub.destinations.is_empty()
     }),
     ("ack timeout", |it| it.has(Counter::AckTimeouts)),
+    ("burst", |it| it.has(Counter::BurstsAwaited)),
     ("conflict", |it| it.has(Counter::WriteConflicts)),
     ("deadline", |it| it.stats.deadline_dropped_messages > 0),
     ("delay", |it| it.stats.delayed_entries > 0),
@@ -109,6 +110,7 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("keyed pool", |it| {
         it.sub.is_keyed_pool() && it.stats.acked_messages > 0
     }),
+    ("keyed sweep", |it| it.has(Counter::JobsSwept)),
     ("key concurrency", |it| {
         it.sub.key_concurrency > 1 && it.stats.unacked_messages > 1
     }),
@@ -166,6 +168,7 @@ const SEEN: &[&str] = &[
     "ack: data lane",
     "gap at a read",
     "latency histograms",
+    "partial reject",
     "returned letter",
     "stop: consumer",
     "stop: pool",

@@ -5,6 +5,7 @@
 //! the oldest job that waits for the disk, and offers what it finds. The keys that have waited longest still get
 //! reads of their own, and permits for them.
 
+use pelton_metrics::Counter;
 use pelton_storage::{Log, TopicSlot};
 
 use super::reads::Purpose;
@@ -12,6 +13,7 @@ use super::{KeyedPass, READING_MAX, Served};
 use crate::consumer::Consumer;
 use crate::keys::Turn;
 use crate::selector::Sweep;
+use crate::subscription::cursor::window::State;
 
 /// The jobs on disk at which a sweep stops for now. It goes past a few, because those of keys that have
 /// fallen behind would otherwise hold up all others.
@@ -73,6 +75,9 @@ impl KeyedPass<'_> {
         {
             match self.serve(turn, pool, reserved) {
                 Served::Done => {
+                    if matches!(self.sub.cursor.state(turn.ordinal), State::Held(_)) {
+                        self.cx.metrics.count(Counter::JobsSwept);
+                    }
                     if self.pool().queues.awaits_disk(turn.key, pool) {
                         self.pool().queues.put_back(turn, pool);
                     }

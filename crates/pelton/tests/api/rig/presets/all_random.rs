@@ -305,5 +305,7 @@ fn every_promise_holds_with_all_features() {
     // reach them.
     let mut required = Marks::all();
     required.retain(|&it| !it.ends_with("lease with a watermark"));
+    // Each of these has a preset that sets up its conditions.
+    required.retain(|it| !["burst", "keyed sweep", "partial reject"].contains(it));
     campaign(|world, _| draw(world), 5, &required);
 }

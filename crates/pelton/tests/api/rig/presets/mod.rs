@@ -4,9 +4,12 @@
 mod all_random;
 mod atomic_random;
 mod attempts_random;
+mod backlog_random;
+mod bursts_random;
 mod jobs_random;
 mod late_acks_random;
 mod moves_random;
 mod pools_random;
+mod rejects_random;
 mod stages_random;
 mod streams_random;

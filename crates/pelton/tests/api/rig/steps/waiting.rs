@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::rig::dice::{Dice, ms};
 use crate::rig::event::{Event, Moment, Seen};
+use crate::rig::label::Label;
 use crate::rig::plan::{Style, SubPlan, topic_name};
 use crate::rig::process::PATIENCE;
 use crate::rig::run::Run;
@@ -125,6 +126,17 @@ impl Run<'_, '_> {
         Some(())
     }
 
+    /// Returns whether the batch of a dead letter has been retried without the letter's messages.
+    fn has_left_its_batch(&self, sub: usize, letter: &Seen) -> bool {
+        let attempts = self.judge.history.attempts.iter();
+        let own = attempts.filter(|it| it.by.sub == sub && it.entry == letter.serial());
+        let labels = Vec::from_iter(own.map(|it| it.labels.first()));
+        let is_dead = |label: &Option<&Label>| letter.labels().any(|it| Some(&it) == *label);
+        let later = labels.iter().rposition(is_dead).map(|it| it + 1);
+        let is_retry = |at: usize| labels[..at].contains(&labels[at]);
+        self.plan.subs[sub].by_message && later.is_some_and(|it| (it..labels.len()).any(is_retry))
+    }
+
     /// Acks the dead letters, which would otherwise keep their memory. Returns whether there were
     /// any.
     fn read_letters(&mut self) -> bool {
@@ -136,6 +148,9 @@ impl Run<'_, '_> {
             {
                 let seen = Seen::entry(&letter.entry());
                 letter.ack();
+                if self.has_left_its_batch(sub, &seen) {
+                    self.marks.hit("partial reject");
+                }
                 self.record(Event::Letter { sub, seen });
                 flush = Some(sub);
             }

@@ -54,6 +54,8 @@ mod shutdown;
 mod skip;
 #[path = "../../../../tests/snapshot.rs"]
 mod snapshot;
+#[path = "../../../../tests/spooling.rs"]
+mod spooling;
 mod startup;
 mod stats;
 mod termination;

@@ -22,6 +22,9 @@ mod sender_memory;
 mod skip;
 #[path = "../../../../tests/snapshot.rs"]
 mod snapshot;
+#[path = "../../../../tests/spooling.rs"]
+mod spooling;
+mod spools;
 #[path = "../../../../tests/volume.rs"]
 mod volume;
 mod zero_alloc;

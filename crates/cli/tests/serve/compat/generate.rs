@@ -141,6 +141,12 @@ fn freeze_format_6() {
     pack(&output("backlogs.tar.gz"), super::format_6::write);
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_spools() {
+    super::spooled_data::write(|data| archive_to(&output("spooled.tar.gz"), data));
+}
+
 fn output(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
     fs::create_dir_all(&folder).unwrap();

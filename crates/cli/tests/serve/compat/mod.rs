@@ -13,6 +13,7 @@ mod mapped_data;
 mod names_data;
 mod server_data;
 mod shared_data;
+mod spooled_data;
 mod stage_data;
 
 use std::path::Path;

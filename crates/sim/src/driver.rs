@@ -1,12 +1,13 @@
 //! Drives one shard's broker, translating to and from its events, requests and effects.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use pelton_broker::fake::{Disk, Meta};
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::{
     CursorState, DiskDone, Durability, EntryBuf, LeaseReader, Log, Options as LogOptions, Position,
-    Recovered, SubKey, TopicKey,
+    Recovered, SharedTail, SubKey, TopicKey,
 };
 use pelton_broker::{
     Broker, BrokerStats, ConsumerId, Effect, Event, Handled, Letters, LogState, MetaDone, Now,
@@ -23,6 +24,8 @@ pub(crate) struct Driver {
     shard: usize,
     /// Output of the last turn that follows its effects.
     receipts: Vec<Receipts>,
+    /// Whether a disk operation has completed since [`Driver::take_follow_up`].
+    has_follow_up: bool,
 }
 
 /// A broker effect that the simulation observes.
@@ -34,6 +37,8 @@ pub(crate) enum Output {
     Wake(ConsumerId),
     /// A producer may append entries with sequence ids during this opening of the shared tail.
     Credit(ProducerId, u64),
+    /// A producer may append to this tail, which has a watermark.
+    Tail(ProducerId, Arc<SharedTail>),
     /// A seek replaced the first consumer id with the second.
     Reset(ConsumerId, ConsumerId, Granter),
     /// The consumer reached the end of a terminated topic.
@@ -106,6 +111,9 @@ pub(crate) struct Found {
     pub(crate) record: TopicRecord,
     pub(crate) durability: Durability,
     pub(crate) positions: Vec<Position>,
+    /// The ordinals of those entries, and that of the next.
+    pub(crate) ordinals: Vec<usize>,
+    pub(crate) end: usize,
     /// Highest sequence id per producer name.
     pub(crate) sequences: BTreeMap<String, u64>,
     /// Cursors by durable subscription id.
@@ -128,11 +136,23 @@ impl Driver {
         records: &[(String, Vec<u8>)],
         now: Now,
     ) -> Result<Opened, String> {
+        Driver::open_with(shard, options, disk, records, now, |_| {})
+    }
+
+    /// Like [`Driver::open`]. `prepare` gets the log before the broker does.
+    pub(crate) fn open_with(
+        shard: usize,
+        options: &LogOptions,
+        disk: &mut Disk,
+        records: &[(String, Vec<u8>)],
+        now: Now,
+        prepare: impl FnOnce(&mut Log),
+    ) -> Result<Opened, String> {
         let first = recover(options, disk)?;
         for repair in &first.repairs {
             disk.repair(repair);
         }
-        let again = recover(options, disk)?;
+        let mut again = recover(options, disk)?;
         let extent = |it: &Recovered| (it.report.entries, it.report.end);
         if again.cursors != first.cursors || extent(&again) != extent(&first) {
             return Err("second recovery gave a different result".to_owned());
@@ -147,17 +167,29 @@ impl Driver {
             durable: true,
             ..Options::default()
         };
+        prepare(&mut again.log);
         let mut broker = Broker::new(again.log, options);
         let restored = broker.restore(records, &again.cursors, now);
         if let [lost, ..] = &restored.map_err(|error| error.to_string())?[..] {
             return Err(format!("the metadata lacks {lost:?}"));
         }
-        let core = Driver {
+        let core = Driver::of(broker, shard);
+        Ok(Opened { core, found, clean })
+    }
+
+    /// Returns a driver without topics, which stands in while no process runs.
+    pub(crate) fn stopped() -> Driver {
+        let log = Log::in_memory(LogOptions::default());
+        Driver::of(Broker::new(log, Options::default()), 0)
+    }
+
+    fn of(broker: Broker, shard: usize) -> Driver {
+        Driver {
             broker,
             shard,
             receipts: Vec::new(),
-        };
-        Ok(Opened { core, found, clean })
+            has_follow_up: false,
+        }
     }
 
     pub(crate) fn ask(&mut self, id: u64, request: Request, now: Now) {
@@ -191,7 +223,13 @@ impl Driver {
     }
 
     pub(crate) fn disk_done(&mut self, done: DiskDone, now: Now) {
+        self.has_follow_up = true;
         self.event(Event::Disk(done), now);
+    }
+
+    /// Returns whether a shard would run another turn after this one, because an operation has completed.
+    pub(crate) fn take_follow_up(&mut self) -> bool {
+        std::mem::take(&mut self.has_follow_up)
     }
 
     pub(crate) fn meta_done(&mut self, done: MetaDone, now: Now) {
@@ -226,6 +264,11 @@ impl Driver {
 
     pub(crate) fn is_quiescent(&self) -> bool {
         self.broker.is_quiescent() && !self.broker.has_work()
+    }
+
+    /// Like [`Driver::is_quiescent`], although passes may be scheduled.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.broker.is_quiescent()
     }
 
     pub(crate) fn has_work(&self) -> bool {
@@ -291,7 +334,7 @@ impl Driver {
             match effect {
                 Effect::Lease { consumer, reader } => out.push(Output::Lease(consumer, *reader)),
                 Effect::Credit { producer, opening } => out.push(Output::Credit(producer, opening)),
-                Effect::Tail { .. } => unreachable!("the simulator does not enable stream tails"),
+                Effect::Tail { producer, tail } => out.push(Output::Tail(producer, tail)),
                 Effect::Wake { consumer } | Effect::Answered { consumer } => {
                     out.push(Output::Wake(consumer))
                 }
@@ -383,10 +426,10 @@ fn look(
             _ => Durability::Synced,
         };
         let slot = log.open_topic(TopicKey(record.key), durability);
-        let positions = (log.first(slot)..log.end(slot))
+        let (ordinals, positions) = (log.first(slot)..log.end(slot))
             .filter(|&ordinal| log.live_from(slot, ordinal).start == ordinal)
-            .filter_map(|ordinal| log.position(slot, ordinal))
-            .collect();
+            .filter_map(|ordinal| Some((ordinal as usize, log.position(slot, ordinal)?)))
+            .unzip();
         let of_topic = |c: &&CursorState| c.topic == TopicKey(record.key);
         let cursors = cursors.iter().filter(of_topic).map(|cursor| {
             let SubKey(key) = cursor.sub;
@@ -414,6 +457,8 @@ fn look(
                 })
                 .collect(),
             positions,
+            ordinals,
+            end: log.end(slot) as usize,
             durability,
             record,
         });

@@ -7,6 +7,7 @@ use std::sync::Once;
 
 use crate::check::Violation;
 use crate::scenario::general::World;
+use crate::scenario::tails::Store;
 use crate::scenario::{Totals, migration, packs, tails, timing};
 use crate::shrink;
 use crate::steps::{Step, from_bytes, from_seed, run_steps};
@@ -19,6 +20,7 @@ enum Kind {
     Moves,
     Packs,
     Tails,
+    StoredTails,
 }
 
 /// A run that violated an invariant.
@@ -73,6 +75,14 @@ pub fn run_packs(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
 /// Returns the first violated invariant.
 pub fn run_tails(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
     run(Kind::Tails, seed, steps, from_seed(seed, steps))
+}
+
+/// Like [`run_tails`], for a durable topic whose tail has a watermark or is mapped, through crashes.
+///
+/// # Errors
+/// Returns the first violated invariant.
+pub fn run_stored_tails(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
+    run(Kind::StoredTails, seed, steps, from_seed(seed, steps))
 }
 
 /// Decodes fuzzer input into steps and runs them. The first two bytes are the seed.
@@ -131,6 +141,7 @@ impl fmt::Display for Failure {
             Kind::Moves => "replay_moves",
             Kind::Packs => "replay_packs",
             Kind::Tails => "replay_tails",
+            Kind::StoredTails => "replay_stored_tails",
         };
         writeln!(
             f,
@@ -154,7 +165,8 @@ fn try_steps(kind: Kind, seed: u64, steps: &[Step]) -> Result<Totals, (usize, Vi
             Kind::Times => return timing::run(seed, steps, &at),
             Kind::Moves => return migration::run(seed, steps, &at),
             Kind::Packs => return packs::run(seed, steps, &at),
-            Kind::Tails => return tails::run(seed, steps, &at),
+            Kind::Tails => return tails::run(seed, Store::Memory, steps, &at),
+            Kind::StoredTails => return tails::run(seed, Store::durable(seed), steps, &at),
         }
         let mut world = World::new(seed)?;
         run_steps(steps, &at, |step| world.step(step))?;

@@ -12,7 +12,9 @@
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-    use pelton_sim::{Failure, Totals, run_moves, run_packs, run_seed, run_tails, run_times};
+    use pelton_sim::{
+        Failure, Totals, run_moves, run_packs, run_seed, run_stored_tails, run_tails, run_times,
+    };
 
     const SEEDS: u64 = 20;
     const STEPS: u64 = 400;
@@ -119,6 +121,14 @@ mod tests {
     }
 
     #[test]
+    fn stored_tails_keep_confirmed_data_across_crashes() {
+        let totals = run_all(run_stored_tails, 1);
+        assert!(totals.passed > totals.entries / 16 && totals.mapped > totals.entries / 32);
+        assert!(totals.leased > 0 && totals.revocations > 0 && totals.duplicates > 0);
+        assert!(totals.unknown > 0 && totals.replayed > 0 && totals.recovered > 0);
+    }
+
+    #[test]
     fn regression_seeds_pass() {
         let general = [
             3_415,
@@ -165,6 +175,11 @@ mod tests {
     #[test]
     fn replay_tails() {
         run_again(run_tails);
+    }
+
+    #[test]
+    fn replay_stored_tails() {
+        run_again(run_stored_tails);
     }
 
     #[test]

@@ -327,6 +327,6 @@ fn covers(left: &[u64], part: &[u64]) -> bool {
         .all(|(at, &part)| part & !word(at) == 0)
 }
 
-fn is_acked(cursor: &CursorState, position: Position) -> bool {
+pub(crate) fn is_acked(cursor: &CursorState, position: Position) -> bool {
     cursor.mark_delete.is_some_and(|mark| position <= mark) || cursor.acked.contains(position)
 }

@@ -75,6 +75,16 @@ pub struct Totals {
     pub expired: u64,
     /// Acked entries that were freed from the middle of a topic with a shared tail.
     pub freed: u64,
+    /// Direct appends whose receipts came from a watermark.
+    pub passed: u64,
+    /// Direct appends to a mapped tail.
+    pub mapped: u64,
+    /// Direct appends that were above the watermark at a crash.
+    pub unknown: u64,
+    /// Entries that recovery took from a tail file.
+    pub replayed: u64,
+    /// Entries that a topic with a shared tail had after a restart.
+    pub recovered: u64,
     /// Requests for a rewind or a redelivery, as the library sends them.
     pub rewinds: u64,
     /// Nacks of a stale delivery whose entry the consumer held again.
@@ -107,6 +117,11 @@ impl std::ops::AddAssign for Totals {
         self.duplicates += other.duplicates;
         self.expired += other.expired;
         self.freed += other.freed;
+        self.passed += other.passed;
+        self.mapped += other.mapped;
+        self.unknown += other.unknown;
+        self.replayed += other.replayed;
+        self.recovered += other.recovered;
         self.rewinds += other.rewinds;
         self.stale_nacks += other.stale_nacks;
     }

@@ -413,7 +413,7 @@ impl World {
                 ensure("dead-letter cause", false, || format!("{letter:?}"))
             }
             Output::Write(name, record) => self.write_issued(at, &name, record.as_deref()),
-            Output::Credit(..) => unreachable!("no producer shares a tail"),
+            Output::Credit(..) | Output::Tail(..) => unreachable!("no producer shares a tail"),
             Output::Poisoned => {
                 self.shards[at].poisoned = true;
                 ensure("poisoned", self.shards[at].disk.write_failed, || {

@@ -120,6 +120,7 @@ impl World {
     pub(super) fn deliver(&mut self, run: &Delivery) -> Check {
         let at = run.consumer.slot as usize;
         let sub = self.consumer(at).sub;
+        (run.entries.iter()).try_for_each(|it| self.check_passed(it.position))?;
         self.model.deliver(sub, run, &self.members(sub))?;
         self.consumer(at).delivered += u64::from(run.messages);
         Ok(())
@@ -198,7 +199,10 @@ impl World {
         let (Some(_), Some(consumer)) = (self.held(at, 0), &mut self.consumers[at]) else {
             return Ok(());
         };
-        let will_run = self.core.has_work() || self.core.next_deadline().is_some();
+        let will_run = self.core.has_work()
+            || self.core.next_deadline().is_some()
+            || self.has_follow_up
+            || self.machine.in_flight() > 0;
         let states = &mut self.model.sub(consumer.sub).states;
         for &ordinal in consumer.received.iter().take(most) {
             match consumer.granter.ack_sender().add(ordinal as u64, 1) {

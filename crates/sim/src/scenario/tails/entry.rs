@@ -1,6 +1,10 @@
 //! What the model knows of an entry.
 
-#[derive(Clone, Copy, Debug)]
+use pelton_broker::storage::IdHash;
+
+use super::rules::admission::Ids;
+
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Entry {
     pub(super) messages: u32,
     pub(super) bytes: usize,
@@ -9,12 +13,17 @@ pub(super) struct Entry {
     pub(super) publish_ms: u64,
     /// 0 if it has none.
     pub(super) deadline_ms: u64,
+    /// The sequence ids and the id that the topic has stored with it.
+    pub(super) ids: Option<Ids>,
+    pub(super) id: Option<IdHash>,
+    /// Its first ordinal, if it is from before a restart.
+    pub(super) sent_as: Option<usize>,
 }
 
 impl Entry {
     /// Returns the body, which differs from that of its neighbours in every word.
     pub(super) fn body(&self, ordinal: usize) -> Vec<u8> {
-        let mut body = (ordinal as u32)
+        let mut body = (self.sent_as.unwrap_or(ordinal) as u32)
             .to_le_bytes()
             .repeat(self.bytes.div_ceil(4));
         body.truncate(self.bytes);

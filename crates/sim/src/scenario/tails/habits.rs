@@ -133,6 +133,7 @@ impl Habits {
                 ..u64::MAX if has_deadline => now_ms + life_ms,
                 _ => 0,
             },
+            ..Entry::default()
         }
     }
 

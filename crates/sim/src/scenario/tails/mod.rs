@@ -1,7 +1,10 @@
-//! The shared tail of one memory topic: direct appends, read leases and reconciliation.
+//! The shared tail of one topic: direct appends, read leases and reconciliation.
 //!
 //! Clients act between the shard's turns and in the middle of them, and their notices arrive late.
-//! Steps that this scenario has no other use for, such as disk completions, make a consumer receive.
+//! Steps that this scenario has no other use for make a consumer receive.
+//!
+//! The topic has any [`Store`]. A memory topic moves between shards, and a durable one goes through shutdowns, kills
+//! and power cuts instead. Its disk completes operations late and in any order, but has no faults.
 
 mod clients;
 mod entry;
@@ -9,16 +12,19 @@ mod expiry;
 mod habits;
 mod pace;
 mod requests;
+mod restart;
 mod rules;
 mod runtime;
 mod sends;
 mod stats;
+mod store;
+mod waits;
 
 use std::cell::Cell;
 
-use pelton_broker::fake::{Disk, Meta, Rng};
+use pelton_broker::fake::Rng;
 use pelton_broker::flow::DispatchRate;
-use pelton_broker::storage::{Durability, Options as LogOptions, RESERVE_STEP_BYTES};
+use pelton_broker::storage::{Options as LogOptions, RESERVE_STEP_BYTES, TopicSlot};
 use pelton_broker::{IdWindow, Now, Policy, Reply, Request, TopicId, TopicOp, update};
 
 use crate::check::{Check, Violation, ensure, violation};
@@ -29,15 +35,24 @@ use clients::Consumer;
 use habits::Habits;
 use rules::{Model, SUBS};
 use sends::Producer;
+use store::Machine;
+pub(crate) use store::Store;
 
 const PRODUCERS: usize = 3;
 const NAMES: [&str; PRODUCERS] = ["a", "b", "c"];
 const CONSUMERS: usize = 7;
 const NACK_DELAY_MS: u32 = 20;
+/// The only topic has the log's first slot, also after a move.
+const SLOT: TopicSlot = TopicSlot(0);
 
 /// Runs the steps, recording progress in `at`.
-pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals, Violation> {
-    let mut world = World::new(seed)?;
+pub(crate) fn run(
+    seed: u64,
+    store: Store,
+    steps: &[Step],
+    at: &Cell<usize>,
+) -> Result<Totals, Violation> {
+    let mut world = World::new(seed, store)?;
     run_steps(steps, at, |step| world.step(step))?;
     world.finish()?;
     Ok(world.totals)
@@ -47,8 +62,10 @@ pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals,
 struct World {
     now: Now,
     core: Driver,
-    disk: Disk,
-    meta: Meta,
+    store: Store,
+    machine: Machine,
+    /// Whether the shard runs another turn without being woken.
+    has_follow_up: bool,
     model: Model,
     habits: Habits,
     topic: TopicId,
@@ -64,7 +81,7 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64) -> Result<World, Violation> {
+    fn new(seed: u64, store: Store) -> Result<World, Violation> {
         let mut rng = Rng(seed ^ 0x7A11_7A11);
         let options = LogOptions {
             segment_bytes: 256 << 10,
@@ -72,8 +89,8 @@ impl World {
             entry_bytes_max: 24 << 10,
             ..LogOptions::default()
         };
-        let (mut disk, meta) = (Disk::default(), Meta::new(1));
-        let opened = Driver::open(0, &options, &mut disk, &meta.records(), START);
+        let mut machine = Machine::new(seed, store, options.clone());
+        let (opened, _) = machine.open(START, &mut rng)?;
         let habits = Habits::new(seed, &mut rng);
         let consumers = match habits.pool {
             None => [1, 2, 3, CONSUMERS],
@@ -81,9 +98,10 @@ impl World {
         }[rng.below(4) as usize];
         let mut world = World {
             now: START,
-            core: opened.map_err(|what| violation("recovery", what))?.core,
-            disk,
-            meta,
+            core: opened.core,
+            store,
+            machine,
+            has_follow_up: false,
             model: Model::default(),
             habits,
             topic: TopicId(0),
@@ -96,25 +114,31 @@ impl World {
         };
         world.model.set_time(START);
         world.model.end_ledger();
-        let open = Request::open_topic("t".to_owned(), Durability::Memory);
-        if let Reply::Topic(topic) = world.ask(open)? {
-            world.topic = topic;
-        }
+        world.open_topic()?;
         world.choose_policy(rng.below(1 << 16) as u16)?;
-        for (at, name) in NAMES.into_iter().enumerate() {
-            let producer = world.open_producer(at, name)?;
-            world.producers.push(producer);
-        }
-        if seed % 3 == 2 && options.memory_backlog_bytes >= 2 * RESERVE_STEP_BYTES {
+        world.open_producers()?;
+        let has_room = options.memory_backlog_bytes >= 2 * RESERVE_STEP_BYTES;
+        if seed % 3 == 2 && has_room && !store.is_durable() {
             world.reserve(RESERVE_STEP_BYTES)?;
         }
         Ok(world)
+    }
+
+    fn open_topic(&mut self) -> Check {
+        let open = Request::open_topic("t".to_owned(), self.store.durability());
+        if let Reply::Topic(topic) = self.ask(open)? {
+            self.topic = topic;
+        }
+        Ok(())
     }
 
     fn step(&mut self, step: Step) -> Check {
         self.advance(1_000);
         let consumers = self.consumers.len();
         let slot = |pick: u8| usize::from(pick) % consumers;
+        if let Step::Complete { pick, .. } = step {
+            self.complete(pick.into())?;
+        }
         match step {
             _ if self.habits.avoids(step) && !self.model.entries.len().is_multiple_of(4) => {
                 self.run_until_idle()?;
@@ -132,7 +156,11 @@ impl World {
             }),
             // A burst, which fills blocks faster than the shard offers them.
             Step::Fault { shard, rng, .. } => {
-                (0..rng % 100).try_for_each(|n| self.send(shard, 200 ^ n as u8 & 63))
+                (0..rng % 100).try_for_each(|n| self.send(shard, 200 ^ n as u8 & 63))?;
+                if rng >= 1 << 15 {
+                    self.flush(usize::from(shard) % PRODUCERS);
+                }
+                Ok(())
             }
             Step::CloseProducer { producer } if !self.model.is_terminated => {
                 let at = usize::from(producer) % PRODUCERS;
@@ -202,6 +230,17 @@ impl World {
                 self.run_until_idle()
             }
             Step::Pass { micros } => self.pass(u64::from(micros.min(11_000)) * 100_000),
+            // No producer could open on a terminated topic.
+            Step::Crash { .. } if self.store.is_durable() && self.model.is_terminated => {
+                self.turn(0)
+            }
+            Step::Crash { end, rng } if self.store.is_durable() => {
+                self.restart(end, &mut Rng(rng.into()))
+            }
+            Step::SetWall { .. } | Step::MetaFault { .. } if self.store.has_watermark() => {
+                (0..PRODUCERS).for_each(|at| self.flush(at));
+                Ok(())
+            }
             Step::Crash { .. } if self.reserve_bytes == 0 => self.move_topic(),
             Step::Turn { shard } => self.turn(shard),
             _ => self.turn(0),
@@ -277,8 +316,9 @@ impl World {
         ensure("memory returns", bytes <= bytes_max, || {
             format!("{bytes} bytes are left")
         })?;
-        let is_answered = (self.producers.iter()).all(|it| it.receipts == it.pushed.len());
-        ensure("receipts", is_answered, || "one is missing".to_owned())?;
+        ensure("receipts", !self.owes_receipts(), || {
+            "one is missing".to_owned()
+        })?;
         self.check_stats()
     }
 }

@@ -97,7 +97,9 @@ impl World {
     }
 
     pub(super) fn start(&self, first: usize) -> InitialPosition {
-        let position = (self.model.position(first)).filter(|_| first < self.model.entries.len());
+        // On a durable topic, `Latest` precedes the entries that are not stored yet.
+        let is_named = first < self.model.entries.len() || self.store.is_durable();
+        let position = (self.model.position(first)).filter(|_| is_named);
         position.map_or(InitialPosition::Latest, InitialPosition::At)
     }
 
@@ -152,9 +154,9 @@ impl World {
         let ordinal = match step {
             // Possibly an entry that the consumer has not taken, or that the shard has not
             // reconciled.
-            Step::InvalidAck { .. } => {
-                (self.model.entries.len()).checked_sub(1 + usize::from(pick % 8))
-            }
+            Step::InvalidAck { .. } => (self.model.entries.len())
+                .checked_sub(1 + usize::from(pick % 8))
+                .filter(|&it| it >= self.model.recovered_end),
             _ => self.held(at, pick),
         };
         let (Some(ordinal), Some(consumer)) = (ordinal, &self.consumers[at]) else {
@@ -222,6 +224,12 @@ impl World {
         };
         let (end, name) = (self.model.entries.len(), sub.to_string());
         let to = floor + pick % (end - floor + 1);
+        // A skip ends at the entries that are not stored yet.
+        let end = if self.store.is_durable() {
+            self.model.stored_end
+        } else {
+            end
+        };
         if seeks {
             self.ask(Request::Subscription(
                 self.topic,
@@ -284,7 +292,9 @@ impl World {
         let permits = |at: usize| self.consumers[at].as_ref().map_or(0, Consumer::permits);
         self.model.check_stats(&stats, permits)?;
         // A request runs passes only on an open tail, for handles of the library without rate limits.
-        if self.producers[0].appender.tail().is_open() && !self.model.was_rate_limited {
+        // The entries of a durable topic may have to be written or read first.
+        let is_open = self.producers[0].appender.tail().is_open();
+        if is_open && !self.model.was_rate_limited && !self.store.is_durable() {
             for sub in (0..SUBS).filter(|&sub| self.consumers_of(sub).all(|it| it.accepts_leases)) {
                 let mut members = self.members(sub);
                 members.iter_mut().for_each(|it| it.is_idle = true);

@@ -11,6 +11,7 @@ use pelton_broker::{
 
 use super::entry::Entry;
 use super::rules::admission::Ids;
+use super::waits::Pending;
 use super::{NAMES, PRODUCERS, World};
 use crate::check::{Check, Violation, ensure, violation};
 use crate::model::dedup::{Novelty, numbered};
@@ -23,10 +24,18 @@ pub(super) struct Producer {
     /// What has become of the entries that went through the ring, by sequence.
     pub(super) pushed: Vec<Fate>,
     pub(super) receipts: usize,
+    pub(super) pending: Pending,
     pub(super) has_appended: bool,
     /// The last opening of the tail for which it got credit, and the highest id that it has sent.
     pub(super) credit: u64,
     highest_id: Option<u64>,
+}
+
+impl Producer {
+    /// Returns whether one of its sends has yet to get its receipt.
+    pub(super) fn owes_receipts(&self) -> bool {
+        self.receipts < self.pushed.len() || !self.pending.entries.is_empty()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +70,9 @@ const FILLER: Draft = Draft {
         key_hash: 0,
         publish_ms: 0,
         deadline_ms: 0,
+        ids: None,
+        id: None,
+        sent_as: None,
     },
     ids: None,
     id: None,
@@ -77,9 +89,10 @@ impl World {
             opens_over_quota: true,
             ..OpenProducer::shared(self.topic, name)
         }))?;
-        let (Reply::Producer(opened), Some(tail)) =
-            (&reply, self.core.broker().share_tail(self.topic))
-        else {
+        // A tail with a watermark comes with a later entry. Until then, one that never opens stands in.
+        let tail = self.core.broker().share_tail(self.topic);
+        let tail = tail.or_else(|| self.store.has_watermark().then(Arc::default));
+        let (Reply::Producer(opened), Some(tail)) = (&reply, tail) else {
             return Err(violation("refused", format!("{reply:?} without a tail")));
         };
         Ok(Producer {
@@ -88,15 +101,26 @@ impl World {
             appender: Appender::new(tail),
             pushed: Vec::new(),
             receipts: 0,
+            pending: Pending::default(),
             has_appended: false,
             credit: 0,
             highest_id: None,
         })
     }
 
+    pub(super) fn open_producers(&mut self) -> Check {
+        for (at, name) in NAMES.into_iter().enumerate() {
+            let producer = self.open_producer(at, name)?;
+            self.producers.push(producer);
+        }
+        Ok(())
+    }
+
     pub(super) fn replace_producer(&mut self, at: usize, name: &'static str) -> Check {
         self.wake_readers(at);
         self.turn(0)?;
+        self.flush(at);
+        self.run_until("receipts", |it| !it.producers[at].owes_receipts())?;
         let producer = self.producers[at].id;
         self.ask(Request::CloseProducer { producer })?;
         self.producers[at] = self.open_producer(at, name)?;
@@ -119,7 +143,7 @@ impl World {
             ids: ids.map(|ids| (producer.name, ids)),
             id: (self.habits.has_message_ids && rng.below(8) > 0).then(|| {
                 let back = if rng.below(8) == 0 { rng.below(6) } else { 0 };
-                IdHash([(self.model.entries.len() as u64).wrapping_sub(back), 1])
+                (self.model).id_of((self.model.entries.len() as u64).wrapping_sub(back))
             }),
         }
     }
@@ -229,6 +253,7 @@ impl World {
         self.note_ids(at, ids);
         self.model
             .check_position(self.model.entries.len(), position)?;
+        self.on_appended(at, position)?;
         self.totals.numbered += u64::from(ids.is_some() && self.model.policy.deduplication_enabled);
         self.totals.under_quota += u64::from(self.model.has_quota());
         self.accept(draft, true).map(|()| true)
@@ -287,7 +312,11 @@ impl World {
         }
         // A ledger's first receipt gives the model its positions.
         if self.model.position(ordinal).is_none() {
-            self.turn(0)
+            self.turn(0)?;
+            let is_known = |it: &World| it.model.position(ordinal).is_some();
+            self.run_until("receipts", |it| {
+                is_known(it) || it.model.entries.len() == ordinal
+            })
         } else {
             self.pump()
         }
@@ -300,9 +329,11 @@ impl World {
             match (*fate, receipts.outcome) {
                 (Fate::Stored(ordinal), Outcome::Stored(first)) => {
                     self.model.check_position(ordinal, first.nth(n))?;
+                    self.model.note_stored(ordinal);
                 }
                 (Fate::DuplicateOf(ordinal), Outcome::DuplicateOf(position)) => {
                     self.model.check_position(ordinal, position)?;
+                    self.model.note_stored(ordinal);
                 }
                 (Fate::Stored(_), Outcome::Refused(Refusal::BacklogQuota | Refusal::Unclaimed)) => {
                     *fate = Fate::Refused
@@ -324,7 +355,11 @@ impl World {
         self.model.admit(&draft.entry, draft.ids)?;
         self.model.remember(draft.id)?;
         self.totals.marked += u64::from(is_direct && draft.id.is_some());
-        self.model.append(draft.entry);
+        self.model.append(Entry {
+            ids: self.model.compared(draft.ids),
+            id: draft.id,
+            ..draft.entry
+        });
         self.totals.entries += 1;
         self.totals.appended += u64::from(is_direct);
         self.totals.switches += u64::from(self.was_direct != is_direct);

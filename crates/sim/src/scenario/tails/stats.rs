@@ -21,10 +21,11 @@ fn same(what: &str, found: u64, expected: u64) -> Check {
 impl Model {
     /// `permits` returns those of the consumer in a slot.
     pub(super) fn check_stats(&self, stats: &TopicStats, permits: impl Fn(usize) -> i64) -> Check {
-        let messages = self.entries.iter().map(|it| u64::from(it.messages)).sum();
-        same("messages", stats.messages, messages)?;
-        let bytes = self.entries.iter().map(|it| it.bytes as u64).sum();
-        same("published bytes", stats.published_bytes, bytes)?;
+        let (new, before) = (&self.entries[self.recovered_end..], self.counted_before);
+        let messages: u64 = new.iter().map(|it| u64::from(it.messages)).sum();
+        same("messages", stats.messages, before[0] + messages)?;
+        let bytes: u64 = new.iter().map(|it| it.bytes as u64).sum();
+        same("published bytes", stats.published_bytes, before[1] + bytes)?;
         let subs = self.subs.iter().flatten().count() as u64;
         same("subscriptions", stats.subscriptions.len() as u64, subs)?;
         for found in &stats.subscriptions {

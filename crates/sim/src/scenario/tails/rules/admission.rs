@@ -7,7 +7,7 @@ use pelton_broker::{IdWindow, Numbered};
 
 use super::Entry;
 use super::{Model, Sub};
-use crate::check::{Check, ensure};
+use crate::check::{Check, Violation, ensure};
 use crate::model::dedup::{Novelty, novelty};
 
 /// A producer's name and the sequence ids of one of its entries.
@@ -16,6 +16,8 @@ pub(in super::super) type Ids = (&'static str, Numbered);
 #[derive(Debug, Default)]
 pub(in super::super) struct Sequences {
     highest: BTreeMap<&'static str, u64>,
+    /// `highest` as of the last restart.
+    recovered: BTreeMap<&'static str, u64>,
     /// The ids that were refused and not stored since. Their resend is no duplicate.
     refused: BTreeSet<(&'static str, u64)>,
 }
@@ -32,7 +34,7 @@ impl Sequences {
 
 impl Model {
     /// Returns `ids` if the topic compares them.
-    fn compared(&self, ids: Option<Ids>) -> Option<Ids> {
+    pub(in super::super) fn compared(&self, ids: Option<Ids>) -> Option<Ids> {
         ids.filter(|_| self.policy.deduplication_enabled)
     }
 
@@ -41,6 +43,39 @@ impl Model {
             let was_refused = |id| self.sequences.refused.contains(&(name, id));
             novelty(ids, self.sequences.highest(name), was_refused)
         })
+    }
+
+    /// Checks the highest ids that recovery has found. They cover the entries before `kept_end`, or a resend would be
+    /// stored twice. They cover none from `lost` on, or its resend would be dropped.
+    pub(super) fn recover_sequences(
+        &self,
+        found: &[(&'static str, Option<u64>)],
+        [kept_end, lost]: [usize; 2],
+    ) -> Result<Sequences, Violation> {
+        let mut highest = BTreeMap::new();
+        for &(name, id) in found {
+            let before = |end: usize| {
+                let ids = self.entries[self.recovered_end.min(end)..end].iter();
+                let own = ids.filter_map(|it| it.ids).filter(|it| it.0 == name);
+                (own.map(|it| it.1.last).max()).max(self.sequences.recovered.get(name).copied())
+            };
+            let expected = before(kept_end)..=before(lost);
+            ensure("stored sequences", expected.contains(&id), || {
+                format!("{name} is at {id:?}, not in {expected:?}")
+            })?;
+            highest.extend(id.map(|id| (name, id)));
+        }
+        Ok(Sequences {
+            recovered: highest.clone(),
+            highest,
+            refused: BTreeSet::new(),
+        })
+    }
+
+    /// Returns the id of the entry with this ordinal, or one that no entry of an earlier process has.
+    pub(in super::super) fn id_of(&self, ordinal: u64) -> IdHash {
+        let recovered = self.entries[..self.recovered_end].get(ordinal as usize);
+        (recovered.and_then(|it| it.id)).unwrap_or(IdHash([ordinal, 1 + self.life]))
     }
 
     /// Records that the entry with these ids was refused.

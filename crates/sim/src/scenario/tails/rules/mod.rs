@@ -1,7 +1,8 @@
-//! The model of one memory topic. It does not know whether an entry took the tail or a ring.
+//! The model of one topic. It does not know whether an entry took the tail or a ring.
 
 pub(super) mod admission;
 pub(super) mod order;
+pub(super) mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -43,6 +44,10 @@ pub(super) struct Sub {
     pub(super) states: Vec<State>,
     /// All entries before this one are acked, so searches start here.
     acked_end: usize,
+    /// The entry at which it was created, or that it has last sought.
+    first: usize,
+    /// The entries whose acks are as durable as the topic.
+    stored_acks: BTreeSet<usize>,
     /// When each delayed entry is due, in monotonic nanoseconds, and its ordinal.
     pub(super) delays: VecDeque<(u64, usize)>,
     pub(super) is_paused: bool,
@@ -67,6 +72,8 @@ impl Sub {
             kind,
             states: vec![State::Unread; end],
             acked_end: 0,
+            first: 0,
+            stored_acks: BTreeSet::new(),
             delays: VecDeque::new(),
             is_paused: false,
             pace: Pace::default(),
@@ -101,6 +108,8 @@ impl Sub {
         self.states[first..].fill(State::Unread);
         (holes.iter()).for_each(|&at| self.states[at] = State::Acked);
         self.delays.clear();
+        self.stored_acks.clear();
+        self.first = first;
         (self.acked_end, self.fronts) = (first, [0; _]);
         (self.reassigned_end, self.permitted_end) = (0, 0);
         self.is_at_look_ahead = true;
@@ -149,6 +158,13 @@ pub(super) struct Model {
     /// A request does not run the passes of a subscription that has had rate limits.
     pub(super) was_rate_limited: bool,
     pub(super) is_terminated: bool,
+    /// The number of restarts so far.
+    pub(super) life: u64,
+    /// The end of the [promised](recovery) entries, and of those that earlier processes have left.
+    pub(super) stored_end: usize,
+    pub(super) recovered_end: usize,
+    /// The messages and bytes that the statistics had counted after the last restart.
+    pub(super) counted_before: [u64; 2],
 }
 
 impl Model {
@@ -303,6 +319,7 @@ impl Model {
                 self.check_order(state, ordinal, to, members)?;
             }
             ensure("rate", self.take_tokens(sub, ordinal), what)?;
+            self.note_stored(ordinal);
             let state = self.sub(sub);
             state.states[ordinal] = State::Held(slot);
             state.fronts[slot] = state.fronts[slot].max(ordinal + 1);

@@ -141,28 +141,42 @@ impl Appends {
     }
 
     fn tell_shard_of_wait(&self, entry: u64) {
-        let claimed_by = self.spooler.as_ref().filter(|it| it.is_claimed(entry));
-        if (self.written_topic.is_some() || claimed_by.is_some())
-            && !self.wait.is_forked()
+        let is_claimed = || self.spooler.as_ref().is_some_and(|it| it.is_claimed(entry));
+        if self.written_topic.is_some() || is_claimed() {
+            self.leave_to_shard();
+        }
+    }
+
+    /// Has the shard store all entries so far at once.
+    fn leave_to_shard(&self) {
+        if !self.wait.is_forked()
             && let Some(notice) = self.notice.upgrade()
         {
             // One notice covers the receipts of all entries so far.
             let end = self.end.load(Ordering::Acquire);
             self.awaited.store(end, Ordering::Relaxed);
-            // The thread that has claimed the entry may be stuck.
-            claimed_by.inspect(|it| it.withdraw(end));
+            // The thread that has claimed them, or is about to, may get stuck.
+            self.spooler.as_ref().inspect(|it| it.withdraw(end));
             notice.tail.note_wait(end);
             notice.shard.wake_by_ref();
         }
     }
 
     /// Returns the end of the entries that a flush has to wait for, if there are any.
-    pub(super) fn unflushed_end(&self, is_own: bool) -> Option<u64> {
+    pub(super) fn begin_flush(&self, is_own: bool) -> Option<u64> {
         let start = match is_own {
             true => self.flushed_by_owner.load(Ordering::Acquire),
             false => self.flushed.load(Ordering::Acquire),
         };
-        Some(self.end.load(Ordering::Acquire)).filter(|&end| start < end)
+        let end = Some(self.end.load(Ordering::Acquire)).filter(|&end| start < end)?;
+        // The producer's thread may be in a `store`, which has told the shard of nothing and has claimed nothing yet.
+        if !is_own
+            && self.passage(end - 1) == Passage::Pending
+            && self.awaited.load(Ordering::Relaxed) < end
+        {
+            self.leave_to_shard();
+        }
+        Some(end)
     }
 
     /// Returns whether the entries before `end` have their outcomes. If not, `waker` is registered in `seat`.
@@ -187,5 +201,39 @@ impl Appends {
             self.flushed_by_owner.fetch_max(end, Ordering::AcqRel);
         }
         self.outcome(end - 1, None::<fn(&Watermark)>)?.err()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Wake;
+
+    use super::*;
+    use crate::Idle;
+
+    #[derive(Default)]
+    struct Shard(AtomicU64);
+
+    impl Wake for Shard {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn a_flush_on_another_thread_does_not_rely_on_the_appender_to_notify_the_shard() {
+        let shard = Arc::new(Shard::default());
+        let notice = Arc::new(WaitNotice {
+            tail: Arc::new(SharedTail::with_watermark()),
+            shard: Waker::from(Arc::clone(&shard)),
+        });
+        let (watermark, wait) = (Watermark::new(1, 0), WaitPolicy::for_new_engine(Idle::Park));
+        let appends = Appends::new(Arc::new(watermark), wait, WrittenTopic::NONE, &notice);
+        appends.add(0);
+        let notices = [true, false, false].map(|is_own| {
+            assert_eq!(appends.begin_flush(is_own), Some(1));
+            shard.0.load(Ordering::Relaxed)
+        });
+        assert_eq!(notices, [0, 1, 1]);
     }
 }

@@ -84,8 +84,7 @@ impl Watermarked {
     /// Returns the failure among the appends since the last flush, once all have their outcomes.
     pub(super) fn try_flush(&mut self, waker: Option<&Waker>) -> Option<Option<ReceiptError>> {
         let appends = self.appends.as_ref();
-        let Some((appends, end)) = appends.and_then(|it| Some((it, it.unflushed_end(true)?)))
-        else {
+        let Some((appends, end)) = appends.and_then(|it| Some((it, it.begin_flush(true)?))) else {
             return Some(None);
         };
         (appends.is_complete(end, &mut self.flush_seat, waker))

@@ -124,7 +124,7 @@ impl Unflushed {
         };
         let end = outcomes.queued.load(Ordering::Acquire);
         let appends = outcomes.appends.load();
-        let appends = appends.and_then(|it| it.unflushed_end(is_own).map(|end| (it, end)));
+        let appends = appends.and_then(|it| it.begin_flush(is_own).map(|end| (it, end)));
         (start < end || appends.is_some()).then(|| Unflushed {
             outcomes: Arc::clone(outcomes),
             start,

@@ -6,7 +6,7 @@ use pelton_ordered::OrderedMap;
 
 use crate::api::{MetaDone, MetaOp, join_amendments};
 
-pub use pelton_storage::fake::{Disk, Fault, Rng, SimulatedTail};
+pub use pelton_storage::fake::{Disk, Fault, Rng, SimulatedSpools, SimulatedTail};
 
 /// The store shared by all shards. Each shard has at most one transaction in flight.
 #[derive(Debug, Default)]

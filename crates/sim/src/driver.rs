@@ -136,17 +136,17 @@ impl Driver {
         records: &[(String, Vec<u8>)],
         now: Now,
     ) -> Result<Opened, String> {
-        Driver::open_with(shard, options, disk, records, now, |_| {})
+        Driver::open_with(shard, options, disk, records, now, |_, _| {})
     }
 
-    /// Like [`Driver::open`]. `prepare` gets the log before the broker does.
+    /// Like [`Driver::open`]. `prepare` gets the log and the options before the broker does.
     pub(crate) fn open_with(
         shard: usize,
         options: &LogOptions,
         disk: &mut Disk,
         records: &[(String, Vec<u8>)],
         now: Now,
-        prepare: impl FnOnce(&mut Log),
+        prepare: impl FnOnce(&mut Log, &mut Options),
     ) -> Result<Opened, String> {
         let first = recover(options, disk)?;
         for repair in &first.repairs {
@@ -162,12 +162,12 @@ impl Driver {
         }
         let clean = first.report.clean;
         let found = look(first.log, &first.cursors, shard, records)?;
-        let options = Options {
+        let mut options = Options {
             shard: shard as u32,
             durable: true,
             ..Options::default()
         };
-        prepare(&mut again.log);
+        prepare(&mut again.log, &mut options);
         let mut broker = Broker::new(again.log, options);
         let restored = broker.restore(records, &again.cursors, now);
         if let [lost, ..] = &restored.map_err(|error| error.to_string())?[..] {

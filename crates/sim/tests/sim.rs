@@ -126,6 +126,7 @@ mod tests {
         assert!(totals.passed > totals.entries / 16 && totals.mapped > totals.entries / 32);
         assert!(totals.leased > 0 && totals.revocations > 0 && totals.duplicates > 0);
         assert!(totals.unknown > 0 && totals.replayed > 0 && totals.recovered > 0);
+        assert!(totals.spooled > 0 && totals.replayed_frames > 0 && totals.left_to_paused > 0);
     }
 
     #[test]

@@ -83,6 +83,20 @@ pub struct Totals {
     pub unknown: u64,
     /// Entries that recovery took from a tail file.
     pub replayed: u64,
+    /// Entries that their senders' frames have stored.
+    pub spooled: u64,
+    /// Times that a spool was begun again from its start.
+    pub halves_reused: u64,
+    /// Frames that were finished beside a closed tail.
+    pub late_frames: u64,
+    /// Writes to spools that have failed.
+    pub spool_faults: u64,
+    /// Writes to spools that a crash has interrupted.
+    pub torn_frames: u64,
+    /// Times that the shard has slept while an entry was left to its paused sender.
+    pub left_to_paused: u64,
+    /// Entries that recovery took from spools.
+    pub replayed_frames: u64,
     /// Entries that a topic with a shared tail had after a restart.
     pub recovered: u64,
     /// Requests for a rewind or a redelivery, as the library sends them.
@@ -121,6 +135,13 @@ impl std::ops::AddAssign for Totals {
         self.mapped += other.mapped;
         self.unknown += other.unknown;
         self.replayed += other.replayed;
+        self.spooled += other.spooled;
+        self.halves_reused += other.halves_reused;
+        self.late_frames += other.late_frames;
+        self.spool_faults += other.spool_faults;
+        self.torn_frames += other.torn_frames;
+        self.left_to_paused += other.left_to_paused;
+        self.replayed_frames += other.replayed_frames;
         self.recovered += other.recovered;
         self.rewinds += other.rewinds;
         self.stale_nacks += other.stale_nacks;

@@ -6,9 +6,11 @@
 mod disk;
 mod file;
 mod rng;
+mod spools;
 mod tail;
 
 pub use disk::{Disk, Fault};
 pub use file::{File, SECTOR};
 pub use rng::Rng;
+pub use spools::SimulatedSpools;
 pub use tail::SimulatedTail;

@@ -28,6 +28,7 @@ mod salvage;
 mod segment_corruption;
 mod segment_sizes;
 mod sequences;
+mod spools;
 mod trace;
 mod unsynced;
 #[path = "../../../../tests/volume.rs"]

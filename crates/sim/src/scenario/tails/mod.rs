@@ -4,7 +4,8 @@
 //! Steps that this scenario has no other use for make a consumer receive.
 //!
 //! The topic has any [`Store`]. A memory topic moves between shards, and a durable one goes through shutdowns, kills
-//! and power cuts instead. Its disk completes operations late and in any order, but has no faults.
+//! and power cuts instead. Its disk completes operations late and in any order, but has no faults. Beside a
+//! watermark, senders also [write their own entries](writes), and those writes can fail.
 
 mod clients;
 mod entry;
@@ -19,6 +20,7 @@ mod sends;
 mod stats;
 mod store;
 mod waits;
+mod writes;
 
 use std::cell::Cell;
 
@@ -37,6 +39,7 @@ use rules::{Model, SUBS};
 use sends::Producer;
 use store::Machine;
 pub(crate) use store::Store;
+use writes::Write;
 
 const PRODUCERS: usize = 3;
 const NAMES: [&str; PRODUCERS] = ["a", "b", "c"];
@@ -70,6 +73,12 @@ struct World {
     habits: Habits,
     topic: TopicId,
     producers: Vec<Producer>,
+    /// The writes to spools whose threads are paused.
+    writes: Vec<Write>,
+    /// Decides which senders write, and when those are paused.
+    dice: Rng,
+    /// How many of eight senders do.
+    writing_eighths: u64,
     /// Few slots make it likely that a subscription has one consumer, and that a step picks it.
     consumers: Vec<Option<Consumer>>,
     /// Whether the last entry was appended directly.
@@ -96,6 +105,7 @@ impl World {
             None => [1, 2, 3, CONSUMERS],
             Some(_) => [2, 2, 3, 5],
         }[rng.below(4) as usize];
+        let mut dice = Rng(seed ^ 0x5900_1500);
         let mut world = World {
             now: START,
             core: opened.core,
@@ -106,6 +116,9 @@ impl World {
             habits,
             topic: TopicId(0),
             producers: Vec::new(),
+            writes: Vec::new(),
+            writing_eighths: [0, 2, 6, 8, 8][dice.index(5)] * u64::from(store.has_watermark()),
+            dice,
             consumers: (0..consumers).map(|_| None).collect(),
             was_direct: false,
             reserve_bytes: 0,
@@ -139,6 +152,7 @@ impl World {
         if let Step::Complete { pick, .. } = step {
             self.complete(pick.into())?;
         }
+        self.resume_writes()?;
         match step {
             _ if self.habits.avoids(step) && !self.model.entries.len().is_multiple_of(4) => {
                 self.run_until_idle()?;
@@ -154,11 +168,14 @@ impl World {
                 let mut quick = (0..consumers).filter(|at| size >> at & 1 == 1);
                 quick.try_for_each(|at| self.receive_if_woken(at))
             }),
+            Step::Fault { shard, rng, .. } if rng % 4 == 0 && self.may_fill_spools() => {
+                self.fill_spools(shard, rng)
+            }
             // A burst, which fills blocks faster than the shard offers them.
             Step::Fault { shard, rng, .. } => {
                 (0..rng % 100).try_for_each(|n| self.send(shard, 200 ^ n as u8 & 63))?;
                 if rng >= 1 << 15 {
-                    self.flush(usize::from(shard) % PRODUCERS);
+                    self.block_for_receipts(usize::from(shard) % PRODUCERS)?;
                 }
                 Ok(())
             }
@@ -226,6 +243,7 @@ impl World {
                 Ok(())
             }
             Step::LastPosition { .. } | Step::FlushAcks { .. } => self.check_stats(),
+            Step::OpenProducer { topic } if self.writing_eighths > 0 => self.store_calmly(topic, 6),
             Step::RunUntilIdle { .. } | Step::OpenTopic { .. } | Step::OpenProducer { .. } => {
                 self.run_until_idle()
             }
@@ -238,8 +256,7 @@ impl World {
                 self.restart(end, &mut Rng(rng.into()))
             }
             Step::SetWall { .. } | Step::MetaFault { .. } if self.store.has_watermark() => {
-                (0..PRODUCERS).for_each(|at| self.flush(at));
-                Ok(())
+                (0..PRODUCERS).try_for_each(|at| self.block_for_receipts(at))
             }
             Step::Crash { .. } if self.reserve_bytes == 0 => self.move_topic(),
             Step::Turn { shard } => self.turn(shard),
@@ -249,6 +266,7 @@ impl World {
 
     /// Drains every subscription, and checks that the idle topic needs no memory and no timer.
     fn finish(&mut self) -> Check {
+        self.finish_writes()?;
         if self.model.was_rate_limited {
             self.set_policy(update!(Policy {
                 dispatch_rate: DispatchRate::default(),

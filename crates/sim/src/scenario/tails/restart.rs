@@ -16,8 +16,10 @@ impl World {
     pub(super) fn restart(&mut self, end: End, rng: &mut Rng) -> Check {
         if end == End::Stop {
             self.shut_down()?;
+        } else if let Some(ns) = self.store.acks_stored_ns().filter(|_| rng.one_in(4)) {
+            self.pass(ns)?;
         }
-        self.end_process()?;
+        self.end_process(end)?;
         self.machine.crash(end == End::PowerCut, rng);
         self.advance(DOWNTIME_NS);
         let (opened, replayed) = self.machine.open(self.now, rng)?;
@@ -26,7 +28,10 @@ impl World {
             return Err(violation("topic", format!("found {:?}", opened.found)));
         };
         self.totals.lives += 1;
-        self.totals.replayed += replayed;
+        match self.store.has_watermark() {
+            true => self.totals.replayed_frames += replayed,
+            false => self.totals.replayed += replayed,
+        }
         self.totals.recovered += found.positions.len() as u64;
         let log = self.core.broker().log();
         let highest = |name| (name, log.last_sequence(super::SLOT, producer_number(name)));
@@ -40,14 +45,14 @@ impl World {
         self.open_producers()?;
         let stats = self.ask(Request::Topic(self.topic, TopicOp::Stats))?;
         self.model.start_counting(&stats);
-        Ok(())
+        self.store_calmly(0, if self.writing_eighths > 0 { 6 } else { 0 })
     }
 
     /// Stores all entries and acks.
     fn shut_down(&mut self) -> Check {
         self.core.broker().close();
         self.await_disk("shutdown", |it| it.core.is_stored())?;
-        self.machine.remove_tail_file();
+        self.machine.remove_leftovers();
         self.model.note_acks_stored(self.model.acks());
         ensure("receipts", !self.owes_receipts(), || {
             "one is missing after a shutdown".to_owned()
@@ -55,9 +60,10 @@ impl World {
     }
 
     /// Drops the broker and all handles.
-    fn end_process(&mut self) -> Check {
-        self.collect_receipts();
+    fn end_process(&mut self, end: End) -> Check {
+        (0..self.producers.len()).for_each(|at| self.poll_receipts(at, false));
         self.core = Driver::stopped();
+        self.abandon_writes(end != End::Stop)?;
         let is_frozen = self.watermark().is_none_or(|it| it.cause().is_some());
         for producer in self.producers.drain(..) {
             self.totals.unknown += producer.pending.entries.len() as u64;

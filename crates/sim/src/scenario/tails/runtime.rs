@@ -13,9 +13,7 @@ use super::rules::SUBS;
 use super::{SLOT, World};
 
 /// The longest that a write waits for a timer, as in a burst.
-const LINGER_NS: u64 = 1_000_000;
-/// A sweep finds an ack within 100 ms, and the log writes it within another 100 ms.
-const ACKS_STORED_NS: u64 = 210_000_000;
+pub(super) const LINGER_NS: u64 = 1_000_000;
 
 impl World {
     pub(super) fn advance(&mut self, ns: u64) {
@@ -83,6 +81,7 @@ impl World {
             return Ok(());
         }
         self.has_follow_up |= self.machine.in_flight() > 0;
+        self.machine.serve_order(&mut self.dice);
         self.machine.complete(pick, &mut self.core, self.now);
         self.pump()
     }
@@ -142,8 +141,14 @@ impl World {
         self.pump()?;
         if races & 3 == 3 {
             let draft = self.draft(1, 0, races);
-            self.append(1, draft, None)?;
+            match self.will_write() {
+                true => self.append_and_write(1, draft, None)?,
+                false => self.append(1, draft, None)?,
+            };
             self.wake_readers(1);
+        }
+        if races & 6 != 0 {
+            self.resume_writes()?;
         }
         for at in 0..self.consumers.len() {
             if races & 12 == 12 {
@@ -169,6 +174,7 @@ impl World {
     /// Runs until the shard would sleep, and checks that nobody who sleeps has anything to do.
     pub(super) fn run_until_idle(&mut self) -> Check {
         (0..self.producers.len()).for_each(|at| self.wake_readers(at));
+        self.release_notices()?;
         for _ in 0..ROUNDS_MAX {
             self.complete(0)?;
             self.turn(0)?;
@@ -180,7 +186,7 @@ impl World {
             let is_notified = self.producers.iter().any(|it| it.has_appended)
                 || (self.consumers.iter().flatten()).any(|it| it.has_granted || it.has_acked);
             if !is_due && !is_notified && !self.core.has_work() {
-                if self.owes_receipts() {
+                if self.owes_receipts_now() {
                     let wait_ns = due_ns - self.now.mono_ns;
                     ensure("receipts", wait_ns <= LINGER_NS, || {
                         "the shard sleeps while a send waits".to_owned()
@@ -189,6 +195,9 @@ impl World {
                     continue;
                 }
                 self.core.check_reasons()?;
+                if self.check_paused(due_ns)? {
+                    return Ok(());
+                }
                 self.totals.expired += self.model.remove_overdue();
                 let check = |sub| self.check_served("lost wake-up", sub, &self.members(sub));
                 return (0..SUBS).try_for_each(check);
@@ -200,7 +209,8 @@ impl World {
     /// Advances time, firing each timer at its deadline.
     pub(super) fn pass(&mut self, ns: u64) -> Check {
         let until_ns = self.now.mono_ns + ns;
-        let acks = (self.store.is_durable() && ns >= ACKS_STORED_NS).then(|| self.model.acks());
+        let are_stored = self.store.acks_stored_ns().is_some_and(|it| ns >= it);
+        let acks = are_stored.then(|| self.model.acks());
         while self.now.mono_ns < until_ns {
             self.run_until_idle()?;
             let due_ns = self.core.next_deadline().unwrap_or(until_ns).min(until_ns);

@@ -60,7 +60,7 @@ pub(super) struct Draft {
 }
 
 /// What happens while the producer in a slot is preempted in the middle of an append.
-type Meanwhile = fn(&mut World, usize, Draft) -> Check;
+pub(super) type Meanwhile = fn(&mut World, usize, Draft) -> Check;
 
 /// An entry without a key, a deadline or ids.
 const FILLER: Draft = Draft {
@@ -121,6 +121,7 @@ impl World {
         self.turn(0)?;
         self.flush(at);
         self.run_until("receipts", |it| !it.producers[at].owes_receipts())?;
+        self.finish_writes()?;
         let producer = self.producers[at].id;
         self.ask(Request::CloseProducer { producer })?;
         self.producers[at] = self.open_producer(at, name)?;
@@ -151,10 +152,17 @@ impl World {
     /// Sends an entry. `how` selects the producer, the route and when the producer is preempted.
     pub(super) fn send(&mut self, how: u8, size: u8) -> Check {
         let at = usize::from(how) % PRODUCERS;
+        // A sender to a `Synced` topic writes only if it is alone.
+        if self.writing_eighths > 2 && self.owes_receipts_now() && self.dice.one_in(4) {
+            self.run_until_idle()?;
+        }
         let mut draft = self.draft(at, how, size);
         let meanwhile: Option<Meanwhile> = match how {
             0..2 => Some(|world, _, _| world.set_policy(world.model.policy.clone())),
-            2..16 => Some(|world, _, _| world.turn(0)),
+            2..16 => Some(|world, _, _| {
+                world.resume_writes()?;
+                world.turn(0)
+            }),
             16..24 => Some(|world, _, _| world.publish(0, FILLER)),
             24..32 if draft.ids.is_some() && !self.model.is_terminated => {
                 Some(World::send_as_namesake)
@@ -162,12 +170,18 @@ impl World {
             32..48 if draft.id.is_some() => Some(World::send_same_id),
             _ => None,
         };
-        if how < 220 {
+        if how < 220 && self.will_write() {
+            if self.append_and_write(at, draft, meanwhile)? {
+                return Ok(());
+            }
+        } else if how < 220 {
             let is_appended = self.append(at, draft, meanwhile)?;
             if !is_appended || how % 8 != 7 {
                 self.wake_readers(at);
             }
-            if is_appended {
+            if is_appended && self.will_write() && self.dice.one_in(2) {
+                return self.write_and_wait(at);
+            } else if is_appended {
                 return Ok(());
             }
         }
@@ -175,6 +189,20 @@ impl World {
         if how > 250 && size.is_multiple_of(4) {
             draft.entry.bytes = SHARED_BODY_BYTES_MAX + 1;
         }
+        self.publish(at, draft)
+    }
+
+    pub(super) fn will_write(&mut self) -> bool {
+        self.dice.below(8) < self.writing_eighths
+    }
+
+    /// Sends an entry from a thread that writes it if it can. No thread stays paused.
+    pub(super) fn store_at_once(&mut self, at: usize, size: u8) -> Check {
+        let draft = self.draft(at, 0, size);
+        if self.append_and_write(at, draft, None)? {
+            return self.finish_writes();
+        }
+        self.producers[at].appender.leave();
         self.publish(at, draft)
     }
 

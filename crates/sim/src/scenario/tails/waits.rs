@@ -4,6 +4,7 @@
 //! again only after it is woken.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -18,6 +19,8 @@ use crate::check::{Check, ensure, violation};
 pub(super) struct Pending {
     /// Their ordinals and positions.
     pub(super) entries: VecDeque<(usize, Position)>,
+    /// The numbers of the consecutive entries that it has appended last, until a write takes them.
+    pub(super) run: Range<u64>,
     sleep: Arc<Sleep>,
     seat: Option<WakerSeat>,
 }
@@ -38,20 +41,54 @@ impl World {
         }
         let watermark = self.watermark().filter(|it| it.ledger() == position.ledger);
         let is_above = watermark.is_some_and(|it| it.end() <= position.entry);
-        (self.producers[at].pending.entries).push_back((ordinal, position));
+        let Pending { entries, run, .. } = &mut self.producers[at].pending;
+        entries.push_back((ordinal, position));
+        if run.end != position.entry {
+            run.start = position.entry;
+        }
+        run.end = position.entry + 1;
         ensure("watermark", is_above, || {
             format!("it has passed {position:?} before the append")
         })
     }
 
-    /// Lets the producer in `at` begin to wait for its receipts, as in a flush.
+    /// Lets the producer in `at` flush, with or without writing.
+    pub(super) fn block_for_receipts(&mut self, at: usize) -> Check {
+        if self.will_write() && !self.is_writing(at) {
+            return self.write_and_wait(at);
+        }
+        self.flush(at);
+        Ok(())
+    }
+
+    /// Lets the producer in `at` begin to wait for its receipts, as in a flush that does not write.
     pub(super) fn flush(&mut self, at: usize) {
-        let producer = &mut self.producers[at];
-        if let (Some(&(_, last)), Store::Written) = (producer.pending.entries.back(), self.store) {
-            producer.appender.tail().note_wait(last.entry + 1);
-            producer.has_appended = true;
+        if let Some(&(_, last)) = self.producers[at].pending.entries.back() {
+            // The flush is on another thread than such a write.
+            if self.is_writing(at) {
+                self.leave_to_shard(at, last.entry + 1);
+            }
+            self.wait_for(at, last.entry);
+        }
+    }
+
+    /// Lets the producer in `at` begin to wait for the receipt of an entry.
+    pub(super) fn wait_for(&mut self, at: usize, entry: u64) {
+        let tail = self.producers[at].appender.tail();
+        let is_claimed = tail.spooler().is_some_and(|it| it.is_claimed(entry));
+        let is_pending = tail.watermark().is_some_and(|it| it.end() <= entry);
+        if is_pending && (is_claimed || self.store == Store::Written) {
+            self.leave_to_shard(at, entry + 1);
         }
         self.poll_receipts(at, true);
+    }
+
+    fn leave_to_shard(&mut self, at: usize, end: u64) {
+        let producer = &mut self.producers[at];
+        let tail = producer.appender.tail();
+        tail.spooler().inspect(|it| it.withdraw(end));
+        tail.note_wait(end);
+        producer.has_appended = true;
     }
 
     /// Takes the receipts of the producers that are not asleep.
@@ -64,26 +101,24 @@ impl World {
         }
     }
 
-    fn poll_receipts(&mut self, at: usize, will_sleep: bool) {
+    pub(super) fn poll_receipts(&mut self, at: usize, will_sleep: bool) {
         let producer = &mut self.producers[at];
         let (Some(watermark), pending) =
             (producer.appender.tail().watermark(), &mut producer.pending)
         else {
             return;
         };
-        pending.sleep.set(will_sleep);
-        if will_sleep {
-            let seat = pending.seat.get_or_insert_with(|| watermark.join());
-            seat.register(&Waker::from(Arc::clone(&pending.sleep)));
-        }
         let end = watermark.end();
         while let Some((ordinal, _)) = pending.entries.pop_front_if(|it| it.1.entry < end) {
             self.model.note_stored(ordinal);
             self.totals.passed += 1;
         }
-        if pending.entries.is_empty() {
-            pending.sleep.set(false);
-            pending.seat = None;
+        let awaited = pending.entries.front().filter(|_| will_sleep);
+        pending.sleep.set(awaited.is_some());
+        match awaited {
+            Some((_, position)) => (pending.seat.get_or_insert_with(|| watermark.join()))
+                .register_for(&Waker::from(Arc::clone(&pending.sleep)), position.entry + 1),
+            None => pending.seat = None,
         }
     }
 
@@ -100,5 +135,14 @@ impl World {
     /// Returns whether any send has yet to get its receipt.
     pub(super) fn owes_receipts(&self) -> bool {
         self.producers.iter().any(|it| it.owes_receipts())
+    }
+
+    /// Like [`World::owes_receipts`], except for the sends of the threads that are paused in a write.
+    pub(super) fn owes_receipts_now(&self) -> bool {
+        self.producers.iter().any(|it| {
+            let mut appended = it.pending.entries.iter();
+            it.receipts < it.pushed.len()
+                || appended.any(|(_, position)| self.left_until_ns(position.entry).is_none())
+        })
     }
 }

@@ -151,6 +151,15 @@ impl Receipt {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn wait(&self) -> Result<Position, ReceiptError> {
+        self.write();
+        self.wait_at_most(None)
+            .map(|position| position.expect("a wait without a timeout returns a value"))
+    }
+
+    /// The part of [`Receipt::wait`] that does not wait for the shard, for simulations.
+    #[doc(hidden)]
+    #[inline]
+    pub fn write(&self) {
         if let Outcome::Appended {
             position, appends, ..
         } = &*self.0
@@ -158,8 +167,6 @@ impl Receipt {
         {
             appends.write();
         }
-        self.wait_at_most(None)
-            .map(|position| position.expect("a wait without a timeout returns a value"))
     }
 
     /// Like [`Receipt::wait`], but returns `Ok(None)` after `timeout`. The call can be repeated.

@@ -230,7 +230,10 @@ fn a_topic_uses_the_tail_until_it_pauses_for_a_second() {
         it.driver.run_for(800 * MS);
         let lone = it.producer.send("a").unwrap();
         let position = it.driver.run_until(lone).unwrap();
-        assert_eq!((it.received(), it.fallbacks()), (vec![position], (None, None)));
+        assert_eq!(
+            (it.received(), it.fallbacks()),
+            (vec![position], (None, None))
+        );
     }
     it.driver.run_for(1_300 * MS);
     let idle = (Some(SendFallback::Durability), Some(ReceiveFallback::Sends));

@@ -310,6 +310,7 @@ impl Backend {
         if let Some(disk) = self.local() {
             disk.remove_leftovers();
         }
+        self.world().inspect(|it| it.remove_spools());
     }
 
     pub(crate) fn kv(&self) -> Option<&Kv> {

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use pelton_broker::fake::{Disk, Fault, Meta, Rng, SimulatedTail};
+use pelton_broker::fake::{Disk, Fault, Meta, Rng, SimulatedSpools, SimulatedTail};
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
 use pelton_sys::{Clock, Kv, ManualClock};
@@ -74,6 +74,8 @@ struct ShardDevice {
     /// The shard runs no turn before this time.
     stalled_until_ns: u64,
     tail: Option<SimulatedTail>,
+    /// They have their own random numbers, so that they change no run in which nobody writes to them.
+    spools: Option<(SimulatedSpools, Rng)>,
 }
 
 impl World {
@@ -156,7 +158,18 @@ impl World {
     pub fn fault(&self, shard: usize, fault: Fault) {
         let mut inner = self.inner.borrow_mut();
         let random = inner.rng.draw();
-        inner.devices[shard].disk.fault(fault, random);
+        let device = &mut inner.devices[shard];
+        device.disk.fault(fault, random);
+        if let (Fault::Write, Some((spools, _))) = (fault, &mut device.spools) {
+            spools.fail_next_write();
+        }
+    }
+
+    /// Removes the shard's spools, as a clean shutdown does.
+    pub(crate) fn remove_spools(&self) {
+        if let Some(mut inner) = self.current() {
+            inner.devices[self.shard].spools = None;
+        }
     }
 
     /// Fails the next metadata write of a shard.
@@ -203,6 +216,9 @@ impl World {
             device.disk.crash(power, &mut inner.rng);
             if let Some(tail) = device.tail.as_mut().filter(|_| power) {
                 tail.cut_power();
+            }
+            if let Some((spools, rng)) = device.spools.as_mut().filter(|_| power) {
+                spools.cut_power(rng);
             }
         }
         inner.meta.crash(&mut inner.rng);
@@ -263,17 +279,26 @@ impl World {
         self.inner.borrow().meta.records()
     }
 
-    /// Recovers the shard's log, with the entries that the last engine has left in its tail file.
+    /// Recovers the shard's log, with the entries that the last engine has left in its tail file and its spools.
     pub(crate) fn recover(&self, options: LogOptions) -> Result<Recovered, OpenError> {
         let inner = &mut *self.inner.borrow_mut();
-        let ShardDevice { disk, tail, .. } = &mut inner.devices[self.shard];
+        let ShardDevice {
+            disk, tail, spools, ..
+        } = &mut inner.devices[self.shard];
         let mut recovered = recover_log(disk, &options)?;
         let mapped =
             "the last engine's tail is still mapped: drop its handles and deliveries first";
-        if let Some(file) = tail.take().map(|it| it.read(&mut inner.rng))
-            && let file = file.ok_or_else(|| OpenError::Options(mapped.to_owned()))?
-            && recovered.log.load_tail(&file).entries > 0
-        {
+        let mut entries = 0;
+        if let Some(file) = tail.take().map(|it| it.read(&mut inner.rng)) {
+            let file = file.ok_or_else(|| OpenError::Options(mapped.to_owned()))?;
+            entries += recovered.log.load_tail(&file).entries;
+        }
+        if let Some((files, mut rng)) = spools.take() {
+            let loaded = recovered.log.load_spools(&files.read(&mut rng));
+            debug_assert_eq!(loaded.damaged, 0, "no fault damages a synced frame");
+            entries += loaded.entries;
+        }
+        if entries > 0 {
             // A real engine would keep the file and start, but a simulated one has no file to keep.
             let cause = match recovered.log.replay_tail(&mut |op| disk.execute(op)) {
                 Ok(true) => None,
@@ -291,6 +316,8 @@ impl World {
             let _ = recovered.log.prepare_files(&mut |op| disk.execute(op));
         }
         *tail = (inner.maps_tails).then(|| SimulatedTail::map(&mut recovered.log));
+        let files = SimulatedSpools::enable(&mut recovered.log);
+        *spools = Some((files, Rng(!inner.rng.0)));
         Ok(recovered)
     }
 
@@ -329,6 +356,9 @@ impl World {
             return;
         };
         inner.advance(TURN_NS);
+        if let Some((spools, rng)) = &mut inner.devices[self.shard].spools {
+            spools.run(rng);
+        }
         while let Some(due_ns) = inner.next_due_ns(self.shard)
             && due_ns <= inner.now.mono_ns
         {

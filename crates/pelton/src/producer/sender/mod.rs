@@ -174,9 +174,14 @@ impl Sender {
                 topic: self.0.topic.clone(),
             });
         }
-        Ok(self
-            .send_with(message.as_message(), Queue::append_and_write)?
-            .wait()?)
+        Ok(self.send_and_write(message)?.wait()?)
+    }
+
+    /// The part of [`Sender::store`] that does not wait for the receipt, for simulations.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn send_and_write(&self, message: impl AsMessage) -> Result<Receipt, SendError> {
+        self.send_with(message.as_message(), Queue::append_and_write)
     }
 
     /// Like [`Sender::store`], but waits asynchronously, on any executor.

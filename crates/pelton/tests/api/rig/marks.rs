@@ -61,6 +61,7 @@ const SAMPLED: &[(&str, Evidence)] = &[
     ("in: tail with a watermark", |it| {
         it.has_stored() && it.has_tail && it.topic.durability == Synced
     }),
+    ("in: spool", |it| it.has(Counter::EntriesSpooled)),
     ("in: atomic write", |it| it.has(Counter::Writes)),
     ("in: letter", |it| it.stats.dead_lettered_messages > 0),
     ("out: pass to a ring", |it| {

@@ -56,6 +56,8 @@ pub(super) struct Run<'r, 'w> {
     pub(super) reported: BTreeMap<(usize, u64), usize>,
     /// Most steps concern the same subscription as the one before, so that they meet.
     focus: usize,
+    /// Whether the program writes the entries that it sends.
+    pub(super) is_storing: bool,
     /// Whether a job has killed the process, so that the engine must get no more turns.
     pub(super) is_killed: bool,
     pub(super) process: Process<'w>,
@@ -97,6 +99,7 @@ impl<'r, 'w> Run<'r, 'w> {
             reports: mpsc::channel(),
             reported: BTreeMap::new(),
             focus: 0,
+            is_storing: false,
             is_killed: false,
             process,
         };

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub(super) enum Step {
     /// Sends so many entries.
     Send(usize),
+    /// Sends so many entries one at a time, and writes each itself if it can, as `store`, a wait and a flush do.
+    Store(usize),
     /// Sends a message with an id, and does not wait for its outcome even in an exact plan.
     SendUnawaited,
     /// Sends enough small messages to fill a topic's memory, or its room for ids.

@@ -14,6 +14,7 @@ use crate::rig::step::{Ending, Fate, Form, Settle, Step};
 const STEPS: &[(usize, Step)] = &[
     (80, Step::Send(1)),
     (8, Step::Send(10)),
+    (11, Step::Store(8)),
     (4, Step::Flood),
     (1, Step::Compete),
     (12, Step::FollowUp),

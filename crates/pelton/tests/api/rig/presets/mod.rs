@@ -11,5 +11,6 @@ mod late_acks_random;
 mod moves_random;
 mod pools_random;
 mod rejects_random;
+mod spools_random;
 mod stages_random;
 mod streams_random;

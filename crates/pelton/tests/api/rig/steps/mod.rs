@@ -36,6 +36,7 @@ impl Run<'_, '_> {
                 (0..count)
                     .for_each(|_| _ = self.send(topic, world.weighted(plan.forms), plan.is_exact));
             }
+            Step::Store(count) => self.store(count)?,
             Step::SendUnawaited => {
                 _ = self.send(self.pick_topic(|_, it| it.producers > 0)?, Form::Id, false)?
             }

@@ -231,6 +231,21 @@ impl Run<'_, '_> {
         Some(is_at_once)
     }
 
+    pub(super) fn store(&mut self, count: usize) -> Option<()> {
+        let (world, plan) = (self.world, self.plan);
+        let topic = self.pick_topic(|_, it| it.producers > 0 && it.durability.is_stored())?;
+        for _ in 0..count {
+            // A wait or a flush also writes the earlier sends.
+            self.is_storing = !world.one_in(8);
+            let is_at_once = self.send(topic, world.weighted(plan.forms), plan.is_exact);
+            // A quota can hold the entry for any time, so this waits only as long as a commit takes.
+            if std::mem::take(&mut self.is_storing) && is_at_once == Some(false) {
+                self.run_for(ms(3));
+            }
+        }
+        Some(())
+    }
+
     pub(super) fn follow_up(&mut self) -> Option<()> {
         let sub = self.pick_sub(|it| it.style == Style::Workers)?;
         let (topic, plan) = (self.plan.subs[sub].topic, self.plan.topic_of(sub));
@@ -335,6 +350,9 @@ impl Run<'_, '_> {
         let sequence = entry.sequence.or(outlet.sequences.and_then(|it| it.1));
         let now = self.judge.now();
         let sent = match &outlet.handle {
+            Handle::Sender(sender) if self.is_storing && serial % 3 == 1 => entry
+                .with_messages(serial, sequence, now, |it| sender.send_and_write(it[0]))
+                .map_err(Some),
             // A first send can find its queue unopened, which a resend must not.
             Handle::Sender(sender) if serial.is_multiple_of(3) && entry.id.is_none() => {
                 let (sender, entry) = (sender.clone(), entry.clone());
@@ -348,6 +366,14 @@ impl Run<'_, '_> {
         };
         match sent {
             Ok(_) if outlet.is_refusing => panic!("entry {serial} is accepted after a refusal"),
+            // A wait writes only on a thread that may block.
+            Ok(receipt) if self.is_storing => {
+                let write = move || {
+                    receipt.write();
+                    receipt
+                };
+                outlet.waiting.push_back((serial, on_second_thread(write)));
+            }
             Ok(receipt) => outlet.waiting.push_back((serial, receipt)),
             Err(error) => {
                 let outcome = match error {

@@ -18,6 +18,8 @@ mod stamps;
 #[cfg(loom)]
 mod block_models;
 #[cfg(loom)]
+mod claim_models;
+#[cfg(loom)]
 mod id_mark_models;
 #[cfg(loom)]
 mod idle_models;

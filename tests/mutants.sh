@@ -38,6 +38,7 @@ choose_tests() { # NAME
   evidence='^(seed [0-9]+|PELTON_SIM_SEED: )' lane=others
   case $1 in
     mapped-*) target=(-p pelton-storage --lib) filters=(tests::mapped_tail) evidence+='|^test .* FAILED$' ;;
+    spools-*) target=(-p pelton-storage --lib) filters=(tests::spools) evidence='^test .* FAILED$' ;;
     extension-*) target=(-p pelton-storage --lib) filters=(tests::extensions) evidence='^test .* FAILED$' ;;
     stored-*) target=(-p pelton-storage --lib) filters=(tests::ids_and_attempts) ;;
     atomic-log-*) target=(-p pelton-storage --lib) filters=(atomic_cuts) ;;

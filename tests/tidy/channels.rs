@@ -13,13 +13,17 @@ const ENGINE: [&str; 10] = [
 ];
 
 /// Files or folders, and the only threads that read their channels.
-const ALLOWED: [(&str, &str); 16] = [
+const ALLOWED: [(&str, &str); 17] = [
     ("server/src/admin/node.rs", "the runtime of the admin API"),
     ("server/src/server/node.rs", "the runtime of the admin API"),
     ("server/src/pulsar/frontend/relay.rs", "the relay's thread"),
     ("server/src/member.rs", "the cluster's own runtime"),
     ("sys/src/disk/committer.rs", "the commit thread"),
     ("sys/src/disk/pool.rs", "the I/O threads"),
+    (
+        "storage/src/fake/spools.rs",
+        "the one thread of a simulation",
+    ),
     ("storage/src/fake/tail.rs", "the one thread of a simulation"),
     (
         "shard/src/lifecycle/spawn.rs",

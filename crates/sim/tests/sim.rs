@@ -127,6 +127,7 @@ mod tests {
         assert!(totals.leased > 0 && totals.revocations > 0 && totals.duplicates > 0);
         assert!(totals.unknown > 0 && totals.replayed > 0 && totals.recovered > 0);
         assert!(totals.spooled > 0 && totals.replayed_frames > 0 && totals.left_to_paused > 0);
+        assert!(totals.late_frames > 0 && totals.spool_faults > 0 && totals.torn_frames > 0);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::{World, small};
 use crate::fake::{Disk, Fault, Rng, SimulatedSpools};
 use crate::{
-    Appender, Credit, Durability, Opening, Options, PAGE_BYTES, PlainEntry, Replayed, SPOOL_BYTES,
-    SharedTail, SpoolContents, TopicKey, TopicSlot,
+    AckDelta, Appender, Credit, Durability, Opening, Options, PAGE_BYTES, PlainEntry, Replayed,
+    SPOOL_BYTES, SharedTail, SpoolContents, SubKey, TopicKey, TopicSlot,
 };
 
 const BOTH: [Durability; 2] = [Durability::Written, Durability::Synced];
@@ -15,6 +15,7 @@ const SYNCED_FRAMES: u64 = (SPOOL_BYTES / PAGE_BYTES) as u64;
 fn options() -> Options {
     Options {
         segment_bytes: 512 << 10,
+        log_bytes: 1 << 20,
         tail_bytes: 1 << 20,
         ..small()
     }
@@ -117,15 +118,27 @@ impl Run {
     }
 }
 
-/// Trims all entries of a topic, and passes those of another through the log until it has no trace of them.
-fn free_entries(world: &mut World, slot: TopicSlot) {
+/// Passes entries of another topic through some segments, which frees the unused ones and writes checkpoints.
+fn roll(world: &mut World) {
     world.run_until_idle();
-    world.log.trim(slot, world.log.end(slot));
-    let other = world.topic(2);
+    let other = world.topic(world.now_ns);
     for end in 1..80 {
         world.publish(other, &[0; 40_000]);
         world.log.trim(other, end);
     }
+}
+
+/// Acks all entries of a topic but the first, and frees them. Unlike a trim, that leaves no record of how far they went.
+fn free_entries(world: &mut World, slot: TopicSlot) {
+    world.run_until_idle();
+    let log = &mut world.log;
+    let first = log.position(slot, log.first(slot)).unwrap();
+    let last = log.position(slot, log.end(slot) - 1).unwrap();
+    log.open_sub(slot, SubKey(1), None);
+    let acked = [(first.nth(1), last.entry - first.entry)];
+    log.ack_record(slot, SubKey(1), AckDelta::Ranges(&acked));
+    roll(world);
+    roll(world);
 }
 
 /// Returns what a replay has loaded, and the numbers of the entries that the topic then has.
@@ -186,12 +199,13 @@ fn a_half_is_overwritten_only_after_its_fold_is_synced() {
 fn old_frames_bring_back_no_entry_whose_segment_is_freed() {
     for (durability, new) in BOTH.into_iter().flat_map(|it| [(it, 0), (it, 3)]) {
         let mut run = Run::spooling(durability);
+        roll(&mut run.world);
         assert!((0..10).all(|_| run.store()));
         run.begin_fold();
         free_entries(&mut run.world, run.slot);
         assert!((0..new).all(|_| run.store()));
         let (disk, spools) = run.crash(false, &mut Rng(0));
-        let expected = (intact(new), Vec::from_iter(11..11 + new));
+        let expected = (intact(new), Vec::from_iter((0..1).chain(11..11 + new)));
         assert_eq!(replay(disk, &spools), expected);
     }
 }
@@ -217,6 +231,7 @@ fn kept_spools_are_replayed_once_after_further_crashes() {
     for seed in 0..12 {
         let (rng, durability) = (&mut Rng(seed), BOTH[seed as usize % 2]);
         let mut run = Run::spooling(durability);
+        roll(&mut run.world);
         assert!((0..5).all(|_| run.store()));
         run.begin_fold();
         free_entries(&mut run.world, run.slot);
@@ -230,7 +245,9 @@ fn kept_spools_are_replayed_once_after_further_crashes() {
             assert_eq!((loaded.damaged, loaded.discarded), (0, 0));
             let slot = world.log.open_topic(TopicKey(1), durability);
             world.log.append_missing(slot);
-            assert_eq!(world.log.ready_end(slot) - world.log.first(slot), 5);
+            world.log.forget_unopened();
+            let last = world.log.position(slot, world.log.ready_end(slot) - 1);
+            assert_eq!(last.map(|it| it.entry), Some(10));
             (0..rng.below(3)).for_each(|_| world.turn());
             if is_last && is_consumed {
                 world.disk.fault(Fault::Room, 0);
@@ -241,8 +258,8 @@ fn kept_spools_are_replayed_once_after_further_crashes() {
         }
         disk.fault(Fault::Room, 0);
         let (loaded, numbers) = replay(disk, &spools);
-        let expected = Vec::from_iter((6..11).filter(|_| !is_consumed));
+        let expected = Vec::from_iter((0..1).chain((6..11).filter(|_| !is_consumed)));
         let found = (loaded.damaged, loaded.discarded, numbers);
-        assert_eq!(found, (0, 0, expected), "seed {seed}");
+        assert_eq!(found, (0, 0, expected), "seed {seed}: {loaded:?}");
     }
 }

@@ -79,6 +79,7 @@ struct World {
     dice: Rng,
     /// How many of eight senders do.
     writing_eighths: u64,
+    pauses_next_write: bool,
     /// Few slots make it likely that a subscription has one consumer, and that a step picks it.
     consumers: Vec<Option<Consumer>>,
     /// Whether the last entry was appended directly.
@@ -119,6 +120,7 @@ impl World {
             writes: Vec::new(),
             writing_eighths: [0, 2, 6, 8, 8][dice.index(5)] * u64::from(store.has_watermark()),
             dice,
+            pauses_next_write: false,
             consumers: (0..consumers).map(|_| None).collect(),
             was_direct: false,
             reserve_bytes: 0,
@@ -243,7 +245,7 @@ impl World {
                 Ok(())
             }
             Step::LastPosition { .. } | Step::FlushAcks { .. } => self.check_stats(),
-            Step::OpenProducer { topic } if self.writing_eighths > 0 => self.store_calmly(topic, 6),
+            Step::OpenProducer { topic } if self.writing_eighths > 0 => self.pause_sender(topic),
             Step::RunUntilIdle { .. } | Step::OpenTopic { .. } | Step::OpenProducer { .. } => {
                 self.run_until_idle()
             }

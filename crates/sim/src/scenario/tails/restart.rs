@@ -17,7 +17,15 @@ impl World {
         if end == End::Stop {
             self.shut_down()?;
         } else if let Some(ns) = self.store.acks_stored_ns().filter(|_| rng.one_in(4)) {
+            // The shard learns of acks beside spools only at its next fold.
+            self.store_calmly(0, if self.writing_eighths > 0 { 4 } else { 0 })?;
+            for at in 0..self.consumers.len() {
+                self.receive_all(at)?;
+                self.count_acks(at, usize::MAX)?;
+            }
             self.pass(ns)?;
+        } else if self.writing_eighths > 0 && rng.one_in(2) {
+            self.pause_sender(rng.byte())?;
         }
         self.end_process(end)?;
         self.machine.crash(end == End::PowerCut, rng);

@@ -93,6 +93,38 @@ impl World {
         self.run_until_idle()
     }
 
+    /// Pauses a sender in its write for long, on a topic that has been quiet. Others may send meanwhile.
+    pub(super) fn pause_sender(&mut self, who: u8) -> Check {
+        let at = usize::from(who) % PRODUCERS;
+        self.store_calmly(who, 2)?;
+        if self.dice.one_in(4) {
+            self.pass(250_000_000)?;
+        }
+        if self.dice.below(3) > 0 {
+            let earlier = (at + self.dice.index(2)) % PRODUCERS;
+            self.append(earlier, self.draft(earlier, who, 40), None)?;
+            self.wake_readers(earlier);
+        }
+        self.pauses_next_write = true;
+        if self.dice.one_in(3) {
+            self.write_and_wait(at)?;
+        } else {
+            self.append_and_write(at, self.draft(at, who, 41), None)?;
+        }
+        match self.dice.below(4) {
+            0 => Ok(()),
+            1 => self.pass(150_000_000),
+            _ => {
+                let other = (at + 1) % PRODUCERS;
+                if self.dice.one_in(2) {
+                    self.run_until_idle()?;
+                }
+                self.append(other, self.draft(other, who, 42), None)?;
+                self.run_until_idle()
+            }
+        }
+    }
+
     /// Filling spools takes long, so a run does it only until one has gone round.
     pub(super) fn may_fill_spools(&self) -> bool {
         self.writing_eighths > 2 && self.totals.halves_reused == 0 && !self.model.is_terminated
@@ -146,7 +178,8 @@ impl World {
         };
         let other_thread = || Appender::new(Arc::clone(&tail));
         let appender = is_held.then(|| std::mem::replace(&mut producer.appender, other_thread()));
-        let steps = match self.dice.one_in(4) {
+        let is_slow = std::mem::take(&mut self.pauses_next_write) || self.dice.one_in(16);
+        let steps = match is_slow || self.dice.one_in(4) {
             true => self.dice.below(6),
             false => u64::MAX,
         };
@@ -158,7 +191,7 @@ impl World {
             appender,
             stage: Stage::Appended,
             began_ns: self.now.mono_ns,
-            is_slow: self.dice.one_in(4),
+            is_slow,
         });
         self.resume_write(self.writes.len() - 1, steps)?;
         Ok(true)

@@ -483,6 +483,7 @@ impl Run {
     }
 
     /// Returns the unacked messages of the entry in a slot of the block.
+    #[inline]
     pub fn messages_at(&self, slot: u32) -> u32 {
         match self.still {
             Some(_) => self.messages,

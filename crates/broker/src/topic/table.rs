@@ -219,18 +219,17 @@ impl Topics {
     }
 
     /// Closes the shared tails, which frees their spare blocks. One that lives within its reserve stays open, and
-    /// so does one with a stream whose topic holds less than `stream_bytes`.
+    /// so does one with a stream if it `spares_streams`.
     pub(super) fn close_tails(
         &mut self,
-        stream_bytes: u64,
+        spares_streams: bool,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
         for id in Vec::from_iter(cx.scheduler.tails.open.iter().copied()) {
-            let slot = self[id].info.slot;
-            let keeps_up = cx.log.memory_bytes_of(slot) < stream_bytes
-                && cx.log.tail_size(slot, cx.now.mono_ns) == TailSize::Grown;
-            if !keeps_up && !self[id].is_within_reserve(subs, &cx.log) {
+            let is_spared = spares_streams
+                && cx.log.tail_size(self[id].info.slot, cx.now.mono_ns) == TailSize::Grown;
+            if !is_spared && !self[id].is_within_reserve(subs, &cx.log) {
                 self[id].close_tail_for(SendFallback::Memory, subs, cx);
             }
         }

@@ -1,5 +1,8 @@
 //! The report of whether messages bypass the shard, compared with what sends and receives do.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pelton::Durability::{Memory, Synced};
@@ -99,6 +102,34 @@ fn a_stream_stays_fast_beside_a_topic_that_waits_for_memory() {
     let direct = Vec::from_iter((0..100).map(|_| burst()));
     assert_eq!(direct[50..], [100; 50], "{direct:?}");
     assert!(last.try_get().is_none());
+}
+
+#[test]
+fn a_stream_at_the_memory_limit_resumes_once_its_handler_has_made_ample_room() {
+    let mut fixture = Fixture::open(Engine::simulated(1).memory_backlog_bytes(16 << 20), Memory);
+    drop(fixture.join(Exclusive, |it| it));
+    for _ in 0..400 {
+        while fixture.producer.try_send(&[0; 1_000][..]).is_ok() {}
+        fixture.driver.run_once();
+    }
+    let handled = Arc::new(AtomicU64::new(0));
+    let count = Arc::clone(&handled);
+    let handler = fixture.topic.subscribe("s").begin_handler(move |_| {
+        count.fetch_add(1, Relaxed);
+        Verdict::Ack
+    });
+    let _guard = fixture.driver.run_until(handler).unwrap();
+    // The entries that were handled during each pause of the sends.
+    let (mut pauses, mut handled_at_send) = (Vec::new(), 0);
+    while handled.load(Relaxed) < 20_000 {
+        while fixture.producer.try_send(&[0; 1_000][..]).is_ok() {
+            let now = handled.load(Relaxed);
+            pauses.push(now - std::mem::replace(&mut handled_at_send, now));
+        }
+        fixture.driver.run_once();
+    }
+    let longest = pauses.iter().max().unwrap();
+    assert!((1_000..4_000).contains(longest), "{longest}");
 }
 
 #[test]

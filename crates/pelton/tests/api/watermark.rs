@@ -44,7 +44,10 @@ impl Stream {
     }
 
     fn of_kind(durability: Durability, kind: SubscriptionKind) -> Stream {
-        let world = Engine::simulated(1);
+        Stream::in_world(Engine::simulated(1), durability, kind)
+    }
+
+    fn in_world(world: Simulation, durability: Durability, kind: SubscriptionKind) -> Stream {
         let (engine, mut driver) = world.open_with_shards(2).unwrap();
         let topic = engine.topic("t").durability(durability).begin();
         let topic = driver.run_until(topic).unwrap();
@@ -131,6 +134,21 @@ fn an_appended_entry_has_no_receipt_and_no_delivery_before_its_write() {
         assert_eq!((it.received(), wakes.take()), (vec![position], 1));
         assert_eq!(it.fallbacks(), (None, None));
     }
+}
+
+#[test]
+fn a_sender_that_a_commit_has_woken_joins_the_next_one() {
+    let world = Engine::simulated(1).lingering(true);
+    let mut it = Stream::in_world(world, Synced, SubscriptionKind::Exclusive);
+    it.driver.run_for(200 * MS);
+    let first = it.producer.send("a").unwrap();
+    it.driver.run_once();
+    let second = it.producer.send("b").unwrap();
+    it.driver.run_until(first).unwrap();
+    let again = it.producer.send("a").unwrap();
+    assert!(second.try_get().is_none());
+    it.driver.run_until(second).unwrap();
+    assert!(again.try_get().is_some());
 }
 
 #[test]

@@ -1,10 +1,16 @@
 //! Keeps a topic's [line](super::turns) and its producers' flags in step.
 
+use pelton_storage::TopicSlot;
+
 use super::producer::Producer;
 use super::turns::Room;
 use crate::api::Publish;
 use crate::context::Ctx;
 use crate::topic::Topic;
+use crate::topic::shares::has_long_backlog;
+
+/// The longest that a send waits for [ample room](lets_backlog_drain), counted from when it found none.
+const DRAIN_NS_MAX: u64 = 10_000_000;
 
 impl Topic {
     /// Returns what sends wait for, and since when in monotonic nanoseconds.
@@ -23,7 +29,8 @@ impl Topic {
         cx.scheduler.full_topics.insert(self.info.id);
     }
 
-    /// Returns what earlier producers wait for, if this one has to wait behind them.
+    /// Returns what earlier producers wait for, if this one has to wait behind them. The first in line
+    /// waits too while its [backlog drains](lets_backlog_drain).
     #[inline(always)]
     pub(in crate::topic) fn wait_for_turn(
         &mut self,
@@ -31,7 +38,10 @@ impl Topic {
         entry: &Publish<'_>,
         cx: &Ctx,
     ) -> Option<Room> {
-        let room = self.gate.turns.as_ref()?.is_behind(producer.id())?;
+        let turns = self.gate.turns.as_ref()?;
+        let drains =
+            || lets_backlog_drain(turns.shortage()?, self.info.slot, cx).then_some(Room::Memory);
+        let room = turns.is_behind(producer.id()).or_else(drains)?;
         let may_pass = match room {
             // The first in line may be waiting for the job that has sent this follow-up.
             _ if producer.passes_quota(entry) => true,
@@ -64,4 +74,18 @@ impl Topic {
             self.update_gate();
         }
     }
+}
+
+/// Returns whether a topic that has run out of memory should wait for more than its next entry needs. It does so
+/// only briefly, and while the shard is busy.
+///
+/// A stream that took each buffer as it is freed would never have room for a shared tail. The shard would append its
+/// entries and wake its producer in every turn, and the stages that drain it would lose their tails too.
+fn lets_backlog_drain((room, since_ns): (Room, u64), slot: TopicSlot, cx: &Ctx) -> bool {
+    let limit = cx.log.backlog_max();
+    room == Room::Memory
+        && !cx.scheduler.is_idle()
+        && cx.now.mono_ns < since_ns.saturating_add(DRAIN_NS_MAX)
+        && has_long_backlog(slot, &cx.log)
+        && cx.log.backlog_memory().0 + limit.reserve() >= limit.open()
 }

@@ -16,7 +16,7 @@ mod lossy;
 mod views;
 
 use pelton_metrics::Warning;
-use pelton_storage::{BacklogLimit, Log, NewEntry};
+use pelton_storage::{BacklogLimit, Log, NewEntry, TopicSlot};
 
 use self::lossy::LossyBacklog;
 use super::{Room, Topic, Topics};
@@ -124,6 +124,11 @@ impl Census {
     }
 }
 
+/// Returns whether a topic holds about as much as the reserve would ever let it have, or more.
+pub(super) fn has_long_backlog(slot: TopicSlot, log: &Log) -> bool {
+    log.memory_bytes_of(slot) > log.backlog_max().reserve() / 8
+}
+
 impl Topics {
     /// Frees what memory it can for an entry of the memory topic `id`, and decides what becomes of that.
     ///
@@ -155,14 +160,8 @@ impl Topics {
             |cx: &Ctx| !cx.scheduler.share_holders.is_empty() || origin.is_follow_up();
         // A topic with a long backlog waits for its own acks. The spare blocks of the streams beside it would gain
         // it little, and one of those may be the stage that drains it.
-        let reserve = cx.log.backlog_max().reserve();
-        let is_long = cx.log.memory_bytes_of(self[id].info.slot) > reserve;
-        let stream_bytes = if is_long && !needs_census(cx) {
-            reserve / 4
-        } else {
-            0
-        };
-        self.close_tails(stream_bytes, subs, cx);
+        let spares_streams = has_long_backlog(self[id].info.slot, &cx.log) && !needs_census(cx);
+        self.close_tails(spares_streams, subs, cx);
         self.reclaim_memory(subs, cx);
         self.request_sweeps(id, subs, cx);
         let has_share = |topic: &Topic| topic.has_share(subs);

@@ -78,6 +78,7 @@ impl<'a> Entry<'a> {
 
     /// Returns the number of messages that the entry was published with.
     #[must_use]
+    #[inline]
     pub fn batch_messages(&self) -> u32 {
         self.batch_messages
     }

@@ -74,7 +74,13 @@ const fn store(threads: usize) -> Load {
 const LOADS: [(&str, Load); 5] = [
     ("paced", PACED),
     ("stream", STREAM),
-    ("paced_store", Load { stores: true, ..PACED }),
+    (
+        "paced_store",
+        Load {
+            stores: true,
+            ..PACED
+        },
+    ),
     ("store_1", store(1)),
     ("store_16", store(16)),
 ];

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use pelton::threading::Clock;
-use pelton::{Engine, InitialPosition, Topic};
+use pelton::{Durability, Engine, InitialPosition, Topic, Verdict};
 use pelton_control::Client;
 use pelton_control::protocol::Request;
 use pelton_control::report::overview::Overview;
@@ -17,6 +17,9 @@ use super::spinning::BYTES;
 /// The topic that a replay reads, and that gives a backup something to copy.
 const HISTORY: &str = "history";
 
+/// How long a handler of another topic keeps the shard from its work.
+const HOLD: Duration = Duration::from_millis(300);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disturbance {
     Scrape,
@@ -24,6 +27,7 @@ pub(super) enum Disturbance {
     Replay,
     Backup,
     Top,
+    Hold,
 }
 
 impl Disturbance {
@@ -39,6 +43,7 @@ impl Disturbance {
             Disturbance::Replay => ("replay", None),
             Disturbance::Backup => ("backup", None),
             Disturbance::Top => ("update", Some(Duration::from_secs(1))),
+            Disturbance::Hold => ("hold", Some(Duration::from_secs(1))),
         }
     }
 }
@@ -145,6 +150,21 @@ impl Disturber<'_> {
             Disturbance::Top => {
                 let json = self.control.call(&Request::top(""))?;
                 serde_json::from_str::<Overview>(&json)?;
+            }
+            Disturbance::Hold => {
+                let slow = self
+                    .engine
+                    .topic("slow")
+                    .durability(Durability::Memory)
+                    .open()?;
+                let (finish, finished) = bounded(1);
+                let _handler = slow.subscribe("s").handler(move |_| {
+                    std::thread::sleep(HOLD);
+                    _ = finish.send(());
+                    Verdict::Ack
+                })?;
+                slow.sender().open()?.send("hold")?;
+                finished.recv()?;
             }
         }
         Ok(())

@@ -73,6 +73,7 @@ const CHANGES: &[(&str, Change)] = &[
     ("spinning", Change::Receive(Receive::Spinning)),
     ("for_each", Change::Receive(Receive::Batches)),
     ("bursts", Change::Bursts),
+    ("hold", Change::Disturb(Disturbance::Hold)),
     ("scrape", Change::Disturb(Disturbance::Scrape)),
     ("clients", Change::Disturb(Disturbance::Clients)),
     ("replay", Change::Disturb(Disturbance::Replay)),

@@ -18,8 +18,7 @@
 //! | `read` | read planning, verification and retries |
 //! | `topic` | each topic's index, ledgers, cursors and deduplication state |
 //! | `segment` | the life cycle of segments and packs; the full-disk state |
-//! | `shared_tail` | what producers and leased consumers share with the log |
-//! | `spool` | the files to which waiting senders write their own entries |
+//! | `shared_tail` | what producers and leased consumers share with the log, including the spools |
 //! | `cache` | entry buffers, eviction and memory limits |
 //! | `format` | byte layouts |
 //!
@@ -57,7 +56,6 @@ mod salvage;
 mod segment;
 mod shared_body;
 mod shared_tail;
-mod spool;
 mod stats;
 mod store;
 mod topic;
@@ -84,6 +82,7 @@ pub use format::gate::FormatGate;
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::spool::{SPOOL_BYTES, SpoolContents};
 pub use format::tail::TailFile;
+pub use log::invariants::Invariants;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::salvaged::FoundTopic;
@@ -103,11 +102,11 @@ pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_t
 pub use segment::margin::MarginLoan;
 pub use segment::table::INDEX_RECORD_BYTES;
 pub use shared_body::{BodyPool, SharedBody};
+pub use shared_tail::spool::{Frame, SpoolFile, SpoolOrder, SpoolSource, Spooler};
 pub use shared_tail::{
     Appender, AtCursor, LEASES_MAX, LeaseReader, PoolLease, PoolReader, ReadLease,
     SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
 };
-pub use spool::{Frame, SpoolFile, SpoolOrder, SpoolSource, Spooler};
 pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};

@@ -18,7 +18,7 @@ use crate::segment::allocator::Allocator;
 use crate::segment::margin::{Allowance, Margin, MarginLoan};
 use crate::segment::size::block_bytes_max;
 use crate::segment::table::Segments;
-use crate::spool::{Folds, SpoolSource};
+use crate::shared_tail::spool::{Folds, SpoolSource};
 use crate::stats::LogStats;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;

@@ -5,6 +5,8 @@
 
 use super::Broker;
 use crate::api::{Effect, Outcome};
+use crate::context::Ctx;
+use crate::subscription::Subscriptions;
 
 /// The most subscriptions that a turn checks.
 const SUBS_PER_TURN: u32 = 8;
@@ -18,21 +20,23 @@ pub(super) struct Rotation {
     debt: u64,
 }
 
-impl Broker {
-    pub(super) fn assert_invariants(&mut self) {
-        let (rotation, places) = (&mut self.rotation, self.subs.capacity());
-        rotation.debt = rotation.debt.saturating_sub(STEPS_PER_TURN);
+impl Rotation {
+    pub(super) fn assert_next(&mut self, subs: &mut Subscriptions, cx: &Ctx) {
+        let places = subs.capacity();
+        self.debt = self.debt.saturating_sub(STEPS_PER_TURN);
         for _ in 0..places.min(SUBS_PER_TURN) {
-            if rotation.debt >= STEPS_PER_TURN {
+            if self.debt >= STEPS_PER_TURN {
                 break;
             }
-            rotation.next = (rotation.next + 1) % places;
-            if let Some(sub) = self.subs.at(rotation.next) {
-                rotation.debt += sub.assert_invariants(&self.cx);
+            self.next = (self.next + 1) % places;
+            if let Some(sub) = subs.at(self.next) {
+                self.debt += sub.assert_invariants(cx);
             }
         }
     }
+}
 
+impl Broker {
     /// Asserts that the next effect reports no entry as stored too early.
     pub(super) fn assert_receipts(&self) {
         if let Some(Effect::Receipts(receipts)) = self.cx.effects.front()
@@ -41,7 +45,10 @@ impl Broker {
             && let Some(topic) = self.topics.get(id)
         {
             let last = first.nth(u64::from(receipts.count).saturating_sub(1));
-            self.cx.log.assert_stored(topic.info().slot, last);
+            self.cx
+                .log
+                .invariants()
+                .assert_stored(topic.info().slot, last);
         }
     }
 }

@@ -3,7 +3,6 @@
 mod commits;
 mod compaction;
 mod execute;
-mod folds;
 #[cfg(debug_assertions)]
 mod invariants;
 mod memory;
@@ -159,7 +158,7 @@ impl Broker {
                 if let Some(id) = self.producers.topic_at(slot) {
                     self.reconcile_topic(id);
                 }
-                self.fold_if_requested();
+                self.topics.fold_if_requested(&mut self.subs, &mut self.cx);
             }
             Event::Settle { consumer, how } => self.settle(consumer, how),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),

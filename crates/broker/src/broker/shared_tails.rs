@@ -3,7 +3,6 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use pelton_ordered::OrderedSet;
 use pelton_storage::SharedTail;
 
 use super::Broker;
@@ -12,7 +11,6 @@ use crate::api::{
 };
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
-use crate::scheduler::Tails;
 use crate::subscription::Subscriptions;
 use crate::topic::Topic;
 
@@ -71,21 +69,12 @@ impl Broker {
     }
 
     /// Calls `visit` for each topic with an open tail. It may close that tail.
-    fn for_each_open_tail(&mut self, visit: impl FnMut(&mut Broker, TopicId)) {
-        self.for_each_tail(|it| &it.open, visit);
-    }
-
-    /// Like [`Broker::for_each_open_tail`], for those in one of the scheduler's sets.
-    pub(super) fn for_each_tail(
-        &mut self,
-        set: fn(&Tails) -> &OrderedSet<TopicId>,
-        mut visit: impl FnMut(&mut Broker, TopicId),
-    ) {
-        let mut next = set(&self.cx.scheduler.tails).first().copied();
+    fn for_each_open_tail(&mut self, mut visit: impl FnMut(&mut Broker, TopicId)) {
+        let mut next = self.cx.scheduler.tails.open.first().copied();
         while let Some(id) = next {
             visit(self, id);
             let later = (Bound::Excluded(id), Bound::Unbounded);
-            next = set(&self.cx.scheduler.tails).range(later).next().copied();
+            next = self.cx.scheduler.tails.open.range(later).next().copied();
         }
     }
 

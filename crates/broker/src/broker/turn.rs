@@ -129,7 +129,7 @@ impl Broker {
         self.cx.log.flush_turn(self.cx.now.mono_ns);
         self.drain_log();
         #[cfg(debug_assertions)]
-        self.assert_invariants();
+        self.rotation.assert_next(&mut self.subs, &self.cx);
         self.producers.receipts_mut().take_ready()
     }
 
@@ -253,7 +253,20 @@ impl Broker {
             Timer::RetryWrites => self.writes.on_timer(cx),
             Timer::DeferredAcks => self.deferred_acks.collect(&mut self.topics, subs, cx),
             Timer::SweepTails => self.sweep_tails(),
-            Timer::Fold => self.fold_periodically(),
+            Timer::Fold => {
+                let are_acks_due = cx.scheduler.tails.begin_fold(cx.now.mono_ns);
+                self.topics.reconcile_for_fold(subs, cx);
+                self.record_acks();
+                let mut spooling = self.cx.log.spooling();
+                spooling.fold();
+                // The log would count the ack delay from now, and not from when the consumers acked.
+                match are_acks_due {
+                    true => spooling.sync_acks(),
+                    false => {
+                        (self.cx.scheduler).plan_fold(self.cx.now.mono_ns, spooling.ack_delay_ns())
+                    }
+                }
+            }
             Timer::EndBurst(id) => self.reconcile_topic(id),
             Timer::ShrinkTail(id) => self.topics.get_mut(id)?.set_tail_awake(cx),
             Timer::Sweep(id) => self.topics.on_sweep_timer(id, subs, cx),

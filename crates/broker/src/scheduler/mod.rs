@@ -16,7 +16,8 @@ use crate::ids::SubId;
 
 pub(crate) use due_queue::DueQueue;
 pub(crate) use read_line::{Place as ReadPlace, ReadLine};
-pub(crate) use tails::{BACKOFF_MAX, Tails, next_backoff};
+use tails::Tails;
+pub(crate) use tails::{BACKOFF_MAX, next_backoff};
 pub(crate) use timers::{Deadline, Timer, TimerSet, WallTimer};
 
 /// The longest sleep while something waits for a wall-clock time, since a clock step causes no wake-up.
@@ -40,7 +41,7 @@ pub(crate) struct Scheduler {
     pub(crate) awaiting_commit: OrderedSet<SubId>,
     /// Subscriptions with acks to write to the log.
     pub(crate) acked: WorkList<SubId>,
-    /// In-memory topics that were published to in this turn.
+    /// Topics that may have new entries, for which the next dispatch looks.
     pub(crate) published: WorkList<TopicId>,
     pub(crate) to_trim: WorkList<TopicId>,
     pub(crate) to_evict: WorkList<TopicId>,
@@ -108,7 +109,9 @@ impl Scheduler {
     /// Makes sure of a fold within the ack delay, and no later than a sweep would come.
     pub(crate) fn plan_fold(&mut self, now_ns: u64, ack_delay_ns: u64) {
         if !std::mem::replace(&mut self.tails.is_fold_due, true) {
-            (self.timers).insert(Timer::Fold, now_ns + ack_delay_ns.min(SWEEP_NS));
+            let acks_ns =
+                (self.tails.acks_due_ns).get_or_insert(now_ns.saturating_add(ack_delay_ns));
+            (self.timers).insert(Timer::Fold, (*acks_ns).min(now_ns + SWEEP_NS));
         }
     }
 

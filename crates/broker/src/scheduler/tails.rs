@@ -41,7 +41,9 @@ pub(crate) struct Tails {
     /// See [`Options::tail_entries`](crate::Options::tail_entries).
     pub(crate) opening_entries: Option<u8>,
     /// Whether the timer for the next periodic fold is set.
-    pub(crate) is_fold_due: bool,
+    pub(super) is_fold_due: bool,
+    /// When the acks have to be synced that consumers have counted without a notice.
+    pub(super) acks_due_ns: Option<u64>,
     /// Topics that were reconciled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
     /// Topics that are renewed when the log has room for more blocks.
@@ -73,6 +75,12 @@ impl Tails {
         let has_room = self.may_poll && self.polled.len() < POLLED_MAX;
         self.polled.extend(has_room.then_some(id));
         has_room
+    }
+
+    /// Handles the timer of the periodic fold. Returns whether the acks have to be synced with it.
+    pub(crate) fn begin_fold(&mut self, now_ns: u64) -> bool {
+        self.is_fold_due = false;
+        self.acks_due_ns.take_if(|it| *it <= now_ns).is_some()
     }
 
     /// Has every open tail renewed at the end of the turn. One that is queued already is renewed twice.

@@ -23,14 +23,24 @@ struct Census {
 impl Subscription {
     /// Returns the number of entries and consumers that it has examined.
     pub(crate) fn assert_invariants(&self, cx: &Ctx) -> u64 {
-        self.assert_debits(cx);
+        let (mut debited, mut unacked) = (self.stats.debited(), 0);
+        for &port in self.ports() {
+            debited = debited.wrapping_add(cx.consumers[port].account().delivered());
+            unacked += cx.consumers[port].unacked();
+        }
+        assert_eq!(
+            (debited, unacked),
+            (self.stats.delivered().1.0, self.backpressure.unacked()),
+            "the permits and unacked messages of the consumers add up to those of {}",
+            self.info.name
+        );
         let entries = self.cursor.window().end() - self.floor();
         let (held_end, steps) = match entries {
             ..=WINDOW_ENTRIES_MAX => (self.assert_states(cx), entries),
             _ => (0, 0),
         };
         let taken = held_end.max(self.assert_acks_are_taken(cx));
-        cx.log.assert_taken(self.slot(), taken);
+        cx.log.invariants().assert_taken(self.slot(), taken);
         steps + self.ports().len() as u64
     }
 
@@ -48,20 +58,6 @@ impl Subscription {
                 "a delivery is charged to the rate limits"
             );
         }
-    }
-
-    fn assert_debits(&self, cx: &Ctx) {
-        let (mut debited, mut unacked) = (self.stats.debited(), 0);
-        for &port in self.ports() {
-            debited = debited.wrapping_add(cx.consumers[port].account().delivered());
-            unacked += cx.consumers[port].unacked();
-        }
-        assert_eq!(
-            (debited, unacked),
-            (self.stats.delivered().1.0, self.backpressure.unacked()),
-            "the permits and unacked messages of the consumers add up to those of {}",
-            self.info.name
-        );
     }
 
     /// Asserts that each entry is counted by the one part that its state names. Returns the end of the held ones.

@@ -28,8 +28,9 @@
 //! small messages to the disk instead of waking the shard for that. `send`, `try_send`, calls with a
 //! timeout and async calls never do, so only the blocking ones can wait in the kernel for a stalled disk.
 //!
-//! A thread that is preempted or stuck in that write delays no other thread's messages. The shard
-//! stores the thread's own earlier sends in its place, within 0.1 s.
+//! A thread that is preempted or stuck in that write does not delay the sends of other threads. The shard
+//! stores its messages in its place within about a second, which also bounds the delay that others can see
+//! if several such threads are preempted at once.
 //!
 //! ## Preempted threads
 //!

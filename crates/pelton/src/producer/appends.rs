@@ -100,7 +100,7 @@ impl Appends {
             && spooler.may_write(own.clone())
             && let Some(notice) = self.notice.upgrade()
         {
-            // Their appends have notified the shard if it was watching, so it writes them if this fails.
+            // The claim only saves the shard a commit. If it is refused, the shard writes the entries too.
             spooler.claim(own.clone());
             notice.tail.note_wait(own.end);
             if spooler.write(own.end, &notice.tail, None) {

@@ -346,7 +346,7 @@ impl Receipt {
                 appends,
                 seat,
             } => {
-                let end = position.entry + 1;
+                let end = position.nth(1).entry;
                 let register = waker.map(|waker| {
                     move |it: &Watermark| seat.get_or_init(|| it.join()).register_for(waker, end)
                 });

@@ -4,6 +4,7 @@
 //! the directory is what `kill -9` would leave with that message only in a spool.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -210,13 +211,24 @@ fn a_thread_that_is_stuck_in_its_write_delays_no_other() {
     f.assert_received(&mut consumer, 0);
     // It holds the syncs of a spool, but not the commits of a log without `Written` topics.
     let held = HeldSyncs::new(&f.data().join("shard-0/spool-synced-0"));
+    let begun = AtomicUsize::new(0);
     thread::scope(|scope| {
-        let stuck = scope.spawn(|| f.sender.store("stuck").unwrap());
-        let backlog = || f.topic.subscriptions().unwrap()[0].backlog_messages;
-        until("its append", || backlog() == 1);
+        // The first stores of a thread can go through the shard.
+        let stuck = scope.spawn(|| {
+            loop {
+                begun.fetch_add(1, Ordering::SeqCst);
+                let position = f.sender.store("stuck").unwrap();
+                if begun.load(Ordering::SeqCst) == 0 {
+                    break position;
+                }
+            }
+        });
+        until("its write", || held.has_waiter());
+        let mut expected = vec![&b"stuck"[..]; begun.swap(0, Ordering::SeqCst)];
         let stored = f.sender.store("stored").unwrap();
         f.sender.send("sent").unwrap();
-        assert!(receive(&mut consumer, 3) == [&b"stuck"[..], b"stored", b"sent"]);
+        expected.extend([&b"stored"[..], b"sent"]);
+        assert!(receive(&mut consumer, expected.len()) == expected);
         drop(held);
         assert!(stuck.join().unwrap() < stored);
     });
@@ -248,4 +260,33 @@ fn threads_that_store_and_send_together_keep_their_order() {
             }
         });
     }
+}
+
+#[test]
+fn folds_do_not_shorten_a_long_ack_delay() {
+    let root = tempfile::tempdir().unwrap();
+    let builder = Engine::builder(root.path()).ack_flush_max_delay(Duration::from_secs(3_600));
+    let engine = builder.open().unwrap();
+    let topic = engine.topic("t").durability(Durability::Written);
+    let topic = topic.open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let sender = topic.sender().open().unwrap();
+    let count = |counter| engine.stats().unwrap().merged().counters.get(counter);
+    let mut pass_until = |counter, more| {
+        let least = count(counter) + more;
+        until("the counter", || {
+            sender.store("m").unwrap();
+            consumer.recv_message().unwrap().ack();
+            count(counter) >= least
+        });
+    };
+    pass_until(Counter::EntriesSpooled, 1);
+    let (syncs, start) = (count(Counter::DiskSyncs), std::time::Instant::now());
+    // That is the time of ten folds.
+    while start.elapsed() < Duration::from_secs(1) {
+        pass_until(Counter::EntriesSpooled, 1);
+        thread::sleep(Duration::from_millis(20));
+    }
+    // Preparing segments can take a few.
+    assert!(count(Counter::DiskSyncs) < syncs + 5);
 }

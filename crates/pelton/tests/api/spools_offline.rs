@@ -201,14 +201,16 @@ fn a_damaged_frame_of_a_synced_topic_is_reported_by_verify_a_repair_and_an_open(
         if is_repaired {
             let (first, entries) = (f.sent[lost], 1);
             assert_eq!(repair(&dir).lost, [EntryRun { first, entries }]);
+        } else {
+            let error = Engine::builder(&dir).open().unwrap_err().to_string();
+            assert!(error.contains("1 entries are lost"), "{error}");
+            let engine = Engine::builder(&dir).accept_loss(true).open().unwrap();
+            assert_eq!(engine.health()[0].failures(FailureKind::DataLost), 1);
         }
         let mut expected = all(&f);
         expected.remove(lost);
         let health = assert_backlog(&f, &dir, &expected).health();
-        assert_eq!(
-            health[0].failures(FailureKind::DataLost),
-            u64::from(!is_repaired)
-        );
+        assert_eq!(health[0].failures(FailureKind::DataLost), 0);
     }
 }
 

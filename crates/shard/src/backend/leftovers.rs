@@ -72,8 +72,14 @@ impl Leftovers {
 
     /// Gives the newly recovered `log` the entries that it lacks.
     pub(crate) fn load(&self, log: &mut Log) -> Replayed {
-        let mapped = self.tail.as_ref().map(|it| log.load_tail(it));
-        let (mapped, spooled) = (mapped.unwrap_or_default(), log.load_spools(&self.spools));
+        let mapped = self
+            .tail
+            .as_ref()
+            .map(|it| log.stored_tails().load_tail(it));
+        let (mapped, spooled) = (
+            mapped.unwrap_or_default(),
+            log.stored_tails().load_spools(&self.spools),
+        );
         Replayed {
             entries: mapped.entries + spooled.entries,
             discarded: mapped.discarded + spooled.discarded,
@@ -87,6 +93,18 @@ impl Leftovers {
         let spools = self.spool_names.iter().zip(&self.spools);
         (spools.filter(|(_, it)| it.is_truncated()))
             .map(|(name, it)| (name.as_str(), it.as_bytes().len() as u64))
+    }
+
+    /// Fails if entries that had receipts are missing between the frames of a spool.
+    pub(crate) fn check_whole(&self, loaded: &Replayed) -> Result<(), OpenError> {
+        if let count @ 1.. = loaded.damaged {
+            let text = format!(
+                "a spool is damaged or missing, and {count} entries are lost: accept that with `pelton log repair` or \
+                 Builder::accept_loss"
+            );
+            return Err(replay_error(&self.folder, io::Error::other(text)));
+        }
+        Ok(())
     }
 
     /// Counts and logs the entries that cannot be replayed.

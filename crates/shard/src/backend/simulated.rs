@@ -291,10 +291,13 @@ impl World {
         let mut entries = 0;
         if let Some(file) = tail.take().map(|it| it.read(&mut inner.rng)) {
             let file = file.ok_or_else(|| OpenError::Options(mapped.to_owned()))?;
-            entries += recovered.log.load_tail(&file).entries;
+            entries += recovered.log.stored_tails().load_tail(&file).entries;
         }
         if let Some((files, mut rng)) = spools.take() {
-            let loaded = recovered.log.load_spools(&files.read(&mut rng));
+            let loaded = recovered
+                .log
+                .stored_tails()
+                .load_spools(&files.read(&mut rng));
             debug_assert_eq!(loaded.damaged, 0, "no fault damages a synced frame");
             entries += loaded.entries;
         }
@@ -315,8 +318,8 @@ impl World {
             // As on a real disk, the log works without the files that a fault denies it.
             let _ = recovered.log.prepare_files(&mut |op| disk.execute(op));
         }
-        *tail = (inner.maps_tails).then(|| SimulatedTail::map(&mut recovered.log));
-        let files = SimulatedSpools::enable(&mut recovered.log);
+        *tail = (inner.maps_tails).then(|| SimulatedTail::map(recovered.log.stored_tails()));
+        let files = SimulatedSpools::enable(recovered.log.spooling());
         *spools = Some((files, Rng(!inner.rng.0)));
         Ok(recovered)
     }

@@ -1,6 +1,6 @@
 //! The files of a shard's spools, to which senders write the entries that they wait for.
 //!
-//! A spool is created when a sender first misses it. No run reuses the spools of another, because a thread of an earlier
+//! A spool is created when a sender first needs it. No run reuses the spools of another, because a thread of an earlier
 //! engine may still be in a write. They are [replayed and removed](super::leftovers) like the tail file.
 
 use std::io;

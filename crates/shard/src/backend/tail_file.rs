@@ -47,7 +47,8 @@ pub(crate) fn map(
                 let path = path.shown();
                 return Err(OpenError::LockMemory { path, source });
             }
-            log.map_tails(|count| Box::new(words.take_front(count)));
+            log.stored_tails()
+                .map_tails(|count| Box::new(words.take_front(count)));
             watch.add_leftover(path);
         }
         Err(error) if to_disk_error(&error, String::new()).is_full() => log!(

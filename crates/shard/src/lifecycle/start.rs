@@ -319,6 +319,9 @@ impl ShardConfig {
         // The files continue the end of the log. If the loss of that is accepted, so is theirs.
         if recovered.report.reached.is_none() {
             let loaded = files.load(&mut recovered.log);
+            if !options.accept_loss {
+                files.check_whole(&loaded)?;
+            }
             files.report(&loaded, &monitor);
             if loaded.entries > 0 {
                 let disk = Device::Local(Box::new(self.open_disk(data, poller)?));

@@ -11,9 +11,9 @@ use super::file::{File, SECTOR};
 use super::rng::Rng;
 use crate::entry::Durability;
 use crate::format::spool::{SPOOL_BYTES, SpoolContents};
-use crate::log::Log;
+use crate::log::spools::Spooling;
 use crate::page::PAGE_BYTES;
-use crate::spool::{SpoolFile, SpoolOrder, SpoolSource};
+use crate::shared_tail::spool::{SpoolFile, SpoolOrder, SpoolSource};
 
 /// The duration that each write reports.
 const WRITE_NS: u64 = 1_000;
@@ -77,10 +77,10 @@ pub struct SimulatedSpools {
 }
 
 impl SimulatedSpools {
-    /// Lets the senders of `log` order spools.
-    pub fn enable(log: &mut Log) -> SimulatedSpools {
+    /// Lets the senders of a log order spools.
+    pub fn enable(mut spooling: Spooling<'_>) -> SimulatedSpools {
         let (sender, orders) = channel();
-        log.spooling().enable(Box::new(Source(sender)));
+        spooling.enable(Box::new(Source(sender)));
         SimulatedSpools {
             orders,
             writes: channel(),

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use super::file::SECTOR;
 use super::rng::Rng;
 use crate::format::tail::TailFile;
-use crate::log::Log;
+use crate::log::stored_tails::StoredTails;
 
 /// Some words of the file, with their offset in bytes.
 type Words = (usize, Vec<u64>);
@@ -37,10 +37,10 @@ pub struct SimulatedTail {
 }
 
 impl SimulatedTail {
-    /// Creates an empty file, and gives its blocks to `log`.
-    pub fn map(log: &mut Log) -> SimulatedTail {
+    /// Creates an empty file, and gives its blocks to a log's `tails`.
+    pub fn map(mut tails: StoredTails<'_>) -> SimulatedTail {
         let ((sender, parts), mut end) = (channel(), 0);
-        log.map_tails(|count| {
+        tails.map_tails(|count| {
             end += count * 8;
             Box::new(Part((end - count * 8, vec![0; count]), sender.clone()))
         });

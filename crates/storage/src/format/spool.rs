@@ -1,4 +1,4 @@
-//! The contents of a [spool](crate::spool): frames, which start at multiples of 8, and anything between them.
+//! The contents of a [spool](crate::shared_tail::spool): frames, which start at multiples of 8, and anything between them.
 //!
 //! ```text
 //! frame:   0 u32 CRC32C of the rest    4 u32 length      8 u64 mark of the log

@@ -5,6 +5,7 @@ use pelton_rings::LentMemory;
 use crate::cache::mapped::MappedBlocks;
 use crate::entry::TopicSlot;
 use crate::log::Log;
+use crate::log::stored_tails::StoredTails;
 use crate::page::PAGE_BYTES;
 
 /// Stores to each page. The first store to a clean page of a mapped file faults, even if it is mapped.
@@ -14,9 +15,9 @@ fn touch(words: &mut [u64]) {
     }
 }
 
-impl Log {
+impl StoredTails<'_> {
     /// Gives `Written` topics a shared tail. `take_words` returns the next words of a mapping of
-    /// [`TailFile::empty`](crate::TailFile::empty), which [`Log::load_tail`] needs after a crash.
+    /// [`TailFile::empty`](crate::TailFile::empty), which [`StoredTails::load_tail`] needs after a crash.
     pub fn map_tails(&mut self, mut take_words: impl FnMut(usize) -> LentMemory) {
         let is_prepared = self.options.prepare;
         let take_words = |count| {
@@ -28,8 +29,10 @@ impl Log {
         };
         (self.topics.cache_mut()).set_mapped(MappedBlocks::new(take_words));
     }
+}
 
-    /// Returns whether [`Log::map_tails`] was called.
+impl Log {
+    /// Returns whether [`StoredTails::map_tails`] was called.
     #[must_use]
     pub fn maps_tails(&self) -> bool {
         self.topics.cache().has_mapped()

@@ -4,7 +4,7 @@ mod atomic;
 mod cursors;
 mod holes;
 mod ids;
-mod invariants;
+pub(crate) mod invariants;
 mod lookup;
 mod mapped_tail;
 mod memory;
@@ -157,12 +157,6 @@ impl Log {
     #[must_use]
     pub fn disk_wait(&self) -> Option<(u64, u64)> {
         self.store.as_ref()?.disk_wait()
-    }
-
-    /// Returns [`Options::ack_delay_ns`].
-    #[must_use]
-    pub fn ack_delay_ns(&self) -> u64 {
-        self.options.ack_delay_ns
     }
 
     /// Returns the id that the next ledger will get.

@@ -1,8 +1,8 @@
-//! Lets the senders of a log write to [spools](crate::spool), and folds their entries into it.
+//! Lets the senders of a log write to [spools](crate::shared_tail::spool), and folds their entries into it.
 
 use crate::entry::{EntryMeta, TopicKey, TopicSlot};
 use crate::log::Log;
-use crate::spool::SpoolSource;
+use crate::shared_tail::spool::SpoolSource;
 use crate::store::Store;
 use crate::topic::table::Topics;
 
@@ -13,6 +13,7 @@ type LoadedEntry = (EntryMeta, Box<[u8]>);
 pub struct Spooling<'a> {
     topics: &'a Topics,
     store: Option<&'a mut Store>,
+    ack_delay_ns: u64,
 }
 
 impl Log {
@@ -22,6 +23,7 @@ impl Log {
         Spooling {
             topics: &self.topics,
             store: self.store.as_mut().map(|it| -> &mut Store { it }),
+            ack_delay_ns: self.options.ack_delay_ns,
         }
     }
 }
@@ -35,7 +37,7 @@ impl Spooling<'_> {
         }
     }
 
-    /// Takes a topic's entries that were [loaded](Log::load_spools), each with its body, instead of replaying them.
+    /// Takes a topic's entries that were [loaded](crate::StoredTails::load_spools), each with its body, instead of replaying them.
     pub fn take_loaded(&mut self) -> Option<(TopicKey, Vec<LoadedEntry>)> {
         let missing = self.store.as_mut()?.missing_mut();
         let key = missing.first_topic()?;
@@ -62,6 +64,12 @@ impl Spooling<'_> {
         if let Some(store) = &mut self.store {
             store.writer_mut().sync_acks();
         }
+    }
+
+    /// Returns [`Options::ack_delay_ns`](crate::Options::ack_delay_ns).
+    #[must_use]
+    pub fn ack_delay_ns(&self) -> u64 {
+        self.ack_delay_ns
     }
 
     /// Sets whether a sender that has written to a spool notifies the shard. Returns `false` if it should have, so that

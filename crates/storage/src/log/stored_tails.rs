@@ -18,9 +18,9 @@ fn log_bytes(capacity: u64) -> u64 {
 /// The parts of a log that the tails of its durable topics change.
 #[derive(Debug)]
 pub struct StoredTails<'a> {
-    topics: &'a mut Topics,
-    store: Option<&'a mut Store>,
-    options: &'a Options,
+    pub(super) topics: &'a mut Topics,
+    pub(super) store: Option<&'a mut Store>,
+    pub(super) options: &'a Options,
 }
 
 impl Log {
@@ -186,6 +186,10 @@ impl StoredTails<'_> {
             return Ticket(0);
         }
         store.on_spooled(durability, ticket, adopted);
+        if adopted > 0 {
+            // The sender may have been preempted before it woke the waiters, and no commit will pass their entries again.
+            self.topics.announce_later(slot);
+        }
         ticket
     }
 

@@ -8,8 +8,9 @@
 use crate::entry::{AtomicEntry, Durability, TopicSlot};
 use crate::format::ids::SentId;
 use crate::format::spool::SpoolContents;
-use crate::format::tail::TailFile;
+use crate::format::tail::{Gap, StoredRun, TailFile};
 use crate::log::Log;
+use crate::log::stored_tails::StoredTails;
 use crate::op::{DiskError, Execute};
 use crate::position::Position;
 pub use crate::topic::missing::Replayed;
@@ -18,7 +19,7 @@ use crate::write::GROUP_OVERHEAD_BYTES;
 /// The log's time advances by this much in a turn, so that its retries become due.
 const TURN_NS: u64 = 1_000_000;
 
-impl Log {
+impl StoredTails<'_> {
     /// Finds the entries of a tail file that continue their topics, for [`Log::replay_tail`] or
     /// [`Log::append_missing`]. The log must be newly recovered.
     ///
@@ -33,13 +34,24 @@ impl Log {
         Replayed { updates, ..loaded }
     }
 
-    /// Like [`Log::load_tail`], for all spools of the log.
-    pub fn load_spools(&mut self, spools: &[SpoolContents]) -> Replayed {
+    /// Like [`StoredTails::load_tail`], for all spools of the log.
+    pub fn load_spools<'a>(&mut self, spools: &'a [SpoolContents]) -> Replayed {
         let (store, mut firsts) = (self.store.as_mut().expect("it was recovered"), Vec::new());
-        let log_id = store.log_id();
+        let (log_id, topics) = (store.log_id(), self.topics.unopened());
+        // A topic that was deleted or has moved away has no logged position any more. An old segment may still have its
+        // first entries, and what lies between those and its frames is no loss.
+        let judge = |mut run: StoredRun<'a>| {
+            if topics
+                .get(&run.topic)
+                .is_some_and(|it| it.logged().is_none())
+            {
+                run.gap = Gap::Known;
+            }
+            run
+        };
         let loaded = (store.missing_mut()).find(
-            &mut spools.iter().flat_map(|it| it.runs(log_id)),
-            self.topics.unopened(),
+            &mut spools.iter().flat_map(|it| it.runs(log_id)).map(judge),
+            topics,
             &mut |run, first| firsts.push((run.topic, first)),
         );
         // A crash before the spools are removed leads to another replay.
@@ -49,7 +61,9 @@ impl Log {
         }
         loaded
     }
+}
 
+impl Log {
     /// Appends the entries that were loaded, and waits until they are synced. Returns false if the
     /// disk has no room for all of them. A later replay continues where this one has ended.
     ///

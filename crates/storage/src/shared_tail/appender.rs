@@ -12,7 +12,7 @@ use crate::cache::buffer::EntryBuf;
 use crate::cache::record::{PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
 use crate::entry::IdHash;
 use crate::position::Position;
-use crate::spool::Spooler;
+use crate::shared_tail::spool::Spooler;
 
 /// The bit of [`Appender::sleepers`] that makes a [guest](super::guests) shelve its place after an append. An
 /// append checks those bits anyway, so other appenders pay nothing for this.

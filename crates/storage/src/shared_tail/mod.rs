@@ -9,6 +9,7 @@ mod guests;
 mod lease;
 mod pooled;
 mod reader;
+pub(crate) mod spool;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -17,10 +18,10 @@ use pelton_flow::{Filter, LeaseRules};
 use pelton_rings::{AtomicArc, IdMarks, OVERDUE, Watermark};
 
 use self::guests::Guests;
+use self::spool::Spooler;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::record::Credit;
 use crate::entry::IdHash;
-use crate::spool::Spooler;
 
 pub use appender::Appender;
 pub(crate) use appender::body_bytes_max;

@@ -19,7 +19,10 @@ impl Stream {
             tail_bytes: 32 << 20,
             ..small()
         });
-        world.log.map_tails(|words| Box::new(vec![0; words]));
+        world
+            .log
+            .stored_tails()
+            .map_tails(|words| Box::new(vec![0; words]));
         world.log.open_topic(TopicKey(1), Durability::Written);
         world.append(SLOT, b"first").unwrap();
         world.log.prepare_mapped_tail(SLOT);

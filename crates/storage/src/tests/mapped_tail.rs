@@ -150,7 +150,7 @@ impl Run {
 /// Returns the disk and the tail file after `steps`.
 fn run(seed: u64, steps: u64) -> (Disk, Vec<u8>, Promised) {
     let (mut world, (sender, parts), mut end) = (World::new(options()), channel(), 0);
-    world.log.map_tails(|words| {
+    world.log.stored_tails().map_tails(|words| {
         end += words * 8;
         Box::new(Part(end - words * 8, vec![0; words], sender.clone()))
     });
@@ -181,7 +181,7 @@ fn run(seed: u64, steps: u64) -> (Disk, Vec<u8>, Promised) {
 fn run_without_replay(disk: &mut Disk, file: &mut [u8], rng: &mut Rng) -> u64 {
     let parse = |file: &[u8]| TailFile::parse(file.to_vec()).unwrap();
     let (mut world, _) = World::open(std::mem::take(disk), options()).unwrap();
-    let loaded = world.log.load_tail(&parse(file));
+    let loaded = world.log.stored_tails().load_tail(&parse(file));
     for (offset, word) in &loaded.updates {
         file[*offset as usize..][..8].copy_from_slice(word);
     }
@@ -201,7 +201,9 @@ fn run_without_replay(disk: &mut Disk, file: &mut [u8], rng: &mut Rng) -> u64 {
     freed.log.commit_soon();
     freed.run_until_idle();
     let (mut freed, _) = World::open(freed.disk, options()).unwrap();
-    assert!(loaded.updates.is_empty() || freed.log.load_tail(&parse(file)) == loaded);
+    assert!(
+        loaded.updates.is_empty() || freed.log.stored_tails().load_tail(&parse(file)) == loaded
+    );
     loaded.entries
 }
 
@@ -224,7 +226,7 @@ fn check(seed: u64, is_power_cut: bool, is_deferred: bool) -> u64 {
     // The power fails again before the file is removed.
     for entries in &mut replayed {
         let (mut world, _) = World::open(disk, options()).unwrap();
-        *entries = world.log.load_tail(&file).entries;
+        *entries = world.log.stored_tails().load_tail(&file).entries;
         let replay = (world.log).replay_tail(&mut |op| world.disk.execute(op));
         assert_eq!(replay, Ok(true));
         disk = world.disk;

@@ -34,7 +34,7 @@ impl Run {
     /// Opens the tail after one entry.
     fn new(durability: Durability) -> Run {
         let mut world = World::new(options());
-        let spools = SimulatedSpools::enable(&mut world.log);
+        let spools = SimulatedSpools::enable(world.log.spooling());
         let slot = world.log.open_topic(TopicKey(1), durability);
         world.log.describe(slot, b"t");
         world.append(slot, &0u64.to_le_bytes()).unwrap();
@@ -144,7 +144,7 @@ fn free_entries(world: &mut World, slot: TopicSlot) {
 /// Returns what a replay has loaded, and the numbers of the entries that the topic then has.
 fn replay(disk: Disk, spools: &[SpoolContents]) -> (Replayed, Vec<u64>) {
     let (mut world, _) = World::open(disk, options()).unwrap();
-    let loaded = world.log.load_spools(spools);
+    let loaded = world.log.stored_tails().load_spools(spools);
     let replayed = world.log.replay_tail(&mut |op| world.disk.execute(op));
     assert_eq!(replayed, Ok(true));
     let (mut world, _) = World::open(world.crash(&mut Rng(0)), options()).unwrap();
@@ -241,7 +241,7 @@ fn kept_spools_are_replayed_once_after_further_crashes() {
         for is_last in [false, true] {
             disk.fault(Fault::Full, 0);
             let (mut world, _) = World::open(disk, options()).unwrap();
-            let loaded = world.log.load_spools(&spools);
+            let loaded = world.log.stored_tails().load_spools(&spools);
             assert_eq!((loaded.damaged, loaded.discarded), (0, 0));
             let slot = world.log.open_topic(TopicKey(1), durability);
             world.log.append_missing(slot);
@@ -262,4 +262,36 @@ fn kept_spools_are_replayed_once_after_further_crashes() {
         let found = (loaded.damaged, loaded.discarded, numbers);
         assert_eq!(found, (0, 0, expected), "seed {seed}: {loaded:?}");
     }
+}
+
+#[test]
+fn the_log_repeats_the_wake_ups_of_a_sender_that_may_have_been_preempted() {
+    let mut run = Run::spooling(Durability::Written);
+    run.world.log.stored_tails().announce_watermarks(0);
+    assert!(run.store() && !run.world.log.watermarks().have_advanced());
+    run.reconcile();
+    assert!(run.world.log.watermarks().have_advanced());
+}
+
+#[test]
+fn the_frames_of_a_deleted_topic_are_no_damage_beside_its_first_entry() {
+    let mut run = Run::spooling(Durability::Synced);
+    // Another topic keeps the segment of that entry.
+    let other = run.world.topic(3);
+    run.world.publish(other, b"kept");
+    roll(&mut run.world);
+    for _ in 0..3 {
+        assert!((0..SYNCED_FRAMES / 2).all(|_| run.store()));
+        run.begin_fold();
+        run.world.run_until_idle();
+    }
+    run.world.log.close_tail(run.slot);
+    run.world.run_until_idle();
+    run.world.log.drop_topic(run.slot);
+    (0..3).for_each(|_| roll(&mut run.world));
+    let (disk, spools) = run.crash(false, &mut Rng(0));
+    let (mut world, _) = World::open(disk, options()).unwrap();
+    let loaded = world.log.stored_tails().load_spools(&spools);
+    // The frames are found, so nothing else has told the replay of the deletion.
+    assert!(loaded.entries > 0 && loaded.damaged == 0, "{loaded:?}");
 }

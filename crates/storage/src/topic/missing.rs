@@ -11,8 +11,8 @@ use crate::position::Position;
 use crate::topic::cursor::RecoveredCursor;
 use crate::topic::recovered::{RecoveredTopic, RecoveredTopics};
 
-/// What there is to replay. See [`Log::load_tail`](crate::Log::load_tail) and
-/// [`Log::load_spools`](crate::Log::load_spools).
+/// What there is to replay. See [`StoredTails::load_tail`](crate::StoredTails::load_tail) and
+/// [`StoredTails::load_spools`](crate::StoredTails::load_spools).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
     /// The entries that the log lacks.

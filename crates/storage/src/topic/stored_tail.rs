@@ -16,7 +16,7 @@ use crate::format::tail::Owner;
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::shared_tail::SharedTail;
-use crate::spool::Folds;
+use crate::shared_tail::spool::Folds;
 use crate::topic::TopicState;
 use crate::topic::index::Location;
 use crate::topic::watermarked::{Ready, WatermarkedTail};

@@ -1,7 +1,7 @@
 //! The state of a [stored tail](super::stored_tail) whose blocks lie in ordinary memory.
 //!
 //! An entry that is appended to such a block is not stored yet. Receipts and lessees wait until a [`Watermark`] has
-//! passed it. The log's commits advance that, and so do senders that write to [spools](crate::spool). The log
+//! passed it. The log's commits advance that, and so do senders that write to [spools](crate::shared_tail::spool). The log
 //! *adopts* their advances when it reconciles the tail.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use pelton_rings::Watermark;
 
 use crate::position::Position;
-use crate::spool::Spooler;
+use crate::shared_tail::spool::Spooler;
 
 #[derive(Debug)]
 pub(crate) struct WatermarkedTail {

@@ -3,6 +3,7 @@
 mod burst;
 mod credit;
 mod fast_path;
+mod folds;
 mod reserve;
 mod shared_tail;
 pub(super) mod slot;

@@ -32,6 +32,7 @@ use pelton_storage::{
 
 use super::slot::{Tail, TailSlot};
 use super::state::{Needs, Retry};
+use super::watermarked::closing_ns;
 use crate::api::{ReceiveFallback, SEND_FALLBACK_COUNTERS, SendFallback, producer_number};
 use crate::context::Ctx;
 use crate::ids::SubId;
@@ -504,7 +505,7 @@ impl Topic {
         if has_moved {
             self.mark_active(cx);
             if self.tail.has_watermark() {
-                self.expect_fold(cx);
+                self.tail.expect_fold(cx);
             }
         }
         self.on_reconciled(first, reconciled, subs, cx);
@@ -676,6 +677,15 @@ impl Topic {
         let is_writing = has_watermark
             && (cx.log.watermarks().is_writing(slot)
                 || (self.tail.as_mut()).is_some_and(|it| it.is_in_burst(&self.info, cx)));
+        // The next commit lingers for the senders that this turn wakes, but their appends do not notify the shard. Unless
+        // the next turn looks, threads in `store` split into two groups, each of which waits for the other's commit too.
+        if is_writing
+            && self.info.durability == Durability::Synced
+            && cx.scheduler.tails.may_linger
+            && cx.log.watermarks().have_advanced()
+        {
+            (cx.scheduler.published).push(self.info.id, &mut self.entries.wake_queued);
+        }
         // A dormant tail has no sweeps, so nothing else would ever find its next append. On a tail with
         // a watermark, that append and the next ack need a write, which must not wait for a sweep.
         // A fold comes soon enough for the acks, and for the entries that senders write themselves.
@@ -753,7 +763,7 @@ impl Topic {
             self.reconcile_tail(subs, cx);
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
-        let mut look_ns = self.closing_ns(size, cx);
+        let mut look_ns = closing_ns(&self.tail, size, cx);
         if look_ns <= cx.now.mono_ns {
             self.close_tail_for(SendFallback::Pending, subs, cx);
         } else if size == TailSize::Oversized {

@@ -100,6 +100,14 @@ pub(in crate::topic) trait TailSlot {
 
     fn opened_mut(&mut self) -> Option<&mut Opened>;
 
+    /// Has the next periodic fold reconcile an open tail, so that spooled entries and acks need no notice until then.
+    fn expect_fold(&mut self, cx: &mut Ctx) {
+        if let Some(open) = self.opened_mut() {
+            open.expects_fold = true;
+            (cx.scheduler).plan_fold(cx.now.mono_ns, cx.log.spooling().ack_delay_ns());
+        }
+    }
+
     /// Tells a producer of the tail, unless it knows.
     fn offer(&self, producer: &mut Producer, cx: &mut Ctx);
 

@@ -67,43 +67,13 @@ impl Topic {
         }
     }
 
-    /// Returns the monotonic time at which a sweep closes an open tail of this `size`, unless it gets more entries.
-    pub(super) fn closing_ns(&self, size: TailSize, cx: &Ctx) -> u64 {
-        let is_crowded = cx.scheduler.tails.watermarked.len() > SLOW_TAILS_MAX;
-        match self.tail.opened() {
-            Some(open) if self.tail.has_watermark() && size != TailSize::Grown => {
-                match is_crowded {
-                    true => 0,
-                    false => open.appended_ns.saturating_add(PAUSE_MS * 1_000_000),
-                }
-            }
-            _ => u64::MAX,
-        }
-    }
-
     /// Handles entries that their senders have written to spools, or are writing.
     #[inline(never)]
     pub(super) fn on_spooled(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.expect_fold(cx);
+        self.tail.expect_fold(cx);
         let took_ns = cx.log.watermarks().spool_write_ns(self.info.slot);
         self.sample_commit(took_ns, subs, cx);
         self.schedule_subs(subs, cx);
-    }
-
-    /// Has the next periodic fold reconcile an open tail, so that spooled entries and acks need no notice until then.
-    pub(super) fn expect_fold(&mut self, cx: &mut Ctx) {
-        if let Some(open) = self.tail.opened_mut() {
-            open.expects_fold = true;
-            (cx.scheduler).plan_fold(cx.now.mono_ns, cx.log.ack_delay_ns());
-        }
-    }
-
-    /// Reconciles the tail for the periodic fold. If that finds nothing new, the next write to a spool and the next ack
-    /// notify the shard.
-    pub(crate) fn reconcile_for_fold(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        if (self.tail.opened_mut()).is_some_and(|it| std::mem::take(&mut it.expects_fold)) {
-            self.reconcile_tail(subs, cx);
-        }
     }
 
     pub(crate) fn on_log_room(&mut self, cx: &mut Ctx) {
@@ -117,5 +87,17 @@ impl Topic {
     pub(crate) fn unstored_appends(&self, log: &Log) -> u64 {
         let unstored = self.tail.as_ref().and_then(|it| it.unstored.as_ref());
         unstored.map_or(0, |it| it.count(log.ready_end(self.info.slot)))
+    }
+}
+
+/// Returns the monotonic time at which a sweep closes an open tail of this `size`, unless it gets more entries.
+pub(super) fn closing_ns(tail: &impl TailSlot, size: TailSize, cx: &Ctx) -> u64 {
+    let is_crowded = cx.scheduler.tails.watermarked.len() > SLOW_TAILS_MAX;
+    match tail.opened() {
+        Some(open) if tail.has_watermark() && size != TailSize::Grown => match is_crowded {
+            true => 0,
+            false => open.appended_ns.saturating_add(PAUSE_MS * 1_000_000),
+        },
+        _ => u64::MAX,
     }
 }

@@ -215,7 +215,8 @@ fn waiting_jobs_add_little_to_what_a_light_load_writes() {
         };
         let before = written();
         for _ in 0..1_500 {
-            sender.store("job").unwrap();
+            // A `store` would write to a spool, and the log would get only an occasional commit.
+            sender.send("job").unwrap();
             pool.recv().unwrap().ack();
         }
         written() - before

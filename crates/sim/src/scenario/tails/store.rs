@@ -97,8 +97,10 @@ impl Machine {
         let replayed = self.replay(rng).map_err(failed)?;
         let map = |log: &mut Log, options: &mut Options| {
             options.tail_entries = self.tail_entries;
-            self.spools = (self.store.has_watermark()).then(|| SimulatedSpools::enable(log));
-            self.tail_file = (self.store == Store::Mapped).then(|| SimulatedTail::map(log));
+            self.spools =
+                (self.store.has_watermark()).then(|| SimulatedSpools::enable(log.spooling()));
+            self.tail_file =
+                (self.store == Store::Mapped).then(|| SimulatedTail::map(log.stored_tails()));
         };
         let records = self.meta.records();
         let opened = Driver::open_with(0, &self.options, &mut self.disk, &records, now, map);
@@ -112,12 +114,14 @@ impl Machine {
     fn replay(&mut self, rng: &mut Rng) -> Result<u64, String> {
         if let Some(file) = self.tail_file.take() {
             let file = file.read(rng).ok_or("a block outlives its process")?;
-            return Ok(self.replay_with(|log| log.load_tail(&file))?.entries);
+            return Ok(self
+                .replay_with(|log| log.stored_tails().load_tail(&file))?
+                .entries);
         }
         let Some(spools) = self.spools.take().map(|it| it.read(rng)) else {
             return Ok(0);
         };
-        let loaded = self.replay_with(|log| log.load_spools(&spools))?;
+        let loaded = self.replay_with(|log| log.stored_tails().load_spools(&spools))?;
         let may_have_gap = self.has_lost_power && self.store == Store::Written;
         if loaded.damaged > 0 || loaded.discarded > 0 && !may_have_gap {
             return Err(format!("the spools have a gap: {loaded:?}"));
@@ -125,7 +129,7 @@ impl Machine {
         // The power fails before the spools are removed.
         if rng.one_in(4) {
             self.disk.crash(true, rng);
-            let again = self.replay_with(|log| log.load_spools(&spools))?;
+            let again = self.replay_with(|log| log.stored_tails().load_spools(&spools))?;
             if again.entries > 0 || again.damaged > 0 {
                 return Err(format!("{loaded:?} is followed by {again:?}"));
             }

@@ -44,7 +44,7 @@ pub trait SpoolFile: Debug + Send {
 /// Creates the spools of a log.
 pub trait SpoolSource: Debug + Send {
     /// Begins to create a new file, without blocking. It has to stay until the log is closed cleanly, or until the
-    /// next log has [replayed](crate::Log::load_spools) it.
+    /// next log has [replayed](crate::StoredTails::load_spools) it.
     fn create(&mut self, order: SpoolOrder);
 }
 

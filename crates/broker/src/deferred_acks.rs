@@ -4,6 +4,8 @@
 //! would thus cause a turn for almost every job, which takes CPU time from its workers. While the shard
 //! leaves acks in the counter, later ones join them without a notification. So if notifications come
 //! quickly and no job waits for an ack, the shard collects them a moment later, or before a request.
+//!
+//! Without this, the scene `keyed.keys_4` is slower.
 
 use crate::api::SubscriptionKind;
 use crate::context::Ctx;

@@ -5,6 +5,8 @@
 //! cases: on a host that other work keeps busy, it gives up a whole time slice. So waiters count each
 //! other, across all engines of the process, and yield only when they are crowded. If their
 //! yields keep losing time slices they park instead, because the scheduler runs a woken thread promptly.
+//!
+//! Without this, the scenes `*_store_16` of `benches/peers` are slower.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -53,7 +53,6 @@ use crate::event_loop::frontend::{FrontendHost, FrontendPanicked};
 use crate::event_loop::idle::Parker;
 use crate::event_loop::inbox::Inbox;
 use crate::event_loop::requests::Requests;
-use crate::event_loop::sharing::Sharing;
 use crate::event_loop::shutdown::{ShardReport, Shutdown, disk_grace};
 use crate::mesh::{Outbox, PeerReceiver};
 use crate::migration::Migrations;
@@ -93,7 +92,6 @@ pub(crate) struct Shard {
     outbox: Outbox,
     frontend: FrontendHost,
     parker: Parker,
-    sharing: Sharing,
     observer: Observer,
     cycles: Cycles,
     shutdown: Option<Shutdown>,
@@ -172,7 +170,6 @@ impl Shard {
             has_stale_mark: false,
             pending_freeze: None,
             parker,
-            sharing: Sharing::default(),
         }
     }
 
@@ -205,10 +202,6 @@ impl Shard {
         }
         if !self.clock.is_manual() {
             self.broker.enable_lingering();
-            // Without a disk, a stream takes the shared tail and does not wait for the shard.
-            if self.backend.kv().is_some() && !self.parker.never_sleeps() {
-                self.sharing.enable();
-            }
         }
         while !self.is_stopped() {
             let work = self.turn();

@@ -251,11 +251,6 @@ impl Parker {
         }
     }
 
-    /// Returns when the previous gap ended.
-    pub(crate) fn busy_since_ns(&self) -> u64 {
-        self.credit.busy_since_ns
-    }
-
     pub(crate) fn never_sleeps(&self) -> bool {
         self.policy == Idle::Busy
     }

@@ -5,5 +5,4 @@ pub(crate) mod idle;
 pub(crate) mod inbox;
 mod lanes;
 pub(crate) mod requests;
-pub(crate) mod sharing;
 pub(crate) mod shutdown;

@@ -2,7 +2,6 @@
 
 use pelton_broker::{Broker, Event, Handled, Now, ProducerId, Publish, probe};
 use pelton_metrics::Counter;
-use pelton_sys::thread_runnable_ns;
 
 use crate::backend::{BackendDone, high_water};
 use crate::event_loop::inbox::{Input, Item};
@@ -213,14 +212,7 @@ impl Shard {
             match item {
                 // More input is likely waiting, so the log may let its block wait for the next
                 // turn.
-                None if budget == 0 => {
-                    if published.entries > 0 {
-                        let arrived_ns = published.first_arrived_ns;
-                        self.sharing
-                            .on_backlog(arrived_ns, now.mono_ns, thread_runnable_ns);
-                    }
-                    return self.broker.expect_more_input();
-                }
+                None if budget == 0 => return self.broker.expect_more_input(),
                 None => return,
                 Some(Item::Control(item)) => self.on_control(item, now),
                 Some(Item::Granted(slot)) => self.on_granted(slot, now, work),

@@ -112,18 +112,11 @@ impl Shard {
         let in_flight = self.backend.in_flight();
         self.inbox.sample_stall(&mut self.observer, start_ns);
         self.observer.begin_idle(start_ns);
-        let is_shared = self.sharing.is_shared(start_ns);
-        if is_shared && self.rest(start_ns) {
-            return self.parker.record_gap(start_ns, false, in_flight);
-        }
         let end_ns = self.parker.spin_until_ns(start_ns, in_flight);
         // A commit in flight needs a kernel worker to complete it, which may be waiting for this very
         // CPU. So the spin yields it.
         let yields = in_flight.commit;
-        // On a shared CPU, a yield would give away a whole time slice.
-        let spun = end_ns > start_ns
-            && !(yields && is_shared)
-            && self.spin(start_ns, end_ns, deadline_ns, yields);
+        let spun = end_ns > start_ns && self.spin(start_ns, end_ns, deadline_ns, yields);
         if !spun {
             // Deferrable work is new entries of `Synced` topics. They cannot be committed before
             // the sync or commit in flight has completed, and that completion wakes the shard
@@ -139,24 +132,6 @@ impl Shard {
             }
         }
         self.parker.record_gap(start_ns, spun, in_flight);
-    }
-
-    /// Leaves a shared CPU to the other thread for a moment, if a stream is flowing. Returns whether it
-    /// did. The sleep is not announced, so only the disk or a socket ends it early. A timer does not, and can
-    /// be up to half a millisecond late. Without the rest it would wait for a scheduler tick.
-    #[cold]
-    fn rest(&mut self, now_ns: u64) -> bool {
-        let (since_ns, entries) = (self.parker.busy_since_ns(), self.observer.entries_total());
-        let rest_ns = self.sharing.rest_ns(since_ns, now_ns, entries);
-        if rest_ns.is_some() {
-            self.backend.arm_sleep();
-            if !self.backend.has_work() {
-                self.observer.counters().increment(Counter::Sleeps);
-                self.wait(rest_ns);
-            }
-            self.backend.disarm();
-        }
-        rest_ns.is_some()
     }
 
     /// Polls for work until `end_ns`. Returns true if a turn is due, because work or the deadline

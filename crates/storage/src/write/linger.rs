@@ -9,6 +9,8 @@
 //! - **A commit has just completed.** Its senders and consumers are woken at the end of this turn.
 //!   They should not wait for the next commit to be submitted, and a sender that sends again right
 //!   away can then still join that commit.
+//!
+//! Without this, the scenes `*.synced_store_16` of `benches/peers` take more CPU time on a busy host.
 
 use crate::entry::Ticket;
 

@@ -17,7 +17,6 @@ pub(crate) mod chain;
 pub(crate) mod checkpoint;
 mod direct;
 mod footer_plan;
-mod handover;
 mod last_block;
 mod linger;
 mod oversized;
@@ -52,7 +51,6 @@ use crate::write::buffered::BufferedWriter;
 use crate::write::chain::{BlockSize, Chain, Content, reserve_pages};
 use crate::write::checkpoint::Checkpoint;
 use crate::write::direct::DirectWriter;
-use crate::write::handover::Handover;
 use crate::write::linger::Linger;
 use crate::write::snapshot::Part;
 use crate::write::sync::SyncTracker;
@@ -128,7 +126,6 @@ pub(crate) struct Writer {
     syncs: SyncTracker,
     schedule: Schedule,
     linger: Linger,
-    handover: Handover,
     /// Whether the caller's clock advances by itself. Otherwise nothing waits for entries to arrive.
     may_linger: bool,
     /// The memory for the index of the segments, and the length of the log that it has to cover.
@@ -153,7 +150,6 @@ impl Writer {
             buffered: BufferedWriter::new(options, batch_bytes),
             syncs: SyncTracker::new(options),
             linger: Linger::default(),
-            handover: Handover::default(),
             may_linger: false,
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
@@ -486,9 +482,7 @@ impl Writer {
             self.write_footer_piece(io);
         }
         // A large commit that is ready does not wait for more blocks to be encoded.
-        if self.may_linger && self.direct.is_large() && self.submit_commit(io)
-            || self.handover.pauses(io.now_ns)
-        {
+        if self.may_linger && self.direct.is_large() && self.submit_commit(io) {
             return false;
         }
         // Encoding takes the shard's time, so a long queue of batches is spread over several turns.
@@ -556,14 +550,10 @@ impl Writer {
         {
             return false;
         }
-        let is_large = self.direct.is_large();
         let Some(through) = self.direct.submit(io) else {
             return false;
         };
         self.syncs.on_commit_submitted(through);
-        if is_large && self.may_linger {
-            self.handover.begin();
-        }
         true
     }
 
@@ -600,7 +590,7 @@ impl Writer {
             || self.is_batch_due()
             || awaits_sync && !self.syncs.is_in_flight()
         {
-            return Some(io.now_ns.max(self.handover.until_ns()));
+            return Some(io.now_ns);
         }
 
         let open = self.batches.open();

@@ -7,6 +7,8 @@
 //! a receipt.
 //!
 //! If neither comes in a moment, a timer finds the entries. Ever more flushes then have to pass before the next try.
+//!
+//! Without this, a producer that flushes after every 100 messages makes the shard sleep and wake twice as often.
 
 use pelton_metrics::Counter;
 use pelton_storage::SharedTail;

@@ -3,6 +3,8 @@
 //! Polling a shared tail takes the cache lines that the producer is about to write, which can slow a
 //! stream to a third. So blocking receives, `try_recv_message` and `try_for_each` leave the tail alone for a
 //! moment after a long run. Lone messages cause a pause only just after such a run.
+//!
+//! Without this, the scene `plain.stream` is slower.
 
 use crate::Clock;
 use crate::wait::Waiter;

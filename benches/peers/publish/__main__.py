@@ -80,14 +80,17 @@ TAIL = {
     "written+parked": "The same with `Idle::Park`",
     "synced": "Pelton, `Synced`, blocking",
 }
-LIBRARIES = ["floor", "flume", "tokio", "disruptor", "sqlite", "fjall", "okaywal"]
+# The wait after a `send` is published only for Pelton, so the floor's scenes suffice for it.
+DURABLE = ["sqlite.written", "fjall.written", "sqlite.synced", "fjall.synced", "okaywal.synced", "apalis.synced"]
+LOADS = ["paced_store", "store_1", "store_16", "stream"]
+ALTERNATIVES = ["floor", "flume", "tokio", "disruptor", *(f"{name}_{load}" for name in DURABLE for load in LOADS)]
 
 # The arguments of run.sh for each table.
 RUNS = {
-    "alternatives": ["--scenes", *LIBRARIES, "apalis.synced"],
+    "alternatives": ["--scenes", *ALTERNATIVES, "--rounds", "3"],
     "systems": ["--out", str(RESULTS)],
     "arrivals": ["--scenes", *ARRIVALS],
-    "recipe": ["--scenes", *RECIPE],
+    "recipe": ["--scenes", *RECIPE, "--rounds", "3"],
     "streams": ["--scenes", *STREAMS, "--rounds", "3"],
     "backlogs": ["--scenes", *BACKLOGS, "--rounds", "3"],
     "sizes": ["--scenes", *SIZES, "--rounds", "3"],
@@ -99,14 +102,13 @@ def render(outputs: dict[str, str]) -> dict[str, str]:
     hosts = {host(it) for it in outputs.values()}
     if len(hosts) > 1:
         sys.exit(f"the results are from several hosts: {'; '.join(sorted(hosts))}")
-    waits = {"p50 wait": "p50", "p99 wait": "p99", "CPU time for a job": "CPU each"}
     return {
         "host": f"Host: {hosts.pop()}",
         "headlines": layout.headlines(outputs["alternatives"], outputs["systems"]),
         "alternatives": layout.alternatives(outputs["alternatives"]),
         "systems": layout.systems(outputs["systems"]),
-        "arrivals": layout.pairs(ARRIVALS, waits, outputs["arrivals"]),
-        "recipe": layout.pairs(RECIPE, waits | {"Jobs a second": "rate"}, outputs["recipe"]),
+        "arrivals": layout.pairs(ARRIVALS, layout.WAITS, outputs["arrivals"]),
+        "recipe": layout.pairs(RECIPE, layout.WAITS | {"Jobs a second": "rate"}, outputs["recipe"]),
         "streams": layout.streams(STREAMS, outputs["streams"]),
         "backlogs": layout.pairs(BACKLOGS, {"Messages a second": "rate", "p50 wait": "p50", "p99 wait": "p99"}, outputs["backlogs"]),
         "sizes": layout.streams(SIZES, outputs["sizes"]),

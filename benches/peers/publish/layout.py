@@ -54,6 +54,17 @@ class Group:
     # The label of each library, by its name in the scenes.
     libraries: dict[str, str]
 
+    def columns(self, output: str) -> dict[str, Column]:
+        """The senders of durable libraries block until a job is stored, so those groups' waits are measured with `store`."""
+        paced = "paced_store" if self.infix else "paced"
+        loads = {title: (paced, figure) for title, figure in WAITS.items()} | RATES
+        return {title: self.column(output, *load) for title, load in loads.items()}
+
+    def after_send(self, output: str) -> list[Figure]:
+        """Returns Pelton's waits after a `send`, if that differs from the load of the other rows."""
+        columns = [self.column(output, "paced", figure) for figure in WAITS.values() if self.infix]
+        return [it.figures[PELTON] for it in columns if it.figures]
+
     def column(self, output: str, load: str, figure: str) -> Column:
         measured = scenes(output)
         keys = {label: (f"{name}.{self.infix}{load}", figure) for name, label in self.libraries.items()}
@@ -69,11 +80,9 @@ WRITTEN = Group("`Written`", "written_", {"sqlite": "SQLite", "fjall": "fjall", 
 SYNCED = Group("`Synced`", "synced_", {"sqlite": "SQLite", "fjall": "fjall", "okaywal": "okaywal", "floor": FLOOR})
 WORKER = Group("`Synced`, with a worker that retries", "synced_", {"apalis": "apalis"})
 
-# The title of each column, with its load and its figure.
-LOADS = {
-    "p50 wait": ("paced", "p50"),
-    "p99 wait": ("paced", "p99"),
-    "CPU time for a job": ("paced", "CPU each"),
+# The title of each column, with its figure, or its load and its figure.
+WAITS = {"p50 wait": "p50", "p99 wait": "p99", "CPU time for a job": "CPU each"}
+RATES = {
     "1 thread in `store`, msg/s": ("store_1", "rate"),
     "16 threads in `store`, msg/s": ("store_16", "rate"),
     "Stream, msg/s": ("stream", "rate"),
@@ -83,11 +92,13 @@ LOADS = {
 def alternatives(output: str) -> str:
     rows = []
     for group in (MEMORY, SPINNING, WRITTEN, SYNCED, WORKER):
-        columns = [group.column(output, *load) for load in LOADS.values()]
+        columns = group.columns(output).values()
         rows.append([f"*{group.title}*"])
         for label in (PELTON, *group.libraries.values()):
             rows.append([label, *(it.cell(label) for it in columns)])
-    return table(["Queue", *LOADS], rows)
+        if waits := group.after_send(output):
+            rows.append(["Pelton, with `send`", *map(cell, waits)])
+    return table(["Queue", *WAITS, *RATES], rows)
 
 
 def servers_column(output: str, name: str) -> Column:
@@ -109,8 +120,10 @@ def headlines(embedded: str, systems: str) -> str:
 
     rows = []
     for group in (MEMORY, SPINNING, WRITTEN, SYNCED):
-        columns = {title: group.column(embedded, *load) for title, load in LOADS.items()}
+        columns = group.columns(embedded)
         rows += [[f"*{group.title}*"], *(row(title, it) for title, it in columns.items() if it.figures)]
+        if waits := group.after_send(embedded):
+            rows.append(["p50 wait with `send`", cell(waits[0], has_range=False)])
     rows.append(["*As a server, synced*"])
     for title, name in (("p50 receipt", "Idle: p50"), ("p99 receipt", "p99"), ("Stream, msg/s", "msg/s")):
         rows.append(row(title, servers_column(systems, name)))

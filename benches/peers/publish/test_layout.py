@@ -43,3 +43,12 @@ class Figures(unittest.TestCase):
 
         self.assertEqual(pelton((10, "9-11")), "**9 M** (7-11 M)")
         self.assertEqual(pelton((10, "5-11")), "9 M (5-11 M)")
+
+    def test_durable_waits_are_those_of_store_and_send_has_its_own_row(self):
+        def waits(load, us):
+            cells = f"{us} us | 5 us | {us} us | 5 us"
+            return "".join(f"| floor.written_{load} | {it} | {cells} |\n" for it in layout.WAITS.values())
+
+        table = layout.alternatives(HEADER + waits("paced", 9) + waits("paced_store", 2))
+        self.assertIn("| Pelton | 2 us (2 us) |", table)
+        self.assertIn("| Pelton, with `send` | 9 us (9 us) |", table)

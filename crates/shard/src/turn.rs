@@ -19,8 +19,8 @@
 //! ```
 //!
 //! Most acks bypass the lanes. They are added to a counter per consumer, which the turn collects
-//! after its deliveries. Most entries of memory topics, and streams of durable ones, bypass the rings: producers append
-//! them to a shared tail, and the broker counts them later.
+//! after its deliveries. Most entries of memory topics and of busy durable ones bypass the rings:
+//! producers append them to a shared tail, and the broker counts them later.
 
 mod after_close;
 mod backup;
@@ -87,7 +87,7 @@ pub(crate) struct Shard {
     /// Set if the log was opened although it ends before its high-water mark, and that mark has to
     /// stay until the recovery is durable; see [`high_water::awaits_erasure`].
     has_stale_mark: bool,
-    /// A backup that waits until the entries of the mapped tails are written.
+    /// A backup that waits until the log has the entries of the spools and mapped tails.
     pending_freeze: Option<ReplyTo<()>>,
     outbox: Outbox,
     frontend: FrontendHost,

@@ -95,15 +95,15 @@ macro_rules! fallbacks {
 fallbacks! {
     /// Why the sends to a topic go through the shard instead of straight into its shared tail.
     ///
-    /// A stream begins when 32 or more of a durable topic's messages share a write, and ends about
-    /// 0.1 s after it has slowed down.
+    /// A durable topic is busy from about its 32nd message until a pause of one second. A shard has
+    /// room for up to 64 such topics, and more if 32 of their messages share a write.
     ///
     /// `entry` also covers outputs from a durable topic to a `Written` one, and its 16 KiB include
     /// the header. On an idle topic, the entry can be old. A duplicate interrupts only its own
     /// producer, and is not counted.
     SendFallback {
         Durability = "durability"
-            "a durable topic without a mapped tail has a fast path only during a stream of plain messages, \
+            "a durable topic without a mapped tail has a fast path only while it is busy with plain messages, \
              and a non-persistent one has none",
         Disabled = "disabled"
             "the engine runs in an event loop of the program or in a cluster, or is stopping",
@@ -140,8 +140,7 @@ fallbacks! {
     ///   most 8 have the highest priority.
     /// - If a Shared subscription has several consumers, each has at least 16 permits. A window
     ///   below 32 often leaves fewer.
-    /// - A pool is its subscription's only consumer, and has no rate limit. On a durable topic, it
-    ///   needs a mapped tail.
+    /// - A pool is its subscription's only consumer, and has no rate limit.
     /// - No rate limit is relative to the publish rate, is shared by shards or partitions, or
     ///   exempts consumers that have caught up.
     ReceiveFallback {

@@ -21,8 +21,8 @@
 //! # A stalled disk
 //!
 //! Without a mapped tail, a stalled disk holds up no memory topic, because a shard with memory
-//! topics hands its writes to an I/O thread. That adds two wake-ups to the latency of its `Written`
-//! topics. A shard without memory topics hands them over only after a slow sync, so on ext4 without
+//! topics hands its writes to an I/O thread. That adds two wake-ups to the latency of a `send` to its
+//! `Written` topics, but not to that of a [`store`](crate::threading#threads-that-write). A shard without memory topics hands them over only after a slow sync, so on ext4 without
 //! `lazytime`, the start of a stall can delay its requests.
 //!
 //! # Disk failures

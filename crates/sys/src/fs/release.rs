@@ -37,8 +37,8 @@ impl Leaving {
             .try_for_each(|it| self.0.set_len(it * STEP_BYTES))
     }
 
-    /// The kernel grants a write lease only then. An open that is under way would break the lease with a signal,
-    /// so that has to be one which processes ignore.
+    /// The kernel grants a write lease only if no other descriptor is open. An open that is under way would break the
+    /// lease with a signal, so that has to be one which processes ignore by default.
     fn is_only_descriptor(&self) -> bool {
         let succeeds = |command: i32, argument: i32| {
             // SAFETY: these commands take an integer and an open descriptor.

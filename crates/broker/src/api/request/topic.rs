@@ -107,7 +107,7 @@ impl TopicOp {
                 Handling::immediate(Needs::Deliveries).looks_up(Lookup::Seek(of))
             }
             Self::Stats | Self::CompactedSize(_) => Handling::immediate(Needs::Deliveries),
-            // A sync covers only the entries of a mapped tail that the shard has found.
+            // A sync covers only the entries of a shared tail that the shard has found.
             Self::Sync => Handling::immediate(Needs::Counts),
             Self::Explain => Handling::immediate(Needs::Nothing),
         }

@@ -226,7 +226,7 @@ impl Consumer {
         }
         let next = self.pop_next();
         // Popping can set the attention flag: a run may have deadlines or missed messages, and a reset brings
-        // new notices. The entry that was just found must then be screened too.
+        // new notices. The entry that was just found needs that attention too.
         match MAY_SCREEN && self.handle.notices().needs_attention() {
             true => {
                 std::hint::cold_path();

@@ -157,12 +157,11 @@ impl AckCounter {
         }
     }
 
-    /// Returns all ranges without removing them.
-    pub(crate) fn peek(&self) -> Vec<Range<u64>> {
+    /// Appends all ranges to `ranges` without removing them.
+    pub(crate) fn peek(&self, ranges: &mut Vec<Range<u64>>) {
         let words = self.extras.iter().chain([&self.first]);
-        let mut ranges = Vec::from_iter(words.map(|it| range_of(it.load(Ordering::Relaxed))));
-        self.scattered.get().inspect(|it| it.peek(&mut ranges));
-        ranges
+        ranges.extend(words.map(|it| range_of(it.load(Ordering::Relaxed))));
+        self.scattered.get().inspect(|it| it.peek(ranges));
     }
 
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.

@@ -358,10 +358,9 @@ impl Account {
         self.permits.acks.take()
     }
 
-    /// Returns the ranges that [`Account::take_acks`] would, and leaves them in place.
-    #[must_use]
-    pub fn peek_acks(&self) -> Vec<Range<u64>> {
-        self.permits.acks.peek()
+    /// Appends the ranges that [`Account::take_acks`] would, and leaves them in place.
+    pub fn peek_acks(&self, ranges: &mut Vec<Range<u64>>) {
+        self.permits.acks.peek(ranges);
     }
 
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.

@@ -3,6 +3,8 @@
 //! The subscriptions are checked in rotation, and each turn pays for a fixed amount of that work. A few small ones are
 //! thus checked in every turn. A count that is wrong stays wrong, so the rotation also finds it among many.
 
+use std::ops::Range;
+
 use super::Broker;
 use crate::api::{Effect, Outcome};
 use crate::context::Ctx;
@@ -18,6 +20,8 @@ pub(super) struct Rotation {
     next: u32,
     /// The steps that later turns have yet to pay for.
     debt: u64,
+    /// Kept between turns, because the tests that count allocations run in debug builds.
+    acks: Vec<Range<u64>>,
 }
 
 impl Rotation {
@@ -30,7 +34,7 @@ impl Rotation {
             }
             self.next = (self.next + 1) % places;
             if let Some(sub) = subs.at(self.next) {
-                self.debt += sub.assert_invariants(cx);
+                self.debt += sub.assert_invariants(&mut self.acks, cx);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! What holds for a subscription between turns. Only a debug build asserts it.
 
+use std::ops::Range;
 use std::sync::atomic::{Ordering, fence};
 
 use pelton_flow::{Entries, Messages};
@@ -21,8 +22,8 @@ struct Census {
 }
 
 impl Subscription {
-    /// Returns the number of entries and consumers that it has examined.
-    pub(crate) fn assert_invariants(&self, cx: &Ctx) -> u64 {
+    /// Returns the number of entries and consumers that it has examined. `acks` is scratch space.
+    pub(crate) fn assert_invariants(&self, acks: &mut Vec<Range<u64>>, cx: &Ctx) -> u64 {
         let (mut debited, mut unacked) = (self.stats.debited(), 0);
         for &port in self.ports() {
             debited = debited.wrapping_add(cx.consumers[port].account().delivered());
@@ -39,7 +40,7 @@ impl Subscription {
             ..=WINDOW_ENTRIES_MAX => (self.assert_states(cx), entries),
             _ => (0, 0),
         };
-        let taken = held_end.max(self.assert_acks_are_taken(cx));
+        let taken = held_end.max(self.assert_acks_are_taken(acks, cx));
         cx.log.invariants().assert_taken(self.slot(), taken);
         steps + self.ports().len() as u64
     }
@@ -101,10 +102,11 @@ impl Subscription {
 
     /// Asserts `acked <= taken` for each lessee, which keeps running meanwhile. Returns the end of the takes that are
     /// not reconciled.
-    fn assert_acks_are_taken(&self, cx: &Ctx) -> u64 {
+    fn assert_acks_are_taken(&self, acks: &mut Vec<Range<u64>>, cx: &Ctx) -> u64 {
         let mut taken_end = 0;
         for (port, lease, reconciled) in self.lease_state.cursors() {
-            let acks = cx.consumers[port].account().peek_acks();
+            acks.clear();
+            cx.consumers[port].account().peek_acks(acks);
             let acked =
                 (acks.iter().filter(|it| !it.is_empty())).fold(0, |end, it| it.end.max(end));
             // The acks were read with relaxed loads.

@@ -56,7 +56,8 @@ impl<'a> Jobs<'a> {
     /// It is then at least one for each worker in a job.
     fn count(&self, port: Port, workers: &dyn PoolWorkers, offered: u64, cx: &Ctx) -> u64 {
         let (consumer, window) = (&cx.consumers[port], self.cursor.window());
-        let acks = consumer.account().peek_acks();
+        let mut acks = Vec::new();
+        consumer.account().peek_acks(&mut acks);
         let held =
             (acks.iter().cloned().flatten()).filter(|&it| window.get(it) == State::Held(port));
         let acked = held.map(|it| u64::from(window.messages(it))).sum();

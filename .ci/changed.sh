@@ -21,7 +21,7 @@ sanitizer() {
 
 # Other platforms: the tests compile for aarch64, and the examples and the C library run there under qemu-user.
 aarch64() {
-  need g++-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user cmake make
+  need g++-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user make
   bash tests/platforms.sh
 }
 
@@ -53,7 +53,7 @@ probes() {
 
 # The C library with the server.
 c_server() {
-  need cmake g++ make pkg-config openssl
+  need make pkg-config openssl
   need_rust_components
   cargo clippy -p pelton-c --features server --locked --target-dir "$target/lint" -- -D warnings
   CARGO_TARGET_DIR=$target/libpelton SERVER=ON bash tests/c/run.sh build abi serving

@@ -112,7 +112,6 @@ full_disk() {
 
 # The load generator and the other commands against Apache Pulsar.
 apache_pulsar() {
-  need_java
   bash tests/clients/apache_pulsar.sh
 }
 
@@ -137,7 +136,7 @@ cluster_bench() {
 
 # The tests of the step `c` on a release build, in the same directory.
 c_release() {
-  need cmake g++ make pkg-config
+  need make pkg-config
   export CARGO_TARGET_DIR=$target/libpelton BUILD_TYPE=Release
   with_saved_dependencies "$CARGO_TARGET_DIR/debug" \
     with_saved_dependencies "$CARGO_TARGET_DIR/release" bash tests/c/run.sh build
@@ -146,7 +145,7 @@ c_release() {
 
 # C through the shared library against Rust. Fails if C takes over 1.35 times the instructions for a message.
 c_bench() {
-  need cmake make
+  need make
   need_program valgrind valgrind
   CARGO_TARGET_DIR=$target/libpelton BUILD_TYPE=Release bash tests/c/run.sh build bench
 }

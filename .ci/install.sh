@@ -25,7 +25,7 @@ install_packages() { # DEBIAN_PACKAGE...
 need_rust_components() {
   if { cargo clippy --version && cargo fmt --version; } &>/dev/null; then return; fi
   mkdir -p "$cache"
-  flock "$cache/rustup.lock" rustup component add clippy rustfmt || use install_conda rust=1.95
+  flock "$cache/rustup.lock" rustup component add clippy rustfmt || use install_conda rust=1.100
 }
 
 # Installs a program once, and puts it on the step's PATH.
@@ -79,13 +79,11 @@ save_dependencies() { # DIRECTORY ARCHIVE
   find "${2%/*}" -name '*.partial' -mmin +60 -delete
 }
 
-# Lists what Cargo has built from crates of the registry. It names each file after its crate and a hash.
+# Lists what Cargo has built from crates of the registry. Each build of a crate has a directory, build/CRATE/HASH.
 dependency_files() ( # DIRECTORY
   crates=$(sed -sn '/^name = /h; /^source = "registry+/{g; s/^name = "\(.*\)"/\1/p}' Cargo.lock benches/peers/Cargo.lock)
   cd "$1" || exit
-  find .fingerprint build deps -mindepth 1 -maxdepth 1 | awk -v crates="$crates" '
+  find build -mindepth 2 -maxdepth 2 | awk -F/ -v crates="$crates" '
     BEGIN { for (i = split(crates, names, "\n"); i > 0; i--) foreign[names[i]] }
-    { hash = $0; sub(/^.*-/, "", hash); sub(/\..*$/, "", hash) }
-    /^\.fingerprint\// { crate = substr($0, 14, length($0) - 30); if (crate in foreign) wanted[hash] }
-    hash in wanted' | sort
+    $2 in foreign' | sort
 )

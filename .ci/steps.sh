@@ -31,12 +31,11 @@ scripts() {
   local python excluded=("${unlinted[@]/#/:!}")
   python=$(python_with ruff==0.17.8 mypy==2.5.0)
   need shellcheck
-  files '*.py' "${excluded[@]}" | xargs -0r "$python" -m ruff check --no-cache
+  files '*.py' "${excluded[@]}" | xargs -0r "$python" -m ruff check --no-cache --target-version py314
   files '.ci/*.py' 'benches/*.py' ':!*/test_*' | xargs -0 "$python" -m mypy --strict --cache-dir=/dev/null
   python3 -B -m unittest discover -s benches/peers/publish
   files '*.sh' .ci/run "${excluded[@]}" | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
   if ! use install_conda actionlint=1.7.12; then
-    need_program go golang-go
     use install_go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
   fi
   files '.github/workflows/*.yml' | xargs -0 actionlint
@@ -54,8 +53,7 @@ deny() {
 # The scripts of the status page. Their types are JSDoc comments, so the source is what browsers run.
 javascript() {
   local modules
-  need_program npm nodejs npm
-  modules=$(install_once install_npm typescript@5.9.3 eslint@9.39.5 @eslint/js@9.39.5)/node_modules
+  modules=$(install_once install_npm typescript@7.1.2 eslint@10.17.0 @eslint/js@10.0.1)/node_modules
   cd crates/server/src/admin/handlers/monitoring/overview/page
   "$modules/.bin/tsc"
   NODE_PATH=$modules "$modules/.bin/eslint" --max-warnings 0
@@ -128,35 +126,23 @@ python_client() {
   bash tests/clients/service.sh
 }
 
-javascript_client() {
-  need_program npm nodejs npm
-  bash tests/clients/flex.sh
-}
+javascript_client() { bash tests/clients/flex.sh; }
 
-go_client() {
-  need_program go golang-go
-  bash tests/clients/go.sh
-}
+go_client() { bash tests/clients/go.sh; }
 
-java_client() { need_java; bash tests/clients/java.sh; }
+java_client() { bash tests/clients/java.sh; }
 
-java_admin() { need_java; bash tests/clients/java_admin.sh; }
-
-need_java() {
-  need_program javac default-jdk-headless
-  need_program mvn maven
-}
+java_admin() { bash tests/clients/java_admin.sh; }
 
 # `pelton top`, `produce` and `consume`, and interval logs.
 tools() {
   need_program tmux tmux
-  need_java
   bash tests/clients/tools.sh
 }
 
 # The generated header, and the linters of C and C++.
 lint_c() {
-  need g++ clang-format clang-tidy
+  need clang-format-22 clang-tidy-22
   [[ $(cbindgen --version 2>/dev/null) == *" 0.29."* ]] || need cbindgen-web || use install_crate cbindgen@0.29.4
   bash tests/c/run.sh header lint
 }
@@ -166,8 +152,7 @@ lint_c() {
 # The workspace's build cannot serve here. Its dependencies have more features, with which the library would export
 # other crates' C functions. So this step compiles the engine again, in a directory where it holds up no test.
 c() {
-  need cmake g++ make pkg-config
-  need_program go golang-go
+  need make pkg-config
   export CARGO_TARGET_DIR=$target/libpelton
   with_saved_dependencies "$CARGO_TARGET_DIR/debug" bash tests/c/run.sh build
   bash tests/c/run.sh abi c_tests hosts cpp_tests outside subproject languages service
@@ -196,7 +181,7 @@ lint_peers() {
     cargo clippy --manifest-path benches/peers/Cargo.toml --all-targets --locked -- -D warnings
 }
 
-lint_jvm_peers() { need_java; benches/peers/jvm/build.sh "$target/peers/jvm"; }
+lint_jvm_peers() { benches/peers/jvm/build.sh "$target/peers/jvm"; }
 
 rust_clients() { bash tests/clients/rust.sh; }
 

@@ -51,7 +51,7 @@ check_binary() { # COMMAND...
 
 package() { # OPTION...
   # Cargo takes a packaged version to be immutable, and would verify against its builds of an earlier run.
-  rm -rf "$CARGO_TARGET_DIR/package" "$CARGO_TARGET_DIR"/*/.fingerprint/pelton-*
+  rm -rf "$CARGO_TARGET_DIR/package" "$CARGO_TARGET_DIR"/*/build/pelton{,-*}
   cargo package --manifest-path "$root/Cargo.toml" --workspace --locked --allow-dirty "$@"
 }
 

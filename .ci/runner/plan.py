@@ -87,7 +87,7 @@ DEFAULT = (
     Step("javascript", programs=("node",)),
     Step("deny", reads=("*Cargo.toml",)),
     Step("runner", reads=EVERYTHING),
-    Step("lint_c", reads=(*C_TESTS, *MANUAL), programs=("clang-format", "clang-tidy", "cbindgen")),
+    Step("lint_c", reads=(*C_TESTS, *MANUAL), programs=("clang-format-22", "clang-tidy-22", "cbindgen")),
     Step("cluster_tools", prepares=True),
     Step("tests", BUILD, EVERYTHING, holds=BUSY),
     Step("lint", reads=EVERYTHING, lane=COMPUTING, holds=LINT_DIR),

@@ -263,14 +263,14 @@ class CacheTest(Sandbox):
         for name in ("Cargo.toml", "Cargo.lock", "benches/peers/Cargo.lock", ".cargo/config.toml"):
             self.write(name, lock)
         theirs, ours = "a" * 16, "b" * 16
-        kept = {f".fingerprint/io-uring-{theirs}/lib", f"build/io-uring-{theirs}/out", f"deps/libio_uring-{theirs}.rlib"}
+        kept = {f"build/io-uring/{theirs}/fingerprint/lib", f"build/io-uring/{theirs}/out/libio_uring-{theirs}.rlib"}
         debug = self.repository / "target/debug"
 
         def build(command):
             return self.bash(f"target=$PWD/target; with_saved_dependencies $target/debug {command}")[0]
 
         def restored_after(command):
-            for name in (*kept, f".fingerprint/pelton-{ours}/lib", f"deps/libpelton-{ours}.rlib"):
+            for name in (*kept, f"build/pelton/{ours}/fingerprint/lib", f"build/pelton/{ours}/out/libpelton-{ours}.rlib"):
                 self.write(f"target/debug/{name}", "")
             build(command)
             return restored()

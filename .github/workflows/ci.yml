@@ -25,30 +25,37 @@ jobs:
     # .ci/run installs Debian packages as root. The tests use io_uring, ptrace and mounts, which a container
     # may not use by default. Some keep data in /dev/shm, which has only 64 MiB by default.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size=1g
     defaults:
       run:
         shell: bash
     steps:
       - name: Prepare the container
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends nodejs npm python3-venv
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v4
         with:
           # Some steps build an earlier release from its commit.
           fetch-depth: 0
           persist-credentials: false
-      # Debian's Go is too old for NATS.
       - uses: actions/setup-go@v5
         with:
-          go-version: stable
+          go-version-file: tests/clients/go/go.mod
           cache: false
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # Debian's versions of these are too old.
+      - name: Install the compilers
+        run: |
+          tools=$RUNNER_TEMP/tools
+          micromamba create -qy -p "$tools" -c conda-forge "python=$(<.python-version)" openjdk=25 maven gxx=16 cmake=4.4 nodejs=26
+          # The tests link with Debian's libraries, so the compilers need the host's root directory.
+          for pair in cc:gcc gcc:gcc c++:g++ g++:g++; do
+            printf '#!/bin/sh\nexec %s --sysroot=/ "$@"\n' "$tools/bin/x86_64-conda-linux-gnu-${pair#*:}" |
+              install /dev/stdin "/usr/local/bin/${pair%:*}"
+          done
+          printf '%s\n' "$tools/bin" /usr/local/bin >>"$GITHUB_PATH"
       - name: Run the checks
         env:
           STEPS: ${{ inputs.steps }}

@@ -4,7 +4,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 root=$(realpath "$here/../..")
 home=$(realpath -m "${PEERS_HOME:-$root/target/peers}")
-nats_version=v2.15.3
+nats_version=v2.15.4
 
 install_redis() {
   [[ ! -x $home/redis/bin/redis-server ]] || return 0

@@ -1,5 +1,5 @@
 # Builds libpelton with Cargo, and installs it for CMake and pkg-config. See docs/embedding/C.md.
-cmake_minimum_required(VERSION 3.19)
+cmake_minimum_required(VERSION 4.4)
 
 find_program(CARGO cargo HINTS "$ENV{CARGO_HOME}/bin" "$ENV{HOME}/.cargo/bin" REQUIRED)
 execute_process(

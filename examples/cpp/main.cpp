@@ -134,9 +134,8 @@ class Service {
 };
 
 template <class Number> bool parse(std::string_view text, Number &number) {
-    const char *end = text.data() + text.size();
-    const auto result = std::from_chars(text.data(), end, number);
-    return result.ec == std::errc() && result.ptr == end;
+    const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number);
+    return error == std::errc() && end == text.data() + text.size();
 }
 
 void print_log(void * /*context*/, std::int32_t /*level*/, const char *event, const char *text) {

@@ -3,7 +3,8 @@
 
 #include "check.h"
 
-enum { ENGINE, TOPIC, PRODUCER, CONSUMER, NOTIFIER, HANDLES, ORDERS = 120 };
+enum { ENGINE, TOPIC, PRODUCER, CONSUMER, NOTIFIER, HANDLES };
+constexpr int ORDERS = 120;
 
 // It races with the closes.
 static void *read_and_ack(void *argument) {

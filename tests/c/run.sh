@@ -22,7 +22,9 @@ export PYTHONDONTWRITEBYTECODE=1
 
 warnings=(-Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror)
 sanitize=(-g -fsanitize=address -fsanitize=undefined -fno-sanitize-recover=all)
-c_flags=(-std=c99 -D_GNU_SOURCE "${warnings[@]}")
+c_flags=(-std=c23 -D_GNU_SOURCE "${warnings[@]}")
+# The headers also serve programs in C99 and C++17. The released programs and those of the guide check that.
+c99_flags=("${c_flags[@]}" -std=c99)
 link=(-I"$prefix/include" -L"$prefix/lib" -lpelton -pthread)
 
 header() {
@@ -35,11 +37,11 @@ header() {
 }
 
 lint() {
-  local tidy=(clang-tidy --quiet --config-file=crates/c/.clang-tidy)
-  clang-format --style=file:crates/c/.clang-format --dry-run --Werror \
+  local tidy=(clang-tidy-22 --quiet --config-file=crates/c/.clang-tidy)
+  clang-format-22 --style=file:crates/c/.clang-format --dry-run --Werror \
     crates/c/include/*.hpp examples/cpp/*.?pp tests/c/*.{c,h,cpp}
   "${tidy[@]}" tests/c/*.c tests/c/released/*.c -- "${c_flags[@]}" -Icrates/c/include
-  "${tidy[@]}" examples/cpp/*.cpp tests/c/*.cpp -- -std=c++17 -Icrates/c/include
+  "${tidy[@]}" examples/cpp/*.cpp tests/c/*.cpp -- -std=c++23 -Icrates/c/include
 }
 
 build() {
@@ -64,7 +66,7 @@ abi() {
     fail "these released declarations have changed"
   fi
   for program in "$here"/released/*.c; do
-    cc "${c_flags[@]}" "${sanitize[@]}" "$program" "${link[@]}" -o "$work/released"
+    cc "${c99_flags[@]}" "${sanitize[@]}" "$program" "${link[@]}" -o "$work/released"
     prints '' "$work/released"
   done
 }
@@ -93,7 +95,7 @@ hosts() {
 }
 
 cpp_tests() {
-  c++ -std=c++20 "${warnings[@]}" "${sanitize[@]}" "$here/wrapper.cpp" "${link[@]}" -o "$work/wrapper"
+  c++ -std=c++23 "${warnings[@]}" "${sanitize[@]}" "$here/wrapper.cpp" "${link[@]}" -o "$work/wrapper"
   prints '' "$work/wrapper"
   c++ -std=c++17 -fno-exceptions -fno-rtti "${warnings[@]}" "$here/no_exceptions.cpp" "${link[@]}" -o "$work/plain"
   prints '' "$work/plain"
@@ -104,7 +106,7 @@ outside() (
   cp -r "$here/outside" "$work"
   cd "$work/outside"
   first_block c "$root/docs/embedding/C.md" >guide.c
-  CFLAGS=${c_flags[*]} cmake -S . -B . >/dev/null
+  CFLAGS=${c99_flags[*]} cmake -S . -B . >/dev/null
   cmake --build . >/dev/null
   pkg-config --cflags --libs pelton | xargs cc "${c_flags[@]}" guide.c -o pc_shared
   link_static guide.c pc_static

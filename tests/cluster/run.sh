@@ -26,7 +26,7 @@ fail() {
 }
 
 if [[ -z ${NATS_SERVER:-} ]]; then
-  NATS_SERVER=$(install_once install_go github.com/nats-io/nats-server/v2@v2.15.3)/bin/nats-server ||
+  NATS_SERVER=$(install_once install_go github.com/nats-io/nats-server/v2@v2.15.4)/bin/nats-server ||
     fail "nats-server is missing: install Go, or set NATS_SERVER to a nats-server 2.15"
 fi
 

@@ -19,7 +19,7 @@ class Value:
     unit: str
 
     @staticmethod
-    def parse(text: str, default_unit: str = "") -> "Value":
+    def parse(text: str, default_unit: str = "") -> Value:
         number, _, unit = text.strip("*").removesuffix(" msg/s").partition(" ")
         unit = unit or default_unit
         return Value(float(number.replace(",", "")) * UNITS[unit], number, unit)
@@ -37,7 +37,7 @@ class Figure:
     highest: Value
 
     @staticmethod
-    def parse(median: str, spread: str) -> "Figure":
+    def parse(median: str, spread: str) -> Figure:
         low, _, high = spread.strip("*").partition("-")
         highest = Value.parse(high or low)
         lowest = Value.parse(low, highest.unit)
@@ -45,7 +45,7 @@ class Figure:
         return Figure(Value.parse(median), lowest if lowest <= highest else Value.parse(low), highest)
 
     @staticmethod
-    def pooled(figures: list["Figure"]) -> "Figure":
+    def pooled(figures: list[Figure]) -> Figure:
         """Returns the median of the medians, and the range of all rounds."""
         return Figure(
             median_low(it.median for it in figures), min(it.lowest for it in figures), max(it.highest for it in figures)
@@ -58,7 +58,7 @@ class Figure:
         """Returns a number that is lower for a better median."""
         return self.median.amount if self.is_time() else -self.median.amount
 
-    def leads(self, other: "Figure") -> bool:
+    def leads(self, other: Figure) -> bool:
         """Returns whether every round was better than every round of `other`."""
         lower, higher = (self, other) if self.is_time() else (other, self)
         return lower.highest.amount < higher.lowest.amount

@@ -3,7 +3,7 @@
 # Rust's archives have their own `sqrt`, `fmod` and more, which a linker would give to the whole program in place of
 # the C library's (https://github.com/rust-lang/rust/issues/142119). A symbol can be local only to one object file, so
 # this first links the archive's members into one.
-cmake_minimum_required(VERSION 3.19)
+cmake_minimum_required(VERSION 4.4)
 
 if(NOT "${FROM}" IS_NEWER_THAN "${TO}" AND NOT "${CMAKE_CURRENT_LIST_FILE}" IS_NEWER_THAN "${TO}")
   return()

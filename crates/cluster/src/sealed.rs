@@ -5,8 +5,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    let plain = postcard::to_stdvec(value).expect("stored values have known lengths");
-    let mut sealed = lz4_flex::compress_prepend_size(&plain);
+    let plain = postcard::to_vec(value).expect("stored values have known lengths");
+    let mut sealed = lz4_flex::block::compress_prepend_size(&plain);
     sealed.extend(crc_fast::crc32_iscsi(&sealed).to_le_bytes());
     sealed.into()
 }
@@ -17,5 +17,5 @@ pub(crate) fn decode<T: DeserializeOwned>(sealed: &[u8]) -> Option<T> {
     if crc_fast::crc32_iscsi(compressed) != u32::from_le_bytes(*crc) {
         return None;
     }
-    postcard::from_bytes(&lz4_flex::decompress_size_prepended(compressed).ok()?).ok()
+    postcard::from_bytes(&lz4_flex::block::decompress_size_prepended(compressed).ok()?).ok()
 }

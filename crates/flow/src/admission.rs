@@ -45,7 +45,7 @@ impl Admission {
         // Relaxed: the value guards no other data.
         let charged = self
             .full_ns
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, charge);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, charge);
         charged.map(drop).map_err(|full_ns| ControlQuota {
             retry_after: Duration::from_nanos(full_ns - now_ns - BURST_NS),
         })

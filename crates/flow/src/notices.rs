@@ -183,7 +183,7 @@ impl Notices {
     #[must_use]
     pub fn report_demand(&self, received: u64) -> bool {
         let answer = |awaited| (1..=received + 1).contains(&awaited).then_some(DEMANDED);
-        let before = (self.awaited).fetch_update(Ordering::AcqRel, Ordering::Acquire, answer);
+        let before = (self.awaited).try_update(Ordering::AcqRel, Ordering::Acquire, answer);
         matches!(before, Ok(_) | Err(DEMANDED))
     }
 

@@ -80,8 +80,7 @@ impl ScatteredAcks {
         let new = round << WORD_ENTRIES | ((1 << entries) - 1) << offset;
         let add = |word| (word == 0 || word >> WORD_ENTRIES == round).then_some(word | new);
         // The orderings are those of the ack counter.
-        let Ok(old) = self.words[index].fetch_update(Ordering::AcqRel, Ordering::Relaxed, add)
-        else {
+        let Ok(old) = self.words[index].try_update(Ordering::AcqRel, Ordering::Relaxed, add) else {
             return self.add_to_next(first, entries);
         };
         // The shard clears the summary first and the words afterwards. So if the word had acks and

@@ -109,7 +109,7 @@ impl Timings {
 
     fn occupy(&self, timing: Timing) -> Option<usize> {
         let set_lowest = |used: u64| Some(used | used.checked_add(1)?);
-        let before = self.used.fetch_update(AcqRel, Relaxed, set_lowest).ok()?;
+        let before = self.used.try_update(AcqRel, Relaxed, set_lowest).ok()?;
         let index = before.trailing_ones() as usize;
         let slot = self.slot(index);
         slot.ordinal.store(timing.ordinal, Relaxed);

@@ -145,7 +145,7 @@ pub(crate) fn join(now_ns: u64) -> bool {
     let period = (now_ns >> PERIOD_BITS) as u32;
     if COUNTED.replace(Some(period)) != Some(period) {
         let count = |word| Some(Census::unpack(word).with_thread(period).pack());
-        let _ = CENSUS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        let _ = CENSUS.try_update(Ordering::Relaxed, Ordering::Relaxed, count);
     }
     let census = Census::unpack(CENSUS.load(Ordering::Relaxed));
     u32::from(census.threads()) >= cpus()

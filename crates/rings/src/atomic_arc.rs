@@ -108,7 +108,7 @@ impl<T> AtomicArc<T> {
         };
         let word = (self
             .word
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, pin))
+            .try_update(Ordering::AcqRel, Ordering::Acquire, pin))
         .ok()?;
         // SAFETY: the cell still has its reference, or the pin has become one.
         unsafe { Arc::increment_strong_count(pointer::<T>(word)) };
@@ -120,7 +120,7 @@ impl<T> AtomicArc<T> {
         };
         if (self
             .word
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, unpin))
+            .try_update(Ordering::AcqRel, Ordering::Acquire, unpin))
         .is_err()
         {
             // SAFETY: a pin has become a reference, which nobody else gives up.
@@ -167,8 +167,7 @@ impl<T> AtomicArc<T> {
             };
             let is_covered = |now| address(now) == address(word) && now / PIN <= pinned.count;
             let exchange = |now| is_covered(now).then_some(new);
-            if let Ok(word) =
-                (self.word).fetch_update(Ordering::AcqRel, Ordering::Relaxed, exchange)
+            if let Ok(word) = (self.word).try_update(Ordering::AcqRel, Ordering::Relaxed, exchange)
             {
                 pinned.hand_over(word / PIN);
                 // SAFETY: the exchange has passed the cell's reference to this thread.

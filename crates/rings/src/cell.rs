@@ -93,7 +93,7 @@ impl Cell {
     #[inline]
     pub(crate) fn sleep(&self, sleepers: u64) -> bool {
         let mark = |word| (word < SEAL).then_some(word | sleepers);
-        let marked = (self.0).fetch_update(Ordering::AcqRel, Ordering::Acquire, mark);
+        let marked = (self.0).try_update(Ordering::AcqRel, Ordering::Acquire, mark);
         marked.is_ok()
     }
 }

@@ -75,7 +75,7 @@ impl Doorbell {
     #[inline(never)]
     fn ring_sleeper(&self) -> Wake {
         let ring = |state| (state != AWAKE).then_some(state & !NOT_RUNG);
-        match (self.0).fetch_update(Ordering::AcqRel, Ordering::Relaxed, ring) {
+        match (self.0).try_update(Ordering::AcqRel, Ordering::Relaxed, ring) {
             Ok(_) => Wake::Needed,
             Err(_) => Wake::NotNeeded,
         }
@@ -87,7 +87,7 @@ impl Doorbell {
     /// and then another thread is waking the owner.
     pub fn woken(&self) {
         let end = |state| (state & NOT_RUNG == 0).then_some(AWAKE);
-        let _ = (self.0).fetch_update(Ordering::AcqRel, Ordering::Relaxed, end);
+        let _ = (self.0).try_update(Ordering::AcqRel, Ordering::Relaxed, end);
     }
 
     /// Announces that the owner is about to sleep. The owner must then **recheck** every source of

@@ -63,7 +63,7 @@ impl<T: Default> IdleSet<T> {
             let take = |it: u64| (it.trailing_ones() < GROUP_SEATS).then_some(it | (it + 1));
             if let Ok(taken) = group
                 .taken
-                .fetch_update(Ordering::AcqRel, Ordering::Relaxed, take)
+                .try_update(Ordering::AcqRel, Ordering::Relaxed, take)
             {
                 return Seat {
                     group: Arc::clone(group),

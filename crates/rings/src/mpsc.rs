@@ -151,7 +151,7 @@ impl<T> Mpsc<T> {
                 _ => Some(next_lap | HELD),
             };
             let sequence = &self.slot(head.next).sequence;
-            if (sequence.fetch_update(Ordering::AcqRel, Ordering::Relaxed, pass)).is_err() {
+            if (sequence.try_update(Ordering::AcqRel, Ordering::Relaxed, pass)).is_err() {
                 break;
             }
             head.next = head.next.wrapping_add(STEP);

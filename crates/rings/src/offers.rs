@@ -92,7 +92,7 @@ impl<T> Slot<T> {
         let add = |state| (state >= ONE_REFERENCE).then_some(state + 1);
         (self
             .state
-            .fetch_update(Ordering::Acquire, Ordering::Relaxed, add))
+            .try_update(Ordering::Acquire, Ordering::Relaxed, add))
         .ok()?;
         // SAFETY: we hold a reference, so nobody writes the offer.
         let copy = self.offer.with(|it| unsafe { (*it).clone() });

@@ -101,7 +101,7 @@ impl ReplyState {
     #[must_use]
     pub fn withdraw(&self) -> bool {
         let close = |state| (state & REPLIED == 0).then_some(state & !OPEN);
-        let closed = (self.0).fetch_update(Ordering::AcqRel, Ordering::Acquire, close);
+        let closed = (self.0).try_update(Ordering::AcqRel, Ordering::Acquire, close);
         closed.is_ok()
     }
 

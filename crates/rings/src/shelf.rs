@@ -40,7 +40,7 @@ impl<T> Shelf<T> {
         let occupy = |state| is_due(state).then_some(BUSY);
         (self
             .state
-            .fetch_update(Ordering::Acquire, Ordering::Relaxed, occupy))
+            .try_update(Ordering::Acquire, Ordering::Relaxed, occupy))
         .ok()?;
         // SAFETY: this thread has set `BUSY`.
         let old = (self.value).with_mut(|place| unsafe { place.replace(value) });

@@ -26,7 +26,7 @@ impl List {
             let changes = (word >> 32).wrapping_add(1);
             Some(changes << 32 | u64::from(new_first(word as u32)?))
         };
-        let before = (self.0).fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
+        let before = (self.0).try_update(Ordering::AcqRel, Ordering::Acquire, change);
         before.ok().map(|word| word as u32)
     }
 }

@@ -65,13 +65,13 @@ impl WorkBits {
             (now / ANNOUNCEMENT == word / ANNOUNCEMENT)
                 .then_some(now & !(1 << (source % WORD_BITS)))
         };
-        let _ = self.0[source / WORD_BITS].fetch_update(Ordering::AcqRel, Ordering::Relaxed, clear);
+        let _ = self.0[source / WORD_BITS].try_update(Ordering::AcqRel, Ordering::Relaxed, clear);
     }
 }
 
 fn set(word: &AtomicU64, bits: u64) {
     let announce = |word: u64| Some((word | bits).wrapping_add(ANNOUNCEMENT));
-    let _ = word.fetch_update(Ordering::AcqRel, Ordering::Relaxed, announce);
+    let _ = word.try_update(Ordering::AcqRel, Ordering::Relaxed, announce);
     // Pairs with the fence of a worker's wait. Either it sees the bit, or the caller sees it waiting.
     fence(Ordering::SeqCst);
 }

@@ -76,7 +76,7 @@ impl Minute {
     fn begin_at(&self, now_ns: u64) -> bool {
         let next = |end_ns| (now_ns >= end_ns).then_some(now_ns + 60_000_000_000);
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .is_ok()
     }
 }

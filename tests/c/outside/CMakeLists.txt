@@ -1,5 +1,5 @@
 # run.sh copies this project out of the checkout, and adds the C program of docs/embedding/C.md.
-cmake_minimum_required(VERSION 3.19)
+cmake_minimum_required(VERSION 4.4)
 project(Outside LANGUAGES C)
 
 if(PELTON_CHECKOUT)

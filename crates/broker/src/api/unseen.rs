@@ -46,7 +46,7 @@ impl UnseenFailures {
             && sequence >= self.seen_end.load(Ordering::SeqCst)
             && (self
                 .count
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, lower))
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, lower))
             .is_ok()
         {
             total.fetch_sub(1, Ordering::SeqCst);
@@ -68,7 +68,7 @@ impl UnseenFailures {
         };
         if (self
             .count
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, lower))
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, lower))
         .is_ok()
         {
             total.fetch_sub(seen, Ordering::SeqCst);

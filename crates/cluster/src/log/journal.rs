@@ -50,8 +50,8 @@ impl Header {
             is_first,
             is_last,
         };
-        let message = Vec::with_capacity(Self::BYTES_MAX + piece.len());
-        let mut message = postcard::to_extend(&header, message).expect("a vector can grow");
+        let mut message = Vec::with_capacity(Self::BYTES_MAX + piece.len());
+        postcard::to_extend(&header, &mut message).expect("a vector can grow");
         message.put_slice(piece);
         message.into()
     }
@@ -239,14 +239,14 @@ pub(super) async fn read_batches(
 /// three servers, which costs far more than this.
 fn compress(batch: &[u8]) -> (u8, Cow<'_, [u8]>) {
     (batch.len() >= COMPRESSED_BYTES_MIN)
-        .then(|| lz4_flex::compress_prepend_size(batch))
+        .then(|| lz4_flex::block::compress_prepend_size(batch))
         .filter(|it| it.len() < batch.len())
         .map_or((PLAIN, batch.into()), |it| (LZ4, it.into()))
 }
 
 fn decompress(format: u8, stored: &[u8]) -> Option<Cow<'_, [u8]>> {
     match format {
-        LZ4 => lz4_flex::decompress_size_prepended(stored)
+        LZ4 => lz4_flex::block::decompress_size_prepended(stored)
             .ok()
             .map(Cow::Owned),
         _ => Some(stored.into()),

@@ -128,5 +128,5 @@ impl<S: Stream> Log<S> {
 }
 
 pub(crate) fn encode(records: &[Record]) -> Vec<u8> {
-    postcard::to_stdvec(records).expect("records have known lengths")
+    postcard::to_vec(records).expect("records have known lengths")
 }

@@ -98,7 +98,7 @@ impl Steps {
 
     /// Waits for a step, or returns `false` after the stop.
     fn take(&self, stop: &AtomicBool) -> bool {
-        let take = || self.0.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1));
+        let take = || self.0.try_update(SeqCst, SeqCst, |it| it.checked_sub(1));
         while !stop.load(SeqCst) && take().is_err() {
             std::thread::park_timeout(std::time::Duration::from_millis(1));
         }

@@ -292,7 +292,7 @@ impl Faulty {
         update: impl Fn(u64) -> Option<u64>,
     ) -> Result<u64, u64> {
         if self.1 != split_by {
-            return self.0.fetch_update(order, Ordering::Relaxed, update);
+            return self.0.try_update(order, Ordering::Relaxed, update);
         }
         let old = self.0.load(Ordering::Acquire);
         // Loom does not order a plain store after the other threads' changes, as a processor does.
@@ -321,7 +321,7 @@ impl AnyCell for Faulty {
 
     fn sleep(&self, sleeper: u64) -> bool {
         let mark = |word| (word < SEAL).then_some(word | sleeper);
-        let marked = (self.0).fetch_update(Ordering::AcqRel, Ordering::Relaxed, mark);
+        let marked = (self.0).try_update(Ordering::AcqRel, Ordering::Relaxed, mark);
         marked.is_ok() || self.1 == Fault::SleepsOnFilledCell
     }
 }

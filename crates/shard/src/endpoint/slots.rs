@@ -37,7 +37,7 @@ impl<T> SlotTable<T> {
         if self.free.is_empty() {
             let next = |first: u32| (first < PORTS_MAX as u32).then_some(first + WORD);
             let order = Ordering::Relaxed;
-            let first = self.allocator.0.fetch_update(order, order, next).ok()?;
+            let first = self.allocator.0.try_update(order, order, next).ok()?;
             self.free.extend((first..first + WORD).rev());
         }
         self.free.pop()

@@ -22,7 +22,7 @@ impl KeeperBudget {
         let take = |left: usize| left.checked_sub(bytes);
         (self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take))
         .is_ok()
     }
 

@@ -129,7 +129,7 @@ impl Role {
         self.is_keeper = self.is_keeper
             || (of
                 .keepers
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add))
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, add))
             .is_ok();
         self.is_keeper || (self.shelved >= STREAM_APPENDS && place.try_use_budget())
     }

@@ -358,7 +358,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use redb::backends::FileBackend;
-    use redb::{Database, StorageBackend};
+    use redb::{BackendError, Database, StorageBackend};
 
     use super::{AnchoredPath, Kv, KvWrite};
 
@@ -370,7 +370,7 @@ mod tests {
 
     impl OnFullDisk {
         fn create(file: File) -> Result<Database, redb::Error> {
-            let file = FileBackend::new(file)?;
+            let file = FileBackend::new(file);
             Ok(redb::Builder::new().create_with_backend(OnFullDisk(file))?)
         }
 
@@ -383,29 +383,29 @@ mod tests {
     }
 
     impl StorageBackend for OnFullDisk {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.0.len()
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             self.0.read(offset, out)
         }
 
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             Self::check_space()?;
             self.0.set_len(len)
         }
 
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             self.0.sync_data()
         }
 
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             Self::check_space()?;
             self.0.write(offset, data)
         }
 
-        fn close(&self) -> io::Result<()> {
+        fn close(&self) -> Result<(), BackendError> {
             self.0.close()
         }
     }

@@ -131,14 +131,14 @@ impl Bucket {
             return 0;
         };
         let charge = |full_ns: u64| Some(full_ns.max(now_ns).saturating_add(cost_ns));
-        let (Ok(full_ns) | Err(full_ns)) = self.full_ns.fetch_update(Relaxed, Relaxed, charge);
+        let (Ok(full_ns) | Err(full_ns)) = self.full_ns.try_update(Relaxed, Relaxed, charge);
         full_ns.saturating_sub(NS_PER_S.saturating_sub(cost_ns))
     }
 
     fn refund(&self, tokens: u64) {
         let refund = |full_ns: u64| Some(full_ns.saturating_sub(self.cost_ns(tokens)?));
         // An unlimited bucket stays as it is.
-        let _ = self.full_ns.fetch_update(Relaxed, Relaxed, refund);
+        let _ = self.full_ns.try_update(Relaxed, Relaxed, refund);
     }
 
     /// Returns how long the bucket takes to gain `tokens`, or `None` if it is unlimited.

@@ -78,7 +78,7 @@ impl Account {
         if self
             .memory
             .reserved
-            .fetch_update(SeqCst, SeqCst, add)
+            .try_update(SeqCst, SeqCst, add)
             .is_err()
         {
             self.held.fetch_sub(bytes, SeqCst);

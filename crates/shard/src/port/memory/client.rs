@@ -138,7 +138,7 @@ impl ClientMemory {
     /// Counts `bytes` more in the slots of rings, unless that would exceed their limit.
     pub(crate) fn try_add_slot_bytes(&self, bytes: u64) -> bool {
         let add = |used| Some(used + bytes).filter(|&sum| sum <= self.budget.slot_bytes);
-        self.slots.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.slots.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     pub(crate) fn remove_slot_bytes(&self, bytes: u64) {

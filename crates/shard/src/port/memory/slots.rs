@@ -54,7 +54,7 @@ impl Drop for SlotCharge {
     fn drop(&mut self) {
         let SlotAccount { memory, held } = &*self.account;
         let unless_closed = |held: u64| held.checked_sub(self.bytes);
-        if held.fetch_update(Relaxed, Relaxed, unless_closed).is_ok() {
+        if held.try_update(Relaxed, Relaxed, unless_closed).is_ok() {
             memory.remove_slot_bytes(self.bytes);
         }
     }

@@ -247,7 +247,7 @@ impl ReceiptPage {
         };
         let Ok(owner) = self
             .lone_index
-            .fetch_update(Ordering::Acquire, Ordering::Relaxed, take)
+            .try_update(Ordering::Acquire, Ordering::Relaxed, take)
         else {
             return false;
         };
@@ -276,7 +276,7 @@ impl ReceiptPage {
             _ => Some(self.tag(PENDING) | EXCUSED),
         };
         let slot = &self.slots[usize::from(index)];
-        if (slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, mark)).is_ok_and(is_refused) {
+        if (slot.try_update(Ordering::AcqRel, Ordering::Acquire, mark)).is_ok_and(is_refused) {
             (self.producer.unseen).excuse(self.first_sequence + u64::from(index));
         }
     }
@@ -366,7 +366,7 @@ impl ReceiptPage {
         let keep_mark = |word| Some(refused | if word == excused { EXCUSED } else { 0 });
         for index in indices {
             let slot = &self.slots[index];
-            if slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, keep_mark) == Ok(excused) {
+            if slot.try_update(Ordering::AcqRel, Ordering::Acquire, keep_mark) == Ok(excused) {
                 unseen.excuse(first + index as u64);
             }
         }

@@ -30,7 +30,7 @@ pub(super) struct CheckedFile {
 impl CheckedFile {
     pub(super) fn new(file: File) -> Result<CheckedFile, redb::Error> {
         let fd = file.as_raw_fd();
-        let file = FileBackend::new(file)?;
+        let file = FileBackend::new(file);
         let mut bytes = vec![0; file.len()? as usize];
         file.read(0, &mut bytes)?;
         let checksums = whole_pages(0, &bytes).map(|(_, checksum)| Some(checksum));
@@ -57,32 +57,32 @@ fn whole_pages(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, u32)> 
 }
 
 impl StorageBackend for CheckedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let checksums = self.checksums();
         self.file.read(offset, out)?;
         for (page, found) in whole_pages(offset, out) {
             if matches!(checksums.get(page), Some(Some(expected)) if *expected != found) {
                 let text = format!("the page at offset {} has changed", page * PAGE_BYTES);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
             }
         }
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.checksums().truncate(len as usize / PAGE_BYTES);
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut checksums = self.checksums();
         let end = (offset as usize + data.len()).div_ceil(PAGE_BYTES);
         if checksums.len() < end {
@@ -96,7 +96,7 @@ impl StorageBackend for CheckedFile {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

@@ -108,10 +108,13 @@ fn a_stream_stays_fast_beside_a_topic_that_waits_for_memory() {
 fn a_stream_at_the_memory_limit_resumes_once_its_handler_has_made_ample_room() {
     let mut fixture = Fixture::open(Engine::simulated(1).memory_backlog_bytes(16 << 20), Memory);
     drop(fixture.join(Exclusive, |it| it));
-    for _ in 0..400 {
-        while fixture.producer.try_send(&[0; 1_000][..]).is_ok() {}
-        fixture.driver.run_once();
-    }
+    let waiting = loop {
+        let burst = [(); 50].map(|()| fixture.producer.try_send(&[0; 64][..]).unwrap());
+        fixture.driver.run_for(Duration::from_micros(10));
+        if let Some(receipt) = burst.into_iter().find(|it| it.try_get().is_none()) {
+            break receipt;
+        }
+    };
     let handled = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&handled);
     let handler = fixture.topic.subscribe("s").begin_handler(move |_| {
@@ -119,17 +122,10 @@ fn a_stream_at_the_memory_limit_resumes_once_its_handler_has_made_ample_room() {
         Verdict::Ack
     });
     let _guard = fixture.driver.run_until(handler).unwrap();
-    // The entries that were handled during each pause of the sends.
-    let (mut pauses, mut handled_at_send) = (Vec::new(), 0);
-    while handled.load(Relaxed) < 20_000 {
-        while fixture.producer.try_send(&[0; 1_000][..]).is_ok() {
-            let now = handled.load(Relaxed);
-            pauses.push(now - std::mem::replace(&mut handled_at_send, now));
-        }
-        fixture.driver.run_once();
-    }
-    let longest = pauses.iter().max().unwrap();
-    assert!((1_000..4_000).contains(longest), "{longest}");
+    fixture.driver.run_until(waiting).unwrap();
+    // The first acks free memory after 6,500 entries, which are less than an eighth of the limit.
+    let handled = handled.load(Relaxed);
+    assert!((10_000..30_000).contains(&handled), "{handled}");
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl Broker {
     #[cold]
     pub fn run_upkeep(&mut self, now: Now, steps: impl Iterator<Item = ClockStep>) {
         self.cx.now = now;
-        steps.for_each(|step| self.topics.step_ids(step, &mut self.cx));
+        self.topics.step_ids(steps, &mut self.cx);
         (self.shrinker).run(&mut self.topics, &mut self.subs, &mut self.cx);
     }
 

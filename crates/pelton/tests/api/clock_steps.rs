@@ -117,3 +117,15 @@ fn an_id_is_remembered_for_its_window_whatever_the_wall_clock_does() {
         }
     }
 }
+
+#[test]
+fn an_id_outlasts_a_step_back_that_is_corrected_before_it_has_settled() {
+    let mut f = Fixture::new(Memory);
+    let _consumer = f.join(Shared, |it| it);
+    assert!(!is_duplicate(&mut f, 0));
+    for step_ms in [-DAY_MS, DAY_MS] {
+        f.world.step_wall_clock(step_ms);
+        f.driver.run_for(SECOND / 5);
+        assert!(is_duplicate(&mut f, 0), "{step_ms}");
+    }
+}

@@ -81,18 +81,25 @@ impl Ids {
 }
 
 impl Topics {
-    /// Keeps a step of the wall clock from changing how long ids are remembered.
-    pub(crate) fn step_ids(&mut self, step: ClockStep, cx: &mut Ctx) {
-        // A topic that has arrived since the step has got its times from the shard that it has left.
-        let is_affected = |it: &&Topic| match step.is_settled {
-            true => it.ids.is_in_doubt,
-            false => it.ids.charged > 0,
-        };
-        for id in Vec::from_iter(self.iter().filter(is_affected).map(|it| it.info.id)) {
-            let topic = &mut self[id];
-            topic.ids.is_in_doubt = !step.is_settled;
-            cx.log.step_ids(topic.info.slot, step);
-            topic.apply_id_window(cx);
+    /// Keeps the steps of the wall clock from changing how long ids are remembered.
+    pub(crate) fn step_ids(&mut self, steps: impl Iterator<Item = ClockStep>, cx: &mut Ctx) {
+        let mut affected = Vec::new();
+        for step in steps {
+            // A topic that has arrived since the step has got its times from the shard that it has left.
+            let is_affected = |it: &&Topic| match step.is_settled {
+                true => it.ids.is_in_doubt,
+                false => it.ids.charged > 0,
+            };
+            let first = affected.len();
+            affected.extend(self.iter().filter(is_affected).map(|it| it.info.id));
+            for &id in &affected[first..] {
+                self[id].ids.is_in_doubt = !step.is_settled;
+                cx.log.step_ids(self[id].info.slot, step);
+            }
+        }
+        // The time is already that after the last step, so ids would look too old or too young after an earlier one.
+        for id in affected {
+            self[id].apply_id_window(cx);
         }
     }
 }

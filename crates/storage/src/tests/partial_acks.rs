@@ -228,10 +228,8 @@ fn a_checkpoint_between_an_ack_and_a_reset_is_consistent() {
         .log
         .ack_record(slot, SUB, AckDelta::Ranges(&[(at[5], 1)]));
     let acked = world.log.cursor(slot, SUB).unwrap();
-    // A batch for each: the ack's block has no room for the second of them.
-    for _ in 0..2 {
-        world.append(slot, &[1; 2000]).unwrap();
-    }
+    // This closes the ack's batch and its own. The reset's batch then has no entry, so it joins no earlier commit.
+    world.append(slot, &[1; 4096]).unwrap();
     world
         .log
         .ack_record(slot, SUB, AckDelta::Reset(Some(at[2])));

@@ -120,11 +120,11 @@ impl ScatteredAcks {
     }
 
     fn take_group(&self, group: usize, ranges: &mut Vec<Range<u64>>) {
-        for index in group * GROUP_WORDS..(group + 1) * GROUP_WORDS {
-            if self.words[index].load(Ordering::Relaxed) == 0 {
-                continue;
+        let first = group * GROUP_WORDS;
+        for (index, word) in (first..).zip(&self.words[first..first + GROUP_WORDS]) {
+            if word.load(Ordering::Relaxed) != 0 {
+                push_ranges(index, word.swap(0, Ordering::AcqRel), ranges);
             }
-            push_ranges(index, self.words[index].swap(0, Ordering::AcqRel), ranges);
         }
     }
 
